@@ -1,4 +1,6 @@
 //! Typed RPCs for each service: encode the request, send it, and decode the reply.
+//!
+//! A request that the host is too old for fails with [`NetError::Unsupported`], and is not sent.
 
 use std::time::Duration;
 
@@ -6,13 +8,13 @@ use bytes::Bytes;
 use forebay_types::limits::BLOCK_BYTES;
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::compat::Request;
 use forebay_wire::frame::Service;
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use forebay_wire::lock::{LockReply, LockRequest};
 use forebay_wire::meta::{MetaAnswer, MetaRequest};
 use forebay_wire::raft::{RaftReply, RaftRequest};
 use forebay_wire::tier::{TierReply, TierRequest};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::Answer;
@@ -38,7 +40,8 @@ pub async fn call_chunk(
         _ if is_put => 0,
         _ => return call(peer, Service::Chunk, request, payload, deadline).await,
     };
-    let (answer, repeated) = peer.transfer(forebay_wire::encode(request), payload, reply_bytes, deadline).await?;
+    let body = forebay_wire::encode(request);
+    let (answer, repeated) = peer.transfer(request.min_version(), body, payload, reply_bytes, deadline).await?;
     let (reply, payload) = decode(peer, answer)?;
     // Writers take a refusal to mean that the chunk will never be stored, but the copy sent over RDMA still may be.
     if let Some(error) = refusal(&reply).filter(|_| is_put && repeated) {
@@ -74,7 +77,7 @@ pub async fn call_raft(peer: &Peer, request: &RaftRequest, deadline: Duration) -
 /// Sends a one-way message to the Raft replicas at `peer`. Returns false if it cannot be queued now. It may be lost.
 #[must_use]
 pub fn send_raft(peer: &Peer, request: &RaftRequest) -> bool {
-    peer.tell(Service::Raft, forebay_wire::encode(request))
+    peer.tell_since(request.min_version(), Service::Raft, forebay_wire::encode(request))
 }
 
 /// Sends a lease request to the shard leaders at `peer`, waiting at most `deadline`.
@@ -87,14 +90,15 @@ pub async fn call_lock(peer: &Peer, request: &LockRequest, deadline: Duration) -
     Ok(call(peer, Service::Lock, request, Bytes::new(), deadline).await?.0)
 }
 
-async fn call<Q: Serialize, R: DeserializeOwned>(
+async fn call<Q: Request, R: DeserializeOwned>(
     peer: &Peer,
     service: Service,
     request: &Q,
     payload: Bytes,
     deadline: Duration,
 ) -> Result<(R, Bytes), NetError> {
-    decode(peer, peer.call(service, forebay_wire::encode(request), payload, deadline).await?)
+    let body = forebay_wire::encode(request);
+    decode(peer, peer.call_since(request.min_version(), service, body, payload, deadline).await?)
 }
 
 fn decode<R: DeserializeOwned>(peer: &Peer, answer: Answer) -> Result<(R, Bytes), NetError> {

@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_wire::frame::{FrameError, Kind, Service};
+use forebay_wire::{VERSION, compat};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::error::NetError;
+use crate::error::{AuthFailure, NetError};
 use crate::frame_io::{Frame, FrameReader, ReadError, check};
 use crate::handshake::{self, Endpoint, Role};
 use crate::key::ClusterKey;
@@ -28,6 +29,8 @@ use crate::socket;
 
 /// Maximum number of requests in flight on a connection.
 const IN_FLIGHT: usize = 256;
+/// How long a connection is kept if the host refused the current key and accepted another.
+const FALLBACK_KEY_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Opens connections with this process's cluster key and identity.
 #[derive(Clone, Debug)]
@@ -61,10 +64,6 @@ impl Connector {
         &self.transport
     }
 
-    pub(crate) fn key(&self) -> &ClusterKey {
-        &self.key
-    }
-
     /// Returns a handle for the host at `address` (`name:port`, `1.2.3.4:port` or `[::1]:port`) that connects on first
     /// use. It opens up to `lanes` connections; with two or more, chunk transfers do not delay other requests.
     #[must_use]
@@ -72,18 +71,47 @@ impl Connector {
         Peer::new(self.clone(), address.into(), lanes)
     }
 
-    /// Connects to `address` and completes the handshake within [`handshake::DEADLINE`].
+    /// Connects to `address` and completes the handshake within [`handshake::DEADLINE`]. Every connection tries the
+    /// newest version first, because the host may have been upgraded since the last one.
+    ///
+    /// If the host refuses the current key, the other keys are tried in turn, each with a deadline of its own.
     pub async fn connect(&self, address: &str) -> Result<Connection, NetError> {
+        for (n, key) in self.key.each().into_iter().enumerate() {
+            match self.connect_with(address, &UsedKey { key, held: self.key.clone(), is_fallback: n > 0 }).await {
+                Err(NetError::Auth { failure: AuthFailure::Refused, .. }) => {}
+                result => return result,
+            }
+        }
+        Err(NetError::Auth { peer: address.to_owned(), failure: AuthFailure::Refused })
+    }
+
+    async fn connect_with(&self, address: &str, used: &UsedKey) -> Result<Connection, NetError> {
         let not_sent = |reason: String| NetError::NotSent { peer: address.to_owned(), reason };
-        let begin = async {
+        let dial = |version: u16| async move {
             let mut stream = TcpStream::connect(address).await.map_err(|e| not_sent(e.to_string()))?;
             socket::configure(&stream).map_err(|e| not_sent(e.to_string()))?;
-            let them = handshake::connect(&mut stream, &self.key, &self.us, address).await?;
-            Ok(Connection::start(stream, address, them))
+            let them = handshake::connect(&mut stream, &used.key, &self.us, address, version).await?;
+            Ok::<_, NetError>(Connection::start(stream, address, them, version, used.clone()))
+        };
+        let begin = async {
+            match dial(VERSION).await {
+                Err(NetError::Version { theirs, .. }) if compat::is_supported(theirs) => dial(theirs).await,
+                result => result,
+            }
         };
         let late = |_| not_sent(format!("no connection within {} s", handshake::DEADLINE.as_secs()));
         timeout(handshake::DEADLINE, begin).await.map_err(late)?
     }
+}
+
+/// The key that a connection was made with.
+#[derive(Clone, Debug)]
+struct UsedKey {
+    key: ClusterKey,
+    /// The keys of this process, which follow its key file.
+    held: ClusterKey,
+    /// The host refused the current key.
+    is_fallback: bool,
 }
 
 /// The reply to a request.
@@ -100,6 +128,8 @@ pub struct Answer {
 pub struct Connection {
     shared: Arc<Shared>,
     them: Endpoint,
+    version: u16,
+    used: UsedKey,
     next_id: AtomicU64,
     send_queue: Arc<SendQueue<Queued>>,
     permits: Semaphore,
@@ -148,15 +178,16 @@ impl OutgoingFrame for Queued {
 }
 
 impl Connection {
-    fn start(stream: TcpStream, address: &str, them: Endpoint) -> Self {
+    fn start(stream: TcpStream, address: &str, them: Endpoint, version: u16, used: UsedKey) -> Self {
         let (read, write) = stream.into_split();
         let send_queue = Arc::new(SendQueue::new(write));
         let ended = watch::Sender::new(false);
         let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default(), ended });
-        let reader = tokio::spawn(read_replies(FrameReader::new(read), shared.clone()));
+        let reader = tokio::spawn(read_replies(FrameReader::new(read, version), shared.clone()));
         let writer = tokio::spawn(write_requests(send_queue.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
-        Self { shared, them, next_id: AtomicU64::new(1), send_queue, permits: Semaphore::new(IN_FLIGHT), tasks }
+        let (next_id, permits) = (AtomicU64::new(1), Semaphore::new(IN_FLIGHT));
+        Self { shared, them, version, used, next_id, send_queue, permits, tasks }
     }
 
     /// The peer's identity.
@@ -165,22 +196,54 @@ impl Connection {
         &self.them
     }
 
+    /// The protocol version that the handshake agreed on.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
+    /// Fails if the connection cannot carry a request that `needs` this version.
+    pub(crate) fn require(&self, needs: u16) -> Result<(), NetError> {
+        if self.version < needs {
+            return Err(NetError::Unsupported { peer: self.shared.address.clone(), theirs: self.version, needs });
+        }
+        Ok(())
+    }
+
     /// Whether requests can still be sent.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.shared.lock().closed.is_none()
     }
 
-    /// Waits until the connection has closed.
-    pub(crate) async fn closed(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.shared.ended.subscribe().wait_for(|ended| *ended).await;
+    /// Waits until the connection has closed or is dropped.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + use<> {
+        let mut ended = self.shared.ended.subscribe();
+        async move {
+            let _ = ended.wait_for(|ended| *ended).await;
+        }
+    }
+
+    /// The key that the handshake proved.
+    pub(crate) fn key(&self) -> &ClusterKey {
+        &self.used.key
+    }
+
+    /// Waits until the connection should be replaced, because its key is not the current one.
+    pub(crate) fn key_superseded(&self) -> impl Future<Output = ()> + use<> {
+        let UsedKey { key, held, is_fallback } = self.used.clone();
+        async move {
+            if is_fallback {
+                tokio::time::sleep(FALLBACK_KEY_LIFETIME).await;
+            }
+            held.superseded(&key).await;
+        }
     }
 
     /// Queues a one-way message after all earlier ones. Returns false if it could not be queued. It may be lost if the
     /// connection fails.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
-        let frame = Frame::new(service, Kind::Notice, 0, Duration::ZERO, body, Bytes::new());
+        let frame = Frame::new(self.version, service, Kind::Notice, 0, Duration::ZERO, body, Bytes::new());
         let permits = self.is_open() && self.send_queue.backlog() < IN_FLIGHT;
         frame.is_ok_and(|frame| permits && self.send_queue.put(Queued { id: None, frame, shared: self.shared.clone() }))
     }
@@ -199,6 +262,7 @@ impl Connection {
 
     /// Requests an offer for an RDMA link, which ends with this connection.
     pub(crate) async fn request_offer(&self, deadline: Duration) -> Result<Answer, NetError> {
+        self.require(compat::V19)?;
         self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new(), deadline).await
     }
 
@@ -222,7 +286,7 @@ impl Connection {
         };
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let left = until.saturating_duration_since(Instant::now());
-        let frame = Frame::new(service, kind, id, left, body, payload).map_err(refuse)?;
+        let frame = Frame::new(self.version, service, kind, id, left, body, payload).map_err(refuse)?;
         let mut waiter = self.shared.register(id)?;
         if !self.send_queue.put(Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");

@@ -23,7 +23,7 @@ pub enum NetError {
         /// The cause.
         reason: String,
     },
-    /// The peer uses another protocol version. Nothing was executed.
+    /// The peer and this program have no protocol version in common. Nothing was executed.
     #[error("{peer} speaks protocol version {theirs}, this program {ours}: upgrade the older one")]
     Version {
         /// Address of the peer.
@@ -32,6 +32,19 @@ pub enum NetError {
         theirs: u16,
         /// This program's version.
         ours: u16,
+    },
+    /// The request is newer than the peer's protocol version, and was not sent.
+    #[error(
+        "this request is unsupported by host {peer}, which speaks protocol version {theirs} and not {needs}: upgrade \
+         that host"
+    )]
+    Unsupported {
+        /// Address of the peer.
+        peer: String,
+        /// The connection's version.
+        theirs: u16,
+        /// The oldest version that has the request.
+        needs: u16,
     },
     /// The peer has a different cluster key. Nothing was executed.
     #[error("{peer} {failure}")]

@@ -29,8 +29,9 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Builds a frame. Fails if the body or payload exceeds its limit.
+    /// Builds a frame for a connection of `version`. Fails if the body or payload exceeds its limit.
     pub(crate) fn new(
+        version: u16,
         service: Service,
         kind: Kind,
         request_id: u64,
@@ -47,7 +48,7 @@ impl Frame {
             payload_bytes: payload.len() as u32,
             deadline_ms: u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX),
         };
-        Ok(Self { header: header.encode(&body), body: body.into(), payload })
+        Ok(Self { header: header.encode(version, &body), body: body.into(), payload })
     }
 
     /// Its non-empty parts, in wire order.
@@ -118,12 +119,13 @@ pub(crate) struct Pending {
 /// Reads frames from a stream.
 pub(crate) struct FrameReader<R> {
     io: R,
+    version: u16,
     buffer: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(crate) fn new(io: R) -> Self {
-        Self { io, buffer: BytesMut::with_capacity(BUFFER_BYTES) }
+    pub(crate) fn new(io: R, version: u16) -> Self {
+        Self { io, version, buffer: BytesMut::with_capacity(BUFFER_BYTES) }
     }
 
     /// Returns the stream, discarding any buffered data.
@@ -140,7 +142,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         let mut raw = [0; HEADER_BYTES];
         self.buffer.copy_to_slice(&mut raw);
-        Ok(Some(Pending { header: Header::decode(&raw)?, raw }))
+        Ok(Some(Pending { header: Header::decode(self.version, &raw)?, raw }))
     }
 
     /// Reads the body and the payload that belong to a header.

@@ -1,8 +1,11 @@
+use forebay_wire::VERSION;
+
 use super::*;
 
 fn frame(id: u64, body: usize, payload: usize) -> Frame {
     let payload: Vec<u8> = (0..payload).map(|i| (i as u64 * 7 + id) as u8).collect();
-    Frame::new(Service::Chunk, Kind::Request, id, Duration::ZERO, vec![id as u8; body], payload.into()).unwrap()
+    Frame::new(VERSION, Service::Chunk, Kind::Request, id, Duration::ZERO, vec![id as u8; body], payload.into())
+        .unwrap()
 }
 
 #[tokio::test]
@@ -16,7 +19,7 @@ async fn frames_of_every_size_round_trip() {
         drop(near);
     };
     let read = async {
-        let mut from = FrameReader::new(far);
+        let mut from = FrameReader::new(far, VERSION);
         for frame in &frames {
             let pending = from.header().await.unwrap().unwrap();
             let (body, payload) = from.parts(&pending).await.unwrap();
@@ -33,7 +36,7 @@ async fn corrupt_or_truncated_frames_are_errors() {
     let mut raw = Vec::new();
     write_frames(&mut raw, [frame(1, 100, 5000)].iter()).await.unwrap();
     for cut in [1, HEADER_BYTES, HEADER_BYTES + 99, HEADER_BYTES + 100, raw.len() - 1] {
-        let mut from = FrameReader::new(&raw[..cut]);
+        let mut from = FrameReader::new(&raw[..cut], VERSION);
         let end = async {
             let pending = from.header().await?.unwrap();
             from.parts(&pending).await
@@ -41,7 +44,7 @@ async fn corrupt_or_truncated_frames_are_errors() {
         assert!(matches!(end.await, Err(ReadError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof), "{cut}");
     }
     raw[HEADER_BYTES + 50] ^= 1;
-    let mut from = FrameReader::new(&raw[..]);
+    let mut from = FrameReader::new(&raw[..], VERSION);
     let pending = from.header().await.unwrap().unwrap();
     assert!(matches!(from.parts(&pending).await, Err(ReadError::Frame(FrameError::Checksum))));
 }
@@ -49,7 +52,8 @@ async fn corrupt_or_truncated_frames_are_errors() {
 #[test]
 fn parts_over_the_limit_are_refused() {
     let make = |body, payload| {
-        Frame::new(Service::Meta, Kind::Request, 1, Duration::ZERO, vec![0; body], vec![0; payload].into()).map(|_| ())
+        Frame::new(VERSION, Service::Meta, Kind::Request, 1, Duration::ZERO, vec![0; body], vec![0; payload].into())
+            .map(|_| ())
     };
     assert_eq!(make(limits::BODY_MAX_BYTES, limits::PAYLOAD_MAX_BYTES), Ok(()));
     assert!(matches!(make(limits::BODY_MAX_BYTES + 1, 0), Err(FrameError::Field { field: "body bytes", .. })));

@@ -13,9 +13,12 @@
 //! * acceptor's proof = BLAKE3 keyed with `key` over `"A"`, `t`, its own role, name length and name
 //!
 //! Each proof covers a nonce chosen by the other side, so it cannot be replayed, and the letter keeps one side's proof
-//! from serving as the other's. Proofs are compared in constant time. The first 10 bytes in each direction have the
-//! same layout in every protocol version. A peer with another version receives them before the connection is closed, so
-//! both sides can report which is older. An unauthenticated peer learns only the version and that its proof was wrong.
+//! from serving as the other's. Proofs are compared in constant time. An unauthenticated peer learns only the version
+//! and that its proof was wrong.
+//!
+//! The connector chooses the version of the connection. An acceptor that speaks it answers with the same one. Otherwise
+//! it sends only the first 10 bytes, which have the same layout in every version, with its newest version, and closes.
+//! The connector then dials again with that version if it can, or reports both.
 //!
 //! The handshake authenticates the peer at the start of the connection. It does not encrypt, and later frames carry
 //! checksums, not MACs: the storage network is trusted to deliver what was sent.
@@ -24,8 +27,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_wire::VERSION;
 use forebay_wire::frame::FrameError;
+use forebay_wire::{VERSION, compat};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -96,18 +99,18 @@ impl Hello {
         Ok(Self { nonce })
     }
 
-    fn encode(&self) -> [u8; PREFIX_BYTES + NONCE_BYTES] {
+    fn encode(&self, version: u16) -> [u8; PREFIX_BYTES + NONCE_BYTES] {
         let mut out = [0; PREFIX_BYTES + NONCE_BYTES];
-        out[..PREFIX_BYTES].copy_from_slice(&prefix());
+        out[..PREFIX_BYTES].copy_from_slice(&prefix(version));
         out[PREFIX_BYTES..].copy_from_slice(&self.nonce);
         out
     }
 }
 
-fn prefix() -> [u8; PREFIX_BYTES] {
+fn prefix(version: u16) -> [u8; PREFIX_BYTES] {
     let mut out = [0; PREFIX_BYTES];
     out[..MAGIC.len()].copy_from_slice(&MAGIC);
-    out[MAGIC.len()..].copy_from_slice(&VERSION.to_le_bytes());
+    out[MAGIC.len()..].copy_from_slice(&version.to_le_bytes());
     out
 }
 
@@ -156,37 +159,39 @@ fn decode_endpoint(raw: &[u8]) -> Option<Endpoint> {
 }
 
 /// Computes a proof over `side` (`C` or `A`), the version, and the transcript in `parts`.
-fn proof(key: &ClusterKey, side: u8, parts: &[&[u8]]) -> blake3::Hash {
+fn proof(key: &ClusterKey, side: u8, version: u16, parts: &[&[u8]]) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new_keyed(&key.derive(CONTEXT));
-    hasher.update(&[side]).update(&VERSION.to_le_bytes());
+    hasher.update(&[side]).update(&version.to_le_bytes());
     for part in parts {
         hasher.update(part);
     }
     hasher.finalize()
 }
 
-/// Runs the connecting side of the handshake. `peer` is the address, for errors. The caller must apply a timeout.
+/// Runs the connecting side of the handshake in `version`. `peer` is the address, for errors. The caller must apply a
+/// timeout.
 pub(crate) async fn connect(
     stream: &mut TcpStream,
     key: &ClusterKey,
     us: &Endpoint,
     peer: &str,
+    version: u16,
 ) -> Result<Endpoint, NetError> {
     let lost = |e: io::Error| NetError::NotSent {
         peer: peer.to_owned(),
         reason: format!("connection lost in the handshake: {e}"),
     };
     let hello = Hello::draw().map_err(lost)?;
-    stream.write_all(&hello.encode()).await.map_err(lost)?;
+    stream.write_all(&hello.encode(version)).await.map_err(lost)?;
     match read_version(stream).await.map_err(lost)? {
-        Some(VERSION) => {}
+        Some(theirs) if theirs == version => {}
         Some(theirs) => return Err(NetError::Version { peer: peer.to_owned(), theirs, ours: VERSION }),
         None => return Err(foreign(peer)),
     }
     let nonce = read_nonce(stream).await.map_err(lost)?;
     let ours = encode_endpoint(us);
     let mut message = ours.clone();
-    message.extend_from_slice(proof(key, b'C', &[&hello.nonce, &nonce, &ours]).as_bytes());
+    message.extend_from_slice(proof(key, b'C', version, &[&hello.nonce, &nonce, &ours]).as_bytes());
     stream.write_all(&message).await.map_err(lost)?;
     let fail = |failure| NetError::Auth { peer: peer.to_owned(), failure };
     match stream.read_u8().await.map_err(lost)? {
@@ -195,7 +200,7 @@ pub(crate) async fn connect(
         _ => return Err(foreign(peer)),
     }
     let (theirs, their_proof) = read_endpoint(stream).await.map_err(lost)?;
-    if their_proof != proof(key, b'A', &[&hello.nonce, &nonce, &ours, &theirs]) {
+    if their_proof != proof(key, b'A', version, &[&hello.nonce, &nonce, &ours, &theirs]) {
         return Err(fail(AuthFailure::Impostor));
     }
     decode_endpoint(&theirs).ok_or_else(|| foreign(peer))
@@ -205,31 +210,37 @@ fn foreign(peer: &str) -> NetError {
     NetError::Frame { peer: peer.to_owned(), error: Arc::new(FrameError::Magic(*b"??")) }
 }
 
-/// Runs the accepting side of the handshake. The caller must apply a timeout.
-pub(crate) async fn accept(stream: &mut TcpStream, key: &ClusterKey, us: &Endpoint) -> Result<Endpoint, Refusal> {
-    match read_version(stream).await? {
-        Some(VERSION) => {}
+/// Runs the accepting side of the handshake, and returns the peer, the connection's version and the key that the peer
+/// proved. The caller must apply a timeout.
+pub(crate) async fn accept(
+    stream: &mut TcpStream,
+    key: &ClusterKey,
+    us: &Endpoint,
+) -> Result<(Endpoint, u16, ClusterKey), Refusal> {
+    let version = match read_version(stream).await? {
+        Some(theirs) if compat::is_supported(theirs) => theirs,
         Some(theirs) => {
-            stream.write_all(&prefix()).await?;
+            stream.write_all(&prefix(VERSION)).await?;
             return Err(Refusal::Version { theirs });
         }
         None => return Err(Refusal::Foreign),
-    }
+    };
     let nonce = read_nonce(stream).await?;
     let hello = Hello::draw()?;
-    stream.write_all(&hello.encode()).await?;
+    stream.write_all(&hello.encode(version)).await?;
     let (theirs, their_proof) = read_endpoint(stream).await?;
-    if their_proof != proof(key, b'C', &[&nonce, &hello.nonce, &theirs]) {
+    let is_proved = |key: &ClusterKey| their_proof == proof(key, b'C', version, &[&nonce, &hello.nonce, &theirs]);
+    let Some(key) = key.each().into_iter().find(is_proved) else {
         stream.write_all(&[0]).await?;
         return Err(Refusal::Proof);
-    }
+    };
     let endpoint = decode_endpoint(&theirs).ok_or(Refusal::Endpoint)?;
     let ours = encode_endpoint(us);
     let mut message = vec![1];
     message.extend_from_slice(&ours);
-    message.extend_from_slice(proof(key, b'A', &[&nonce, &hello.nonce, &theirs, &ours]).as_bytes());
+    message.extend_from_slice(proof(&key, b'A', version, &[&nonce, &hello.nonce, &theirs, &ours]).as_bytes());
     stream.write_all(&message).await?;
-    Ok(endpoint)
+    Ok((endpoint, version, key))
 }
 
 #[cfg(test)]

@@ -22,8 +22,10 @@ async fn both_sides_learn_the_peer_identity() {
     let (mut near, mut far) = pair().await;
     let (us, them) = (endpoint(Role::Client, "node7"), endpoint(Role::Host, &"ß".repeat(200)));
     let (key, same) = (key(1), key(1));
-    let (connected, accepted) = tokio::join!(connect(&mut near, &key, &us, "peer"), accept(&mut far, &same, &them));
-    assert_eq!(accepted.unwrap(), us);
+    let (connected, accepted) =
+        tokio::join!(connect(&mut near, &key, &us, "peer", VERSION), accept(&mut far, &same, &them));
+    let accepted = accepted.unwrap();
+    assert_eq!((accepted.0, accepted.1), (us, VERSION));
     assert_eq!(connected.unwrap(), endpoint(Role::Host, &"ß".repeat(127)), "cut at 255 bytes, on a letter's boundary");
 }
 
@@ -32,7 +34,8 @@ async fn another_key_is_refused_on_both_sides_with_a_remedy() {
     let (mut near, mut far) = pair().await;
     let us = endpoint(Role::Client, "node7");
     let (key, other) = (key(1), key(2));
-    let (connected, accepted) = tokio::join!(connect(&mut near, &key, &us, "peer:1"), accept(&mut far, &other, &us));
+    let (connected, accepted) =
+        tokio::join!(connect(&mut near, &key, &us, "peer:1", VERSION), accept(&mut far, &other, &us));
     assert!(matches!(accepted.unwrap_err(), Refusal::Proof));
     let error = connected.unwrap_err();
     assert_eq!(error, NetError::Auth { peer: "peer:1".into(), failure: AuthFailure::Refused });
@@ -45,32 +48,31 @@ async fn acceptor_without_the_key_is_detected() {
     let us = endpoint(Role::Client, "node7");
     let key = key(1);
     let impostor = async {
-        far.write_all(&Hello::draw().unwrap().encode()).await.unwrap();
+        far.write_all(&Hello::draw().unwrap().encode(VERSION)).await.unwrap();
         read_version(&mut far).await.unwrap();
         read_nonce(&mut far).await.unwrap();
         // Without the key, its best attempt is to echo the connector's proof.
         let (raw, proof) = read_endpoint(&mut far).await.unwrap();
         far.write_all(&[&[1], &raw[..], proof.as_bytes()].concat()).await.unwrap();
     };
-    let (connected, ()) = tokio::join!(connect(&mut near, &key, &us, "peer"), impostor);
+    let (connected, ()) = tokio::join!(connect(&mut near, &key, &us, "peer", VERSION), impostor);
     assert!(matches!(connected, Err(NetError::Auth { failure: AuthFailure::Impostor, .. })));
 }
 
 #[tokio::test]
 async fn versions_are_compared_before_anything_else() {
-    let mut older = prefix();
-    older[MAGIC.len()..].copy_from_slice(&(VERSION - 1).to_le_bytes());
+    let older = prefix(compat::OLDEST_VERSION - 1);
     let us = endpoint(Role::Host, "host1");
 
     let (mut near, mut far) = pair().await;
     near.write_all(&older).await.unwrap();
-    assert!(matches!(accept(&mut far, &key(1), &us).await, Err(Refusal::Version { theirs }) if theirs == VERSION - 1));
+    assert!(matches!(accept(&mut far, &key(1), &us).await, Err(Refusal::Version { theirs }) if theirs == 17));
     assert_eq!(read_version(&mut near).await.unwrap(), Some(VERSION), "the older peer receives our version");
 
     let (mut near, mut far) = pair().await;
     far.write_all(&older).await.unwrap();
-    let error = connect(&mut near, &key(1), &us, "peer").await.unwrap_err();
-    assert_eq!(error, NetError::Version { peer: "peer".into(), theirs: VERSION - 1, ours: VERSION });
+    let error = connect(&mut near, &key(1), &us, "peer", VERSION).await.unwrap_err();
+    assert_eq!(error, NetError::Version { peer: "peer".into(), theirs: 17, ours: VERSION });
 }
 
 #[tokio::test]
@@ -82,11 +84,11 @@ async fn other_protocols_are_rejected() {
 
     let (mut near, mut far) = pair().await;
     far.write_all(b"SSH-2.0-OpenSSH_9.2p1\r\n").await.unwrap();
-    assert!(matches!(connect(&mut near, &key(1), &us, "peer").await, Err(NetError::Frame { .. })));
+    assert!(matches!(connect(&mut near, &key(1), &us, "peer", VERSION).await, Err(NetError::Frame { .. })));
 }
 
 #[test]
 fn golden_proof() {
-    let proof = proof(&key(7), b'C', &[&[1; 32], &[2; 32], &[2, 1, b'x']]);
+    let proof = proof(&key(7), b'C', VERSION, &[&[1; 32], &[2; 32], &[2, 1, b'x']]);
     assert_eq!(&proof.to_hex()[..32], "7a62eca9b9f642236cb8d494a59bcfe9");
 }

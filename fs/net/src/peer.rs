@@ -4,14 +4,15 @@
 //! attempt continues without it. After a failed attempt, calls fail at once for a short backoff period.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_types::limits::PAYLOAD_MAX_BYTES;
+use forebay_wire::compat::OLDEST_VERSION;
 use forebay_wire::frame::Service;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::connection::{Answer, Connection, Connector};
 use crate::error::NetError;
@@ -71,6 +72,11 @@ impl Peer {
         &self.shared.address
     }
 
+    /// The protocol version of the connection to the host. Connects if necessary, within `deadline`.
+    pub async fn version(&self, deadline: Duration) -> Result<u16, NetError> {
+        Ok(self.connection_within(0, deadline).await?.version())
+    }
+
     /// Sends a request and waits at most `deadline` for the reply, including the time to connect. Dropping the future
     /// stops waiting; a request that has not been written by then is not sent.
     pub async fn call(
@@ -80,15 +86,22 @@ impl Peer {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
+        self.call_since(OLDEST_VERSION, service, body, payload, deadline).await
+    }
+
+    /// [`Self::call`] of a request that `needs` a protocol version. It is checked against the very connection that
+    /// would carry the request, because the host may be rolled back between two connections.
+    pub(crate) async fn call_since(
+        &self,
+        needs: u16,
+        service: Service,
+        body: Vec<u8>,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
         let until = Instant::now() + deadline;
-        let lane = self.lane(service);
-        let connection = match timeout_at(until, self.connection(lane)).await {
-            Ok(connection) => connection?,
-            Err(_) => {
-                let reason = format!("no connection within {} ms", deadline.as_millis());
-                return Err(NetError::NotSent { peer: self.shared.address.clone(), reason });
-            }
-        };
+        let connection = self.connection_within(self.lane(service), deadline).await?;
+        connection.require(needs)?;
         connection.call(service, body, payload, until.saturating_duration_since(Instant::now())).await
     }
 
@@ -96,6 +109,7 @@ impl Peer {
     /// payload has at most `reply_bytes`. Also returns whether the host may have received an earlier copy over RDMA.
     pub(crate) async fn transfer(
         &self,
+        needs: u16,
         body: Vec<u8>,
         payload: Bytes,
         reply_bytes: usize,
@@ -122,7 +136,7 @@ impl Peer {
         if repeated && left.is_zero() {
             return Err(unknown(format!("no answer over RDMA within {} ms", deadline.as_millis())));
         }
-        match self.call(Service::Chunk, body, payload, left).await {
+        match self.call_since(needs, Service::Chunk, body, payload, left).await {
             Ok(answer) => {
                 transport.count_tcp(sent_bytes + answer.payload.len());
                 Ok((answer, repeated))
@@ -137,11 +151,16 @@ impl Peer {
     /// Sends a one-way message if there is a connection with space in its queue, and returns whether there was. The
     /// message may be lost.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
+        self.tell_since(OLDEST_VERSION, service, body)
+    }
+
+    /// [`Self::tell`] of a message that `needs` a protocol version.
+    pub(crate) fn tell_since(&self, needs: u16, service: Service, body: Vec<u8>) -> bool {
         let connection = match &*self.shared.lanes[self.lane(service)].lock() {
             State::Up(connection) => connection.clone(),
             _ => return false,
         };
-        connection.tell(service, body)
+        connection.version() >= needs && connection.tell(service, body)
     }
 
     fn lane(&self, service: Service) -> usize {
@@ -150,6 +169,13 @@ impl Peer {
             return 0;
         }
         1 + self.shared.turn.fetch_add(1, Ordering::Relaxed) % bulk
+    }
+
+    async fn connection_within(&self, lane: usize, deadline: Duration) -> Result<Arc<Connection>, NetError> {
+        timeout(deadline, self.connection(lane)).await.unwrap_or_else(|_| {
+            let reason = format!("no connection within {} ms", deadline.as_millis());
+            Err(NetError::NotSent { peer: self.shared.address.clone(), reason })
+        })
     }
 
     /// Returns the lane's connection, connecting if necessary.
@@ -180,16 +206,42 @@ impl Peer {
         let shared = self.shared.clone();
         tokio::spawn(async move {
             let result = shared.connector.connect(&shared.address).await;
+            let result = result.map(Arc::new);
+            let release = result.as_ref().ok().map(|made| release_with_old_key(Arc::downgrade(&shared), lane, made));
             *shared.lanes[lane].lock() = match result {
-                Ok(connection) => State::Up(Arc::new(connection)),
+                Ok(connection) => State::Up(connection),
                 Err(error) => {
                     tracing::debug!(%error, "cannot connect");
                     State::Failed { since: Instant::now(), error }
                 }
             };
-            drop(done);
+            drop((done, shared));
+            if let Some(release) = release {
+                release.await;
+            }
         });
         attempt
+    }
+}
+
+/// Takes a connection out of its lane when another key becomes the current one, so that the old key can be retired.
+/// Requests in flight keep the connection open until they end, and the next request makes a new one.
+fn release_with_old_key(
+    shared: Weak<Shared>,
+    lane: usize,
+    connection: &Arc<Connection>,
+) -> impl Future<Output = ()> + use<> {
+    let (closed, superseded, old) = (connection.closed(), connection.key_superseded(), Arc::downgrade(connection));
+    async move {
+        tokio::select! {
+            () = closed => return,
+            () = superseded => {}
+        }
+        let Some(shared) = shared.upgrade() else { return };
+        let mut state = shared.lanes[lane].lock();
+        if matches!(&*state, State::Up(connection) if std::ptr::eq(Arc::as_ptr(connection), old.as_ptr())) {
+            *state = State::Idle;
+        }
     }
 }
 

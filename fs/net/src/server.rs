@@ -40,6 +40,8 @@ pub struct PeerInfo {
     pub name: String,
     /// Its remote address.
     pub addr: SocketAddr,
+    /// The protocol version of its connection. A reply must not hold a variant that this version lacks.
+    pub version: u16,
 }
 
 /// Handles a server's requests.
@@ -222,10 +224,10 @@ async fn admit(
     };
     let late = Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out").into());
     match timeout(shared.limits.handshake_deadline, proved).await.unwrap_or(late) {
-        Ok(them) => {
+        Ok((them, version, key)) => {
             drop(turns.handshake);
-            let peer = PeerInfo { role: them.role, name: them.name, addr };
-            serve(stream, Arc::new(peer), shared, stopping).await;
+            let peer = PeerInfo { role: them.role, name: them.name, addr, version };
+            serve(stream, Arc::new(peer), key, shared, stopping).await;
         }
         Err(Refusal::Io(error)) => tracing::debug!(%addr, %error, "connection lost in the handshake"),
         Err(refusal) => {
@@ -263,7 +265,15 @@ struct ConnectionState {
     open: watch::Sender<()>,
 }
 
-async fn serve(stream: TcpStream, peer: Arc<PeerInfo>, shared: Arc<Shared>, mut stopping: watch::Receiver<bool>) {
+/// Serves a connection that was made with `key`.
+async fn serve(
+    stream: TcpStream,
+    peer: Arc<PeerInfo>,
+    key: ClusterKey,
+    shared: Arc<Shared>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let retired = shared.key.retired(&key, &peer.name);
     let reached = stream.local_addr().map_or(IpAddr::from([0; 4]), |local| local.ip());
     let (read, write) = stream.into_split();
     let (answers, outgoing) = mpsc::channel(shared.limits.requests_per_connection);
@@ -271,10 +281,14 @@ async fn serve(stream: TcpStream, peer: Arc<PeerInfo>, shared: Arc<Shared>, mut 
     let mut writer = JoinSet::new();
     writer.spawn(write_replies(outgoing, write, broken.clone()));
     let mut handlers = JoinSet::new();
-    let mut from = FrameReader::new(read);
+    let mut from = FrameReader::new(read, peer.version);
     let line = ConnectionState { peer, shared, answers, broken, reached, open: watch::Sender::new(()) };
     let intact = tokio::select! {
         () = stopped(&mut stopping) => true,
+        () = retired => {
+            tracing::warn!(addr = %line.peer.addr, name = line.peer.name, "connection closed: its key was retired");
+            true
+        }
         () = line.broken.notified() => false,
         end = read_requests(&mut from, &line, &mut handlers) => end.map_err(|e| tell(&line.peer, &e)).is_ok(),
     };
@@ -354,7 +368,9 @@ async fn offer_link(
         handlers.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), line.open.subscribe()));
     }
     let body = forebay_wire::encode(&offer);
-    let frame = Frame::new(header.service, Kind::Reply, header.request_id, Duration::ZERO, body, Bytes::new())?;
+    let version = line.peer.version;
+    let frame =
+        Frame::new(version, header.service, Kind::Reply, header.request_id, Duration::ZERO, body, Bytes::new())?;
     // Refused only if the writer has ended, which ends the connection.
     let _ = line.answers.send(Outgoing { frame, _permits: permits }).await;
     Ok(())
@@ -377,7 +393,7 @@ async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: IncomingRequest
     if header.service == Service::Chunk {
         shared.rdma.count_tcp(header.payload_bytes as usize + payload.len());
     }
-    match Frame::new(header.service, Kind::Reply, header.request_id, Duration::ZERO, body, payload) {
+    match Frame::new(peer.version, header.service, Kind::Reply, header.request_id, Duration::ZERO, body, payload) {
         Ok(frame) => {
             finish.answered = true;
             // This fails only if the writer has ended, and then the reply cannot be delivered anyway.

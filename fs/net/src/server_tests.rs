@@ -135,7 +135,7 @@ async fn older_peer_receives_the_version() {
     let (_server, addr) = start_default(Echo::new()).await;
     let mut older = TcpStream::connect(&addr).await.unwrap();
     let mut hello = b"forebay\n".to_vec();
-    hello.extend_from_slice(&(VERSION - 1).to_le_bytes());
+    hello.extend_from_slice(&(forebay_wire::compat::OLDEST_VERSION - 1).to_le_bytes());
     hello.extend_from_slice(&[1; 32]);
     older.write_all(&hello).await.unwrap();
     let mut told = Vec::new();
@@ -150,7 +150,7 @@ async fn a_damaged_request_closes_the_connection() {
     for damage in [0, 10, 17, 29, HEADER_BYTES] {
         let mut stream = TcpStream::connect(&addr).await.unwrap();
         let us = Endpoint { role: Role::Client, name: "node1".into() };
-        handshake::connect(&mut stream, &key(), &us, &addr).await.unwrap();
+        handshake::connect(&mut stream, &key(), &us, &addr, VERSION).await.unwrap();
         let header = Header {
             service: Service::Meta,
             kind: Kind::Request,
@@ -159,7 +159,7 @@ async fn a_damaged_request_closes_the_connection() {
             payload_bytes: 0,
             deadline_ms: 1000,
         };
-        let mut raw = [&header.encode(b"body")[..], b"body"].concat();
+        let mut raw = [&header.encode(VERSION, b"body")[..], b"body"].concat();
         raw[damage] ^= 0x80;
         stream.write_all(&raw).await.unwrap();
         // If the length is what is corrupt, the server notices only at the end of the stream.
@@ -299,7 +299,7 @@ async fn unread_replies_stall_only_their_own_peer() {
     let addr = server.local_addr().to_string();
     let mut stream = TcpStream::connect(&addr).await.unwrap();
     let us = Endpoint { role: Role::Client, name: "node1".into() };
-    handshake::connect(&mut stream, &key(), &us, &addr).await.unwrap();
+    handshake::connect(&mut stream, &key(), &us, &addr, VERSION).await.unwrap();
     let payload = vec![0; limits::PAYLOAD_MAX_BYTES];
     let header = Header {
         service: Service::Chunk,
@@ -309,7 +309,7 @@ async fn unread_replies_stall_only_their_own_peer() {
         payload_bytes: payload.len() as u32,
         deadline_ms: 1000,
     };
-    let request = [&header.encode(b"")[..], &payload].concat();
+    let request = [&header.encode(VERSION, b"")[..], &payload].concat();
     // This is far more than the sockets can buffer, so the server must stop reading at some point.
     let sent = async {
         for _ in 0..1000 {

@@ -12,12 +12,13 @@ use std::sync::LazyLock;
 
 pub use manuals::write_manuals_if_requested;
 
-/// Returns the text of `--version` after the program's name: the release, the commit and the wire protocol.
+/// Returns the text of `--version` after the program's name: the release, the commit and the protocol versions.
 #[must_use]
 pub fn version() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("FOREBAY_BUILT_COMMIT"));
-        format!("{release} (commit {commit}, protocol {})", forebay_wire::VERSION)
+        let (oldest, newest) = (forebay_wire::compat::OLDEST_VERSION, forebay_wire::VERSION);
+        format!("{release} (commit {commit}, protocol {oldest} to {newest})")
     });
     &TEXT
 }

@@ -13,8 +13,6 @@ pub mod rdma;
 
 use forebay_types::limits;
 
-use crate::VERSION;
-
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 32;
 const MAGIC: [u8; 2] = *b"fb";
@@ -82,12 +80,12 @@ pub enum FrameError {
     /// Not our protocol.
     #[error("not a Forebay message (magic {0:02x?}): is this the port of another service?")]
     Magic([u8; 2]),
-    /// Another version of the protocol.
-    #[error("peer speaks protocol version {theirs}, this program {ours}: upgrade the older one")]
+    /// Not the version that the handshake agreed on.
+    #[error("message of protocol version {theirs} on a connection of version {ours}")]
     Version {
-        /// The peer's version.
+        /// The message's version.
         theirs: u16,
-        /// This program's version.
+        /// The connection's version.
         ours: u16,
     },
     /// A field has a value that no peer of this version sends.
@@ -104,12 +102,12 @@ pub enum FrameError {
 }
 
 impl Header {
-    /// Writes the header for `body`, checksum included.
+    /// Writes the header for `body` on a connection of `version`, checksum included.
     #[must_use]
-    pub fn encode(&self, body: &[u8]) -> [u8; HEADER_BYTES] {
+    pub fn encode(&self, version: u16, body: &[u8]) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[0..2].copy_from_slice(&MAGIC);
-        out[2..4].copy_from_slice(&VERSION.to_le_bytes());
+        out[2..4].copy_from_slice(&version.to_le_bytes());
         out[4] = self.service as u8;
         out[5] = self.kind as u8;
         out[8..16].copy_from_slice(&self.request_id.to_le_bytes());
@@ -121,15 +119,15 @@ impl Header {
         out
     }
 
-    /// Decodes a header. [`Self::verify`] checks the checksum once the body has arrived.
-    pub fn decode(raw: &[u8; HEADER_BYTES]) -> Result<Self, FrameError> {
+    /// Decodes a header on a connection of `version`. [`Self::verify`] checks the checksum once the body has arrived.
+    pub fn decode(version: u16, raw: &[u8; HEADER_BYTES]) -> Result<Self, FrameError> {
         let u32_at = |i: usize| u32::from_le_bytes([raw[i], raw[i + 1], raw[i + 2], raw[i + 3]]);
         if raw[0..2] != MAGIC {
             return Err(FrameError::Magic([raw[0], raw[1]]));
         }
         let theirs = u16::from_le_bytes([raw[2], raw[3]]);
-        if theirs != VERSION {
-            return Err(FrameError::Version { theirs, ours: VERSION });
+        if theirs != version {
+            return Err(FrameError::Version { theirs, ours: version });
         }
         let field = |field, value: u64| Err(FrameError::Field { field, value });
         let service = match raw[4] {

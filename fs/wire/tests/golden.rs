@@ -16,6 +16,7 @@ use forebay_wire::cluster::{
     UnwantedReplica, Waiting, WaitsFor,
 };
 use forebay_wire::event::{EventBody, EventCategory, EventPage, EventQuery, EventSeverity, LoggedEvent};
+use forebay_wire::keys::{KeyStatus, KeyUse};
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, ReleasedLease, Revoke};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::map::{PlacementGroup, Settings, SlotMove};
@@ -47,6 +48,17 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value:
     let bytes: Vec<u8> =
         (0..golden.len()).step_by(2).map(|i| u8::from_str_radix(&golden[i..i + 2], 16).unwrap()).collect();
     assert_eq!(&forebay_wire::decode::<T>(&bytes).unwrap(), value, "{name}");
+}
+
+/// `version-18.txt` is a copy of the golden files of release 0.1.0. The other tests decode and encode those files.
+#[test]
+fn the_released_golden_files_are_kept() {
+    let directory = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("tests/golden");
+    for line in include_str!("golden/version-18.txt").lines() {
+        let (name, hex) = line.split_once(' ').unwrap();
+        assert_eq!(std::fs::read_to_string(directory.join(format!("{name}.hex"))).unwrap().trim(), hex, "{name}");
+        assert!(include_str!("golden.rs").contains(&format!("\"{name}\"")), "no test checks {name}");
+    }
 }
 
 const CODE: Geometry = Geometry { data: 4, parity: 2 };
@@ -422,6 +434,18 @@ fn event_messages() {
     let query = EventQuery { after: 4, before, categories, severity, since_s, newest_first: true, limit: 100 };
     let events = vec![LoggedEvent { sequence: 5, request: Some(id), time_s: 1_800_000_000, body }];
     check("cluster-events", &(ClusterRequest::Events(query), ClusterReply::Events(EventPage { events, more: true })));
+}
+
+#[test]
+fn host_change_messages() {
+    let (uuid, hosts) = (Uuid([3; 16]), vec![(HostId(2), "10.0.0.9:7440".to_owned())]);
+    let redirect = ClusterRequest::Redirect { cluster: uuid, hosts: hosts.clone() };
+    check("cluster-set-addresses", &(redirect, AdminRequest::SetAddresses(hosts)));
+    let prepare = ClusterRequest::PrepareDrive { host: HostId(2), path: "/d2".into(), size_bytes: 1 << 30 };
+    check("cluster-prepare-drive", &(prepare, ClusterReply::Drive { uuid, size_bytes: 1 << 30 }));
+    let keys = vec![KeyUse { fingerprint: "5b1f0c9e77a2".into(), connections: 3, peers: vec!["n1".into()] }];
+    let status = ClusterReply::KeyStatus(KeyStatus { keys, problem: Some("gone".into()) });
+    check("cluster-key-status", &(ClusterRequest::KeyStatus, status));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_rdma::{Counts, VerbsError};
 use forebay_types::limits::{BLOCK_BYTES, PAYLOAD_MAX_BYTES};
+use forebay_wire::VERSION;
 use forebay_wire::frame::Service;
 use forebay_wire::frame::rdma::{Nonce, Offer, Payload, Remote, Request};
 use tokio::task::JoinSet;
@@ -81,7 +82,7 @@ impl Handler for Patterns {
 /// Sends so many bytes, asks for so many, and checks the reply. Returns whether the request was repeated.
 pub async fn exchange(peer: Peer, seed: u64, sent: usize, wanted: usize) -> Result<bool, NetError> {
     let body = forebay_wire::encode(&(seed, sent, wanted));
-    let (answer, repeated) = peer.transfer(body.clone(), pattern(seed, sent), wanted, LONG).await?;
+    let (answer, repeated) = peer.transfer(VERSION, body.clone(), pattern(seed, sent), wanted, LONG).await?;
     assert_eq!(answer.body, body);
     assert!(answer.payload == pattern(seed + 1, wanted), "wrong bytes for request {seed}");
     Ok(repeated)

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use forebay_rdma::VerbsError;
 use forebay_types::{DriveId, Epoch, Geometry, StripeId};
+use forebay_wire::VERSION;
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, PutChunk};
 use forebay_wire::frame::Service;
 use forebay_wire::frame::rdma::CREDITS;
@@ -107,7 +108,7 @@ async fn a_call_ends_at_its_deadline() {
     bed.require().await.unwrap();
     fake.stalled.send_replace(true);
     let body = forebay_wire::encode(&(1_u64, CHUNK, 0_usize));
-    let error = bed.peer.transfer(body, pattern(1, CHUNK), 0, Duration::from_millis(30)).await.unwrap_err();
+    let error = bed.peer.transfer(VERSION, body, pattern(1, CHUNK), 0, Duration::from_millis(30)).await.unwrap_err();
     assert!(error.may_have_happened(), "{error}");
     fake.stalled.send_replace(false);
     check_clean(&fake, &bed).await;
@@ -228,7 +229,7 @@ async fn a_reply_that_is_larger_than_announced_comes_over_tcp() {
     let (fake, bed) = start(patient()).await;
     for announced in [0, CHUNK / 2] {
         let body = forebay_wire::encode(&(1_u64, 0_usize, CHUNK));
-        let (answer, repeated) = bed.peer.transfer(body, Bytes::new(), announced, LONG).await.unwrap();
+        let (answer, repeated) = bed.peer.transfer(VERSION, body, Bytes::new(), announced, LONG).await.unwrap();
         assert!(repeated && answer.payload == pattern(2, CHUNK));
     }
     assert_eq!((bed.bytes(), bed.unused()), ((2 * CHUNK, 0), String::new()));

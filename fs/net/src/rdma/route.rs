@@ -14,6 +14,8 @@ use super::lock;
 use super::proof::{Nonces, Side, draw_nonce};
 use super::transport::Enabled;
 use crate::connection::{Answer, Connection, Connector};
+use crate::error::NetError;
+use crate::key::ClusterKey;
 
 /// What became of a request that was offered to RDMA. Unless it was answered, it is repeated over TCP.
 #[derive(Debug)]
@@ -176,7 +178,8 @@ impl Dial {
                 return Err("the host offers no further RDMA address".to_owned().into());
             };
             let late = |_| Err("no RDMA connection in time".to_owned());
-            match timeout(self.enabled.timing.offer, self.connect(address, nonce)).await.unwrap_or_else(late) {
+            let connecting = self.connect(connection.key(), address, nonce);
+            match timeout(self.enabled.timing.offer, connecting).await.unwrap_or_else(late) {
                 Ok(pair) => return Ok(Link::new(pair, connection)),
                 Err(reason) => reasons.push(format!("{reason} (at {})", address.ip())),
             }
@@ -188,15 +191,20 @@ impl Dial {
 
     async fn offer(&self, connection: &Connection) -> Result<(Vec<SocketAddr>, Nonce), Failure> {
         let answer = connection.request_offer(crate::handshake::DEADLINE).await;
-        let answer = answer.map_err(|error| Failure { reason: error.to_string(), unreachable: true })?;
+        let answer = answer.map_err(|error| match error {
+            NetError::Unsupported { theirs, .. } => {
+                Failure::from(format!("the host speaks protocol version {theirs}, which has no RDMA: upgrade it"))
+            }
+            error => Failure { reason: error.to_string(), unreachable: true },
+        })?;
         match forebay_wire::decode(&answer.body).map_err(|error| error.to_string())? {
             Offer::Listening { addresses, nonce } => Ok((addresses, nonce)),
             Offer::Unavailable { reason } => Err(format!("the host does not use RDMA: {reason}").into()),
         }
     }
 
-    async fn connect(&self, address: SocketAddr, host: Nonce) -> Result<Box<dyn QueuePair>, String> {
-        let (key, nonces) = (self.connector.key(), Nonces { host, caller: draw_nonce()? });
+    async fn connect(&self, key: &ClusterKey, address: SocketAddr, host: Nonce) -> Result<Box<dyn QueuePair>, String> {
+        let nonces = Nonces { host, caller: draw_nonce()? };
         let connected = self.enabled.fabric.connect(address, &nonces.prove(key, Side::Caller)).await;
         let (pair, theirs) = connected.map_err(|error| error.to_string())?;
         if Nonces::verify(&theirs, key, Side::Host) != Some(nonces) {

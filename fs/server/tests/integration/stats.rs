@@ -110,3 +110,15 @@ async fn shards_of_a_host_share_flushes() {
     let (alone, together) = (between - before, flushes().await - between);
     assert!(together < alone / 10 * 9, "{alone} flushes one after the other, {together} at the same time");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unknown_request_is_unsupported_and_the_connection_stays_open() {
+    let world = Testbed::start(Plan::THREE).await;
+    let peer = world.cluster("asker").peer(&world.addresses()[0]);
+    for service in Service::ALL {
+        // Variant 127 of the service's request, or a struct that is cut short. A closed connection would be an error.
+        let answer = peer.call(service, vec![127], bytes::Bytes::new(), TIMEOUT).await.unwrap();
+        let text = String::from_utf8_lossy(&answer.body);
+        assert!(text.contains("unsupported by host"), "{service:?}: {text}");
+    }
+}

@@ -1,0 +1,230 @@
+//! Both ends of a connection against a scripted peer of release 0.1.0. The script has its own copy of that release's
+//! constants and layouts, so a change to the real ones fails here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_types::Uuid;
+use forebay_wire::VERSION;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::event::{EventQuery, EventSeverity};
+use forebay_wire::frame::{HEADER_BYTES, Header, Kind, Service};
+use forebay_wire::tier::TierRequest;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::{AuthFailure, ClusterKey, Connector, Handler, NetError, PeerInfo, Role, Server, call_cluster, call_tier};
+
+const LONG: Duration = Duration::from_secs(60);
+const PREFIX: &[u8; 10] = b"forebay\n\x12\x00";
+const NONCE: [u8; 32] = [9; 32];
+/// Role, name length and name.
+const CLIENT: &[u8] = b"\x02\x03old";
+const HOST: &[u8] = b"\x01\x03old";
+
+fn key() -> ClusterKey {
+    ClusterKey::from_bytes([7; 32])
+}
+
+fn connector() -> Connector {
+    Connector::new(key(), Role::Client, "new")
+}
+
+fn proof(side: u8, parts: &[&[u8]]) -> [u8; 32] {
+    let key = key().derive("forebay 2026 network handshake proof");
+    *blake3::keyed_hash(&key, &[&[side, 18, 0][..], &parts.concat()].concat()).as_bytes()
+}
+
+async fn read(stream: &mut TcpStream, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    stream.read_exact(&mut bytes).await.unwrap();
+    bytes
+}
+
+async fn read_endpoint(stream: &mut TcpStream) -> Vec<u8> {
+    let head = read(stream, 2).await;
+    let name = read(stream, head[1].into()).await;
+    [head, name].concat()
+}
+
+/// The release's accepting side. Returns `None` if it refuses the version.
+async fn old_accept(listener: &TcpListener) -> Option<TcpStream> {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let hello = read(&mut stream, 42).await;
+    stream.write_all(PREFIX).await.unwrap();
+    if hello[..10] != *PREFIX {
+        return None;
+    }
+    stream.write_all(&NONCE).await.unwrap();
+    let theirs = read_endpoint(&mut stream).await;
+    assert_eq!(read(&mut stream, 32).await, proof(b'C', &[&hello[10..], &NONCE, &theirs]));
+    let ours = proof(b'A', &[&hello[10..], &NONCE, &theirs, HOST]);
+    stream.write_all(&[&[1][..], HOST, &ours].concat()).await.unwrap();
+    Some(stream)
+}
+
+/// Refuses one connection for its version, and accepts the next.
+async fn old_host(listener: &TcpListener) -> TcpStream {
+    assert!(old_accept(listener).await.is_none(), "the newest version is tried first");
+    old_accept(listener).await.expect("the second attempt has version 18")
+}
+
+async fn send(stream: &mut TcpStream, kind: Kind, request_id: u64, body: &[u8]) {
+    let body_bytes = body.len() as u32;
+    let header = Header { service: Service::Cluster, kind, request_id, body_bytes, payload_bytes: 0, deadline_ms: 0 };
+    stream.write_all(&[&header.encode(18, body)[..], body].concat()).await.unwrap();
+}
+
+async fn receive(stream: &mut TcpStream) -> (Header, Vec<u8>) {
+    let raw: [u8; HEADER_BYTES] = read(stream, HEADER_BYTES).await.try_into().unwrap();
+    assert_eq!(raw[..4], *b"fb\x12\x00");
+    let header = Header::decode(18, &raw).unwrap();
+    let body = read(stream, header.body_bytes as usize).await;
+    Header::verify(&raw, &body).unwrap();
+    (header, body)
+}
+
+/// Replies with the connection's version.
+struct TellsVersion;
+
+#[async_trait::async_trait]
+impl Handler for TellsVersion {
+    async fn handle(&self, peer: &PeerInfo, _: Service, _: Bytes, _: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
+        (peer.version.to_le_bytes().to_vec(), Bytes::new())
+    }
+}
+
+async fn new_host() -> Server {
+    Server::bind("127.0.0.1:0".parse().unwrap(), key(), "new", Arc::new(TellsVersion)).await.unwrap()
+}
+
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+#[test]
+fn the_script_computes_the_golden_proof_of_the_release() {
+    let proof = blake3::Hash::from_bytes(proof(b'C', &[&[1; 32], &[2; 32], &[2, 1, b'x']]));
+    assert_eq!(&proof.to_hex()[..32], "0b4622ef7caeca80e18dd07c6fe49279");
+}
+
+#[tokio::test]
+async fn an_old_client_is_answered_in_its_version() {
+    let server = new_host().await;
+    let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
+    stream.write_all(&[&PREFIX[..], &NONCE].concat()).await.unwrap();
+    assert_eq!(read(&mut stream, 10).await, PREFIX);
+    let nonce = read(&mut stream, 32).await;
+    stream.write_all(&[CLIENT, &proof(b'C', &[&NONCE, &nonce, CLIENT])].concat()).await.unwrap();
+    assert_eq!(read(&mut stream, 1).await, [1]);
+    let theirs = read_endpoint(&mut stream).await;
+    assert_eq!(theirs, b"\x01\x03new");
+    assert_eq!(read(&mut stream, 32).await, proof(b'A', &[&NONCE, &nonce, CLIENT, &theirs]));
+
+    send(&mut stream, Kind::Request, 5, b"x").await;
+    let (header, body) = receive(&mut stream).await;
+    assert_eq!((header.kind, header.request_id, body), (Kind::Reply, 5, vec![18, 0]));
+
+    // Another client of the same host has its own version.
+    let peer = connector().peer(server.local_addr().to_string(), 1);
+    let answer = peer.call(Service::Cluster, Vec::new(), Bytes::new(), LONG).await.unwrap();
+    assert_eq!(answer.body[..], VERSION.to_le_bytes());
+    assert_eq!(peer.version(LONG).await, Ok(VERSION));
+}
+
+#[tokio::test]
+async fn an_old_host_gets_only_requests_that_it_knows() {
+    let (listener, address) = listen().await;
+    let peer = connector().peer(&address, 1);
+    let (version, mut stream) = tokio::join!(peer.version(LONG), old_host(&listener));
+    assert_eq!(version, Ok(18));
+
+    let severity = EventSeverity::Info;
+    let query = EventQuery {
+        after: 0,
+        before: None,
+        categories: vec![],
+        severity,
+        since_s: None,
+        newest_first: true,
+        limit: 1,
+    };
+    let error = call_cluster(&peer, &ClusterRequest::Events(query), LONG).await.unwrap_err();
+    assert_eq!(error, NetError::Unsupported { peer: address.clone(), theirs: 18, needs: 19 });
+    assert!(!error.is_transient() && !error.may_have_happened());
+    assert!(error.to_string().contains(&address) && error.to_string().contains("upgrade that host"), "{error}");
+    assert_eq!(call_tier(&peer, &TierRequest::LeftOut { task: Uuid::NIL }, LONG).await, Err(error));
+
+    // The first frame that arrives is that of the next request.
+    let host = async {
+        let (header, body) = receive(&mut stream).await;
+        assert_eq!(body, forebay_wire::encode(&ClusterRequest::CurrentMap));
+        send(&mut stream, Kind::Reply, header.request_id, &forebay_wire::encode(&ClusterReply::Map(None))).await;
+    };
+    let (reply, ()) = tokio::join!(call_cluster(&peer, &ClusterRequest::CurrentMap, LONG), host);
+    assert_eq!(reply, Ok(ClusterReply::Map(None)));
+}
+
+#[tokio::test]
+async fn an_old_host_is_not_asked_for_rdma() {
+    let ((listener, address), connector) = (listen().await, connector());
+    let (connection, _stream) = tokio::join!(connector.connect(&address), old_host(&listener));
+    let connection = connection.unwrap();
+    assert!(matches!(connection.request_offer(LONG).await, Err(NetError::Unsupported { .. })));
+    assert!(connection.is_open());
+}
+
+#[tokio::test]
+async fn a_peer_finds_the_new_version_after_its_host_is_upgraded() {
+    let (listener, address) = listen().await;
+    let peer = connector().peer(&address, 1);
+    let (version, stream) = tokio::join!(peer.version(LONG), old_host(&listener));
+    assert_eq!(version, Ok(18));
+    drop(stream);
+    // This returns once the peer has seen the connection close.
+    assert!(call_cluster(&peer, &ClusterRequest::Identify, LONG).await.is_err_and(|error| error.is_transient()));
+
+    let server = new_host().await;
+    let upgraded = tokio::spawn(relay(listener, server, false));
+    assert_eq!(peer.version(LONG).await, Ok(VERSION));
+    upgraded.abort();
+}
+
+/// Passes one connection on to `server`. With `downgrade`, the server sees version 18 and the connector its own.
+async fn relay(listener: TcpListener, server: Server, downgrade: bool) {
+    let (mut near, _) = listener.accept().await.unwrap();
+    let mut far = TcpStream::connect(server.local_addr()).await.unwrap();
+    if downgrade {
+        let hello = read(&mut near, 42).await;
+        far.write_all(&[&PREFIX[..], &hello[10..]].concat()).await.unwrap();
+        assert_eq!(read(&mut far, 10).await, PREFIX);
+        near.write_all(&hello[..10]).await.unwrap();
+    }
+    let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+}
+
+#[tokio::test]
+async fn a_version_that_changes_in_transit_fails_the_proof() {
+    let (listener, address) = listen().await;
+    let relay = tokio::spawn(relay(listener, new_host().await, true));
+    let error = connector().connect(&address).await.unwrap_err();
+    assert_eq!(error, NetError::Auth { peer: address, failure: AuthFailure::Refused });
+    relay.abort();
+}
+
+#[tokio::test]
+async fn hosts_outside_the_range_are_refused_with_both_versions() {
+    for theirs in [17, VERSION + 1] {
+        let ((listener, address), connector) = (listen().await, connector());
+        let host = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            read(&mut stream, 42).await;
+            stream.write_all(&[&PREFIX[..8], &theirs.to_le_bytes()].concat()).await.unwrap();
+        };
+        let (connected, ()) = tokio::join!(connector.connect(&address), host);
+        assert_eq!(connected.unwrap_err(), NetError::Version { peer: address, theirs, ours: VERSION });
+    }
+}
