@@ -69,8 +69,11 @@ impl ForebayFs {
         self.throughput.clone()
     }
 
-    /// Appends to the cluster's event log.
+    /// Appends to the cluster's event log. A cluster at level 1 has none, and the event is dropped.
     pub(crate) async fn record_event(&self, body: EventBody) -> Result<(), ClientError> {
+        if self.cluster.current_level().await? < forebay_wire::level::Level::TWO {
+            return Ok(());
+        }
         match self.cluster.ask(&ClusterRequest::RecordEvent { id: Cluster::new_task_id()?, body }).await? {
             ClusterReply::EventRecorded(_) => Ok(()),
             _ => Err(ClientError::UnexpectedReply { what: "RecordEvent" }),

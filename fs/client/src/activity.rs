@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use forebay_net::call_cluster;
+use forebay_net::{NetError, call_cluster};
 use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::map::HostState;
@@ -14,7 +14,7 @@ use crate::{ClientError, Cluster};
 
 /// Hosts that receive each report, so that the counts survive the restart of one.
 const COPIES: usize = 2;
-/// Hosts that a report is offered to at most.
+/// Hosts that a report is offered to at most, not counting those that are too old for it.
 const ATTEMPTS: usize = 4;
 /// Timeout for one host's reply.
 const HOST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,11 +30,12 @@ impl Cluster {
             (&first.node, host.id.0).hash(&mut hasher);
             (host.state == HostState::Down, hasher.finish())
         });
-        let (request, mut copies) = (ClusterRequest::ReportActivity(rows), 0);
-        for host in hosts.into_iter().take(ATTEMPTS) {
+        let (request, mut copies, mut attempts) = (ClusterRequest::ReportActivity(rows), 0, 0);
+        for host in hosts {
             let reply = call_cluster(&self.peer(&host.address), &request, HOST_TIMEOUT).await;
             copies += usize::from(matches!(reply, Ok(ClusterReply::Done { .. })));
-            if copies == COPIES {
+            attempts += usize::from(!matches!(reply, Err(NetError::Unsupported { .. })));
+            if copies == COPIES || attempts == ATTEMPTS {
                 break;
             }
         }
@@ -42,7 +43,7 @@ impl Cluster {
     }
 
     /// Asks every host of the known map. Returns the latest copy of each row, and the names of the hosts that did not
-    /// answer.
+    /// answer. A host that is too old to take reports has no rows, and is an error only if all hosts are.
     pub async fn activity(&self, query: ActivityQuery) -> Result<(ActivityRows, Vec<String>), ClientError> {
         let map = self.map().await?;
         let mut calls = JoinSet::new();
@@ -54,10 +55,21 @@ impl Cluster {
             });
         }
         let (mut latest, mut truncated, mut silent) = (BTreeMap::<u64, ActivityRow>::new(), false, Vec::new());
+        let mut too_old = 0;
         for (name, reply) in calls.join_all().await {
-            let Ok(ClusterReply::Activity(found)) = reply else {
-                silent.push(name);
-                continue;
+            let found = match reply {
+                Ok(ClusterReply::Activity(found)) => found,
+                Err(error @ NetError::Unsupported { .. }) => {
+                    too_old += 1;
+                    if too_old == map.hosts.len() {
+                        return Err(error.into());
+                    }
+                    continue;
+                }
+                _ => {
+                    silent.push(name);
+                    continue;
+                }
             };
             truncated |= found.truncated;
             for row in found.rows {

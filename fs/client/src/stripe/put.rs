@@ -10,7 +10,7 @@ use bytes::Bytes;
 use forebay_cache::{StripePieces, slices};
 use forebay_direct::{BufferPool, PoolBuffer};
 use forebay_erasure::{StripeLayout, crc};
-use forebay_net::call_chunk;
+use forebay_net::{NetError, Peer, call_chunk};
 use forebay_types::{DriveId, Errno, Geometry, StripeId};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, PutChunk, Receipt};
 use forebay_wire::map::ClusterMap;
@@ -206,9 +206,8 @@ impl Stripes {
         sizes: &[(StripeId, usize)],
         payload: Bytes,
     ) -> Vec<Result<Receipt, PutFailure>> {
-        let all_fail = |failure: PutFailure| vec![Err(failure); sizes.len()];
         let Some(peer) = map.drive(drive).and_then(|d| self.cluster.host(map, d.host)) else {
-            return all_fail(format!("{drive} is not in the map").into());
+            return vec![Err(format!("{drive} is not in the map").into()); sizes.len()];
         };
         let (mut chunks, mut at) = (Vec::with_capacity(sizes.len()), 0);
         for &(stripe, size) in sizes {
@@ -217,22 +216,59 @@ impl Stripes {
             at += size;
         }
         let request = match <[PutChunk; 1]>::try_from(chunks) {
-            Ok([put]) if self.uses_spare => ChunkRequest::PutSpare(put),
-            Ok([put]) => ChunkRequest::Put(put),
+            Ok([put]) => self.single(put),
             Err(chunks) => ChunkRequest::PutBatch { chunks, spare: self.uses_spare },
         };
-        let results = match call_chunk(&peer, &request, payload, self.cluster.call_timeout()).await {
-            Ok((ChunkReply::Put(receipt), _)) if sizes.len() == 1 => vec![Ok(receipt)],
-            Ok((ChunkReply::PutBatch(results), _)) if results.len() == sizes.len() => results,
-            Ok((ChunkReply::Error(error), _)) => return all_fail(error.into()),
-            Ok(_) => return all_fail(format!("unexpected reply to a chunk write from {drive}").into()),
-            Err(error) => return all_fail(error.to_string().into()),
+        let reply = call_chunk(&peer, &request, payload.clone(), self.cluster.call_timeout()).await;
+        let results = match (request, reply) {
+            (ChunkRequest::PutBatch { chunks, .. }, Err(NetError::Unsupported { .. })) => {
+                Box::pin(self.put_each(&peer, chunks, sizes, payload)).await
+            }
+            (_, reply) => results_of(drive, sizes.len(), reply),
         };
         if results.iter().any(Result::is_ok) {
             self.cluster.count_answer();
         }
-        results.into_iter().map(|result| result.map_err(PutFailure::from)).collect()
+        results
     }
+
+    fn single(&self, put: PutChunk) -> ChunkRequest {
+        if self.uses_spare { ChunkRequest::PutSpare(put) } else { ChunkRequest::Put(put) }
+    }
+
+    /// Sends the chunks of a batch in concurrent requests of their own, for a host that is too old for batches.
+    async fn put_each(
+        &self,
+        peer: &Peer,
+        chunks: Vec<PutChunk>,
+        sizes: &[(StripeId, usize)],
+        mut payload: Bytes,
+    ) -> Vec<Result<Receipt, PutFailure>> {
+        let (mut puts, timeout) = (Vec::with_capacity(chunks.len()), self.cluster.call_timeout());
+        for (put, &(_, size)) in chunks.into_iter().zip(sizes) {
+            let (drive, request, chunk) = (put.drive, self.single(put), payload.split_to(size));
+            puts.push(async move { results_of(drive, 1, call_chunk(peer, &request, chunk, timeout).await) });
+        }
+        futures::future::join_all(puts).await.into_iter().flatten().collect()
+    }
+}
+
+/// One result for each of the `count` chunks that a request had.
+fn results_of(
+    drive: DriveId,
+    count: usize,
+    reply: Result<(ChunkReply, Bytes), NetError>,
+) -> Vec<Result<Receipt, PutFailure>> {
+    let failure: PutFailure = match reply {
+        Ok((ChunkReply::Put(receipt), _)) if count == 1 => return vec![Ok(receipt)],
+        Ok((ChunkReply::PutBatch(results), _)) if results.len() == count => {
+            return results.into_iter().map(|result| result.map_err(PutFailure::from)).collect();
+        }
+        Ok((ChunkReply::Error(error), _)) => error.into(),
+        Ok(_) => format!("unexpected reply to a chunk write from {drive}").into(),
+        Err(error) => error.to_string().into(),
+    };
+    vec![Err(failure); count]
 }
 
 /// Concatenates the pieces into a pool buffer, unless there is only one.

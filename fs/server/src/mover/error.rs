@@ -1,6 +1,7 @@
 //! Converts filesystem client errors to task errors.
 
 use forebay_client::ClientError;
+use forebay_net::NetError;
 use forebay_types::Errno;
 use forebay_wire::tier::TierError;
 
@@ -15,6 +16,9 @@ pub(super) fn filesystem(path: &str, error: ClientError) -> TierError {
         | ClientError::DelegationLost { .. }
         | ClientError::NotDurable { .. }
         | ClientError::LogRefused { .. } => Errno::Again,
+        error @ ClientError::Net(NetError::Unsupported { .. }) => {
+            return TierError::Invalid { reason: error.to_string() };
+        }
         ClientError::TimedOut { .. }
         | ClientError::NoPlacement { .. }
         | ClientError::NoHost { .. }

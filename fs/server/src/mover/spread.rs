@@ -16,8 +16,10 @@ use std::time::{Duration, Instant};
 use forebay_client::Cluster;
 use forebay_tier::progress::ShareCounts;
 use forebay_tier::share::{HostLoads, SharePacker};
-use forebay_types::{TaskId, TierId};
-use forebay_wire::map::{ClusterMap, HostEntry, HostState};
+use forebay_types::{HostId, TaskId, TierId};
+use forebay_wire::compat::V19;
+use forebay_wire::level::Level;
+use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::tier::{Progress, ShareKind, ShareSpec, TaskState, TierError};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt};
@@ -36,6 +38,8 @@ const AHEAD: usize = 1024;
 const STUCK: Duration = Duration::from_secs(15);
 /// Moves of a stuck share. Each move repeats the share's work, so they must end if the store itself is at fault.
 const STUCK_MOVES: u32 = 2;
+/// How long the choice of a host waits for a connection that tells its protocol version.
+const VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings of a task whose files can be moved on any host.
 pub(super) trait Job: Serialize + DeserializeOwned + Send + Sync {
@@ -129,8 +133,18 @@ fn decode<T: DeserializeOwned>(text: &str) -> Result<T, TierError> {
     serde_json::from_str(text).map_err(|error| TierError::Invalid { reason: format!("unreadable share: {error}") })
 }
 
-fn up(map: &ClusterMap) -> impl Iterator<Item = &HostEntry> {
-    map.hosts.iter().filter(|host| host.state == HostState::Up)
+/// The hosts that are up, except those that are too old for shares. There can be such hosts only at level 1.
+async fn candidates(cluster: &Cluster, map: &ClusterMap) -> Vec<HostId> {
+    let mut checks = Vec::new();
+    for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
+        let (id, peer) = (host.id, (cluster.level() < Level::TWO).then(|| cluster.peer(&host.address)));
+        checks.push(async move {
+            let Some(peer) = peer else { return Some(id) };
+            let is_old = peer.version(VERSION_TIMEOUT).await.is_ok_and(|version| version < V19);
+            (!is_old).then_some(id)
+        });
+    }
+    futures::future::join_all(checks).await.into_iter().flatten().collect()
 }
 
 fn new_id() -> Result<TaskId, TierError> {
@@ -149,7 +163,8 @@ async fn dispatch<J: Job>(
         job.run(work, items).await.into_iter().for_each(collect);
         return Ok(());
     }
-    let hosts = up(&*work.retry(|| work.stores.map()).await?).count().max(1);
+    let map = work.retry(|| work.stores.map()).await?;
+    let hosts = candidates(work.stores.cluster(), &map).await.len().max(1);
     let [a, b, c, d, ..] = new_id()?.0;
     let loads = Mutex::new(HostLoads::new(u32::from_le_bytes([a, b, c, d])));
     let spread = &Spread { work, loads, started: Instant::now(), hosts };
@@ -179,7 +194,7 @@ struct Spread<'a> {
     work: &'a Work,
     loads: Mutex<HostLoads>,
     started: Instant,
-    /// Hosts that were up at the start.
+    /// Hosts that could take shares at the start.
     hosts: usize,
 }
 
@@ -203,7 +218,8 @@ impl Spread<'_> {
 
     async fn attempt(&self, spec: &ShareSpec, history: &Mutex<History>) -> Result<String, TierError> {
         let (map, id) = (self.work.stores.map().await?, new_id()?);
-        let chosen = lock(&self.loads).assign(self.now_ms(), up(&map).map(|host| host.id));
+        let hosts = candidates(self.work.stores.cluster(), &map).await;
+        let chosen = lock(&self.loads).assign(self.now_ms(), hosts.into_iter());
         let Some(host) = map.hosts.iter().find(|host| Some(host.id) == chosen) else {
             return Err(TierError::Unavailable { url: "the cluster".into(), reason: "no host is up".into() });
         };

@@ -32,7 +32,7 @@ impl RemoteShare {
     pub async fn start(&self, spec: &ShareSpec) -> Result<(Progress, String), TierError> {
         let request = self.request(ShareStep::Start(Box::new(spec.clone())));
         match call_tier(&self.peer, &request, CALL_TIMEOUT).await {
-            Err(error @ NetError::NotSent { .. }) => {
+            Err(error @ (NetError::NotSent { .. } | NetError::Unsupported { .. })) => {
                 self.may_run.store(false, Ordering::Relaxed);
                 Err(self.lost(error))
             }
