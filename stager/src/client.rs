@@ -165,7 +165,7 @@ impl StagerClient {
 
     /// `forebay job report`.
     pub fn report(&self, job: u32) -> Result<Printed, ClientError> {
-        self.call(StagerRequest::Report { job }).map(|reply| print(&reply, None))
+        self.call(StagerRequest::Report { job, io_only: true }).map(|reply| print(&reply, None))
     }
 }
 

@@ -234,7 +234,7 @@ impl Service {
                 };
             }
             StagerRequest::Dataset(request) => return handle.datasets(uid, gid, request).await,
-            StagerRequest::Report { job } => return self.report(caller, job).await,
+            StagerRequest::Report { job, io_only } => return self.report(caller, job, io_only).await,
             StagerRequest::Retry { job } => LoopRequest::Retry(job),
             StagerRequest::Cancel { job } => LoopRequest::Cancel(job),
             StagerRequest::Amend { job, amendment } => LoopRequest::Amend(job, amendment),
@@ -255,8 +255,8 @@ impl Service {
         }
     }
 
-    /// Returns a job's staging report with its I/O, or only the I/O if the job has no staging record.
-    async fn report(&self, caller: Caller, job: u32) -> StagerReply {
+    /// Returns a job's staging report with its I/O, or, if `io_only` allows it, the I/O of a job without a record.
+    async fn report(&self, caller: Caller, job: u32, io_only: bool) -> StagerReply {
         match to_reply(self.handle.ask(caller, LoopRequest::Report(job)).await, true) {
             StagerReply::Report(mut report) => {
                 let has_run = matches!(report.status.slurm_state.as_str(), "COMPLETED" | "COMPLETING");
@@ -265,7 +265,7 @@ impl Service {
                 report.text.extend(report.io.as_deref().map(job_io::text));
                 StagerReply::Report(report)
             }
-            StagerReply::Refused(refusal) if refusal.code == "E-JOB-UNKNOWN" => {
+            StagerReply::Refused(refusal) if io_only && refusal.code == "E-JOB-UNKNOWN" => {
                 let own = (caller.uid != 0).then_some(caller.uid);
                 self.job_io(job, own, 0).await.map_or(StagerReply::Refused(refusal), StagerReply::Io)
             }

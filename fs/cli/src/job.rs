@@ -108,7 +108,9 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
         }
         Command::Retry { job } => stager.call_for(job, |job| StagerRequest::Retry { job }).map(printed),
         Command::Cancel { job } => stager.call_for(job, |job| StagerRequest::Cancel { job }).map(printed),
-        Command::Report { job } => stager.call_for(job, |job| StagerRequest::Report { job }).map(printed),
+        Command::Report { job } => {
+            stager.call_for(job, |job| StagerRequest::Report { job, io_only: true }).map(printed)
+        }
         Command::Redirect { job, destination, out } => amend(job, Amendment::Redirect { output: out, destination }),
         Command::Discard { job } => amend(job, Amendment::Discard),
         Command::Keep { job, seconds } => amend(job, Amendment::Keep { seconds }),

@@ -80,6 +80,9 @@ pub enum StagerRequest {
     Report {
         /// Slurm's job id.
         job: u32,
+        /// Whether the caller accepts [`StagerReply::Io`]. Release 0.1.0 does not.
+        #[serde(default)]
+        io_only: bool,
     },
     /// Liveness and version.
     Ping,
