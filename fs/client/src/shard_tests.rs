@@ -9,6 +9,7 @@ use forebay_net::{ClusterKey, Handler, PeerInfo, Role, Server};
 use forebay_types::{Compression, Geometry, InodeId, OpId, SessionId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost};
 use forebay_wire::frame::Service;
+use forebay_wire::level::{Level, LevelStatus};
 use forebay_wire::map::FsEntry;
 
 use super::*;
@@ -49,6 +50,9 @@ async fn shards(host: &Arc<Host>) -> (Shards, Server) {
 pub(crate) fn cluster_answer(request: &Bytes) -> Vec<u8> {
     forebay_wire::encode(&match forebay_wire::decode::<ClusterRequest>(request) {
         Ok(ClusterRequest::GetMap { .. }) => ClusterReply::Map(None),
+        Ok(ClusterRequest::Level { .. }) => {
+            ClusterReply::Level(LevelStatus { level: Level::ONE, sessions: Vec::new() })
+        }
         _ => ClusterReply::Session { session: SESSION, timeout_ms: 600_000 },
     })
 }
