@@ -126,6 +126,7 @@ impl Reader<'_> {
     }
 
     /// Loads a directory or partition that is small enough to delegate and that no transaction or split is changing.
+    /// A frozen one is refused, because a client of release 0.1.0 cannot decode its record.
     fn delegable(&self, ino: InodeId) -> Result<Inode, Fault> {
         let dir = self.inode(ino)?;
         if !dir.is_dir() {
@@ -133,7 +134,7 @@ impl Reader<'_> {
         }
         let quiet = dir.attr.nlink > 0 && dir.dying.is_none() && !dir.is_being_split();
         let held = self.tx.keys.of_inode(b'N', self.fs, ino);
-        if !quiet || dir.attr.size > limits::NAMES_PER_DELEGATION as u64 || self.tx.any(&held)? {
+        if !quiet || dir.frozen || dir.attr.size > limits::NAMES_PER_DELEGATION as u64 || self.tx.any(&held)? {
             return Err(Errno::Again.into());
         }
         Ok(dir)

@@ -147,3 +147,13 @@ fn leaseless_reads_return_only_immutable_data() {
         assert_eq!(world.read(&OWNER, dir.shard(), &op), Err(Errno::Access));
     }
 }
+
+#[test]
+fn a_frozen_directory_is_not_delegated() {
+    let mut world = World::new(1, 1);
+    let frozen = dataset(&mut world);
+    for (dir, is_delegated) in [(InodeId::ROOT, true), (frozen, false)] {
+        let reply = world.read(&Cred::ROOT, dir.shard(), &ReadOp::Delegate { dir, known: None });
+        assert_eq!(matches!(reply, Ok(MetaReply::Delegated(_))), is_delegated, "{reply:?}");
+    }
+}
