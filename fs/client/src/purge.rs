@@ -10,15 +10,15 @@ use crate::ClientError;
 use crate::filesystem::Filesystem;
 
 impl Filesystem {
-    /// Deletes all metadata of the filesystem, which releases its stripes. Its deletion must have begun, and its
-    /// earlier sessions must have ended on the shards. Safe to repeat after an interruption.
+    /// Deletes all metadata of the filesystem, which releases its stripes. Its deletion must have begun. Safe to
+    /// repeat after an interruption.
     pub async fn purge(&self) -> Result<(), ClientError> {
         let map = self.cluster().current_map().await?;
         if !map.filesystems.iter().any(|fs| fs.id == self.id() && fs.is_being_deleted()) {
             let reason = format!("the deletion of filesystem '{}' has not begun", self.name());
             return Err(ClusterError::Invalid { reason }.into());
         }
-        // A transaction needs its rows in other shards, so all must end before any shard is emptied.
+        // A transaction needs its rows in other shards, so all shards are closed before any is emptied.
         try_join_all(map.shards.iter().map(|shard| self.purge_shard(shard.id, None))).await?;
         try_join_all(map.shards.iter().map(|shard| self.purge_shard(shard.id, Some(Bytes::new())))).await.map(drop)
     }

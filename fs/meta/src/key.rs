@@ -36,6 +36,7 @@
 //! | `Z` | session 8 | session |
 //! | `b` | stripe 16, borrower 2, number 8 | cross-shard reference (loan) to the stripe, stored by both shards |
 //! | `c` | any | state of the cluster group (shard 0), opaque to this crate |
+//! | `d` | fs 4 | empty: the filesystem is deleted, or is being deleted |
 //!
 //! An owner is a letter (`d`, `g`, `u`) and an 8-byte number. Values are the types of [`crate::record`], except in `A`,
 //! `B`, `R` and `c`.
@@ -130,6 +131,9 @@ impl Keys {
     }
     pub fn usage(self, fs: FsId) -> Key {
         self.table(b'F', &[&fs.0.to_be_bytes()])
+    }
+    pub fn deleted(self, fs: FsId) -> Key {
+        self.table(b'd', &[&fs.0.to_be_bytes()])
     }
     pub fn garbage(self, at: Timestamp, stripe: StripeId) -> Key {
         self.table(b'G', &[&order(at), &stripe.to_bytes()])

@@ -63,7 +63,7 @@ pub(crate) fn once(
         None => {}
     }
     let before = tx.savepoint();
-    let outcome = ops::mutate(tx, mutation, placements);
+    let outcome = ops::purge::admit(tx, mutation).and_then(|()| ops::mutate(tx, mutation, placements));
     let settled = outcome.and_then(|outcome| quota::settle(tx, quota::enforced(&mutation.op)).map(|()| outcome));
     match settled {
         Ok(Outcome::Done(reply)) => {

@@ -202,7 +202,7 @@ pub(crate) fn needs_split(tx: &Tx<'_>, dir: &Inode) -> bool {
 pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Result<MetaReply, Fault> {
     let mut inode = dir::need_inode(tx, fs, dir)?;
     let fits = inode.is_dir() && inode.attr.nlink > 0 && inode.dying.is_none();
-    if !fits || inode.next_cookie >= FIRST_PART_COOKIE - COOKIES_KEPT {
+    if !fits || inode.next_cookie >= FIRST_PART_COOKIE - COOKIES_KEPT || crate::ops::purge::has_begun(tx, fs)? {
         return Ok(MetaReply::Done);
     }
     let known = match &inode.names {

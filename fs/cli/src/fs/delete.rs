@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_program::console;
-use forebay_types::{FsId, SessionId};
-use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
+use forebay_types::FsId;
+use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 use forebay_wire::tier::TaskSpec;
@@ -20,8 +20,6 @@ use crate::output::Output;
 /// How long a client that has just been unmounted may take to close its session.
 const CLOSING: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The shards learn of ended sessions from heartbeats, within this time.
-const HEARTBEATS: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -52,13 +50,8 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     if !arguments.yes {
         confirm(name)?;
     }
-    let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
-        anyhow::bail!("unexpected reply from the cluster to Status");
-    };
-    let sessions: Vec<SessionId> =
-        status.sessions.iter().filter(|(_, _, fs, _)| fs == name).map(|(session, ..)| *session).collect();
     begin(&cluster, id).await?;
-    let deleted_objects = finish(&cluster, entry, &sessions, &arguments)
+    let deleted_objects = finish(&cluster, entry, &arguments)
         .await
         .with_context(|| format!("filesystem '{name}' is partly deleted; run 'forebay fs delete {name}' again"))?;
     output.print(&json!({ "id": id.0, "name": name, "deleted_objects": deleted_objects }), || {
@@ -91,19 +84,11 @@ async fn begin(cluster: &Cluster, fs: FsId) -> Result<(), ClientError> {
     }
 }
 
-/// Frees the data of a filesystem whose deletion has begun, and removes it. `ended` are the sessions that it had.
-/// Returns the number of objects deleted.
-async fn finish(cluster: &Cluster, entry: &FsEntry, ended: &[SessionId], arguments: &Arguments) -> anyhow::Result<u64> {
+/// Frees the data of a filesystem whose deletion has begun, and removes it. Returns the number of objects deleted.
+async fn finish(cluster: &Cluster, entry: &FsEntry, arguments: &Arguments) -> anyhow::Result<u64> {
     let name = [entry.given_name(), FsEntry::DELETING_SUFFIX].concat();
     let fs = Filesystem::mount(cluster, &name, FsEntry::DELETING_CLIENT).await?;
-    let purged = async {
-        for session in ended {
-            fs.fence(*session).await?;
-        }
-        tokio::time::sleep(HEARTBEATS).await;
-        fs.purge().await
-    };
-    let purged = purged.await;
+    let purged = fs.purge().await;
     fs.abandon().await;
     purged?;
     let mut deleted_objects = 0;

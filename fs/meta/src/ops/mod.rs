@@ -14,7 +14,7 @@ mod link;
 pub(crate) mod logged;
 mod make_root;
 mod mkdir;
-mod purge;
+pub(crate) mod purge;
 mod quota;
 pub(crate) mod reap;
 pub(crate) mod rename;

@@ -2,11 +2,13 @@
 //!
 //! It goes table by table and follows no names, so it also removes orphans, immutable files and damaged trees. Stripes
 //! and cross-shard references are released with the extents, as when a file is deleted.
+//!
+//! The first entry closes the filesystem on the shard for good, so no late request of an ended session can add a row.
 
 use bytes::Bytes;
 use forebay_env::Key;
 use forebay_types::{Errno, FsId};
-use forebay_wire::meta::{MetaError, MetaReply, Mutation};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
 
 use crate::error::Fault;
 use crate::record::{ExtentRecord, TxnRecord, decode};
@@ -27,6 +29,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, from: Option<&[u8]>) -> Resul
     if has_transactions(tx, m.fs)? {
         return Err(MetaError::Busy.into());
     }
+    tx.put_raw(tx.keys.deleted(m.fs), Vec::new());
     let Some(from) = from else { return Ok(MetaReply::Done) };
     let (prefix, _) = tx.keys.everything();
     let mut left = PAGE;
@@ -48,6 +51,17 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, from: Option<&[u8]>) -> Resul
         }
     }
     Ok(MetaReply::Done)
+}
+
+/// Whether the purge of `fs` has begun on this shard.
+pub(crate) fn has_begun(tx: &Tx<'_>, fs: FsId) -> Result<bool, Fault> {
+    Ok(tx.get_raw(&tx.keys.deleted(fs))?.is_some())
+}
+
+/// Refuses a change to a filesystem whose purge has begun.
+pub(crate) fn admit(tx: &Tx<'_>, m: &Mutation) -> Result<(), Fault> {
+    let only_removes = matches!(m.op, MutateOp::Purge { .. } | MutateOp::EndSession { .. });
+    if only_removes || !has_begun(tx, m.fs)? { Ok(()) } else { Err(Errno::Stale.into()) }
 }
 
 fn has_transactions(tx: &Tx<'_>, fs: FsId) -> Result<bool, Fault> {

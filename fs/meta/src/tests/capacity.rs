@@ -110,3 +110,16 @@ fn a_purge_leaves_no_row_and_no_live_stripe() {
         }
     }
 }
+
+#[test]
+fn a_shard_refuses_changes_once_its_purge_has_begun() {
+    let mut world = World::new(1, 4);
+    let ino = world.create(&ROOT, InodeId::ROOT, "f", 0o644);
+    assert_eq!(write(&mut world, ino, 0, 10), None);
+    world.ok(&ROOT, ShardId(0), MutateOp::Purge { from: None });
+    assert_eq!(write(&mut world, ino, 10, 10), Some(Errno::Stale));
+    world.ok(&ROOT, ShardId(0), MutateOp::Purge { from: Some(Bytes::new()) });
+    assert_eq!(world.errno(&ROOT, ShardId(0), MutateOp::MakeRoot), Some(Errno::Stale));
+    assert!(world.rows(ShardId(0)).all(b'I').is_empty());
+    world.check();
+}

@@ -261,9 +261,10 @@ pub enum MutateOp {
     ShareHotCopy(SharedBytes),
     /// Delete a bounded number of the rows of a filesystem that is being deleted (superuser only). Returns
     /// [`MetaReply::Bytes`] with the next `from`, or [`MetaReply::Done`] if no row is left. The reply is `Busy` while
-    /// the shard drives a transaction of the filesystem.
+    /// the shard drives a transaction of the filesystem. After any other reply, the shard refuses every change to the
+    /// filesystem.
     Purge {
-        /// Where to continue; empty at the start. `None` deletes nothing, and only waits for the transactions.
+        /// Where to continue; empty at the start. `None` deletes nothing yet.
         from: Option<Bytes>,
     },
     /// [`MutateOp::Fallocate`] that also reserves space for the holes in the range.
