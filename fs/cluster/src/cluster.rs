@@ -23,7 +23,7 @@ use crate::hosts::Ids;
 use crate::placement;
 use crate::rebuild::Rebuilds;
 use crate::records::Table;
-use crate::sessions::{SESSION_TIMEOUT_MS, Sessions};
+use crate::sessions::Sessions;
 use crate::slow::Detector;
 use crate::tiers::Tiers;
 use crate::upgrade::Upgrade;
@@ -235,10 +235,10 @@ impl Cluster {
             ClusterRequest::OpenSession { client, fs } => {
                 self.admit_session(&client, &fs, is_host)?;
                 let session = self.sessions.open(now_ms, client, fs, stores);
-                Ok(ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS })
+                Ok(self.grant_session(session, is_host, stores))
             }
             ClusterRequest::RenewSession { session } => match self.sessions.renew(now_ms, session) {
-                true => Ok(ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS }),
+                true => Ok(self.grant_session(session, is_host, stores)),
                 false => Err(ClusterError::SessionEnded { session }),
             },
             ClusterRequest::CloseSession { session } => {

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use forebay_env::{Batch, Kv, KvError};
-use forebay_types::FsId;
+use forebay_types::{FsId, SessionId};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 
 use crate::cluster::Cluster;
@@ -25,12 +26,6 @@ pub(crate) fn load_last_deleted(kv: &dyn Kv) -> Result<u32, KvError> {
     Ok(kv.get(DELETED_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes))
 }
 
-/// Whether a session does background work of the hosts or of monitoring, which a deletion may interrupt.
-fn is_background(client: &str) -> bool {
-    [COLLECTOR, "quotas", "forebay-status"].contains(&client)
-        || ["mover@", "packer@", "policy@", "metrics@"].iter().any(|prefix| client.starts_with(prefix))
-}
-
 impl Cluster {
     /// Fails if `name` is either name of a filesystem that is being deleted.
     pub(crate) fn need_not_deleting(&self, name: &str) -> Result<(), ClusterError> {
@@ -44,6 +39,15 @@ impl Cluster {
     pub(crate) fn admit_session(&self, client: &str, name: &str, is_host: bool) -> Result<(), ClusterError> {
         let deletes = client == FsEntry::DELETING_CLIENT || (is_host && client == COLLECTOR);
         if deletes && self.map.filesystem(name).is_some() { Ok(()) } else { self.filesystem(name).map(drop) }
+    }
+
+    /// Returns the reply to a caller that has opened or renewed a session. The sessions of hosts do background work,
+    /// which a deletion may interrupt. One that was opened at level 1 is marked by its first renewal at level 2.
+    pub(crate) fn grant_session(&mut self, session: SessionId, is_host: bool, stores: &mut Batch) -> ClusterReply {
+        if is_host && self.level() >= Level::TWO {
+            self.sessions.mark_of_host(session, stores);
+        }
+        ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS }
     }
 
     pub(crate) fn delete_fs(
@@ -84,7 +88,7 @@ impl Cluster {
     }
 
     fn need_unused(&self, name: &str) -> Result<(), ClusterError> {
-        let clients: BTreeSet<&str> = self.sessions.clients_of(name).filter(|client| !is_background(client)).collect();
+        let clients: BTreeSet<&str> = self.sessions.clients_of(name).collect();
         if clients.is_empty() {
             return Ok(());
         }

@@ -100,3 +100,18 @@ fn a_deleted_filesystem_frees_its_name_and_tiers_but_not_its_id() {
     assert_eq!(world.create("a"), Ok(FsId(old.0 + 1)));
     assert!(world.delete(old, false).is_err());
 }
+
+#[test]
+fn a_client_prevents_a_deletion_whatever_its_name() {
+    let mut world = World::new();
+    let fs = world.create("a").unwrap();
+    world.open("node7", "a", true).unwrap();
+    for name in [COLLECTOR, "quotas", "mover@s", "forebay-status", FsEntry::DELETING_CLIENT] {
+        let session = world.open(name, "a", false).unwrap();
+        let refusal = world.delete(fs, false).unwrap_err();
+        assert!(refusal.contains(&format!("in use by {name};")), "{refusal}");
+        world.ask(ClusterRequest::CloseSession { session }, false).unwrap();
+    }
+    world.delete(fs, false).unwrap();
+    assert!(world.kv.scan(b"c/host-session/", b"c/host-session0", 1).unwrap().is_empty());
+}

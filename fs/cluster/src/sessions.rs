@@ -16,6 +16,8 @@ pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 
 /// Key of the next session id.
 const NEXT_KEY: &[u8] = b"c/next-session";
+/// Prefix of an empty record for each session of a storage host, by id. Written from level 2 on.
+const OF_HOST_PREFIX: &[u8] = b"c/host-session/";
 /// Live sessions, by id.
 pub(crate) const SESSIONS: Table<Stored> = Table::new("session", b"c/session/");
 
@@ -32,6 +34,12 @@ struct Live {
     renewed_ms: u64,
     /// The protocol version of its client, once that has reached this leader.
     protocol: Option<u16>,
+    /// Whether it is known to belong to a storage host.
+    is_of_host: bool,
+}
+
+fn of_host_key(id: SessionId) -> Vec<u8> {
+    [OF_HOST_PREFIX, &id.0.to_be_bytes()[..]].concat()
 }
 
 /// The table of live sessions.
@@ -44,9 +52,11 @@ pub(crate) struct Sessions {
 impl Sessions {
     /// Loads the stored sessions, treating each as renewed at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Self, KvError> {
-        let stored = SESSIONS.load(kv, parse_number)?.into_iter();
-        let live =
-            stored.map(|(id, stored)| (SessionId(id), Live { stored, renewed_ms: now_ms, protocol: None })).collect();
+        let mut live = BTreeMap::new();
+        for (id, stored) in SESSIONS.load(kv, parse_number)? {
+            let is_of_host = kv.get(&of_host_key(SessionId(id)))?.is_some();
+            live.insert(SessionId(id), Live { stored, renewed_ms: now_ms, protocol: None, is_of_host });
+        }
         Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
     }
 
@@ -56,7 +66,7 @@ impl Sessions {
         let stored = Stored { client, fs };
         stores.put(NEXT_KEY, self.next.to_be_bytes());
         SESSIONS.put(stores, &id.0.to_be_bytes(), &stored);
-        self.live.insert(id, Live { stored, renewed_ms: now_ms, protocol: None });
+        self.live.insert(id, Live { stored, renewed_ms: now_ms, protocol: None, is_of_host: false });
         id
     }
 
@@ -72,14 +82,25 @@ impl Sessions {
     }
 
     pub fn close(&mut self, id: SessionId, stores: &mut Batch) {
-        if self.live.remove(&id).is_some() {
-            SESSIONS.delete(stores, &id.0.to_be_bytes());
+        let Some(closed) = self.live.remove(&id) else { return };
+        SESSIONS.delete(stores, &id.0.to_be_bytes());
+        if closed.is_of_host {
+            stores.delete(of_host_key(id));
         }
     }
 
-    /// The client names of a filesystem's sessions.
+    /// Records that a session belongs to a storage host.
+    pub fn mark_of_host(&mut self, id: SessionId, stores: &mut Batch) {
+        if let Some(session) = self.live.get_mut(&id).filter(|session| !session.is_of_host) {
+            session.is_of_host = true;
+            stores.put(of_host_key(id), Vec::<u8>::new());
+        }
+    }
+
+    /// The client names of a filesystem's sessions, except those of storage hosts.
     pub fn clients_of<'a>(&'a self, fs: &'a str) -> impl Iterator<Item = &'a str> {
-        self.live.values().filter(move |live| live.stored.fs == fs).map(|live| live.stored.client.as_str())
+        let of_clients = self.live.values().filter(move |live| live.stored.fs == fs && !live.is_of_host);
+        of_clients.map(|live| live.stored.client.as_str())
     }
 
     pub fn close_all_of(&mut self, fs: &str, stores: &mut Batch) {
