@@ -32,6 +32,10 @@ impl OwnSession {
         let entry =
             entry.ok_or_else(|| TierError::Invalid { reason: format!("there is no filesystem {}", work.fs) })?;
         let mounted = Filesystem::mount(cluster, &entry.name, CLIENT).await.map_err(explain)?;
+        if mounted.id() != work.fs {
+            mounted.abandon().await;
+            return Err(TierError::Invalid { reason: format!("filesystem {} has been deleted", work.fs) });
+        }
         Ok(session.insert(mounted).clone())
     }
 
