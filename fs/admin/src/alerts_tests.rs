@@ -37,9 +37,9 @@ fn only(code: &str, verdict: Health, change: impl FnOnce(&mut Status)) -> String
 }
 
 #[test]
-fn a_healthy_cluster_has_no_alert_even_during_a_burst_of_writes() {
+fn a_healthy_cluster_has_no_alert() {
     assert_eq!(evaluate(&healthy()), []);
-    assert_eq!(evaluate(&Status { capacity: Some(space(92, Some(5))), ..healthy() }), []);
+    assert_eq!(evaluate(&Status { capacity: Some(space(92, None)), ..healthy() }), []);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn each_fault_raises_its_own_alert() {
     only("tier-unreachable", Critical, |s| s.tiers[0].error = Some("refused".into()));
     only("stager-away", Critical, |s| s.stager.as_mut().unwrap().error = Some("refused".into()));
     only("outputs-parked", Warning, |s| s.stager.as_mut().unwrap().parked_jobs = 2);
-    let cause = only("capacity-nearly-full", Warning, |s| s.capacity = Some(space(95, Some(3))));
+    let cause = only("capacity-nearly-full", Warning, |s| s.capacity = Some(space(95, Some(600))));
     assert!(cause.ends_with("it is full in 30 min"), "{cause}");
     let cause = only("clock-skew", Warning, |s| s.hosts[1].clock_offset_ms = Some(55_000));
     assert_eq!(cause, "the clock of s2 is 5.0 s behind the other hosts");

@@ -198,7 +198,7 @@ impl Capacity {
 /// The recent change of the used space.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, JsonSchema)]
 pub struct Trend {
-    /// The period over which it was measured.
+    /// The period over which it was measured: from 10 minutes to an hour.
     pub window_s: u64,
     /// The growth; negative if space was freed.
     pub bytes_per_sec: f64,

@@ -8,8 +8,6 @@ use crate::status::{Capacity, Drive, DriveCondition, Filesystem, Host, Redundanc
 
 /// A steady growth that fills the hot tier within this time is reported before it is nearly full.
 const FILLING_WITHIN_S: u64 = 3600;
-/// A growth counts as steady if it was measured over this long.
-const STEADY_S: u64 = 600;
 
 pub(super) fn check(status: &Status, found: &mut Findings) {
     if let Some(error) = &status.error {
@@ -162,8 +160,7 @@ fn capacity(space: &Capacity, drives: &[Drive], found: &mut Findings) {
     let up = drives.iter().filter(|drive| !matches!(drive.state, DriveCondition::Down | DriveCondition::Failed));
     let most_drives_full = drives.iter().filter(|drive| drive.full).count() * 2 > up.count();
     let forecast = space.trend.and_then(|trend| Some((trend.window_s, trend.full_in_s?)));
-    let is_filling =
-        forecast.is_some_and(|(window_s, full_in_s)| window_s >= STEADY_S && full_in_s <= FILLING_WITHIN_S);
+    let is_filling = forecast.is_some_and(|(_, full_in_s)| full_in_s <= FILLING_WITHIN_S);
     let (severity, code) = if percent >= FULL_PERCENT || most_drives_full {
         (Critical, "capacity-full")
     } else if percent >= NEARLY_FULL_PERCENT {

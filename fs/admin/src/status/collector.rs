@@ -15,19 +15,12 @@ use crate::alerts;
 const DETAILS_EVERY: Duration = Duration::from_secs(30);
 /// The longest period over which the trend is measured.
 const TREND_WINDOW: Duration = Duration::from_secs(3600);
-/// The shortest one. Hosts report their drives' usage every second.
-const TREND_LEAST: Duration = Duration::from_secs(3);
+/// The shortest one. Jobs write in bursts, so less says nothing about when the space is full.
+const TREND_LEAST: Duration = Duration::from_secs(600);
 
-/// Takes one snapshot. If the hot tier is nearly full, it measures the trend, which takes 3 s.
+/// Takes one snapshot, which has no trend.
 pub async fn collect(cluster: &Cluster, stager: Option<&StagerClient>) -> Status {
-    let mut collector = Collector::new(cluster.clone(), stager.cloned());
-    let first = collector.collect().await;
-    if !first.capacity.is_some_and(|space| space.used_percent() >= alerts::NEARLY_FULL_PERCENT && space.free_bytes > 0)
-    {
-        return first;
-    }
-    tokio::time::sleep(TREND_LEAST).await;
-    collector.collect().await
+    Collector::new(cluster.clone(), stager.cloned()).collect().await
 }
 
 /// Takes a snapshot without the filesystems' usage, the tiers' reachability and the stager.
