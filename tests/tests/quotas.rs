@@ -148,6 +148,10 @@ fn space_is_reserved_and_a_filesystem_is_sized_and_deleted() {
     ask(&["fs", "update", fs, "--capacity", "8MiB"]);
     assert_eq!(at.run(0, "df --output=size,avail -BM . | tail -1 | xargs").unwrap().trim(), "8M 2M");
     assert_eq!(ask(&["fs", "show", fs])["free_bytes"], 2 << 20);
+    at.wait_status("the status has the capacity", |status| {
+        status["filesystems"][0]["capacity_bytes"] == 8 << 20 && status["filesystems"][0]["hot_bytes"] == 6 << 20
+    })
+    .unwrap();
     assert!(try_it(&at, 0, &dd("late", 3)).contains("No space left on device"));
     at.run(0, "rm late").unwrap();
 

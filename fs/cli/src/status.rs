@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use forebay_admin::status::{Health, Status};
 use forebay_admin::upgrade::{self, HostVersion};
-use forebay_types::{HostId, ShardId};
+use forebay_client::Cluster;
+use forebay_types::{FsId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup, ShardEntry};
@@ -15,8 +16,11 @@ use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 use crate::redundancy;
 
-/// How long to wait for the versions. A host that has just died still counts as up.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the versions and capacities. A host that has just died still counts as up.
+const DETAIL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The capacity and hot bytes of each filesystem that has answered; `None` if it has no capacity.
+type Capacities = BTreeMap<FsId, Option<(u64, u64)>>;
 
 pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
@@ -29,9 +33,10 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
     value["warnings"] = json!(warnings);
     let health = Status::of_cluster(&status).health;
     value["health"] = json!(health);
-    let (level, hosts) = tokio::join!(
-        tokio::time::timeout(VERSION_TIMEOUT, cluster.current_level()),
-        upgrade::host_versions(&cluster, &status.map, VERSION_TIMEOUT)
+    let (level, hosts, capacities) = tokio::join!(
+        tokio::time::timeout(DETAIL_TIMEOUT, cluster.current_level()),
+        upgrade::host_versions(&cluster, &status.map, DETAIL_TIMEOUT),
+        capacities(&cluster, &status.map)
     );
     let level = level.ok().and_then(Result::ok);
     value["level"] = json!(level.map(|level| level.0));
@@ -40,8 +45,25 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         value["hosts"][at]["protocol"] = json!(host.protocol);
         value["hosts"][at]["level"] = json!(host.level);
     }
-    output.print(&value, || as_text(&status, health, &warnings, versions(level, &hosts), verbose));
+    for (at, fs) in status.map.filesystems.iter().enumerate() {
+        let (capacity_bytes, hot_bytes) = capacities.get(&fs.id).copied().flatten().unzip();
+        value["filesystems"][at]["capacity_bytes"] = json!(capacity_bytes);
+        value["filesystems"][at]["hot_bytes"] = json!(hot_bytes);
+    }
+    output.print(&value, || as_text(&status, health, &warnings, versions(level, &hosts), &capacities, verbose));
     Ok(())
+}
+
+async fn capacities(cluster: &Cluster, map: &ClusterMap) -> Capacities {
+    let mut calls = tokio::task::JoinSet::new();
+    for fs in map.filesystems.iter().map(|fs| fs.id) {
+        let cluster = cluster.clone();
+        calls.spawn(async move {
+            let found = tokio::time::timeout(DETAIL_TIMEOUT, cluster.filesystem_capacity(fs)).await;
+            found.ok().and_then(Result::ok).map(|found| (fs, found))
+        });
+    }
+    calls.join_all().await.into_iter().flatten().collect()
 }
 
 /// Returns the line that shows what the hosts run, and the cluster's level.
@@ -213,7 +235,14 @@ fn spare_hosts(map: &ClusterMap) -> usize {
     map.shards.iter().map(spare).min().unwrap_or(0)
 }
 
-fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], versions: String, verbose: bool) -> String {
+fn as_text(
+    status: &ClusterStatus,
+    health: Health,
+    warnings: &[String],
+    versions: String,
+    capacities: &Capacities,
+    verbose: bool,
+) -> String {
     let map = &status.map;
     let down: Vec<&str> =
         map.hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
@@ -281,7 +310,12 @@ fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], versions
             .map(|tier| format!("{} ({})", tier.name, tier.url))
             .collect();
         let tiers = if tiers.is_empty() { "no cold tier".into() } else { format!("cold tiers: {}", tiers.join(", ")) };
-        lines.push(format!("fs      {}  {tiers}", fs.name));
+        let capacity = match capacities.get(&fs.id) {
+            Some(&Some((capacity, hot))) => format!("; {} of its capacity of {} used", bytes(hot), bytes(capacity)),
+            Some(None) => String::new(),
+            None => "; capacity unknown: no reply in time".into(),
+        };
+        lines.push(format!("fs      {}  {tiers}{capacity}", fs.name));
     }
     lines.extend(warnings.iter().map(|warning| format!("OPEN    {warning}")));
     lines.push(versions);

@@ -23,6 +23,7 @@
 mod accesses;
 mod activity;
 mod attributes;
+mod capacity;
 mod cluster;
 #[cfg(test)]
 mod compat_tests;
