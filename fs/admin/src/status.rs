@@ -183,7 +183,7 @@ pub struct Capacity {
     pub used_bytes: u64,
     /// The free part.
     pub free_bytes: u64,
-    /// How fast the used part changes; absent after a single snapshot.
+    /// How fast the used part changes; absent until snapshots have been taken for 10 minutes.
     pub trend: Option<Trend>,
 }
 

@@ -5,6 +5,7 @@ use forebay_types::{Compression, Epoch, Geometry, SessionId, TierId, Uuid};
 use forebay_wire::cluster::{AttachTier, Formation, FormingHost, NO_ANSWER_US, TierCredentials};
 
 use super::*;
+use crate::sessions::SESSION_TIMEOUT_MS;
 
 fn formation(hosts: usize) -> Formation {
     Formation {
