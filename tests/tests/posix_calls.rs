@@ -272,7 +272,7 @@ fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
 
 /// Changes files through one mount while they are open on another, which calls neither `stat` nor `read` afterwards.
 const GROWN_ELSEWHERE: &str = r#"
-import ctypes, mmap, os, signal, sys
+import ctypes, fcntl, mmap, os, signal, struct, sys, termios
 PAGE, libc = mmap.PAGESIZE, ctypes.CDLL(None)
 libc.mmap.restype = ctypes.c_void_p
 libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long]
@@ -289,20 +289,32 @@ def send(fd, offset):
     os.sendfile(into, fd, offset, 4096); os.close(into)
     return os.read(out, 4096)
 
-writer, reader = open_both("mapped", 100)
-base = libc.mmap(None, 8 * PAGE, mmap.PROT_READ, mmap.MAP_SHARED, reader, 0)
+def mapped(fd): return libc.mmap(None, 8 * PAGE, mmap.PROT_READ, mmap.MAP_SHARED, fd, 0)
+def kernel_size(fd): return struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))[0]
+
+writer, reader = open_both("mapped", PAGE)
+base = mapped(reader)
 assert byte_at(base) == ord("a")
-for page in 1, 2, 3:
-    os.pwrite(writer, b"b", page * PAGE)
-    assert byte_at(base + page * PAGE) == ord("b"), page
-    assert byte_at(base + (page + 1) * PAGE) == -signal.SIGBUS, page
+os.write(writer, b"b")
+assert byte_at(base + PAGE) == ord("b") and byte_at(base + 2 * PAGE) == -signal.SIGBUS
+
+writer, reader = open_both("cut", 2 * PAGE)
+base = mapped(reader)
+assert byte_at(base + PAGE) == ord("a")
 os.ftruncate(writer, PAGE)
 assert byte_at(base + PAGE) == -signal.SIGBUS
 
-writer, reader = open_both("sent", 100)
+writer, reader = open_both("sent", PAGE)
+assert send(reader, 0) == b"a" * 4096
+os.write(writer, b"more")
+assert send(reader, PAGE) == b"more" and send(reader, PAGE + 4) == b""
+
+# A reader may still hold a page with zeros past the end, so the kernel must keep its size until it asks.
+writer, reader = open_both("padded", 100)
 assert send(reader, 0) == b"a" * 100
 os.write(writer, b"more")
-assert send(reader, 100) == b"more" and send(reader, 104) == b""
+assert kernel_size(reader) == 100
+assert os.fstat(reader).st_size == 104 and send(reader, 100) == b"more"
 
 # Every other way to learn the size gives the true one.
 def append(name):
@@ -316,10 +328,10 @@ sizes = {
     "append": lambda fd: append("append"),
 }
 for name, size in sizes.items():
-    writer, reader = open_both(name, 100)
-    assert send(reader, 0) == b"a" * 100
+    writer, reader = open_both(name, PAGE)
+    assert send(reader, 0) == b"a" * 4096
     os.write(writer, b"more")
-    assert size(reader) == 104, name
+    assert size(reader) == PAGE + 4, name
 "#;
 
 #[test]

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use forebay_fuse::Context;
 use forebay_fuse::abi::ReadRequest;
-use forebay_types::{ByteRange, InodeId};
+use forebay_types::{ByteRange, Errno, InodeId};
 
 use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
@@ -29,6 +29,10 @@ impl Ops {
             Some(pieces) => pieces,
             None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
         };
+        // The size has been restored by now. Should it be raised all the same, an error is better than zeros.
+        if end_of(range, &pieces) < range.end() && !self.kernel.growth.pad(ino) {
+            return Err(Errno::Io.into());
+        }
         at.hold(pages);
         Ok(pieces)
     }
@@ -79,7 +83,7 @@ impl Ops {
         pages.must_not_keep();
         let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
         if end_of(range, &pieces) < range.end() {
-            self.kernel.growth.use_size(ino).await;
+            self.kernel.need_true_size(ino).await?;
             self.kernel.shorten(&self.fs.getattr(ino).await?).await;
         }
         Ok(pieces)

@@ -40,3 +40,19 @@ fn raised_size_is_remembered_until_the_kernel_drops_the_inode() {
     growth.forgotten(FILE);
     assert!(lock(&growth.files).is_empty());
 }
+
+#[test]
+fn a_file_with_padding_is_not_raised_until_the_kernel_drops_the_inode() {
+    let growth = Growth::default();
+    growth.opened(FILE, false);
+    let _announced = growth.announce(FILE).unwrap();
+    assert!(growth.pad(FILE) && !growth.begin_raise(FILE));
+    growth.closed(FILE, false);
+    growth.opened(FILE, false);
+    assert!(growth.announce(FILE).is_none(), "the page outlives the handle");
+    growth.closed(FILE, false);
+    growth.forgotten(FILE);
+    growth.opened(FILE, false);
+    assert!(growth.begin_raise(FILE));
+    assert!(!growth.pad(FILE), "padding would be read as data");
+}

@@ -39,7 +39,7 @@ use tokio::time::sleep_until;
 use crate::fuse::{Outcome, convert};
 use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
 use dir_parents::DirParents;
-use growth::{Growth, Opening, RAISED_SIZE};
+use growth::Growth;
 use locked::Locked;
 use pages::{INVALIDATION_TIMEOUT, Pages};
 use sizes::Sizes;
@@ -145,7 +145,8 @@ impl Kernel {
     fn attr_ttl(&self, at: &Context, attr: &Attr) -> Duration {
         let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
         let life = self.fs.attr_ttl(attr);
-        if self.pages.is_invalidating(attr) {
+        // The kernel makes attributes valid just before it stores their size, so `stat` could find a raised one.
+        if self.pages.is_invalidating(attr) || self.growth.raised(attr.ino).is_some() {
             return Duration::ZERO;
         }
         at.hold(guard);
@@ -296,12 +297,13 @@ impl Kernel {
                 );
             }
             if reads {
-                self.growth.use_size(ino).await;
+                self.need_true_size(ino).await?;
                 self.shorten(&attr).await;
             }
+            Outcome::Ok(())
         });
         if reads {
-            settled.await;
+            settled.await?;
         } else {
             let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, settled).await;
         }
@@ -310,6 +312,8 @@ impl Kernel {
 
     /// Runs a request that changes a file's size.
     pub async fn resizing(&self, ino: InodeId, work: impl Future<Output = Outcome<Attr>>) -> Outcome<Attr> {
+        // The kernel zeroes the rest of the last page, and replaces a raised size with the one in the reply.
+        self.growth.pad(ino);
         self.sizes.cutting(ino, INVALIDATION_TIMEOUT);
         let attr = work.await?;
         let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, self.sizes.cut(&attr)).await;
@@ -361,38 +365,10 @@ impl Kernel {
                 }
             }
             Ok(Err(Errno::EBUSY)) => return false,
-            Err(_) if raised.is_some() => return false,
+            _ if raised.is_some() => return false,
             failed => tracing::debug!(ino = %attr.ino, ?failed, "the kernel may have a stale, larger file size"),
         }
         true
-    }
-
-    /// Call before opening a file for writing, and keep the guard until the handle is recorded. Restores a raised size.
-    pub async fn begin_write_open(&self, ino: InodeId) -> Outcome<Opening<'_>> {
-        let opening = self.growth.opening(ino);
-        self.growth.until_raised(ino).await;
-        if self.growth.raised(ino).is_some() {
-            Box::pin(async { Outcome::Ok(self.shorten(&self.fs.getattr(ino).await?).await) }).await?;
-        }
-        Ok(opening)
-    }
-
-    /// [Raises](growth) the kernel's size of a file that has no pages. Once started, the notification continues even if
-    /// the future is dropped, and keeps `guards`.
-    async fn raise_size(&self, ino: InodeId, guards: impl Send + 'static) {
-        let Some((notifier, probe)) = self.notifier.get().zip(self.probe.get()) else { return };
-        // Only the probe can restore the size for certain.
-        if !probe.is_usable().await || !self.growth.begin_raise(ino) {
-            return;
-        }
-        let (notifier, growth) = (notifier.clone(), self.growth.clone());
-        let raise = self.runtime.spawn(async move {
-            log_notify_error(notifier.grow(convert::node(ino), RAISED_SIZE).await);
-            growth.end_raise(ino);
-            drop(guards);
-        });
-        // The task is cancelled only when the runtime, and so the mount, shuts down.
-        let _ = raise.await;
     }
 
     async fn probe(&self, attr: &Attr) -> Result<(), Errno> {
@@ -474,15 +450,14 @@ impl InvalidationListener for Kernel {
         let pending_invalidation = self.pages.pending_invalidation(ino);
         let attr = self.fs.seen(ino);
         self.sizes.shared(ino, attr.map_or(0, |attr| attr.size));
-        let raising = if attr.is_some_and(|attr| attr.sealed) { None } else { self.growth.announce(ino) };
+        let raising = attr.and_then(|attr| self.announce_raise(&attr));
         Box::pin(async move {
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
             drop(self.replies_in_flight.write().await);
             self.expire_all_dentries(ino).await;
             let Some(raising) = raising else { return self.pages.forget(ino, pending_invalidation).await };
             self.pages.forget(ino, pending_invalidation.clone()).await;
-            // Any other reference belongs to a blocked invalidation. The last page may then still be there, and a raise
-            // would expose its padding.
+            // Any other reference belongs to a blocked invalidation. Old pages may then still be there.
             if Arc::strong_count(&pending_invalidation) == 1 {
                 self.raise_size(ino, (raising, pending_invalidation)).await;
             }
