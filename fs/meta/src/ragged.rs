@@ -47,9 +47,10 @@ pub type FragmentedPage = (Vec<FragmentedFile>, Option<(FsId, InodeId)>);
 
 /// Whether this inode is a fragmented file.
 pub(crate) fn is_fragmented(inode: &Inode) -> bool {
+    let stored_bytes = inode.attr.allocated_bytes.saturating_sub(inode.reservation.unused_bytes);
     has_extents(inode.attr.kind)
         && inode.extents >= MIN_EXTENTS
-        && inode.attr.allocated_bytes.saturating_sub(inode.attr.cold_bytes) / inode.extents < SMALL_BYTES
+        && stored_bytes.saturating_sub(inode.attr.cold_bytes) / inode.extents < SMALL_BYTES
 }
 
 /// Updates the list and the inode's flag before the inode is written.

@@ -85,6 +85,17 @@ fn only_hot_bytes_count_for_fragmentation() {
 }
 
 #[test]
+fn reserved_holes_do_not_hide_fragmentation() {
+    let mut world = World::new(1, 1);
+    let ino = file(&mut world, MANY, 10);
+    let (range, free_bytes) = (ByteRange::new(0, 1 << 30), u64::MAX);
+    let reserve = MutateOp::Reserve { ino, range, zero: false, keep_size: false, drop_privileges: false, free_bytes };
+    world.ok(&ROOT, S0, reserve);
+    assert_eq!(listed(&world).len(), 1);
+    world.check();
+}
+
+#[test]
 fn sparse_file_is_relisted_when_extents_double() {
     let mut world = World::new(1, 1);
     let ino = file(&mut world, MANY, 20);
