@@ -5,6 +5,7 @@
 //! * [`WriteBuffer`] holds written data until it is durable. A byte is in exactly one place until it is taken out. A
 //!   later write wins over an earlier one, including one restored after a failed write-back.
 //! * [`pack`] divides dirty data into stripes, and [`build_stripe`] assembles a stripe.
+//! * [`WritePatterns`] predicts which bytes of a shared file to lease.
 //! * [`repack`] plans the defragmentation of small extents.
 //!
 //! Metadata:
@@ -15,6 +16,7 @@
 //! * [`DelegationCache`] holds the delegated directories and the log of local operations in them.
 //! * [`PartitionMap`] maps names to the partitions of split directories, and [`LookupHints`] keeps lookup hints.
 //! * [`OpenPrefetcher`], [`ListPrefetcher`] and [`StatPrefetcher`] choose the opens, listings and attributes to prefetch.
+//! * [`NamePrefetcher`] decides when lookups in a directory are worth a listing.
 //!
 //! Reads:
 //!
@@ -41,11 +43,13 @@ pub use leases::lookup_hints::LookupHints;
 pub use leases::opens::{CloseOutcome, Opens};
 pub use leases::parts::{PartitionMap, merge_attrs};
 pub use prefetch::list::{ListPrefetcher, ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
+pub use prefetch::names::NamePrefetcher;
 pub use prefetch::open::{OpenPrefetchRequest, OpenPrefetcher};
 pub use prefetch::stat::{MissAction, StatPrefetcher};
 pub use prefetch::strides::StrideDetector;
 pub use writeback::buffer::WriteBuffer;
 pub use writeback::build_stripe::{BuiltStripe, StripePieces, build_stripe, build_stripe_pieces};
 pub use writeback::pack::{Packed, Run, pack};
+pub use writeback::patterns::WritePatterns;
 pub use writeback::repack;
 pub use writeback::stragglers::Stragglers;

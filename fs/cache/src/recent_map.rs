@@ -36,6 +36,10 @@ impl<K: Copy + Eq + Hash, T> RecentMap<K, T> {
         self.items.get(&key)
     }
 
+    pub fn get_mut(&mut self, key: K) -> Option<&mut T> {
+        self.items.get_mut(&key)
+    }
+
     pub fn forget(&mut self, key: K) -> Option<T> {
         self.items.remove(&key)
     }

@@ -12,6 +12,7 @@ use forebay_wire::node::ReadCacheStatus;
 use crate::file::Files;
 use crate::leases::Leases;
 use crate::list_prefetch::ListPrefetchState;
+use crate::name_prefetch::NamePrefetchState;
 use crate::open_prefetch::Ahead;
 use crate::pool::StripePool;
 use crate::read_around::ReadAroundCache;
@@ -33,6 +34,7 @@ pub struct Filesystem {
     pub(crate) files: Arc<Files>,
     pub(crate) ahead: Arc<Ahead>,
     pub(crate) listings: Arc<ListPrefetchState>,
+    pub(crate) names: Arc<NamePrefetchState>,
     pub(crate) stats: Arc<StatPrefetchState>,
     pub(crate) read_around: Arc<ReadAroundCache>,
     pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
@@ -86,6 +88,7 @@ impl Filesystem {
             files,
             ahead: Arc::default(),
             listings: Arc::default(),
+            names: Arc::default(),
             stats: Arc::default(),
             read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
             read_cache: Arc::default(),

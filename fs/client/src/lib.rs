@@ -42,6 +42,7 @@ mod list_prefetch;
 mod locks;
 mod log;
 mod mover;
+mod name_prefetch;
 mod namespace;
 mod open_prefetch;
 mod opens;
@@ -78,7 +79,7 @@ pub use quota::Quotas;
 pub use repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use shape::Allocation;
 pub use task::TaskRun;
-pub use write::Written;
+pub use write::{Writer, Written};
 
 /// Former name of [`InvalidationListener`].
 #[deprecated(note = "use `InvalidationListener`")]

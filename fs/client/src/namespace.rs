@@ -52,7 +52,7 @@ impl Filesystem {
     async fn lookup_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
         let name = Bytes::copy_from_slice(name);
         if self.may_skip_search_check(cred) {
-            match self.shards.leases.name(parent, &name) {
+            match self.cached_or_prefetched_name(cred, parent, &name).await {
                 Some(Some((ino, kind))) => {
                     self.note_found(parent, &name, (ino, kind));
                     match self.getattr(ino).await {
@@ -91,6 +91,9 @@ impl Filesystem {
         self.shards.leases.lookup_hints().note(parent, name, target.flatten().map(|(ino, _)| ino));
         if let Some(Some(found)) = target {
             self.note_found(parent, name, found);
+            if let Some(version) = dir {
+                self.names.lock().found(parent, version, found);
+            }
         }
         match reply {
             MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),
@@ -423,7 +426,10 @@ impl Filesystem {
         let is_known = opens.lock().open(ino, write);
         if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {
             self.opened(ino);
-            self.ahead.lock().used(ino);
+            let sequel = self.ahead.lock().used(ino);
+            if let Some(sequel) = sequel {
+                self.open_next(sequel);
+            }
             return Ok(());
         }
         let op = ReadOp::Open { ino, read, write, turn: self.shards.leases.next_attempt() };

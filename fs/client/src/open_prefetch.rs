@@ -60,6 +60,9 @@ impl Filesystem {
                     let names = files.iter().map(|file| (&file.name, Some((file.attr.ino, FileKind::Regular))));
                     leases.learn_names(dir, grant.attr.version, names, EntrySource::Ahead);
                 }
+                if let Some(last) = files.last() {
+                    self.ahead.lock().plan_sequel(&next, turn, files.len(), &last.name);
+                }
                 Some(files)
             }
             // Nothing was opened, because the directory or the starting entry is gone.

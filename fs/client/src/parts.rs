@@ -226,7 +226,12 @@ impl Filesystem {
     }
 
     /// Reads entries from one shard. If the reply has a grant, caches them and returns the directory's version.
-    async fn read_entries(&self, cred: &Cred, place: InodeId, op: ReadOp) -> Result<(Page, Option<u64>), ClientError> {
+    pub(crate) async fn read_entries(
+        &self,
+        cred: &Cred,
+        place: InodeId,
+        op: ReadOp,
+    ) -> Result<(Page, Option<u64>), ClientError> {
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(place.shard(), cred, op).await?;
         let version = grants.iter().find(|grant| grant.attr.ino == place).map(|grant| grant.attr.version);
         match reply {

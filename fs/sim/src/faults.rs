@@ -127,6 +127,8 @@ pub(crate) struct Faults {
     pub most_leases: usize,
     /// Number of inodes that a client caches before it offers the oldest leases.
     pub max_cached: usize,
+    /// Whether lookups prefetch names, and open prefetches have sequels.
+    pub prefetching: bool,
     /// Whether the last client is a host's own session, which takes no leases and dies whenever a host does.
     pub lodges: bool,
 }
@@ -143,7 +145,7 @@ pub(crate) enum FeatureLevel {
     Splits,
     /// File writes, and shards with few leases.
     Writes,
-    /// Clients with small lease caches.
+    /// Clients with small lease caches, and clients that prefetch names.
     Offers,
 }
 
@@ -238,6 +240,7 @@ impl Faults {
             writing: 0,
             most_leases: DEFAULT_MAX_LEASES,
             max_cached: usize::MAX,
+            prefetching: false,
             lodges: false,
         }
     }
@@ -319,12 +322,13 @@ impl Faults {
         self
     }
 
-    /// Adds small lease caches, from a separate generator.
+    /// Adds small lease caches and name prefetch, from a separate generator.
     fn with_offers(mut self, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x2545_f491_4f6c_dd1d);
         if rng.chance(300) {
             self.max_cached = rng.between(1, 12) as usize;
         }
+        self.prefetching = rng.chance(500);
         self
     }
 }

@@ -38,4 +38,6 @@ mod world;
 pub use bytes::{Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole};
 pub use check::{Rule, Violation};
 pub use faults::InjectedBug;
-pub use world::{Outcome, run, run_killed, run_names, run_unoffered, run_unsplit, run_unwritten, run_wrong_clocks};
+pub use world::{
+    Outcome, run, run_killed, run_lookups, run_names, run_unoffered, run_unsplit, run_unwritten, run_wrong_clocks,
+};

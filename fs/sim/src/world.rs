@@ -494,6 +494,7 @@ impl World {
             operations: self.history.records.len(),
             answered: self.history.records.iter().filter(|record| record.end.is_some()).count(),
             cached: self.history.records.iter().filter(|record| record.cached).count(),
+            prefetched_names: self.clients.iter().map(|client| client.prefetched_names).sum(),
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
@@ -514,6 +515,8 @@ pub struct Outcome {
     pub answered: usize,
     /// Operations answered from a client's cache.
     pub cached: usize,
+    /// Lookups answered by a prefetched entry.
+    pub prefetched_names: usize,
     /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.
@@ -544,6 +547,16 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> Outcome {
 #[must_use]
 pub fn run_killed(seed: u64) -> Outcome {
     World::with_profile(seed, None, Faults::only_kills).run()
+}
+
+/// [`run`] with programs that mostly look names up, on clients that prefetch them.
+#[must_use]
+pub fn run_lookups(seed: u64) -> Outcome {
+    let profile = |drawn: Faults| {
+        let all = drawn.with(FeatureLevel::Offers, seed);
+        Faults { prefetching: true, looking: true, names: all.names.max(8), think_ns: 100 * MS, locking: 0, ..all }
+    };
+    World::with_profile(seed, None, profile).run()
 }
 
 /// [`run`] without lease offers, so that older regression seeds replay unchanged.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_names, run_sound, run_unbuffered, run_uncopied, run_unoffered,
-    run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
+    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_sound, run_unbuffered, run_uncopied,
+    run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
@@ -95,6 +95,18 @@ fn wall_clocks_may_be_an_hour_wrong() {
         let _replay = Replay(seed, "wall_clocks_may_be_an_hour_wrong");
         clean(seed, run_wrong_clocks(seed));
     }
+}
+
+#[test]
+fn prefetched_names_are_coherent() {
+    let mut used = 0;
+    for seed in 1..=6 {
+        let _replay = Replay(seed, "prefetched_names_are_coherent");
+        let outcome = run_lookups(seed);
+        used += outcome.prefetched_names;
+        clean(seed, outcome);
+    }
+    assert!(used > 0, "no lookup used a prefetched entry");
 }
 
 fn clean(seed: u64, outcome: Outcome) -> u64 {

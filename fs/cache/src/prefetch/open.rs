@@ -4,13 +4,15 @@
 //! than reading a small file. So when a second file in a directory needs an RPC to be opened for reading, the files
 //! added to the directory after it are opened too, many per RPC. That pays off only if they are read, so prefetches are
 //! paid from a *credit* that hits earn, as do misses at a much lower rate. An application that reads one file of many
-//! thus causes almost no extra opens.
+//! thus causes almost no extra opens. Once the hits on a large batch have paid for another, the files after it are
+//! requested as its *sequel*, so that a reader of a whole directory does not miss at the end of each batch.
 //!
 //! Call [`OpenPrefetcher::found`] for each file lookup, and [`OpenPrefetcher::opened`] for each read-only open that needed an
-//! RPC. If that returns a [`OpenPrefetchRequest`], send it once and call [`OpenPrefetcher::ended`], which may return another. Call
-//! [`OpenPrefetcher::used`] for each open that needed no RPC, and [`OpenPrefetcher::unheard`] periodically.
+//! RPC. If that returns a [`OpenPrefetchRequest`], send it once. Call [`OpenPrefetcher::plan_sequel`] with the reply, and
+//! in any case [`OpenPrefetcher::ended`], which may return another request. So may [`OpenPrefetcher::used`], which is for
+//! each open that needed no RPC. Call [`OpenPrefetcher::unheard`] periodically.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::Bytes;
 use forebay_types::{Cred, InodeId, ShardId, limits};
@@ -34,6 +36,12 @@ const MISS_CREDIT: u32 = 1;
 const MAX_QUEUED: usize = 64;
 /// Maximum number of prefetched files tracked as not used yet.
 const MAX_UNUSED: usize = 1 << 14;
+/// Files that a batch needs to get a sequel. A smaller one has probably reached the end of its directory.
+const SEQUEL_FILES: usize = limits::FILES_PER_OPENING / 2;
+/// Hits on a batch that start its sequel. They earn the credit that it costs.
+const SEQUEL_HITS: u32 = limits::FILES_PER_OPENING as u32 / HIT_CREDIT;
+/// Maximum number of planned sequels.
+const MAX_SEQUELS: usize = 256;
 
 /// A prefetch request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,6 +71,14 @@ struct RequestState {
     wanted: VecDeque<(InodeId, Bytes, Cred)>,
 }
 
+/// The prefetch that continues a batch.
+#[derive(Debug)]
+struct Sequel {
+    /// The directory, the name of the batch's last file, and the credentials that it was opened with.
+    wanted: (InodeId, Bytes, Cred),
+    hits: u32,
+}
+
 /// Recent lookups and opens, the prefetch state of each shard, and the credit.
 #[derive(Debug)]
 pub struct OpenPrefetcher {
@@ -70,18 +86,37 @@ pub struct OpenPrefetcher {
     found: RecentMap<InodeId, (InodeId, Bytes)>,
     touched: RecentMap<InodeId, ()>,
     shards: BTreeMap<ShardId, RequestState>,
-    unused: HashSet<InodeId>,
+    /// Prefetched files that were not used yet, each with the sequence number of its request.
+    unused: HashMap<InodeId, u64>,
+    /// Planned sequels, by the sequence number of the request that they continue.
+    sequels: RecentMap<u64, Sequel>,
+    sequel_files: usize,
+    sequel_hits: u32,
     credit: u32,
 }
 
 impl Default for OpenPrefetcher {
     fn default() -> Self {
-        let (found, touched) = (RecentMap::new(MAX_FOUND), RecentMap::new(MAX_TOUCHED));
-        Self { found, touched, shards: BTreeMap::new(), unused: HashSet::new(), credit: CREDIT }
+        Self::new(SEQUEL_FILES, SEQUEL_HITS)
     }
 }
 
 impl OpenPrefetcher {
+    /// Creates a policy that continues a batch of at least `sequel_files` files after `sequel_hits` hits.
+    #[must_use]
+    pub fn new(sequel_files: usize, sequel_hits: u32) -> Self {
+        Self {
+            found: RecentMap::new(MAX_FOUND),
+            touched: RecentMap::new(MAX_TOUCHED),
+            shards: BTreeMap::new(),
+            unused: HashMap::new(),
+            sequels: RecentMap::new(MAX_SEQUELS),
+            sequel_files,
+            sequel_hits,
+            credit: CREDIT,
+        }
+    }
+
     /// Records that a lookup found a file.
     pub fn found(&mut self, dir: InodeId, name: &Bytes, file: InodeId) {
         self.found.note(file, (dir, name.clone()));
@@ -112,6 +147,13 @@ impl OpenPrefetcher {
         Some(OpenPrefetchRequest { cred, dir, after, limit, heard: shard.heard })
     }
 
+    /// Plans the sequel of the request with sequence number `turn`, which opened `files` files up to the name `last`.
+    pub fn plan_sequel(&mut self, request: &OpenPrefetchRequest, turn: u64, files: usize, last: &Bytes) {
+        if files >= self.sequel_files {
+            self.sequels.note(turn, Sequel { wanted: (request.dir, last.clone(), request.cred.clone()), hits: 0 });
+        }
+    }
+
     /// Ends the request with sequence number `turn`, and returns the next one. `files` lists the files opened, or is
     /// `None` if no reply arrived.
     pub fn ended(
@@ -130,15 +172,26 @@ impl OpenPrefetcher {
         if self.unused.len() > MAX_UNUSED {
             self.unused.clear();
         }
-        self.unused.extend(files);
+        self.unused.extend(files.iter().map(|file| (*file, turn)));
         self.next(next.dir.shard())
     }
 
-    /// Records a read-only open that needed no RPC.
-    pub fn used(&mut self, file: InodeId) {
-        if self.unused.remove(&file) {
-            self.earn(HIT_CREDIT);
+    /// Records a read-only open that needed no RPC, and returns the prefetch to send, if any.
+    pub fn used(&mut self, file: InodeId) -> Option<OpenPrefetchRequest> {
+        let turn = self.unused.remove(&file)?;
+        self.earn(HIT_CREDIT);
+        let sequel = self.sequels.get_mut(turn)?;
+        sequel.hits += 1;
+        if sequel.hits < self.sequel_hits {
+            return None;
         }
+        let wanted = self.sequels.forget(turn)?.wanted;
+        let shard = wanted.0.shard();
+        let queue = &mut self.shards.entry(shard).or_default().wanted;
+        if queue.len() < MAX_QUEUED {
+            queue.push_back(wanted);
+        }
+        self.next(shard)
     }
 
     fn earn(&mut self, files: u32) {

@@ -54,6 +54,41 @@ fn unused_prefetches_exhaust_the_credit() {
 }
 
 #[test]
+fn reader_of_a_whole_directory_misses_only_twice() {
+    const FILES: u64 = 10_000;
+    let mut ahead = OpenPrefetcher::default();
+    let (mut opened_to, mut misses, mut requests) = (0, 0, 0);
+    for n in 1..=FILES {
+        let next = if n <= opened_to { ahead.used(file(n)) } else { read(&mut ahead, n) };
+        misses += u64::from(n > opened_to);
+        let Some(next) = next else { continue };
+        let after = opened_to.max(n);
+        assert_eq!(next.after, name(after));
+        (opened_to, requests) = (FILES.min(after + u64::from(next.limit)), requests + 1);
+        let files: Vec<InodeId> = (after + 1..=opened_to).map(file).collect();
+        ahead.plan_sequel(&next, n, files.len(), &name(opened_to));
+        assert_eq!(ahead.ended(&next, n, Some(&files)), None);
+    }
+    assert_eq!((misses, requests), (2, (FILES - 2).div_ceil(limits::FILES_PER_OPENING as u64)));
+}
+
+#[test]
+fn sequel_needs_a_large_batch_and_enough_hits() {
+    for (count, hits) in [(SEQUEL_FILES - 1, SEQUEL_FILES - 1), (SEQUEL_FILES, SEQUEL_HITS as usize - 1)] {
+        let mut ahead = OpenPrefetcher::default();
+        read(&mut ahead, 1);
+        let next = read(&mut ahead, 2).unwrap();
+        let files: Vec<InodeId> = (3..).take(count).map(file).collect();
+        ahead.plan_sequel(&next, 7, count, &name(2 + count as u64));
+        ahead.ended(&next, 7, Some(&files));
+        // A repeated open is no further hit.
+        for file in files[..hits].iter().chain(&files[..hits]) {
+            assert_eq!(ahead.used(*file), None);
+        }
+    }
+}
+
+#[test]
 fn lost_reply_triggers_a_cleanup_request() {
     let mut ahead = OpenPrefetcher::default();
     read(&mut ahead, 1);

@@ -1,12 +1,14 @@
-//! Prefetch of opens, directory listings and attributes.
+//! Prefetch of names, opens, directory listings and attributes.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_client::Filesystem;
+use forebay_client::{ClientError, Filesystem, InvalidationListener};
 use forebay_testbed::directories::{directory, make, names_by};
 use forebay_testbed::files::pattern;
-use forebay_testbed::{Plan, Testbed};
-use forebay_types::{Cred, InodeId};
+use forebay_testbed::{Plan, Testbed, until};
+use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr};
 use tokio::time::Instant;
 
@@ -119,4 +121,102 @@ async fn prefetched_attributes_are_current() {
     one.set(&ROOT, listed[299].ino, set).await.unwrap();
     assert_eq!(other.getattr(listed[299].ino).await.unwrap().mode & 0o777, 0o444);
     assert!(other.getattr(listed[200].ino).await.is_err());
+}
+
+/// Creates empty files named by their numbers.
+async fn numbered(fs: &Filesystem, dir: InodeId, count: usize) -> Vec<InodeId> {
+    let mut made = Vec::new();
+    for n in 0..count {
+        made.push(fs.create(&ROOT, dir, n.to_string().as_bytes(), NewNode::File, 0o644, true).await.unwrap().attr.ino);
+    }
+    fs.sync_all().await.unwrap();
+    made
+}
+
+/// Looks up the files that [`numbered`] created, and returns the number of RPCs.
+async fn stat_all(fs: &Filesystem, cred: &Cred, dir: InodeId, made: &[InodeId]) -> u64 {
+    let before = fs.cluster().answers();
+    for (n, ino) in made.iter().enumerate() {
+        assert_eq!(fs.lookup(cred, dir, n.to_string().as_bytes()).await.unwrap().ino, *ino, "{n}");
+    }
+    fs.cluster().answers() - before
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookups_without_a_listing_share_rpcs_and_see_later_changes() {
+    let world = Testbed::start(Plan::THREE).await;
+    let writer = world.mount_delegating("writer").await;
+    let dir = directory(&writer, b"d").await;
+    let made = numbered(&writer, dir, 1000).await;
+    // For the first reader, the writer still holds every file exclusively.
+    let readers = [world.mount("first").await, world.mount("second").await];
+    for reader in &readers {
+        let asked = stat_all(reader, &ROOT, dir, &made[..900]).await;
+        assert!(asked <= 90, "{asked} RPCs for 900 files");
+    }
+    assert!(readers[1].has_lease(made[990]), "the files changed below are prefetched");
+    writer.set(&ROOT, made[990], SetAttr { mode: Some(0o600), ..SetAttr::default() }).await.unwrap();
+    for reader in &readers {
+        assert_eq!(reader.lookup(&ROOT, dir, b"990").await.unwrap().mode, 0o600);
+    }
+    writer.rename(&ROOT, (dir, b"991"), (dir, b"992"), RenameHow::Replace).await.unwrap();
+    for reader in &readers {
+        assert_eq!(reader.lookup(&ROOT, dir, b"992").await.unwrap().ino, made[991]);
+        assert!(matches!(reader.lookup(&ROOT, dir, b"991").await, Err(ClientError::Posix(Errno::NoEntry))));
+    }
+}
+
+/// Stands in for a kernel that checks search permissions and caches nothing.
+struct CheckingKernel;
+
+impl InvalidationListener for CheckingKernel {
+    fn forget(&self, _: InodeId) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async {})
+    }
+
+    fn forget_names(&self, _: InodeId) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async {})
+    }
+
+    fn checks_permissions(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn name_prefetch_needs_the_callers_permissions() {
+    let world = Testbed::start(Plan::THREE).await;
+    let (writer, user) = (world.mount_delegating("writer").await, Cred { uid: 1000, gid: 1000, groups: Vec::new() });
+    let mount = world.mount("mount").await;
+    mount.set_invalidation_listener(Arc::new(CheckingKernel));
+    for (name, mode, is_readable) in [("readable", 0o755, true), ("searchable", 0o711, false)] {
+        let dir = writer.mkdir(&ROOT, writer.root(), name.as_bytes(), mode).await.unwrap().ino;
+        let made = numbered(&writer, dir, 60).await;
+        let asked = stat_all(&mount, &user, dir, &made).await;
+        assert_eq!(asked < 60, is_readable, "{asked} RPCs in {name}");
+    }
+    // Without a kernel above the client, entries prefetched for one user do not answer another.
+    let dir = writer.mkdir(&ROOT, writer.root(), b"private", 0o700).await.unwrap().ino;
+    let (made, plain) = (numbered(&writer, dir, 60).await, world.mount("plain").await);
+    assert!(stat_all(&plain, &ROOT, dir, &made[..50]).await < 50);
+    assert!(matches!(plain.lookup(&user, dir, b"55").await, Err(ClientError::Posix(Errno::Access))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_prefetch_stays_ahead_of_its_reader() {
+    let world = Testbed::start(Plan::THREE).await;
+    let (writer, reader) = (world.mount_delegating("writer").await, world.mount("reader").await);
+    let dir = directory(&writer, b"d").await;
+    let mut made = Vec::new();
+    for n in 0..FILES {
+        made.push(make(&writer, dir, &n.to_string(), pattern(100 + n, n as u32)).await);
+    }
+    writer.unmount().await.unwrap();
+    // A batch has 128 files. The reader never reaches the end of one before the next has arrived.
+    for (read, prefetched) in [(0..2, 100), (2..100, 200), (100..200, 330)] {
+        for n in read {
+            look(&reader, dir, n).await;
+        }
+        until("the next batch is prefetched", SOON, async || reader.has_lease(made[prefetched])).await;
+    }
 }

@@ -193,6 +193,7 @@ fn run_in(world: Rc<World>) -> Outcome {
         operations: oracle.operations,
         answered: oracle.answered,
         cached: 0,
+        prefetched_names: 0,
         events: world.tasks.count.get(),
         virtual_ms: world.tasks.now() / MS,
         longest_ms: 0,

@@ -1,8 +1,8 @@
 //! A model of the client: a session, its programs, and the real lease cache.
 //!
 //! The surrounding code models `client`'s `shard.rs` ([`asks`]), `log.rs` ([`tasks`] and [`log`]), `leases.rs`
-//! ([`leases`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_prefetch.rs`
-//! ([`listings`]).
+//! ([`leases`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]), `list_prefetch.rs`
+//! ([`listings`]) and `name_prefetch.rs` ([`names`]).
 
 mod answers;
 mod asks;
@@ -10,6 +10,7 @@ mod leases;
 mod listings;
 mod locks;
 mod log;
+mod names;
 mod opens;
 mod programs;
 mod split;
@@ -19,7 +20,8 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_cache::{
-    DelegationCache, HeldLocks, LeaseCache, ListPrefetcher, LockNumbers, OpenPrefetcher, Opens, PartitionMap, Ticket,
+    DelegationCache, HeldLocks, LeaseCache, ListPrefetcher, LockNumbers, NamePrefetcher, OpenPrefetcher, Opens,
+    PartitionMap, Ticket,
 };
 use forebay_types::{HostId, InodeId, LeaseMode, OpId, SessionId, ShardId};
 use forebay_wire::lease::LeaseReply;
@@ -102,6 +104,9 @@ pub(crate) struct Client {
     opens: Opens,
     ahead: OpenPrefetcher,
     listings: ListPrefetcher,
+    names: NamePrefetcher,
+    /// Lookups that a prefetched entry has answered.
+    pub prefetched_names: usize,
     /// When the shard confirmed each open inode, after which it must not vanish.
     open_since: BTreeMap<InodeId, u64>,
     /// When each shard's leader last confirmed the session.
@@ -159,6 +164,8 @@ impl Client {
             opens: Opens::default(),
             ahead: OpenPrefetcher::default(),
             listings: ListPrefetcher::default(),
+            names: NamePrefetcher::default(),
+            prefetched_names: 0,
             open_since: BTreeMap::new(),
             known_at: BTreeMap::new(),
             programs: (0..programs).map(|_| Program::default()).collect(),
@@ -197,7 +204,9 @@ impl Client {
         self.registered.clear();
         self.polls.clear();
         self.gives.clear();
-        (self.opens, self.ahead) = (Opens::default(), OpenPrefetcher::default());
+        // Simulated directories are small, so prefetches start at the first opportunity.
+        (self.opens, self.ahead) = (Opens::default(), OpenPrefetcher::new(1, 1));
+        self.names = NamePrefetcher::new(0, step.faults.listed_at_once);
         self.listings = ListPrefetcher::default();
         self.open_since.clear();
         self.known_at.clear();

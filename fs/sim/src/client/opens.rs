@@ -19,11 +19,13 @@ const NEXT_WAIT_NS: u64 = 2_000_000_000;
 
 impl Client {
     /// Opens an inode. Returns its attributes if no shard call is needed.
-    pub(super) fn open(&mut self, ino: InodeId, write: bool, step: &Step<'_>) -> Option<Attr> {
+    pub(super) fn open(&mut self, ino: InodeId, write: bool, step: &mut Step<'_>) -> Option<Attr> {
         let is_known = self.opens.open(ino, write);
         let attr = self.named_here(ino, step).filter(|_| is_known)?;
         self.shard_knows_open(ino, step);
-        self.ahead.used(ino);
+        if let Some(sequel) = self.ahead.used(ino) {
+            self.begin_job([TaskStep::OpenNext(sequel)], step);
+        }
         Some(attr)
     }
 
@@ -122,6 +124,9 @@ impl Client {
                         Some((attr.ino, FileKind::Regular)),
                         EntrySource::Ahead,
                     );
+                }
+                if let Some(last) = files.last().filter(|_| step.faults.prefetching) {
+                    self.ahead.plan_sequel(next, turn, files.len(), &last.name);
                 }
                 Some(files.iter().map(|file| file.attr.ino).collect())
             }

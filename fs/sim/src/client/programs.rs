@@ -127,6 +127,7 @@ impl Client {
         if let Some((found, mirror)) = self.answer_here(&op, step) {
             let placed = self.placed(&op);
             self.note_found(&placed, &found);
+            self.note_name_used(&placed, &found);
             step.history.records[record].cached = true;
             step.history.records[record].mirror = mirror;
             // A fenced client that does not know it yet may give stale results.
@@ -155,6 +156,7 @@ impl Client {
             return self.rest(n, step);
         }
         let placed = self.placed(&op);
+        self.prefetch_names(&placed, step);
         let changing = self.begin_changes(&placed, step);
         let introductions = self.registrations_for(&placed);
         let task = Task::of(self.todo(&placed, step));

@@ -137,7 +137,7 @@ impl Client {
     // Attributes.
 
     /// Returns an inode's locally known attributes.
-    fn known(&self, ino: InodeId, now: u64) -> Option<Attr> {
+    pub(super) fn known(&self, ino: InodeId, now: u64) -> Option<Attr> {
         match self.delegation_cache.attr(ino) {
             Some(attr) => self.cache.is_valid(ino.shard(), now).then_some(attr),
             None if self.delegation_cache.is_gone(ino) => None,

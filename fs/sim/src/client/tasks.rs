@@ -89,6 +89,8 @@ pub(super) enum TaskStep {
     /// Prefetch a directory's first entries.
     ListPrefetcher(InodeId),
     ListedAhead(InodeId),
+    /// Finish a name prefetch.
+    NamesListed(InodeId),
     Walk(InodeId, u64),
     ReadPart(InodeId, PartRead),
     PartRead(usize, InodeId),
@@ -437,6 +439,7 @@ impl Client {
             TaskStep::Listed(dir, after) => self.listed(requester, dir, after, step),
             TaskStep::ListPrefetcher(dir) => self.list_ahead(requester, dir, step),
             TaskStep::ListedAhead(dir) => self.end_listing_ahead(requester, dir, step),
+            TaskStep::NamesListed(dir) => self.names_listed(requester, dir, step),
             TaskStep::ListParts(dir, after) => self.list_parts(requester, dir, after, step),
             TaskStep::Walk(dir, after) => self.walk(requester, dir, after),
             TaskStep::ReadPart(dir, read) => self.read_part(requester, dir, read),
