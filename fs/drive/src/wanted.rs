@@ -36,6 +36,20 @@ impl BlockSelection {
     /// The index of the first corrupt block, if verification is on. If the header does not match `key` and `sequence`,
     /// the index of the first requested block.
     pub fn verify(&self, key: ChunkKey, sequence: u64, header: &[u8], payload: &[u8]) -> Result<Vec<u32>, u32> {
+        self.verify_with_table(key, sequence, header, payload).map(|(crcs, _)| crcs)
+    }
+
+    /// Like [`Self::verify`], and also returns the CRC32C of every block of the chunk.
+    ///
+    /// # Errors
+    /// As for [`Self::verify`].
+    pub fn verify_with_table(
+        &self,
+        key: ChunkKey,
+        sequence: u64,
+        header: &[u8],
+        payload: &[u8],
+    ) -> Result<(Vec<u32>, Vec<u32>), u32> {
         let first = self.blocks.start;
         let record = Record::decode(header).map_err(|_| first)?;
         let RecordKind::Chunk(chunk) = record.kind else { return Err(first) };
@@ -44,7 +58,7 @@ impl BlockSelection {
         if self.checked {
             crc::verify(payload, &crcs).map_err(|bad| first + bad.block)?;
         }
-        Ok(crcs)
+        Ok((crcs, chunk.crcs))
     }
 }
 

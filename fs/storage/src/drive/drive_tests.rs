@@ -277,6 +277,43 @@ async fn flipped_bit_is_reported_and_repaired_by_a_put() {
 }
 
 #[tokio::test]
+async fn repeated_fetches_read_the_header_once() {
+    for engine in engines() {
+        let bench = Bench::new();
+        let (drive, _) = bench.open(engine);
+        for seed in [1, 2] {
+            let want = chunk(key(1), seed, 8);
+            drive.put(want.clone()).await.unwrap();
+            let before = drive.stats().await.unwrap().times.reads;
+            for block in 1..8_usize {
+                let read = drive.fetch(want.key, block as u32..8).await.unwrap();
+                assert_eq!((read.payload, &read.crcs[..]), (want.payload.slice(block * 4096..), &want.crcs[block..]));
+            }
+            assert_eq!(drive.stats().await.unwrap().times.reads - before, 1 + 7, "{engine:?}");
+            drive.delete(vec![want.key]).await.unwrap();
+            assert!(matches!(drive.fetch(want.key, 1..2).await, Err(DriveError::NotFound { .. })));
+        }
+    }
+}
+
+#[tokio::test]
+async fn cached_checksums_hide_no_damage() {
+    let bench = Bench::new();
+    let (drive, _) = bench.open(IoEngine::Auto);
+    let (stripe, index) = key(1);
+    drive.put(chunk(key(1), 7, 8)).await.unwrap();
+    drive.fetch(key(1), 1..2).await.unwrap();
+    let header_at = bench.record_at(key(1));
+    bench.flip(header_at + 4096 + 5 * 4096 + 17);
+    let read = drive.fetch(key(1), 5..6).await.unwrap();
+    assert!(crc::verify(&read.payload, &read.crcs).is_err(), "the receiver must see the damage");
+    bench.flip(header_at + 100);
+    let corrupt = Err(DriveError::Corrupt { stripe, index, block: 1 });
+    assert_eq!(drive.get(key(1), 1..2).await, corrupt);
+    assert_eq!(drive.fetch(key(1), 1..2).await, corrupt);
+}
+
+#[tokio::test]
 async fn full_drive_reports_no_space_and_keeps_its_chunks() {
     for engine in engines() {
         let bench = Bench::new();

@@ -16,6 +16,7 @@ use forebay_drive::{
 use forebay_types::DeviceTimes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use super::checksums::ChecksumCache;
 use super::device::{Completion, Device, Io};
 use super::error::DriveError;
 use super::rows::RowWriter;
@@ -68,6 +69,8 @@ struct InFlightRead {
     /// The first part is the header block, followed by the data blocks if they are adjacent to it. Otherwise the second
     /// part holds the data blocks.
     parts: [Option<AlignedBuffer>; 2],
+    /// The checksums of the wanted blocks, if they were cached. The header block is then not read.
+    cached_crcs: Option<Vec<u32>>,
     missing: usize,
     error: Option<io::Error>,
 }
@@ -96,6 +99,7 @@ pub(super) struct Engine {
     inbox: Receiver<Request>,
     waiting: BTreeMap<OpNumber, PendingRequest>,
     readings: HashMap<ReadNumber, InFlightRead>,
+    checksums: ChecksumCache,
     /// Device operations in flight with their start times, oldest first.
     io_purposes: BTreeMap<u64, (Instant, IoPurpose)>,
     last_op: OpNumber,
@@ -125,6 +129,7 @@ impl Engine {
             inbox,
             waiting: BTreeMap::new(),
             readings: HashMap::new(),
+            checksums: ChecksumCache::default(),
             io_purposes: BTreeMap::new(),
             last_op: 0,
             last_io_id: 0,
@@ -315,8 +320,14 @@ impl Engine {
             reading.missing = 1;
             self.begin(IoPurpose::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK + wanted) });
         } else {
-            reading.missing = 2;
-            self.begin(IoPurpose::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK) });
+            reading.missing = 1;
+            if reading.uses_cache() {
+                reading.cached_crcs = self.checksums.find(reading.sequence, &blocks);
+            }
+            if reading.cached_crcs.is_none() {
+                reading.missing += 1;
+                self.begin(IoPurpose::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK) });
+            }
             let at = at + BLOCK as u64 * (1 + u64::from(blocks.start));
             self.begin(IoPurpose::Read(read, 1), Io::Read { at, buffer: buffer(wanted) });
         }
@@ -381,13 +392,18 @@ impl Engine {
             .map(|error| DriveError::Failed { path: self.path.clone(), reason: format!("cannot read: {error}") });
         let result = match failed {
             Some(failed) => Err(failed),
-            None => reading.check().map_err(|block| DriveError::Corrupt { stripe: key.0, index: key.1, block }),
+            None => reading.check(&mut self.checksums).map_err(|block| DriveError::Corrupt {
+                stripe: key.0,
+                index: key.1,
+                block,
+            }),
         };
         let outcome = match &result {
             Ok((payload, crcs)) => {
                 ReadOutcome::Good((purpose == Purpose::Move).then(|| (payload.clone(), crcs.clone())))
             }
             Err(error) => {
+                self.checksums.forget(reading.sequence);
                 if !self.core.is_damaged(key) {
                     tracing::warn!(drive = %self.path.display(), %error, "a chunk is damaged");
                 }
@@ -455,14 +471,25 @@ fn write_record(at: u64, head: &[u8], payload: Bytes) -> Io {
 
 impl InFlightRead {
     fn new(purpose: Purpose, (key, sequence, info): (ChunkKey, u64, ChunkInfo), wanted: BlockSelection) -> Self {
-        Self { purpose, key, sequence, info, wanted, parts: [None, None], missing: 0, error: None }
+        Self { purpose, key, sequence, info, wanted, parts: [None, None], cached_crcs: None, missing: 0, error: None }
+    }
+
+    /// A checked read must test the header on the device, and a read from the first block gets it in the same operation.
+    fn uses_cache(&self) -> bool {
+        !self.wanted.checked && self.wanted.blocks.start > 0
     }
 
     /// Returns the data and its stored CRCs, or the first bad block; see [`BlockSelection::verify`].
-    fn check(&mut self) -> Result<(Bytes, Vec<u32>), u32> {
+    fn check(&mut self, checksums: &mut ChecksumCache) -> Result<(Bytes, Vec<u32>), u32> {
+        if let Some(crcs) = self.cached_crcs.take() {
+            return Ok((Bytes::from_owner(self.parts[1].take().ok_or(self.wanted.blocks.start)?), crcs));
+        }
         let head = Bytes::from_owner(self.parts[0].take().ok_or(self.wanted.blocks.start)?);
         let payload = self.parts[1].take().map_or_else(|| head.slice(BLOCK..), Bytes::from_owner);
-        let crcs = self.wanted.verify(self.key, self.sequence, &head[..BLOCK], &payload)?;
+        let (crcs, table) = self.wanted.verify_with_table(self.key, self.sequence, &head[..BLOCK], &payload)?;
+        if self.uses_cache() {
+            checksums.keep(self.sequence, table);
+        }
         Ok((payload, crcs))
     }
 }

@@ -15,6 +15,7 @@
 //! * The file is locked while it is open.
 //! * Data is verified against its CRCs before it is stored and, except by [`Drive::fetch`], before it is returned.
 
+mod checksums;
 mod device;
 mod engine;
 mod error;
@@ -206,7 +207,7 @@ impl Drive {
     }
 
     /// Like [`Self::get`], but leaves verifying the blocks to the receiver. After a mismatch, [`Self::get`] shows
-    /// whether they are corrupt on the drive.
+    /// whether they are corrupt on the drive. The checksums may come from an earlier read of the chunk's header.
     ///
     /// # Errors
     /// See [`DriveError`]. `Corrupt` is returned only if the chunk's header is corrupt.
