@@ -28,7 +28,7 @@ pub(super) struct Ring {
 impl Ring {
     /// Creates a ring. With `polled`, completions are found by polling instead of device interrupts.
     pub(super) fn new(file: &File, polled: bool) -> io::Result<Self> {
-        // The ring needs an entry per operation, plus one for the poll on the wake-up socket.
+        // The ring needs an entry per operation, plus one for the poll on the wake-up counter.
         let entries = 2 * IN_FLIGHT_MAX as u32;
         let uring = if polled { IoUring::builder().setup_iopoll().build(entries)? } else { IoUring::new(entries)? };
         Ok(Self { uring, fd: types::Fd(file.as_raw_fd()), knows_file: false, registered: 0..0 })

@@ -6,8 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixStream;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use super::device::{Completion, Device, IN_FLIGHT_MAX, Io, Waker};
 use super::polled;
 use super::ring::{Ring, Vectors};
 
-/// User data of the poll on the wake-up socket. Operation ids count up from 0 and never reach it.
+/// User data of the poll on the wake-up counter. Operation ids count up from 0 and never reach it.
 const WAKE: u64 = u64::MAX;
 /// How long closing waits for operations in flight.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -55,10 +54,10 @@ pub(super) struct Uring {
     in_flight_ios: HashMap<u64, InFlightIo>,
     /// Operations not yet submitted. They wait here while the ring is full.
     backlog: VecDeque<(u64, InFlightIo)>,
-    woken: UnixStream,
-    wake: Arc<UnixStream>,
+    /// The wake-up counter, an eventfd.
+    wake: Arc<File>,
     wake_is_armed: bool,
-    /// A wake-up is already in the socket, so further ones need no system call.
+    /// A wake-up is already counted, so further ones need no system call.
     wake_is_sent: Arc<AtomicBool>,
 }
 
@@ -82,9 +81,7 @@ impl Uring {
             polled.iter_mut().for_each(Ring::register_file);
             polled.as_mut().unwrap_or(&mut ring).register_buffers();
         }
-        let (woken, wake) = UnixStream::pair()?;
-        woken.set_nonblocking(true)?;
-        wake.set_nonblocking(true)?;
+        let wake = event_counter()?;
         let (in_flight_ios, backlog, wake, polls) = (HashMap::new(), VecDeque::new(), Arc::new(wake), polled.is_some());
         Ok(Self {
             ring,
@@ -94,7 +91,6 @@ impl Uring {
             _file: file,
             in_flight_ios,
             backlog,
-            woken,
             wake,
             wake_is_armed: false,
             wake_is_sent: Arc::default(),
@@ -122,8 +118,8 @@ impl Uring {
 
     fn arm_wake(&mut self) -> io::Result<()> {
         if !self.wake_is_armed {
-            let entry = opcode::PollAdd::new(types::Fd(self.woken.as_raw_fd()), libc::POLLIN as u32).build();
-            // SAFETY: the socket lives as long as `self`.
+            let entry = opcode::PollAdd::new(types::Fd(self.wake.as_raw_fd()), libc::POLLIN as u32).build();
+            // SAFETY: the counter lives as long as `self`.
             unsafe { self.ring.push(&entry.user_data(WAKE)) }?;
             self.wake_is_armed = true;
         }
@@ -148,8 +144,8 @@ impl Uring {
         for (id, result) in reaped {
             if id == WAKE {
                 self.wake_is_armed = false;
-                let mut byte = [0; 64];
-                while self.woken.read(&mut byte).is_ok_and(|n| n == byte.len()) {}
+                // Resets the counter. This fails only if it is zero already.
+                let _ = (&*self.wake).read_exact(&mut [0; 8]);
                 // The engine checks its inbox after this, so it sees the requests of callers that skipped the wake-up.
                 self.wake_is_sent.swap(false, Ordering::AcqRel);
             } else if let Some(in_flight_ios) = self.in_flight_ios.remove(&id) {
@@ -208,6 +204,17 @@ impl Uring {
     }
 }
 
+/// Creates an eventfd that never blocks. Unlike a socket, it needs no kernel buffer for each wake-up.
+fn event_counter() -> io::Result<File> {
+    // SAFETY: the call takes no pointers.
+    let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
+    if fd < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is open, and nothing else owns it.
+    Ok(unsafe { File::from_raw_fd(fd) })
+}
+
 impl Device for Uring {
     fn begin(&mut self, id: u64, io: Io) {
         let vectors = Box::new([libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; 2]);
@@ -234,7 +241,7 @@ impl Device for Uring {
     fn waker(&self) -> Waker {
         let (wake, is_sent) = (Arc::clone(&self.wake), Arc::clone(&self.wake_is_sent));
         Arc::new(move || {
-            if !is_sent.swap(true, Ordering::AcqRel) && (&*wake).write(&[1]).is_err() {
+            if !is_sent.swap(true, Ordering::AcqRel) && (&*wake).write_all(&1_u64.to_ne_bytes()).is_err() {
                 is_sent.store(false, Ordering::Release);
             }
         })
