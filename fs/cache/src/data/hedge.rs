@@ -3,7 +3,7 @@
 //! A read that takes longer than nearly all recent reads from *other* drives is *hedged*: the data is also
 //! reconstructed from the stripe's other chunks, and the first result wins (Dean and Barroso, "The Tail at Scale",
 //! 2013). A hedge costs K reads, so only a fraction of all reads is hedged, to avoid slowing a slow cluster further. A
-//! repeatedly slow drive is *avoided*, except for occasional probes.
+//! repeatedly slow drive is *avoided*, except for occasional probes, until one of them is on time.
 //!
 //! Both stop while most other drives are late too. Under a rising load all drives slow down, and reading K chunks
 //! instead of one would make that worse.
@@ -31,7 +31,7 @@ const RECOMPUTE_INTERVAL: u64 = 128;
 const READS_PER_HEDGE: u32 = 8;
 /// Maximum burst of hedges.
 const MAX_HEDGE_BURST: u32 = 16;
-/// A drive is avoided when more than half of this many most recent reads were late.
+/// A drive is avoided when more than half of this many most recent reads were late, including the newest.
 const LATEST: usize = 8;
 /// A drive with more late reads than this among them counts as slow. Every drive has one or two at times.
 const LATE_AT_TIMES: u32 = 2;
@@ -126,7 +126,9 @@ impl HedgePolicy {
         let Some(hedge_delay) = of_size.hedge_delay(drive) else { return HedgeDelay::Unknown };
         let alone = of_size.others_are_on_time(drive);
         let of_drive = of_size.drives.entry(drive).or_default();
-        if alone && of_drive.late.count_ones() as usize * 2 > LATEST && of_drive.spared + 1 < PROBED {
+        // One short stall makes all reads in flight late, so the newest read must have been late too.
+        let is_slow = of_drive.late & 1 == 1 && of_drive.late.count_ones() as usize * 2 > LATEST;
+        if alone && is_slow && of_drive.spared + 1 < PROBED {
             of_drive.spared += 1;
             return HedgeDelay::Avoid;
         }

@@ -73,6 +73,22 @@ fn repeatedly_slow_drive_is_avoided_until_it_recovers() {
     assert!(asked > 10, "the drive recovers after some probes: {asked}");
 }
 
+#[test]
+fn one_timely_probe_ends_avoidance_after_a_stall() {
+    let mut hedge_policy = quick(300);
+    for _ in 0..LATEST {
+        hedge_policy.took(drive(3), 1, 20 * MIN_HEDGE_DELAY);
+    }
+    let mut avoided = 0;
+    for _ in 0..10 * PROBED {
+        match hedge_policy.begin(drive(3), 1) {
+            HedgeDelay::Avoid => avoided += 1,
+            _ => hedge_policy.took(drive(3), 1, QUICK),
+        }
+    }
+    assert_eq!(avoided, PROBED - 1);
+}
+
 /// All drives slow down when a reader goes from single blocks to 8 MB at once. Treating them as slow would triple the
 /// bytes read from drives.
 #[test]
