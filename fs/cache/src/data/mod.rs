@@ -4,3 +4,4 @@ pub(crate) mod hedge;
 pub(crate) mod passthrough;
 pub(crate) mod read_around;
 pub(crate) mod read_cache;
+mod reuse;

@@ -1,9 +1,12 @@
 //! Read-around cache: widens small random reads to a stripe region and keeps the result in memory.
 //!
-//! A small request costs drives, network and CPUs nearly as much as a large one. So the second small read of a *region*
-//! fetches all of it. That pays off only if the cached data gets hits, so extra bytes are paid from a *credit* that
-//! hits earn, as do misses at a much lower rate. Random reads of a dataset much larger than the cache thus fetch almost
-//! nothing extra, while small files written together, or a frequently used table, are read in large pieces.
+//! A large request costs far less per byte than a small one. So a repeated small read of a *region* fetches all of it,
+//! if the hits to be expected save more than that costs. They are estimated from the recent reads of all regions
+//! ([`Reuse`]) and from those of this region. Random reads of a dataset larger than the cache thus fetch almost nothing
+//! extra, while small files written together, or a frequently used table, are read in large pieces.
+//!
+//! In case the estimate is wrong, extra bytes are paid from a *credit* that hits earn, as do misses at a much lower
+//! rate.
 //!
 //! Stripe data is immutable, so cached data never needs invalidation.
 //!
@@ -18,12 +21,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use forebay_types::StripeId;
 
-use crate::recent_map::RecentMap;
+use super::reuse::{ALL, Reuse};
 
 /// Size of a region, the unit that is fetched and cached. A smaller stripe is one region.
 const REGION_BYTES: u32 = 1 << 20;
-/// Maximum number of regions remembered as having had one small read.
-const MAX_TOUCHED: usize = 4096;
 /// Credit earned by a hit. A 4 KiB request costs as much CPU time, on client and hosts together, as this many bytes of
 /// a large one (measured by `tests/bench`: 0.8 ms, and 6.6 s/GiB).
 const HIT_CREDIT: u64 = 128 << 10;
@@ -59,8 +60,7 @@ pub struct ReadAround {
     turn: u64,
     swept: u64,
     credit: u64,
-    /// Regions that have had one small read.
-    touched: RecentMap<Region, ()>,
+    reuse: Reuse<Region>,
     /// Regions with a prefetch in flight.
     prefetching: HashSet<Region>,
 }
@@ -77,7 +77,7 @@ impl ReadAround {
             turn: 0,
             swept: 0,
             credit: max_bytes,
-            touched: RecentMap::new(MAX_TOUCHED),
+            reuse: Reuse::new(max_bytes),
             prefetching: HashSet::new(),
         }
     }
@@ -92,6 +92,7 @@ impl ReadAround {
         self.by_use.remove(&kept.used);
         self.by_use.insert(self.turn, region);
         kept.used = self.turn;
+        self.reuse.read(region, kept.bytes());
         self.credit = (self.credit + HIT_CREDIT).min(self.max_bytes);
         Some(found)
     }
@@ -105,14 +106,27 @@ impl ReadAround {
         if wanted.end > all.end || self.kept.get(&region).is_some_and(|kept| kept.bytes() >= all.len() as u64) {
             return wanted;
         }
-        let more = u64::from(all.end - all.start) - u64::from(wanted.end - wanted.start);
+        let (region_bytes, wanted_bytes) = (u64::from(all.end - all.start), u64::from(wanted.end - wanted.start));
+        let more = region_bytes - wanted_bytes;
         // A reader that wants half of the region or more, as a sequential reader does, gains nothing from the rest.
-        if more <= u64::from(wanted.end - wanted.start) || !self.touched.note(region, ()) || more > self.credit {
+        if more <= wanted_bytes {
             return wanted;
         }
-        self.touched.forget(region);
+        let earlier = self.reuse.read(region, region_bytes);
+        if earlier == 0 || more > self.credit || !self.pays(earlier, wanted_bytes, more) {
+            return wanted;
+        }
+        self.reuse.restart(region);
         self.credit -= more;
         all
+    }
+
+    /// Whether fetching `more` bytes is likely to pay, in a region that has had `earlier` reads of `wanted_bytes` each.
+    fn pays(&self, earlier: u32, wanted_bytes: u64, more: u64) -> bool {
+        let (saved_by_hit, hits) = (HIT_CREDIT + wanted_bytes, self.reuse.expected_hits());
+        // At a hit rate of h, a region serves h / (1 - h) reads before it is evicted. A region that is read more often
+        // than the others is expected to get as many reads again as it has had.
+        hits * saved_by_hit >= (ALL - hits) * more || u64::from(earlier) * saved_by_hit >= more
     }
 
     /// Announces a prefetch, which must end with [`keep`](Self::keep) or [`abort_prefetch`](Self::abort_prefetch). Returns false if

@@ -125,6 +125,92 @@ fn small_table_is_cached_and_large_dataset_wastes_little() {
     assert!(large <= 4096 + MISS_CREDIT + 1024, "{large} bytes for each 4 KiB");
 }
 
+/// A reader that counts its requests to the drives.
+struct Counter {
+    read_around: ReadAround,
+    region: Bytes,
+    random: u64,
+    narrow: u64,
+    widened: u64,
+}
+
+impl Counter {
+    fn new(max_bytes: u64) -> Self {
+        let (read_around, region) = (ReadAround::new(max_bytes), vec![0; 1 << 20].into());
+        Self { read_around, region, random: 88_172_645_463_325_252, narrow: 0, widened: 0 }
+    }
+
+    fn read(&mut self, number: u64, wanted: Range<u32>) {
+        if self.read_around.find(stripe(number), &wanted).is_some() {
+            return;
+        }
+        if self.read_around.widen(stripe(number), 1 << 20, wanted.clone()) == wanted {
+            self.narrow += 1;
+        } else {
+            self.widened += 1;
+            self.read_around.keep(stripe(number), 0, vec![self.region.clone()]);
+        }
+    }
+
+    /// Reads 4 KiB from random stripes. Returns how many requests were narrow, and how many widened.
+    fn read_at_random(&mut self, stripes: Range<u64>, reads: u64) -> (u64, u64) {
+        (self.narrow, self.widened) = (0, 0);
+        for _ in 0..reads {
+            self.random ^= self.random << 13;
+            self.random ^= self.random >> 7;
+            self.random ^= self.random << 17;
+            self.read(stripes.start + (self.random >> 20) % (stripes.end - stripes.start), 0..4096);
+        }
+        (self.narrow, self.widened)
+    }
+}
+
+#[test]
+fn random_reads_of_twice_the_cache_are_hardly_widened() {
+    for max_bytes in [64 * MIB, 256 * MIB, 1024 * MIB] {
+        let (_, widened) = Counter::new(max_bytes).read_at_random(0..2048, 40_000);
+        assert!(widened <= 40, "{widened} of 40,000 reads were widened with {max_bytes} bytes of cache");
+    }
+}
+
+#[test]
+fn table_that_fits_takes_two_requests_per_region() {
+    assert_eq!(Counter::new(768 * MIB).read_at_random(0..256, 10_000), (256, 256));
+}
+
+#[test]
+fn widening_resumes_when_the_working_set_fits_again() {
+    let mut counter = Counter::new(256 * MIB);
+    counter.read_at_random(0..2048, 10_000);
+    let (narrow, widened) = counter.read_at_random(5000..5256, 10_000);
+    assert!(narrow <= 3 * 256 && widened == 256, "{narrow} narrow, {widened} widened");
+    assert_eq!(counter.read_at_random(5000..5256, 10_000), (0, 0));
+}
+
+#[test]
+fn busy_region_is_widened_among_scattered_reads() {
+    let mut counter = Counter::new(256 * MIB);
+    counter.read_at_random(1..1 << 20, 1000);
+    for _ in 0..9 {
+        assert_eq!(counter.read_around.bytes(), 0);
+        counter.read_at_random(1..1 << 20, 10);
+        counter.read(0, 0..4096);
+    }
+    assert!(counter.read_around.find(stripe(0), &(8192..12_288)).is_some());
+}
+
+#[test]
+fn small_files_read_in_order_take_two_requests_per_stripe() {
+    const FILE_BYTES: u32 = 100 << 10;
+    let mut counter = Counter::new(64 * MIB);
+    for number in 0..500 {
+        for file in 0..10 {
+            counter.read(number, file * FILE_BYTES..(file + 1) * FILE_BYTES);
+        }
+    }
+    assert_eq!((counter.narrow, counter.widened), (500, 500));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
