@@ -34,6 +34,7 @@ def do(words):
         name, path, flags = rest
         fds[name] = os.open(path, eval(flags.replace("O_", "os.O_")), 0o644)
     elif what == "pwrite": os.pwrite(fds[rest[0]], rest[2].encode(), int(rest[1]))
+    elif what == "fill": os.pwrite(fds[rest[0]], rest[3].encode() * int(rest[2]), int(rest[1]))
     elif what == "write": os.write(fds[rest[0]], rest[1].encode())
     elif what == "pread": return os.pread(fds[rest[0]], int(rest[2]), int(rest[1])).decode()
     elif what == "fsync": os.fsync(fds[rest[0]])
@@ -152,6 +153,46 @@ fn data_changes_are_visible_on_the_other_node() {
     other.does("open x new O_CREAT|O_EXCL|O_RDWR");
     assert_eq!(one.asks("open x new O_CREAT|O_EXCL|O_RDWR"), "EEXIST");
     one.does("open x new O_RDONLY");
+}
+
+/// Both nodes buffer their records, which share pages. Nothing is synced or closed before it is checked.
+#[test]
+fn interleaved_records_of_two_nodes_are_buffered_and_coherent() {
+    const RECORD: usize = 47_008;
+    let at = start();
+    let mut hands = [Hand::on(&at, 0), Hand::on(&at, 1)];
+    hands[0].does("open f f O_CREAT|O_RDWR");
+    hands[1].does("open f f O_RDWR");
+    let mut expected = String::new();
+    for round in 0..2 {
+        for number in round * 60..(round + 1) * 60 {
+            let letter = char::from(b'a' + (number % 26) as u8).to_string();
+            hands[number % 2].does(&format!("fill f {} {RECORD} {letter}", number * RECORD));
+            expected.push_str(&letter.repeat(RECORD));
+        }
+        for node in 0..2 {
+            let said = own_program(at.client(node), "forebay").unwrap().args(["--json", "local", "status"]).run();
+            let status: Value = serde_json::from_str(&said.unwrap()).unwrap();
+            assert!(status["dirty_bytes"].as_u64() > Some(0), "node {node} writes through: {status}");
+        }
+        // Each write overlaps what the other node has just buffered, and whole pages that its kernel has.
+        let border = expected.len() - RECORD;
+        for (node, offset, letter) in [(0, border - 100, "X"), (1, border + 5000, "Y"), (0, border + 6000, "Z")] {
+            hands[node].does(&format!("fill f {offset} 10000 {letter}"));
+            expected.replace_range(offset..offset + 10_000, &letter.repeat(10_000));
+        }
+        // In the first round the size is asked first, and in the second the data.
+        if round == 0 {
+            assert_eq!(hands[1].asks("size f"), expected.len().to_string());
+        }
+        for node in [1, 0] {
+            assert!(
+                hands[node].asks("pread f 0 8000000") == expected,
+                "node {node} reads other bytes in round {round}"
+            );
+            assert_eq!(hands[node].asks("size f"), expected.len().to_string());
+        }
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::extent_cache::ExtentCache;
-use crate::write::{CloseQueue, Prewritten};
+use crate::write::{CloseQueue, Prewritten, RangeWrites};
 
 /// The file table is split by inode into this many maps, each with its own lock.
 const TABLE_SHARDS: usize = 32;
@@ -29,6 +29,8 @@ pub(crate) struct FileState {
     pub prewritten_bytes: u64,
     /// The application has overwritten prewritten data, so prewriting does not pay for this file.
     pub overwrites: bool,
+    /// Writes under range leases.
+    pub ranges: RangeWrites,
     /// When the oldest byte of `dirty` was written.
     pub dirty_since: Option<Instant>,
     /// The attribute changes to commit with `dirty`.
@@ -82,6 +84,8 @@ pub(crate) struct File {
     state: Mutex<FileState>,
     /// Serializes flushes and size changes.
     pub flush_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Serializes the flushes of data under range leases. Taken before `flush_lock`.
+    pub range_flush_lock: tokio::sync::Mutex<()>,
     /// Tells a running write-back that there is more to prewrite.
     pub dirtied: tokio::sync::Notify,
     lost: AtomicU64,
@@ -230,6 +234,7 @@ impl Files {
                 ino,
                 state: Mutex::default(),
                 flush_lock: Arc::default(),
+                range_flush_lock: tokio::sync::Mutex::default(),
                 dirtied: tokio::sync::Notify::new(),
                 lost: AtomicU64::new(0),
                 locks_lost: AtomicU64::new(0),

@@ -186,6 +186,7 @@ impl Leases {
         for grant in &answer.grants {
             core.accept_grant(ticket, number, grant);
         }
+        core.accept_ranges(ticket, number, &answer.reply);
         for ino in &answer.stale {
             core.invalidate(*ino);
         }

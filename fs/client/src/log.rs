@@ -394,6 +394,11 @@ impl Shards {
             if last > sent {
                 self.send_log().await?;
             }
+            if !self.delegations().has_file(ino) {
+                // Do not wait for the turn: its holder may be an open that waits for this flush.
+                self.accesses.let_go(ino);
+                return Ok(());
+            }
             let _turn = self.opens.turn(ino).await;
             self.report_open(ino).await;
             if self.delegations().let_go(ino) {

@@ -136,7 +136,7 @@ impl Filesystem {
                 }
             }
             // Buffers from before a truncation and extents from after it would have a hole between them.
-            undisturbed = Some(file.flush_lock.lock().await);
+            undisturbed = Some(Box::pin(self.lock_whole(file)).await);
             let mut state = file.lock();
             state.cuts_over = state.cuts_begun;
         }
@@ -191,6 +191,12 @@ impl Filesystem {
     /// Fetches the data of a range, given its extents.
     pub(crate) async fn fetch_all(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
         let timeout = self.shards.cluster.options().timeout;
+        // Most small reads lie within one extent, and need no queue.
+        if let [only] = &parts[..]
+            && only.range == wanted
+        {
+            return Box::pin(self.fetch(only, &mut RetryBudget::new(timeout))).await;
+        }
         let mut fetched = futures::stream::iter(parts)
             .map(|part| {
                 Box::pin(async move {

@@ -32,7 +32,7 @@ impl Filesystem {
     pub async fn truncate(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
         let Some(size) = set.size else { return self.setattr(cred, ino, set).await };
         let file = self.files.get(ino);
-        let _one_at_a_time = file.flush_lock.lock().await;
+        let _one_at_a_time = self.lock_whole(&file).await;
         self.flush_below(&file, size).await?;
         file.lock().cuts_begun += 1;
         let op = MutateOp::SetAttr { ino, set };
@@ -76,12 +76,21 @@ impl Filesystem {
         drop_privileges: bool,
     ) -> Result<(), ClientError> {
         let reserves = !(zero && keep_size) && self.cluster().level() >= forebay_wire::level::Level::TWO;
-        let free_bytes = if reserves || !zero { self.unreserved_space().await?.0.free_bytes } else { u64::MAX };
+        // Copying tools preallocate every file. In a delegated directory that goes into the log and needs no RPC.
+        let is_small = reserves && !zero && range.len <= limits::LOGGED_RESERVE_BYTES;
+        let draws = is_small && self.shards.leases.delegations.may_grow(ino);
+        let free_bytes = if draws {
+            self.draw_unreserved(range.len).await?
+        } else if reserves || !zero {
+            self.unreserved_space().await?.0.free_bytes
+        } else {
+            u64::MAX
+        };
         if !reserves && range.len > free_bytes {
             return Err(Errno::NoSpace.into());
         }
         let file = self.files.get(ino);
-        let _one_at_a_time = file.flush_lock.lock().await;
+        let _one_at_a_time = self.lock_whole(&file).await;
         self.flush_locked(&file).await?;
         let op = match reserves {
             true => MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes },
@@ -90,7 +99,7 @@ impl Filesystem {
         let result = self.shards.mutate(ino.shard(), &Cred::ROOT, op).await.and_then(expect_attr);
         file.lock().known.clear();
         if reserves {
-            self.forget_space().await;
+            self.forget_space(draws).await;
         }
         result.map(drop)
     }
@@ -121,9 +130,9 @@ impl Filesystem {
         }
         // Lock in inode order, so that two copies in opposite directions cannot deadlock.
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
-        let _first = first.flush_lock.lock().await;
+        let _first = self.lock_whole(&first).await;
         self.flush_locked(&first).await?;
-        let _second = if from == to { None } else { Some(second.flush_lock.lock().await) };
+        let _second = if from == to { None } else { Some(self.lock_whole(&second).await) };
         if from != to {
             self.flush_locked(&second).await?;
         }

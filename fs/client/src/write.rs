@@ -3,6 +3,7 @@
 mod behind;
 mod flush_batch;
 mod pages;
+mod ranges;
 mod run_bounded;
 mod shared_stripe;
 mod stream;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_cache::{Packed, pack};
 use forebay_direct::BufferPool;
-use forebay_types::{Cred, Errno, InodeId, LeaseMode, LifetimeClass, ShardId, limits};
+use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, LifetimeClass, ShardId, limits};
 use forebay_wire::meta::{MutateOp, ReadOp};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 
 pub(crate) use behind::CloseQueue;
 use flush_batch::FlushBatch;
+pub(crate) use ranges::RangeWrites;
 pub(crate) use stream::Prewritten;
 pub use stripes::Written;
 
@@ -46,19 +48,46 @@ const FILES_AT_ONCE: usize = 16;
 /// Dirty data older than this is written back in the background.
 const DIRTY_AGE: Duration = Duration::from_secs(5);
 
+/// The origin of a write.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Writer {
+    /// Tells a node's writers of one file apart, as a file handle does. Only used to predict their next writes.
+    pub id: u64,
+    /// Whether the write clears the set-id bits.
+    pub unprivileged: bool,
+}
+
 impl Filesystem {
     /// Writes data. It is durable after [`Self::fsync`] or, outside delegated directories, after the following close.
-    /// Waits if too much is dirty already. If other nodes use the file too, writes through and returns once every node
+    /// Waits if too much is dirty already. If the shard grants no lease, writes through and returns once every node
     /// can see the data.
     pub async fn write(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.write_as(Writer::default(), ino, offset, data).await
+    }
+
+    /// [`Self::write`] on behalf of one of several writers.
+    pub async fn write_as(&self, writer: Writer, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let file = self.files.get(ino);
+        if writer.unprivileged {
+            file.lock().touch.drop_privileges = true;
+        }
         let locks_lost = file.times_lock_lost();
         check_end(offset, data.len())?;
-        for wish in [None, Some(false)] {
-            if let Some(must) = wish {
-                self.want_exclusive(ino, must).await?;
+        let range = ByteRange::new(offset, data.len() as u64);
+        for asks in [false, true] {
+            if asks {
+                Box::pin(self.want_to_write(&file, writer.id, range)).await?;
             }
-            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), |_| Some(offset), &data)? {
+            let place = |state: &mut FileState| {
+                if self.writes_behind(ino) {
+                    return Some(offset);
+                }
+                if !asks {
+                    state.ranges.patterns.note(writer.id, range);
+                }
+                self.admit_range(ino, state, range).then_some(offset)
+            };
+            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), place, &data)? {
                 return self.flush_if_over_limit(&file, dirty).await;
             }
         }
@@ -72,9 +101,10 @@ impl Filesystem {
         let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
             let mut at = 0;
-            let end = |state: &FileState| {
+            let end = |state: &mut FileState| {
                 // Under the exclusive lease no other client can have moved the end.
-                at = state.local_size(self.shards.leases.attr(ino)?.size);
+                let attr = self.writes_behind(ino).then(|| self.shards.leases.attr(ino)).flatten()?;
+                at = state.local_size(attr.size);
                 Some(at)
             };
             if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), end, &data)? {
@@ -99,24 +129,21 @@ impl Filesystem {
         self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Exclusive { ino, must }).await.map(drop)
     }
 
-    /// Buffers data under an exclusive lease, and returns the memory used by the file's unsent data. `None` if there is
-    /// no such lease. A later revocation flushes the data. `locks_lost` is the file's count of lost locks when the
-    /// write began.
+    /// Buffers data at the offset that `place` returns if a lease allows it, and returns the memory used by the file's
+    /// unsent data. A later revocation flushes the data. `locks_lost` is the file's count of lost locks when the write
+    /// began.
     fn buffer_under_lease(
         &self,
         (file, locks_lost): (&File, u64),
-        offset: impl FnOnce(&FileState) -> Option<u64>,
+        place: impl FnOnce(&mut FileState) -> Option<u64>,
         data: &Bytes,
     ) -> Result<Option<u64>, ClientError> {
         let mut state = file.lock();
-        if self.shards.leases.mode(file.ino) != Some(LeaseMode::Exclusive) {
-            return Ok(None);
-        }
+        let Some(offset) = place(&mut state) else { return Ok(None) };
         file.check_locks(locks_lost)?;
         if state.error.as_ref().is_some_and(|error| state.is_over_limit(error)) {
             return state.error.take().map_or(Ok(None), Err);
         }
-        let Some(offset) = offset(&state) else { return Ok(None) };
         check_end(offset, data.len())?;
         Ok(Some(self.buffer_data(&mut state, offset, data.clone())))
     }
@@ -200,8 +227,7 @@ impl Filesystem {
 
     /// [`Self::write`] for an unprivileged caller, which clears the set-id bits.
     pub async fn write_unprivileged(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
-        self.files.get(ino).lock().touch.drop_privileges = true;
-        self.write(ino, offset, data).await
+        self.write_as(Writer { id: 0, unprivileged: true }, ino, offset, data).await
     }
 
     /// Commits everything written to a file so far. An earlier write-back error is left for [`Self::fsync`] to report.
@@ -456,7 +482,7 @@ impl Filesystem {
         if let Some(known) = file.lock().known.any() {
             return Ok(known.class);
         }
-        self.mover().lifetime_class(file.ino).await
+        self.class_for_flush(file.ino).await
     }
 }
 

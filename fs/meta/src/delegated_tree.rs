@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_types::{Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Timestamp};
+use forebay_types::{Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Timestamp, limits};
 use forebay_wire::meta::{
     CachedEntries, Delegated, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp,
 };
@@ -374,6 +374,8 @@ impl DelegatedTree {
                 acl::is_list(name) && self.knows(*ino)
             }
             ReadOp::ReadLink { ino } | ReadOp::Exclusive { ino, .. } => self.is_file(*ino),
+            ReadOp::WriteLease { ino, .. } => self.is_file(*ino),
+            ReadOp::Class { ino } => self.has_full_file(*ino),
             ReadOp::GetXattr { ino, .. } | ReadOp::ListXattr { ino } | ReadOp::Extents { ino, .. } => {
                 self.has_full_file(*ino)
             }
@@ -522,6 +524,11 @@ impl DelegatedTree {
                 let here = files.iter().all(|file| self.has_full_file(file.ino));
                 let last_change = |ino: &InodeId| self.attr(*ino).map(|attr| attr.ctime);
                 files.iter().map(|file| file.ino).max_by_key(last_change).filter(|_| here)
+            }
+            // The shard cannot refuse a logged reservation, so it must be small, with plenty of space left.
+            MutateOp::Reserve { ino, range, free_bytes, .. } => {
+                let fits = range.len <= limits::LOGGED_RESERVE_BYTES && *free_bytes >= limits::LOGGED_RESERVE_FREE_BYTES;
+                (fits && self.has_full_file(*ino)).then_some(*ino)
             }
             // The copy does not have a directory's extended attributes.
             MutateOp::SetXattr { ino, .. } | MutateOp::RemoveXattr { ino, .. } => {

@@ -98,7 +98,8 @@ impl Reader<'_> {
                     saved_bytes: usage.saved_bytes,
                 }))
             }
-            ReadOp::Exclusive { ino, .. } => {
+            ReadOp::Class { ino } => self.extents(*ino, ByteRange::new(0, 0), false),
+            ReadOp::Exclusive { ino, .. } | ReadOp::WriteLease { ino, .. } => {
                 let inode = self.inode(*ino)?;
                 if has_extents(inode.attr.kind) { Ok(MetaReply::Attr(inode.attr)) } else { Err(Errno::Invalid.into()) }
             }

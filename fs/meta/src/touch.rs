@@ -8,7 +8,13 @@ use forebay_wire::meta::{MutateOp, PeerAction, ReadOp};
 /// The inode that a read names and whose state its reply reveals.
 #[must_use]
 pub fn revealed_inode(op: &ReadOp) -> Option<InodeId> {
-    op.inode().filter(|_| !matches!(op, ReadOp::Close { .. }))
+    op.inode().filter(|_| !matches!(op, ReadOp::Close { .. } | ReadOp::Class { .. }))
+}
+
+/// Whether a mutation only commits written data, and so does not wait for range leases.
+#[must_use]
+pub fn is_commit(op: &MutateOp) -> bool {
+    matches!(op, MutateOp::Commit { .. } | MutateOp::CommitAll { .. })
 }
 
 /// The inodes on which a mutation conflicts with another session's write-back or delegation.

@@ -48,6 +48,8 @@ pub enum InjectedBug {
     EarlyHandBack,
     /// Clients release a file's lease before committing its data.
     LateWriteBack,
+    /// Clients that hold any range of a file buffer writes to all of it.
+    WritesBeyondRanges,
     /// Clients assume that all entries have moved as soon as a split starts.
     EarlyMoves,
     /// Clients return prefetched listings even if the directory has changed.
@@ -123,6 +125,11 @@ pub(crate) struct Faults {
     pub looking: bool,
     /// Writes per thousand operations.
     pub writing: u32,
+    /// Reservations per thousand operations. If there are any, half of all new files get one too.
+    pub reserving: u32,
+    /// A bit mask of the clients that know range leases, and operations per thousand that write one shared file.
+    pub ranging: u64,
+    pub sharing: u32,
     /// Maximum leases per shard.
     pub most_leases: usize,
     /// Number of inodes that a client caches before it offers the oldest leases.
@@ -147,6 +154,8 @@ pub(crate) enum FeatureLevel {
     Writes,
     /// Clients with small lease caches, and clients that prefetch names.
     Offers,
+    /// Range leases, and a file that all clients write.
+    Ranges,
 }
 
 fn sometimes(rng: &mut Rng, low: u64, high: u64) -> u64 {
@@ -238,6 +247,9 @@ impl Faults {
             sweeping: 0,
             looking: false,
             writing: 0,
+            reserving: 0,
+            ranging: 0,
+            sharing: 0,
             most_leases: DEFAULT_MAX_LEASES,
             max_cached: usize::MAX,
             prefetching: false,
@@ -250,7 +262,8 @@ impl Faults {
         let all = if reach >= FeatureLevel::Delegation { self.with_delegation(seed) } else { self };
         let all = if reach >= FeatureLevel::Splits { all.with_splits(seed) } else { all };
         let all = if reach >= FeatureLevel::Writes { all.with_writes(seed) } else { all };
-        if reach >= FeatureLevel::Offers { all.with_offers(seed) } else { all }
+        let all = if reach >= FeatureLevel::Offers { all.with_offers(seed) } else { all };
+        if reach >= FeatureLevel::Ranges { all.with_ranges(seed) } else { all }
     }
 
     /// A profile whose only fault is that a daemon is killed and restarted every few seconds.
@@ -310,6 +323,19 @@ impl Faults {
         self.shards = self.shards.max(rng.between(2, 4) as u16);
         self.looking = !rng.chance(700);
         self
+    }
+
+    /// Adds range leases, from a separate generator. Sometimes the first client is too old for them.
+    fn with_ranges(mut self, seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0xbf58_476d_1ce4_e5b9);
+        self.ranging = if rng.chance(200) { !1 } else { u64::MAX };
+        if rng.chance(300) { self.with_shared_file() } else { self }
+    }
+
+    /// Makes most operations write one file.
+    pub fn with_shared_file(self) -> Self {
+        // Buffered writes never wait, so without think time they would dominate the run.
+        Self { sharing: 850, think_ns: 100 * MS, ..self }
     }
 
     /// Adds file writes, from a separate generator.

@@ -45,6 +45,11 @@ pub(crate) enum Op {
         ino: InodeId,
         mark: i64,
     },
+    /// Reserves a range that depends on `mark`.
+    Reserve {
+        ino: InodeId,
+        mark: u64,
+    },
     /// Writes data that is unique to this operation.
     Write {
         ino: InodeId,
@@ -143,6 +148,11 @@ pub(crate) struct Record {
     pub acknowledged_at: Option<u64>,
     /// A write that others may miss, because its lease expired before it was committed.
     pub in_doubt: bool,
+    /// For a write: its offset, whether it was buffered under a range lease, and whether it was still uncommitted when
+    /// its lease was reclaimed.
+    pub offset: Option<u64>,
+    pub ranged: bool,
+    pub reclaimed: bool,
 }
 
 /// All operations, in starting order.
@@ -167,6 +177,9 @@ impl History {
             commit: None,
             acknowledged_at: None,
             in_doubt: false,
+            offset: None,
+            ranged: false,
+            reclaimed: false,
         });
         self.records.len() - 1
     }
@@ -192,6 +205,11 @@ impl History {
             .map(|record| record.end.as_ref().map_or(now, |(end, _)| *end).saturating_sub(record.start))
             .max()
             .unwrap_or(0)
+    }
+
+    /// Counts the reservations that went into an operation log.
+    pub fn logged_reservations(&self) -> usize {
+        self.records.iter().filter(|record| record.logged && matches!(record.op, Op::Reserve { .. })).count()
     }
 
     /// Marks the operations that may have been invisible to others for a while after their reply.

@@ -13,6 +13,8 @@ use crate::rng::Rng;
 /// Number of directories and files that a client remembers.
 const DIRECTORIES: usize = 6;
 const FILES: usize = 8;
+/// The name in the root directory of the file that all clients write.
+const SHARED: &[u8] = b"shared";
 
 /// A client's known inodes and its mix of operations.
 pub(crate) struct Workload {
@@ -32,6 +34,11 @@ pub(crate) struct Workload {
     sweep: VecDeque<Op>,
     /// Writes to open files per thousand operations.
     writing: u32,
+    /// Reservations per thousand operations.
+    reserving: u32,
+    /// Operations per thousand that write the shared file, and that file once it is known.
+    sharing: u32,
+    shared: Option<InodeId>,
     places: BTreeMap<InodeId, Place>,
 }
 
@@ -57,6 +64,10 @@ impl Workload {
             sweeping: faults.sweeping,
             sweep: VecDeque::new(),
             writing: faults.writing,
+            reserving: faults.reserving,
+            // Each write of a client without range leases revokes them all.
+            sharing: if faults.ranging >> client & 1 == 1 { faults.sharing } else { faults.sharing / 20 },
+            shared: None,
             places: BTreeMap::new(),
         }
     }
@@ -96,11 +107,21 @@ impl Workload {
 
     /// Chooses the next operation. `open` lists the client's open files.
     pub fn choose(&mut self, rng: &mut Rng, open: &[InodeId]) -> Op {
+        if self.sharing > 0 && rng.chance(self.sharing) {
+            return match self.shared {
+                Some(ino) if open.contains(&ino) => Op::Write { ino },
+                Some(ino) => Op::Open { ino, write: true },
+                None => Op::Create { at: (InodeId::ROOT, Bytes::from_static(SHARED)), exclusive: false, open: false },
+            };
+        }
         if self.locking.0 > 0 && rng.chance(self.locking.0) {
             return self.lock(rng);
         }
         if self.writing > 0 && !open.is_empty() && rng.chance(self.writing) {
             return Op::Write { ino: *rng.pick(open) };
+        }
+        if self.reserving > 0 && !self.files.is_empty() && rng.chance(self.reserving) {
+            return Op::Reserve { ino: *rng.pick(&self.files), mark: rng.below(70) };
         }
         if self.own.is_some() && rng.chance(40) {
             return Op::Sync;
@@ -173,6 +194,20 @@ impl Workload {
 
     /// Updates the known inodes from an operation's result.
     pub fn learn(&mut self, op: &Op, found: &Found, rng: &mut Rng) {
+        match (op, found) {
+            (Op::Create { at, .. }, Found::Entry { ino, .. }) if at.1 == SHARED => self.shared = Some(*ino),
+            // It was created under a delegation that has been lost.
+            (Op::Open { ino, .. } | Op::Write { ino }, Found::Refused(_)) if self.shared == Some(*ino) => {
+                self.shared = None;
+            }
+            _ => {}
+        }
+        if let (Op::Create { .. }, Found::Entry { ino, created: true, .. }) = (op, found)
+            && self.reserving > 0
+            && rng.chance(500)
+        {
+            self.sweep.push_front(Op::Reserve { ino: *ino, mark: rng.below(70) });
+        }
         if let (Op::Mkdir { at }, Found::Entry { ino, .. }) = (op, found) {
             self.places.insert(*ino, at.clone());
             // No other client knows it yet, so the sweep can run to completion.

@@ -495,6 +495,9 @@ impl World {
             answered: self.history.records.iter().filter(|record| record.end.is_some()).count(),
             cached: self.history.records.iter().filter(|record| record.cached).count(),
             prefetched_names: self.clients.iter().map(|client| client.prefetched_names).sum(),
+            range_writes: self.history.records.iter().filter(|record| record.ranged).count(),
+            reclaimed_range_writes: self.history.records.iter().filter(|write| write.ranged && write.reclaimed).count(),
+            logged_reservations: self.history.logged_reservations(),
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
@@ -517,6 +520,12 @@ pub struct Outcome {
     pub cached: usize,
     /// Lookups answered by a prefetched entry.
     pub prefetched_names: usize,
+    /// Writes buffered under a range lease.
+    pub range_writes: usize,
+    /// Those of them that were uncommitted when their client registered again, and that it kept.
+    pub reclaimed_range_writes: usize,
+    /// Reservations that ran in a delegated directory.
+    pub logged_reservations: usize,
     /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.
@@ -535,7 +544,7 @@ pub struct Outcome {
 #[must_use]
 pub fn run(seed: u64, bug: Option<InjectedBug>) -> Outcome {
     let reach = match bug {
-        None => FeatureLevel::Offers,
+        None => FeatureLevel::Ranges,
         Some(InjectedBug::LateWriteBack) => FeatureLevel::Writes,
         Some(InjectedBug::EarlyMoves) => FeatureLevel::Splits,
         Some(_) => FeatureLevel::Delegation,
@@ -557,6 +566,16 @@ pub fn run_lookups(seed: u64) -> Outcome {
         Faults { prefetching: true, looking: true, names: all.names.max(8), think_ns: 100 * MS, locking: 0, ..all }
     };
     World::with_profile(seed, None, profile).run()
+}
+
+/// [`run`] with clients that mostly write one file, while its leader keeps changing.
+#[must_use]
+pub fn run_shared_file(seed: u64, bug: Option<InjectedBug>) -> Outcome {
+    let profile = |drawn: Faults| {
+        let all = drawn.with(FeatureLevel::Ranges, seed).with_shared_file();
+        Faults { hosts: 3, handover_mean: 1_500 * MS, active_ns: 15_000 * MS, ..all }
+    };
+    World::with_profile(seed, bug, profile).run()
 }
 
 /// [`run`] without lease offers, so that older regression seeds replay unchanged.

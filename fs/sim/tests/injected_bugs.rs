@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use forebay_sim::{InjectedBug, Outcome, Rule, run, run_bytes, run_whole};
+use forebay_sim::{InjectedBug, Outcome, Rule, run, run_bytes, run_shared_file, run_whole};
 
 /// Maximum number of seeds to try.
 const SEEDS: u64 = 60;
@@ -63,6 +63,11 @@ fn moments_that_do_not_end_are_noticed() {
 #[test]
 fn release_before_write_back_is_noticed() {
     noticed(InjectedBug::LateWriteBack, &[Rule::WritesSeen], false);
+}
+
+#[test]
+fn writes_outside_a_range_lease_are_noticed() {
+    noticed_by(run_shared_file, SEEDS, InjectedBug::WritesBeyondRanges, &[Rule::WritesOrdered], false);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_sound, run_unbuffered, run_uncopied,
-    run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
+    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_sound, run_unbuffered,
+    run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
@@ -98,6 +98,18 @@ fn wall_clocks_may_be_an_hour_wrong() {
 }
 
 #[test]
+fn logged_reservations_are_coherent() {
+    let mut logged = 0;
+    for seed in 1..=6 {
+        let _replay = Replay(seed, "logged_reservations_are_coherent");
+        let outcome = run_reservations(seed);
+        logged += outcome.logged_reservations;
+        clean(seed, outcome);
+    }
+    assert!(logged > 0, "no reservation ran in a delegated directory");
+}
+
+#[test]
 fn prefetched_names_are_coherent() {
     let mut used = 0;
     for seed in 1..=6 {
@@ -107,6 +119,19 @@ fn prefetched_names_are_coherent() {
         clean(seed, outcome);
     }
     assert!(used > 0, "no lookup used a prefetched entry");
+}
+
+#[test]
+fn range_leases_are_coherent_under_faults() {
+    let (mut buffered, mut reclaimed) = (0, 0);
+    for seed in 1..=8 {
+        let _replay = Replay(seed, "range_leases_are_coherent_under_faults");
+        let outcome = run_shared_file(seed, None);
+        buffered += outcome.range_writes;
+        reclaimed += outcome.reclaimed_range_writes;
+        clean(seed, outcome);
+    }
+    assert!(buffered >= 100 && reclaimed > 0, "{buffered} writes under range leases, {reclaimed} reclaimed");
 }
 
 fn clean(seed: u64, outcome: Outcome) -> u64 {

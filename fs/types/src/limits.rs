@@ -36,6 +36,8 @@ pub const COMPRESSION_BLOCK_BYTES: usize = 64 * 1024;
 pub const FRAME_MAX_BYTES: usize = 16 * COMPRESSION_BLOCK_BYTES;
 /// Most extents one commit or one extent reply may carry.
 pub const EXTENTS_PER_MESSAGE: usize = 4096;
+/// Most byte ranges that a writer may lease in one request, besides the one that it needs.
+pub const RANGES_AHEAD: usize = 256;
 /// Most directory entries one reply may carry.
 pub const DIRENTS_PER_REPLY: usize = 4096;
 /// Largest encoded body of a message, in bytes (payload not counted).
@@ -74,6 +76,10 @@ pub const OPS_PER_LOG_MESSAGE: usize = 1024;
 pub const UNHEARD_OPS: usize = 4096 + OPS_PER_LOG_MESSAGE;
 /// Most bytes that a client may still be writing back after `close`, which quotas can no longer refuse.
 pub const UNHEARD_BYTES: u64 = 64 << 20;
+/// The largest range that a client reserves through its operation log.
+pub const LOGGED_RESERVE_BYTES: u64 = 1 << 20;
+/// The least free space at which it does so. Free space does not reflect the reservations that are still in a log.
+pub const LOGGED_RESERVE_FREE_BYTES: u64 = UNHEARD_BYTES;
 /// How long a lease stays valid after the leader last heard from its session, in milliseconds. This is the longest that
 /// an unresponsive client can block others.
 pub const LEASE_MS: u64 = 10_000;

@@ -155,6 +155,7 @@ impl Request for ReadOp {
             | Self::GetAttrs { .. }
             | Self::Above { .. }
             | Self::Movable { .. } => V18,
+            Self::WriteLease { .. } | Self::Class { .. } => V19,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } => V19,
         }
     }

@@ -11,6 +11,7 @@
 
 mod eviction;
 mod names;
+mod ranges;
 mod short_ttl;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 pub use eviction::EvictionCandidate;
 pub use names::EntrySource;
 use names::Names;
+use ranges::RangeSet;
 use short_ttl::TtlEntry;
 
 /// Nanoseconds of a monotonic clock.
@@ -103,6 +105,8 @@ const ANY: u64 = u64::MAX;
 pub struct LeaseCache {
     shards: FxHashMap<ShardId, ShardRegistration>,
     cached_leases: FxHashMap<InodeId, CachedLease>,
+    /// Range leases. A reclaimed one has no bytes, and stays until it is revoked.
+    ranges: FxHashMap<InodeId, RangeSet>,
     /// Directories cached under a short TTL instead of a lease.
     short_ttl: FxHashMap<InodeId, TtlEntry>,
     pending_changes: FxHashMap<(InodeId, Bytes), PendingChanges>,
@@ -118,7 +122,7 @@ pub struct LeaseCache {
 struct WriteBack {
     /// Number of waiters. There can be several, because a full revocation may arrive during a downgrade to shared.
     awaited_by: u32,
-    /// The version of the attributes when the lease was released.
+    /// The version of the attributes when the lease was released, or [`LeaseReclaim::RANGES`].
     version: u64,
 }
 
@@ -201,6 +205,11 @@ impl LeaseCache {
     /// exclusive ones in `kept` remain.
     pub fn registered(&mut self, shard: ShardId, number: u64, kept: &[InodeId], valid_until: Nanos) {
         self.release_shard(shard, kept);
+        self.ranges.retain(|ino, _| ino.shard() != shard || kept.contains(ino));
+        self.ranges
+            .iter_mut()
+            .filter(|(ino, _)| ino.shard() == shard)
+            .for_each(|(_, held)| *held = RangeSet::default());
         self.expire_ttls(shard);
         for ino in kept {
             if let Some(cached_lease) = self.cached_leases.get_mut(ino) {
@@ -425,9 +434,15 @@ impl LeaseCache {
     pub fn begin_write_back(&mut self, ino: InodeId, keep: Option<LeaseMode>, is_here: bool, revocation: u64) -> bool {
         let cached_lease =
             self.cached_leases.get(&ino).filter(|cached_lease| cached_lease.mode == LeaseMode::Exclusive);
-        if cached_lease.is_some() || is_here {
-            let version = cached_lease.map_or(UNKNOWN, |cached_lease| cached_lease.attr.version);
-            self.written_back.entry(ino).or_insert(WriteBack { awaited_by: 0, version });
+        let had_ranges = self.ranges.remove(&ino).is_some();
+        if cached_lease.is_some() || is_here || had_ranges {
+            let known = cached_lease.map_or(UNKNOWN, |cached_lease| cached_lease.attr.version);
+            let version = if had_ranges { LeaseReclaim::RANGES } else { known };
+            let in_flight = self.written_back.entry(ino).or_insert(WriteBack { awaited_by: 0, version });
+            // A lease of the other kind was flushed before this one was granted.
+            if had_ranges || in_flight.version == LeaseReclaim::RANGES {
+                in_flight.version = version;
+            }
         }
         self.release_for(ino, keep, revocation);
         let in_flight = self.written_back.get_mut(&ino);
@@ -503,13 +518,15 @@ impl LeaseCache {
     }
 
     /// A shard's inodes with an exclusive lease, including expired ones and released ones that are still being
-    /// [flushed](Self::begin_write_back). Each comes with its attribute version, or 0 if that is unknown.
+    /// [flushed](Self::begin_write_back). Each comes with its attribute version, or 0 if that is unknown. Range
+    /// leases are included, with [`LeaseReclaim::RANGES`].
     #[must_use]
     pub fn exclusive(&self, shard: ShardId) -> Vec<(InodeId, u64)> {
         let exclusive = self.cached_leases.iter().filter(|(_, cached_lease)| cached_lease.mode == LeaseMode::Exclusive);
         let exclusive = exclusive.map(|(ino, cached_lease)| (*ino, cached_lease.attr.version));
         let released = self.written_back.iter().map(|(ino, in_flight)| (*ino, in_flight.version));
-        released.chain(exclusive).filter(|(ino, _)| ino.shard() == shard).collect()
+        let ranges = self.ranges.keys().map(|ino| (*ino, LeaseReclaim::RANGES));
+        released.chain(exclusive).chain(ranges).filter(|(ino, _)| ino.shard() == shard).collect()
     }
 
     /// A shard's inodes with a shared lease, including expired ones.

@@ -3,5 +3,6 @@
 pub(crate) mod buffer;
 pub(crate) mod build_stripe;
 pub(crate) mod pack;
+pub(crate) mod patterns;
 pub mod repack;
 pub(crate) mod stragglers;

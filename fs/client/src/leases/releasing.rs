@@ -125,8 +125,17 @@ impl Filesystem {
             self.shards.lose_delegations(ino.shard());
         }
         // Flush only after an exclusive lease: two nodes that write through must not wait for each other here.
-        if behind.is_some() {
-            self.settle_for_others(ino).await;
+        if behind.is_none() {
+            return;
+        }
+        if !self.shards.leases.lock().writes_back_ranges(ino) {
+            return self.settle_for_others(ino).await;
+        }
+        if let Some(file) = self.files.find(ino)
+            && let Err(error) = self.flush_ranges(&file).await
+        {
+            tracing::warn!(%ino, %error, "released a lease before dirty data was written back");
+            file.lock().error = Some(error);
         }
     }
 

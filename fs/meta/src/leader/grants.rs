@@ -11,6 +11,7 @@ use crate::error::ShardError;
 use crate::leader::held_replies::LeaderLeases;
 use crate::leader::lease::{Exclusive, LeasePriority, LeaseTable};
 use crate::leader::open::OpenTable;
+use crate::leader::write_grants::try_write_lease;
 use crate::shard::Shard;
 use crate::touch::{made_by_client, revealed_inode, written};
 
@@ -67,6 +68,16 @@ pub fn try_read<K: Kv>(
     let PendingFlushes(before) = std::mem::take(pending_flushes);
     if !pending_flushes.retain_blocked(before, |ino| table.may_read((by.fs, ino), by.session, now)) {
         return Ok(None);
+    }
+    match op {
+        ReadOp::WriteLease { ino, range, ahead } => {
+            return Ok(match shard.read(by.fs, by.session, by.cred, op, opens) {
+                MetaReply::Attr(attr) if here(ino) => try_write_lease(table, now, by, attr, (*range, ahead)),
+                refused => Some(refused.into()),
+            });
+        }
+        ReadOp::Close { ino, .. } => table.revoke_ranges((by.fs, *ino), by.session, now),
+        _ => {}
     }
     // For `Delegate`, skip the downgrade: the current holder's lease is revoked completely below.
     if let Some(ino) = revealed_inode(op).filter(|ino| here(ino) && !matches!(op, ReadOp::Delegate { .. })) {

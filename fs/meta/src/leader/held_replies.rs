@@ -111,6 +111,15 @@ impl LeaderLeases {
                 }
             }
         }
+        for inode in &applied.changed {
+            if let Input::Mutate(mutation) = input
+                && let MutateOp::Commit { extents, .. } = &mutation.op
+            {
+                self.table.committed(*inode, mutation.id.session, extents.iter().map(|extent| extent.range), now_ns);
+            } else {
+                self.table.end_sharing(*inode, now_ns);
+            }
+        }
         self.change(by_originator, applied.author, told, now_ns);
         self.change(applied.by_anyone.clone(), None, told, now_ns);
         if let (Some(told), Some((requester, dirs))) = (told, unchanged_directories(input, applied))

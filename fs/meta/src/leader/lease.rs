@@ -18,11 +18,13 @@
 //! A session whose lease is being revoked may see the change before it releases the lease, because its kernel may be
 //! unable to invalidate its cache until it has that reply. The change is not complete at that point.
 //!
-//! Contended directories are not leased, but may be cached for a [short TTL](short_ttl).
+//! Contended directories are not leased, but may be cached for a [short TTL](short_ttl). The writers of
+//! a file that several sessions write get [range leases](ranges).
 //!
 //! Invariants: an exclusive lease excludes all other sessions' leases on the inode. No session sees a change while
 //! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
+mod ranges;
 mod revocation;
 mod short_ttl;
 mod time_slices;
@@ -32,6 +34,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
 use forebay_wire::lease::Revoke;
 
+pub use ranges::RangeGrant;
+use ranges::SharedFiles;
 pub use revocation::Barrier;
 use revocation::PendingRevocation;
 use time_slices::HandoverCredit;
@@ -70,6 +74,8 @@ pub struct Claim {
     pub good: bool,
     /// Whether the file is unchanged from the version that the session has cached.
     pub unchanged: bool,
+    /// Whether it is a range lease instead.
+    pub ranges: bool,
 }
 
 /// The leases of one shard, by session and by inode, and their pending revocations.
@@ -77,6 +83,7 @@ pub struct Claim {
 pub struct LeaseTable {
     members: BTreeMap<SessionId, Member>,
     inodes: BTreeMap<Inode, Leases>,
+    shared: SharedFiles,
     /// Sessions that may hold an earlier leader's leases and have not confirmed a registration with this one. They are
     /// waited for until `awaited_until`.
     awaited: BTreeSet<SessionId>,
@@ -235,10 +242,13 @@ impl LeaseTable {
         // The claim of another session that is still awaited may be stale, so it does not count.
         let counts = |holder: &SessionId| !early || *holder == session || !self.awaited.contains(holder);
         let kept = exclusive.iter().filter(|claim| match self.inodes.get(&claim.inode) {
+            _ if claim.ranges => self.holds_ranges(claim.inode, session) || early && claim.good,
             Some(leases) if leases.holders.keys().any(counts) => self.writes_behind(claim.inode, session),
+            _ if self.has_ranges(claim.inode) => early && claim.good,
             leases => claim.unchanged && leases.is_none_or(|leases| leases.claims == 0) || early && claim.good,
         });
-        let kept: Vec<Inode> = kept.map(|claim| claim.inode).collect();
+        let (ranges, kept): (Vec<&Claim>, Vec<&Claim>) = kept.partition(|claim| claim.ranges);
+        let [ranges, kept] = [ranges, kept].map(|all| all.iter().map(|claim| claim.inode).collect::<Vec<Inode>>());
         let asked: Vec<(Inode, PendingRevocation)> =
             kept.iter().filter_map(|inode| Some((*inode, self.revocation(*inode, session)?))).collect();
         self.drop_member(session);
@@ -255,7 +265,8 @@ impl LeaseTable {
         self.members.insert(session, member);
         kept.iter().for_each(|inode| self.hold(session, *inode, LeaseMode::Exclusive));
         asked.into_iter().for_each(|(inode, revocation)| self.requeue_revocation(inode, session, revocation));
-        Some((self.introductions, kept))
+        self.reclaim_ranges(session, &ranges, now);
+        Some((self.introductions, [kept, ranges].concat()))
     }
 
     /// [`Self::introduce`] for a session that wants no leases; it is granted none from now on.
@@ -286,6 +297,7 @@ impl LeaseTable {
     /// Removes a session that has ended or need not be waited for.
     pub fn end_session(&mut self, session: SessionId) {
         self.drop_member(session);
+        self.shared.remove_session(session);
         self.awaited.remove(&session);
     }
 
@@ -314,8 +326,9 @@ impl LeaseTable {
     /// Drops the leases of sessions that have been silent for too long, and returns those sessions.
     pub fn expire(&mut self, now: Nanos) -> Vec<SessionId> {
         let late = self.members.iter().filter(|(_, member)| member.until <= now && !member.inodes.is_empty());
-        let late: Vec<SessionId> = late.map(|(session, _)| *session).collect();
+        let mut late: Vec<SessionId> = late.map(|(session, _)| *session).collect();
         late.iter().for_each(|session| self.drop_member(*session));
+        late.extend(self.expire_ranges(now));
         self.outlived.retain(|_, until| now < *until);
         if now >= self.tidied_at + LEASE_NS {
             self.tidied_at = now;
@@ -325,8 +338,15 @@ impl LeaseTable {
     }
 
     /// Whether the inode's stored state may be returned to `session` now: no other session holds it exclusively or
-    /// still caches an older state. Another session's exclusive lease is revoked down to a shared one.
+    /// still caches an older state. Another session's exclusive lease is revoked down to a shared one, and all range
+    /// leases are revoked.
     pub fn may_read(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
+        self.end_sharing(inode, now);
+        self.may_write(inode, session, now)
+    }
+
+    /// [`Self::may_read`] for a writer of a file that is not shared. It does not count as a read.
+    pub fn may_write(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         if let Some(writer) = self.other_writer(inode, session) {
             self.revoke(inode, writer, Some(LeaseMode::Shared), now);
         }
@@ -336,7 +356,7 @@ impl LeaseTable {
     /// [`Self::may_read`] without revoking anything.
     #[must_use]
     pub fn is_current(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
-        if self.has_stale_ttl(inode, now) {
+        if self.has_stale_ttl(inode, now) || self.has_ranges(inode) {
             return false;
         }
         let Some(leases) = self.inodes.get(&inode) else { return true };
@@ -392,7 +412,7 @@ impl LeaseTable {
     }
 
     fn share_as(&mut self, inode: Inode, session: SessionId, priority: LeasePriority, now: Nanos) -> Option<LeaseMode> {
-        if !self.may_hold(session, now) {
+        if !self.may_hold(session, now) || self.has_ranges(inode) {
             return None;
         }
         if let Some(leases) = self.inodes.get(&inode) {
@@ -454,7 +474,7 @@ impl LeaseTable {
         priority: LeasePriority,
         now: Nanos,
     ) -> Exclusive {
-        if !self.may_hold(session, now) {
+        if !self.may_hold(session, now) || self.has_ranges(inode) {
             return Exclusive::Refused;
         }
         let leases = self.inodes.entry(inode).or_default();
@@ -495,7 +515,14 @@ impl LeaseTable {
 
     /// Admits a mutation that names the inode, if no other session holds it exclusively; otherwise revokes that lease
     /// and returns false. After success, no new exclusive lease is granted until [`Self::unclaim`].
+    /// Range leases are revoked and waited for too.
     pub fn claim(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
+        self.end_sharing(inode, now);
+        !self.has_ranges(inode) && self.claim_for_commit(inode, session, now)
+    }
+
+    /// [`Self::claim`] for a commit of written data, which does not wait for range leases.
+    pub fn claim_for_commit(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         self.claim_from(inode, self.other_writer(inode, session), None, now)
     }
 

@@ -20,7 +20,7 @@ fn inode(n: u64) -> Inode {
 }
 
 fn good(n: u64) -> Claim {
-    Claim { inode: inode(n), good: true, unchanged: false }
+    Claim { inode: inode(n), good: true, unchanged: false, ranges: false }
 }
 
 fn two() -> (LeaseTable, u64, u64) {
@@ -345,6 +345,7 @@ impl World {
             client.short_ttl.clear();
             let stored = &self.stored;
             let claim = |(inode, (_, value)): (&Inode, &(LeaseMode, u64))| Claim {
+                ranges: false,
                 inode: *inode,
                 good: valid,
                 unchanged: stored.get(inode).copied().unwrap_or(0) == *value,

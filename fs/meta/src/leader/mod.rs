@@ -12,3 +12,4 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod open;
 pub(crate) mod txn_driver;
+pub(crate) mod write_grants;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use forebay_client::Allocation;
+use forebay_client::{Allocation, Writer};
 use forebay_fuse::Context;
 use forebay_fuse::abi::{Caller, WriteRequest};
 use forebay_types::{Attr, ByteRange, Errno, InodeId};
@@ -95,7 +95,7 @@ impl Ops {
         self.kernel.sizes.writing(ino, thread, bytes.end);
         let overtaken =
             self.recent_page_reads.overtook(ino, &bytes, thread).then(|| self.kernel.pages.pending_invalidation(ino));
-        if !self.fs.has_lease(ino) {
+        if !self.fs.has_lease(ino) && !self.fs.holds_range(ino, ByteRange::between(bytes.start, bytes.end)) {
             // Without a lease, no invalidation would arrive when another node overwrites these pages.
             Box::pin(self.kernel.pages.invalidate_written(ino, &bytes)).await;
         }
@@ -109,13 +109,9 @@ impl Ops {
 
     /// Passes an application's write to the client.
     async fn put(&self, at: &Context, ino: InodeId, write: WriteRequest, pages: &InUse) -> Outcome<()> {
-        let WriteRequest { offset, data, flags, kill_privileges, .. } = write;
+        let WriteRequest { handle, offset, data, flags, kill_privileges, .. } = write;
         if flags.cast_signed() & nix::libc::O_APPEND == 0 {
-            return if kill_privileges {
-                self.fs.write_unprivileged(ino, offset, data).await
-            } else {
-                self.fs.write(ino, offset, data).await
-            };
+            return self.fs.write_as(Writer { id: handle.0, unprivileged: kill_privileges }, ino, offset, data).await;
         }
         // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
         let pending_invalidation = self.kernel.pages.pending_invalidation(ino);

@@ -6,7 +6,7 @@ mod split;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_meta::touch::{directory_of, written};
+use forebay_meta::touch::{directory_of, is_commit, written};
 use forebay_meta::{
     Claim, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError, can_propose,
     try_read,
@@ -102,6 +102,7 @@ impl Metadata {
                     inode: (fs, behind.ino),
                     good: behind.good,
                     unchanged: !(trusted && behind.good) && version(behind.ino) == Some(behind.version),
+                    ranges: behind.is_for_ranges(),
                 };
                 let claims: Vec<Claim> = exclusive.iter().map(claim).collect();
                 if !locks.good
@@ -188,7 +189,10 @@ impl Metadata {
         let (fs, id) = (mutation.fs, mutation.id);
         self.note_session(id.session);
         let named: Vec<InodeId> = written(&mutation.op).into_iter().filter(|ino| ino.shard() == served.id).collect();
-        let by = Claimant::Session(id.session, number);
+        let by = match is_commit(&mutation.op) {
+            true => Claimant::Committer(id.session, number),
+            false => Claimant::Session(id.session, number),
+        };
         let mut claims = match self.claim(served, fs, by, named).await {
             Ok(claims) => claims,
             Err(error) => return MetaReply::Error(error).into(),

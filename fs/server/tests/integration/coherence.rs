@@ -325,3 +325,35 @@ async fn a_client_that_has_unmounted_has_no_leases() {
     one.unmount().await.unwrap();
     assert!(is_told().await);
 }
+
+/// Has two clients write alternating records from record `first` on, and returns the file's expected new bytes.
+async fn interleave(writers: [&Filesystem; 2], ino: InodeId, first: usize) -> Vec<u8> {
+    const RECORD: usize = 20_011;
+    let mut written = Vec::new();
+    for number in first..first + 60 {
+        let record = vec![number as u8; RECORD];
+        writers[number % 2].write(ino, (number * RECORD) as u64, record.clone().into()).await.unwrap();
+        written.extend(record);
+    }
+    assert!(writers.iter().all(|fs| fs.dirty_bytes() > 0), "both clients buffer their records");
+    written
+}
+
+/// Each of these holds a lock that a flush might need while it waits for both clients' range leases.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn range_holders_can_open_and_truncate_at_the_same_time() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount("one").await, world.mount("other").await);
+    let (ino, cred) = (file(&one, b"f").await, ROOT);
+    other.open(&cred, ino, true, true).await.unwrap();
+    let mut expected = interleave([&one, &other], ino, 0).await;
+    tokio::try_join!(one.open(&cred, ino, true, true), other.open(&cred, ino, true, true)).unwrap();
+    assert_eq!((one.dirty_bytes(), other.dirty_bytes()), (0, 0));
+    expected.extend(interleave([&one, &other], ino, 60).await);
+    expected.truncate(expected.len() - 50_000);
+    let cut = SetAttr { size: Some(expected.len() as u64), ..SetAttr::default() };
+    tokio::try_join!(one.set(&cred, ino, cut.clone()), other.set(&cred, ino, cut)).unwrap();
+    for fs in [&one, &other] {
+        assert!(fs.read(ino, 0, 4 << 20).await.unwrap() == expected);
+    }
+}

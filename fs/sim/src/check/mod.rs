@@ -9,10 +9,10 @@
 //! * [`replicas`]: replicas are equal, [`forebay_meta::Shard::fsck`] finds nothing, the tree is connected, and no
 //!   orphan is left;
 //! * [`examine`]: `forebay fsck` finds nothing, during the run and afterwards;
-//! * [`leases`], during the run: an exclusive lease excludes all others;
+//! * [`leases`], during the run: an exclusive lease excludes all others, and range leases are disjoint;
 //! * [`locks`], during the run: no conflicting locks are held;
 //! * [`log`]: shards replay delegated operations in order with the same result, and synced ones are durable;
-//! * [`writes`]: a completed write is visible to every later read.
+//! * [`writes`]: a completed write is visible to every later read, and is committed before later writes to its bytes.
 
 pub(crate) mod examine;
 pub(crate) mod leases;
@@ -65,7 +65,8 @@ pub enum Rule {
     ExactlyOnce,
     /// Every read sees what was written before it, and time does not run backwards.
     Linearizable,
-    /// While a session holds an exclusive lease, no other session caches the inode.
+    /// While a session holds an exclusive lease, no other session caches the inode. While it holds a range lease, none
+    /// caches the inode or holds any of those bytes.
     LeasesExclusive,
     /// No two programs have locks that cannot be held together, unless one of them has been told that its lock is lost.
     LocksExclusive,
@@ -75,6 +76,8 @@ pub enum Rule {
     SyncedStays,
     /// A completed write is visible to later reads on any node.
     WritesSeen,
+    /// A completed write never overwrites a later one.
+    WritesOrdered,
     /// A file that is open does not vanish.
     OpenFilesStay,
     /// After faults stop, the cluster becomes quiescent.

@@ -220,6 +220,7 @@ impl Client {
             }
             self.cache.accept_grant(ticket, call.number, &grant);
         }
+        self.cache.accept_ranges(ticket, call.number, &answer.reply);
         for ino in &answer.stale {
             self.cache.invalidate(*ino);
         }

@@ -125,6 +125,7 @@ impl Client {
                 for ino in self.delegation_cache.lost_leases(&introduction.claims, &exclusive) {
                     self.lose_writes(ino, step);
                 }
+                exclusive.iter().for_each(|ino| self.writes_reclaimed(*ino, step));
                 // Replies from an earlier leader may have arrived meanwhile.
                 self.give_up_shared(shard);
                 self.cache.registered(shard, number, &exclusive, introduction.good_until);

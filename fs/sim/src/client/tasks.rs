@@ -48,9 +48,11 @@ pub(super) enum TaskStep {
     OpenNext(OpenPrefetchRequest),
     /// Finish an open prefetch, given its sequence number and the registration count when it was sent.
     OpenedNext(OpenPrefetchRequest, u64, u64),
-    /// Buffer a write, if the client holds the exclusive lease.
+    /// Buffer a write, if the client holds a lease that allows it.
     TakeIn(InodeId),
-    /// Handle the reply to an exclusive lease request.
+    /// Request such a lease.
+    WantLease(InodeId),
+    /// Handle the reply to that request.
     LeaseRequested,
     KeepDirty(InodeId),
     WrittenThrough(InodeId),
@@ -374,6 +376,7 @@ impl Client {
                 Flow::On
             }
             TaskStep::TakeIn(ino) => self.take_in(requester, ino, step),
+            TaskStep::WantLease(ino) => self.want_lease(requester, ino, step),
             TaskStep::LeaseRequested => self.on_lease_reply(requester),
             TaskStep::KeepDirty(ino) => {
                 self.keep_dirty(requester, ino, step);

@@ -1,5 +1,5 @@
-//! Write-back of file data. Under an exclusive lease a write returns at once, and is committed before another client
-//! can access the file. Models `client`'s `write.rs` and `leases/releasing.rs`.
+//! Write-back of file data. Under an exclusive or range lease a write returns at once, and is committed before another
+//! client can access its bytes. Models `client`'s `write.rs` and `leases/releasing.rs`.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use super::tasks::{self, Flow, Task, TaskStep, Waits};
 use super::{Client, Requester};
 use crate::check::Rule;
 use crate::event::{Step, Timer};
+use crate::faults::InjectedBug;
 use crate::history::{Found, Op};
 
 /// Maximum age of dirty data.
@@ -18,6 +19,8 @@ const DIRTY_AGE_NS: u64 = 5_000_000_000;
 /// The size of a write, and the number of offsets that writes use.
 const WRITE_BYTES: u64 = 8;
 const PLACES: u64 = 4;
+/// The distance between a client's own places in a run with a shared file. It has room for every client.
+const STRIDE_BYTES: u64 = 4 * WRITE_BYTES;
 
 /// A file's uncommitted writes, identified by their index in the history.
 #[derive(Default)]
@@ -58,8 +61,7 @@ impl Writes {
 }
 
 /// Builds the commit for the write with this history index.
-fn commit(ino: InodeId, write: usize) -> MutateOp {
-    let range = ByteRange::new(write as u64 % PLACES * WRITE_BYTES, WRITE_BYTES);
+fn commit(ino: InodeId, write: usize, range: ByteRange) -> MutateOp {
     let location = Location::Inline(Bytes::copy_from_slice(&(write as u64).to_le_bytes()));
     MutateOp::Commit {
         ino,
@@ -82,16 +84,59 @@ impl Client {
         self.cache.mode(ino, now)
     }
 
-    /// Buffers and completes a write if the client holds the exclusive lease.
+    /// The bytes of the write with this history index. Where clients share a file, they interleave their writes, and
+    /// one in seven goes to the first client's places.
+    fn bytes_of(&self, write: usize, step: &Step<'_>) -> ByteRange {
+        let place = write as u64 % PLACES;
+        if step.faults.sharing == 0 {
+            return ByteRange::new(place * WRITE_BYTES, WRITE_BYTES);
+        }
+        let owner = if write.is_multiple_of(7) { 0 } else { u64::from(self.id) };
+        ByteRange::new(place * STRIDE_BYTES + owner * WRITE_BYTES, WRITE_BYTES)
+    }
+
+    /// Returns its valid range leases at this instant.
+    pub fn held_ranges(&self, world_ns: u64) -> Vec<(InodeId, ByteRange)> {
+        self.cache.held_ranges(self.clock.nanos(world_ns)).collect()
+    }
+
+    /// Requests a lease for a program's write. The prediction is sometimes wrong, and includes a neighbour's bytes.
+    pub(super) fn want_lease(&mut self, requester: Requester, ino: InodeId, step: &Step<'_>) -> Flow {
+        let Requester::Program(n) = requester else { return Flow::On };
+        let Some(write) = self.record_of(n) else { return Flow::On };
+        if step.faults.ranging >> self.id & 1 == 0 {
+            return self.first(requester, [TaskStep::Read(ReadOp::Exclusive { ino, must: false })]);
+        }
+        let range = self.bytes_of(write, step);
+        let len = if write.is_multiple_of(5) { 2 * WRITE_BYTES } else { WRITE_BYTES };
+        let ahead = vec![ByteRange::new(range.offset + STRIDE_BYTES, len)];
+        self.first(requester, [TaskStep::Read(ReadOp::WriteLease { ino, range, ahead })])
+    }
+
+    /// Records that a file's uncommitted writes have outlived a registration.
+    pub(super) fn writes_reclaimed(&self, ino: InodeId, step: &mut Step<'_>) {
+        let writes = self.writes.files.get(&ino).into_iter().flat_map(File::all);
+        writes.for_each(|write| step.history.records[write].reclaimed = true);
+    }
+
+    /// Buffers and completes a write if the client holds a lease that allows it.
     pub(super) fn take_in(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) -> Flow {
-        if self.lease_of(ino, step) == Some(LeaseMode::Exclusive) {
+        let Requester::Program(n) = requester else { return Flow::On };
+        let Some(write) = self.record_of(n) else { return Flow::On };
+        let now = self.now(step);
+        let ranged = match step.bug {
+            Some(InjectedBug::WritesBeyondRanges) => self.cache.held_ranges(now).any(|(of, _)| of == ino),
+            _ => self.cache.holds_range(ino, self.bytes_of(write, step), now),
+        };
+        if ranged || self.lease_of(ino, step) == Some(LeaseMode::Exclusive) {
+            step.history.records[write].ranged = ranged;
             self.keep_dirty(requester, ino, step);
             self.written(requester, Found::Done);
         }
         Flow::On
     }
 
-    /// Handles the reply to an exclusive lease request.
+    /// Handles the reply to a lease request.
     pub(super) fn on_lease_reply(&mut self, requester: Requester) -> Flow {
         let answer = self.task(requester).and_then(|task| task.got.take());
         match answer.map(|answer| answer.reply) {
@@ -115,6 +160,7 @@ impl Client {
     pub(super) fn keep_dirty(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) {
         let Requester::Program(n) = requester else { return };
         let Some(write) = self.record_of(n) else { return };
+        step.history.records[write].offset = Some(self.bytes_of(write, step).offset);
         self.writes.files.entry(ino).or_default().dirty.push(write);
         self.arm_write_back(ino, step);
     }
@@ -159,7 +205,8 @@ impl Client {
             let lost = file.lost;
             let job = self.number();
             self.writes.jobs.insert(job, (ino, lost));
-            self.jobs.insert(job, Task::of(tasks::mutation(commit(ino, last))));
+            let op = commit(ino, last, self.bytes_of(last, step));
+            self.jobs.insert(job, Task::of(tasks::mutation(op)));
             self.drive(Requester::Job(job), step);
         }
         self.first(requester, [TaskStep::WriteBack(ino)]);
@@ -249,9 +296,8 @@ impl Client {
     /// Returns the steps of a write.
     pub(super) fn to_write(op: &Op) -> Vec<TaskStep> {
         let Op::Write { ino } = *op else { return Vec::new() };
-        let wish = ReadOp::Exclusive { ino, must: false };
         let through = [TaskStep::KeepDirty(ino), TaskStep::WriteBack(ino), TaskStep::WrittenThrough(ino)];
-        [TaskStep::TakeIn(ino), TaskStep::Read(wish), TaskStep::LeaseRequested, TaskStep::TakeIn(ino)]
+        [TaskStep::TakeIn(ino), TaskStep::WantLease(ino), TaskStep::LeaseRequested, TaskStep::TakeIn(ino)]
             .into_iter()
             .chain(through)
             .collect()

@@ -2,7 +2,7 @@
 //! `metadata/calls.rs`. There each call is a task; here all calls are polled after every event.
 
 use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
-use forebay_meta::touch::{directory_of, moved, written};
+use forebay_meta::touch::{directory_of, is_commit, moved, written};
 use forebay_meta::{
     Claim, HOST_SESSION, HeldReply, Input, LocksReclaimed, MutationContext, PendingFlushes, Requester, can_propose,
     try_read,
@@ -330,6 +330,7 @@ impl Host {
             inode: (*fs, behind.ino),
             good: behind.good,
             unchanged: version(behind.ino) == Some(behind.version),
+            ranges: behind.is_for_ranges(),
         };
         let claims: Vec<Claim> = exclusive.iter().map(claim).collect();
         if !locks.good && !locks.locks.is_empty() && replica.leader_leases.table.awaits_others(*session, now) {
@@ -428,7 +429,9 @@ impl Host {
             if call.claims.contains(&ino) {
                 continue;
             }
+            let commits = matches!(input, Input::Mutate(mutation) if is_commit(&mutation.op));
             let granted = match session {
+                Some(session) if commits => replica.leader_leases.table.claim_for_commit((fs, ino), session, now),
                 Some(session) => replica.leader_leases.table.claim((fs, ino), session, now),
                 None => replica.leader_leases.table.claim_undelegated((fs, ino), now),
             };

@@ -23,6 +23,8 @@ impl ReadOp {
             | Self::Close { ino, .. }
             | Self::Extents { ino, .. }
             | Self::Exclusive { ino, .. }
+            | Self::WriteLease { ino, .. }
+            | Self::Class { ino }
             | Self::QuotaDir { ino }
             | Self::OpenNext { dir: ino, .. }
             | Self::Movable { of: DirMove { ino, .. }, .. }

@@ -235,6 +235,24 @@ pub enum ReadOp {
         /// The name.
         name: Bytes,
     },
+    /// Request a lease that allows buffering a write. If several sessions write the file, returns
+    /// [`MetaReply::Ranges`]; otherwise this is [`Self::Exclusive`] without `must`. Either way, other sessions' earlier
+    /// writes to `range` are committed before the reply.
+    WriteLease {
+        /// The file.
+        ino: InodeId,
+        /// The bytes to write.
+        range: ByteRange,
+        /// Bytes that the session expects to write next, at most [`forebay_types::limits::RANGES_AHEAD`] ranges. They
+        /// are leased up to the first byte that another session holds.
+        ahead: Vec<ByteRange>,
+    },
+    /// Get a file's lifetime class without waiting for any lease. Returns [`MetaReply::Extents`] for an empty range.
+    /// Its attributes may lack buffered writes.
+    Class {
+        /// The file.
+        ino: InodeId,
+    },
 }
 
 /// Describes the entries that a session still has cached from an ended delegation.
@@ -263,10 +281,21 @@ pub struct LocksHeld {
 pub struct LeaseReclaim {
     /// The file.
     pub ino: InodeId,
-    /// The inode version that the session has cached; 0 for none.
+    /// The inode version that the session has cached; 0 for none, and [`Self::RANGES`] for a range lease.
     pub version: u64,
     /// Whether the lease is still valid by the session's clock.
     pub good: bool,
+}
+
+impl LeaseReclaim {
+    /// The `version` that reclaims a range lease, which caches no attributes. No inode reaches it.
+    pub const RANGES: u64 = u64::MAX;
+
+    /// Whether this reclaims a range lease instead of the exclusive lease.
+    #[must_use]
+    pub fn is_for_ranges(&self) -> bool {
+        self.version == Self::RANGES
+    }
 }
 
 /// An inode that a session has open.

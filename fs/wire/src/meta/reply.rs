@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use forebay_types::frozen::FrozenInode;
 use forebay_types::{
-    Attr, Epoch, Errno, Extent, FileKind, FileLock, Geometry, HostId, InodeId, LifetimeClass, Owner, SessionId,
-    ShardId, Space, Statfs, StripeId, Timestamp,
+    Attr, ByteRange, Epoch, Errno, Extent, FileKind, FileLock, Geometry, HostId, InodeId, LifetimeClass, Owner,
+    SessionId, ShardId, Space, Statfs, StripeId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -151,6 +151,15 @@ pub enum MetaReply {
     },
     /// The frozen inodes among those requested.
     Frozen(Vec<FrozenInode>),
+    /// The answer to [`ReadOp::WriteLease`] for a file that several sessions write.
+    Ranges {
+        /// The file.
+        ino: InodeId,
+        /// Bytes that the session may buffer writes to. If there are none, it must write through.
+        ranges: Vec<ByteRange>,
+        /// As in [`Grant::after`](super::Grant::after).
+        after: u64,
+    },
 }
 
 /// A live stripe, for a host that verifies its chunks.

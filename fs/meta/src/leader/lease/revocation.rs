@@ -49,7 +49,7 @@ impl Leases {
 
 impl Member {
     /// Queues a revocation for the session and returns its number.
-    fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
+    pub(super) fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
         self.told += 1;
         self.revokes.push_back(Revoke { fs, ino, mode, keep, number: self.told });
         self.told
@@ -63,6 +63,7 @@ impl LeaseTable {
     /// A session that only downgrades after a full revocation is *held up*: changes may be applied, but are not
     /// revealed until it has released the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
+        self.shared.give(session, inode, keep, number);
         let Some(leases) = self.inodes.get_mut(&inode) else { return };
         let Some(holder) = leases.holders.get_mut(&session) else { return };
         // A response to an earlier revocation must not affect a lease granted since.

@@ -24,7 +24,7 @@ impl Metadata {
             let waits = served.leases.with(|leader_state| {
                 let now = self.clock.nanos();
                 match by {
-                    Claimant::Session(session, number) => {
+                    Claimant::Session(session, number) | Claimant::Committer(session, number) => {
                         leader_state.leader_leases.table.admit(served.id, session, number, now)?
                     }
                     Claimant::Shard => leader_state.leader_leases.table.admit_internal(now)?,
@@ -41,6 +41,9 @@ impl Metadata {
                 }
                 let mut claim = |ino: &InodeId| match by {
                     Claimant::Session(session, _) => leader_state.leader_leases.table.claim((fs, *ino), session, now),
+                    Claimant::Committer(session, _) => {
+                        leader_state.leader_leases.table.claim_for_commit((fs, *ino), session, now)
+                    }
                     Claimant::Shard => leader_state.leader_leases.table.claim_undelegated((fs, *ino), now),
                 };
                 let missing = inodes.iter().filter(|ino| !claims.inodes.contains(ino));
@@ -85,6 +88,8 @@ impl Metadata {
 pub(super) enum Claimant {
     /// A session and its registration number.
     Session(SessionId, u64),
+    /// The same, for a commit of written data.
+    Committer(SessionId, u64),
     /// Another shard.
     Shard,
 }

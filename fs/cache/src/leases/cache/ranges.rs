@@ -1,0 +1,64 @@
+//! Range leases: the bytes of a shared file that this client may write into its buffer.
+//!
+//! They cache no attributes. All ranges of a file are released together, like one lease, and a grant is accepted under
+//! the same rules.
+
+use std::collections::BTreeMap;
+
+use forebay_types::{ByteRange, InodeId};
+use forebay_wire::meta::{LeaseReclaim, MetaReply};
+
+use super::{LeaseCache, Nanos, Ticket};
+
+/// A set of bytes, as the end of each maximal range by its start.
+#[derive(Default, Debug)]
+pub(super) struct RangeSet(BTreeMap<u64, u64>);
+
+impl RangeSet {
+    fn insert(&mut self, range: ByteRange) {
+        let (mut start, mut end) = (range.offset, range.end());
+        while let Some((&from, &to)) = self.0.range(..=end).next_back().filter(|(_, to)| **to >= start) {
+            self.0.remove(&from);
+            (start, end) = (start.min(from), end.max(to));
+        }
+        self.0.insert(start, end);
+    }
+
+    fn covers(&self, range: ByteRange) -> bool {
+        self.0.range(..=range.offset).next_back().is_some_and(|(_, end)| *end >= range.end())
+    }
+}
+
+impl LeaseCache {
+    /// Caches the range leases in a reply, if it has any. `number` is the registration that the RPC was sent under.
+    pub fn accept_ranges(&mut self, ticket: Ticket, number: u64, reply: &MetaReply) {
+        let MetaReply::Ranges { ino, ranges, after } = reply else { return };
+        let Some(registration) = self.shards.get(&ticket.shard) else { return };
+        let is_before = |(last, revocation): &(u64, u64)| ticket.number <= *last && after < revocation;
+        if registration.number == number && !registration.released.get(ino).is_some_and(is_before) {
+            ranges.iter().for_each(|range| self.ranges.entry(*ino).or_default().insert(*range));
+        }
+    }
+
+    /// Whether a valid range lease covers all of `range`.
+    #[must_use]
+    pub fn holds_range(&self, ino: InodeId, range: ByteRange, now: Nanos) -> bool {
+        self.ranges.get(&ino).is_some_and(|held| held.covers(range)) && self.is_valid(ino.shard(), now)
+    }
+
+    /// All ranges under valid leases.
+    pub fn held_ranges(&self, now: Nanos) -> impl Iterator<Item = (InodeId, ByteRange)> {
+        let valid = self.ranges.iter().filter(move |(ino, _)| self.is_valid(ino.shard(), now));
+        valid.flat_map(|(ino, held)| held.0.iter().map(move |(start, end)| (*ino, ByteRange::between(*start, *end))))
+    }
+
+    /// Whether the lease that [is being flushed](Self::begin_write_back) was a range lease.
+    #[must_use]
+    pub fn writes_back_ranges(&self, ino: InodeId) -> bool {
+        self.written_back.get(&ino).is_some_and(|in_flight| in_flight.version == LeaseReclaim::RANGES)
+    }
+}
+
+#[cfg(test)]
+#[path = "ranges_tests.rs"]
+mod tests;

@@ -1,0 +1,113 @@
+//! Writing to a file that other nodes write too, under range leases.
+//!
+//! Any request about such a file except a commit waits until all range leases are released, including this client's.
+//! A release needs the flush lock, so a task that holds that lock across such a request must take it with
+//! [`Filesystem::lock_whole`].
+
+use std::sync::Arc;
+
+use forebay_cache::WritePatterns;
+use forebay_types::{ByteRange, Cred, InodeId, LeaseMode, LifetimeClass};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{MetaReply, ReadOp};
+
+use crate::ClientError;
+use crate::file::{File, FileState};
+use crate::filesystem::Filesystem;
+
+/// A file's writes under range leases.
+#[derive(Default)]
+pub(crate) struct RangeWrites {
+    pub patterns: WritePatterns,
+    /// The number of writes buffered, and how many of them are known to be flushed.
+    buffered: u64,
+    flushed: u64,
+    /// The number of [`WholeFile`] guards. While there are any, writes do not use range leases.
+    suspended: u32,
+}
+
+/// Keeps writes from using range leases.
+struct Suspension<'a>(&'a File);
+
+impl Drop for Suspension<'_> {
+    fn drop(&mut self) {
+        self.0.lock().ranges.suspended -= 1;
+    }
+}
+
+/// A file's flush lock, held in such a way that releasing a range lease does not need it.
+pub(crate) struct WholeFile<'a> {
+    _flush_lock: tokio::sync::MutexGuard<'a, ()>,
+    _suspension: Suspension<'a>,
+}
+
+impl Filesystem {
+    /// Whether this client holds a range lease on these bytes, so that no other node reads or changes them without
+    /// revoking it.
+    #[must_use]
+    pub fn holds_range(&self, ino: InodeId, range: ByteRange) -> bool {
+        let leases = &self.shards.leases;
+        leases.lock().holds_range(ino, range, leases.now())
+    }
+
+    /// Whether this client takes leases, and every host knows range leases.
+    fn uses_ranges(&self) -> bool {
+        let cluster = &self.shards.cluster;
+        cluster.options().leases && cluster.level() >= Level::TWO
+    }
+
+    /// Whether a range lease allows buffering a write. If so, the caller must do that before it unlocks the file.
+    pub(super) fn admit_range(&self, ino: InodeId, state: &mut FileState, range: ByteRange) -> bool {
+        let may = state.ranges.suspended == 0 && self.holds_range(ino, range);
+        state.ranges.buffered += u64::from(may);
+        may
+    }
+
+    /// Requests a lease that allows buffering a write. The shard may refuse. In any case, other nodes' earlier writes to
+    /// these bytes are committed on return.
+    pub(super) async fn want_to_write(&self, file: &File, writer: u64, range: ByteRange) -> Result<(), ClientError> {
+        let ino = file.ino;
+        if !self.uses_ranges() {
+            return self.want_exclusive(ino, false).await;
+        }
+        let ahead = file.lock().ranges.patterns.ahead(writer);
+        self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::WriteLease { ino, range, ahead }).await.map(drop)
+    }
+
+    /// Commits what was buffered under range leases. Takes the flush lock only if there may be such data.
+    pub(crate) async fn flush_ranges(&self, file: &Arc<File>) -> Result<(), ClientError> {
+        // With this lock, a caller that found such data has its turn at the flush lock before `lock_whole` goes on.
+        let _one_at_a_time = file.range_flush_lock.lock().await;
+        let (buffered, flushed) = {
+            let state = file.lock();
+            (state.ranges.buffered, state.ranges.flushed)
+        };
+        if flushed < buffered {
+            Box::pin(self.flush_file(file)).await?;
+            file.lock().ranges.flushed = buffered;
+        }
+        Ok(())
+    }
+
+    /// Takes a file's flush lock for an operation that reads or changes the file on its shard.
+    pub(crate) async fn lock_whole<'a>(&self, file: &'a Arc<File>) -> WholeFile<'a> {
+        file.lock().ranges.suspended += 1;
+        let suspension = Suspension(file);
+        // The operation may be a truncation that frees the space for this data, so it goes on.
+        if let Err(error) = self.flush_ranges(file).await {
+            file.lock().error = Some(error);
+        }
+        WholeFile { _flush_lock: file.flush_lock.lock().await, _suspension: suspension }
+    }
+
+    /// Asks for the lifetime class of a file that is being flushed, without revoking any range lease.
+    pub(super) async fn class_for_flush(&self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
+        if !self.uses_ranges() || self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive) {
+            return self.mover().lifetime_class(ino).await;
+        }
+        match self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Class { ino }).await? {
+            MetaReply::Extents { class, .. } => Ok(class),
+            _ => Err(ClientError::UnexpectedReply { what: "Class" }),
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! Range leases, which let several sessions buffer writes to disjoint parts of one file.
+//!
+//! A file becomes *shared* when several sessions have committed to it a few times and none has read it meanwhile. Its
+//! writers then get byte ranges instead of the exclusive lease. A range lease caches no attributes, and all of a
+//! session's ranges on a file are revoked together.
+//!
+//! Invariants:
+//!
+//! * Sessions' ranges are disjoint, and are granted only while the file has no other lease.
+//! * A request to write is answered only when no other session holds any of its bytes, even if it is refused. Earlier
+//!   overlapping writes are thus committed, and a commit itself never waits for a range lease. Otherwise two sessions
+//!   could wait for each other's flush.
+//! * Every other read or change of the file waits until all range leases are released, including its own session's.
+
+use std::collections::BTreeMap;
+
+use forebay_types::{ByteRange, LeaseMode, SessionId, limits};
+
+use super::{CONTENTION_NS, DEFAULT_MAX_LEASES, Inode, LeaseTable, Nanos};
+
+/// A file is shared after this many commits without a read. Fewer would penalise programs that both read and write.
+const SHARED_AFTER_COMMITS: u32 = 8;
+/// A session that has this many ranges of a file must flush it and start over.
+const MAX_RANGES_PER_HOLDER: usize = 1 << 16;
+
+/// The result of requesting a range lease.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RangeGrant {
+    /// The file is not shared, so the rules of the exclusive lease apply.
+    NotShared,
+    /// Conflicting leases are being revoked; try again later.
+    Wait,
+    /// The session holds these ranges. If there are none, it must write through.
+    Granted(Vec<ByteRange>),
+}
+
+/// The files that sessions have recently asked to write, and their range leases.
+#[derive(Default, Debug)]
+pub(super) struct SharedFiles {
+    files: BTreeMap<Inode, SharedFile>,
+    /// The total number of ranges.
+    ranges: usize,
+}
+
+#[derive(Default, Debug)]
+struct SharedFile {
+    holders: BTreeMap<SessionId, RangeHolder>,
+    /// The end and the holder of each range, by its start.
+    taken: BTreeMap<u64, (u64, SessionId)>,
+    commits: Commits,
+    /// All holders are being revoked, and `taken` may be incomplete.
+    is_ending: bool,
+    asked_at: Nanos,
+}
+
+/// The commits to a file since it was last read.
+#[derive(Default, Debug)]
+struct Commits {
+    count: u32,
+    first_by: Option<SessionId>,
+    by_several: bool,
+}
+
+#[derive(Default, Debug)]
+struct RangeHolder {
+    /// Its keys in [`SharedFile::taken`].
+    starts: Vec<u64>,
+    /// The number of the pending revocation, if any.
+    revocation: Option<u64>,
+}
+
+impl SharedFile {
+    /// The leased ranges that overlap `range`, in order, as start, end and holder.
+    fn overlapping(&self, range: ByteRange) -> impl Iterator<Item = (u64, u64, SessionId)> {
+        let first = self.taken.range(..=range.offset).next_back().map_or(range.offset, |(start, _)| *start);
+        let near = self.taken.range(first..range.end()).map(|(start, (end, holder))| (*start, *end, *holder));
+        near.filter(move |(_, end, _)| *end > range.offset && !range.is_empty())
+    }
+
+    /// The sessions except `session` that hold a part of `range`.
+    fn others(&self, range: ByteRange, session: SessionId) -> Vec<SessionId> {
+        let mut others: Vec<SessionId> = self.overlapping(range).map(|(.., holder)| holder).collect();
+        others.retain(|holder| *holder != session);
+        others.sort_unstable();
+        others.dedup();
+        others
+    }
+
+    /// Gives a session the part of `range` before the first byte that another one holds. Returns that part, and the
+    /// number of new entries.
+    fn take(&mut self, range: ByteRange, session: SessionId) -> (ByteRange, usize) {
+        let (mut gaps, mut at, mut limit) = (Vec::new(), range.offset, range.end());
+        for (start, end, holder) in self.overlapping(range) {
+            if holder != session {
+                limit = start;
+                break;
+            }
+            gaps.push(ByteRange::between(at, start));
+            at = end;
+        }
+        gaps.push(ByteRange::between(at, limit));
+        gaps.retain(|gap| !gap.is_empty());
+        for gap in &gaps {
+            self.taken.insert(gap.offset, (gap.end(), session));
+            self.holders.entry(session).or_default().starts.push(gap.offset);
+        }
+        (ByteRange::between(range.offset, limit), gaps.len())
+    }
+}
+
+impl SharedFiles {
+    fn holder(&self, inode: Inode, session: SessionId) -> Option<&RangeHolder> {
+        self.files.get(&inode)?.holders.get(&session)
+    }
+
+    fn remove(&mut self, inode: Inode, session: SessionId) {
+        let Some(file) = self.files.get_mut(&inode) else { return };
+        let Some(holder) = file.holders.remove(&session) else { return };
+        for start in &holder.starts {
+            file.taken.remove(start);
+        }
+        self.ranges -= holder.starts.len();
+        file.is_ending &= !file.holders.is_empty();
+    }
+
+    /// Drops all range leases of a session.
+    pub(super) fn remove_session(&mut self, session: SessionId) {
+        let held = self.files.iter().filter(|(_, file)| file.holders.contains_key(&session));
+        for inode in held.map(|(inode, _)| *inode).collect::<Vec<Inode>>() {
+            self.remove(inode, session);
+        }
+    }
+
+    /// Handles a release. Only a complete one that responds to the pending revocation ends a range lease.
+    pub(super) fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
+        if keep.is_none() && self.holder(inode, session).is_some_and(|holder| holder.revocation == Some(number)) {
+            self.remove(inode, session);
+        }
+    }
+}
+
+impl LeaseTable {
+    /// Whether any session holds a range lease on a file, even one being revoked.
+    #[must_use]
+    pub fn has_ranges(&self, inode: Inode) -> bool {
+        self.shared.files.get(&inode).is_some_and(|file| !file.holders.is_empty())
+    }
+
+    /// Whether the session holds a range lease on a file, even one being revoked.
+    #[must_use]
+    pub fn holds_ranges(&self, inode: Inode, session: SessionId) -> bool {
+        self.shared.holder(inode, session).is_some()
+    }
+
+    /// Requests a lease on `needed`, for which other leases are revoked, and on as much of `ahead` as is free.
+    pub fn ranges(
+        &mut self,
+        inode: Inode,
+        session: SessionId,
+        (needed, ahead): (ByteRange, &[ByteRange]),
+        now: Nanos,
+    ) -> RangeGrant {
+        if !self.may_hold(session, now) {
+            self.end_sharing(inode, now);
+            return RangeGrant::NotShared;
+        }
+        let needed = ByteRange::new(needed.offset, needed.len);
+        let file = self.shared.files.entry(inode).or_default();
+        file.asked_at = now;
+        if !file.commits.by_several || file.commits.count < SHARED_AFTER_COMMITS {
+            return RangeGrant::NotShared;
+        }
+        for other in file.others(needed, session) {
+            self.revoke_ranges(inode, other, now);
+        }
+        // This includes the requester, whose cached attributes and pages the other writers would make stale.
+        for holder in self.holders_of(inode) {
+            self.revoke(inode, holder, None, now);
+        }
+        let is_taken = self.shared.files.get(&inode).is_some_and(|file| !file.others(needed, session).is_empty());
+        if is_taken || !self.holders_of(inode).is_empty() {
+            return RangeGrant::Wait;
+        }
+        let has_too_many = |own: &RangeHolder| own.starts.len() >= MAX_RANGES_PER_HOLDER;
+        let is_full = self.shared.ranges >= self.most.unwrap_or(DEFAULT_MAX_LEASES);
+        if is_full || self.shared.holder(inode, session).is_some_and(has_too_many) {
+            self.revoke_ranges(inode, session, now);
+        }
+        if is_full || self.shared.holder(inode, session).is_some_and(|own| own.revocation.is_some()) {
+            return RangeGrant::Granted(Vec::new());
+        }
+        let (file, mut granted) = (self.shared.files.entry(inode).or_default(), Vec::new());
+        for wanted in [&needed].into_iter().chain(ahead.iter().take(limits::RANGES_AHEAD)) {
+            let wanted = ByteRange::new(wanted.offset, wanted.len);
+            let (got, added) = file.take(wanted, session);
+            self.shared.ranges += added;
+            granted.extend((!got.is_empty()).then_some(got));
+            if got != wanted {
+                break;
+            }
+        }
+        RangeGrant::Granted(granted)
+    }
+
+    /// The sessions that hold a shared or exclusive lease on an inode.
+    fn holders_of(&self, inode: Inode) -> Vec<SessionId> {
+        self.inodes.get(&inode).map(|leases| leases.holders.keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// Records an applied commit. A session that got some of its bytes since the writer asked is revoked, because its
+    /// kernel may cache them.
+    pub fn committed(&mut self, inode: Inode, session: SessionId, bytes: impl Iterator<Item = ByteRange>, now: Nanos) {
+        let Some(file) = self.shared.files.get_mut(&inode).filter(|file| !file.is_ending) else { return };
+        let commits = &mut file.commits;
+        commits.count = commits.count.saturating_add(1);
+        commits.by_several |= *commits.first_by.get_or_insert(session) != session;
+        let others: Vec<SessionId> =
+            bytes.flat_map(|range| file.others(ByteRange::new(range.offset, range.len), session)).collect();
+        others.into_iter().for_each(|other| self.revoke_ranges(inode, other, now));
+    }
+
+    /// Revokes all range leases on a file, for a read or a change that is not a commit. No more are granted until its
+    /// writers have committed several times again, so the caller gets its turn.
+    pub fn end_sharing(&mut self, inode: Inode, now: Nanos) {
+        let Some(file) = self.shared.files.get_mut(&inode) else { return };
+        file.commits = Commits::default();
+        file.is_ending = !file.holders.is_empty();
+        let holders: Vec<SessionId> = file.holders.keys().copied().collect();
+        holders.into_iter().for_each(|holder| self.revoke_ranges(inode, holder, now));
+    }
+
+    /// Revokes a session's ranges of a file, if it has any. A silent session loses them at once.
+    pub fn revoke_ranges(&mut self, inode: Inode, session: SessionId, now: Nanos) {
+        let Some(holder) = self.shared.files.get_mut(&inode).and_then(|file| file.holders.get_mut(&session)) else {
+            return;
+        };
+        match self.members.get_mut(&session).filter(|member| now < member.until) {
+            Some(_) if holder.revocation.is_some() => return,
+            Some(member) => holder.revocation = Some(member.ask(inode, LeaseMode::Exclusive, None)),
+            None => self.drop_silent(inode, session),
+        }
+        self.revocations += 1;
+    }
+
+    /// Takes a file's ranges from a silent session, which must then register again and so learns of the loss.
+    fn drop_silent(&mut self, inode: Inode, session: SessionId) {
+        self.shared.remove(inode, session);
+        self.drop_member(session);
+    }
+
+    /// Replaces the range leases of a session that has just registered with those on `kept`. A registration does not
+    /// say which bytes they cover, so they are revoked, and until then exclude every new write.
+    pub(super) fn reclaim_ranges(&mut self, session: SessionId, kept: &[Inode], now: Nanos) {
+        self.shared.remove_session(session);
+        for inode in kept {
+            self.shared.files.entry(*inode).or_default().holders.insert(session, RangeHolder::default());
+            self.end_sharing(*inode, now);
+        }
+    }
+
+    /// Drops the revoked range leases of silent sessions, and returns those sessions. A silent session keeps the ranges
+    /// that no other one wants, so that it can still commit its data when it returns.
+    pub(super) fn expire_ranges(&mut self, now: Nanos) -> Vec<SessionId> {
+        let mut late = Vec::new();
+        for (inode, file) in &self.shared.files {
+            let revoked = file.holders.iter().filter(|(_, holder)| holder.revocation.is_some());
+            late.extend(revoked.map(|(session, _)| (*inode, *session)));
+        }
+        late.retain(|(_, session)| self.is_silent(*session, now));
+        late.iter().for_each(|(inode, session)| self.drop_silent(*inode, *session));
+        self.shared.files.retain(|_, file| !file.holders.is_empty() || now < file.asked_at + CONTENTION_NS);
+        late.into_iter().map(|(_, session)| session).collect()
+    }
+}
+
+#[cfg(test)]
+#[path = "ranges_tests.rs"]
+mod tests;
