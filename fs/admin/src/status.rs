@@ -183,7 +183,7 @@ pub struct Capacity {
     pub used_bytes: u64,
     /// The free part.
     pub free_bytes: u64,
-    /// How fast the used part changes; absent after a single snapshot.
+    /// How fast the used part changes; absent until snapshots have been taken for 10 minutes.
     pub trend: Option<Trend>,
 }
 
@@ -198,7 +198,7 @@ impl Capacity {
 /// The recent change of the used space.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, JsonSchema)]
 pub struct Trend {
-    /// The period over which it was measured.
+    /// The period over which it was measured: from 10 minutes to an hour.
     pub window_s: u64,
     /// The growth; negative if space was freed.
     pub bytes_per_sec: f64,

@@ -23,6 +23,7 @@
 mod accesses;
 mod activity;
 mod attributes;
+mod capacity;
 mod cluster;
 #[cfg(test)]
 mod compat_tests;
@@ -41,6 +42,7 @@ mod list_prefetch;
 mod locks;
 mod log;
 mod mover;
+mod name_prefetch;
 mod namespace;
 mod open_prefetch;
 mod opens;
@@ -77,7 +79,7 @@ pub use quota::Quotas;
 pub use repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use shape::Allocation;
 pub use task::TaskRun;
-pub use write::Written;
+pub use write::{Writer, Written};
 
 /// Former name of [`InvalidationListener`].
 #[deprecated(note = "use `InvalidationListener`")]

@@ -98,7 +98,8 @@ impl Reader<'_> {
                     saved_bytes: usage.saved_bytes,
                 }))
             }
-            ReadOp::Exclusive { ino, .. } => {
+            ReadOp::Class { ino } => self.extents(*ino, ByteRange::new(0, 0), false),
+            ReadOp::Exclusive { ino, .. } | ReadOp::WriteLease { ino, .. } => {
                 let inode = self.inode(*ino)?;
                 if has_extents(inode.attr.kind) { Ok(MetaReply::Attr(inode.attr)) } else { Err(Errno::Invalid.into()) }
             }
@@ -126,6 +127,7 @@ impl Reader<'_> {
     }
 
     /// Loads a directory or partition that is small enough to delegate and that no transaction or split is changing.
+    /// A frozen one is refused, because a client of release 0.1.0 cannot decode its record.
     fn delegable(&self, ino: InodeId) -> Result<Inode, Fault> {
         let dir = self.inode(ino)?;
         if !dir.is_dir() {
@@ -133,7 +135,7 @@ impl Reader<'_> {
         }
         let quiet = dir.attr.nlink > 0 && dir.dying.is_none() && !dir.is_being_split();
         let held = self.tx.keys.of_inode(b'N', self.fs, ino);
-        if !quiet || dir.attr.size > limits::NAMES_PER_DELEGATION as u64 || self.tx.any(&held)? {
+        if !quiet || dir.frozen || dir.attr.size > limits::NAMES_PER_DELEGATION as u64 || self.tx.any(&held)? {
             return Err(Errno::Again.into());
         }
         Ok(dir)

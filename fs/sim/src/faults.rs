@@ -48,6 +48,8 @@ pub enum InjectedBug {
     EarlyHandBack,
     /// Clients release a file's lease before committing its data.
     LateWriteBack,
+    /// Clients that hold any range of a file buffer writes to all of it.
+    WritesBeyondRanges,
     /// Clients assume that all entries have moved as soon as a split starts.
     EarlyMoves,
     /// Clients return prefetched listings even if the directory has changed.
@@ -123,10 +125,17 @@ pub(crate) struct Faults {
     pub looking: bool,
     /// Writes per thousand operations.
     pub writing: u32,
+    /// Reservations per thousand operations. If there are any, half of all new files get one too.
+    pub reserving: u32,
+    /// A bit mask of the clients that know range leases, and operations per thousand that write one shared file.
+    pub ranging: u64,
+    pub sharing: u32,
     /// Maximum leases per shard.
     pub most_leases: usize,
     /// Number of inodes that a client caches before it offers the oldest leases.
     pub max_cached: usize,
+    /// Whether lookups prefetch names, and open prefetches have sequels.
+    pub prefetching: bool,
     /// Whether the last client is a host's own session, which takes no leases and dies whenever a host does.
     pub lodges: bool,
 }
@@ -143,8 +152,10 @@ pub(crate) enum FeatureLevel {
     Splits,
     /// File writes, and shards with few leases.
     Writes,
-    /// Clients with small lease caches.
+    /// Clients with small lease caches, and clients that prefetch names.
     Offers,
+    /// Range leases, and a file that all clients write.
+    Ranges,
 }
 
 fn sometimes(rng: &mut Rng, low: u64, high: u64) -> u64 {
@@ -236,8 +247,12 @@ impl Faults {
             sweeping: 0,
             looking: false,
             writing: 0,
+            reserving: 0,
+            ranging: 0,
+            sharing: 0,
             most_leases: DEFAULT_MAX_LEASES,
             max_cached: usize::MAX,
+            prefetching: false,
             lodges: false,
         }
     }
@@ -247,7 +262,8 @@ impl Faults {
         let all = if reach >= FeatureLevel::Delegation { self.with_delegation(seed) } else { self };
         let all = if reach >= FeatureLevel::Splits { all.with_splits(seed) } else { all };
         let all = if reach >= FeatureLevel::Writes { all.with_writes(seed) } else { all };
-        if reach >= FeatureLevel::Offers { all.with_offers(seed) } else { all }
+        let all = if reach >= FeatureLevel::Offers { all.with_offers(seed) } else { all };
+        if reach >= FeatureLevel::Ranges { all.with_ranges(seed) } else { all }
     }
 
     /// A profile whose only fault is that a daemon is killed and restarted every few seconds.
@@ -309,6 +325,19 @@ impl Faults {
         self
     }
 
+    /// Adds range leases, from a separate generator. Sometimes the first client is too old for them.
+    fn with_ranges(mut self, seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0xbf58_476d_1ce4_e5b9);
+        self.ranging = if rng.chance(200) { !1 } else { u64::MAX };
+        if rng.chance(300) { self.with_shared_file() } else { self }
+    }
+
+    /// Makes most operations write one file.
+    pub fn with_shared_file(self) -> Self {
+        // Buffered writes never wait, so without think time they would dominate the run.
+        Self { sharing: 850, think_ns: 100 * MS, ..self }
+    }
+
     /// Adds file writes, from a separate generator.
     fn with_writes(mut self, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0xd6e8_feb8_6659_fd93);
@@ -319,12 +348,13 @@ impl Faults {
         self
     }
 
-    /// Adds small lease caches, from a separate generator.
+    /// Adds small lease caches and name prefetch, from a separate generator.
     fn with_offers(mut self, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x2545_f491_4f6c_dd1d);
         if rng.chance(300) {
             self.max_cached = rng.between(1, 12) as usize;
         }
+        self.prefetching = rng.chance(500);
         self
     }
 }

@@ -48,9 +48,11 @@ pub(super) enum TaskStep {
     OpenNext(OpenPrefetchRequest),
     /// Finish an open prefetch, given its sequence number and the registration count when it was sent.
     OpenedNext(OpenPrefetchRequest, u64, u64),
-    /// Buffer a write, if the client holds the exclusive lease.
+    /// Buffer a write, if the client holds a lease that allows it.
     TakeIn(InodeId),
-    /// Handle the reply to an exclusive lease request.
+    /// Request such a lease.
+    WantLease(InodeId),
+    /// Handle the reply to that request.
     LeaseRequested,
     KeepDirty(InodeId),
     WrittenThrough(InodeId),
@@ -89,6 +91,8 @@ pub(super) enum TaskStep {
     /// Prefetch a directory's first entries.
     ListPrefetcher(InodeId),
     ListedAhead(InodeId),
+    /// Finish a name prefetch.
+    NamesListed(InodeId),
     Walk(InodeId, u64),
     ReadPart(InodeId, PartRead),
     PartRead(usize, InodeId),
@@ -372,6 +376,7 @@ impl Client {
                 Flow::On
             }
             TaskStep::TakeIn(ino) => self.take_in(requester, ino, step),
+            TaskStep::WantLease(ino) => self.want_lease(requester, ino, step),
             TaskStep::LeaseRequested => self.on_lease_reply(requester),
             TaskStep::KeepDirty(ino) => {
                 self.keep_dirty(requester, ino, step);
@@ -437,6 +442,7 @@ impl Client {
             TaskStep::Listed(dir, after) => self.listed(requester, dir, after, step),
             TaskStep::ListPrefetcher(dir) => self.list_ahead(requester, dir, step),
             TaskStep::ListedAhead(dir) => self.end_listing_ahead(requester, dir, step),
+            TaskStep::NamesListed(dir) => self.names_listed(requester, dir, step),
             TaskStep::ListParts(dir, after) => self.list_parts(requester, dir, after, step),
             TaskStep::Walk(dir, after) => self.walk(requester, dir, after),
             TaskStep::ReadPart(dir, read) => self.read_part(requester, dir, read),
