@@ -60,6 +60,7 @@ mod route;
 mod session;
 mod shape;
 mod shard;
+mod snapshot_admin;
 mod space;
 mod stat_prefetch;
 mod stripe;
