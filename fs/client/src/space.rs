@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs};
+use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs, limits};
 use forebay_wire::cluster::ClusterStatus;
 use forebay_wire::meta::{MetaReply, ReadOp};
 use tokio::sync::Mutex;
@@ -16,9 +16,13 @@ use crate::filesystem::Filesystem;
 /// type), and it queries all shards and the cluster group. Hosts report drive usage no more often than this.
 const SPACE_TTL: Duration = Duration::from_secs(1);
 
-/// The last `statfs` result and its time.
+/// Recent results, each with its time.
 #[derive(Default)]
-pub(crate) struct CachedSpace(Mutex<Option<(Instant, Statfs)>>);
+pub(crate) struct CachedSpace {
+    statfs: Mutex<Option<(Instant, Statfs)>>,
+    /// The unreserved bytes of the drives, less this client's small reservations since.
+    unreserved: Mutex<Option<(Instant, u64)>>,
+}
 
 impl Filesystem {
     /// [`Self::statfs`] for an inode, restricted to the directory quota that it is charged to, if any.
@@ -41,7 +45,7 @@ impl Filesystem {
     /// [`Self::statfs`], from the cache if a recent result exists.
     async fn latest_space(&self) -> Result<Statfs, ClientError> {
         // Concurrent callers share one query.
-        let mut known = self.cached_space.0.lock().await;
+        let mut known = self.cached_space.statfs.lock().await;
         if let Some((at, space)) = *known
             && at.elapsed() < SPACE_TTL
         {
@@ -70,9 +74,29 @@ impl Filesystem {
         Ok((Statfs { free_bytes: space.free_bytes.saturating_sub(reserved), ..space }, usage))
     }
 
-    /// Makes the next `statfs` ask again.
-    pub(crate) async fn forget_space(&self) {
-        *self.cached_space.0.lock().await = None;
+    /// The unreserved bytes for a small reservation of `len` bytes. While there are plenty, they come from a recent
+    /// result, from which `len` is then deducted.
+    pub(crate) async fn draw_unreserved(&self, len: u64) -> Result<u64, ClientError> {
+        // Concurrent callers share one query.
+        let mut known = self.cached_space.unreserved.lock().await;
+        let (at, free) = match *known {
+            Some((at, free)) if at.elapsed() < SPACE_TTL && free >= limits::LOGGED_RESERVE_FREE_BYTES => (at, free),
+            _ => {
+                let free = self.unreserved_space().await?.0.free_bytes;
+                (Instant::now(), free)
+            }
+        };
+        *known = Some((at, free.saturating_sub(len)));
+        Ok(free)
+    }
+
+    /// Makes the next `statfs` ask again after a reservation. Unless that was [drawn](Self::draw_unreserved), the next
+    /// small reservation asks again too.
+    pub(crate) async fn forget_space(&self, was_drawn: bool) {
+        *self.cached_space.statfs.lock().await = None;
+        if !was_drawn {
+            *self.cached_space.unreserved.lock().await = None;
+        }
     }
 
     /// The space and inodes used by files, and the bytes saved by compression.

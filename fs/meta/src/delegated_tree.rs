@@ -21,7 +21,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_types::{Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Timestamp, limits};
+use forebay_types::{
+    Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Timestamp, limits,
+};
 use forebay_wire::meta::{
     CachedEntries, Delegated, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp,
 };
@@ -527,7 +529,8 @@ impl DelegatedTree {
             }
             // The shard cannot refuse a logged reservation, so it must be small, with plenty of space left.
             MutateOp::Reserve { ino, range, free_bytes, .. } => {
-                let fits = range.len <= limits::LOGGED_RESERVE_BYTES && *free_bytes >= limits::LOGGED_RESERVE_FREE_BYTES;
+                let fits =
+                    range.len <= limits::LOGGED_RESERVE_BYTES && *free_bytes >= limits::LOGGED_RESERVE_FREE_BYTES;
                 (fits && self.has_full_file(*ino)).then_some(*ino)
             }
             // The copy does not have a directory's extended attributes.

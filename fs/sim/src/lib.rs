@@ -39,6 +39,6 @@ pub use bytes::{Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_
 pub use check::{Rule, Violation};
 pub use faults::InjectedBug;
 pub use world::{
-    Outcome, run, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_unoffered, run_unsplit, run_unwritten,
-    run_wrong_clocks,
+    Outcome, run, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_unoffered, run_unsplit,
+    run_unwritten, run_wrong_clocks,
 };

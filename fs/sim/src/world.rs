@@ -568,6 +568,16 @@ pub fn run_lookups(seed: u64) -> Outcome {
     World::with_profile(seed, None, profile).run()
 }
 
+/// [`run`] with programs that reserve space in files, on clients that request delegations.
+#[must_use]
+pub fn run_reservations(seed: u64) -> Outcome {
+    let profile = |drawn: Faults| {
+        let all = drawn.with(FeatureLevel::Offers, seed);
+        Faults { reserving: 100, delegating: u64::MAX, think_ns: 100 * MS, locking: 0, ..all }
+    };
+    World::with_profile(seed, None, profile).run()
+}
+
 /// [`run`] with clients that mostly write one file, while its leader keeps changing.
 #[must_use]
 pub fn run_shared_file(seed: u64, bug: Option<InjectedBug>) -> Outcome {

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_sound, run_unbuffered,
-    run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
+    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_sound,
+    run_unbuffered, run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.

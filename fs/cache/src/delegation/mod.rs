@@ -96,7 +96,7 @@ struct ShardState {
     /// Reserved inode numbers that are still unused.
     numbers: Range<u64>,
     log: Vec<(u64, LoggedOp)>,
-    /// File data committed by the operations in `log`.
+    /// File data committed or reserved by the operations in `log`.
     log_bytes: u64,
     batch_in_flight: Option<Batch>,
     seals: u32,
@@ -215,7 +215,7 @@ impl DelegationCache {
 
     /// Tries to run a mutation locally and log it. A mutation that cannot run locally goes to its shard.
     pub fn run(&mut self, good: bool, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
-        let (names, awaited) = (op.inodes(), self.is_awaited(now));
+        let (names, awaited, held_back) = (op.inodes(), self.is_awaited(now), self.holds_back(op));
         let Some(first) = names.first() else { return LocalResult::Nothing };
         let Some(shard) = self.shards.get_mut(&first.shard()) else { return LocalResult::Nothing };
         if !good || !names.iter().any(|ino| shard.mirror.knows(*ino)) {
@@ -224,7 +224,7 @@ impl DelegationCache {
         if shard.seals > 0 {
             return LocalResult::Sealed;
         }
-        if shard.log.len() >= shard.length(awaited).full_ops {
+        if held_back || shard.log.len() >= shard.length(awaited).full_ops {
             return LocalResult::Full;
         }
         let number = (!shard.numbers.is_empty()).then(|| InodeId::new(first.shard(), shard.numbers.start));

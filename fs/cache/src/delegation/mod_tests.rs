@@ -26,15 +26,15 @@ impl Placement for Nowhere {
 }
 
 /// Shards with delegated directories, and the client's mirrors of them.
-struct World {
+pub(super) struct World {
     shards: Vec<(Shard<Arc<MemoryKv>>, OpenTable)>,
     sequence: u64,
-    delegation_cache: DelegationCache,
+    pub(super) delegation_cache: DelegationCache,
     dirs: Vec<InodeId>,
 }
 
 impl World {
-    fn new(count: u16) -> Self {
+    pub(super) fn new(count: u16) -> Self {
         let open = |n| {
             let config = ShardConfig {
                 shard: ShardId(n),
@@ -53,7 +53,7 @@ impl World {
         world
     }
 
-    fn at_shard(&mut self, shard: ShardId, op: MutateOp) -> MetaReply {
+    pub(super) fn at_shard(&mut self, shard: ShardId, op: MutateOp) -> MetaReply {
         self.sequence += 1;
         let id = OpId { session: ME, sequence: self.sequence };
         let mutation = Mutation { fs: FS, id, acknowledged_below: 0, cred: Cred::ROOT, op };
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    fn made(&mut self, name: &str) {
+    pub(super) fn made(&mut self, name: &str) {
         let here = self.create(InodeId::ROOT, name);
         assert!(matches!(here, LocalResult::Answer(MetaReply::Entry { created: true, .. })), "{here:?}");
     }
@@ -106,7 +106,7 @@ impl World {
         assert_eq!(self.at_shard(ShardId(0), MutateOp::Quota(change)), MetaReply::Done);
     }
 
-    fn usage(&mut self, shard: ShardId, owners: &[Owner]) -> Vec<OwnerUsage> {
+    pub(super) fn usage(&mut self, shard: ShardId, owners: &[Owner]) -> Vec<OwnerUsage> {
         let (state, opens) = &mut self.shards[usize::from(shard.0)];
         let ask = ReadOp::OwnerUsage { owners: owners.to_vec() };
         let MetaReply::OwnerUsage(usage) = state.read(FS, ME, &Cred::ROOT, &ask, opens) else { panic!("no usage") };
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Applies the next round on the shards and processes the replies.
-    fn send(&mut self) -> Vec<BatchOutcome> {
+    pub(super) fn send(&mut self) -> Vec<BatchOutcome> {
         let mut sent = Vec::new();
         for (shard, batch) in self.delegation_cache.next_batches() {
             let reply = self.at_shard(shard, MutateOp::Logged { ops: batch.ops });

@@ -27,6 +27,9 @@ const LONG: Length = Length { ops: 16 << 10, bytes: 24 << 20, full_ops: 32 << 10
 /// all earlier operations, and another sync is likely to follow.
 pub(super) const SHORT: Length =
     Length { ops: 512, bytes: 8 << 20, full_ops: limits::UNHEARD_OPS - limits::OPS_PER_LOG_MESSAGE };
+/// At this much unacknowledged file data, reservations wait for the log. The other half of what may exceed a quota is
+/// for files that are written back after `close`.
+const RESERVE_FULL_BYTES: u64 = limits::UNHEARD_BYTES / 2;
 /// How long the short limits apply after such a wait.
 const AWAITED_FOR_NS: Nanos = 10_000_000_000;
 
@@ -46,7 +49,7 @@ pub struct Batch {
     pub ops: Vec<LoggedOp>,
     /// Their log positions.
     pub places: Vec<u64>,
-    /// File data that they commit, in bytes.
+    /// File data that they commit or reserve, in bytes.
     pub given_bytes: u64,
 }
 
@@ -79,6 +82,11 @@ impl ShardState {
 }
 
 impl DelegationCache {
+    /// Whether `op` is a reservation that must wait until the log is shorter.
+    pub(super) fn holds_back(&self, op: &MutateOp) -> bool {
+        matches!(op, MutateOp::Reserve { .. }) && self.unacked_bytes() >= RESERVE_FULL_BYTES
+    }
+
     pub(super) fn settle_sent(&mut self) {
         if !self.shards.values().any(ShardState::is_pending) {
             self.oldest = None;
@@ -160,7 +168,7 @@ impl DelegationCache {
         self.shards.values().map(of).sum::<usize>() as u64
     }
 
-    /// File data committed by unacknowledged operations, in bytes.
+    /// File data committed or reserved by unacknowledged operations, in bytes.
     #[must_use]
     pub fn unacked_bytes(&self) -> u64 {
         self.shards
@@ -258,13 +266,14 @@ fn part_of(log: &[(u64, LoggedOp)], max_bytes: usize) -> usize {
     room.count()
 }
 
-/// The bytes of file data that an operation commits.
+/// The bytes of file data that an operation commits or reserves.
 pub(super) fn given_bytes(op: &MutateOp) -> u64 {
     let is_there = |extent: &&Extent| extent.location != Location::Hole;
     let map = |extents: &[Extent]| extents.iter().filter(is_there).map(|extent| extent.range.len).sum::<u64>();
     match op {
         MutateOp::Commit { extents, .. } => map(extents),
         MutateOp::CommitAll { files, .. } => files.iter().map(|file| map(&file.extents)).sum(),
+        MutateOp::Reserve { range, .. } => range.len,
         _ => 0,
     }
 }
@@ -291,3 +300,7 @@ fn size_of_extent(extent: &Extent) -> usize {
         _ => 64,
     }
 }
+
+#[cfg(test)]
+#[path = "op_log_tests.rs"]
+mod tests;

@@ -20,6 +20,7 @@ const AHEAD: Duration = Duration::from_secs(60);
 pub(crate) fn is_loggable(op: &MutateOp) -> bool {
     match op {
         MutateOp::Create { content, .. } => content.is_none(),
+        MutateOp::Reserve { zero, .. } => !zero,
         MutateOp::Commit { .. }
         | MutateOp::CommitAll { .. }
         | MutateOp::Mkdir { .. }

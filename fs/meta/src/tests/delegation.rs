@@ -229,7 +229,7 @@ fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
     let dir = dirs[rng.roll(2) as usize];
     let found = client.delegated_tree.dentry(dir, &name(rng)).unwrap().map(|d| d.ino);
     let ino = found.filter(|_| rng.roll(8) != 0).unwrap_or(dir);
-    match rng.roll(16) {
+    match rng.roll(18) {
         0..=4 => {
             let node = if rng.roll(4) == 0 { NewNode::Symlink("there".into()) } else { NewNode::File };
             let (name, mode) = (name(rng), ([0o600, 0o666, 0o4755][rng.roll(3) as usize]).into());
@@ -287,6 +287,11 @@ fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
             MutateOp::SetXattr { ino, name: "user.x".into(), value: "v".into(), when }
         }
         14 => MutateOp::Mkdir { parent: dir, name: name(rng), mode: 0o755.into() },
+        15..=16 => {
+            let range = ByteRange::new(rng.roll(30), 1 + rng.roll(20));
+            let (zero, keep_size, drop_privileges) = (rng.roll(8) == 0, rng.roll(2) == 0, rng.roll(2) == 0);
+            MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes: u64::MAX }
+        }
         _ => MutateOp::Rmdir { parent: dir, name: name(rng), expected: Vec::new() },
     }
 }

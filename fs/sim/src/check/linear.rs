@@ -260,7 +260,7 @@ fn attr_of(
     let Record { client, cached, start, .. } = *record;
     let is_read = is_read(&record.op);
     let gone = |op: &Op| match op {
-        Op::GetAttr { ino } | Op::SetAttr { ino, .. } => Some(*ino),
+        Op::GetAttr { ino } | Op::SetAttr { ino, .. } | Op::Reserve { ino, .. } => Some(*ino),
         _ => None,
     };
     let told: Vec<(Attr, bool)> = match found {

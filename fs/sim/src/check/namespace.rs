@@ -94,6 +94,7 @@ fn fits(op: &Op, found: Option<&Found>, changed: &[Change]) -> bool {
         Op::Rmdir { at } => one.is_some_and(|(p, before, after)| p == at && is_directory(before) && after.is_none()),
         Op::Rename { from, to, how } => renamed(from, to, *how, changed),
         Op::SetAttr { .. }
+        | Op::Reserve { .. }
         | Op::Write { .. }
         | Op::Lookup { .. }
         | Op::GetAttr { .. }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use forebay_cache::CloseOutcome;
-use forebay_types::{NewMode, OpId, Timestamp};
+use forebay_types::{ByteRange, NewMode, OpId, Timestamp};
 use forebay_wire::meta::{MutateOp, NewNode, ReadOp, SetAttr, SetTime};
 
 use super::answers::{self, NamesBefore};
@@ -226,7 +226,7 @@ impl Client {
                 vec![TaskStep::ReadHere(read.clone()), TaskStep::Read(read), TaskStep::Answered]
             }
             // Flush first, so that earlier writes cannot overwrite explicitly set attributes.
-            Some(Request::Mutate(set @ MutateOp::SetAttr { ino, .. })) => {
+            Some(Request::Mutate(set @ (MutateOp::SetAttr { ino, .. } | MutateOp::Reserve { ino, .. }))) => {
                 [TaskStep::WriteBack(ino)].into_iter().chain(tasks::mutation(set)).collect()
             }
             Some(Request::Mutate(mutate)) => tasks::mutation(self.expecting(mutate, step)),
@@ -346,6 +346,19 @@ fn request(op: &Op) -> Option<Request> {
             // Also change the mode, which a split directory must copy to its partitions.
             let mode = Some(0o700 | (mark & 0o77) as u16);
             Request::Mutate(MutateOp::SetAttr { ino, set: SetAttr { mtime, mode, ..SetAttr::default() } })
+        }
+        Op::Reserve { ino, mark } => {
+            // The ranges overlap those of writes. With little free space, even a delegated file's goes to the shard.
+            let (range, keep_size) = (ByteRange::new(mark % 5 * 8, 12), mark.is_multiple_of(2));
+            let free_bytes = if mark.is_multiple_of(7) { 1 << 20 } else { u64::MAX };
+            Request::Mutate(MutateOp::Reserve {
+                ino,
+                range,
+                zero: false,
+                keep_size,
+                drop_privileges: false,
+                free_bytes,
+            })
         }
         Op::Lookup { at: (parent, name) } => Request::Read(ReadOp::Lookup { parent, name }),
         Op::GetAttr { ino } => Request::Read(ReadOp::GetAttr { ino }),
