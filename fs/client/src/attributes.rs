@@ -14,7 +14,10 @@ impl Filesystem {
         // A later commit of earlier writes must not overwrite explicitly set attributes.
         let file = self.files.find(ino);
         let stays = match &file {
-            Some(file) => self.bytes_may_stay(file, &set).await,
+            Some(file) => {
+                self.wait_ahead_of_rename(file).await;
+                self.bytes_may_stay(file, &set).await
+            }
             None => None,
         };
         if stays.is_none() {

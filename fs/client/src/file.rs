@@ -50,6 +50,8 @@ pub(crate) struct FileState {
     /// Truncations sent to the shard. `cuts_over` counts those that `dirty` is known to reflect.
     pub cuts_begun: u64,
     pub cuts_over: u64,
+    /// A `close` has returned without a flush. The release that lowers `opens` may arrive after later requests.
+    pub closed_dirty: bool,
     /// Open count in this process.
     pub opens: u32,
 }

@@ -42,6 +42,8 @@ const ENOUGH_BYTES: u64 = limits::INLINE_MAX as u64;
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How long `close` waits for its flush again after a write-back failed.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(30);
+/// After a rename has waited for a file's data, more such renames are expected for this long.
+const RENAMES_EXPECTED_FOR: Duration = Duration::from_secs(10);
 
 /// A closed file, with its dirty byte count at the time.
 struct ClosedFile {
@@ -60,6 +62,8 @@ struct Waiting {
     writers: usize,
     /// One writer is waiting for more files.
     gathers: bool,
+    /// When a rename last waited for a closed file's data.
+    renamed: Option<Instant>,
 }
 
 impl Waiting {
@@ -159,6 +163,11 @@ impl CloseQueue {
     fn gathered(&self) {
         self.lock().gathers = false;
     }
+
+    /// Whether a closed file with this many dirty bytes is likely to make a rename wait for drives.
+    fn expects_rename(&self, dirty: u64) -> bool {
+        dirty > ENOUGH_BYTES && self.lock().renamed.is_some_and(|at| at.elapsed() < RENAMES_EXPECTED_FOR)
+    }
 }
 
 impl Filesystem {
@@ -174,7 +183,11 @@ impl Filesystem {
         while self.files.close_queue.bytes() > self.max_queued_bytes() / 2
             && tokio::time::timeout(TIMEOUT, news.changed()).await.is_ok()
         {}
-        let earlier = self.files.find(ino).and_then(|file| file.lock().error.take());
+        let earlier = self.files.find(ino).and_then(|file| {
+            let mut state = file.lock();
+            state.closed_dirty = true;
+            state.error.take()
+        });
         earlier.map_or(Ok(()), Err)
     }
 
@@ -214,6 +227,22 @@ impl Filesystem {
         }
         let none_go_out = file.flush_lock.lock().await;
         may().then_some(none_go_out)
+    }
+
+    /// Before a closed file's attributes are set, waits for its queued data if a rename is likely to follow. Copying
+    /// tools set the time and then rename. The kernel locks the directory during a rename, so a wait there stops all
+    /// their other transfers. Here they wait side by side, and their files share stripes.
+    pub(crate) async fn wait_ahead_of_rename(&self, file: &File) {
+        let (queue, dirty) = (&self.files.close_queue, file.lock().dirty.bytes());
+        if !queue.expects_rename(dirty) {
+            return;
+        }
+        let is_queued = || {
+            let state = file.lock();
+            state.opens == 0 && state.error.is_none() && !state.is_clean()
+        };
+        let (mut news, until) = (queue.news.subscribe(), Instant::now() + TIMEOUT);
+        while is_queued() && Instant::now() < until && tokio::time::timeout_at(until, news.changed()).await.is_ok() {}
     }
 
     /// Queues a closed file for write-back.
@@ -275,12 +304,17 @@ impl Filesystem {
     pub(crate) async fn settle_closed(&self, ino: InodeId) -> Result<(), ClientError> {
         let is_closed = |file: &Arc<File>| {
             let state = file.lock();
-            state.opens == 0 && !state.is_clean()
+            (state.opens == 0 || state.closed_dirty) && !state.is_clean()
         };
-        match self.files.find(ino).filter(is_closed) {
-            Some(_) => self.settle(ino).await,
-            None => Ok(()),
-        }
+        let Some(file) = self.files.find(ino).filter(is_closed) else { return Ok(()) };
+        self.files.close_queue.lock().renamed = Some(Instant::now());
+        self.settle(ino).await.inspect_err(|error| {
+            // A writer that still has the file open must learn of it too.
+            let mut state = file.lock();
+            if state.opens > 0 {
+                state.error = Some(error.clone());
+            }
+        })
     }
 }
 

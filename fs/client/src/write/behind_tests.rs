@@ -55,3 +55,14 @@ fn full_batch_starts_at_once_and_shards_do_not_mix() {
     assert!(close_queue.add(closed(1, 1 << 16).next().unwrap()));
     assert_eq!(written(close_queue.next(&second, STRIPE_BYTES)).bytes, 1 << 16);
 }
+
+#[test]
+fn renames_are_expected_for_a_while_and_only_for_data_that_needs_a_stripe() {
+    let close_queue = CloseQueue::default();
+    assert!(!close_queue.expects_rename(ENOUGH_BYTES + 1));
+    close_queue.lock().renamed = Some(Instant::now());
+    assert!(close_queue.expects_rename(ENOUGH_BYTES + 1));
+    assert!(!close_queue.expects_rename(ENOUGH_BYTES));
+    close_queue.lock().renamed = Some(Instant::now() - RENAMES_EXPECTED_FOR);
+    assert!(!close_queue.expects_rename(ENOUGH_BYTES + 1));
+}

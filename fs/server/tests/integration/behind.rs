@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, ClientOptions, Filesystem};
+use forebay_client::{Allocation, ClientError, ClientOptions, Filesystem};
 use forebay_testbed::directories::{directory, names, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, TIMEOUT, Testbed};
@@ -186,6 +186,68 @@ async fn attributes_set_before_close_survive_write_back() {
         assert_eq!((attr.mtime, attr.mode, attr.uid, attr.size), (then, 0o4750, 77, BYTES as u64), "{name}");
         assert!(read(&other, dir, &name).await == pattern(BYTES, n), "{name}");
     }
+}
+
+/// Copying tools preallocate a file under a temporary name, write and close it, set its time and rename it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preallocated_copies_stay_in_the_delegation() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
+    let dir = directory(&one, b"d").await;
+    let then = Timestamp { secs: 1_000_000_000, nanos: 7 };
+    // This waits for the drives to report their space.
+    one.statfs().await.unwrap();
+    let (before, mut files) = (one.cluster().answers(), Vec::new());
+    for n in 0..FILES {
+        let ino = one.create_open(&ROOT, dir, format!("t{n}").as_bytes(), 0o644.into(), true).await.unwrap().attr.ino;
+        let keep = Allocation { zero: false, keep_size: true };
+        one.fallocate(ino, ByteRange::new(0, BYTES as u64), keep, false).await.unwrap();
+        let attr = one.getattr(ino).await.unwrap();
+        assert_eq!((attr.size, attr.allocated_bytes), (0, BYTES as u64));
+        files.push(ino);
+    }
+    // On the shard, each reservation would take a log batch, a query of every shard and a commit.
+    let asked = one.cluster().answers() - before;
+    assert!(asked < u64::from(FILES), "{asked} requests for {FILES} files");
+    for (n, ino) in (0..).zip(files) {
+        one.write(ino, 0, pattern(BYTES, n)).await.unwrap();
+        one.close(ino).await.unwrap();
+        assert_eq!(one.dirty_bytes(), BYTES as u64, "close waited for f{n}");
+        one.release(ino).await.unwrap();
+        one.set(&ROOT, ino, SetAttr { mtime: Some(SetTime::At(then)), ..SetAttr::default() }).await.unwrap();
+        let (from, to) = (format!("t{n}"), format!("f{n}"));
+        one.rename(&ROOT, (dir, from.as_bytes()), (dir, to.as_bytes()), RenameHow::Replace).await.unwrap();
+        assert_eq!(one.dirty_bytes(), 0, "f{n} was renamed without its data");
+    }
+    for n in 0..FILES {
+        let name = format!("f{n}");
+        let attr = other.lookup(&ROOT, dir, name.as_bytes()).await.unwrap();
+        assert_eq!((attr.mtime, attr.allocated_bytes), (then, BYTES as u64), "{name}");
+        assert!(read(&other, dir, &name).await == pattern(BYTES, n), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_is_stored_before_a_rename_and_then_before_the_time_is_set() {
+    let world = Testbed::start(Plan::THREE).await;
+    let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
+    let dir = directory(&one, b"d").await;
+    // The kernel's release follows `close` in the background, so a rename can overtake it.
+    let ino = one.create_open(&ROOT, dir, b"new", 0o644.into(), true).await.unwrap().attr.ino;
+    one.write(ino, 0, pattern(BYTES, 1)).await.unwrap();
+    one.close(ino).await.unwrap();
+    assert_eq!(one.dirty_bytes(), BYTES as u64);
+    one.rename(&ROOT, (dir, b"new"), (dir, b"first"), RenameHow::Replace).await.unwrap();
+    assert_eq!(one.dirty_bytes(), 0, "it was renamed without its data");
+    one.release(ino).await.unwrap();
+    // The next rename will have nothing to wait for.
+    let ino = make(&one, &ROOT, dir, "second", pattern(BYTES, 2)).await.unwrap();
+    let then = Timestamp { secs: 1_000_000_000, nanos: 7 };
+    one.set(&ROOT, ino, SetAttr { mtime: Some(SetTime::At(then)), ..SetAttr::default() }).await.unwrap();
+    assert_eq!(one.dirty_bytes(), 0);
+    assert_eq!(other.getattr(ino).await.unwrap().mtime, then);
+    assert!(read(&other, dir, "first").await == pattern(BYTES, 1));
+    assert!(read(&other, dir, "second").await == pattern(BYTES, 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
