@@ -30,8 +30,8 @@ use forebay_types::{ByteRange, Timestamp};
 use forebay_wire::tier::{TierError, TierUser};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-pub use self::version::{is_same_file, released_etag};
 use self::version::{etag_of, has_same_size, is_copy};
+pub use self::version::{is_same_file, released_etag};
 pub use self::walk::{Entry, First};
 use crate::{ObjectMeta, name};
 

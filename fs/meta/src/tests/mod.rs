@@ -2,8 +2,8 @@
 
 mod ahead;
 mod bytes;
-mod clocks;
 mod capacity;
+mod clocks;
 mod commits;
 mod delegation;
 mod errnos;
