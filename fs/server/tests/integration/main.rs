@@ -32,6 +32,7 @@ mod rebuild;
 mod room;
 mod scrub;
 mod shared_stripes;
+mod snapshot_reads;
 mod snapshots;
 mod split;
 mod spread;
