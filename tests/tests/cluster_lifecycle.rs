@@ -120,7 +120,7 @@ fn errors_name_their_cause_and_fix() {
     assert_eq!(refused(ask(&["fs", "tier", "list", "nope"]), &["nope", "demo"]), Some(2));
     assert_eq!(refused(ask(&["fs", "recall", "demo", "/no/such"]), &["/no/such", "demo"]), Some(3));
     assert_eq!(refused(ask(&["cluster", "drive", "add", "s99"]), &["s99", "s1, s2"]), Some(2));
-    assert_eq!(refused(ask(&["cluster", "drive", "add", "s1"]), &["s1", "--drive"]), Some(2));
+    assert_eq!(refused(ask(&["cluster", "drive", "add", "s1"]), &["no new drive", "drive add s1 /dev/"]), Some(2));
     assert_eq!(refused(ask(&["cluster", "drive", "remove", "drive-1"]), &["drive-1", "drain it"]), Some(2));
     assert_eq!(refused(ask(&["cluster", "drive", "drain", "drive-99"]), &["drive-99"]), Some(2));
     assert_eq!(refused(ask(&["cluster", "drive", "drain", "first"]), &["'first'", "drive-7"]), Some(2));

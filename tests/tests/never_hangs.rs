@@ -310,7 +310,12 @@ fn hung_hosts_time_out_like_dead_ones() {
     for script in [format!("dd if={MOUNT}/f of=/dev/null bs=1M iflag=direct"), format!("mkdir {MOUNT}/d")] {
         fails_in_time(&node, &script);
     }
-    in_time("umount", || node.command("umount").arg(MOUNT).deadline(SOON).run());
+    // umount(8) examines the mountpoint, and then its helper tries to flush. Each waits for one timeout.
+    let start = Instant::now();
+    let output = node.command("umount").arg(MOUNT).deadline(SOON).output().unwrap();
+    assert!(start.elapsed() < FEW_SECONDS + TIMEO, "umount took {:?}", start.elapsed());
+    assert!(output.status.success() && output.stderr.contains("cannot flush"), "{}", output.stderr);
+    assert!(!is_mounted(&node));
     for host in at.cluster.names() {
         at.cluster.daemon(&host).signal(Signal::SIGCONT).unwrap();
     }

@@ -245,9 +245,9 @@ async fn data_is_stored_before_a_rename_and_then_before_the_time_is_set() {
     let then = Timestamp { secs: 1_000_000_000, nanos: 7 };
     one.set(&ROOT, ino, SetAttr { mtime: Some(SetTime::At(then)), ..SetAttr::default() }).await.unwrap();
     assert_eq!(one.dirty_bytes(), 0);
-    assert_eq!(other.getattr(ino).await.unwrap().mtime, then);
     assert!(read(&other, dir, "first").await == pattern(BYTES, 1));
     assert!(read(&other, dir, "second").await == pattern(BYTES, 2));
+    assert_eq!(other.getattr(ino).await.unwrap().mtime, then);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
