@@ -173,7 +173,7 @@ fn copy_key(at: &Mounted, nodes: &[Node]) {
 #[test]
 fn cluster_key_is_rotated_under_load() {
     const STATUS: &[&str] = &["cluster", "key", "status"];
-    let mut at = Mounted::start(1, &mirror(3, 0, 2)).unwrap();
+    let at = Mounted::start(1, &mirror(3, 0, 2)).unwrap();
     // The last step connects with the retired key.
     at.lab.expect_logged(&["it has another cluster key"]);
     let (first, others) = at.cluster.hosts().split_first().unwrap();
