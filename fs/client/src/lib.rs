@@ -25,8 +25,6 @@ mod activity;
 mod attributes;
 mod capacity;
 mod cluster;
-#[cfg(test)]
-mod compat_tests;
 mod delegation;
 mod deprecated;
 mod error;
@@ -38,6 +36,8 @@ mod frozen;
 mod fsck;
 mod leases;
 mod level;
+#[cfg(test)]
+mod lib_tests;
 mod list_prefetch;
 mod locks;
 mod log;

@@ -16,13 +16,13 @@
 #![forbid(unsafe_code)]
 
 mod call;
-#[cfg(test)]
-mod compat_tests;
 mod connection;
 mod error;
 mod frame_io;
 pub mod handshake;
 mod key;
+#[cfg(test)]
+mod lib_tests;
 pub mod metrics;
 mod peer;
 mod rdma;

@@ -26,7 +26,7 @@ fn interleaved_records_need_few_requests_and_none_for_other_writers_bytes() {
 }
 
 #[test]
-fn long_run_is_expected_to_double() {
+fn sequential_run_is_expected_to_double() {
     let mut patterns = WritePatterns::default();
     for n in 0..SEQUENTIAL_WRITES {
         assert!(patterns.ahead(1).is_empty());

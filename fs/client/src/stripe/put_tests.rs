@@ -42,7 +42,7 @@ async fn batch_reads_back_zero_padded_from_data_and_parity() {
 #[tokio::test]
 async fn an_old_host_gets_a_batch_as_single_chunks() {
     let bench = Bench::with_timeout(Duration::from_secs(60)).await;
-    let address = crate::compat_tests::as_old_host(bench.server.local_addr()).await;
+    let address = crate::lib_tests::as_old_host(bench.server.local_addr()).await;
     let mut map = (*bench.stripes.cluster.known_map().unwrap()).clone();
     map.epoch = map.epoch.next();
     map.hosts.iter_mut().for_each(|host| host.address.clone_from(&address));
