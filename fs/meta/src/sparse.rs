@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::Kv;
-use forebay_types::{ByteRange, Extent, FsId, InodeId, StripeId};
+use forebay_types::{ByteRange, Extent, FsId, InodeId, StripeId, Timestamp};
 
 use crate::Shard;
 use crate::error::ShardError;
@@ -52,6 +52,7 @@ impl<K: Kv> Shard<K> {
             start = key::after(&self.keys().stripe(after));
         }
         let rows = self.kv().scan(&start, &end, limit)?;
+        let held_below = self.view(Timestamp::default()).snapshots.stripes_below();
         for (key, value) in &rows {
             let stripe = key::stripe_of(key);
             stripes.after = Some(stripe);
@@ -63,7 +64,9 @@ impl<K: Kv> Shard<K> {
             stripes.room_bytes += room;
             // Compacting a lent stripe frees nothing while the borrower references it.
             let is_lent = record.loans > 0 && stripe.shard() == self.id();
-            if !is_lent && record.live_bytes * SPARSE_RATIO < room {
+            // Nor does compacting one that a snapshot may reference.
+            let is_held = held_below.is_some_and(|below| stripe.shard() != self.id() || stripe.sequence() < below);
+            if !is_lent && !is_held && record.live_bytes * SPARSE_RATIO < room {
                 stripes.found.insert(stripe, (room, record.live_bytes));
             }
         }
@@ -78,7 +81,8 @@ impl<K: Kv> Shard<K> {
         after: Option<ExtentPlace>,
         limit: usize,
     ) -> Result<(Vec<ExtentsOf>, Option<ExtentPlace>), ShardError> {
-        let (mut start, end) = self.keys().all(b'E');
+        // The versions of extents follow the live ones, and are never rewritten.
+        let (mut start, end) = (self.keys().all(b'E').0, self.keys().of_fs(b'E', FsId(0).history()).0);
         if let Some((fs, ino, offset)) = after {
             start = key::after(&self.keys().extent(fs, ino, offset));
         }

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use crate::fuse::Channels;
 use crate::fuse::front::Front;
 use crate::mounts::{self, MountEntry};
+use crate::snapshots::Router;
 use crate::{MountError, MountOptions, MountSource, Passthrough, Traffic};
 
 /// How far the kernel reads ahead of a sequential reader, in KiB.
@@ -86,7 +87,7 @@ impl FuseSession {
         let transport = Classic::new(device);
         let mut passthrough =
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
-        let front = Front::new(fs, options, passthrough.clone(), runtime.clone());
+        let front = Front::new(fs.clone(), options, passthrough.clone(), runtime.clone());
         let (traffic, channels) = (front.traffic.clone(), front.channels.clone());
         if options.accounting {
             match crate::Accounting::start() {
@@ -101,7 +102,8 @@ impl FuseSession {
             }
             error
         };
-        let session = Session::start(transport, Arc::new(front), settings, runtime.clone()).map_err(|error| {
+        let router = Arc::new(Router::new(front, fs));
+        let session = Session::start(transport, router, settings, runtime.clone()).map_err(|error| {
             unserved(failed(match error {
                 SessionError::Io { source, .. } => source,
                 other => io::Error::other(other),
