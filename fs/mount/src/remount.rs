@@ -21,7 +21,7 @@ pub fn is_requested(list: &str) -> bool {
 /// Applies `list` to the mount at `mountpoint` and to its dataset mount. With `fake`, only checks it.
 pub fn run(mountpoint: &Path, list: &str, sloppy: bool, fake: bool) -> Result<(), MountError> {
     let failed = |source| MountError::Mountpoint { mountpoint: mountpoint.into(), source };
-    let entry = mounts::at(&real_path(mountpoint)).map_err(failed)?.filter(|entry| entry.fstype == mounts::FSTYPE);
+    let entry = mounts::at(&real_path(mountpoint)).map_err(failed)?.filter(MountEntry::is_ours);
     let entry = entry.ok_or_else(|| MountError::NotMounted { mountpoint: mountpoint.into() })?;
     let running = daemons(&entry).into_iter().find_map(|pid| options_of(pid.cast_unsigned())).unwrap_or_default();
     let options = changed(&running, list, sloppy)?;

@@ -73,7 +73,8 @@ impl FuseSession {
             flags: mount_flags(options),
             default_permissions: true,
         };
-        device.mount(mountpoint, &settings).map_err(failed)?;
+        let mount = if options.blkdev { Device::mount_block } else { Device::mount };
+        mount(&device, mountpoint, &settings).map_err(failed)?;
         let entry = mounts::at(mountpoint).map_err(failed)?;
         let entry = entry.ok_or_else(|| failed(io::Error::other("the mount disappeared right after mounting")))?;
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
@@ -128,7 +129,8 @@ impl FuseSession {
 /// Raises read-ahead through sysfs, because INIT offers less than the kernel can do. If this fails, the mount is only
 /// slower.
 pub(crate) fn read_ahead(entry: &MountEntry) {
-    let path = format!("/sys/class/bdi/{}/read_ahead_kb", entry.device);
+    let suffix = if entry.is_blkdev() { "-fuseblk" } else { "" };
+    let path = format!("/sys/class/bdi/{}{suffix}/read_ahead_kb", entry.device);
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KIB.to_string()) {
         tracing::info!(path, %error, "cannot raise the kernel's read-ahead");
     }
