@@ -45,7 +45,7 @@ impl<K: Kv> Shard<K> {
     /// opened yet. `fs` may be the id of a snapshot.
     pub fn read(&self, fs: FsId, session: SessionId, cred: &Cred, op: &ReadOp, opens: &mut OpenTable) -> MetaReply {
         if fs.is_snapshot() {
-            let view = View::open(&self.view(Timestamp::default()), fs).map_err(Fault::from);
+            let view = View::open(&self.view(Timestamp::default()), fs);
             return view.and_then(|view| view.read(cred, op)).unwrap_or_else(|fault| MetaReply::Error(fault.into()));
         }
         if let Err(error) = opens.need_registered(self.id(), session) {

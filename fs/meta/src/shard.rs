@@ -120,6 +120,7 @@ impl<K: Kv> Shard<K> {
         opens: &mut OpenTable,
         mut input: Input,
     ) -> Result<Entry, MetaError> {
+        self.snapshots.admit(&input)?;
         if let Input::Mutate(mutation) = &mut input {
             opens.need_registered(self.config.shard, mutation.id.session)?;
             opens.host_sequence.assign(self, mutation)?;
@@ -502,6 +503,7 @@ fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
 }
 
 fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> {
+    tx.snapshots.admit(&entry.input)?;
     let before = tx.savepoint();
     tx.author = match &entry.input {
         Input::Mutate(mutation) => Some(mutation.id.session),

@@ -94,8 +94,19 @@ pub(crate) fn read_live(tx: &Tx<'_>, fs: FsId, cred: &Cred, read: &SnapshotRead)
 
 /// Estimates whether a live file shares data with a snapshot: the newest snapshot has the same first extent.
 pub(crate) fn shares_data(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<bool, KvError> {
-    let Some(newest) = tx.snapshots.newest(fs) else { return Ok(false) };
+    if !tx.snapshots.has_cuts_of(fs) {
+        return Ok(false);
+    }
     let (start, end) = tx.keys.of_inode(b'E', fs, ino);
     let Some((row, live)) = tx.store().scan(&start, &end, 1)?.pop() else { return Ok(false) };
-    Ok(versions::get(tx.store(), &row, newest)? == Some(live))
+    is_seen(tx, &row, &live)
+}
+
+/// Whether a snapshot keeps this row of the extent table: it is a version, or the newest snapshot has the same.
+pub(crate) fn is_seen(tx: &Tx<'_>, row: &[u8], value: &[u8]) -> Result<bool, KvError> {
+    let fs = key::fs_of(row);
+    match tx.snapshots.newest(fs) {
+        Some(newest) => Ok(versions::get(tx.store(), row, newest)?.as_deref() == Some(value)),
+        None => Ok(fs.is_history() || tx.snapshots.has_cuts_of(fs)),
+    }
 }

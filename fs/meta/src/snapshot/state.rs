@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use forebay_types::FsId;
-use forebay_wire::meta::Pause;
+use forebay_wire::meta::{MutateOp, Pause, PeerStep, SnapshotOp};
 use serde::{Deserialize, Serialize};
 
+use crate::entry::Input;
 use crate::error::ShardError;
 use crate::key::{self, Keys};
 use crate::record::decode;
@@ -58,9 +59,11 @@ pub(crate) struct Snapshots {
     states: BTreeMap<FsId, SnapshotState>,
     /// The filesystem of each snapshot.
     sources: BTreeMap<FsId, FsId>,
+    /// The filesystems whose rows cannot be decoded. They may have any snapshots and any pause.
+    unreadable: BTreeMap<FsId, ShardError>,
 }
 
-static EMPTY: Snapshots = Snapshots { states: BTreeMap::new(), sources: BTreeMap::new() };
+static EMPTY: Snapshots = Snapshots { states: BTreeMap::new(), sources: BTreeMap::new(), unreadable: BTreeMap::new() };
 
 impl Snapshots {
     pub fn empty() -> &'static Self {
@@ -69,21 +72,56 @@ impl Snapshots {
 
     pub fn load(store: &dyn Store, keys: Keys) -> Result<Self, ShardError> {
         let (start, end) = keys.all(key::SNAPSHOTS);
-        let (mut states, mut sources) = (BTreeMap::new(), BTreeMap::new());
+        let (mut states, mut sources, mut unreadable) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (row, value) in store.scan(&start, &end, usize::MAX)? {
-            let state: SnapshotState = decode("snapshot list", &value)?;
             let fs = key::fs_of(&row);
+            let state = match decode::<SnapshotState>("snapshot list", &value) {
+                Ok(state) => state,
+                Err(error) => {
+                    unreadable.insert(fs, error);
+                    continue;
+                }
+            };
             sources.extend(state.cuts.iter().map(|cut| (cut.id, fs)));
             if !state.cuts.is_empty() || state.pause.is_some() {
                 states.insert(fs, state);
             }
         }
-        Ok(Self { states, sources })
+        Ok(Self { states, sources, unreadable })
     }
 
-    /// Whether any filesystem has a snapshot.
+    /// Fails if a filesystem's row cannot be decoded.
+    pub fn need_readable(&self, fs: FsId) -> Result<(), ShardError> {
+        self.unreadable.get(&fs).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Fails if an input's result may depend on a row that cannot be decoded. A leader then refuses the input. A replica
+    /// that must apply it stops, because the others may be able to read the row.
+    pub fn admit(&self, input: &Input) -> Result<(), ShardError> {
+        match input {
+            Input::Mutate(m) => match &m.op {
+                MutateOp::EndSession { .. } => Ok(()),
+                MutateOp::Snapshot(SnapshotOp::Copy { snapshot, .. }) => {
+                    self.source(*snapshot)?;
+                    self.need_readable(m.fs)
+                }
+                _ => self.need_readable(m.fs),
+            },
+            Input::Peer(PeerStep { fs, .. }) | Input::Reap { fs, .. } | Input::Split { fs, .. } => {
+                self.need_readable(*fs)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether any filesystem has a snapshot, or may have one.
     pub fn has_cuts(&self) -> bool {
-        !self.sources.is_empty()
+        !self.sources.is_empty() || !self.unreadable.is_empty()
+    }
+
+    /// Whether a filesystem has a snapshot, or may have one.
+    pub fn has_cuts_of(&self, fs: FsId) -> bool {
+        self.newest(fs).is_some() || self.unreadable.contains_key(&fs)
     }
 
     pub fn state(&self, fs: FsId) -> Option<&SnapshotState> {
@@ -99,13 +137,19 @@ impl Snapshots {
         self.state(fs)?.cuts.last().map(|cut| cut.id)
     }
 
-    /// The filesystem that a snapshot was taken of.
-    pub fn source(&self, snapshot: FsId) -> Option<FsId> {
-        self.sources.get(&snapshot).copied()
+    /// The filesystem that a snapshot was taken of. Fails if only an unreadable row could list the snapshot.
+    pub fn source(&self, snapshot: FsId) -> Result<Option<FsId>, ShardError> {
+        match (self.sources.get(&snapshot), self.unreadable.values().next()) {
+            (None, Some(error)) => Err(error.clone()),
+            (found, _) => Ok(found.copied()),
+        }
     }
 
     /// The sequence number from which this shard's stripes are in no snapshot; `None` without snapshots.
     pub fn stripes_below(&self) -> Option<u64> {
+        if !self.unreadable.is_empty() {
+            return Some(u64::MAX);
+        }
         self.states.values().filter_map(|state| state.cuts.last()).map(|cut| cut.stripes_below).max()
     }
 }

@@ -208,9 +208,12 @@ pub(crate) fn save(tx: &mut Tx<'_>) -> Result<(), Fault> {
     if !snapshots.has_cuts() {
         return Ok(());
     }
-    let written = tx.written_keys().filter(|(row, _)| is_row(row));
-    let written = written.filter_map(|(row, exists)| Some((row.clone(), exists, snapshots.newest(key::fs_of(row))?)));
-    let written: Vec<(Key, bool, FsId)> = written.collect();
+    let mut written: Vec<(Key, bool, FsId)> = Vec::new();
+    for (row, exists) in tx.written_keys().filter(|(row, _)| is_row(row)) {
+        let fs = key::fs_of(row);
+        snapshots.need_readable(fs)?;
+        written.extend(snapshots.newest(fs).map(|newest| (row.clone(), exists, newest)));
+    }
     for (row, exists, newest) in written {
         // `until` may be above the newest snapshot, if a newer one was deleted.
         match from_snapshot(tx.store(), &row, newest, 2)?.as_slice() {

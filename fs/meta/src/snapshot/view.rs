@@ -7,7 +7,7 @@ use forebay_env::{Key, KvError, Pair, Visitor};
 use forebay_types::{Errno, FsId, Timestamp};
 
 use super::versions::{self, PAGE_BYTES, TABLES};
-use crate::error::ShardError;
+use crate::error::{Fault, ShardError};
 use crate::key::{self, Keys, Range};
 use crate::record::{Inode, decode};
 use crate::store::Store;
@@ -36,8 +36,8 @@ pub(super) struct Page {
 
 impl<'a> View<'a> {
     /// Opens a snapshot over the stored state beneath `tx`. Fails with `Stale` if it does not exist.
-    pub fn open(tx: &Tx<'a>, id: FsId) -> Result<Self, Errno> {
-        let fs = tx.snapshots.source(id).ok_or(Errno::Stale)?;
+    pub fn open(tx: &Tx<'a>, id: FsId) -> Result<Self, Fault> {
+        let fs = tx.snapshots.source(id)?.ok_or(Errno::Stale)?;
         Ok(Self { store: tx.store(), keys: tx.keys, shard_count: tx.shard_count, id, fs })
     }
 

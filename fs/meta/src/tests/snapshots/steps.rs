@@ -1,17 +1,23 @@
 //! Pauses, delayed steps, and reads of a snapshot.
 
-use forebay_types::{Cred, Errno, InodeId, SessionId};
-use forebay_wire::meta::{FileBytes, MetaError, MetaReply, MutateOp, Pause, ReadOp, SnapshotOp, SnapshotRead};
+use forebay_types::{Cred, Errno, FsId, InodeId, LogPosition, SessionId};
+use forebay_wire::meta::{FileBytes, Finding, MetaError, MetaReply, MutateOp, Pause, ReadOp, SnapshotOp, SnapshotRead};
 
 use super::{ROOT, S0, copy, delete, everywhere, id, not_yet, read, rows_of, step, take, unlink, version_count};
 use crate::tests::bytes::{allocate, extent, map, receipts, stripe_at};
-use crate::tests::world::{FS, World, entry, receipt_key};
-use crate::{Input, Shard, ShardConfig, host_mutation};
+use crate::tests::world::{CODE, FS, Groups, World, entry, receipt_key};
+use crate::{Input, OpenTable, Shard, ShardConfig, ShardError, host_mutation};
 
 const BUSY: MetaReply = MetaReply::Error(MetaError::Busy);
 
 fn refused(errno: Errno) -> MetaReply {
     MetaReply::Error(errno.into())
+}
+
+fn reopen(world: &mut World) {
+    let (receipt_key, split_above) = (receipt_key(), u64::MAX);
+    let config = ShardConfig { shard: S0, shard_count: 1, receipt_key, split_above, split_window: 7 };
+    world.hosts[0].shard = Shard::open(world.hosts[0].kv.clone(), config).unwrap();
 }
 
 #[test]
@@ -95,9 +101,7 @@ fn snapshot_is_read_only_and_keeps_its_permissions() {
     let set = forebay_wire::meta::SetAttr { mode: Some(0o755), ..Default::default() };
     world.ok(&ROOT, S0, MutateOp::SetAttr { ino: dir, set });
     // A reopened shard knows its snapshots.
-    let (receipt_key, split_above) = (receipt_key(), u64::MAX);
-    let config = ShardConfig { shard: S0, shard_count: 1, receipt_key, split_above, split_window: 7 };
-    world.hosts[0].shard = Shard::open(world.hosts[0].kv.clone(), config).unwrap();
+    reopen(&mut world);
 
     let lookup = || ReadOp::Lookup { parent: dir, name: "f".into() };
     assert_eq!(entry(&read(&world, id(1), &ROOT, lookup())), ino);
@@ -111,6 +115,38 @@ fn snapshot_is_read_only_and_keeps_its_permissions() {
     assert_eq!(world.errno(&user, S0, MutateOp::Snapshot(SnapshotOp::Drop { id: id(1) })), Some(Errno::NotPermitted));
     delete(&mut world, id(1));
     assert_eq!(read(&world, id(1), &ROOT, lookup()), refused(Errno::Stale));
+}
+
+#[test]
+fn unreadable_list_fails_only_what_needs_it() {
+    let mut world = World::new(1, 1);
+    let ino = world.create(&ROOT, InodeId::ROOT, "f", 0o644);
+    let rows = take(&mut world, id(1));
+    copy(&mut world, id(2), id(1), FsId(2));
+    let removal = |fs: FsId| host_mutation(fs, unlink("f"));
+    let logged = world.hosts[0].shard.prepare(world.now, &Groups(CODE), &mut OpenTable::new(), removal(FS)).unwrap();
+    let list = world.rows(S0).keys.snapshots(FS);
+    let sound = world.rows(S0).get(&list).unwrap();
+    world.rows(S0).put_raw(list.clone(), b"\x0e");
+    reopen(&mut world);
+
+    // An entry from a leader that can read the row.
+    let at = LogPosition { index: world.hosts[0].shard.applied().index + 1, term: 1 };
+    assert!(matches!(world.hosts[0].shard.apply(at, &logged), Err(ShardError::Corrupt { .. })));
+    let is_failed = |reply: MetaReply| matches!(reply, MetaReply::Error(MetaError::Storage { .. }));
+    assert!(is_failed(world.submit(S0, removal(FS)).unwrap()));
+    assert!(is_failed(step(&mut world, S0, FS, SnapshotOp::Drop { id: id(1) })));
+    assert!(is_failed(step(&mut world, S0, FsId(3), SnapshotOp::Copy { id: id(3), snapshot: id(1) })));
+    assert!(is_failed(read(&world, id(1), &ROOT, ReadOp::GetAttr { ino })));
+    assert!(matches!(world.hosts[0].shard.cold_files(id(1), (ino, 0)), Err(MetaError::Storage { .. })));
+    assert!(matches!(world.hosts[0].shard.fsck().unwrap()[..], [Finding::Unreadable { .. }]));
+
+    assert_eq!(world.attr(ino).nlink, 1);
+    world.submit(S0, removal(FsId(2)));
+    assert_eq!(read(&world, FsId(2), &ROOT, ReadOp::GetAttr { ino }), refused(Errno::NoEntry));
+    world.rows(S0).put_raw(list, &sound);
+    reopen(&mut world);
+    assert_eq!(rows_of(&world, id(1)), rows);
 }
 
 #[test]
