@@ -16,6 +16,6 @@ pub(crate) mod versions;
 mod view;
 
 pub use cut::{CutDriver, CutProgress};
-pub(crate) use reads::{read_live, shares_data};
+pub(crate) use reads::{is_seen, read_live, shares_data};
 pub(crate) use state::{SnapshotState, Snapshots};
 pub(crate) use view::View;

@@ -24,6 +24,13 @@ fn record(world: &World, stripe: StripeId) -> StripeRecord {
     world.hosts[0].shard.view(world.now).stripe(stripe).unwrap().unwrap()
 }
 
+/// The stripes to compact, found in pages of `limit` rows.
+fn sparse(world: &World, limit: usize) -> Vec<StripeId> {
+    let mut stripes = SparseStripes::default();
+    while world.hosts[0].shard.scan_for_sparse(&mut stripes, limit).unwrap() {}
+    stripes.found.into_keys().collect()
+}
+
 /// Inline extents of one byte, with a hole after each.
 fn pieces(count: u64, byte: u8) -> Vec<Extent> {
     (0..count).map(|n| extent(n * 2, 1, Location::Inline(vec![byte].into()))).collect()
@@ -60,10 +67,8 @@ fn shared_data_is_neither_defragmented_nor_compacted() {
         (ino, write(world, ino, 1000, 10))
     };
     let work = |world: &World| {
-        let (shard, mut sparse) = (&world.hosts[0].shard, SparseStripes::default());
-        assert!(!shard.scan_for_sparse(&mut sparse, 10).unwrap());
-        let files = shard.ragged(None, 10).unwrap().0.into_iter().map(|file| file.ino);
-        (files.collect::<Vec<_>>(), sparse.found.into_keys().collect::<Vec<_>>())
+        let files = world.hosts[0].shard.ragged(None, 10).unwrap().0.into_iter().map(|file| file.ino);
+        (files.collect::<Vec<_>>(), sparse(world, 10))
     };
     let (old, old_stripe) = fragmented(&mut world, "old");
     take(&mut world, id(1));
@@ -72,6 +77,32 @@ fn shared_data_is_neither_defragmented_nor_compacted() {
     assert_eq!(work(&world), (vec![new], vec![new_stripe]));
     delete(&mut world, id(1));
     assert_eq!(work(&world), (vec![old, new], vec![old_stripe, new_stripe]));
+}
+
+#[test]
+fn compaction_skips_only_the_stripes_that_a_snapshot_sees() {
+    let mut world = World::new(1, 1);
+    let file = |world: &mut World, name: &str| {
+        let ino = world.create(&ROOT, InodeId::ROOT, name, 0o644);
+        write(world, ino, 0, 100)
+    };
+    // An old stripe of a filesystem without snapshots.
+    let of_clone = file(&mut world, "cloned");
+    take(&mut world, id(1));
+    copy(&mut world, id(2), id(1), FsId(2));
+    world.ok(&ROOT, S0, unlink("cloned"));
+    delete(&mut world, id(1));
+
+    let unchanged = file(&mut world, "unchanged");
+    file(&mut world, "removed");
+    take(&mut world, id(3));
+    world.ok(&ROOT, S0, unlink("removed"));
+    let new = file(&mut world, "new");
+    for limit in [1, 2, 100] {
+        assert_eq!(sparse(&world, limit), [of_clone, new], "pages of {limit}");
+    }
+    delete(&mut world, id(3));
+    assert_eq!(sparse(&world, 1), [of_clone, unchanged, new]);
 }
 
 #[test]
