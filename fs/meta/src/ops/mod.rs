@@ -12,7 +12,7 @@ mod fallocate;
 mod give_up;
 mod link;
 pub(crate) mod logged;
-mod make_root;
+pub(crate) mod make_root;
 mod mkdir;
 pub(crate) mod purge;
 mod quota;

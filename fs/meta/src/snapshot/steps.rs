@@ -1,7 +1,7 @@
 //! The log entries that pause a filesystem and take, delete or copy a snapshot. Each is safe to repeat at any later time.
 
 use bytes::Bytes;
-use forebay_types::{Errno, FsId};
+use forebay_types::{Errno, FsId, InodeId};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Pause, SnapshotOp, SnapshotReply};
 
 use super::state::{CopyState, CutRecord, SnapshotState};
@@ -9,6 +9,7 @@ use super::{copy, versions};
 use crate::entry::Effect;
 use crate::error::Fault;
 use crate::key;
+use crate::ops::make_root;
 use crate::ops::purge::has_transactions;
 use crate::session::Outcome;
 use crate::tx::Tx;
@@ -69,7 +70,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, op: SnapshotOp) -> Result<Met
         SnapshotOp::Cut { step, .. } => cut(tx, fs, &mut state, id, step).map(|()| true)?,
         SnapshotOp::Resume { .. } => resume(tx, fs, &mut state, id).map(|()| true)?,
         SnapshotOp::Drop { .. } => delete(tx, fs, &mut state, id)?,
-        SnapshotOp::Copy { snapshot, .. } => copy_page(tx, fs, &mut state, id, snapshot)?,
+        SnapshotOp::Copy { snapshot, .. } => copy_page(tx, m, &mut state, id, snapshot)?,
     };
     if state != before {
         tx.put(row, &state);
@@ -122,7 +123,13 @@ fn delete(tx: &mut Tx<'_>, fs: FsId, state: &mut SnapshotState, id: FsId) -> Res
 }
 
 /// Returns whether the copy has ended.
-fn copy_page(tx: &mut Tx<'_>, fs: FsId, state: &mut SnapshotState, id: FsId, snapshot: FsId) -> Result<bool, Fault> {
+fn copy_page(
+    tx: &mut Tx<'_>,
+    m: &Mutation,
+    state: &mut SnapshotState,
+    id: FsId,
+    snapshot: FsId,
+) -> Result<bool, Fault> {
     if id < state.last || (id == state.last && state.copy == CopyState::Finished) {
         return Ok(true);
     }
@@ -130,6 +137,13 @@ fn copy_page(tx: &mut Tx<'_>, fs: FsId, state: &mut SnapshotState, id: FsId, sna
         return Err(Errno::Stale.into());
     }
     let from = if let CopyState::At(from) = &state.copy { from.clone() } else { Bytes::new() };
-    state.copy = copy::page(tx, fs, snapshot, &from)?.map_or(CopyState::Finished, CopyState::At);
+    state.copy = copy::page(tx, m.fs, snapshot, &from)?.map_or(CopyState::Finished, CopyState::At);
+    if state.copy == CopyState::Finished
+        && tx.me == InodeId::ROOT.shard()
+        && tx.get_raw(&tx.keys.inode(m.fs, InodeId::ROOT))?.is_none()
+    {
+        // A snapshot of a new filesystem may be older than its root.
+        make_root::apply(tx, m)?;
+    }
     Ok(state.copy == CopyState::Finished)
 }

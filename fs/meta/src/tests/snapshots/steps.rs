@@ -150,6 +150,21 @@ fn unreadable_list_fails_only_what_needs_it() {
 }
 
 #[test]
+fn copy_of_a_snapshot_without_a_root_gets_one() {
+    let (mut world, new) = (World::new(1, 1), FsId(2));
+    everywhere(&mut world, new, SnapshotOp::Pause { id: id(1), step: 0, pause: Pause::Everything });
+    everywhere(&mut world, new, SnapshotOp::Cut { id: id(1), step: 0 });
+    everywhere(&mut world, new, SnapshotOp::Resume { id: id(1) });
+    world.submit(S0, host_mutation(new, MutateOp::MakeRoot));
+    for (job, into) in [(id(2), FsId(3)), (id(3), new)] {
+        copy(&mut world, job, id(1), into);
+        let root = read(&world, into, &ROOT, ReadOp::GetAttr { ino: InodeId::ROOT });
+        assert!(matches!(root, MetaReply::Attr(_)), "{into}: {root:?}");
+        world.check();
+    }
+}
+
+#[test]
 fn file_between_two_snapshots_leaves_no_version() {
     let mut world = World::new(1, 1);
     take(&mut world, id(1));
