@@ -13,6 +13,11 @@ pub(super) const XATTR: u8 = 2;
 pub(super) const ENTRY: u8 = 3;
 pub(super) const DATA: u8 = 4;
 
+/// The leading digits of the run and of the data's hash that form an object's key. Some stores put the whole key,
+/// encoded, into one file name, which leaves about 130 bytes.
+const RUN_DIGITS: usize = 16;
+const NAME_DIGITS: usize = 40;
+
 /// The values of one inode, by `part` and `at`.
 pub type Parts = BTreeMap<(u8, u64), Value>;
 
@@ -81,7 +86,7 @@ impl Manifest {
 /// The marker of an unfinished upload.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Marker {
-    /// The directory of the objects that the upload writes: 32 random hexadecimal digits.
+    /// 32 random hexadecimal digits. The first 16 are the directory of the objects that the upload writes.
     pub run: String,
 }
 
@@ -115,7 +120,8 @@ impl Object {
     /// Returns the object in which `run` stores `data`.
     #[must_use]
     pub fn of(run: Uuid, data: &[u8]) -> Self {
-        Self { key: format!("{OBJECTS}/{run}/{}.1", hash(data)), bytes: data.len() as u64 }
+        let (run, name) = (run.to_string(), hash(data));
+        Self { key: format!("{OBJECTS}/{}/{}.1", &run[..RUN_DIGITS], &name[..NAME_DIGITS]), bytes: data.len() as u64 }
     }
 
     /// Whether a key below the repository is that of a pack or a segment.
@@ -123,7 +129,7 @@ impl Object {
     pub fn is_key(key: &str) -> bool {
         let is_hex = |text: &str, len: usize| text.len() == len && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let parts = || key.strip_prefix(OBJECTS)?.strip_prefix('/')?.strip_suffix(".1")?.split_once('/');
-        parts().is_some_and(|(run, name)| is_hex(run, 32) && is_hex(name, 64))
+        parts().is_some_and(|(run, name)| is_hex(run, RUN_DIGITS) && is_hex(name, NAME_DIGITS))
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -131,7 +137,7 @@ impl Object {
     }
 
     pub(super) fn is_named_after(&self, data: &[u8]) -> bool {
-        self.key.ends_with(&format!("/{}.1", hash(data)))
+        self.key.ends_with(&format!("/{}.1", &hash(data)[..NAME_DIGITS]))
     }
 }
 
