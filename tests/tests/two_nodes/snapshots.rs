@@ -1,6 +1,8 @@
 //! `.snapshots` on a mount.
 
+use forebay_tests::node::own_program;
 use forebay_tests::{Mounted, User};
+use serde_json::Value;
 
 use super::{Hand, start};
 
@@ -16,7 +18,7 @@ const BEFORE: &str = "
 
 /// As root: compares the snapshot with what [`BEFORE`] created, and tries to change it.
 const CHECK: &str = r#"
-import errno, os
+import errno, fcntl, os, struct
 os.chdir("/mnt/forebay")
 d = ".snapshots/first/alice/d/"
 def fails(code, act, *args):
@@ -45,6 +47,14 @@ fails(errno.EXDEV, os.link, d + "f", "linked")
 fails(errno.EXDEV, os.rename, d + "f", "moved")
 fails(errno.ENOENT, os.stat, ".snapshots/none")
 fails(errno.ENOENT, os.stat, "alice/.snapshots")
+first, second = os.open(d + "f", os.O_RDONLY), os.open(d + "f", os.O_RDONLY)
+for fd in first, second: fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+def control(fd, kind, argument):
+    fcntl.ioctl(fd, 0xC030FBA1, struct.pack("8s5Q", b"Fbay?001", kind, argument, 0, 0, 0))
+# Attaching a channel gets as far as its memory, which is no memfd here. Only live files can be bound to one.
+for fd in copy, first: fails(errno.EPERM, control, fd, 1, copy)
+control(copy, 2, 0)
+fails(errno.ENOTTY, control, first, 2, 0)
 "#;
 
 fn snapshot(at: &Mounted, verb: &str) {
@@ -73,4 +83,38 @@ fn a_snapshot_is_read_only_and_keeps_its_permissions() {
     at.run(1, "test ! -e ../.snapshots/first").unwrap();
     snapshot(&at, "create");
     assert_eq!(at.run(1, "cat ../.snapshots/first/alice/d/f").unwrap().trim(), "new");
+}
+
+/// The file is neither synced, closed nor read before the snapshot, since each would commit the writes.
+#[test]
+fn a_snapshot_has_the_buffered_writes_of_two_nodes_to_one_file() {
+    const RECORD: usize = 47_008;
+    const RECORDS: usize = 60;
+    let at = start();
+    let mut hands = [Hand::on(&at, 0), Hand::on(&at, 1)];
+    hands[0].does("open f f O_CREAT|O_RDWR");
+    hands[1].does("open f f O_RDWR");
+    let write_records = |hands: &mut [Hand; 2], first_letter: u8| {
+        let mut written = String::new();
+        for number in 0..RECORDS {
+            let letter = char::from(first_letter + (number % 26) as u8).to_string();
+            hands[number % 2].does(&format!("fill f {} {RECORD} {letter}", number * RECORD));
+            written.push_str(&letter.repeat(RECORD));
+        }
+        written
+    };
+    let before = write_records(&mut hands, b'a');
+    // Only range leases let both nodes buffer writes to one file.
+    for node in 0..2 {
+        let said = own_program(at.client(node), "forebay").unwrap().args(["--json", "local", "status"]).run();
+        let status: Value = serde_json::from_str(&said.unwrap()).unwrap();
+        assert!(status["dirty_bytes"].as_u64() > Some(0), "node {node} writes through: {status}");
+    }
+    snapshot(&at, "create");
+    let after = write_records(&mut hands, b'A');
+    for (node, hand) in hands.iter_mut().enumerate() {
+        hand.does("open old .snapshots/first/f O_RDONLY");
+        assert!(hand.asks("pread old 0 8000000") == before, "node {node} reads other bytes in the snapshot");
+        assert!(hand.asks("pread f 0 8000000") == after, "node {node} reads other bytes in the live file");
+    }
 }

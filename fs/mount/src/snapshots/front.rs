@@ -1,7 +1,7 @@
 //! Answers the kernel's requests for `.snapshots` and the nodes below it.
 //!
 //! No request that the live filesystem serves may get `ENOSYS` here: the kernel would stop sending it for the whole
-//! mount. The [router](super::router) answers `statfs`, `rmdir` and the requests that name two nodes.
+//! mount. The [router](super::router) answers `statfs`, `rmdir`, `ioctl` and the requests that name two nodes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_channel::control::Control;
 use forebay_fuse::abi::{
     Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, ReadRequest,
     Reply, SetAttr, SizedValue, StatFs, WriteRequest,
@@ -121,6 +122,16 @@ impl Filesystem for Router {
         self.live.copy_file_range(at, node, copy).await
     }
 
+    // A channel belongs to the mount, so any of its files can attach one. A snapshot's files cannot be bound to it.
+    async fn ioctl(&self, at: &Context, node: NodeId, ioctl: IoctlRequest) -> Result<(i32, Bytes), Errno> {
+        if is_snapshot_node(node)
+            && !matches!(Control::decode(ioctl.command, &ioctl.input), Some(Control::Attach { .. }))
+        {
+            return Err(Errno::ENOTTY);
+        }
+        self.live.ioctl(at, node, ioctl).await
+    }
+
     fn statfs(&self, at: &Context, node: NodeId) -> impl Future<Output = Result<StatFs, Errno>> + Send {
         self.live.statfs(at, if is_snapshot_node(node) { NodeId::ROOT } else { node })
     }
@@ -156,7 +167,6 @@ impl Filesystem for Router {
         setlk(lock: LockRequest, wait: bool) -> ();
         fallocate(handle: Handle, offset: u64, length: u64, mode: u32) -> ();
         lseek(handle: Handle, offset: u64, whence: u32) -> u64;
-        ioctl(ioctl: IoctlRequest) -> (i32, Bytes);
         poll(handle: Handle, events: u32) -> u32;
         bmap(block: u64, block_bytes: u32) -> u64;
     }
