@@ -10,6 +10,7 @@ mod show;
 mod snapshot;
 mod snapshot_schedule;
 pub(crate) mod snapshot_tiers;
+pub(crate) mod snapshot_wait;
 mod upload;
 
 use anyhow::Context;

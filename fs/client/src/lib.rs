@@ -81,6 +81,7 @@ pub use quota::Quotas;
 pub use repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use shape::Allocation;
 pub use snapshot::SnapshotReader;
+pub use snapshot_admin::SnapshotWork;
 pub use task::TaskRun;
 pub use write::{Writer, Written};
 

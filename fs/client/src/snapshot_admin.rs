@@ -20,6 +20,15 @@ const CUT_ATTEMPTS: usize = 3;
 const CLOSING: Duration = Duration::from_secs(2);
 const CLOSING_POLL: Duration = Duration::from_millis(250);
 
+/// A deletion, restore or clone that is in the catalog. The cluster finishes it by itself.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotWork {
+    /// The filesystem that it changes or creates.
+    pub fs: FsId,
+    /// The deleted snapshot, or the copy. Both have ids from one counter.
+    id: FsId,
+}
+
 impl Cluster {
     /// A filesystem's part of the snapshot catalog. It is empty at level 1.
     pub async fn snapshots(&self, fs: FsId) -> Result<SnapshotCatalog, ClientError> {
@@ -67,33 +76,61 @@ impl Cluster {
 
     /// Deletes a snapshot, and waits until every shard has freed what it held. `force` overrides the holds of jobs.
     pub async fn delete_snapshot(&self, id: FsId, force: bool) -> Result<(), ClientError> {
+        let work = self.begin_snapshot_deletion(id, force).await?;
+        self.await_snapshot_work(work).await
+    }
+
+    /// [`Self::delete_snapshot`] without waiting for the shards.
+    pub async fn begin_snapshot_deletion(&self, id: FsId, force: bool) -> Result<SnapshotWork, ClientError> {
         let fs = self.filesystem_of(id).await?;
         self.change_snapshots(SnapshotAdmin::Delete { id, force }).await?;
-        self.await_catalog(fs, move |catalog| catalog.snapshots.iter().all(|entry| entry.id != id)).await.map(drop)
+        Ok(SnapshotWork { fs, id })
     }
 
     /// Returns a filesystem to the state of its snapshot `id`. Fails with [`ClusterError::InUse`] if it has a client.
     pub async fn restore_snapshot(&self, id: FsId) -> Result<(), ClientError> {
+        let work = self.begin_restore(id).await?;
+        self.await_snapshot_work(work).await
+    }
+
+    /// [`Self::restore_snapshot`] without waiting for the shards.
+    pub async fn begin_restore(&self, id: FsId) -> Result<SnapshotWork, ClientError> {
         let (fs, started) = (self.filesystem_of(id).await?, Instant::now());
-        let job = loop {
+        loop {
             match self.change_snapshots(SnapshotAdmin::Restore { id }).await {
                 Err(ClientError::Cluster(ClusterError::InUse { .. })) if started.elapsed() < CLOSING => {
                     sleep(CLOSING_POLL).await;
                 }
-                result => break result?,
+                result => return Ok(SnapshotWork { fs, id: result? }),
             }
-        };
-        self.await_copy(fs, job).await
+        }
     }
 
     /// Creates the filesystem `name` with the contents of a snapshot, and returns its id.
     pub async fn clone_snapshot(&self, id: FsId, name: &str) -> Result<FsId, ClientError> {
+        let work = self.begin_clone(id, name).await?;
+        self.await_snapshot_work(work).await?;
+        Ok(work.fs)
+    }
+
+    /// [`Self::clone_snapshot`] without waiting for the shards.
+    pub async fn begin_clone(&self, id: FsId, name: &str) -> Result<SnapshotWork, ClientError> {
         let job = self.change_snapshots(SnapshotAdmin::Clone { id, name: name.into() }).await?;
         let map = self.current_map().await?;
         let fs = map.filesystems.iter().find(|entry| entry.given_name() == name).map(|entry| entry.id);
         let fs = fs.ok_or_else(|| ClusterError::NotFound { what: "filesystem".into(), name: name.into() })?;
-        self.await_copy(fs, job).await?;
-        Ok(fs)
+        Ok(SnapshotWork { fs, id: job })
+    }
+
+    /// Waits until every shard has finished the work, however long one is down. Then fetches the map, in which a restored
+    /// or cloned filesystem has its name again.
+    pub async fn await_snapshot_work(&self, work: SnapshotWork) -> Result<(), ClientError> {
+        let SnapshotWork { fs, id } = work;
+        self.await_catalog(fs, move |catalog| {
+            catalog.snapshots.iter().all(|entry| entry.id != id) && catalog.copies.iter().all(|copy| copy.id != id)
+        })
+        .await?;
+        self.current_map().await.map(drop)
     }
 
     /// Begins or ends a job's hold, which protects a snapshot from deletion. Idempotent. A new hold fails with
@@ -122,12 +159,6 @@ impl Cluster {
         }
         let name = id.snapshot_number().to_string();
         Err(ClusterError::NotFound { what: "snapshot with the id".into(), name }.into())
-    }
-
-    /// Waits for the end of a clone or restore, and fetches the map in which the filesystem has its name again.
-    async fn await_copy(&self, into: FsId, job: FsId) -> Result<(), ClientError> {
-        self.await_catalog(into, move |catalog| catalog.copies.iter().all(|copy| copy.id != job)).await?;
-        self.current_map().await.map(drop)
     }
 
     async fn await_catalog(

@@ -2,7 +2,8 @@
 
 use serde_json::json;
 
-use super::snapshot::{connect, wait};
+use super::snapshot::connect;
+use super::snapshot_wait::Wait;
 use crate::connect::Connection;
 use crate::output::Output;
 
@@ -13,6 +14,8 @@ pub struct Arguments {
     source: Source,
     /// The new filesystem's name.
     new: String,
+    #[command(flatten)]
+    wait: Wait,
 }
 
 #[derive(Clone)]
@@ -31,11 +34,13 @@ fn parse_source(text: &str) -> Result<Source, String> {
 }
 
 pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
-    let Arguments { source: Source { fs, snapshot }, new } = arguments;
+    let Arguments { source: Source { fs, snapshot }, new, wait } = arguments;
     let (cluster, source) = connect(connection, &fs).await?;
     let entry = cluster.find_snapshot(source, &snapshot).await?;
-    let id = wait(cluster.clone_snapshot(entry.id, &new), output).await?;
-    output.print(&json!({ "id": id.0, "name": new, "filesystem": fs, "snapshot": snapshot }), || {
+    let work = cluster.begin_clone(entry.id, &new).await?;
+    let what = format!("the clone '{new}'");
+    wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), output).await?;
+    output.print(&json!({ "id": work.fs.0, "name": new, "filesystem": fs, "snapshot": snapshot }), || {
         format!("created filesystem '{new}' from snapshot '{snapshot}' of '{fs}'")
     });
     Ok(())

@@ -5,13 +5,13 @@ use std::time::Duration;
 use chrono::DateTime;
 use clap::Subcommand;
 use forebay_client::{ClientError, Cluster};
-use forebay_program::console;
 use forebay_types::{Cred, Errno, FsId, InodeId};
 use forebay_wire::level::Level;
 use forebay_wire::snapshot::{DIRECTORY, SnapshotEntry, SnapshotState};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::sleep;
 
+use super::snapshot_wait::{Wait, with_notice};
 use super::{delete, snapshot_schedule, upload};
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -19,8 +19,6 @@ use crate::output::{Output, bytes, table};
 
 /// How long a mount may still show a deleted snapshot.
 const MOUNT_CACHE: Duration = Duration::from_secs(1);
-/// How long a command waits before it says that the work does not depend on it.
-const NOTICE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -38,6 +36,8 @@ pub enum Command {
         /// Delete it even if jobs have it as an input. Their reads then fail.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// Return a filesystem to the state of a snapshot. It must not be mounted, and its stager must be stopped.
     Restore {
@@ -46,6 +46,8 @@ pub enum Command {
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// Take snapshots at an interval, and delete the old ones.
     #[command(subcommand)]
@@ -66,8 +68,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     match command {
         Command::Create(snapshot) => create(connection, &snapshot, output).await,
         Command::List { fs } => list(connection, &fs, output).await,
-        Command::Delete { snapshot, force } => remove(connection, &snapshot, force, output).await,
-        Command::Restore { snapshot, yes } => restore(connection, &snapshot, yes, output).await,
+        Command::Delete { snapshot, force, wait } => remove(connection, &snapshot, force, &wait, output).await,
+        Command::Restore { snapshot, yes, wait } => restore(connection, &snapshot, yes, &wait, output).await,
         Command::Schedule(command) => snapshot_schedule::run(connection, command, output).await,
         Command::Upload(arguments) => upload::run(connection, arguments, output).await,
     }
@@ -100,21 +102,6 @@ pub(super) async fn need_free_directory_name(connection: &Connection, name: &str
     }
 }
 
-/// Awaits work that the cluster finishes by itself, and says so if it takes long.
-pub(super) async fn wait<T>(work: impl Future<Output = T>, output: &Output) -> T {
-    let mut work = std::pin::pin!(work);
-    if let Ok(result) = timeout(NOTICE_AFTER, &mut work).await {
-        return result;
-    }
-    if !output.is_json() {
-        console::message(format_args!(
-            "still waiting for the metadata shards; the work goes on if you interrupt this command, and 'forebay \
-             status' shows whether a shard is down"
-        ));
-    }
-    work.await
-}
-
 fn state_word(state: SnapshotState) -> &'static str {
     match state {
         SnapshotState::Creating => "creating",
@@ -130,7 +117,8 @@ fn describe(fs: &str, entry: &SnapshotEntry) -> Value {
 async fn create(connection: &Connection, Named { fs, name }: &Named, output: &Output) -> anyhow::Result<()> {
     let (cluster, id) = connect(connection, fs).await?;
     need_free_directory_name(connection, fs).await?;
-    let entry = wait(cluster.create_snapshot(id, name), output).await?;
+    let what = format!("snapshot '{name}'");
+    let entry = with_notice(&cluster, &what, cluster.create_snapshot(id, name), output).await?;
     output.print(&describe(fs, &entry), || {
         format!("took snapshot '{name}' of filesystem '{fs}'; mounts show it as {DIRECTORY}/{name}")
     });
@@ -183,13 +171,17 @@ async fn remove(
     connection: &Connection,
     Named { fs, name }: &Named,
     force: bool,
+    wait: &Wait,
     output: &Output,
 ) -> anyhow::Result<()> {
     let (cluster, id) = connect(connection, fs).await?;
     let entry = cluster.find_snapshot(id, name).await?;
-    let started = Instant::now();
-    wait(cluster.delete_snapshot(entry.id, force), output).await?;
-    sleep_until(started + MOUNT_CACHE).await;
+    let work = cluster.begin_snapshot_deletion(entry.id, force).await?;
+    let what = format!("the deletion of snapshot '{name}'");
+    // The mounts' caches expire while the shards work.
+    let expired = sleep(MOUNT_CACHE);
+    wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), output).await?;
+    expired.await;
     output.print(&describe(fs, &entry), || {
         format!("deleted snapshot '{name}' of filesystem '{fs}'; the drives free its space within minutes")
     });
@@ -200,6 +192,7 @@ async fn restore(
     connection: &Connection,
     Named { fs, name }: &Named,
     yes: bool,
+    wait: &Wait,
     output: &Output,
 ) -> anyhow::Result<()> {
     let (cluster, id) = connect(connection, fs).await?;
@@ -208,7 +201,9 @@ async fn restore(
     if !yes && !delete::is_confirmed(&warning, fs)? {
         return Err(UsageError::RestoreNotConfirmed { fs: fs.clone() }.into());
     }
-    wait(cluster.restore_snapshot(entry.id), output).await?;
+    let work = cluster.begin_restore(entry.id).await?;
+    let what = format!("the restore of filesystem '{fs}'");
+    wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), output).await?;
     output.print(&describe(fs, &entry), || format!("restored filesystem '{fs}' to snapshot '{name}'"));
     Ok(())
 }
