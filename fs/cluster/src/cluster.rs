@@ -155,6 +155,7 @@ impl Cluster {
     pub fn tick(&mut self, now_ms: u64) -> Batch {
         let mut stores = Batch::default();
         self.sessions.expire(now_ms, &mut stores);
+        self.snapshots.expire_upload_holds(now_ms, &mut stores);
         self.run_schedules(&mut stores);
         let heard = &self.heard_ms;
         let silent = |id| now_ms.saturating_sub(heard.get(&id).copied().unwrap_or(0)) > HOST_TIMEOUT_MS;

@@ -59,6 +59,7 @@ pub use latency::LatencyStats;
 pub use records::{Table, form_at};
 pub use replicas::{metadata_is_fully_replicated, missing_hosts};
 pub use sessions::SESSION_TIMEOUT_MS;
+pub use snapshots::UPLOAD_JOB;
 pub use spare_capacity::{RebuildShortfall, no_room};
 pub use throttle::Throttle;
 pub use urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};

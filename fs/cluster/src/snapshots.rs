@@ -31,12 +31,19 @@ pub(crate) const COPIES: Table<CopyJob> = Table::new("snapshot copy", b"c/snapsh
 const LISTED_JOBS: usize = 8;
 /// The number of failed cuts whose reasons are kept.
 const KEPT_FAILURES: usize = 16;
+/// The job under which uploads hold a snapshot; Slurm has no job 0. This hold stops only retention, and expires unless
+/// it is repeated, so a crashed upload leaves none behind.
+pub const UPLOAD_JOB: u32 = 0;
+/// How long the hold of an upload lasts.
+const UPLOAD_HOLD_MS: u64 = 300_000;
 
 /// In-memory copy of the catalog.
 pub(crate) struct Catalog {
     pub entries: BTreeMap<FsId, SnapshotEntry>,
     pub schedules: Schedules,
     holds: BTreeSet<(FsId, u32)>,
+    /// For each hold of an upload, the time of the first tick after its renewal or after this leader's start.
+    upload_holds_ms: BTreeMap<FsId, u64>,
     copies: BTreeMap<FsId, CopyJob>,
     failures: VecDeque<(FsId, String)>,
     next: FsId,
@@ -75,6 +82,7 @@ impl Catalog {
             schedules: Schedules::load(kv)?,
             holds: HOLDS.load(kv, |_| Some(()))?.into_iter().map(|((), hold)| hold).collect(),
             copies: COPIES.load(kv, |_| Some(()))?.into_iter().map(|((), job)| (job.id, job)).collect(),
+            upload_holds_ms: BTreeMap::new(),
             failures: VecDeque::new(),
             next: FsId(next),
         })
@@ -86,7 +94,7 @@ impl Catalog {
         let snapshots: Vec<SnapshotEntry> =
             self.entries.values().filter(|entry| is_wanted(entry.fs)).cloned().collect();
         SnapshotCatalog {
-            holds: snapshots.iter().flat_map(|entry| self.holds_of(entry.id).take(LISTED_JOBS)).collect(),
+            holds: snapshots.iter().flat_map(|entry| self.job_holds_of(entry.id).take(LISTED_JOBS)).collect(),
             snapshots,
             schedules: self.schedules.all().filter(|schedule| is_wanted(schedule.fs)).cloned().collect(),
             copies: self.copies.values().filter(|job| is_wanted(job.into)).copied().collect(),
@@ -99,7 +107,7 @@ impl Catalog {
         self.entries.values().filter(move |entry| entry.fs == fs)
     }
 
-    /// Whether a job holds the snapshot, or a clone or restore reads it.
+    /// Whether a job or an upload holds the snapshot, or a clone or restore reads it.
     pub fn is_needed(&self, id: FsId) -> bool {
         self.holds_of(id).next().is_some() || self.is_copied(id)
     }
@@ -109,6 +117,21 @@ impl Catalog {
         self.set_state(id, SnapshotState::Deleting, stores);
         let holds: Vec<(FsId, u32)> = self.holds_of(id).collect();
         holds.into_iter().for_each(|hold| self.release(hold, stores));
+    }
+
+    /// Ends the holds that uploads have not renewed.
+    pub fn expire_upload_holds(&mut self, now_ms: u64, stores: &mut Batch) {
+        let held: Vec<(FsId, u32)> = self.holds.iter().filter(|hold| hold.1 == UPLOAD_JOB).copied().collect();
+        for hold in held {
+            let since_ms = *self.upload_holds_ms.entry(hold.0).or_insert(now_ms);
+            if now_ms.saturating_sub(since_ms) > UPLOAD_HOLD_MS {
+                self.release(hold, stores);
+            }
+        }
+    }
+
+    fn job_holds_of(&self, id: FsId) -> impl Iterator<Item = (FsId, u32)> {
+        self.holds_of(id).filter(|hold| hold.1 != UPLOAD_JOB)
     }
 
     fn holds_of(&self, id: FsId) -> impl Iterator<Item = (FsId, u32)> {
@@ -137,6 +160,9 @@ impl Catalog {
     }
 
     fn release(&mut self, hold: (FsId, u32), stores: &mut Batch) {
+        if hold.1 == UPLOAD_JOB {
+            self.upload_holds_ms.remove(&hold.0);
+        }
         if self.holds.remove(&hold) {
             HOLDS.delete(stores, &hold_key(hold));
         }
@@ -201,7 +227,7 @@ impl Cluster {
     fn delete_snapshot(&mut self, id: FsId, force: bool, stores: &mut Batch) -> Result<(), ClusterError> {
         let name = snapshot_name(&self.map, &self.snapshots, id);
         let refuse = |why: &str| invalid(format!("{name} cannot be deleted: {why}"));
-        let holds = self.snapshots.holds_of(id).take(LISTED_JOBS);
+        let holds = self.snapshots.job_holds_of(id).take(LISTED_JOBS);
         let jobs: Vec<String> = holds.map(|(_, job)| job.to_string()).collect();
         match self.snapshots.state(id) {
             None => Err(no_snapshot(id)),
@@ -277,6 +303,9 @@ impl Cluster {
         match note {
             SnapshotNote::Hold { id, job } => {
                 self.snapshots.ready(id)?;
+                if job == UPLOAD_JOB {
+                    self.snapshots.upload_holds_ms.remove(&id);
+                }
                 if self.snapshots.holds.insert((id, job)) {
                     HOLDS.put(stores, &hold_key((id, job)), &(id, job));
                 }

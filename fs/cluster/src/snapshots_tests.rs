@@ -119,6 +119,31 @@ fn only_a_host_ends_a_cut_and_a_failure_keeps_its_reason() {
 }
 
 #[test]
+fn the_hold_of_an_upload_expires_and_does_not_stop_an_administrator() {
+    let mut world = World::new();
+    let id = world.take("one");
+    let hold = || SnapshotNote::Hold { id, job: UPLOAD_JOB };
+    let is_needed_at = |world: &mut World, now_ms: u64| {
+        world.kv.write(world.core.tick(now_ms), Durability::Flushed).unwrap();
+        world.core.snapshots.is_needed(id)
+    };
+    world.note(hold());
+    assert!(is_needed_at(&mut world, 0) && is_needed_at(&mut world, UPLOAD_HOLD_MS));
+    world.note(hold());
+    assert!(is_needed_at(&mut world, 2 * UPLOAD_HOLD_MS));
+    world.restart();
+    assert!(is_needed_at(&mut world, 0), "a new leader waits for the renewal");
+    assert!(!is_needed_at(&mut world, UPLOAD_HOLD_MS + 1));
+    world.restart();
+    assert!(!is_needed_at(&mut world, 0));
+
+    world.note(hold());
+    assert!(world.catalog().holds.is_empty(), "an upload is not listed as a job");
+    world.delete(id, false).unwrap();
+    assert!(!is_needed_at(&mut world, 1));
+}
+
+#[test]
 fn holds_protect_a_snapshot_and_snapshots_protect_their_filesystem() {
     let mut world = World::new();
     let id = world.take("one");

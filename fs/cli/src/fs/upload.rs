@@ -32,8 +32,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let url = &map.tiers.iter().find(|entry| entry.id == tier).context("the tier has been detached")?.url;
     let locator = Locator::new(url, map.cluster, fs.id(), snapshot).to_string();
     let done = run_with_progress(cluster, TaskSpec::Upload { fs: fs.id(), snapshot, tier }, output).await;
-    let done =
-        done.with_context(|| format!("the upload to {locator} is unfinished; run the command again to resume"))?;
+    let done = done.with_context(|| format!("the upload to {locator} is unfinished (run it again, or delete it)"))?;
     let (files, all, sent) = (done.done_files, done.done_bytes, done.moved_bytes);
     if !output.is_json() {
         forebay_program::message!("uploaded: {} files, {} ({} sent)", files, bytes(all), bytes(sent));

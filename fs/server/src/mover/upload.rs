@@ -6,9 +6,11 @@
 mod source;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::Cluster;
+use forebay_client::{ClientError, Cluster};
+use forebay_cluster::UPLOAD_JOB;
 use forebay_object::PutMode;
 use forebay_tier::evict::blocks;
 use forebay_tier::progress::Account;
@@ -17,6 +19,7 @@ use forebay_tier::upload::{
     id_of,
 };
 use forebay_types::{Attr, FileKind, FsId, InodeId, TierId, Uuid};
+use forebay_wire::cluster::ClusterError;
 use forebay_wire::snapshot::SnapshotState;
 use forebay_wire::tier::TierError;
 use futures::future::{FutureExt, try_join, try_join_all};
@@ -30,10 +33,31 @@ use crate::uploads::{Inodes, Repository};
 const CONCURRENCY: usize = 64;
 /// The most steps that wait for their data to be read.
 const STEPS_MAX: usize = 4096;
+/// The interval at which the hold on the snapshot is renewed.
+const HOLD_EVERY: Duration = Duration::from_secs(30);
 
 /// Uploads a snapshot of the task's filesystem.
 pub(super) async fn run(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierError> {
-    work.retry(|| attempt(work, snapshot, tier).boxed()).await
+    let (holding, uploading) = (hold(work, snapshot).boxed(), work.retry(|| attempt(work, snapshot, tier).boxed()));
+    tokio::select! {
+        biased;
+        deleted = holding => Err(deleted),
+        ended = uploading => ended,
+    }
+}
+
+/// Keeps retention from deleting the snapshot. Returns only if the snapshot is gone, which also ends an upload that
+/// waits for its store.
+async fn hold(work: &Work, snapshot: FsId) -> TierError {
+    loop {
+        let held = work.stores.cluster().hold_snapshot(snapshot, UPLOAD_JOB, true).await;
+        let is_gone = matches!(held, Err(ClientError::Cluster(ClusterError::NotFound { .. })));
+        // An upload that has read everything can still finish.
+        tokio::time::sleep(HOLD_EVERY).await;
+        if is_gone {
+            return source::deleted(snapshot);
+        }
+    }
 }
 
 async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierError> {

@@ -23,7 +23,11 @@ pub(super) struct Source<'a> {
 /// Returns the error for a snapshot that does not exist any more.
 pub(super) fn deleted(snapshot: FsId) -> TierError {
     let number = snapshot.snapshot_number();
-    TierError::Invalid { reason: format!("snapshot {number} was deleted before its upload was complete") }
+    let reason = format!(
+        "snapshot {number} was deleted before its upload was complete: remove the unfinished upload with 'forebay \
+         snapshot delete', and upload another snapshot"
+    );
+    TierError::Invalid { reason }
 }
 
 impl<'a> Source<'a> {
