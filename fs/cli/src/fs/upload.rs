@@ -2,7 +2,8 @@
 
 use anyhow::Context;
 use forebay_client::{ClientError, Cluster};
-use forebay_tier::upload::Locator;
+use forebay_tier::upload::{Locator, hash};
+use forebay_types::TaskId;
 use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec, TaskState};
 use serde_json::json;
@@ -57,7 +58,22 @@ pub(super) async fn run_with_progress(
             _ => format!("{} of {} files", progress.done_files, progress.files),
         });
     };
-    let result = cluster.run_task(Cluster::new_task_id()?, spec, show).await;
+    let task = start_or_join(cluster, &spec).await?;
+    let result = cluster.run_task(task, spec, show).await;
     bar.finish_and_clear();
     result
+}
+
+/// Starts a task, or joins the one that an interrupted command has left running. The ids therefore derive from `spec`.
+/// A task that is done already is passed over, because its result may have been deleted since.
+async fn start_or_join(cluster: &Cluster, spec: &TaskSpec) -> Result<TaskId, ClientError> {
+    let mut round = 0_u32;
+    loop {
+        let digest = hash(&forebay_wire::encode(&(spec, round)));
+        let task: TaskId = digest[..32].parse().expect("a hash is hexadecimal");
+        if cluster.start_task(task, spec.clone()).await?.state != TaskState::Done {
+            return Ok(task);
+        }
+        round += 1;
+    }
 }

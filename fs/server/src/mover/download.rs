@@ -3,6 +3,9 @@
 //! Every step can be repeated. The root is closed to users until the last one, so a repeated step finds only what an
 //! earlier attempt has created. Directories get their attributes last, because new entries would inherit default ACLs
 //! and change the times.
+//!
+//! After a failover, two tasks may run the same download. Each stops as soon as it sees that the other has finished,
+//! because users then change the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,10 +44,11 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
     if state.as_deref() == Some(key.as_bytes()) {
         set_compression(work, &manifest).await?;
         let directories = BTreeMap::from([(manifest.root, InodeId::ROOT)]);
-        let mut builder = Builder { work, repository: &repository, tier, tree: &tree, etags, directories };
+        let mut builder = Builder { work, key, repository: &repository, tier, tree: &tree, etags, directories };
         builder.make_directories().await?;
         builder.make_files(&manifest).await?;
         builder.finish_directories().await?;
+        builder.need_unfinished().await?;
         work.on_fs("", |fs| set_state(fs, &complete).boxed()).await?;
     } else if state.as_deref() == Some(complete.as_bytes()) {
         work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
@@ -125,6 +129,8 @@ async fn set_compression(work: &Work, manifest: &Manifest) -> Result<(), TierErr
 /// Creates the inodes of a tree.
 struct Builder<'a> {
     work: &'a Work,
+    /// The manifest's key.
+    key: &'a str,
     repository: &'a Repository,
     tier: TierId,
     tree: &'a Tree,
@@ -134,10 +140,25 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
+    /// Fails with a transient error if another task has finished the download. The next attempt then finds that.
+    async fn need_unfinished(&self) -> Result<(), TierError> {
+        let get = |fs: Filesystem| {
+            async move { fs.getxattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await }.boxed()
+        };
+        match self.work.retry_on_fs("", get).await {
+            Ok(state) if state == self.key.as_bytes() => Ok(()),
+            Ok(_) | Err(TierError::Filesystem { errno: Errno::NoData, .. }) => {
+                Err(TierError::Filesystem { path: "/".to_owned(), errno: Errno::Again })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     async fn make_directories(&mut self) -> Result<(), TierError> {
         let tree = self.tree;
         for level in tree.levels() {
             for batch in level.chunks(CONCURRENCY) {
+                self.need_unfinished().await?;
                 let mut making = Vec::new();
                 for node in batch {
                     making.push(self.make_directory(node).boxed());
@@ -159,6 +180,7 @@ impl Builder<'_> {
     async fn finish_directories(&self) -> Result<(), TierError> {
         for level in self.tree.levels() {
             for batch in level.chunks(CONCURRENCY) {
+                self.need_unfinished().await?;
                 let mut finishing = Vec::new();
                 for node in batch {
                     finishing.push(self.finish_directory(node).boxed());
@@ -185,6 +207,7 @@ impl Builder<'_> {
             if making.is_empty() {
                 return Ok(());
             }
+            self.need_unfinished().await?;
             try_join_all(making).await?;
         }
     }

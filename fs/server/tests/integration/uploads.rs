@@ -8,7 +8,7 @@ use forebay_object::Tier;
 use forebay_server::uploads::Repository;
 use forebay_testbed::{Plan, Testbed};
 use forebay_tier::evict::blocks::Encoder;
-use forebay_tier::upload::{Locator, Marker};
+use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator, Marker};
 use forebay_types::{Cred, FsId, Geometry, InodeId, TierId, Timestamp, Uuid};
 use forebay_wire::meta::{NewNode, SetAttr, SetTime, XattrWhen};
 use forebay_wire::store::StoreSettings;
@@ -171,4 +171,27 @@ async fn an_interrupted_upload_resumes_and_no_deletion_takes_its_objects() {
     std::fs::File::options().write(true).open(largest_below(&source.cold)).unwrap().set_len(1000).unwrap();
     let (id, _) = source.snapshot("later").await;
     assert!(source.upload(id).await > all / 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_a_download_stops_when_another_task_has_finished_it() {
+    let source = Source::new().await;
+    let deep = ["x"; 500].join("/");
+    source.fs.make_dirs(&ROOT, &deep, 0o755).await.unwrap();
+    let (id, upload) = source.snapshot("only").await;
+    source.upload(id).await;
+
+    let bed = Testbed::start(Plan::THREE).await;
+    let (tier, new) = (bed.attach_cold_at(&source.cold).await, bed.mount("other").await);
+    let (manifest, name) = (upload.locator().manifest_key(), DOWNLOAD_XATTR.as_bytes());
+    let complete = format!("{manifest}{DOWNLOADED}");
+    let finish_first = async {
+        while new.getxattr(&ROOT, InodeId::ROOT, name).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+        new.setxattr(&ROOT, InodeId::ROOT, name, complete.as_bytes(), XattrWhen::Always).await.unwrap();
+    };
+    let download = async { run(&new, TaskSpec::Download { fs: new.id(), tier, manifest }).await.unwrap() };
+    tokio::join!(download, finish_first);
+    assert!(new.resolve(&ROOT, "d/0").await.is_err(), "it created files after the root was open to users");
 }
