@@ -309,6 +309,14 @@ fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
     let refused = root("mount -o remount,ro /mnt/forebay; touch /mnt/forebay/new 2>&1 || true");
     assert!(refused.contains("Read-only file system"), "{refused}");
     root(&format!("{forebay} local umount; ! findmnt /mnt/forebay"));
+    // A killed client that is the last process of its mount namespace must exit, and not wait for its own reply.
+    let (source, key) = (source.trim(), forebay_tests::cluster::KEY);
+    root(&format!(
+        "while pgrep -x forebay-client >/dev/null; do sleep 0.1; done
+        unshare -m mount -t forebay {source} /mnt/forebay -o key={key},blkdev
+        pkill -KILL -x forebay-guard; while pgrep -x -r R,S,D forebay-guard >/dev/null; do sleep 0.1; done
+        pkill -KILL -x forebay-client; while pgrep -x forebay-client >/dev/null; do sleep 0.1; done"
+    ));
     root(&format!("while grep -qs forebay-blkdev /sys/dev/block/{device}/loop/backing_file; do sleep 0.1; done"));
 }
 

@@ -9,8 +9,8 @@ use crate::mounts::{self, MountEntry};
 use crate::node::force::{daemons, real_path};
 use crate::{MountError, MountOptions};
 
-/// Options that the kernel lists for every FUSE mount. mount(8) repeats them if the mount is not in fstab.
-const OF_KERNEL: [&str; 4] = ["user_id", "group_id", "default_permissions", "allow_other"];
+/// Options that the kernel lists for FUSE mounts. mount(8) repeats them if the mount is not in fstab.
+const OF_KERNEL: [&str; 5] = ["user_id", "group_id", "default_permissions", "allow_other", "blksize"];
 
 /// Whether a list of options asks for a remount.
 #[must_use]

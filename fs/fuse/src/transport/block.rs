@@ -59,6 +59,15 @@ impl Drop for LoopDevice {
     }
 }
 
+/// Keeps this process's mount namespace open until the process exits.
+///
+/// The last process of a namespace unmounts everything in it, before its descriptors are released. A killed daemon
+/// would thus wait forever for its own reply to DESTROY. If a descriptor holds the namespace, the unmount follows the
+/// release of all descriptors, which has ended the connection.
+pub(super) fn hold_namespace() -> io::Result<()> {
+    File::open("/proc/self/ns/mnt").map(std::mem::forget)
+}
+
 /// Runs `mount` where the relative path `source` leads to a new loop device. The kernel looks a block mount's source
 /// up as a path, so this lets `/proc/mounts` show the same source as for any other mount.
 pub(super) fn with_device_at(source: &str, mount: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {

@@ -56,6 +56,7 @@ impl Device {
     /// the reply.
     pub fn mount_block(&self, mountpoint: &Path, settings: &MountSettings) -> io::Result<()> {
         let (mountpoint, block_size) = (std::path::absolute(mountpoint)?, format!(",blksize={}", block::BLOCK_BYTES));
+        block::hold_namespace()?;
         block::with_device_at(&settings.source, || self.mount_as("fuseblk", &block_size, &mountpoint, settings))
     }
 
