@@ -128,10 +128,7 @@ fn long_data_that_only_a_snapshot_or_a_clone_holds_is_rebuilt_and_then_freed() {
     at.check_sound().unwrap();
 
     at.cluster.unmount(at.client(0)).unwrap();
-    wait::until_true("the restore is accepted", SOON, || {
-        at.cluster.ask(&["fs", "snapshot", "restore", "demo", "second"]).is_ok()
-    })
-    .unwrap();
+    ask(&at, "fs snapshot restore demo second --yes");
     at.cluster.mount(at.client(0)).unwrap();
     at.run(0, "sha256sum -c /run/lab/shared/kept; rm kept").unwrap();
     ask(&at, "fs snapshot delete demo second");
