@@ -6,7 +6,7 @@ use forebay_wire::tier::TierUser;
 
 use crate::access::Use;
 use crate::core::datasets::{Space, too_large};
-use crate::core::{read_directives, user_problem};
+use crate::core::{Probed, read_directives, user_problem};
 use crate::fs::{StagingDirection, problem_of};
 use crate::inspect::{Inspect, Survey};
 use crate::perform::{Performer, tier_user};
@@ -45,11 +45,22 @@ impl Submitter {
         };
         Ok(Self { user, with })
     }
+
+    fn resolve(&self, uri: &Uri) -> Result<String, Problem> {
+        let place = uri.resolve(&self.with).map(|place| place.to_string());
+        place.map_err(|error| user_problem("E-DIR-VALUE", error.to_string(), "correct the directive"))
+    }
 }
 
 /// Whether a URI can be expanded before the job is submitted, that is, it uses no substitution but `%u`.
 fn is_fixed(uri: &Uri) -> bool {
     !uri.as_str().replace("%%", "").replace("%u", "").contains('%')
+}
+
+/// Returns the bytes of the inputs that have to be staged. Those in snapshots are read in place.
+pub(crate) fn staged_bytes(report: &CheckReport) -> u64 {
+    let staged = report.inputs.iter().filter(|input| input.snapshot.is_none());
+    staged.map(|input| input.bytes).fold(0, u64::saturating_add)
 }
 
 impl Checker<'_> {
@@ -86,8 +97,13 @@ impl Checker<'_> {
 
     async fn input(&self, input: &Input, submitter: &Submitter, report: &mut CheckReport) {
         let (name, uri) = (input.name.clone(), input.source.to_string());
-        let mut found = Survey::default();
-        if is_fixed(&input.source) {
+        let (mut found, mut snapshot) = (Survey::default(), None);
+        if is_fixed(&input.source) && input.source.is_snapshot() {
+            match self.probe_snapshot(&input.source, submitter).await {
+                Ok(probed) => (found.files, found.bytes, snapshot) = (probed.files, probed.bytes, probed.snapshot),
+                Err(problem) => report.problems.push(self.placed(&uri, problem)),
+            }
+        } else if is_fixed(&input.source) {
             let patterns = (input.include.clone(), input.exclude.clone());
             match self.survey(&input.source, submitter, Use::Read, patterns).await {
                 Ok(survey) if survey.files == 0 && !(input.include.is_empty() && input.exclude.is_empty()) => {
@@ -106,7 +122,11 @@ impl Checker<'_> {
             report.warnings.push(self.placed(&uri, user_problem("W-IN-PATTERN", text, "correct or remove it")));
         }
         let Survey { files, bytes, left_out, .. } = found;
-        report.inputs.push(InputStatus { name, uri, files, bytes, ready_files: 0, ready_bytes: 0, left_out });
+        report.inputs.push(InputStatus { name, uri, files, bytes, ready_files: 0, ready_bytes: 0, left_out, snapshot });
+    }
+
+    async fn probe_snapshot(&self, uri: &Uri, submitter: &Submitter) -> Result<Probed, Problem> {
+        self.performer.probe(&submitter.resolve(uri)?, submitter.user.clone(), Default::default(), false).await
     }
 
     async fn output(&self, output: &Output, submitter: &Submitter, report: &mut CheckReport) {
@@ -132,12 +152,11 @@ impl Checker<'_> {
     async fn survey(
         &self,
         uri: &Uri,
-        Submitter { user, with }: &Submitter,
+        submitter: &Submitter,
         wanted: Use,
         patterns: (Vec<String>, Vec<String>),
     ) -> Result<Survey, Problem> {
-        let invalid = |text: String| user_problem("E-DIR-VALUE", text, "correct the directive");
-        let uri = uri.resolve(with).map_err(|error| invalid(error.to_string()))?.to_string();
+        let (user, uri) = (&submitter.user, submitter.resolve(uri)?);
         let at = self.performer.admit(&uri, (user.uid, user.gid), wanted).await?;
         let Some(inspector) = self.inspector else { return Ok(Survey::default()) };
         let doing = if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out };
@@ -147,13 +166,14 @@ impl Checker<'_> {
 
     /// Compares what the job needs with the hot tier, and estimates the wait.
     async fn space(&self, directives: &Directives, report: &mut CheckReport) -> Result<(), Problem> {
-        let inputs = report.inputs.iter().map(|input| input.bytes).fold(0, u64::saturating_add);
+        let inputs = staged_bytes(report);
         report.estimated_wait_s = self.rate.filter(|_| inputs > 0).map(|rate| inputs.div_ceil(rate));
         let Some(inspector) = self.inspector else { return Ok(()) };
         let (total, free) = inspector.capacity().await.map_err(|error| problem_of(&error, StagingDirection::In))?;
         (report.total_bytes, report.free_bytes) = (Some(total), Some(free));
         // An input with ready=none is read on demand if it does not fit.
         let reserved = directives.inputs.iter().zip(&report.inputs).filter(|(input, _)| input.ready != Ready::Nothing);
+        let reserved = reserved.filter(|(input, _)| !input.source.is_snapshot());
         let needed = reserved.map(|(_, found)| found.bytes).fold(report.scratch_bytes, u64::saturating_add);
         too_large(needed, Space { total_bytes: total, free_bytes: free }, self.high_percent).map_or(Ok(()), Err)
     }

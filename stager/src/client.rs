@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::{
-    CheckReport, JobPhase, JobStatus, Problem, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor,
+    CheckReport, InputStatus, JobPhase, JobStatus, Problem, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor,
 };
 use forebay_wire::tier::LeftOut;
 use serde::Serialize;
@@ -252,12 +252,19 @@ fn write_left_out(out: &mut String, left_out: &[LeftOut]) {
     }
 }
 
+fn write_input_notes(out: &mut String, input: &InputStatus) {
+    if let Some(snapshot) = &input.snapshot {
+        let _ = writeln!(out, "     {}", crate::snapshot_input::describe(snapshot));
+    }
+    write_left_out(out, &input.left_out);
+}
+
 fn check_text(report: &CheckReport) -> String {
     let mut out = String::new();
     for input in &report.inputs {
         let size = short_size(input.bytes);
         let _ = writeln!(out, "in   {:<16} {:>8} files {size:>7}  {}", input.name, input.files, printable(&input.uri));
-        write_left_out(&mut out, &input.left_out);
+        write_input_notes(&mut out, input);
     }
     if report.scratch_bytes > 0 {
         let _ = writeln!(out, "scratch {}", short_size(report.scratch_bytes));
@@ -266,7 +273,7 @@ fn check_text(report: &CheckReport) -> String {
         let _ = writeln!(out, "out  {:<16} to {}", printable(&output.path), printable(&output.uri));
     }
     if let (Some(free), Some(total)) = (report.free_bytes, report.total_bytes) {
-        let inputs = report.inputs.iter().map(|input| input.bytes).fold(0, u64::saturating_add);
+        let inputs = crate::check::staged_bytes(report);
         let needed = short_size(inputs.saturating_add(report.scratch_bytes));
         let _ = writeln!(out, "space {needed} needed, {} free of {}", short_size(free), short_size(total));
         let _ = match report.estimated_wait_s {
@@ -335,7 +342,7 @@ fn one(job: &JobStatus) -> String {
             input.files,
             printable(&input.uri)
         );
-        write_left_out(&mut out, &input.left_out);
+        write_input_notes(&mut out, input);
     }
     for output in &job.outputs {
         let state = if output.committed { "committed" } else { "not committed" };

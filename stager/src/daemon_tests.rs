@@ -126,6 +126,12 @@ impl StagingFs for RecordingFs {
     async fn drop_hold(&self, _: Uuid, _: u32) -> Result<(), FsError> {
         Ok(())
     }
+    async fn probe_snapshot(&self, name: &str, _: &str, _: TierUser) -> Result<crate::core::Probed, FsError> {
+        panic!("the job has no input in snapshot {name}");
+    }
+    async fn hold_snapshot(&self, snapshot: FsId, _: u32, _: bool) -> Result<(), FsError> {
+        panic!("the job has no input in snapshot {snapshot:?}");
+    }
     async fn create_view(&self, _: &ViewSpec) -> Result<(), FsError> {
         Ok(())
     }

@@ -8,6 +8,7 @@ mod calls;
 mod datasets;
 mod inspect;
 mod paths;
+mod snapshots;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use forebay_wire::node::PathReport;
 use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 use tokio::sync::Mutex;
 
-use crate::core::{NodeMark, ViewSpec};
+use crate::core::{NodeMark, Probed, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
 use crate::fs::{CONTROL, Filter, Found, FsError, JOBS, Located, StagingFs};
 use crate::throughput::Throughput;
@@ -187,6 +188,17 @@ impl StagingFs for ForebayFs {
         let calls = self.calls().await?;
         let dropped = calls.drop_hold(dataset, job).await;
         self.said(calls.fs.session(), dataset_path(dataset), dropped).await
+    }
+
+    async fn probe_snapshot(&self, name: &str, path: &str, user: TierUser) -> Result<Probed, FsError> {
+        let calls = self.calls().await?;
+        let found = snapshots::probe(&calls.fs, name, path, user).await.map_err(snapshots::stale_if_gone);
+        self.said(calls.fs.session(), format!("snapshot://{name}/{path}"), found).await
+    }
+
+    async fn hold_snapshot(&self, snapshot: FsId, job: u32, held: bool) -> Result<(), FsError> {
+        let noted = self.cluster.hold_snapshot(snapshot, job, held).await.map_err(snapshots::stale_if_gone);
+        noted.map_err(failed(format!("snapshot {}", snapshot.snapshot_number())))
     }
 
     async fn create_view(&self, view: &ViewSpec) -> Result<(), FsError> {

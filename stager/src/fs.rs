@@ -14,7 +14,7 @@ use forebay_wire::stager::Problem;
 use forebay_wire::tier::{LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
-use crate::core::{NodeMark, ViewSpec};
+use crate::core::{NodeMark, Probed, ViewSpec};
 
 /// Directory of datasets in the filesystem's namespace: `<DATASETS>/<hex id>`, each 0500 and owned by its user.
 pub const DATASETS: &str = "/.forebay/datasets";
@@ -26,6 +26,10 @@ pub const JOBS: &str = "/job";
 pub const CONTROL: &str = ".forebay";
 /// The directory of datasets, relative to a view's `in/<name>` symlink.
 pub const DATASETS_FROM_INPUT: &str = "../../../.forebay/datasets";
+/// The directory of snapshots, relative to a view's `in/<name>` symlink.
+pub const SNAPSHOTS_FROM_INPUT: &str = "../../../.snapshots";
+/// The xattr of a view that holds its job's submit time. It is outside `trusted.forebay.*`, which uploads leave out.
+pub const SUBMITTED_XATTR: &str = "trusted.forebay-submitted";
 
 /// Prefix of the extended attributes that protect a directory from eviction.
 pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
@@ -129,8 +133,14 @@ pub trait StagingFs: DatasetFs {
     async fn set_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError>;
     /// Removes a job's hold on a dataset. Succeeds if the hold or the dataset does not exist.
     async fn drop_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError>;
+    /// Probes a path in the snapshot `name` as `user`. Fails with [`Errno::Stale`] if there is no such snapshot, and
+    /// with [`Errno::Loop`] if the path has a symlink.
+    async fn probe_snapshot(&self, name: &str, path: &str, user: TierUser) -> Result<Probed, FsError>;
+    /// Begins or ends a job's hold on a snapshot. A new hold fails with [`Errno::Stale`] if the snapshot is gone.
+    async fn hold_snapshot(&self, snapshot: FsId, job: u32, held: bool) -> Result<(), FsError>;
     /// Creates or completes a job's view: the scratch directories and `out` (0700, owned by the user, lifetime class
     /// `Job`), the symlinks `in/<name>`, and [`CONTROL`]. Existing contents are kept, except for outdated symlinks.
+    /// Another job's view at that path is first moved aside.
     async fn create_view(&self, view: &ViewSpec) -> Result<(), FsError>;
     /// Renames a job's view within [`JOBS`]. Succeeds if the view no longer exists.
     async fn move_view(&self, job: u32, to: &str) -> Result<(), FsError>;

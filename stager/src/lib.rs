@@ -27,5 +27,6 @@ pub mod remote;
 pub mod server;
 pub mod settings;
 pub mod slurm;
+mod snapshot_input;
 pub mod stall_detector;
 pub mod throughput;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_directive::{Conflict, Output};
-use forebay_types::TaskId;
+use forebay_directive::{Conflict, Output, split_snapshot};
+use forebay_types::{InodeId, TaskId};
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierError, TierUser};
@@ -19,6 +19,7 @@ use crate::access::Use;
 use crate::core::{Action, Answer, JobRef, MANIFEST, Probed, Work, export_prefix, user_problem};
 use crate::fs::{Filter, Found, FsError, Located, StagingDirection, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
+use crate::snapshot_input;
 use crate::stall_detector::StallDetector;
 
 /// Maximum number of concurrent Slurm commands.
@@ -132,6 +133,11 @@ impl Performer {
             Action::Probe { uri, uid, gid, write, include, exclude } => {
                 let user = tier_user(uid, gid).await?;
                 self.probe(&uri, user, (include, exclude), write).await.map(Answer::Probed)
+            }
+            Action::HoldSnapshot { snapshot, uri, job, held } => {
+                let noted = async { Ok(self.fs.hold_snapshot(snapshot, job, held).await) };
+                self.call(StagingDirection::In, noted).await?.map_err(|error| snapshot_input::problem(&uri, &error))?;
+                Ok(if held { Answer::Dataset(InodeId::ROOT) } else { Answer::Done })
             }
             Action::Dataset { .. }
             | Action::CreateView(_)
@@ -273,7 +279,7 @@ impl Performer {
         Ok(Filter { include, exclude, links: crate::access::link_scope(&self.access, (user.uid, user.gid)).await? })
     }
 
-    /// Finds a URI's tier and probes it.
+    /// Finds a URI's tier and probes it, or probes a source in a snapshot.
     pub async fn probe(
         &self,
         uri: &str,
@@ -281,6 +287,13 @@ impl Performer {
         patterns: (Vec<String>, Vec<String>),
         write: bool,
     ) -> Result<Probed, Problem> {
+        // The site's access rules are for tiers. In a snapshot, the files' own permissions decide.
+        if let Some((name, path)) = split_snapshot(uri).filter(|_| !write) {
+            let _slot = self.probe_slots.acquire().await;
+            let found = async { Ok(self.fs.probe_snapshot(name, path, user).await) };
+            let found = self.call_free(StagingDirection::In, found).await?;
+            return found.map_err(|error| snapshot_input::problem(uri, &error));
+        }
         let doing = if write { StagingDirection::Out } else { StagingDirection::In };
         let wanted = if write { Use::Write(Conflict::Fail) } else { Use::Read };
         let at = self.admit(uri, (user.uid, user.gid), wanted).await?;
@@ -293,7 +306,7 @@ impl Performer {
             self.fs.probe_part(&at, user, filter, write).await
         };
         let Found { file, files, bytes, pin, left_out } = found.map_err(|error| problem_of(&error, doing))?;
-        Ok(Probed { tier: at.tier, prefix: at.prefix, file, files, bytes, pin, left_out })
+        Ok(Probed { tier: at.tier, prefix: at.prefix, file, files, bytes, pin, left_out, snapshot: None })
     }
 
     /// Builds the task specification for the movers; `None` if there is nothing to work on.

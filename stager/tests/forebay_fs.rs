@@ -9,7 +9,7 @@ use forebay_stager::core::{InputLink, NodeMark, ScratchDir, ViewSpec};
 use forebay_stager::forebay_fs::ForebayFs;
 use forebay_stager::fs::{FsError, Located, StagingFs};
 use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed};
-use forebay_types::{Attr, Cred, Errno, TierId, Uuid};
+use forebay_types::{Attr, Cred, Errno, InodeId, TierId, Uuid};
 use forebay_wire::cluster::ClusterRequest;
 use forebay_wire::meta::NewNode;
 use forebay_wire::tier::{TierError, TierUser};
@@ -68,10 +68,11 @@ fn view(file: Option<&str>) -> ViewSpec {
     ViewSpec {
         job: 7,
         restart: 0,
+        submit_s: 100,
         uid: 2001,
         gid: 2002,
         scratch: vec![ScratchDir { name: "work".into(), capacity_bytes: Some(1 << 30) }],
-        inputs: vec![InputLink { name: "set".into(), dataset: SET, file: file.map(str::to_owned) }],
+        inputs: vec![InputLink::to_dataset("set", SET, file)],
     }
 }
 
@@ -249,4 +250,61 @@ async fn a_session_that_the_cluster_has_ended_is_replaced() {
 /// Whether a call was refused because its session has ended.
 fn is_ended(error: &FsError) -> bool {
     matches!(error, FsError::Unreachable { reason } if *reason == ClientError::SessionEnded.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn view_that_the_journal_does_not_know_is_moved_aside() {
+    let world = World::new().await;
+    let stager = world.stager().await;
+    stager.create_view(&view(None)).await.unwrap();
+    let first = world.attr("/job/7/work").await.ino;
+    stager.create_view(&ViewSpec { restart: 1, submit_s: 200, ..view(None) }).await.unwrap();
+    assert_eq!(stager.resolve("7", "work").await.unwrap(), Some(first), "a requeued job keeps its scratch");
+    for _ in 0..2 {
+        stager.create_view(&ViewSpec { submit_s: 300, ..view(None) }).await.unwrap();
+    }
+    assert_eq!(stager.resolve("7.before-300", "work").await.unwrap(), Some(first));
+    stager.create_view(&ViewSpec { restart: 1, submit_s: 400, uid: 2003, ..view(None) }).await.unwrap();
+    assert_eq!(world.attr("/job/7.before-400/work").await.uid, 2001);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_is_probed_as_the_user_and_held() {
+    let world = World::new().await;
+    let (stager, fs) = (world.stager().await, &world.fs);
+    let set = fs.make_dirs(&ROOT, "/set", 0o755).await.unwrap().ino;
+    let closed = fs.make_dirs(&ROOT, "/set/closed", 0o700).await.unwrap().ino;
+    for (dir, name, mode) in [(set, "open", 0o644), (InodeId::ROOT, "secret", 0o600), (closed, "hidden", 0o644)] {
+        let file = fs.create(&ROOT, dir, name.as_bytes(), NewNode::File, mode, true).await.unwrap().attr.ino;
+        fs.write(file, 0, "12345".into()).await.unwrap();
+        fs.fsync(file).await.unwrap();
+    }
+    fs.create(&ROOT, set, b"link", NewNode::Symlink("open".into()), 0o777, true).await.unwrap();
+    let id = fs.cluster().create_snapshot(fs.id(), "monday").await.unwrap().id;
+    fs.unlink(&ROOT, set, b"open").await.unwrap();
+
+    let user = |uid| TierUser { uid, gid: uid, groups: Vec::new() };
+    for (path, uid, files) in [("set/", 2001, 1), ("set/open", 2001, 1), ("set", 0, 2), ("", 0, 3)] {
+        let found = stager.probe_snapshot("monday", path, user(uid)).await.unwrap();
+        assert_eq!((found.files, found.bytes, found.snapshot.unwrap().id), (files, 5 * files, id.snapshot_number()));
+    }
+    for (name, path, expected) in [
+        ("tuesday", "set", Errno::Stale),
+        ("monday", "absent", Errno::NoEntry),
+        ("monday", "secret", Errno::Access),
+        ("monday", "set/closed", Errno::Access),
+        ("monday", "set/closed/hidden", Errno::Access),
+        ("monday", "set/link", Errno::Loop),
+    ] {
+        let error = stager.probe_snapshot(name, path, user(2001)).await.unwrap_err();
+        assert!(matches!(&error, FsError::Namespace { errno, .. } if *errno == expected), "{error}");
+    }
+
+    stager.hold_snapshot(id, 7, true).await.unwrap();
+    fs.cluster().delete_snapshot(id, false).await.unwrap_err();
+    stager.hold_snapshot(id, 7, false).await.unwrap();
+    fs.cluster().delete_snapshot(id, false).await.unwrap();
+    stager.hold_snapshot(id, 7, false).await.unwrap();
+    let error = stager.hold_snapshot(id, 7, true).await.unwrap_err();
+    assert!(matches!(error, FsError::Namespace { errno: Errno::Stale, .. }), "{error}");
 }

@@ -105,13 +105,19 @@ impl Cluster {
 
     /// Creates the cluster and its filesystem.
     pub fn form(&self) -> Result<(), LabError> {
+        self.form_without_filesystem()?;
+        self.forebay(&self.hosts[0])?.args(["fs", "create", self.filesystem()]).run()?;
+        Ok(())
+    }
+
+    /// Creates only the cluster.
+    pub fn form_without_filesystem(&self) -> Result<(), LabError> {
         let settings = &self.settings;
         let create = own_program(&self.hosts[0], "forebay")?
             .args(["--key", KEY, "cluster", "create", "--name", "lab", "--ec", &settings.code, "--shards"])
             .arg(settings.shards.to_string());
         let addresses = self.addresses();
         create.args(&addresses[..addresses.len() - settings.spare]).deadline(QUERY_TIMEOUT).run()?;
-        self.forebay(&self.hosts[0])?.args(["fs", "create", &settings.filesystem]).deadline(QUERY_TIMEOUT).run()?;
         Ok(())
     }
 

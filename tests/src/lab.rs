@@ -253,6 +253,10 @@ pub struct Stopper {
 impl Stopper {
     /// Ends the lab; its files are gone when this returns.
     pub fn stop(&self) -> Result<(), LabError> {
+        // The keeper of a lab that has ended is gone, and another process may have its PID.
+        if !self.inner.state.exists() {
+            return Ok(());
+        }
         kill(Pid::from_raw(self.keeper_pid.cast_signed()), Signal::SIGTERM).context(|| "stop the lab".to_owned())?;
         wait::until_true("the lab has ended", END, || {
             self.inner.reap();

@@ -25,6 +25,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/bin/forebayd",
         "/usr/sbin/mount.forebay",
         "/usr/sbin/mount.fuse.forebay",
+        "/usr/sbin/mount.fuseblk.forebay",
         "/usr/sbin/umount.fuse.forebay",
         "/usr/libexec/forebay/prolog",
         "/usr/lib64/slurm/spank_forebay.so",

@@ -270,6 +270,56 @@ fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
     }
 }
 
+/// Makes a bare system call on the mount, and kills the client as soon as it returns.
+const CALL_THEN_KILL: &str = r#"
+import ctypes, os, signal, sys
+call, client, libc = sys.argv[1], os.pidfd_open(int(sys.argv[2])), ctypes.CDLL(None)
+os.mkdir(f"/mnt/forebay/{call}")
+for n in range(200):
+    with open(f"/mnt/forebay/{call}/{n:03}", "wb") as file: file.write(b"%d\n" % n * 50000)
+assert (libc.umount(b"/mnt/forebay") if call == "umount" else libc.syncfs(os.open("/mnt/forebay", os.O_RDONLY))) == 0
+try: signal.pidfd_send_signal(client, signal.SIGKILL)
+except ProcessLookupError: pass
+"#;
+
+/// Needs loop devices, and Linux 6.18 for `syncfs`.
+#[test]
+fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
+    let at = start();
+    let node = at.client(0);
+    let root = |script: &str| node.shell(&User::root(), script).unwrap();
+    let forebay = own_program(node, "forebay").unwrap().line();
+    let source = root("findmnt -no SOURCE /mnt/forebay");
+    let mount = || {
+        root(&format!("{forebay} local umount --force /mnt/forebay || true"));
+        root("while pgrep -x forebay-client >/dev/null; do sleep 0.1; done");
+        at.cluster.mount_command(node, ",blkdev").run().unwrap();
+    };
+    for call in ["umount", "syncfs"] {
+        mount();
+        let client = root("pgrep -nx forebay-client");
+        node.command("python3").args(["-c", CALL_THEN_KILL, call, client.trim()]).user(&User::root()).run().unwrap();
+        let written = "for n in $(seq 0 199); do seq 50000 | sed s/.*/$n/; done";
+        at.run(1, &format!("cat ../{call}/* | cmp - <({written})")).unwrap();
+    }
+    mount();
+    assert_eq!(root("findmnt -no SOURCE -t fuseblk.forebay"), source);
+    let device = root("mountpoint -d /mnt/forebay").trim().to_owned();
+    assert_eq!(root(&format!("cat /sys/class/bdi/{device}-fuseblk/read_ahead_kb")), "4096\n");
+    let refused = root("mount -o remount,ro /mnt/forebay; touch /mnt/forebay/new 2>&1 || true");
+    assert!(refused.contains("Read-only file system"), "{refused}");
+    root(&format!("{forebay} local umount; ! findmnt /mnt/forebay"));
+    // A killed client that is the last process of its mount namespace must exit, and not wait for its own reply.
+    let (source, key) = (source.trim(), forebay_tests::cluster::KEY);
+    root(&format!(
+        "while pgrep -x forebay-client >/dev/null; do sleep 0.1; done
+        unshare -m mount -t forebay {source} /mnt/forebay -o key={key},blkdev
+        pkill -KILL -x forebay-guard; while pgrep -x -r R,S,D forebay-guard >/dev/null; do sleep 0.1; done
+        pkill -KILL -x forebay-client; while pgrep -x forebay-client >/dev/null; do sleep 0.1; done"
+    ));
+    root(&format!("while grep -qs forebay-blkdev /sys/dev/block/{device}/loop/backing_file; do sleep 0.1; done"));
+}
+
 /// Changes files through one mount while they are open on another, which calls neither `stat` nor `read` afterwards.
 const GROWN_ELSEWHERE: &str = r#"
 import ctypes, fcntl, mmap, os, signal, struct, sys, termios

@@ -1,4 +1,5 @@
-//! Random operations on one mount and on two alternating mounts, compared with an in-memory model.
+//! Random operations on one mount and on two alternating mounts, compared with an in-memory model. Each snapshot is
+//! compared with a copy of the model.
 //!
 //! `FOREBAY_SEED=N` replays a failure.
 
@@ -14,10 +15,19 @@ const FILE_MAX: u64 = 1 << 20;
 const WRITE_MAX: u64 = 96 << 10;
 const STEPS: u32 = 1500;
 const NAMES: u64 = 6;
+/// One step in this many takes a snapshot.
+const STEPS_PER_SNAPSHOT: u64 = 200;
+const SNAPSHOTS_KEPT: usize = 5;
+
+/// The contents of each file, by name.
+type Model = BTreeMap<String, Vec<u8>>;
 
 struct Run<'a> {
+    at: &'a Mounted,
     numbers: Numbers,
-    model: BTreeMap<String, Vec<u8>>,
+    model: Model,
+    /// Each snapshot's name, and the model when it was taken.
+    snapshots: Vec<(String, Model)>,
     /// Open files, by the mount they were opened on and their name.
     open: BTreeMap<(usize, String), File>,
     /// The test directory on each mount.
@@ -54,6 +64,9 @@ impl Run<'_> {
     fn step(&mut self) {
         let name = self.name();
         self.turn = self.below(self.dirs.len() as u64) as usize;
+        if self.below(STEPS_PER_SNAPSHOT) == 0 {
+            return self.snapshot();
+        }
         match self.below(100) {
             0..35 => self.write(&name),
             35..60 => self.read(&name),
@@ -153,13 +166,41 @@ impl Run<'_> {
         }
     }
 
+    /// Takes a snapshot while files are open and unsynced. If there are too many, deletes any one.
+    fn snapshot(&mut self) {
+        let name = format!("s{}", self.numbers.draw());
+        self.change_snapshot("create", &name);
+        self.snapshots.push((name, self.model.clone()));
+        self.compare_snapshot(self.snapshots.len() - 1, self.turn);
+        if self.snapshots.len() > SNAPSHOTS_KEPT {
+            let which = self.below(self.snapshots.len() as u64) as usize;
+            let (name, _) = self.snapshots.remove(which);
+            self.change_snapshot("delete", &name);
+        }
+    }
+
+    fn change_snapshot(&mut self, verb: &str, name: &str) {
+        self.note(format!("{verb} snapshot {name}"));
+        self.at.cluster.ask(&["fs", "snapshot", verb, self.at.cluster.filesystem(), name]).expect(verb);
+    }
+
+    fn compare_snapshot(&self, which: usize, node: usize) {
+        let (name, model) = &self.snapshots[which];
+        let dir = self.at.path(node, &format!(".snapshots/{name}/alice/model")).unwrap();
+        Self::compare_with(model, &dir, &format!("in snapshot {name} on node {node}"));
+    }
+
     /// Compares all files with the model, as another node or a later mount sees them.
     fn compare(&self, dir: &Path, whose: &str) {
+        Self::compare_with(&self.model, dir, whose);
+    }
+
+    fn compare_with(model: &Model, dir: &Path, whose: &str) {
         let mut names: Vec<String> =
             fs::read_dir(dir).expect("list").map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
-        assert_eq!(names, self.model.keys().cloned().collect::<Vec<_>>(), "names {whose}");
-        for (name, want) in &self.model {
+        assert_eq!(names, model.keys().cloned().collect::<Vec<_>>(), "names {whose}");
+        for (name, want) in model {
             let got = fs::read(dir.join(name)).unwrap_or_else(|error| panic!("read {name} {whose}: {error}"));
             assert!(
                 got == *want,
@@ -208,7 +249,8 @@ fn play(mounts: usize) {
     let log = std::cell::RefCell::new(Vec::new());
     let _on_failure = OnFailure { seed, log: &log };
     let (model, open) = (BTreeMap::new(), BTreeMap::new());
-    let mut run = Run { numbers: Numbers(seed), model, open, dirs: &dirs[..mounts], turn: 0, log: Vec::new() };
+    let (numbers, snapshots) = (Numbers(seed), Vec::new());
+    let mut run = Run { at: &at, numbers, model, snapshots, open, dirs: &dirs[..mounts], turn: 0, log: Vec::new() };
     for step in 1..=STEPS {
         run.step();
         log.borrow_mut().append(&mut run.log);
@@ -221,6 +263,9 @@ fn play(mounts: usize) {
     run.open.clear();
     at.remount(0).unwrap();
     run.compare(&at.path(0, "alice/model").unwrap(), "after a remount");
+    for which in 0..run.snapshots.len() {
+        run.compare_snapshot(which, 0);
+    }
 }
 
 #[test]

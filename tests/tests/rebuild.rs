@@ -77,3 +77,63 @@ fn long_data_survives_more_host_losses_after_rebuild() {
     at.cluster.restart(&["s3", "s4"]).unwrap();
     at.check_sound().unwrap();
 }
+
+/// A removed file's space is freed after 30 s. The control file, which no snapshot holds, shows when that has happened.
+#[test]
+fn long_data_that_only_a_snapshot_or_a_clone_holds_is_rebuilt_and_then_freed() {
+    const FILE: i64 = 48 << 20;
+    let settings = ClusterSettings { code: "2+1".into(), hosts: 5, drive_mib: 1024, ..ClusterSettings::default() };
+    let mut at = Mounted::start(1, &settings).unwrap();
+    let ask = |at: &Mounted, words: &str| at.cluster.ask(&words.split(' ').collect::<Vec<_>>()).unwrap();
+    let wait_files = |at: &Mounted, files: i64| {
+        let wanted = files * FILE - FILE / 4..files * FILE + FILE / 2;
+        wait::until(&format!("the drives hold {files} files"), SOON, || {
+            let used: i64 = at.run(0, "df -B1 --output=used . | tail -1")?.trim().parse().unwrap();
+            Ok(if wanted.contains(&used) { wait::Seen::Yes(()) } else { wait::Seen::NotYet(used.to_string()) })
+        })
+        .unwrap();
+    };
+    let write = |name: &str| format!("head -c {FILE} /dev/urandom >{name}; sha256sum {name} >/run/lab/shared/{name}");
+    at.run(0, &write("cloned")).unwrap();
+    ask(&at, "fs snapshot create demo first");
+    ask(&at, "fs clone demo@first copy");
+    ask(&at, "fs snapshot delete demo first");
+    at.run(0, &format!("rm cloned; {}", write("kept"))).unwrap();
+    ask(&at, "fs snapshot create demo second");
+    at.run(0, &format!("{}; sync control", write("control"))).unwrap();
+    wait_files(&at, 3);
+    at.run(0, "rm kept control").unwrap();
+    wait_files(&at, 2);
+    let exclusive = ask(&at, "fs snapshot list demo")[0]["exclusive_bytes"].as_i64().unwrap();
+    assert!((FILE..FILE + FILE / 8).contains(&exclusive), "{exclusive}");
+
+    ask(&at, "cluster set --rebuild-delay 1s");
+    at.cluster.kill(&["s5"]).unwrap();
+    at.cluster.wait_down(&["s5"], SOON).unwrap();
+    at.wait_status("the rebuild starts", |status| {
+        status["redundancy"]["total_bytes"].as_u64() > Some(0) || whole(status)
+    })
+    .unwrap();
+    wait_redundant(&at, "the chunks of one host are rebuilt");
+    at.cluster.kill(&["s4"]).unwrap();
+    at.remount(0).unwrap();
+    at.run(0, "cd ../.snapshots/second/alice; sha256sum -c /run/lab/shared/kept").unwrap();
+    let (source, key) = (at.cluster.addresses().join(","), forebay_tests::cluster::KEY);
+    let in_clone = format!(
+        "mkdir /mnt/copy; mount -t forebay {source}/copy /mnt/copy -o key={key},node_socket=none,name=copy
+        (cd /mnt/copy/alice; sha256sum -c /run/lab/shared/cloned); umount /mnt/copy"
+    );
+    at.client(0).shell(&User::root(), &in_clone).unwrap();
+    at.cluster.restart(&["s4", "s5"]).unwrap();
+    at.check_sound().unwrap();
+
+    at.cluster.unmount(at.client(0)).unwrap();
+    ask(&at, "fs snapshot restore demo second --yes");
+    at.cluster.mount(at.client(0)).unwrap();
+    at.run(0, "sha256sum -c /run/lab/shared/kept; rm kept").unwrap();
+    ask(&at, "fs snapshot delete demo second");
+    wait_files(&at, 1);
+    ask(&at, "fs delete copy --yes");
+    wait_files(&at, 0);
+    at.check_sound().unwrap();
+}

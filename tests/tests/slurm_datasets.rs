@@ -1,4 +1,4 @@
-//! Datasets on a real Slurm: one stored copy, pre-staging, pipelines and a full hot tier.
+//! Datasets on a real Slurm: one stored copy, pre-staging, pipelines, a full hot tier and snapshots.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use forebay_tests::demo::cold::ColdTier;
 use forebay_tests::demo::dataset::Numbers;
 use forebay_tests::node::own_program;
 use forebay_tests::site::SITE_FILE;
-use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, wait};
+use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, paths, wait};
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(180);
@@ -131,4 +131,47 @@ fn long_jobs_with_more_data_than_the_hot_tier_all_run() {
         at.completes(at.submit(&alice, &format!("#FOREBAY in COLD/s{set}/ as=s\ntrue"), &[]));
     }
     assert_eq!(at.dataset(&alice, &["list", "COLD/s0/"]).1["datasets"][0]["state"], "COLD");
+}
+
+#[test]
+fn job_reads_its_input_from_a_snapshot() {
+    let (at, alice) = (Stage::start(), User::alice());
+    let (fs, node) = (at.cluster.filesystem(), at.lab.node("n1"));
+    at.cluster.as_alice(&node, "mkdir -m 700 set; echo old >set/f").unwrap();
+    let taken = at.cluster.ask(&["fs", "snapshot", "create", fs, "monday"]).unwrap();
+    at.cluster.as_alice(&node, "echo new >set/f; chmod 755 set").unwrap();
+
+    let script = "#FOREBAY in snapshot://monday/alice/set/\ncat $FOREBAY_IN_SET/f";
+    let (denied, missing) =
+        (at.submit(&User::bob(), script, &[]), at.submit(&alice, "#FOREBAY in snapshot://tuesday\ntrue", &[]));
+    let id = at.submit(&alice, &format!("{script}\nuntil [ -e /run/lab/shared/go ]; do sleep 0.1; done"), &[]);
+    for (job, code) in [(denied, "E-IN-403"), (missing, "E-IN-404")] {
+        at.site.wait_phase(job, &["WAIT_USER"], SOON).unwrap();
+        assert_eq!(at.site.status(job).unwrap()["problem"]["code"], code);
+    }
+    at.site.wait_phase(id, &["RUNNING"], SOON).unwrap();
+    let delete = || at.cluster.ask(&["fs", "snapshot", "delete", fs, "monday"]);
+    assert!(delete().is_err(), "the job holds the snapshot");
+    std::fs::write(at.lab.shared().join("go"), "").unwrap();
+    assert_eq!(at.completes(id), "old\n");
+    let report = at.site.job_json(&["report", &id.to_string()]).unwrap();
+    let input = &report["status"]["inputs"][0];
+    assert_eq!((&input["snapshot"]["id"], &input["bytes"]), (&taken["id"], &4.into()), "{report}");
+    wait::until_true("the job's hold is dropped", SOON, || delete().is_ok()).unwrap();
+}
+
+#[test]
+fn long_burst_demo_moves_a_filesystem_to_another_cluster() {
+    let figures = tempfile::NamedTempFile::new().unwrap();
+    let mut demo = std::process::Command::new(paths::workspace().join("tests/demo"));
+    demo.args(["--burst", "--json"]).arg(figures.path()).env("CARGO_TARGET_DIR", paths::build_dir().parent().unwrap());
+    // Build scripts watch the variables that describe this test's package, and would make the demo compile again.
+    let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_package(&name.to_string_lossy())) {
+        demo.env_remove(name);
+    }
+    assert!(demo.status().unwrap().success());
+    let figures: Value = serde_json::from_slice(&std::fs::read(figures.path()).unwrap()).unwrap();
+    assert!(figures["paths_compared"].as_u64().unwrap() > 400, "{figures}");
+    assert!(figures["uploaded_bytes"].as_u64().unwrap() > 48 * MIB, "{figures}");
 }

@@ -58,6 +58,7 @@ fn change(mut matches: &ArgMatches, code: u8) -> Option<Category> {
         (["fs", "quota", "set" | "unset"], 0) => Some(Category::Filesystem),
         (["fs", "import" | "export" | "recall" | "evict"] | ["fs", "tier", "fetch" | "release"], 0)
         | (["fs", "tier", "policy", "set" | "clear"], 0) => Some(Category::Tier),
+        (["fs", "snapshot", "upload"] | ["fs", "download"], 0) => Some(Category::Tier),
         (["fs", "tier", "collect"], 0) if !matches.get_flag("dry_run") => Some(Category::Tier),
         // Code 1 reports findings.
         (["fsck"], 0 | 1) if matches.get_flag("repair") => Some(Category::Filesystem),

@@ -15,6 +15,8 @@ fn only_commands_that_changed_something_are_recorded() {
         ("scrub", 8, None),
         ("job cancel 7", 0, None),
         ("fs create f", 0, None),
+        ("fs snapshot create f s", 0, None),
+        ("fs snapshot upload f s --tier t", 0, Some(Category::Tier)),
     ] {
         let matches = crate::Arguments::command().try_get_matches_from(["forebay"].into_iter().chain(line.split(' ')));
         assert_eq!(change(&matches.unwrap(), code), expected, "{line}");

@@ -151,6 +151,18 @@ pub enum UsageError {
         /// Its hot data.
         used: String,
     },
+    /// A real entry would hide the snapshots.
+    #[error("the root of filesystem '{fs}' has an entry called .snapshots, where mounts show snapshots: rename it")]
+    SnapshotDirectoryTaken {
+        /// The filesystem.
+        fs: String,
+    },
+    /// A restore was not confirmed.
+    #[error("filesystem '{fs}' was not restored: type its name on a terminal when asked, or pass --yes")]
+    RestoreNotConfirmed {
+        /// The filesystem.
+        fs: String,
+    },
     /// A deletion was not confirmed.
     #[error("filesystem '{fs}' was not deleted: type its name on a terminal when asked, or pass --yes")]
     NotConfirmed {

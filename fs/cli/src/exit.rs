@@ -9,6 +9,7 @@ use forebay_wire::cluster::ClusterError;
 use forebay_wire::tier::TierError;
 
 use crate::error::UsageError;
+use crate::fs::snapshot_wait::WaitExpired;
 
 /// The codes, as `forebay --help` and `docs/reference.md` list them.
 pub const HELP: &str = "\
@@ -63,6 +64,9 @@ fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     }
     if let Some(error) = cause.downcast_ref::<forebay_stager::client::ClientError>() {
         return Some(error.exit_code());
+    }
+    if cause.is::<WaitExpired>() {
+        return Some(7);
     }
     let is_usage = cause.is::<UsageError>() || cause.is::<KeyError>() || cause.is::<SiteError>();
     let is_usage =

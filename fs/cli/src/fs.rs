@@ -1,10 +1,17 @@
 //! `forebay fs`: manages filesystems and moves data between tiers.
 
+mod clone;
 mod collect;
 mod delete;
+mod download;
 mod location;
 mod settings;
 mod show;
+mod snapshot;
+mod snapshot_schedule;
+pub(crate) mod snapshot_tiers;
+pub(crate) mod snapshot_wait;
+mod upload;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
@@ -57,6 +64,13 @@ pub enum Command {
         /// Its name.
         name: String,
     },
+    /// Manage snapshots and their schedules.
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    /// Create a writable filesystem that shares the data of a snapshot.
+    Clone(clone::Arguments),
+    /// Create a filesystem from an uploaded snapshot. Data is recalled when it is first read.
+    Download(download::Arguments),
     /// Manage cold tiers and the tiering policy.
     #[command(subcommand)]
     Tier(TierCommand),
@@ -139,6 +153,9 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Delete(arguments) => delete::run(connection, arguments, output).await,
         Command::Show { name } => show::run(connection, &name, output).await,
+        Command::Snapshot(command) => snapshot::run(connection, command, output).await,
+        Command::Clone(arguments) => clone::run(connection, arguments, output).await,
+        Command::Download(arguments) => download::run(connection, arguments, output).await,
         Command::List => list(connection, output).await,
         Command::Tier(TierCommand::Store(command)) => tier::run(connection, command, output).await,
         Command::Tier(TierCommand::Policy(command)) => policy::run(connection, command, output).await,
@@ -175,7 +192,7 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
     let map = connection.cluster()?.current_map().await?;
     let mut all: Vec<(&FsEntry, Usage)> = Vec::new();
     for entry in &map.filesystems {
-        if entry.is_being_deleted() {
+        if entry.is_being_deleted() || entry.is_being_restored() {
             all.push((entry, Usage::default()));
             continue;
         }
@@ -196,6 +213,7 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
             "used_files": usage.used_files,
             "capacity_bytes": usage.capacity_bytes,
             "deleting": entry.is_being_deleted(),
+            "restoring": entry.is_being_restored(),
         })
     });
     output.print(&json!(value.collect::<Vec<_>>()), || {

@@ -34,6 +34,7 @@ mod status;
 mod tier;
 mod top;
 mod upgrade;
+mod uploads;
 
 use std::process::ExitCode;
 
@@ -94,6 +95,9 @@ enum Command {
     /// Manage filesystems, cold tiers and quotas, and move data between tiers.
     #[command(subcommand)]
     Fs(fs::Command),
+    /// Extract, list and delete uploaded snapshots. Needs no cluster.
+    #[command(subcommand)]
+    Snapshot(uploads::Command),
     /// Check a filesystem's metadata while it is in use, and repair it.
     Fsck(fsck::Arguments),
     /// Verify the checksums of all chunks on the storage hosts' drives.
@@ -159,6 +163,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
+                    Command::Snapshot(command) => uploads::run(command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
                     Command::Admin(command) => admin::run(&connection, command, output).await,

@@ -15,7 +15,8 @@ use forebay_wire::cluster::AdminRequest;
 use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
 use serde_json::json;
 
-use self::flags::StoreFlags;
+pub use self::attach::{NewTier, add};
+pub use self::flags::{StoreFlags, invalid};
 use crate::connect::Connection;
 use crate::error::UsageError;
 use crate::output::{Output, table};
@@ -84,7 +85,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     let cluster = connection.cluster()?;
     match command {
         Command::Attach { fs, name, url, store, id } => {
-            attach::attach(connection, attach::NewTier { fs, name, url, id: id.map(TierId) }, &store, output).await?;
+            attach::attach(connection, NewTier { fs, name, url, id: id.map(TierId) }, &store, output).await?;
         }
         Command::Update { fs, name, store } => attach::update(&cluster, &fs, &name, &store, output).await?,
         Command::Check { fs, name } => attach::check(&cluster, &fs, &name, output).await?,

@@ -113,12 +113,43 @@ impl Filesystem {
         Self { stripes: self.stripes.using_spare(), ..self }
     }
 
+    /// A handle whose reads go to a snapshot. It shares the caches of stripe data, and nothing that is cached by inode.
+    pub(crate) fn handle_of_snapshot(&self, id: FsId) -> Self {
+        let files: Arc<Files> = Arc::default();
+        let shards = Shards {
+            cluster: self.cluster().clone(),
+            session: self.shards.session.clone(),
+            fs: id,
+            opens: Arc::default(),
+            leases: Arc::new(Leases::new(self.cluster().options())),
+            files: files.clone(),
+            locks: Arc::default(),
+            freed: Arc::default(),
+            accesses: Arc::default(),
+        };
+        Self {
+            shards,
+            files,
+            ahead: Arc::default(),
+            listings: Arc::default(),
+            names: Arc::default(),
+            stats: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     /// Looks up a filesystem's id, fetching the current map if the cached one lacks it.
     async fn find(cluster: &Cluster, name: &str) -> Result<FsId, ClientError> {
         let known = cluster.map().await?;
         let map = if known.filesystem(name).is_some() { known } else { cluster.current_map().await? };
         match map.filesystem(name) {
             Some(fs) => Ok(fs.id),
+            None if map.filesystems.iter().any(|fs| fs.given_name() == name && fs.is_being_restored()) => {
+                let reason = format!(
+                    "filesystem '{name}' is being restored or cloned from a snapshot; try again when that is done"
+                );
+                Err(ClusterError::Invalid { reason }.into())
+            }
             None if map.filesystems.iter().any(|fs| fs.given_name() == name) => {
                 Err(ClusterError::Invalid { reason: format!("filesystem '{name}' is being deleted") }.into())
             }

@@ -6,7 +6,7 @@
 //! drive format.
 //!
 //! Calls that applications do not make are on borrowed handles: [`Filesystem::quota`], [`Filesystem::checker`] and
-//! [`Filesystem::mover`].
+//! [`Filesystem::mover`]. [`Filesystem::snapshot`] reads a snapshot.
 //!
 //! Metadata is cached only under leases, and [`InvalidationListener`] is notified when one ends. A read therefore sees every write
 //! that completed before it on any node. A file is written back under an exclusive lease, and written through when
@@ -60,6 +60,8 @@ mod route;
 mod session;
 mod shape;
 mod shard;
+mod snapshot;
+mod snapshot_admin;
 mod space;
 mod stat_prefetch;
 mod stripe;
@@ -78,6 +80,8 @@ pub use namespace::NewEntry;
 pub use quota::Quotas;
 pub use repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use shape::Allocation;
+pub use snapshot::SnapshotReader;
+pub use snapshot_admin::SnapshotWork;
 pub use task::TaskRun;
 pub use write::{Writer, Written};
 

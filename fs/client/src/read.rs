@@ -53,11 +53,11 @@ struct View {
 }
 
 /// The start of the extent request for a read. It is aligned, so that random reads cache the map after a few RPCs.
-fn window(read: ByteRange) -> u64 {
+pub(crate) fn window(read: ByteRange) -> u64 {
     read.offset / WINDOW_BYTES * WINDOW_BYTES
 }
 
-fn ahead(begin: u64, read: ByteRange) -> ByteRange {
+pub(crate) fn ahead(begin: u64, read: ByteRange) -> ByteRange {
     ByteRange::between(begin, read.end().max(begin.saturating_add(LOOK_AHEAD_BYTES)))
 }
 
@@ -223,6 +223,10 @@ impl Filesystem {
             Location::Stripe(at) => self.fetch_stored(*at, part.range.len as u32, attempts).await,
             Location::Compressed(frame) => {
                 self.fetch_frame(frame, part.range.len as u32, attempts).await.map(|bytes| vec![bytes])
+            }
+            // A recall would change the snapshot.
+            Location::Object(object) if self.id().is_snapshot() => {
+                Box::pin(self.fetch_cold(object, part.range.len, attempts)).await.map_err(ReadError::Failed)
             }
             Location::Object(_) => Err(ReadError::Failed(Errno::Io.into())),
         }

@@ -110,6 +110,9 @@ impl Shards {
 
     /// [`Self::read`] that also returns the grants, which are already cached. A POSIX error is returned as a reply.
     pub async fn read_answer(&self, shard: ShardId, cred: &Cred, op: ReadOp) -> Result<MetaAnswer, ClientError> {
+        if self.fs.is_snapshot() {
+            return Box::pin(self.read_snapshot(shard, cred, op)).await;
+        }
         let attempts = RetryBudget::new(self.cluster.options().timeout);
         let mut here = self.read_local(shard, cred, &op);
         if here == LocalResult::Nothing

@@ -6,6 +6,7 @@ mod pages;
 mod ranges;
 mod run_bounded;
 mod shared_stripe;
+mod snapshot_flush;
 mod stream;
 mod stripes;
 

@@ -17,7 +17,6 @@ use crate::balance;
 use crate::drives::is_full;
 use crate::event_text::{self, MapSummary};
 use crate::events::EventLog;
-use crate::form::check_name;
 use crate::health::Health;
 use crate::hosts::Ids;
 use crate::placement;
@@ -25,6 +24,7 @@ use crate::rebuild::Rebuilds;
 use crate::records::Table;
 use crate::sessions::Sessions;
 use crate::slow::Detector;
+use crate::snapshots::Catalog;
 use crate::tiers::Tiers;
 use crate::upgrade::Upgrade;
 
@@ -66,6 +66,7 @@ pub struct Cluster {
     /// The map as of the last events about it.
     summary: MapSummary,
     pub(crate) tiers: Tiers,
+    pub(crate) snapshots: Catalog,
     /// The highest id that a deleted filesystem had. Ids are never reused.
     pub(crate) last_deleted_fs: u32,
     /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
@@ -111,6 +112,7 @@ impl Cluster {
             reported_epochs: BTreeMap::new(),
             replicas: BTreeMap::new(),
             tiers: Tiers::load(kv)?,
+            snapshots: Catalog::load(kv)?,
             last_deleted_fs: crate::filesystems::load_last_deleted(kv)?,
             map_extensions,
             upgrade,
@@ -132,7 +134,7 @@ impl Cluster {
         silent.into_iter().chain(self.sessions.next_deadline()).min()
     }
 
-    /// Sets the time of the following events, in seconds since 1970. No decision depends on it.
+    /// Sets the time of the following events, in seconds since 1970. Only snapshot schedules depend on it.
     pub fn set_wall_clock(&mut self, time_s: i64) {
         self.events.time_s = time_s;
     }
@@ -149,9 +151,12 @@ impl Cluster {
     /// * Expires sessions, and marks silent or unreachable hosts as down.
     /// * Reassigns the slots of lost drives, and moves slots from fuller drives to emptier ones.
     /// * Marks slow hosts so that they give up shard leadership, and moves metadata replicas one at a time.
+    /// * Runs the snapshot schedules.
     pub fn tick(&mut self, now_ms: u64) -> Batch {
         let mut stores = Batch::default();
         self.sessions.expire(now_ms, &mut stores);
+        self.snapshots.expire_upload_holds(now_ms, &mut stores);
+        self.run_schedules(&mut stores);
         let heard = &self.heard_ms;
         let silent = |id| now_ms.saturating_sub(heard.get(&id).copied().unwrap_or(0)) > HOST_TIMEOUT_MS;
         let mut changed = false;
@@ -251,6 +256,8 @@ impl Cluster {
                 Ok(ClusterReply::EventRecorded(self.events.append(Some(id), body, stores)))
             }
             ClusterRequest::Events(query) => Ok(ClusterReply::Events(self.events.page(&query))),
+            ClusterRequest::Snapshots { fs } => Ok(ClusterReply::Snapshots(Box::new(self.snapshots.list(fs)))),
+            ClusterRequest::SnapshotNote(note) => self.note_snapshot(note, is_host, stores),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
@@ -286,7 +293,8 @@ impl Cluster {
         if let Some(reply) = self.answers.get(id) {
             return Ok(reply.clone());
         }
-        let (event, writes) = (event_text::of_request(&self.map, actor, &request), stores.writes.len());
+        let event = event_text::of_request(&self.map, &self.snapshots, actor, &request);
+        let writes = stores.writes.len();
         let reply = self.administer(request, stores)?;
         if stores.writes.len() > writes {
             self.events.append(None, event, stores);
@@ -301,6 +309,7 @@ impl Cluster {
             AdminRequest::CreateFs { name, compression } => self.create_fs(name, compression, stores),
             AdminRequest::UpdateFs { name, compression } => self.update_fs(&name, compression, stores),
             AdminRequest::DeleteFs { fs, finish } => self.delete_fs(fs, finish, stores),
+            AdminRequest::Snapshot(request) => self.administer_snapshot(request, stores),
             AdminRequest::AttachTier(tier) => self.attach_tier(tier, None, stores),
             AdminRequest::ReattachTier { id, tier } => self.attach_tier(tier, Some(id), stores),
             AdminRequest::AttachStore { fs, name, url, id, settings } => {
@@ -396,7 +405,7 @@ impl Cluster {
     }
 
     pub(crate) fn filesystem(&self, name: &str) -> Result<FsId, ClusterError> {
-        self.need_not_deleting(name)?;
+        self.need_in_service(name)?;
         self.map.filesystem(name).map(|fs| fs.id).ok_or_else(|| ClusterError::NoFilesystem {
             name: name.into(),
             have: match self.map.filesystems.as_slice() {
@@ -412,12 +421,7 @@ impl Cluster {
         compression: Compression,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
-        check_name("filesystem", &name)?;
-        self.need_not_deleting(&name)?;
-        if self.map.filesystem(&name).is_some() {
-            return Err(ClusterError::Exists { what: "filesystem".into(), name });
-        }
-        let fs = FsId(self.map.filesystems.iter().map(|fs| fs.id.0).fold(self.last_deleted_fs, u32::max) + 1);
+        let fs = self.new_filesystem_id(&name)?;
         self.map.filesystems.push(FsEntry { id: fs, name, compression });
         self.store_map(stores);
         Ok(ClusterReply::Filesystem { fs, epoch: self.map.epoch })

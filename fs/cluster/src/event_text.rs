@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{DriveId, HostId};
+use forebay_types::{DriveId, FsId, HostId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::event::EventCategory::{self, Cluster, Drive, Filesystem, Host, Rebuild, Tier};
 use forebay_wire::event::EventSeverity::{Critical, Info, Warning};
 use forebay_wire::event::{EventBody, EventSeverity};
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostState, Settings};
+use forebay_wire::snapshot::SnapshotAdmin;
+
+use crate::snapshots::Catalog;
 
 /// The actor of the events that the cluster group records by itself.
-const CLUSTER_ACTOR: &str = "cluster";
+pub(crate) const CLUSTER_ACTOR: &str = "cluster";
 
 /// The parts of a map whose changes are events.
 pub(crate) struct MapSummary {
@@ -86,8 +89,35 @@ fn drive_name(map: &ClusterMap, drive: DriveId) -> String {
     }
 }
 
+pub(crate) fn filesystem_name(map: &ClusterMap, fs: FsId) -> &str {
+    map.filesystems.iter().find(|entry| entry.id == fs).map_or("", |entry| entry.given_name())
+}
+
+pub(crate) fn snapshot_name(map: &ClusterMap, catalog: &Catalog, id: FsId) -> String {
+    match catalog.entries.get(&id) {
+        Some(entry) => format!("snapshot '{}' of filesystem '{}'", entry.name, filesystem_name(map, entry.fs)),
+        None => format!("snapshot {}", id.snapshot_number()),
+    }
+}
+
+fn of_snapshot_request(map: &ClusterMap, catalog: &Catalog, request: &SnapshotAdmin) -> String {
+    let of = |fs: &FsId| format!("of filesystem '{}'", filesystem_name(map, *fs));
+    let snapshot = |id: &FsId| snapshot_name(map, catalog, *id);
+    match request {
+        SnapshotAdmin::Create { fs, name } => format!("began to take snapshot '{name}' {}", of(fs)),
+        SnapshotAdmin::Delete { id, force: false } => format!("began to delete {}", snapshot(id)),
+        SnapshotAdmin::Delete { id, force: true } => format!("began to delete {} by force", snapshot(id)),
+        SnapshotAdmin::Restore { id } => format!("began to restore {}", snapshot(id)),
+        SnapshotAdmin::Clone { id, name } => format!("began to clone {} as '{name}'", snapshot(id)),
+        SnapshotAdmin::SetSchedule(new) => {
+            format!("set schedule '{}' {}: every {} s, keep {}", new.name, of(&new.fs), new.every_s, new.keep)
+        }
+        SnapshotAdmin::RemoveSchedule { fs, name } => format!("removed schedule '{name}' {}", of(fs)),
+    }
+}
+
 /// Describes `request`, given the map before it. A tier's URL and settings are left out: they can hold credentials.
-pub(crate) fn of_request(map: &ClusterMap, actor: String, request: &AdminRequest) -> EventBody {
+pub(crate) fn of_request(map: &ClusterMap, catalog: &Catalog, actor: String, request: &AdminRequest) -> EventBody {
     let draining = |drain: &bool| if *drain { "began to drain" } else { "stopped draining" };
     let forced = |force: &bool| if *force { " by force" } else { "" };
     let attached = |fs: &str, name: &str| (Tier, format!("attached tier '{name}' to filesystem '{fs}'"));
@@ -97,9 +127,10 @@ pub(crate) fn of_request(map: &ClusterMap, actor: String, request: &AdminRequest
             (Filesystem, format!("set the compression of filesystem '{name}' to {compression}"))
         }
         AdminRequest::DeleteFs { fs, finish } => {
-            let name = map.filesystems.iter().find(|entry| entry.id == *fs).map_or("", |entry| entry.given_name());
+            let name = filesystem_name(map, *fs);
             (Filesystem, format!("{} filesystem '{name}'", if *finish { "deleted" } else { "began to delete" }))
         }
+        AdminRequest::Snapshot(request) => (Filesystem, of_snapshot_request(map, catalog, request)),
         AdminRequest::AttachTier(tier) | AdminRequest::ReattachTier { tier, .. } => attached(&tier.fs, &tier.name),
         AdminRequest::AttachStore { fs, name, .. } => attached(fs, name),
         AdminRequest::UpdateTier { fs, name, .. } => {

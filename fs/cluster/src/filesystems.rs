@@ -1,7 +1,8 @@
-//! Deletes filesystems.
+//! Decides who may use a filesystem, and deletes filesystems.
 //!
-//! The first step renames the filesystem in the map, in the same log entry that finds it unused. No client of any
-//! release can open a session under the old name afterwards, and the name stays taken until the second step.
+//! The first step of a deletion renames the filesystem in the map, in the same log entry that finds it unused. No
+//! client of any release can open a session under the old name afterwards, and the name stays taken until the second
+//! step. A restore or a clone keeps clients out in the same way.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 
 use crate::cluster::Cluster;
+use crate::form::check_name;
 use crate::sessions::SESSION_TIMEOUT_MS;
 
 /// Key of the highest id that a deleted filesystem had.
@@ -27,18 +29,43 @@ pub(crate) fn load_last_deleted(kv: &dyn Kv) -> Result<u32, KvError> {
 }
 
 impl Cluster {
-    /// Fails if `name` is either name of a filesystem that is being deleted.
-    pub(crate) fn need_not_deleting(&self, name: &str) -> Result<(), ClusterError> {
-        let is_it = |fs: &&FsEntry| fs.is_being_deleted() && (fs.name == name || fs.given_name() == name);
-        let Some(name) = self.map.filesystems.iter().find(is_it).map(FsEntry::given_name) else { return Ok(()) };
-        let reason = format!("filesystem '{name}' is being deleted: run 'forebay fs delete {name}' to finish that");
+    /// Fails if `name` is either name of a filesystem that is being deleted, restored or cloned.
+    pub(crate) fn need_in_service(&self, name: &str) -> Result<(), ClusterError> {
+        let is_it = |fs: &&FsEntry| fs.name == name || fs.given_name() == name;
+        let Some(entry) = self.map.filesystems.iter().find(is_it) else { return Ok(()) };
+        let name = entry.given_name();
+        let reason = if entry.is_being_deleted() {
+            format!("filesystem '{name}' is being deleted: run 'forebay fs delete {name}' to finish that")
+        } else if entry.is_being_restored() {
+            format!("filesystem '{name}' is being restored or cloned from a snapshot: try again when that has finished")
+        } else {
+            return Ok(());
+        };
         Err(ClusterError::Invalid { reason })
+    }
+
+    /// Returns the position in the map of a filesystem that is in service.
+    pub(crate) fn usable_filesystem(&self, fs: FsId) -> Result<usize, ClusterError> {
+        let at = self.map.filesystems.iter().position(|entry| entry.id == fs);
+        let at = at.ok_or_else(|| ClusterError::NotFound { what: "filesystem".into(), name: fs.to_string() })?;
+        self.need_in_service(&self.map.filesystems[at].name).map(|()| at)
+    }
+
+    /// Checks the name of a new filesystem, and returns the id that it would get.
+    pub(crate) fn new_filesystem_id(&self, name: &str) -> Result<FsId, ClusterError> {
+        check_name("filesystem", name)?;
+        self.need_in_service(name)?;
+        if self.map.filesystem(name).is_some() {
+            return Err(ClusterError::Exists { what: "filesystem".into(), name: name.into() });
+        }
+        Ok(FsId(self.map.filesystems.iter().map(|fs| fs.id.0).fold(self.last_deleted_fs, u32::max) + 1))
     }
 
     /// Checks that `client` may open a session on the filesystem `name`.
     pub(crate) fn admit_session(&self, client: &str, name: &str, is_host: bool) -> Result<(), ClusterError> {
         let deletes = client == FsEntry::DELETING_CLIENT || (is_host && client == COLLECTOR);
-        if deletes && self.map.filesystem(name).is_some() { Ok(()) } else { self.filesystem(name).map(drop) }
+        let is_deleted = self.map.filesystem(name).is_some_and(FsEntry::is_being_deleted);
+        if deletes && is_deleted { Ok(()) } else { self.filesystem(name).map(drop) }
     }
 
     /// Returns the reply to a caller that has opened or renewed a session. The sessions of hosts do background work,
@@ -61,7 +88,10 @@ impl Cluster {
         let entry = self.map.filesystems[at].clone();
         match (entry.is_being_deleted(), finish) {
             (false, false) => {
+                self.need_in_service(&entry.name)?;
+                self.need_no_snapshots(&entry)?;
                 self.need_unused(&entry.name)?;
+                self.snapshots.schedules.remove_all_of(fs, stores);
                 self.sessions.close_all_of(&entry.name, stores);
                 self.map.filesystems[at].name += FsEntry::DELETING_SUFFIX;
                 self.store_map(stores);
@@ -87,7 +117,7 @@ impl Cluster {
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
 
-    fn need_unused(&self, name: &str) -> Result<(), ClusterError> {
+    pub(crate) fn need_unused(&self, name: &str) -> Result<(), ClusterError> {
         let clients: BTreeSet<&str> = self.sessions.clients_of(name).collect();
         if clients.is_empty() {
             return Ok(());

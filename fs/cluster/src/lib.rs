@@ -8,6 +8,7 @@
 //! * `rebuild` reassigns the slots of lost drives, and `balance` moves slots from fuller drives to emptier ones.
 //! * `urgency` orders rebuild work by urgency, and [`Throttle`] limits its rate.
 //! * `events` keeps the event log, and `event_text` describes changes for it.
+//! * `snapshots` keeps the catalog of filesystem snapshots, and `schedules` adds to it at intervals.
 //! * `upgrade` keeps the cluster's level.
 //! * `replicas` places metadata replicas.
 //! * [`LatencyStats`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
@@ -41,8 +42,10 @@ pub mod placement;
 mod rebuild;
 mod records;
 mod replicas;
+mod schedules;
 mod sessions;
 mod slow;
+mod snapshots;
 mod spare_capacity;
 mod throttle;
 mod tiers;
@@ -56,6 +59,7 @@ pub use latency::LatencyStats;
 pub use records::{Table, form_at};
 pub use replicas::{metadata_is_fully_replicated, missing_hosts};
 pub use sessions::SESSION_TIMEOUT_MS;
+pub use snapshots::UPLOAD_JOB;
 pub use spare_capacity::{RebuildShortfall, no_room};
 pub use throttle::Throttle;
 pub use urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};

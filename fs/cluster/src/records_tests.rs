@@ -14,7 +14,9 @@ use crate::Cluster;
 use crate::answers::ANSWERS;
 use crate::cluster::MAP;
 use crate::events::EVENTS;
+use crate::schedules::SCHEDULES;
 use crate::sessions::SESSIONS;
+use crate::snapshots::{COPIES, HOLDS, SNAPSHOTS};
 use crate::tiers::{CREDENTIALS, DETACHED, SETTINGS};
 
 const REMEMBERED: Uuid = Uuid([9; 16]);
@@ -226,5 +228,9 @@ fn golden_bytes() {
     check(&mut golden, &DETACHED);
     check(&mut golden, &SETTINGS);
     check(&mut golden, &EVENTS);
+    check(&mut golden, &SNAPSHOTS);
+    check(&mut golden, &HOLDS);
+    check(&mut golden, &COPIES);
+    check(&mut golden, &SCHEDULES);
     golden.finish();
 }

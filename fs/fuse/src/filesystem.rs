@@ -107,7 +107,7 @@ operations! {
     fsyncdir(handle: Handle, data_only: bool) -> (), else ENOSYS;
     /// Returns space and inode usage.
     statfs() -> StatFs, else ENOSYS;
-    /// Makes everything durable.
+    /// Makes everything durable. Also called for DESTROY.
     syncfs() -> (), else ENOSYS;
     /// Sets an extended attribute; `flags` are those of `setxattr`.
     setxattr(name: Bytes, value: Bytes, flags: u32, clear_sgid: bool) -> (), else EOPNOTSUPP;

@@ -396,6 +396,7 @@ impl DelegatedTree {
             | ReadOp::Movable { .. }
             | ReadOp::FrozenInodes { .. }
             | ReadOp::FrozenLookup { .. }
+            | ReadOp::Snapshot(_)
             | ReadOp::Fsck(_) => false,
         };
         if !here {

@@ -37,6 +37,11 @@
 //! | `b` | stripe 16, borrower 2, number 8 | cross-shard reference (loan) to the stripe, stored by both shards |
 //! | `c` | any | state of the cluster group (shard 0), opaque to this crate |
 //! | `d` | fs 4 | empty: the filesystem is deleted, or is being deleted |
+//! | `s` | fs 4 | the filesystem's snapshots, its pause and its cursors |
+//! | `v` | `D`, `I`, `K` or `X`, the rest of that row's key, 0, until 4 | a [version](crate::snapshot) of the row; empty if there was none |
+//!
+//! The versions of an extent are in `E`, under [`FsId::history`] and with the same suffix as in `v`. There a hole means
+//! that there was no row.
 //!
 //! An owner is a letter (`d`, `g`, `u`) and an 8-byte number. Values are the types of [`crate::record`], except in `A`,
 //! `B`, `R` and `c`.
@@ -76,6 +81,10 @@ pub(crate) fn slot_in_use(shard: ShardId) -> Key {
 pub(crate) const INODES: u8 = b'I';
 /// The table of cross-shard stripe references.
 pub(crate) const LOANS: u8 = b'b';
+/// The table of each filesystem's snapshots.
+pub(crate) const SNAPSHOTS: u8 = b's';
+/// The table of the versions of rows other than extents.
+pub(crate) const VERSIONS: u8 = b'v';
 
 /// Builds the keys of one shard.
 #[derive(Clone, Copy, Debug)]
@@ -134,6 +143,9 @@ impl Keys {
     }
     pub fn deleted(self, fs: FsId) -> Key {
         self.table(b'd', &[&fs.0.to_be_bytes()])
+    }
+    pub fn snapshots(self, fs: FsId) -> Key {
+        self.table(SNAPSHOTS, &[&fs.0.to_be_bytes()])
     }
     pub fn garbage(self, at: Timestamp, stripe: StripeId) -> Key {
         self.table(b'G', &[&order(at), &stripe.to_bytes()])
@@ -236,6 +248,13 @@ impl Keys {
     }
     pub fn session(self, session: SessionId) -> Key {
         self.table(b'Z', &[&session.0.to_be_bytes()])
+    }
+
+    /// Adds the shard's prefix to a key that begins with its table letter.
+    pub fn whole(self, rest: &[u8]) -> Key {
+        let mut key = Key::from_slice(&self.head(0)[..3]);
+        key.extend_from_slice(rest);
+        key
     }
 
     /// All keys of the shard under this prefix.

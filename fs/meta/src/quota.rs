@@ -55,7 +55,7 @@ pub(crate) enum Enforce {
 /// Whether budgets are enforced for a mutation.
 pub(crate) fn enforced(op: &MutateOp) -> Enforce {
     match op {
-        MutateOp::Repair(_) | MutateOp::Purge { .. } => Enforce::Mend,
+        MutateOp::Repair(_) | MutateOp::Purge { .. } | MutateOp::Snapshot(_) => Enforce::Mend,
         MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. } => Enforce::Capacity,
         MutateOp::Create { content: Some(_), .. } => Enforce::Quotas,
         MutateOp::Logged { .. }

@@ -19,6 +19,7 @@ use crate::error::{Fault, ShardError};
 use crate::key;
 use crate::record::{FragmentedRecord, Inode, decode};
 use crate::shard::has_extents;
+use crate::snapshot;
 use crate::tx::Tx;
 
 /// Files with fewer extents are left as they are.
@@ -26,6 +27,8 @@ pub const MIN_EXTENTS: u64 = 64;
 /// Extents are small if they average fewer bytes than this. It is 1/8 of a two-chunk stripe, and about what a drive
 /// reads in the time of one request's latency.
 pub const SMALL_BYTES: u64 = 64 << 10;
+/// Defragmenting a file that a snapshot shares stores its data twice, so it is done only from this many extents on.
+const MIN_SHARED_EXTENTS: u64 = 1 << 20;
 
 /// A fragmented file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,13 +88,15 @@ impl<K: Kv> Shard<K> {
         let rows = self.kv().scan(&start, &end, limit)?;
         let next =
             if rows.len() < limit { None } else { rows.last().map(|(key, _)| (key::fs_of(key), key::ino_of(key))) };
-        let mut found = Vec::new();
+        let (tx, mut found) = (self.view(Timestamp::default()), Vec::new());
         for (key, value) in &rows {
             let (fs, ino) = (key::fs_of(key), key::ino_of(key));
             let FragmentedRecord { packed } = decode("ragged file", value)?;
             let Some(bytes) = self.kv().get(&self.keys().inode(fs, ino))? else { continue };
             let inode: Inode = decode("inode", &bytes)?;
-            if inode.extents / 2 >= packed {
+            if inode.extents / 2 >= packed
+                && (inode.extents >= MIN_SHARED_EXTENTS || !snapshot::shares_data(&tx, fs, ino)?)
+            {
                 let (version, changed) = (inode.attr.version, inode.attr.ctime);
                 found.push(FragmentedFile { fs, ino, version, extents: inode.extents, changed });
             }

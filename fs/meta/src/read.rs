@@ -17,6 +17,7 @@ use crate::ops::xattr::{self, Space};
 use crate::quota;
 use crate::record::{CookieRecord, Inode, decode, encode};
 use crate::shard::{Shard, has_extents};
+use crate::snapshot::{self, View};
 use crate::tx::Tx;
 use crate::{dir, extents, frozen, tree};
 
@@ -41,8 +42,12 @@ impl<K: Kv> Shard<K> {
     }
 
     /// Serves a read. Only `Open`, `Close` and `CloseAll` change `opens`; the files that `OpenNext` returns are not
-    /// opened yet.
+    /// opened yet. `fs` may be the id of a snapshot.
     pub fn read(&self, fs: FsId, session: SessionId, cred: &Cred, op: &ReadOp, opens: &mut OpenTable) -> MetaReply {
+        if fs.is_snapshot() {
+            let view = View::open(&self.view(Timestamp::default()), fs);
+            return view.and_then(|view| view.read(cred, op)).unwrap_or_else(|fault| MetaReply::Error(fault.into()));
+        }
         if let Err(error) = opens.need_registered(self.id(), session) {
             return MetaReply::Error(error);
         }
@@ -123,6 +128,7 @@ impl Reader<'_> {
             ReadOp::Movable { of, cred } => tree::movable(&self.tx, self.fs, of, cred),
             ReadOp::FrozenInodes { inodes } => frozen::inodes(self, inodes),
             ReadOp::FrozenLookup { parent, name } => frozen::lookup(self, *parent, name),
+            ReadOp::Snapshot(read) => snapshot::read_live(&self.tx, self.fs, self.cred, read),
         }
     }
 

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::ShardError;
 use crate::quota::BudgetRecord;
 use crate::reservation::Reservation;
+use crate::snapshot::SnapshotState;
 use crate::split::Names;
 use crate::txn::{Plan, Round};
 
@@ -61,6 +62,7 @@ impl Record for FragmentedRecord {}
 impl Record for ReplyRecord {}
 impl Record for SessionRecord {}
 impl Record for SlotRecord {}
+impl Record for SnapshotState {}
 impl Record for Space {}
 impl Record for StripeRecord {}
 impl Record for TxnId {}

@@ -101,6 +101,7 @@ fn golden_bytes() {
     check::<ReplyRecord>(&mut golden, "answer to a mutation");
     check::<TxnId>(&mut golden, "intent");
     check::<TxnRecord>(&mut golden, "transaction");
+    check::<SnapshotState>(&mut golden, "snapshot list");
     golden.check("log entry", Entry::encode, Entry::decode);
     golden.finish();
 }

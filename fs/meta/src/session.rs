@@ -8,6 +8,7 @@ use crate::error::Fault;
 use crate::ops;
 use crate::quota;
 use crate::record::{ReplyRecord, SessionRecord};
+use crate::snapshot::steps;
 use crate::stripes;
 use crate::tx::Tx;
 
@@ -62,8 +63,13 @@ pub(crate) fn once(
         Some(ReplyRecord::Pending(_)) => return Ok(None),
         None => {}
     }
+    // This refusal must not discard the mutation's stripes, as those below do: the client sends them again.
+    if let Some(error) = steps::refusal(tx, mutation) {
+        return Ok(Some(MetaReply::Error(error)));
+    }
     let before = tx.savepoint();
     let outcome = ops::purge::admit(tx, mutation).and_then(|()| ops::mutate(tx, mutation, placements));
+    let outcome = outcome.and_then(|outcome| steps::admit_outcome(tx, mutation.fs, outcome));
     let settled = outcome.and_then(|outcome| quota::settle(tx, quota::enforced(&mutation.op)).map(|()| outcome));
     match settled {
         Ok(Outcome::Done(reply)) => {

@@ -2,7 +2,7 @@
 
 use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, PeerAction, PeerStep, QuotaState, TxnId};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId};
 
 use crate::entry::{Applied, Entry, Input};
 use crate::error::{Fault, ShardError};
@@ -13,6 +13,7 @@ use crate::placement::Placement;
 use crate::quota::{self, Enforce};
 use crate::receipt::ReceiptKey;
 use crate::record::{Dentry, Inode, SessionRecord, SlotRecord, TxnRecord, decode};
+use crate::snapshot::{Snapshots, versions};
 use crate::tx::Tx;
 use crate::{ops, ragged, session, slots, split, stripes, txn};
 
@@ -40,6 +41,7 @@ pub struct Shard<K: Kv> {
     keys: Keys,
     applied: LogPosition,
     watch: Watch,
+    snapshots: Snapshots,
 }
 
 pub(crate) fn encode_position(at: LogPosition) -> Vec<u8> {
@@ -55,7 +57,8 @@ impl<K: Kv> Shard<K> {
     pub fn open(kv: K, config: ShardConfig) -> Result<Self, ShardError> {
         let keys = Keys(slot(&kv, config.shard)?, config.shard);
         let applied = kv.get(&keys.applied())?.map_or(LogPosition::default(), |bytes| decode_position(&bytes));
-        Ok(Self { kv, config, keys, applied, watch: Watch::default() })
+        let snapshots = Snapshots::load(&kv, keys)?;
+        Ok(Self { kv, config, keys, applied, watch: Watch::default(), snapshots })
     }
 
     /// This shard's id.
@@ -117,6 +120,7 @@ impl<K: Kv> Shard<K> {
         opens: &mut OpenTable,
         mut input: Input,
     ) -> Result<Entry, MetaError> {
+        self.snapshots.admit(&input)?;
         if let Input::Mutate(mutation) = &mut input {
             opens.need_registered(self.config.shard, mutation.id.session)?;
             opens.host_sequence.assign(self, mutation)?;
@@ -238,6 +242,9 @@ impl<K: Kv> Shard<K> {
         self.kv.write(batch, Durability::Buffered)?;
         self.applied = at;
         self.watch.note(&named);
+        if matches!(&entry.input, Input::Mutate(mutation) if matches!(mutation.op, MutateOp::Snapshot(_))) {
+            self.snapshots = Snapshots::load(&self.kv, self.keys)?;
+        }
         Ok(applied)
     }
 
@@ -438,6 +445,7 @@ impl<K: Kv> Shard<K> {
     pub(crate) fn view(&self, now: Timestamp) -> Tx<'_> {
         let mut tx = Tx::new(&self.kv, self.keys, self.config.shard_count, now);
         (tx.split_threshold, tx.split_window) = (self.config.split_above, self.config.split_window);
+        tx.snapshots = &self.snapshots;
         tx
     }
 }
@@ -495,6 +503,7 @@ fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
 }
 
 fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> {
+    tx.snapshots.admit(&entry.input)?;
     let before = tx.savepoint();
     tx.author = match &entry.input {
         Input::Mutate(mutation) => Some(mutation.id.session),
@@ -510,6 +519,7 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Answer { txn, step, replies } => txn::advance(tx, *txn, *step, replies)
             .and_then(|()| quota::settle(tx, Enforce::No))
             .map(|()| Some(MetaReply::Done)),
+        Input::Reap { fs, .. } if tx.snapshots.pause(*fs) == Some(Pause::Everything) => Err(MetaError::Busy.into()),
         Input::Reap { fs, ino } => {
             let reaped = ops::reap::apply(tx, *fs, *ino);
             reaped.and_then(|reply| quota::settle(tx, Enforce::No).map(|()| Some(reply)))
@@ -524,6 +534,7 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Join { session } => session::join(tx, *session).map(Some),
         Input::Displace { sessions, number } => session::displace(tx, sessions, *number).map(Some),
         Input::Heard { session, number } => session::heard(tx, *session, *number).map(Some),
+        Input::Split { fs, .. } if tx.snapshots.pause(*fs).is_some() => Err(MetaError::Busy.into()),
         Input::Split { fs, dir, parts } => split::begin(tx, *fs, *dir, *parts).map(Some),
         Input::Cluster { writes } => {
             for (key, value) in writes {
@@ -536,7 +547,7 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
             Ok(Some(MetaReply::Done))
         }
     };
-    let settled = result.and_then(|reply| stripes::settle(tx).map(|()| reply));
+    let settled = result.and_then(|reply| versions::save(tx).and_then(|()| stripes::settle(tx)).map(|()| reply));
     let wanted = tx.wanted.take();
     let reply = match settled {
         Ok(reply) => reply,

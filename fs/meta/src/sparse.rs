@@ -5,16 +5,20 @@
 //! Compaction therefore scans the shard's live stripes ([`Shard::scan_for_sparse`]), and if enough are sparse, scans
 //! all files' extents once ([`Shard::extents_referencing`]). Data in sparse stripes is rewritten and swapped into the map as for
 //! defragmentation. Both scans are paged and store nothing.
+//!
+//! Compacting a stripe that a snapshot sees frees nothing. If a sparse stripe is older than a snapshot, the first scan
+//! therefore goes on through the extents of the filesystems that have snapshots, and leaves out the stripes they keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::Kv;
-use forebay_types::{ByteRange, Extent, FsId, InodeId, StripeId};
+use forebay_types::{ByteRange, Extent, FsId, InodeId, StripeId, Timestamp};
 
 use crate::Shard;
 use crate::error::ShardError;
 use crate::key;
 use crate::record::{ExtentRecord, StripeRecord, StripeState, decode};
+use crate::snapshot;
 
 /// A stripe is sparse if its capacity is more than this many times its live bytes. Compressed data counts at its
 /// uncompressed size, so such stripes become sparse later than others.
@@ -28,6 +32,10 @@ pub struct SparseStripes {
     /// The total data capacity of all live stripes, in bytes.
     pub room_bytes: u64,
     after: Option<StripeId>,
+    /// The sparse stripes that a snapshot may see.
+    doubtful: BTreeMap<StripeId, (u64, u64)>,
+    /// Once all stripes are scanned, the key of the next extent to read, without the shard's prefix.
+    extents_from: Option<Vec<u8>>,
 }
 
 /// The position of an extent, from which a scan continues.
@@ -45,13 +53,17 @@ pub struct ExtentsOf {
 }
 
 impl<K: Kv> Shard<K> {
-    /// Scans the next `limit` stripes, and returns whether there may be more.
+    /// Scans the next `limit` rows, and returns whether there may be more.
     pub fn scan_for_sparse(&self, stripes: &mut SparseStripes, limit: usize) -> Result<bool, ShardError> {
+        if let Some(from) = stripes.extents_from.take() {
+            return self.scan_for_seen(stripes, &from, limit);
+        }
         let (mut start, end) = self.keys().all(b'S');
         if let Some(after) = stripes.after {
             start = key::after(&self.keys().stripe(after));
         }
         let rows = self.kv().scan(&start, &end, limit)?;
+        let held_below = self.view(Timestamp::default()).snapshots.stripes_below();
         for (key, value) in &rows {
             let stripe = key::stripe_of(key);
             stripes.after = Some(stripe);
@@ -63,11 +75,44 @@ impl<K: Kv> Shard<K> {
             stripes.room_bytes += room;
             // Compacting a lent stripe frees nothing while the borrower references it.
             let is_lent = record.loans > 0 && stripe.shard() == self.id();
+            let may_be_seen = held_below.is_some_and(|below| stripe.shard() != self.id() || stripe.sequence() < below);
             if !is_lent && record.live_bytes * SPARSE_RATIO < room {
-                stripes.found.insert(stripe, (room, record.live_bytes));
+                let list = if may_be_seen { &mut stripes.doubtful } else { &mut stripes.found };
+                list.insert(stripe, (room, record.live_bytes));
             }
         }
+        if rows.len() < limit && !stripes.doubtful.is_empty() {
+            stripes.extents_from = Some(vec![b'E']);
+            return Ok(true);
+        }
         Ok(rows.len() == limit)
+    }
+
+    /// Scans the next `limit` extents and their versions, and drops the doubtful stripes that a snapshot sees. At the end
+    /// the others count as found. A row that changes meanwhile is met as a version, since those come last.
+    fn scan_for_seen(&self, stripes: &mut SparseStripes, from: &[u8], limit: usize) -> Result<bool, ShardError> {
+        let tx = self.view(Timestamp::default());
+        let rows = self.kv().scan(&tx.keys.whole(from), &tx.keys.all(b'E').1, limit)?;
+        for (row, value) in &rows {
+            let ExtentRecord { location, .. } = decode("extent", value)?;
+            if let Some(at) = location.stripe()
+                && stripes.doubtful.contains_key(&at.stripe)
+                && snapshot::is_seen(&tx, row, value)?
+            {
+                stripes.doubtful.remove(&at.stripe);
+            }
+        }
+        let goes_on = rows.len() == limit && !stripes.doubtful.is_empty();
+        let Some((last, _)) = rows.last().filter(|_| goes_on) else {
+            stripes.found.append(&mut stripes.doubtful);
+            return Ok(false);
+        };
+        let (fs, mut next) = (key::fs_of(last), key::after(last));
+        if !fs.is_history() && !tx.snapshots.has_cuts_of(fs) {
+            next = next.max(tx.keys.of_fs(b'E', fs).1);
+        }
+        stripes.extents_from = Some(next[3..].to_vec());
+        Ok(true)
     }
 
     /// Scans the next `limit` extents of all files. Returns those that reference one of `stripes`, and the position to
@@ -78,7 +123,8 @@ impl<K: Kv> Shard<K> {
         after: Option<ExtentPlace>,
         limit: usize,
     ) -> Result<(Vec<ExtentsOf>, Option<ExtentPlace>), ShardError> {
-        let (mut start, end) = self.keys().all(b'E');
+        // The versions of extents follow the live ones, and are never rewritten.
+        let (mut start, end) = (self.keys().all(b'E').0, self.keys().of_fs(b'E', FsId(0).history()).0);
         if let Some((fs, ino, offset)) = after {
             start = key::after(&self.keys().extent(fs, ino, offset));
         }

@@ -15,6 +15,7 @@ use crate::error::{Fault, ShardError};
 use crate::key::{self, Keys, Range};
 use crate::ragged;
 use crate::record::{Counters, Inode, Record, StripeRecord, decode, encode};
+use crate::snapshot::Snapshots;
 use crate::split::SPLIT_WINDOW;
 use crate::store::Store;
 
@@ -72,6 +73,8 @@ struct PrefetchedRange {
 /// The buffered writes, read caches and context for applying one log entry or serving one read.
 pub(crate) struct Tx<'a> {
     kv: &'a dyn Store,
+    /// The snapshots and pauses as they were before this entry.
+    pub snapshots: &'a Snapshots,
     pub keys: Keys,
     pub me: ShardId,
     pub shard_count: u16,
@@ -127,6 +130,7 @@ impl<'a> Tx<'a> {
     pub fn new(kv: &'a dyn Store, keys: Keys, shard_count: u16, now: Timestamp) -> Self {
         Self {
             kv,
+            snapshots: Snapshots::empty(),
             keys,
             me: keys.1,
             shard_count,
@@ -159,6 +163,16 @@ impl<'a> Tx<'a> {
         self.writes.is_empty()
     }
 
+    /// The store, which has none of the buffered writes.
+    pub fn store(&self) -> &'a dyn Store {
+        self.kv
+    }
+
+    /// The keys with buffered writes, each with whether its row now exists.
+    pub fn written_keys(&self) -> impl Iterator<Item = (&Key, bool)> {
+        self.writes.iter().map(|(key, row)| (key, row.is_some()))
+    }
+
     pub fn into_batch(self) -> Batch {
         Batch { writes: self.writes.into_iter().map(|(key, row)| (key, row.map(Row::into_bytes))).collect() }
     }
@@ -172,6 +186,7 @@ impl<'a> Tx<'a> {
     pub fn changed(&self) -> Vec<(FsId, InodeId)> {
         let of_inode = self.writes.keys().filter(|key| matches!(key.get(3), Some(b'D' | b'E' | b'I' | b'K' | b'X')));
         let mut changed: Vec<(FsId, InodeId)> = of_inode.map(|key| (key::fs_of(key), key::ino_of(key))).collect();
+        changed.retain(|(fs, _)| !fs.is_history());
         changed.sort_unstable();
         changed.dedup();
         changed
@@ -251,7 +266,7 @@ impl<'a> Tx<'a> {
     }
 
     /// Reads a row from the store, ignoring buffered writes.
-    fn stored(&self, key: &[u8]) -> Result<Stored, KvError> {
+    pub fn stored(&self, key: &[u8]) -> Result<Stored, KvError> {
         if let Some(known) = self.known(key, key) {
             return Ok(known.rows.get(key).cloned());
         }

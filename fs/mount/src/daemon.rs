@@ -99,7 +99,7 @@ fn check_free(mountpoint: &Path) -> Result<(), MountError> {
         return Ok(());
     };
     let dead = std::fs::metadata(mountpoint).is_err_and(|error| error.raw_os_error() == Some(ENOTCONN));
-    if dead && entry.fstype == mounts::FSTYPE {
+    if dead && entry.is_ours() {
         return Err(MountError::Dead { mountpoint: mountpoint.into(), what: entry.source });
     }
     Err(MountError::InUse { mountpoint: mountpoint.into(), what: entry.source, fstype: entry.fstype })
@@ -407,6 +407,12 @@ impl Mount {
                 }
             }
             End::Forced => {
+                // Otherwise the kernel would ask this mount to flush, and wait for that.
+                if self.session.entry.is_blkdev()
+                    && let Err(error) = self.session.entry.abort()
+                {
+                    tracing::warn!(%error, "cannot abort the FUSE connection");
+                }
                 self.log_unmount(true).await;
                 // If the cluster cannot be notified in time, the session expires by itself.
                 let _ = timeout(Duration::from_secs(1), self.fs.abandon()).await;

@@ -12,6 +12,8 @@
 //! * A thread that reads requests never waits for one.
 //! * The client library knows nothing of FUSE, and this crate knows nothing of shards or drives.
 #![forbid(unsafe_code)]
+// The future of a request is deeply nested.
+#![recursion_limit = "256"]
 
 mod accounting;
 mod cache_file;
@@ -27,6 +29,7 @@ pub mod node;
 mod options;
 mod passthrough;
 pub mod remount;
+mod snapshots;
 mod traffic;
 pub mod umount;
 

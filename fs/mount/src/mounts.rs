@@ -12,6 +12,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// Filesystem type of a Forebay mount in `/proc/mounts`.
 pub const FSTYPE: &str = "fuse.forebay";
+/// The same for a mount with the option `blkdev`.
+const BLOCK_FSTYPE: &str = "fuseblk.forebay";
 /// Filesystem type of an automounter's trigger, which is meant to be mounted on or below.
 pub(crate) const AUTOFS: &str = "autofs";
 /// The FUSE subtype: the part after `fuse.`.
@@ -20,7 +22,7 @@ pub const SUBTYPE: &str = "forebay";
 pub const DATASETS_SUBTYPE: &str = "forebay-datasets";
 /// How long [`MountEntry::is_dead_dataset_mount`] waits for an answer. A dead connection fails at once.
 const PROBE_WAIT: Duration = Duration::from_secs(1);
-/// Where the kernel lists FUSE connections, by device minor.
+/// Where the kernel lists FUSE connections, by device number.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 
 /// A mount.
@@ -53,7 +55,7 @@ pub(crate) fn is_automounted(path: &Path) -> bool {
 
 /// All Forebay mounts.
 pub fn ours() -> io::Result<Vec<MountEntry>> {
-    Ok(all()?.into_iter().filter(|entry| entry.fstype == FSTYPE).collect())
+    Ok(all()?.into_iter().filter(MountEntry::is_ours).collect())
 }
 
 /// Parses one line of mountinfo: `id parent major:minor root mountpoint options [optional...] - type source options`.
@@ -88,6 +90,22 @@ fn unescape(field: &[u8]) -> Vec<u8> {
 }
 
 impl MountEntry {
+    /// Whether this is a Forebay mount other than a dataset mount.
+    pub(crate) fn is_ours(&self) -> bool {
+        self.fstype == FSTYPE || self.is_blkdev()
+    }
+
+    /// Whether this is a Forebay mount with the option `blkdev`.
+    pub(crate) fn is_blkdev(&self) -> bool {
+        self.fstype == BLOCK_FSTYPE
+    }
+
+    /// The name of the FUSE connection: the device number as the kernel encodes it internally.
+    fn connection(&self) -> Option<u32> {
+        let (major, minor) = self.device.split_once(':')?;
+        Some(major.parse::<u32>().ok()? << 20 | minor.parse::<u32>().ok()?)
+    }
+
     /// Unmounts it, unless it is no longer the mount at its mountpoint. With `lazy`, it is detached even if files are
     /// open, and ends when the last one is closed.
     pub fn unmount(&self, lazy: bool) -> io::Result<()> {
@@ -116,8 +134,8 @@ impl MountEntry {
 
     /// Opens the control file that aborts the connection when written to. Mounts fusectl if needed, as systemd would.
     pub(crate) fn abort_switch(&self) -> io::Result<File> {
-        let minor = self.device.split_once(':').map_or("", |(_, minor)| minor);
-        let path = Path::new(CONNECTIONS).join(minor).join("abort");
+        let connection = self.connection().ok_or(io::ErrorKind::InvalidData)?;
+        let path = Path::new(CONNECTIONS).join(connection.to_string()).join("abort");
         if !path.exists() {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             // If another process has just mounted it, the open succeeds. Otherwise the open reports the failure.

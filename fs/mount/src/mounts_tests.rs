@@ -17,6 +17,13 @@ fn a_line_of_mountinfo() {
 }
 
 #[test]
+fn a_blkdev_mount_is_ours_and_its_connection_includes_the_major_number() {
+    let entry = parse(b"36 35 7:3 / /mnt/forebay rw - fuseblk.forebay s1/scratch rw").unwrap();
+    assert!(entry.is_ours());
+    assert_eq!(entry.connection(), Some(7_340_035));
+}
+
+#[test]
 fn escapes_are_undone() {
     assert_eq!(unescape(br"a\040b\134c\011"), b"a b\\c\t");
     assert_eq!(unescape(br"a\04"), br"a\04");

@@ -122,6 +122,8 @@ pub struct MountOptions {
     pub no_dir_atime: bool,
     /// `sync`: every write is durable when it returns.
     pub sync: bool,
+    /// `blkdev`: mount on a loop device, so that the kernel passes umount(2) and syncfs(2) on.
+    pub blkdev: bool,
     /// `timeo=SECONDS`: how long an operation is retried before it fails.
     pub timeout: Duration,
     /// `key=FILE`.
@@ -162,6 +164,7 @@ impl Default for MountOptions {
             no_atime: false,
             no_dir_atime: false,
             sync: false,
+            blkdev: false,
             timeout: DEFAULT_TIMEOUT,
             key: DEFAULT_KEY.into(),
             node_socket: Some(DEFAULT_SOCKET.into()),
@@ -246,6 +249,7 @@ impl MountOptions {
             "nodiratime" => self.no_dir_atime = true,
             "sync" => self.sync = true,
             "async" => self.sync = false,
+            "blkdev" => self.blkdev = true,
             other => return IGNORED.contains(&other) || other.starts_with("x-"),
         }
         true
@@ -301,7 +305,7 @@ fn unknown(option: &str) -> MountError {
         "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
-              metrics=IP:PORT, and name=NAME"
+              metrics=IP:PORT, blkdev, and name=NAME"
             .into();
     MountError::Option { option: option.into(), reason }
 }

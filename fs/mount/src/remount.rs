@@ -9,8 +9,8 @@ use crate::mounts::{self, MountEntry};
 use crate::node::force::{daemons, real_path};
 use crate::{MountError, MountOptions};
 
-/// Options that the kernel lists for every FUSE mount. mount(8) repeats them if the mount is not in fstab.
-const OF_KERNEL: [&str; 4] = ["user_id", "group_id", "default_permissions", "allow_other"];
+/// Options that the kernel lists for FUSE mounts. mount(8) repeats them if the mount is not in fstab.
+const OF_KERNEL: [&str; 5] = ["user_id", "group_id", "default_permissions", "allow_other", "blksize"];
 
 /// Whether a list of options asks for a remount.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn is_requested(list: &str) -> bool {
 /// Applies `list` to the mount at `mountpoint` and to its dataset mount. With `fake`, only checks it.
 pub fn run(mountpoint: &Path, list: &str, sloppy: bool, fake: bool) -> Result<(), MountError> {
     let failed = |source| MountError::Mountpoint { mountpoint: mountpoint.into(), source };
-    let entry = mounts::at(&real_path(mountpoint)).map_err(failed)?.filter(|entry| entry.fstype == mounts::FSTYPE);
+    let entry = mounts::at(&real_path(mountpoint)).map_err(failed)?.filter(MountEntry::is_ours);
     let entry = entry.ok_or_else(|| MountError::NotMounted { mountpoint: mountpoint.into() })?;
     let running = daemons(&entry).into_iter().find_map(|pid| options_of(pid.cast_unsigned())).unwrap_or_default();
     let options = changed(&running, list, sloppy)?;

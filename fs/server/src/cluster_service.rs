@@ -13,6 +13,7 @@ use forebay_meta::Input;
 use forebay_types::{FsId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::meta::MetaReply;
+use tokio::sync::Notify;
 
 use crate::clock::Clock;
 use crate::metadata::Metadata;
@@ -36,11 +37,18 @@ pub(crate) struct ClusterGroup {
     led: tokio::sync::Mutex<Option<LeaderCore>>,
     metadata: Arc<Metadata>,
     clock: Arc<Clock>,
+    /// Wakes the snapshot coordinator.
+    catalog_changed: Notify,
 }
 
 impl ClusterGroup {
     pub fn new(metadata: Arc<Metadata>, clock: Arc<Clock>) -> Self {
-        Self { led: tokio::sync::Mutex::default(), metadata, clock }
+        Self { led: tokio::sync::Mutex::default(), metadata, clock, catalog_changed: Notify::new() }
+    }
+
+    /// Returns when the catalog of snapshots may have new work. Only one task may wait for this.
+    pub async fn catalog_changed(&self) {
+        self.catalog_changed.notified().await;
     }
 
     /// Handles a request, and replies once its changes are committed.
@@ -52,6 +60,10 @@ impl ClusterGroup {
         let Some(LeaderCore { core, .. }) = led.as_mut() else { return ClusterReply::Error(self.not_here()) };
         core.set_wall_clock(self.clock.wall().secs);
         let outcome = core.handle(self.clock.millis(), request, is_host);
+        if matches!(outcome.reply, ClusterReply::Snapshot { .. }) {
+            // The coordinator's read waits for the lock, and so for the commit.
+            self.catalog_changed.notify_one();
+        }
         match self.keep(&mut led, outcome.stores).await {
             Ok(()) => outcome.reply,
             Err(error) => ClusterReply::Error(error),
@@ -65,12 +77,12 @@ impl ClusterGroup {
         }
     }
 
-    /// Returns the filesystems that are not being deleted; none if this host is not the leader.
+    /// Returns the filesystems that are not being deleted, restored or cloned; none if this host is not the leader.
     pub async fn filesystems(&self) -> Vec<FsId> {
         let mut led = self.led.lock().await;
         let _ = self.lead(&mut led).await;
         let all = led.iter().flat_map(|led| &led.core.map().filesystems);
-        all.filter(|fs| !fs.is_being_deleted()).map(|fs| fs.id).collect()
+        all.filter(|fs| !fs.is_being_deleted() && !fs.is_being_restored()).map(|fs| fs.id).collect()
     }
 
     fn not_here(&self) -> ClusterError {
@@ -141,6 +153,7 @@ impl ClusterGroup {
             if !stores.is_empty() {
                 // If the commit fails, this leader or the next makes the decision again.
                 let _ = self.keep(&mut led, stores).await;
+                self.catalog_changed.notify_one();
             }
         }
     }

@@ -352,6 +352,7 @@ impl Inner {
         tasks.spawn(crate::tiering::run(member.clone(), self.config.name.clone()));
         tasks.spawn(member.clone().share_quotas());
         tasks.spawn(member.group.clone().run());
+        tasks.spawn(crate::snapshots::run(member.clone()));
         tasks.spawn(member.metadata.clone().lapse());
         let metadata = member.metadata.clone();
         tasks.spawn(async move {

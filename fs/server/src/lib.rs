@@ -35,9 +35,11 @@ mod quota;
 mod rebuild;
 mod reconcile;
 mod scrub;
+mod snapshots;
 mod store;
 mod tiering;
 mod upgrade;
+pub mod uploads;
 
 pub use forebay_meta::DEFAULT_MAX_LEASES;
 pub use host::{Host, HostConfig, HostError};

@@ -42,6 +42,7 @@ use crate::clock::Clock;
 use crate::peers::SharedMap;
 use crate::placement::MapPlacement;
 use driver::{Driver, Work};
+pub(crate) use outbox::call_until_answered;
 use pulse::LatencyStats;
 pub(crate) use replica::ReplicaHandle;
 

@@ -59,7 +59,8 @@ fn root_xattr<T: DeserializeOwned>(member: &Member, fs: FsId, name: &'static str
 
 fn policies(member: &Member) -> Vec<(FsId, Policy)> {
     let map = member.map.get();
-    map.filesystems.iter().filter_map(|fs| Some((fs.id, root_xattr(member, fs.id, XATTR)?))).collect()
+    let usable = map.filesystems.iter().filter(|fs| !fs.is_being_restored());
+    usable.filter_map(|fs| Some((fs.id, root_xattr(member, fs.id, XATTR)?))).collect()
 }
 
 /// When a policy's next passes are due.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use forebay_meta::Placement;
-use forebay_types::{HostId, InodeId, SessionId, ShardId};
+use forebay_types::{FsId, HostId, InodeId, SessionId, ShardId};
 use forebay_wire::lease::{Registration, Revoke};
 
 use crate::check::Watch;
@@ -44,6 +44,10 @@ pub(crate) enum Timer {
     Poll(HostId, u64),
     Give(u64),
     Renew,
+    /// The next snapshot is due.
+    Snapshot,
+    /// The next round of a snapshot's cut or deletion is due.
+    SnapshotRound(FsId),
 }
 
 /// A fault, or the recovery from one.

@@ -66,6 +66,10 @@ pub enum InjectedBug {
     OldBytesWin,
     /// Defragmentation replaces extents without checking that the file is unchanged.
     PacksWhatHasChanged,
+    /// Snapshots are cut without flushing the clients first.
+    UnflushedSnapshots,
+    /// Shards take a snapshot one after the other, so that transactions run between their cuts.
+    StaggeredCuts,
 }
 
 /// The cluster shape, workload and fault rates of a run. Times are in nanoseconds; a mean interval of 0 disables that
@@ -127,7 +131,7 @@ pub(crate) struct Faults {
     pub writing: u32,
     /// Reservations per thousand operations. If there are any, half of all new files get one too.
     pub reserving: u32,
-    /// A bit mask of the clients that know range leases, and operations per thousand that write one shared file.
+    /// A bit mask of the clients that know range leases and snapshots, and operations per thousand that write one shared file.
     pub ranging: u64,
     pub sharing: u32,
     /// Maximum leases per shard.
@@ -138,6 +142,8 @@ pub(crate) struct Faults {
     pub prefetching: bool,
     /// Whether the last client is a host's own session, which takes no leases and dies whenever a host does.
     pub lodges: bool,
+    /// Mean interval between snapshots.
+    pub snapshot_mean: u64,
 }
 
 /// The features that a run includes. Each level adds to the one before, so that a regression seed can replay with the
@@ -254,6 +260,7 @@ impl Faults {
             max_cached: usize::MAX,
             prefetching: false,
             lodges: false,
+            snapshot_mean: 0,
         }
     }
 
@@ -330,6 +337,13 @@ impl Faults {
         let mut rng = Rng::new(seed ^ 0xbf58_476d_1ce4_e5b9);
         self.ranging = if rng.chance(200) { !1 } else { u64::MAX };
         if rng.chance(300) { self.with_shared_file() } else { self }
+    }
+
+    /// Adds frequent snapshots, and writes for them to flush. With an odd seed, the first client acts as release 0.1.0.
+    pub fn with_snapshots(self, seed: u64) -> Self {
+        let ranging = if seed % 2 == 1 { !1 } else { u64::MAX };
+        let (writing, think_ns) = (self.writing.max(100), self.think_ns.max(50 * MS));
+        Self { snapshot_mean: 1_500 * MS, ranging, writing, think_ns, ..self }
     }
 
     /// Makes most operations write one file.

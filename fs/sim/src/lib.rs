@@ -11,6 +11,8 @@
 //!   and moves replicas. [`run_bytes`] uses unreplicated shards instead, and [`run_crashed`] crashes at one chosen
 //!   effect boundary.
 //!
+//! [`run_snapshots`] and [`run_whole_snapshots`] add filesystem snapshots to each.
+//!
 //! The I/O shells are modelled, not run: `host` models `server`'s `metadata`, and `client` models the `client` crate.
 //! When a rule in a shell changes, its model must follow. Each file names the code that it models.
 //!
@@ -23,6 +25,7 @@ mod bytes;
 mod check;
 mod client;
 mod clock;
+mod coordinator;
 mod digest;
 mod disk;
 mod event;
@@ -35,10 +38,13 @@ mod rng;
 mod workload;
 mod world;
 
-pub use bytes::{Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole};
+pub use bytes::{
+    Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole,
+    run_whole_snapshots,
+};
 pub use check::{Rule, Violation};
 pub use faults::InjectedBug;
 pub use world::{
-    Outcome, run, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_unoffered, run_unsplit,
-    run_unwritten, run_wrong_clocks,
+    Outcome, run, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_snapshots, run_unoffered,
+    run_unsplit, run_unwritten, run_wrong_clocks,
 };

@@ -19,6 +19,8 @@ pub(crate) enum Node {
     Client(u32),
     /// The session registry, which never fails but can be unreachable.
     Registry,
+    /// The snapshot coordinator.
+    Coordinator,
 }
 
 /// Rows of a shard's state.

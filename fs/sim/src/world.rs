@@ -9,6 +9,7 @@ use crate::check::examine::Inspector;
 use crate::check::{self, Rule, Violation, Watch};
 use crate::client::Client;
 use crate::clock::Clock;
+use crate::coordinator::Coordinator;
 use crate::digest::Digest;
 use crate::disk::Disk;
 use crate::event::{Emit, Event, Fault, Scheduled, Step, Timer};
@@ -41,6 +42,8 @@ pub(crate) struct World {
     hosts: BTreeMap<HostId, Host>,
     clients: Vec<Client>,
     registry: Registry,
+    /// `None` only while it takes a step.
+    coordinator: Option<Coordinator>,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
     emits: Vec<Emit>,
@@ -102,6 +105,7 @@ impl World {
             hosts,
             clients,
             registry: Registry::default(),
+            coordinator: Some(Coordinator::new(map)),
             queue: BinaryHeap::new(),
             scheduled: 0,
             emits: Vec::new(),
@@ -114,6 +118,7 @@ impl World {
         };
         ids.into_iter().for_each(|id| world.with_host(id, Host::start));
         (0..world.clients.len()).for_each(|n| world.with_client(n as u32, Client::start));
+        world.with_coordinator(Coordinator::rest);
         world.schedule_faults();
         world.schedule(1_000 * MS, Event::Inspects);
         world
@@ -188,6 +193,13 @@ impl World {
         if let Some(client) = clients.get_mut(id as usize) {
             act(client, &mut step);
         }
+        self.emit();
+    }
+
+    fn with_coordinator(&mut self, act: impl FnOnce(&mut Coordinator, &mut Step<'_>)) {
+        let Some(mut coordinator) = self.coordinator.take() else { return };
+        act(&mut coordinator, &mut self.step_of().0);
+        self.coordinator = Some(coordinator);
         self.emit();
     }
 
@@ -315,6 +327,7 @@ impl World {
                     check::locks::check(&mut self.watch, &self.clients, &self.registry.ended, self.faults.shards);
                 }
             }
+            Node::Coordinator => self.with_coordinator(|coordinator, step| coordinator.receive(body, step)),
             Node::Registry => {
                 if let Some(body) = self.registry.receive(body, self.now) {
                     self.send(Packet { from: to, to: from, body });
@@ -335,6 +348,7 @@ impl World {
                     client.wake(timer, step);
                 }
             }),
+            Node::Coordinator => self.with_coordinator(|coordinator, step| coordinator.wake(timer, step)),
             Node::Registry => {}
         }
     }
@@ -360,7 +374,8 @@ impl World {
             Fault::Restart(host) => self.restart(host),
             Fault::Part => {
                 let hosts = self.hosts.keys().map(|host| Node::Host(*host));
-                let nodes: Vec<Node> = hosts.chain((0..self.faults.clients).map(Node::Client)).collect();
+                let mut nodes: Vec<Node> = hosts.chain((0..self.faults.clients).map(Node::Client)).collect();
+                nodes.extend((self.faults.snapshot_mean > 0).then_some(Node::Coordinator));
                 self.net.part(&mut self.rng, &nodes);
                 let heal = self.rng.around(self.faults.partition_ns);
                 self.schedule(heal, Event::Fault(Fault::Heal));
@@ -433,6 +448,7 @@ impl World {
             self.restart(host);
         }
         self.clients.iter_mut().for_each(|client| client.quiet = true);
+        self.with_coordinator(|coordinator, _| coordinator.quiet = true);
     }
 
     /// Advances time until `why_not_quiescent` returns `None`, and otherwise reports its reason as a violation.
@@ -450,7 +466,8 @@ impl World {
     }
 
     fn busy(&self) -> Option<String> {
-        self.clients.iter().find(|client| !client.is_idle()).map(Client::waits_for)
+        let client = self.clients.iter().find(|client| !client.is_idle());
+        client.map(Client::waits_for).or_else(|| self.coordinator.as_ref()?.waits_for())
     }
 
     /// Has every client read all directories and inodes once more.
@@ -486,6 +503,7 @@ impl World {
         check::namespace::check(&mut self.watch, &self.history);
         check::linear::check(&mut self.watch, &self.history);
         check::writes::check(&mut self.watch, &self.history);
+        check::snapshots::check(&mut self.watch, &self.history, self.faults.shards);
         for record in &self.history.records {
             self.digest.debug(record);
         }
@@ -498,6 +516,7 @@ impl World {
             range_writes: self.history.records.iter().filter(|record| record.ranged).count(),
             reclaimed_range_writes: self.history.records.iter().filter(|write| write.ranged && write.reclaimed).count(),
             logged_reservations: self.history.logged_reservations(),
+            snapshots: self.watch.snapshots.taken.len(),
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
@@ -526,6 +545,8 @@ pub struct Outcome {
     pub reclaimed_range_writes: usize,
     /// Reservations that ran in a delegated directory.
     pub logged_reservations: usize,
+    /// Snapshots taken.
+    pub snapshots: usize,
     /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.
@@ -586,6 +607,12 @@ pub fn run_shared_file(seed: u64, bug: Option<InjectedBug>) -> Outcome {
         Faults { hosts: 3, handover_mean: 1_500 * MS, active_ns: 15_000 * MS, ..all }
     };
     World::with_profile(seed, bug, profile).run()
+}
+
+/// [`run`] with snapshots, which are taken, given up and deleted under the same faults.
+#[must_use]
+pub fn run_snapshots(seed: u64, bug: Option<InjectedBug>) -> Outcome {
+    World::with_profile(seed, bug, |drawn| drawn.with(FeatureLevel::Ranges, seed).with_snapshots(seed)).run()
 }
 
 /// [`run`] without lease offers, so that older regression seeds replay unchanged.

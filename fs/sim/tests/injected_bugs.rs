@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use forebay_sim::{InjectedBug, Outcome, Rule, run, run_bytes, run_shared_file, run_whole};
+use forebay_sim::{InjectedBug, Outcome, Rule, run, run_bytes, run_shared_file, run_snapshots, run_whole};
 
 /// Maximum number of seeds to try.
 const SEEDS: u64 = 60;
@@ -68,6 +68,16 @@ fn release_before_write_back_is_noticed() {
 #[test]
 fn writes_outside_a_range_lease_are_noticed() {
     noticed_by(run_shared_file, SEEDS, InjectedBug::WritesBeyondRanges, &[Rule::WritesOrdered], false);
+}
+
+#[test]
+fn snapshots_without_a_flush_are_noticed() {
+    noticed_by(run_snapshots, SEEDS, InjectedBug::UnflushedSnapshots, &[Rule::SnapshotRight], false);
+}
+
+#[test]
+fn snapshots_without_a_common_pause_are_noticed() {
+    noticed_by(run_snapshots, SEEDS, InjectedBug::StaggeredCuts, &[Rule::SnapshotRight], false);
 }
 
 #[test]

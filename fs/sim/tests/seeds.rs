@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_sound,
-    run_unbuffered, run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
+    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_snapshots,
+    run_sound, run_unbuffered, run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole,
+    run_whole_snapshots, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
@@ -569,6 +570,33 @@ fn fixed_seeds_of_bytes() {
     }
 }
 
+/// Checks a seed with snapshots, and returns how many it took.
+fn check_snapshots(seed: u64) -> u64 {
+    let _replay = Replay(seed, "long_fresh_seeds_of_snapshots");
+    let outcome = run_snapshots(seed, None);
+    let taken = outcome.snapshots as u64;
+    clean(seed, outcome);
+    taken
+}
+
+#[test]
+fn snapshots_are_whole_and_hold_earlier_writes() {
+    let taken: u64 = (1..=8).map(check_snapshots).sum();
+    assert!(taken >= 8, "only {taken} snapshots were taken");
+}
+
+#[test]
+fn snapshots_keep_their_data() {
+    let mut taken = 0;
+    for seed in 1..=3 {
+        let _replay = Replay(seed, "snapshots_keep_their_data");
+        let outcome = run_whole_snapshots(seed);
+        taken += outcome.snapshots;
+        clean(seed, outcome);
+    }
+    assert!(taken > 0, "no snapshot was taken");
+}
+
 /// Runs seeds taken from the clock for `FOREBAY_SIM_SECONDS` (default 60), or only the seed `FOREBAY_SIM_SEED`.
 fn fresh_seeds(check: fn(u64) -> u64) {
     if let Ok(seed) = std::env::var("FOREBAY_SIM_SEED") {
@@ -598,4 +626,9 @@ fn long_fresh_seeds_of_names() {
 #[test]
 fn long_fresh_seeds_of_bytes() {
     fresh_seeds(check_whole);
+}
+
+#[test]
+fn long_fresh_seeds_of_snapshots() {
+    fresh_seeds(check_snapshots);
 }

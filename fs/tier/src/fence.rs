@@ -15,6 +15,7 @@ const HOLD_MAX_MS: u32 = 120_000;
 pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
     match spec {
         TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => *tier == fenced,
+        TaskSpec::Upload { tier, .. } | TaskSpec::Download { tier, .. } => *tier == fenced,
         TaskSpec::Deliver(delivery) => delivery.tier == fenced,
         TaskSpec::Stage(staging) => staging.tier == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.

@@ -8,6 +8,7 @@
 //! * [`progress`], [`table`] and [`backoff`] track tasks and their retries.
 //! * [`share`] divides a large task between hosts, and [`concurrency`] limits the requests to a store.
 //! * [`fence`] blocks tasks while a tier is being detached.
+//! * [`upload`] is the format of uploaded snapshots.
 //!
 //! Invariants:
 //!
@@ -37,3 +38,4 @@ pub mod progress;
 pub mod recall;
 pub mod share;
 pub mod table;
+pub mod upload;

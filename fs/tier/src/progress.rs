@@ -89,6 +89,16 @@ impl Account {
         });
     }
 
+    /// Counts files that an earlier run has completed.
+    pub fn found_done(&mut self, files: u64, bytes: u64) {
+        self.change(|Self { progress, .. }| {
+            progress.files += files;
+            progress.done_files += files;
+            progress.bytes += bytes;
+            progress.done_bytes += bytes;
+        });
+    }
+
     /// Counts the bytes of a piece of a file, but not the file.
     pub fn found_piece(&mut self, bytes: u64) {
         self.change(|this| this.progress.bytes += bytes);

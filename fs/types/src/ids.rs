@@ -61,6 +61,35 @@ id!(
     SessionId(u64), "session-"
 );
 
+impl FsId {
+    /// The ids above this one are those of snapshots, clones in progress and restores, drawn from one counter.
+    pub const FIRST_SNAPSHOT: Self = Self(1 << 31);
+
+    /// Whether this is the id of a snapshot.
+    #[must_use]
+    pub fn is_snapshot(self) -> bool {
+        self.0 >> 30 == 2
+    }
+
+    /// A snapshot's id as users see it.
+    #[must_use]
+    pub fn snapshot_number(self) -> u32 {
+        self.0 & ((1 << 30) - 1)
+    }
+
+    /// The id under which the old versions of this filesystem's extents are stored.
+    #[must_use]
+    pub fn history(self) -> Self {
+        Self(self.0 | (3 << 30))
+    }
+
+    /// Whether this is the [`Self::history`] of a filesystem.
+    #[must_use]
+    pub fn is_history(self) -> bool {
+        self.0 >> 30 == 3
+    }
+}
+
 impl Epoch {
     /// The epoch after this one.
     #[must_use]
@@ -93,6 +122,9 @@ impl InodeId {
 
     /// The root directory of every filesystem: the first inode of shard 0.
     pub const ROOT: Self = Self(1 << limits::SHARD_BITS);
+
+    /// No inode has this number. A revocation of it asks a client to flush everything, for a snapshot.
+    pub const FLUSH: Self = Self(0);
 
     /// The metadata shard that holds this inode.
     #[must_use]

@@ -95,3 +95,7 @@ pub const STRIPES_PER_QUESTION: usize = 4096;
 pub const NAMES_PER_DIRECTORY_PART: u64 = 1 << 16;
 /// Most extents that one copy request shares, which bounds the log entry. The caller requests the rest separately.
 pub const EXTENTS_PER_COPY: usize = 1024;
+/// Most snapshots of one filesystem.
+pub const SNAPSHOTS_PER_FILESYSTEM: usize = 1024;
+/// Most bytes that one request reads from a cold tier through a host.
+pub const COLD_READ_BYTES: u32 = 2 << 20;

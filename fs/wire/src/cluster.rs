@@ -13,6 +13,7 @@ use crate::keys::KeyStatus;
 use crate::level::{HostLevel, Level, LevelStatus};
 use crate::map::{ClusterMap, Settings};
 use crate::scrub::ScrubStatus;
+use crate::snapshot::{SnapshotAdmin, SnapshotCatalog, SnapshotNote};
 use crate::stats::HostStats;
 use crate::store::{StoreOption, StoreSettings};
 
@@ -138,6 +139,13 @@ pub enum ClusterRequest {
         /// Each host and its new address.
         hosts: Vec<(HostId, String)>,
     },
+    /// Get the catalog of snapshots. Returns [`ClusterReply::Snapshots`].
+    Snapshots {
+        /// Only this filesystem's snapshots and schedules, and the copies into it.
+        fs: Option<FsId>,
+    },
+    /// Record a hold on a snapshot, or finished work. Returns [`ClusterReply::Done`].
+    SnapshotNote(SnapshotNote),
 }
 
 /// An administrative change to the cluster.
@@ -250,6 +258,8 @@ pub enum AdminRequest {
         /// Whether this is the second step.
         finish: bool,
     },
+    /// Change the catalog of snapshots. Returns [`ClusterReply::Snapshot`].
+    Snapshot(SnapshotAdmin),
 }
 
 /// A host's periodic liveness and status report.
@@ -435,6 +445,13 @@ pub enum ClusterReply {
         /// Its size in bytes.
         size_bytes: u64,
     },
+    /// Reply to [`AdminRequest::Snapshot`].
+    Snapshot {
+        /// The snapshot, or the clone or restore; 0 for a schedule.
+        id: FsId,
+    },
+    /// Reply to [`ClusterRequest::Snapshots`].
+    Snapshots(Box<SnapshotCatalog>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

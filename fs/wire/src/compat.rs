@@ -71,6 +71,8 @@ impl Request for ClusterRequest {
             | Self::HostLevel
             | Self::PrepareLevel(_)
             | Self::RecordEvent { .. }
+            | Self::Snapshots { .. }
+            | Self::SnapshotNote(_)
             | Self::Events(_) => V19,
         }
     }
@@ -95,7 +97,7 @@ impl Request for AdminRequest {
             | Self::ReattachTier { .. }
             | Self::AttachStore { .. }
             | Self::UpdateTier { .. } => V19,
-            Self::DeleteFs { .. } => V19,
+            Self::DeleteFs { .. } | Self::Snapshot(_) => V19,
         }
     }
 }
@@ -156,7 +158,7 @@ impl Request for ReadOp {
             | Self::Above { .. }
             | Self::Movable { .. } => V18,
             Self::WriteLease { .. } | Self::Class { .. } => V19,
-            Self::FrozenInodes { .. } | Self::FrozenLookup { .. } => V19,
+            Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
         }
     }
 }
@@ -200,7 +202,7 @@ impl Request for MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => V18,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
-            Self::Purge { .. } | Self::Reserve { .. } => V19,
+            Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }
 }
@@ -268,6 +270,7 @@ impl Request for TierRequest {
         match self {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
+            Self::ReadCold { .. } => V19,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {
                 V19
             }
@@ -287,6 +290,8 @@ impl Request for TaskSpec {
             | Self::Deliver(_)
             | Self::Stage(_)
             | Self::ApplyPolicy { .. }
+            | Self::Upload { .. }
+            | Self::Download { .. }
             | Self::Collect { .. } => V19,
         }
     }

@@ -113,9 +113,10 @@ impl ClusterRequest {
             | Self::KeyStatus
             | Self::PrepareDrive { .. }
             | Self::Redirect { .. }
+            | Self::Snapshots { .. }
             | Self::HostLevel
             | Self::PrepareLevel(_) => Level::ONE,
-            Self::RecordEvent { .. } => Level::TWO,
+            Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
         }
     }
 }
@@ -139,7 +140,7 @@ impl AdminRequest {
             | Self::FinishUpgrade(_) => Level::ONE,
             Self::SetAddresses(_) => Level::TWO,
             Self::ReattachTier { .. } | Self::AttachStore { .. } | Self::UpdateTier { .. } => Level::TWO,
-            Self::DeleteFs { .. } => Level::TWO,
+            Self::DeleteFs { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }
 }
@@ -178,7 +179,7 @@ impl MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => Level::ONE,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
-            Self::Purge { .. } | Self::Reserve { .. } => Level::TWO,
+            Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }
 }
@@ -244,6 +245,7 @@ impl TaskSpec {
             | Self::Stage(_) => Level::ONE,
             // Both rely on the leader of every shard, and the collector on every mover.
             Self::ApplyPolicy { .. } | Self::Collect { .. } => Level::TWO,
+            Self::Upload { .. } | Self::Download { .. } => Level::TWO,
         }
     }
 }

@@ -29,6 +29,7 @@ pub mod metrics;
 pub mod node;
 pub mod raft;
 pub mod scrub;
+pub mod snapshot;
 pub mod stager;
 pub mod stats;
 pub mod store;

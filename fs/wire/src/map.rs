@@ -215,6 +215,8 @@ impl FsEntry {
     pub const DELETING_SUFFIX: &str = "~deleting";
     /// The client name of the session that purges such a filesystem.
     pub const DELETING_CLIENT: &str = "forebay-delete";
+    /// Appended to the name of a filesystem while a snapshot is copied into it. No valid name contains it.
+    pub const RESTORING_SUFFIX: &str = "~restoring";
 
     /// Whether its deletion has begun and has not finished.
     #[must_use]
@@ -222,10 +224,17 @@ impl FsEntry {
         self.name.ends_with(Self::DELETING_SUFFIX)
     }
 
+    /// Whether a restore or a clone is writing it.
+    #[must_use]
+    pub fn is_being_restored(&self) -> bool {
+        self.name.ends_with(Self::RESTORING_SUFFIX)
+    }
+
     /// The name that it was created with.
     #[must_use]
     pub fn given_name(&self) -> &str {
-        self.name.strip_suffix(Self::DELETING_SUFFIX).unwrap_or(&self.name)
+        let without = |suffix: &str| self.name.strip_suffix(suffix);
+        without(Self::DELETING_SUFFIX).or_else(|| without(Self::RESTORING_SUFFIX)).unwrap_or(&self.name)
     }
 }
 

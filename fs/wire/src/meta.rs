@@ -11,6 +11,7 @@ mod peer;
 mod quota;
 mod read;
 mod reply;
+mod snapshot;
 pub mod split;
 
 use forebay_types::{Attr, Cred, DriveId, Epoch, FsId, InodeId, LeaseMode, OpId, PgId, SessionId, ShardId, StripeId};
@@ -28,6 +29,7 @@ pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
 pub use read::{CachedEntries, LeaseReclaim, LocksHeld, OpenInode, ReadOp};
 pub use reply::{Delegated, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile};
+pub use snapshot::{HeldSpace, Pause, SnapshotInode, SnapshotOp, SnapshotRead, SnapshotReply};
 pub use split::{Layout, MovedName, PartFacts};
 
 /// A call to a shard.

@@ -343,6 +343,24 @@ pub struct InputStatus {
     /// What was left out.
     #[serde(default)]
     pub left_out: Vec<LeftOut>,
+    /// The snapshot that it is in, for a `snapshot://` source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<InputSnapshot>,
+}
+
+/// The snapshot that an input is in.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct InputSnapshot {
+    /// Its id, as `forebay fs snapshot list` shows it. Unlike a name, an id is never reused.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// When it was taken, in seconds since 1970-01-01 UTC.
+    pub time_s: i64,
+    /// Bytes of the input that are read from a cold tier.
+    pub cold_bytes: u64,
+    /// Whether the input was too large to count in time, so that its files and bytes are lower bounds.
+    pub partly_counted: bool,
 }
 
 /// One output.

@@ -6,7 +6,8 @@
 
 mod source;
 
-use forebay_types::{ByteRange, FsId, InodeId, TaskId, TierId, Uuid};
+use bytes::Bytes;
+use forebay_types::{ByteRange, FsId, InodeId, ObjectRef, TaskId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
 pub use self::source::{LeftOut, LeftOutReason, LinkScope, Staging};
@@ -90,6 +91,13 @@ pub enum TierRequest {
     },
     /// Try the settings of a store, or switch to new ones. Returns [`TierReply::Tried`].
     Store(Box<crate::store::StoreRequest>),
+    /// Read cold data without recalling it, for a snapshot. Returns [`TierReply::Data`].
+    ReadCold {
+        /// The object, and where in it the data begins.
+        object: ObjectRef,
+        /// How many bytes, at most [`forebay_types::limits::COLD_READ_BYTES`].
+        len: u32,
+    },
 }
 
 /// A request about a share: some files of a large task. A share that gets no request for a few seconds stops.
@@ -239,6 +247,24 @@ pub enum TaskSpec {
         /// Also delete objects that release 0.1.0 wrote, whose keys do not name their cluster.
         legacy: bool,
     },
+    /// Write a snapshot's data and metadata to a tier.
+    Upload {
+        /// The filesystem.
+        fs: FsId,
+        /// The snapshot.
+        snapshot: FsId,
+        /// The tier.
+        tier: TierId,
+    },
+    /// Create the files of an upload in a new filesystem. Copies no data.
+    Download {
+        /// The filesystem.
+        fs: FsId,
+        /// The tier.
+        tier: TierId,
+        /// Key of the upload's manifest below the tier's root.
+        manifest: String,
+    },
 }
 
 /// An export of a path in a job's view. Symbolic links are followed inside the view, with the user's permissions.
@@ -353,6 +379,8 @@ pub enum TierReply {
     LeftOut(Vec<LeftOut>),
     /// Reply to [`TierRequest::Store`].
     Tried(crate::store::StoreReport),
+    /// Reply to [`TierRequest::ReadCold`].
+    Data(Bytes),
 }
 
 /// A task's progress.

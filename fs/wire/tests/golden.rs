@@ -1,6 +1,9 @@
 //! Golden encodings of messages. Many of these types are stored too, so an existing file never changes. Running this
 //! test with `FOREBAY_WRITE_GOLDEN=1` writes the files that are missing.
 
+#[path = "golden/snapshots.rs"]
+mod snapshots;
+
 use std::fmt::Debug;
 use std::path::PathBuf;
 
@@ -87,6 +90,35 @@ fn extents() -> Vec<Extent> {
         .zip(0..)
         .map(|(location, n)| Extent { range: ByteRange::new(n * 3, 3), location })
         .collect()
+}
+
+fn file_attr(ino: InodeId) -> Attr {
+    let at = |secs| Timestamp { secs, nanos: 7 };
+    Attr {
+        ino,
+        kind: forebay_types::FileKind::Regular,
+        mode: 0o640,
+        nlink: 1,
+        uid: 1000,
+        gid: 100,
+        size: 3,
+        allocated_bytes: 3,
+        cold_bytes: 0,
+        saved_bytes: 0,
+        atime: at(1),
+        mtime: at(2),
+        ctime: at(3),
+        btime: at(4),
+        rdev: 0,
+        generation: 1,
+        version: 300,
+        truncations: 0,
+        acl: false,
+        capability: false,
+        xattrs: true,
+        sealed: false,
+        parts: 0,
+    }
 }
 
 fn part_facts() -> PartFacts {
@@ -227,32 +259,7 @@ fn meta_messages() {
     let known = CachedEntries { era: 1 << 32, names: 2, next_cookie: 9 };
     check("meta-delegate", &ReadOp::Delegate { dir: InodeId::ROOT, known: Some(known) });
     check("meta-get-attrs", &ReadOp::GetAttrs { inodes: vec![InodeId::ROOT, ino] });
-    let at = |secs| Timestamp { secs, nanos: 7 };
-    let attr = Attr {
-        ino,
-        kind: forebay_types::FileKind::Regular,
-        mode: 0o640,
-        nlink: 1,
-        uid: 1000,
-        gid: 100,
-        size: 3,
-        allocated_bytes: 3,
-        cold_bytes: 0,
-        saved_bytes: 0,
-        atime: at(1),
-        mtime: at(2),
-        ctime: at(3),
-        btime: at(4),
-        rdev: 0,
-        generation: 1,
-        version: 300,
-        truncations: 0,
-        acl: false,
-        capability: false,
-        xattrs: true,
-        sealed: false,
-        parts: 0,
-    };
+    let attr = file_attr(ino);
     check("meta-grant", &Grant { attr, mode: LeaseMode::Shared, for_us: Some(900), after: 5 });
     let extents = vec![Extent { range: ByteRange::new(0, 3), location: Location::Inline("abc".as_bytes().into()) }];
     let opened = OpenedFile { name: "n".as_bytes().into(), attr, extents, class: LifetimeClass::Dataset };
@@ -262,6 +269,15 @@ fn meta_messages() {
     check("meta-split", &MetaReply::Error(MetaError::Split { dir: InodeId::ROOT }));
     check("meta-error", &MetaReply::Error(MetaError::Posix(Errno::NotEmpty)));
     check("meta-busy", &MetaReply::Error(MetaError::Busy));
+}
+
+#[test]
+fn range_lease_messages() {
+    let (ino, range) = (InodeId::new(ShardId(7), 9), ByteRange::new(1 << 32, 47_008));
+    let ahead = vec![ByteRange::new(1 << 33, 300)];
+    check("meta-write-lease", &ReadOp::WriteLease { ino, range, ahead });
+    check("meta-ranges", &MetaReply::Ranges { ino, ranges: vec![range], after: 5 });
+    check("meta-class", &ReadOp::Class { ino });
 }
 
 #[test]

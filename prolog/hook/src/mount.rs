@@ -154,7 +154,7 @@ fn is_mounted(mountpoint: &Path) -> bool {
     let parent = mountpoint.parent().and_then(|parent| parent.canonicalize().ok());
     let real = parent.zip(mountpoint.file_name()).map_or(mountpoint.to_owned(), |(parent, name)| parent.join(name));
     let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
-    filesystem_type(&String::from_utf8_lossy(&table), &real) == Some("fuse.forebay")
+    matches!(filesystem_type(&String::from_utf8_lossy(&table), &real), Some("fuse.forebay" | "fuseblk.forebay"))
 }
 
 fn filesystem_type<'a>(table: &'a str, mountpoint: &Path) -> Option<&'a str> {

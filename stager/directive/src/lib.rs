@@ -40,7 +40,7 @@ pub use parse::has_statements;
 pub use pattern::matches as pattern_matches;
 pub use pattern_list::parse as pattern_list;
 pub use statement::{Directives, Input, Options, Output, Scratch};
-pub use target::{Place, ScratchPath, Substitutions, Uri, expand};
+pub use target::{Place, ScratchPath, Substitutions, Uri, expand, split_snapshot};
 pub use value::{
     DURATION_UNITS, MAX_CAPACITY_BYTES, MAX_DURATION_S, UNITS, check_name, env_name, parse_capacity, parse_duration_s,
     parse_size_bytes, print_duration, print_size,

@@ -113,8 +113,15 @@ impl Reader {
     }
 
     fn input(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
-        let source = Uri::parse(&said.arguments[0].value)
+        let source = Uri::parse_source(&said.arguments[0].value)
             .map_err(|found| found.at(said.line, said.arguments[0].value_column))?;
+        for key in ["include", "exclude", "ready"] {
+            if let Some(word) = said.word(key).filter(|_| source.is_snapshot()) {
+                let text = format!("'{key}=' does not apply to a snapshot, which is read in place");
+                let found = ValueError::new(Code::Key, text, "remove it; a longer path selects a part of the snapshot");
+                return Err(found.at(said.line, word.column));
+            }
+        }
         let name = said.text("as").unwrap_or_else(|| source.last_component()).to_owned();
         if check_name(&name).is_err() {
             let text = format!("'{name}', the last component of the source, is not a valid name");
@@ -316,6 +323,7 @@ fn check_argument(verb: &Verb, index: usize, value: &str) -> Result<(), ValueErr
         return Err(ValueError::new(Code::Argument, text, remedy));
     };
     match argument.kind {
+        ArgumentKind::Uri if verb.name == "in" => Uri::parse_source(value).map(drop),
         ArgumentKind::Uri => Uri::parse(value).map(drop),
         ArgumentKind::ScratchPath => ScratchPath::parse(value).map(drop),
     }

@@ -11,6 +11,7 @@ use crate::value::check_name;
 const URI_REMEDY: &str = "write s3://bucket/prefix/ or file:///absolute/path/";
 const PATH_REMEDY: &str = "write the scratch directory's name, a colon and a relative path, as in work:results/";
 const COMPONENT_REMEDY: &str = "write a path without '//', '.' and '..'";
+const SNAPSHOT_SCHEME: &str = "snapshot://";
 const SUBSTITUTION_REMEDY: &str = "use %A %a %j %u %x %d, or %% for a percent sign";
 
 /// The values of the substitutions for one job.
@@ -107,7 +108,7 @@ fn check_length(text: &str) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// A place in a cold tier, substitutions replaced.
+/// A place in a cold tier or a snapshot, substitutions replaced.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
@@ -137,6 +138,19 @@ pub enum Place {
         /// Key, or prefix of keys where it ends in `/` or is empty.
         key: String,
     },
+    /// Files of a snapshot of the job's filesystem.
+    Snapshot {
+        /// The snapshot's name.
+        name: String,
+        /// Path below the snapshot's root; empty for all of it.
+        path: String,
+    },
+}
+
+/// Splits `snapshot://NAME/path` into the name and the path. Returns `None` for any other scheme.
+#[must_use]
+pub fn split_snapshot(uri: &str) -> Option<(&str, &str)> {
+    uri.strip_prefix(SNAPSHOT_SCHEME).map(|rest| rest.split_once('/').unwrap_or((rest, "")))
 }
 
 impl fmt::Display for Place {
@@ -146,13 +160,30 @@ impl fmt::Display for Place {
             Self::File { path } => write!(f, "file://{path}"),
             Self::Azure { container, key } => write!(f, "az://{container}/{key}"),
             Self::Gcs { bucket, key } => write!(f, "gs://{bucket}/{key}"),
+            Self::Snapshot { name, path } => write!(f, "{SNAPSHOT_SCHEME}{name}/{path}"),
         }
     }
+}
+
+fn snapshot_place(name: &str, path: &str) -> Result<Place, ValueError> {
+    let may_start = |c: char| c.is_ascii_alphanumeric() || c == '%';
+    let allowed = |c: char| may_start(c) || matches!(c, '.' | '_' | '-');
+    if name.len() > 63 || !name.starts_with(may_start) || !name.chars().all(allowed) {
+        let text = format!("'{name}' is not a valid snapshot name");
+        return Err(ValueError::new(Code::Value, text, "write snapshot://NAME/path"));
+    }
+    if !path.is_empty() {
+        check_components(path)?;
+    }
+    Ok(Place::Snapshot { name: name.to_owned(), path: path.to_owned() })
 }
 
 fn place(text: &str) -> Result<Place, ValueError> {
     let bad = |text: String| ValueError::new(Code::Value, text, URI_REMEDY);
     check_length(text)?;
+    if let Some((name, path)) = split_snapshot(text) {
+        return snapshot_place(name, path);
+    }
     let Some((scheme, rest)) = text.split_once("://") else {
         if text.starts_with("posix:") {
             let what = "the scheme 'posix:' is not available in this release";
@@ -199,11 +230,27 @@ fn place(text: &str) -> Result<Place, ValueError> {
 pub struct Uri(String);
 
 impl Uri {
-    /// Validates the syntax, without checking that the target exists.
+    /// Validates the syntax of a place in a cold tier, without checking that it exists.
     pub fn parse(text: &str) -> Result<Self, ValueError> {
+        let uri = Self::parse_source(text)?;
+        if uri.is_snapshot() {
+            let text = format!("'{text}' is in a snapshot, which only the directive 'in' can name");
+            return Err(ValueError::new(Code::Value, text, URI_REMEDY));
+        }
+        Ok(uri)
+    }
+
+    /// Like [`Self::parse`], for the source of an input, which may also be in a snapshot.
+    pub fn parse_source(text: &str) -> Result<Self, ValueError> {
         check_template(text)?;
         place(text)?;
         Ok(Self(text.to_owned()))
+    }
+
+    /// Whether it names a place in a snapshot.
+    #[must_use]
+    pub fn is_snapshot(&self) -> bool {
+        split_snapshot(&self.0).is_some()
     }
 
     /// The text as written.
@@ -230,7 +277,7 @@ impl TryFrom<String> for Uri {
     type Error = ValueError;
 
     fn try_from(text: String) -> Result<Self, ValueError> {
-        Self::parse(&text)
+        Self::parse_source(&text)
     }
 }
 

@@ -70,6 +70,25 @@ fn uris_resolve_to_places() {
 }
 
 #[test]
+fn only_a_source_may_be_in_a_snapshot() {
+    let source = Uri::parse_source("snapshot://%u-1/data/%a/").unwrap();
+    assert_eq!(source.resolve(&job()).unwrap(), Place::Snapshot { name: "alice-1".into(), path: "data/3/".into() });
+    let whole = Uri::parse_source("snapshot://monday").unwrap();
+    assert_eq!(whole.last_component(), "monday");
+    assert_eq!(split_snapshot(&whole.resolve(&job()).unwrap().to_string()), Some(("monday", "")));
+    for bad in ["snapshot://", "snapshot:///a", "snapshot://../a", "snapshot://s/../t", "snapshot://fs@s/a"] {
+        assert_eq!(Uri::parse_source(bad).unwrap_err().code, Code::Value, "{bad}");
+    }
+    let refusal = |text: &str| crate::Directives::from_option(text).unwrap_err().code;
+    assert_eq!(refusal("out out: snapshot://s/a"), Code::Value);
+    for key in ["include=a", "exclude=a", "ready=none"] {
+        assert_eq!(refusal(&format!("in snapshot://s/a {key}")), Code::Key);
+    }
+    let directives = crate::Directives::from_option("in snapshot://s/a").unwrap();
+    assert_eq!(crate::Directives::from_option(&directives.inputs[0].to_string()).unwrap(), directives);
+}
+
+#[test]
 fn substitutions_cannot_leave_the_path() {
     for name in ["../x", "a/b", "..", ".", "", "a\nb"] {
         let with = Substitutions { job_name: name.into(), ..job() };

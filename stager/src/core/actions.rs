@@ -35,8 +35,11 @@ pub(crate) fn action_of(
             Action::Probe { uri, uid, gid, write: true, include, exclude }
         }
         Slot::Dataset(index) => {
-            let dataset = record.inputs.get(index as usize)?.dataset?;
-            Action::Dataset { dataset, uid, gid, job }
+            let input = record.inputs.get(index as usize)?;
+            match input.snapshot {
+                Some(snapshot) => Action::HoldSnapshot { snapshot, uri: input.uri.clone(), job, held: true },
+                None => Action::Dataset { dataset: input.dataset?, uid, gid, job },
+            }
         }
         Slot::View => Action::CreateView(record.view_spec()),
         Slot::Aside => Action::MoveView { job, to: record.name_aside() },
@@ -61,8 +64,11 @@ pub(crate) fn action_of(
         Slot::Notice(channel) => Action::Notify(super::notice::due(record, channel, live, policy, now)?),
         Slot::Nodes => Action::ReadNodes { job, restart: record.attempt },
         Slot::DropHold(index) => {
-            let dataset = record.inputs.get(index as usize)?.dataset?;
-            Action::DropHold { dataset, job }
+            let input = record.inputs.get(index as usize)?;
+            match input.snapshot {
+                Some(snapshot) => Action::HoldSnapshot { snapshot, uri: input.uri.clone(), job, held: false },
+                None => Action::DropHold { dataset: input.dataset?, job },
+            }
         }
     })
 }

@@ -92,6 +92,11 @@ impl Reconciler<'_> {
             (Slot::Dataset(index), Answer::Dataset(inode)) => {
                 if let Some(input) = self.record.inputs.get_mut(index as usize) {
                     input.inode = Some(inode);
+                    // A snapshot is read in place, so the hold is all that the job waits for.
+                    if input.snapshot.is_some() {
+                        input.imported = input.probed.as_ref().map(|probed| (probed.files, probed.bytes));
+                        input.hot = true;
+                    }
                 }
             }
             (Slot::View, _) => self.record.view = true,

@@ -54,10 +54,13 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
     for input in record.inputs.iter().filter(|input| input.skipped.is_none()) {
         let name = format!("FOREBAY_IN_{}", env_name(&input.name));
         let (files, bytes) = input.imported.unwrap_or_default();
-        set(format!("{name}_VERSION"), input.dataset.map(|id| id.to_string()).unwrap_or_default());
+        let snapshot = input.probed_snapshot();
+        let version = input.dataset.map(|id| id.to_string()).or(snapshot.map(|found| format!("snapshot-{}", found.id)));
+        let is_hot = input.hot && snapshot.is_none_or(|found| found.cold_bytes == 0);
+        set(format!("{name}_VERSION"), version.unwrap_or_default());
         set(format!("{name}_FILES"), files.to_string());
         set(format!("{name}_BYTES"), bytes.to_string());
-        set(format!("{name}_READY"), if input.hot { "1" } else { "0" }.into());
+        set(format!("{name}_READY"), if is_hot { "1" } else { "0" }.into());
         set(name, format!("{view}/in/{}", input.name));
     }
     if record.resumed {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use forebay_directive::Conflict;
-use forebay_types::{InodeId, TaskId, TierId, Uuid};
+use forebay_types::{FsId, InodeId, TaskId, TierId, Uuid};
 use forebay_wire::node::PathReport;
-use forebay_wire::stager::Problem;
+use forebay_wire::stager::{InputSnapshot, Problem};
 use forebay_wire::tier::{LeftOut, Progress};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,7 @@ use crate::core::ids::JobKey;
 use crate::core::notice::{Channel, Notice};
 use crate::core::record::Record;
 use crate::core::slurm_job::SlurmJob;
+use crate::fs::{DATASETS_FROM_INPUT, SNAPSHOTS_FROM_INPUT};
 
 /// Identifies one effect of one job. A job has at most one effect in flight per slot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -37,7 +38,7 @@ pub enum Slot {
     Probe(u32),
     /// Probe a destination.
     ProbeOut(u32),
-    /// Create a dataset's directory and hold it.
+    /// Create a dataset's directory and hold it, or hold the input's snapshot.
     Dataset(u32),
     /// Create the job's view.
     View,
@@ -59,7 +60,7 @@ pub enum Slot {
     Nodes,
     /// Export an output.
     Export(u32),
-    /// Drop the hold on a dataset.
+    /// Drop the hold on a dataset or a snapshot.
     DropHold(u32),
     /// Remove view and scratch.
     Remove,
@@ -136,15 +137,29 @@ pub struct ScratchDir {
     pub capacity_bytes: Option<u64>,
 }
 
-/// A symlink from a view to a dataset.
+/// A symlink from a view to a dataset or into a snapshot.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct InputLink {
     /// Name below `in/`.
     pub name: String,
-    /// The dataset, `/.forebay/datasets/<id>`.
-    pub dataset: Uuid,
-    /// If the source is a single file: its name in the dataset. The link then points at that file.
-    pub file: Option<String>,
+    /// Where it points, relative to `in/`.
+    pub target: String,
+}
+
+impl InputLink {
+    /// Returns a link to a dataset, or to `file` in it if the source is a single file.
+    #[must_use]
+    pub fn to_dataset(name: &str, dataset: Uuid, file: Option<&str>) -> Self {
+        let below = file.map(|file| format!("/{file}")).unwrap_or_default();
+        Self { name: name.into(), target: format!("{DATASETS_FROM_INPUT}/{dataset}{below}") }
+    }
+
+    /// Returns a link to a path in a snapshot.
+    #[must_use]
+    pub fn to_snapshot(name: &str, snapshot: &str, path: &str) -> Self {
+        let target = format!("{SNAPSHOTS_FROM_INPUT}/{snapshot}/{path}");
+        Self { name: name.into(), target: target.trim_end_matches('/').into() }
+    }
 }
 
 /// The directory tree a job sees, `/job/<job>` of the filesystem.
@@ -154,6 +169,8 @@ pub struct ViewSpec {
     pub job: u32,
     /// The attempt that needs the view. An existing view of an earlier attempt is kept with all its contents.
     pub restart: u32,
+    /// The submit time in the job's key, which tells its view from that of another job with the same id.
+    pub submit_s: u64,
     /// Owner.
     pub uid: u32,
     /// Group.
@@ -262,6 +279,17 @@ pub enum Action {
         /// The job that holds the dataset.
         job: u32,
     },
+    /// Begin or end a job's hold on a snapshot.
+    HoldSnapshot {
+        /// The snapshot.
+        snapshot: FsId,
+        /// The input's source, for the error message.
+        uri: String,
+        /// The job.
+        job: u32,
+        /// Whether the hold begins.
+        held: bool,
+    },
     /// Create the view.
     CreateView(ViewSpec),
     /// Move the view `/job/<job>` to `/job/<to>`.
@@ -360,7 +388,7 @@ pub enum Answer {
     Notified(String),
     /// Reply to [`Action::Probe`].
     Probed(Probed),
-    /// Reply to [`Action::Dataset`]: the dataset's directory.
+    /// Reply to [`Action::Dataset`]: the dataset's directory. A new hold on a snapshot gets the snapshot's root.
     Dataset(InodeId),
     /// Reply to [`Action::Run`]: the task finished.
     Finished(Progress),
@@ -375,7 +403,7 @@ pub enum Answer {
 /// The result of probing a source or destination.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Probed {
-    /// Its tier.
+    /// Its tier; 0 for a source in a snapshot.
     pub tier: TierId,
     /// Key prefix below the tier's root.
     pub prefix: String,
@@ -390,6 +418,9 @@ pub struct Probed {
     /// What staging it leaves out.
     #[serde(default)]
     pub left_out: Vec<LeftOut>,
+    /// The snapshot that the source is in. `prefix` is then the path below its root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<InputSnapshot>,
 }
 
 /// Why an effect failed. Its fault class decides whether it is retried or left to the user.

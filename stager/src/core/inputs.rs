@@ -81,7 +81,9 @@ impl Reconciler<'_> {
         let (catalog, slot) = (self.catalog, index as u32);
         let input = &mut self.record.inputs[index];
         let dataset = input.dataset.and_then(|id| catalog.get(id)).filter(|_| input.skipped.is_none());
-        let Some(dataset) = dataset else { return input.skipped.is_some() };
+        let Some(dataset) = dataset else {
+            return input.skipped.is_some() || (input.snapshot.is_some() && input.inode.is_some());
+        };
         (input.imported, input.hot) = (dataset.imported, dataset.residency == Residency::Hot);
         let hot_bytes = u128::from(catalog.hot_bytes(dataset));
         let has_share = |percent: u8| hot_bytes * 100 >= u128::from(dataset.bytes()) * u128::from(percent);
@@ -111,7 +113,12 @@ impl Reconciler<'_> {
     pub(super) fn follow_datasets(&mut self) {
         let is_active = (Stage::Staging..=Stage::Running).contains(&self.record.stage);
         if self.record.yielded {
-            (0..self.record.inputs.len() as u32).for_each(|index| self.want_drop(index));
+            // A snapshot stays held: dropping it would free no space, and it could not be staged again.
+            for index in 0..self.record.inputs.len() {
+                if self.record.inputs[index].snapshot.is_none() {
+                    self.want_drop(index as u32);
+                }
+            }
         } else if is_active && self.record.blocked.is_none() && self.record.view {
             self.want_holds();
         }
@@ -143,7 +150,7 @@ impl Reconciler<'_> {
     pub(super) fn give_way(&mut self) {
         (self.record.yielded, self.record.reserved) = (true, false);
         if self.record.stage <= Stage::Ready {
-            self.record.inputs.iter_mut().for_each(|input| input.hot = false);
+            self.record.inputs.iter_mut().filter(|input| input.snapshot.is_none()).for_each(|input| input.hot = false);
         }
     }
 
@@ -157,7 +164,7 @@ impl Reconciler<'_> {
         }
         self.record.yielded = false;
         self.record.retries.retain(|retry| !matches!(retry.slot, Slot::DropHold(_)));
-        for input in self.record.inputs.iter_mut().filter(|input| input.skipped.is_none()) {
+        for input in self.record.inputs.iter_mut().filter(|input| input.skipped.is_none() && input.snapshot.is_none()) {
             (input.dropped, input.inode) = (false, None);
         }
         true

@@ -321,6 +321,9 @@ mod order_tests;
 #[path = "slurm_tests.rs"]
 mod slurm_tests;
 #[cfg(test)]
+#[path = "snapshot_tests.rs"]
+mod snapshot_tests;
+#[cfg(test)]
 #[path = "core_tests.rs"]
 mod tests;
 #[cfg(test)]

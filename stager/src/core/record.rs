@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_directive::{Conflict, Gate, OnError, When};
-use forebay_types::{InodeId, Uuid};
+use forebay_types::{FsId, InodeId, Uuid};
 use forebay_wire::node::PathReport;
-use forebay_wire::stager::{JobPhase, Problem};
+use forebay_wire::stager::{InputSnapshot, JobPhase, Problem};
 use forebay_wire::tier::LeftOut;
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +76,10 @@ pub struct InputRecord {
     pub probed: Option<Probed>,
     /// The dataset's id, once the source has been probed.
     pub dataset: Option<Uuid>,
-    /// The dataset's directory, once it exists and is held.
+    /// The snapshot that the job holds, if the source is in one. Such an input has no dataset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<FsId>,
+    /// The dataset's directory or the snapshot's root, once it is held.
     pub inode: Option<InodeId>,
     /// Number of files and bytes, once the import has finished.
     pub imported: Option<(u64, u64)>,
@@ -88,6 +91,18 @@ pub struct InputRecord {
     pub dropped: bool,
     /// The reason why the job starts without this input, if it does.
     pub skipped: Option<Problem>,
+}
+
+impl InputRecord {
+    /// Whether a hold on its dataset or snapshot may exist.
+    pub(super) fn may_hold(&self) -> bool {
+        (self.dataset.is_some() || self.snapshot.is_some()) && !self.dropped
+    }
+
+    /// Returns the snapshot in which the source was found, unless the job starts without this input.
+    pub(super) fn probed_snapshot(&self) -> Option<&InputSnapshot> {
+        self.probed.as_ref()?.snapshot.as_ref().filter(|_| self.skipped.is_none())
+    }
 }
 
 /// State of an output.
@@ -368,12 +383,16 @@ impl Record {
     #[must_use]
     pub fn view_spec(&self) -> ViewSpec {
         let link = |input: &InputRecord| {
-            let file = input.probed.as_ref().and_then(|probed| probed.file.clone());
-            input.dataset.map(|dataset| InputLink { name: input.name.clone(), dataset, file })
+            let probed = input.probed.as_ref()?;
+            Some(match &probed.snapshot {
+                Some(snapshot) => InputLink::to_snapshot(&input.name, &snapshot.name, &probed.prefix),
+                None => InputLink::to_dataset(&input.name, input.dataset?, probed.file.as_deref()),
+            })
         };
         ViewSpec {
             job: self.key.job,
             restart: self.attempt,
+            submit_s: self.key.submit_s,
             uid: self.seen.uid,
             gid: self.seen.gid,
             scratch: self.scratch.clone(),

@@ -2,14 +2,13 @@
 
 use crate::core::effect::{Effect, Slot};
 use crate::core::reconciler::Reconciler;
-use crate::core::record::Stage;
+use crate::core::record::{InputRecord, Stage};
 
 impl Reconciler<'_> {
-    /// Drops the job's hold on an input's dataset, once no effect in flight can set the hold again.
+    /// Drops the job's hold on an input's dataset or snapshot, once no effect in flight can set the hold again.
     pub(super) fn want_drop(&mut self, index: u32) {
         let Some(input) = self.record.inputs.get(index as usize) else { return };
-        let held = input.dataset.is_some() && !input.dropped;
-        if held && !self.live.runs(&self.record.key, Slot::Dataset(index)) {
+        if input.may_hold() && !self.live.runs(&self.record.key, Slot::Dataset(index)) {
             self.want(Slot::DropHold(index));
         }
     }
@@ -18,7 +17,7 @@ impl Reconciler<'_> {
         for index in 0..self.record.inputs.len() as u32 {
             self.want_drop(index);
         }
-        if self.record.inputs.iter().any(|input| input.dataset.is_some() && !input.dropped) {
+        if self.record.inputs.iter().any(InputRecord::may_hold) {
             return;
         }
         if !self.view_can_stay() {

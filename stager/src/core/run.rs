@@ -223,7 +223,7 @@ impl Reconciler<'_> {
         (self.record.view, self.record.reserved, self.record.yielded) = (false, false, false);
         for input in &mut self.record.inputs {
             input.probed = None;
-            input.dataset = None;
+            (input.dataset, input.snapshot) = (None, None);
             input.inode = None;
             input.imported = None;
             (input.hot, input.streamed) = (false, false);

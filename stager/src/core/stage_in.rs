@@ -1,13 +1,14 @@
 //! Stage-in: the stages `Resolving`, `Admitted`, `Staging` and `Ready`.
 
 use forebay_directive::OnError;
+use forebay_types::FsId;
 use forebay_wire::stager::Problem;
 
 use crate::core::effect::Slot;
 use crate::core::ids::dataset_id;
 use crate::core::plan::user_problem;
 use crate::core::reconciler::Reconciler;
-use crate::core::record::Stage;
+use crate::core::record::{InputRecord, Stage};
 
 impl Reconciler<'_> {
     /// Whether staging is paused, because it waits for the user, for other jobs or for old holds to be dropped. Also enforces the
@@ -46,7 +47,7 @@ impl Reconciler<'_> {
         for index in 0..self.record.inputs.len() as u32 {
             self.want_drop(index);
         }
-        if self.record.inputs.iter().any(|input| input.dataset.is_some() && !input.dropped) {
+        if self.record.inputs.iter().any(InputRecord::may_hold) {
             return false;
         }
         self.record.restage = false;
@@ -97,7 +98,9 @@ impl Reconciler<'_> {
         if inputs_known && !waits_for_id && self.record.outputs.iter().all(|output| output.probed.is_some()) {
             let uid = self.record.seen.uid;
             for input in &mut self.record.inputs {
-                let pin = input.probed.as_ref().map(|probed| probed.pin.clone());
+                input.snapshot = input.probed_snapshot().map(|snapshot| FsId(FsId::FIRST_SNAPSHOT.0 | snapshot.id));
+                let staged = input.probed.as_ref().filter(|probed| probed.snapshot.is_none());
+                let pin = staged.map(|probed| probed.pin.clone());
                 input.dataset = pin.map(|pin| dataset_id(uid, &input.uri, &input.include, &input.exclude, &pin));
             }
             self.record.view_begun = true;

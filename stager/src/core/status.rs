@@ -13,6 +13,7 @@ use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
 use crate::core::record::{OutputState, Record, Stage};
 use crate::fs::{StagingDirection, problem_of};
+use crate::snapshot_input::describe;
 
 /// Sums over a job's inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -47,7 +48,8 @@ fn input_status(record: &Record, live: &VolatileState, index: usize) -> InputSta
         None => (0, 0),
     };
     let left_out = input.probed.as_ref().map(|probed| probed.left_out.clone()).unwrap_or_default();
-    InputStatus { name: input.name.clone(), uri: input.uri.clone(), files, bytes, ready_files, ready_bytes, left_out }
+    let (name, uri, snapshot) = (input.name.clone(), input.uri.clone(), input.probed_snapshot().cloned());
+    InputStatus { name, uri, files, bytes, ready_files, ready_bytes, left_out, snapshot }
 }
 
 fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputStatus {
@@ -196,6 +198,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             short_size(input.ready_bytes),
             short_size(input.bytes)
         ));
+        lines.extend(input.snapshot.iter().map(|snapshot| format!("      {}", describe(snapshot))));
         lines.extend(input.left_out.iter().map(|entries| format!("      {entries}")));
     }
     if !status.inputs.is_empty() {

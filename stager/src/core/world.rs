@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{TierId, Uuid};
+use forebay_types::{FsId, InodeId, TierId, Uuid};
 use forebay_wire::node::{FaultClass, PathReport};
+use forebay_wire::stager::InputSnapshot;
 use forebay_wire::tier::{Progress, TaskState};
 
 use super::tier_model::TierModel;
@@ -43,6 +44,9 @@ pub struct World {
     /// Names below `/job`.
     pub views: BTreeSet<String>,
     pub holds: BTreeSet<(Uuid, u32)>,
+    /// The id of the snapshot that every `snapshot://` source is in, if it exists.
+    pub snapshot: Option<u32>,
+    pub snapshot_holds: BTreeSet<(FsId, u32)>,
     pub exported: Vec<(u32, String)>,
     pub released: Vec<u32>,
     pub comments: Vec<(u32, String)>,
@@ -104,6 +108,8 @@ impl World {
             paths: BTreeMap::new(),
             views: BTreeSet::new(),
             holds: BTreeSet::new(),
+            snapshot: None,
+            snapshot_holds: BTreeSet::new(),
             exported: vec![],
             released: vec![],
             comments: vec![],
@@ -337,6 +343,15 @@ impl World {
                 self.holds.insert((dataset, job));
                 Ok(Answer::Dataset(self.tier.ensure(dataset)))
             }
+            Action::HoldSnapshot { snapshot, job, held: false, .. } => {
+                self.snapshot_holds.remove(&(snapshot, job));
+                Ok(Answer::Done)
+            }
+            Action::HoldSnapshot { snapshot, job, .. } if self.snapshot == Some(snapshot.snapshot_number()) => {
+                self.snapshot_holds.insert((snapshot, job));
+                Ok(Answer::Dataset(InodeId::ROOT))
+            }
+            Action::HoldSnapshot { .. } => Err(user_problem("E-IN-404", "the snapshot is gone", "take it")),
             Action::CreateView(view) => {
                 self.views.insert(view.job.to_string());
                 Ok(Answer::Done)
@@ -412,6 +427,11 @@ impl World {
         if self.store_down {
             return Err(infra());
         }
+        if let Some(((name, path), id)) = forebay_directive::split_snapshot(uri).zip(self.snapshot) {
+            let snapshot =
+                InputSnapshot { id, name: name.into(), time_s: 86_400, cold_bytes: 0, partly_counted: false };
+            return Ok(Answer::Probed(crate::snapshot_input::probed(snapshot, path, 10, 1000)));
+        }
         if !write && !self.sources.contains(uri) {
             return Err(user_problem("E-IN-404", format!("{uri} does not exist"), "make it"));
         }
@@ -425,6 +445,7 @@ impl World {
             bytes: 1000,
             pin: self.tier.pin.clone(),
             left_out: Vec::new(),
+            snapshot: None,
         }))
     }
 

@@ -13,7 +13,7 @@ use forebay_wire::level::Level;
 use forebay_wire::meta::{NewContent, NewNode, RenameHow, SetAttr, XattrWhen};
 
 use crate::core::{NodeMark, ViewSpec};
-use crate::fs::{CONTROL, DATASETS, DATASETS_FROM_INPUT, JOBS, hold_attribute};
+use crate::fs::{CONTROL, DATASETS, JOBS, SUBMITTED_XATTR, hold_attribute};
 
 const ROOT: Cred = Cred::ROOT;
 /// Maximum number of directories that are searched for a file.
@@ -134,10 +134,37 @@ impl Calls {
         self.fs.create(&ROOT, dir, name.as_bytes(), node, 0o777, true).await.map(drop)
     }
 
+    /// Whether an existing view is not this job's. A restored, cloned or downloaded filesystem has views that the
+    /// journal does not know.
+    async fn is_of_another_job(&self, found: &Attr, view: &ViewSpec) -> Result<bool, ClientError> {
+        if found.uid != view.uid {
+            // An interrupted call leaves an empty directory that is still root's.
+            return Ok(found.uid != 0 || self.lookup(found.ino, CONTROL).await?.is_some());
+        }
+        // A requeue changes the submit time, so a stager that lost its journal would not recognize the job's own view.
+        if view.restart > 0 {
+            return Ok(false);
+        }
+        match self.fs.getxattr(&ROOT, found.ino, SUBMITTED_XATTR.as_bytes()).await {
+            Ok(submitted) => Ok(submitted != view.submit_s.to_string().as_bytes()),
+            Err(ClientError::Posix(Errno::NoData)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     pub async fn make_view(&self, view: &ViewSpec) -> Result<(), ClientError> {
         let owner = (view.uid, view.gid);
         let jobs = self.fs.make_dirs(&ROOT, JOBS, 0o755).await?.ino;
-        let top = self.directory(jobs, &view.job.to_string(), owner, 0o700, None).await?.ino;
+        let (name, submitted) = (view.job.to_string(), view.submit_s.to_string());
+        if let Some(found) = self.lookup(jobs, &name).await?
+            && self.is_of_another_job(&found, view).await?
+        {
+            let aside = format!("{name}.before-{submitted}");
+            tracing::info!(job = view.job, "moving the view of an unknown earlier job to {JOBS}/{aside}");
+            self.move_view(view.job, &aside).await?;
+        }
+        let top = self.directory(jobs, &name, owner, 0o700, None).await?.ino;
+        self.fs.setxattr(&ROOT, top, SUBMITTED_XATTR.as_bytes(), submitted.as_bytes(), XattrWhen::Always).await?;
         for scratch in &view.scratch {
             let made = self.directory(top, &scratch.name, owner, 0o700, Some(LifetimeClass::Job)).await?;
             if let Some(bytes) = scratch.capacity_bytes {
@@ -148,11 +175,7 @@ impl Calls {
         self.directory(top, CONTROL, (0, 0), 0o755, None).await?;
         let inputs = self.directory(top, "in", (0, 0), 0o755, None).await?.ino;
         for input in &view.inputs {
-            let mut target = format!("{DATASETS_FROM_INPUT}/{}", input.dataset);
-            if let Some(file) = &input.file {
-                target = format!("{target}/{file}");
-            }
-            self.link(inputs, &input.name, &target).await?;
+            self.link(inputs, &input.name, &input.target).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
 //!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
-//!   compares transfers from and to S3 with `rclone`.
+//!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one.
 
 pub mod accounting;
 pub mod bypass;
@@ -33,6 +33,7 @@ pub mod quiet;
 pub mod quorum;
 pub mod report;
 pub mod small;
+pub mod snapshots;
 pub mod staging;
 pub mod usage;
 pub mod workload;
@@ -44,7 +45,7 @@ use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
     ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE,
-    STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES,
+    SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -149,6 +150,11 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
     if options.wants(ACCOUNTING) {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, accounting::measure(&ours)?);
+        ours.end()?;
+    }
+    if options.wants(SNAPSHOTS) {
+        let ours = Ours::start(1, ClusterSettings::default().shards)?;
+        add(report, Ours::LABEL, snapshots::measure(&ours, options.entries)?);
         ours.end()?;
     }
     if options.wants(JOBS) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 21] = [
+pub const GROUPS: [&str; 22] = [
     "seq",
     "rand",
     "sync",
@@ -23,6 +23,7 @@ pub const GROUPS: [&str; 21] = [
     BYPASS,
     JOBS,
     ACCOUNTING,
+    SNAPSHOTS,
     STAGING,
     STAGING_RATES,
     STAGING_HOSTS,
@@ -46,6 +47,8 @@ pub const BYPASS: &str = "bypass";
 pub const JOBS: &str = "jobs";
 /// The cost of per-job accounting to the client. Runs only when selected by name.
 pub const ACCOUNTING: &str = "accounting";
+/// The time that a snapshot takes. Runs only when selected by name.
+pub const SNAPSHOTS: &str = "snapshots";
 /// Staging from and to an S3 server: the next three groups together. They run only when selected by name.
 pub const STAGING: &str = "staging";
 /// Stage-in and stage-out beside `rclone`.
@@ -55,8 +58,8 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 8] =
-    [DIRECTORY, BYPASS, JOBS, ACCOUNTING, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
+pub const APART: [&str; 9] =
+    [DIRECTORY, BYPASS, JOBS, ACCOUNTING, SNAPSHOTS, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
 /// The other groups that run on Forebay only.
 pub const ALONE: [&str; 3] = [PACKING, FAILOVER, DEGRADED];
 
@@ -78,7 +81,7 @@ pub struct Options {
     /// Files that each thread creates, stats, reads and removes. The default is large enough that a client can buffer
     /// only a small fraction of them.
     pub files: u32,
-    /// Number of files in the tree, large-directory and memory benchmarks.
+    /// Number of files in the tree, large-directory, snapshot and memory benchmarks.
     pub entries: u32,
     /// Number of objects in the very large import.
     pub objects: u32,

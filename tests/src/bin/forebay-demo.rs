@@ -5,18 +5,31 @@ use std::process::ExitCode;
 
 use forebay_tests::demo::{self, Options};
 
-const USAGE: &str =
-    "usage: forebay-demo [--slurm VERSION] [--s3] [--json FILE] [--keep]\n       forebay-demo --rdma [--json FILE]";
+const USAGE: &str = "\
+usage: forebay-demo [--slurm VERSION] [--s3] [--json FILE] [--keep]
+       forebay-demo --burst [--slurm VERSION] [--s3] [--json FILE]
+       forebay-demo --rdma [--json FILE]";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Demo {
+    Training,
+    Burst,
+    Rdma,
+}
 
 fn main() -> ExitCode {
-    let (options, rdma) = match parse(std::env::args().skip(1)) {
+    let (options, chosen) = match parse(std::env::args().skip(1)) {
         Ok(parsed) => parsed,
         Err(problem) => {
             eprintln!("forebay-demo: {problem}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
-    let outcome = if rdma { demo::rdma::run(options.json.as_deref()) } else { demo::run(&options) };
+    let outcome = match chosen {
+        Demo::Training => demo::run(&options),
+        Demo::Burst => demo::burst::run(&options),
+        Demo::Rdma => demo::rdma::run(options.json.as_deref()),
+    };
     match outcome {
         Ok(faults) if faults.is_empty() => ExitCode::SUCCESS,
         Ok(faults) => {
@@ -30,21 +43,30 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the options, and whether `--rdma` was given.
-fn parse(mut args: impl Iterator<Item = String>) -> Result<(Options, bool), String> {
-    let (mut options, mut rdma) = (Options::default(), false);
+/// Returns the options, and the demo that they choose.
+fn parse(mut args: impl Iterator<Item = String>) -> Result<(Options, Demo), String> {
+    let (mut options, mut rdma, mut burst) = (Options::default(), false, false);
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--slurm" => options.slurm = Some(args.next().ok_or("--slurm needs a version, such as 24.11")?),
             "--rdma" => rdma = true,
+            "--burst" => burst = true,
             "--s3" => options.s3 = true,
             "--keep" => options.keep = true,
             "--json" => options.json = Some(PathBuf::from(args.next().ok_or("--json needs a file")?)),
             other => return Err(format!("unknown argument {other}")),
         }
     }
-    if rdma && (options.slurm.is_some() || options.s3 || options.keep) {
+    if rdma && (burst || options.slurm.is_some() || options.s3 || options.keep) {
         return Err("--rdma runs no Slurm and no cold tier: only --json can be given with it".to_owned());
     }
-    Ok((options, rdma))
+    if burst && options.keep {
+        return Err("--burst destroys its clusters: leave out --keep".to_owned());
+    }
+    let chosen = match (rdma, burst) {
+        (true, _) => Demo::Rdma,
+        (_, true) => Demo::Burst,
+        _ => Demo::Training,
+    };
+    Ok((options, chosen))
 }

@@ -50,20 +50,17 @@ impl ColdTier {
     pub fn attach(&self, cluster: &Cluster) -> Result<String, LabError> {
         let host = &cluster.hosts()[0];
         let attach = cluster.forebay(host)?.args(["fs", "tier", "attach", cluster.filesystem(), "cold", &self.url]);
-        let Some(server) = &self.server else { return attach.run() };
+        attach.args(self.settings(cluster)?).run()
+    }
+
+    /// Installs the store's key on the cluster's first host, and returns the flags that a command there needs.
+    pub fn settings(&self, cluster: &Cluster) -> Result<Vec<String>, LabError> {
+        let Some(server) = &self.server else { return Ok(Vec::new()) };
         let secret = format!("access_key={ACCESS_KEY}\nsecret_key={}\n", self.secret);
         let install = "install -m 600 /dev/stdin /etc/forebay/cold.credentials";
-        host.command("/bin/bash").args(["-euc", install]).input(secret).run()?;
-        attach
-            .args([
-                "--endpoint",
-                &endpoint(server.node()),
-                "--region",
-                "us-east-1",
-                "--credentials",
-                "/etc/forebay/cold.credentials",
-            ])
-            .run()
+        cluster.hosts()[0].command("/bin/bash").args(["-euc", install]).input(secret).run()?;
+        let (url, credentials) = (endpoint(server.node()), "/etc/forebay/cold.credentials");
+        Ok(["--endpoint", &url, "--region", "us-east-1", "--credentials", credentials].map(str::to_owned).to_vec())
     }
 
     /// The S3 server, if there is one.

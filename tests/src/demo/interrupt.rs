@@ -2,6 +2,7 @@
 
 use std::process::exit;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -14,9 +15,15 @@ use crate::wait;
 const EXIT_INTERRUPTED: i32 = 130;
 const GONE: Duration = Duration::from_secs(60);
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+static LABS: Mutex<Vec<(Stopper, Footprint)>> = Mutex::new(Vec::new());
 
-/// Starts a thread that waits for SIGINT, SIGTERM or SIGHUP and then stops the lab with `stopper`.
+/// Has a lab stopped on SIGINT, SIGTERM or SIGHUP. The first call starts the thread that waits for them.
 pub fn watch(stopper: Stopper, footprint: Footprint) -> std::io::Result<()> {
+    let mut labs = LABS.lock().unwrap_or_else(PoisonError::into_inner);
+    labs.push((stopper, footprint));
+    if labs.len() > 1 {
+        return Ok(());
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
@@ -28,13 +35,15 @@ pub fn watch(stopper: Stopper, footprint: Footprint) -> std::io::Result<()> {
         });
         INTERRUPTED.store(true, Ordering::SeqCst);
         say("\ninterrupted: taking everything down");
-        if let Err(error) = stopper.stop() {
+        let labs = LABS.lock().unwrap_or_else(PoisonError::into_inner);
+        for error in labs.iter().filter_map(|(stopper, _)| stopper.stop().err()) {
             say(&error.to_string());
         }
-        let gone = wait::until_true("nothing is left", GONE, || footprint.leftovers().is_empty());
+        let left = || labs.iter().map(|(_, footprint)| footprint.leftovers()).find(|left| !left.is_empty());
+        let gone = wait::until_true("nothing is left", GONE, || left().is_none());
         match gone {
             Ok(()) => say("nothing is left"),
-            Err(_) => say(&format!("still there: {:?}", footprint.leftovers())),
+            Err(_) => say(&format!("still there: {:?}", left().unwrap_or_default())),
         }
         exit(EXIT_INTERRUPTED);
     })?;

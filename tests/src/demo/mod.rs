@@ -4,6 +4,7 @@
 //! This file sequences the steps. The parts are [`dataset`], [`cold`], [`scripts`] (the user's files), [`job`],
 //! [`verify`], [`record`] (`--json`), [`screen`] and [`interrupt`]. Every reported figure is measured.
 
+pub mod burst;
 pub mod cold;
 pub mod dataset;
 pub mod interrupt;
@@ -12,6 +13,7 @@ pub mod rdma;
 pub mod record;
 pub mod screen;
 pub mod scripts;
+pub mod tree;
 pub mod verify;
 
 use std::hash::{BuildHasher, RandomState};

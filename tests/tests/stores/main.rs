@@ -1,7 +1,8 @@
-//! Object stores as cold tiers, through the command line: attach, update, several gateways, and other clouds.
+//! Object stores as cold tiers, through the command line: attach, update, several gateways, other clouds, uploads.
 
 mod azurite;
 mod radosgw;
+mod uploads;
 
 use std::time::Duration;
 

@@ -116,6 +116,16 @@ pub const QUOTA: &[Field] = &[
     text("soft_files", "Soft limit on inodes"),
     text("grace", "How long a soft limit may be exceeded, as in 7d"),
 ];
+pub const NEW_SNAPSHOT: &[Field] = &[operand("name", "The snapshot's name")];
+pub const HELD: &[Field] = &[switch("force", "Delete it even if jobs have it as an input")];
+pub const RESTORE: &[Field] = &[switch("yes", "Confirm that later changes are lost; the request fails without this")];
+pub const UPLOAD: &[Field] = &[text("tier", "The tier to write to")];
+pub const SCHEDULE: &[Field] =
+    &[required(text("every", "The interval, as in 1h")), required(text("keep", "How many snapshots to keep"))];
+pub const CLONE: &[Field] =
+    &[operand("source", "The snapshot, as FS@NAME"), operand("name", "The new filesystem's name")];
+pub const DOWNLOAD: &[Field] =
+    &[operand("name", "The new filesystem's name"), operand("locator", "The URL that the upload printed")];
 pub const DATASET: &[Field] = &[operand("dataset", "A source, or the start of a dataset's id")];
 pub const SOME_DATASET: &[Field] = &[Field { is_required: false, ..DATASET[0] }];
 pub const PREFETCH: &[Field] = &[URL, text("keep", "How long it is kept, as in 12h")];

@@ -120,6 +120,10 @@ impl Details {
 }
 
 async fn with_usage(cluster: &Cluster, mut filesystem: Filesystem) -> Filesystem {
+    // It admits no session until the restore or clone has finished, which is not a fault.
+    if filesystem.name.ends_with(forebay_wire::map::FsEntry::RESTORING_SUFFIX) {
+        return filesystem;
+    }
     match probe::filesystem_usage(cluster, &filesystem.name).await {
         Ok(usage) => filesystem.usage = Some(usage),
         Err(error) => filesystem.error = Some(error.to_string()),

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_program::console;
-use forebay_types::FsId;
+use forebay_types::{FsId, TierId};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 use forebay_wire::tier::TaskSpec;
 use serde_json::json;
 
+use super::snapshot_tiers;
 use crate::connect::Connection;
 use crate::error::UsageError;
 use crate::output::Output;
@@ -47,9 +48,10 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     };
     let (id, name) = (entry.id, entry.given_name());
     cluster.require_level(Level::TWO, "deleting a filesystem").await?;
-    if !arguments.yes {
-        confirm(name)?;
+    if !arguments.yes && !is_confirmed(&format!("This deletes every file in filesystem '{name}'."), name)? {
+        return Err(UsageError::NotConfirmed { fs: name.into() }.into());
     }
+    need_no_cold_clone(&cluster, entry).await?;
     begin(&cluster, id).await?;
     let deleted_objects = finish(&cluster, entry, &arguments)
         .await
@@ -60,16 +62,32 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     Ok(())
 }
 
-fn confirm(name: &str) -> anyhow::Result<()> {
-    if std::io::stdin().is_terminal() {
-        console::message(format_args!("This deletes every file in filesystem '{name}'. Type its name to confirm:"));
-        let mut answer = String::new();
-        std::io::stdin().read_line(&mut answer).context("cannot read the confirmation")?;
-        if answer.trim() == name {
-            return Ok(());
-        }
+/// Shows `warning` on a terminal, and returns whether the user then types the filesystem's name.
+pub(super) fn is_confirmed(warning: &str, name: &str) -> anyhow::Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
     }
-    Err(UsageError::NotConfirmed { fs: name.into() }.into())
+    console::message(format_args!("{warning} Type the filesystem's name to confirm:"));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context("cannot read the confirmation")?;
+    Ok(answer.trim() == name)
+}
+
+/// Fails if a clone has data in one of the filesystem's tiers, which the deletion detaches.
+async fn need_no_cold_clone(cluster: &Cluster, entry: &FsEntry) -> Result<(), ClientError> {
+    let name = format!("filesystem '{}'", entry.given_name());
+    // Once no snapshot is left, the search cannot miss a new clone.
+    if !cluster.snapshots(entry.id).await?.snapshots.is_empty() {
+        let list = format!("forebay fs snapshot list {}", entry.given_name());
+        let reason = format!("it has snapshots; delete those that '{list}' shows");
+        return Err(ClusterError::InUse { name, reason }.into());
+    }
+    let map = cluster.current_map().await?;
+    let tiers: Vec<TierId> = map.tiers.iter().filter(|tier| tier.fs == entry.id).map(|tier| tier.id).collect();
+    match snapshot_tiers::in_clones(cluster, entry.id, &tiers).await? {
+        Some(found) => Err(ClusterError::InUse { name, reason: format!("its cold tier is in use: {found}") }.into()),
+        None => Ok(()),
+    }
 }
 
 async fn begin(cluster: &Cluster, fs: FsId) -> Result<(), ClientError> {

@@ -25,6 +25,20 @@ pub struct NewTier {
 }
 
 pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, output: &Output) -> anyhow::Result<()> {
+    let (name, url) = (tier.name.clone(), tier.url.clone());
+    let (tier, report) = add(&connection.cluster()?, tier, flags).await?;
+    let warning = connection.open_tier_warning(&url);
+    let mut value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
+    trial::add_json(&mut value, &report);
+    output.print(&value, || trial::text(format!("tier '{name}' attached: {url}"), &report));
+    if let Some(warning) = warning.filter(|_| !output.is_json()) {
+        forebay_program::message!("forebay: warning: {warning}");
+    }
+    Ok(())
+}
+
+/// Tries a store and attaches it. Returns the tier's id and the result of the trial.
+pub async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) -> anyhow::Result<(TierId, StoreReport)> {
     let NewTier { fs, name, url, id } = tier;
     let mut options = flags.options(&url, true)?;
     if url.starts_with("file:") && !options.is_empty() {
@@ -33,7 +47,6 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     }
     let settings = Box::new(StoreSettings::default().with(options.clone()));
     forebay_object::remote::check_settings(&url, &settings).map_err(ClientError::Tier)?;
-    let cluster = connection.cluster()?;
     let map = cluster.current_map().await?;
     // The cluster refuses an unknown filesystem and a name that is taken, whatever the store is like.
     let is_free = map.filesystem(&fs).is_some() && find(&map, &fs, &name).is_err();
@@ -44,20 +57,13 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     cluster.require_level(request.level(), "a tier with these settings").await?;
     let mut report = StoreReport::default();
     if is_free && !flags.no_check {
-        let tried = trial::run(&cluster, &url, None, &options).await;
+        let tried = trial::run(cluster, &url, None, &options).await;
         report = tried.with_context(|| format!("tier '{name}' is not attached (--no-check skips this trial)"))?;
     }
     let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
         bail!("unexpected reply from the cluster to AttachStore");
     };
-    let warning = connection.open_tier_warning(&url);
-    let mut value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
-    trial::add_json(&mut value, &report);
-    output.print(&value, || trial::text(format!("tier '{name}' attached: {url}"), &report));
-    if let Some(warning) = warning.filter(|_| !output.is_json()) {
-        forebay_program::message!("forebay: warning: {warning}");
-    }
-    Ok(())
+    Ok((tier, report))
 }
 
 /// Returns the request of release 0.1.0 for a tier, if that release has its kind of store and all its settings.

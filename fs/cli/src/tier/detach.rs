@@ -1,4 +1,4 @@
-//! `forebay fs tier detach`: detaches a tier only if no transfer, file or job needs it.
+//! `forebay fs tier detach`: detaches a tier only if no transfer, file, snapshot, clone or job needs it.
 //!
 //! The movers of all hosts are fenced first, so that no import or eviction adds a file that the scan misses. The fence
 //! is renewed during the scan and once more before the detach, which fails if the fence had a gap.
@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::usage;
 use crate::error::UsageError;
+use crate::fs::snapshot_tiers;
 use crate::output::bytes;
 
 const HOLD_MS: u32 = 60_000;
@@ -67,12 +68,23 @@ impl Detach<'_> {
         };
         tokio::select! {
             error = renewing => return Err(error),
-            checked = async { self.check_files().await.and(self.check_jobs().await) } => checked?,
+            checked = self.check() => checked?,
         }
         self.renew().await?;
         let request = AdminRequest::DetachTier { fs: self.fs.name().into(), name: self.tier.name.clone() };
         self.fs.cluster().administer(request).await?;
         Ok(())
+    }
+
+    async fn check(&self) -> anyhow::Result<()> {
+        self.check_files().await?;
+        self.check_jobs().await?;
+        let tiers = [self.tier.id];
+        let mut found = snapshot_tiers::in_snapshots(self.fs, &tiers).await?;
+        if found.is_none() {
+            found = snapshot_tiers::in_clones(self.fs.cluster(), self.fs.id(), &tiers).await?;
+        }
+        found.map_or(Ok(()), |reason| Err(self.in_use(reason)))
     }
 
     fn in_use(&self, reason: String) -> anyhow::Error {

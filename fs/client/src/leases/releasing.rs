@@ -57,6 +57,12 @@ impl Filesystem {
         let this = &self;
         let give = |revoke: Revoke| async move {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
+            if ino == InodeId::FLUSH {
+                // After any other answer, the leader revokes this session's leases one by one.
+                let is_flushed = Box::pin(this.flush_for_snapshot(shard)).await;
+                let keep = if is_flushed { Some(LeaseMode::Exclusive) } else { keep };
+                return ReleasedLease { fs, ino, keep, number: revocation };
+            }
             this.end_time_slice(ino, mode).await;
             let forgotten = keep.is_none().then(|| this.shards.leases.forget(ino));
             this.hand_over(ino, keep, revocation).await;

@@ -301,7 +301,7 @@ pub enum Operation {
     Interrupt { unique: u64 },
     /// Maps a file block to a device block.
     Bmap { block: u64, block_bytes: u32 },
-    /// The mount has ended.
+    /// The mount is ending, and umount(2) waits for the reply. Sent only to `fuseblk` mounts.
     Destroy,
     /// `ioctl`.
     Ioctl(IoctlRequest),
@@ -339,7 +339,8 @@ impl Operation {
             | Self::Fallocate { .. }
             | Self::CopyFileRange { .. }
             | Self::Lseek { .. }
-            | Self::SyncFs => true,
+            | Self::SyncFs
+            | Self::Destroy => true,
             Self::SetAttr(set) => set.size.is_some(),
             Self::Open { flags, .. } | Self::Create { flags, .. } => flags & nix::libc::O_TRUNC as u32 != 0,
             _ => false,

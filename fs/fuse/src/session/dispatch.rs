@@ -79,7 +79,6 @@ impl<F: Filesystem> Dispatcher<F> {
                 nodes.into_iter().for_each(|(node, lookups)| self.filesystem.forget(node, lookups));
             }
             Operation::Interrupt { unique } => self.requests.interrupt(unique),
-            Operation::Destroy => reply(ticket, Ok(Reply::Done)),
             Operation::Init(_) => refuse(ticket, Errno::EPROTO),
             Operation::Unsupported => refuse(ticket, Errno::ENOSYS),
             operation => return Some((Pending::new(header, &operation, ticket), operation)),
@@ -205,6 +204,7 @@ async fn perform<F: Filesystem>(fs: &F, at: &Context, operation: Operation) -> R
         O::ReadLink => fs.readlink(at, node).await.map(Reply::Data),
         O::StatFs => fs.statfs(at, node).await.map(Reply::StatFs),
         O::SyncFs => fs.syncfs(at, node).await.map(done),
+        O::Destroy => fs.syncfs(at, NodeId::ROOT).await.map(done),
         O::Access { mask } => fs.access(at, node, mask).await.map(done),
         O::SetXattr { name, value, flags, clear_sgid } => {
             fs.setxattr(at, node, name, value, flags, clear_sgid).await.map(done)

@@ -268,7 +268,7 @@ impl Requests {
 }
 
 fn makes_durable(opcode: Opcode) -> bool {
-    matches!(opcode, Opcode::Fsync | Opcode::FsyncDir | Opcode::SyncFs)
+    matches!(opcode, Opcode::Fsync | Opcode::FsyncDir | Opcode::SyncFs | Opcode::Destroy)
 }
 
 /// The errno for a request that timed out. Close and sync may only fail with `EIO`.

@@ -8,6 +8,8 @@ use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
 
+use super::block;
+
 /// Flags of mount(2).
 pub type MountFlags = MsFlags;
 
@@ -30,7 +32,7 @@ pub struct Device {
 pub struct MountSettings {
     /// The mount's source, as shown in `/proc/mounts`.
     pub source: String,
-    /// The filesystem type is `fuse.` followed by this.
+    /// The filesystem type is `fuse.` or `fuseblk.` followed by this.
     pub subtype: String,
     /// Mount flags.
     pub flags: MountFlags,
@@ -47,12 +49,25 @@ impl Device {
     /// Mounts with this device. Requests then start to arrive, INIT first. Users of the mount block until INIT gets its
     /// reply.
     pub fn mount(&self, mountpoint: &Path, settings: &MountSettings) -> io::Result<()> {
+        self.mount_as("fuse", "", mountpoint, settings)
+    }
+
+    /// Like [`Self::mount`], but as `fuseblk` on a loop device. The kernel then sends DESTROY, and umount(2) waits for
+    /// the reply.
+    pub fn mount_block(&self, mountpoint: &Path, settings: &MountSettings) -> io::Result<()> {
+        let (mountpoint, block_size) = (std::path::absolute(mountpoint)?, format!(",blksize={}", block::BLOCK_BYTES));
+        block::hold_namespace()?;
+        block::with_device_at(&settings.source, || self.mount_as("fuseblk", &block_size, &mountpoint, settings))
+    }
+
+    fn mount_as(&self, driver: &str, more_data: &str, mountpoint: &Path, settings: &MountSettings) -> io::Result<()> {
         let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
         let mut data = format!("fd={},rootmode=40000,user_id={uid},group_id={gid},allow_other", self.file.as_raw_fd());
         if settings.default_permissions {
             data.push_str(",default_permissions");
         }
-        let kind = format!("fuse.{}", settings.subtype);
+        data.push_str(more_data);
+        let kind = format!("{driver}.{}", settings.subtype);
         let source = settings.source.as_str();
         Ok(mount(Some(source), mountpoint, Some(kind.as_str()), settings.flags, Some(data.as_str()))?)
     }

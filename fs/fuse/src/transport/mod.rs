@@ -8,6 +8,7 @@
 //! caller forever.
 
 mod backing;
+mod block;
 mod buffer;
 mod classic;
 mod device;

@@ -16,11 +16,12 @@ use super::names::Directories;
 use super::owners::Owners;
 use super::space::Space;
 use crate::error::ShardError;
-use crate::key;
+use crate::key::{self, Keys, StatePrefix};
 use crate::name::{self, NameKind};
 use crate::quota::BudgetRecord;
 use crate::record::{Counters, Dentry, FragmentedRecord, Inode, Record, SlotRecord, TxnRecord, decode};
 use crate::shard::Export;
+use crate::snapshot::{SnapshotState, versions};
 use crate::split::Names;
 
 /// Approximate number of entries, inodes and findings per page.
@@ -53,9 +54,12 @@ pub(super) struct Row<'a> {
 
 impl<'a> Row<'a> {
     fn new(key: &'a [u8], value: &'a [u8]) -> Self {
-        let fs = FsId(key.get(1..5).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes));
-        // Quota rows have no inode in their key. Inode 0 puts them in the first slice.
-        let ino = if matches!(key.first(), Some(b'V' | b'W' | b'Y')) { 0 } else { key::number(key, 5) };
+        // In a version's key, the letter of its row's table precedes the filesystem.
+        let at = if key.first() == Some(&key::VERSIONS) { 2 } else { 1 };
+        let fs = FsId(key.get(at..at + 4).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes));
+        // Inode 0 puts the rows of quotas and snapshots in the first slice.
+        let is_first = matches!(key.first(), Some(b'V' | b'W' | b'Y' | &key::SNAPSHOTS)) || versions::is_version(key);
+        let ino = if is_first { 0 } else { key::number(key, 5) };
         Self { key, fs, ino: InodeId(ino), rest: key.get(13..).unwrap_or_default(), value }
     }
 
@@ -201,6 +205,10 @@ impl<'a> Check<'a> {
             return table <= b'D';
         }
         self.pass(table);
+        if versions::is_version(row.key) {
+            self.version(row);
+            return true;
+        }
         let here = self.of_scope(row.fs);
         if here && !belongs(self.me, row.key) {
             self.misplaced(row);
@@ -251,11 +259,26 @@ impl<'a> Check<'a> {
                 Some(loan) => self.page.loans.extend(self.space.loan(&loan).then_some(loan)),
                 None => self.misplaced(row),
             },
+            key::SNAPSHOTS if here => self.readable::<SnapshotState>(row),
             b'U' => self.space.uncommitted(row, &mut self.page.findings),
             b'V' | b'W' | b'Y' if here && self.scope.part.is_first() => self.owner(row),
             _ => {}
         }
         true
+    }
+
+    /// Checks that a row's version can be read. That of an extent also counts in its stripe, whatever its filesystem.
+    fn version(&mut self, row: &Row<'_>) {
+        let is_extent = row.table() == b'E';
+        if is_extent && let Ok(record) = decode("extent", row.value) {
+            self.space.extent(row, &record, false, &mut self.page.findings);
+        }
+        if self.scope.part.is_first()
+            && (is_extent || self.of_scope(row.fs))
+            && !versions::is_sound(&Keys(StatePrefix::FIRST, self.me).whole(row.key), row.value)
+        {
+            self.misplaced(row);
+        }
     }
 
     fn only_name(&mut self, row: &Row<'_>) {

@@ -9,6 +9,7 @@ use crate::error::ShardError;
 use crate::key;
 use crate::record::{ExtentRecord, decode};
 use crate::shard::{Export, Shard};
+use crate::snapshot::View;
 
 /// Extents read for one reply. The shard applies no log entry meanwhile.
 const PAGE: usize = 1024;
@@ -21,9 +22,14 @@ impl<K: Kv> Shard<K> {
         inode.is_some_and(|inode| inode.reservation.unused_bytes > crate::quota::space(&inode).bytes / 2)
     }
 
-    /// Serves [`FsckRead::ColdFiles`](forebay_wire::meta::FsckRead::ColdFiles).
+    /// Serves [`FsckRead::ColdFiles`](forebay_wire::meta::FsckRead::ColdFiles). `fs` may be the id of a snapshot.
     pub fn cold_files(&self, fs: FsId, (ino, offset): (InodeId, u64)) -> Result<FsckReply, MetaError> {
-        let tx = self.view(Timestamp::default());
+        let live = self.view(Timestamp::default());
+        let snapshot = fs.is_snapshot().then(|| View::open(&live, fs)).transpose()?;
+        let (tx, fs) = match &snapshot {
+            Some(view) => (view.tx(), view.fs),
+            None => (self.view(Timestamp::default()), fs),
+        };
         let rows = tx.scan(&(tx.keys.extent(fs, ino, offset), tx.keys.of_fs(b'E', fs).1), PAGE + 1)?;
         let position = |row: &[u8]| (InodeId(key::number(row, 8)), key::number(row, 16));
         let mut files: Vec<ColdFile> = Vec::new();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use forebay_env::Kv;
 use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
-use forebay_wire::meta::{Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp};
+use forebay_wire::meta::{Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp, SnapshotRead};
 
 use crate::error::ShardError;
 use crate::leader::held_replies::LeaderLeases;
@@ -64,6 +64,10 @@ pub fn try_read<K: Kv>(
     op: &ReadOp,
     pending_flushes: &mut PendingFlushes,
 ) -> Result<Option<MetaAnswer>, ShardError> {
+    // A snapshot never changes, so it needs no leases.
+    if by.fs.is_snapshot() {
+        return Ok(Some(shard.read(by.fs, by.session, by.cred, op, opens).into()));
+    }
     let here = |ino: &InodeId| ino.shard() == shard.id();
     let PendingFlushes(before) = std::mem::take(pending_flushes);
     if !pending_flushes.retain_blocked(before, |ino| table.may_read((by.fs, ino), by.session, now)) {
@@ -75,6 +79,9 @@ pub fn try_read<K: Kv>(
                 MetaReply::Attr(attr) if here(ino) => try_write_lease(table, now, by, attr, (*range, ahead)),
                 refused => Some(refused.into()),
             });
+        }
+        ReadOp::Snapshot(SnapshotRead::Flush { id }) if by.cred.uid == 0 => {
+            return Ok(table.flushed(by.fs, *id, now).then(|| MetaReply::Done.into()));
         }
         ReadOp::Close { ino, .. } => table.revoke_ranges((by.fs, *ino), by.session, now),
         _ => {}

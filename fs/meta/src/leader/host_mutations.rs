@@ -21,7 +21,12 @@ const UNNUMBERED: OpId = OpId { session: HOST_SESSION, sequence: u64::MAX };
 /// attempt, so an operation that is retried must be idempotent.
 #[must_use]
 pub fn host_mutation(fs: FsId, op: MutateOp) -> Input {
-    Input::Mutate(Box::new(Mutation { fs, id: UNNUMBERED, acknowledged_below: 0, cred: Cred::ROOT, op }))
+    Input::Mutate(unnumbered(fs, op))
+}
+
+/// The mutation of [`host_mutation`], for a call to another host.
+pub(crate) fn unnumbered(fs: FsId, op: MutateOp) -> Box<Mutation> {
+    Box::new(Mutation { fs, id: UNNUMBERED, acknowledged_below: 0, cred: Cred::ROOT, op })
 }
 
 /// The numbers that a leader has used in its term. Its entries in flight are not in the shard's state yet.

@@ -24,6 +24,7 @@
 //! Invariants: an exclusive lease excludes all other sessions' leases on the inode. No session sees a change while
 //! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
+mod flush;
 mod ranges;
 mod revocation;
 mod short_ttl;
@@ -34,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
 use forebay_wire::lease::Revoke;
 
+use flush::Flush;
 pub use ranges::RangeGrant;
 use ranges::SharedFiles;
 pub use revocation::Barrier;
@@ -84,6 +86,7 @@ pub struct LeaseTable {
     members: BTreeMap<SessionId, Member>,
     inodes: BTreeMap<Inode, Leases>,
     shared: SharedFiles,
+    flushes: BTreeMap<FsId, Flush>,
     /// Sessions that may hold an earlier leader's leases and have not confirmed a registration with this one. They are
     /// waited for until `awaited_until`.
     awaited: BTreeSet<SessionId>,

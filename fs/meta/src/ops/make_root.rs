@@ -8,7 +8,7 @@ use crate::dir::{self, NewInode};
 use crate::error::Fault;
 use crate::tx::Tx;
 
-pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation) -> Result<MetaReply, Fault> {
+pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation) -> Result<MetaReply, Fault> {
     let ino = InodeId::ROOT;
     tx.local(ino)?;
     if m.cred.uid != 0 {

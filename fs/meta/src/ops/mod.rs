@@ -12,7 +12,7 @@ mod fallocate;
 mod give_up;
 mod link;
 pub(crate) mod logged;
-mod make_root;
+pub(crate) mod make_root;
 mod mkdir;
 pub(crate) mod purge;
 mod quota;
@@ -32,6 +32,7 @@ use forebay_wire::meta::{MutateOp, Mutation};
 use crate::error::Fault;
 use crate::fsck;
 use crate::session::Outcome;
+use crate::snapshot;
 use crate::tx::Tx;
 
 /// Applies a mutation that was not applied before.
@@ -88,6 +89,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::Quota(change) => return quota::apply(tx, m, change),
         MutateOp::Purge { from } => purge::apply(tx, m, from.as_deref()),
         MutateOp::Repair(repair) => fsck::repair::apply(tx, m, repair),
+        MutateOp::Snapshot(op) => snapshot::steps::apply(tx, m, *op),
     }?;
     Ok(Outcome::Done(reply))
 }

@@ -64,7 +64,8 @@ pub(crate) fn admit(tx: &Tx<'_>, m: &Mutation) -> Result<(), Fault> {
     if only_removes || !has_begun(tx, m.fs)? { Ok(()) } else { Err(Errno::Stale.into()) }
 }
 
-fn has_transactions(tx: &Tx<'_>, fs: FsId) -> Result<bool, Fault> {
+/// Whether this shard drives a transaction of `fs`.
+pub(crate) fn has_transactions(tx: &Tx<'_>, fs: FsId) -> Result<bool, Fault> {
     let rows = tx.scan(&tx.keys.all(b'T'), usize::MAX)?;
     Ok(rows.iter().any(|(_, value)| decode::<TxnRecord>("transaction", value).is_ok_and(|txn| txn.round.fs == fs)))
 }

@@ -22,6 +22,7 @@ mod sealed;
 mod sessions;
 mod shapes;
 mod slots;
+mod snapshots;
 mod sparse;
 mod split;
 pub(crate) mod world;

@@ -39,6 +39,8 @@ const STREAMED_TIMES_MEMORY: u64 = 4;
 const PASSTHROUGH_FILE_BYTES: u64 = 4 << 20;
 /// The start of an input's symlink in a job's view; the dataset's name follows.
 const INPUT_TARGET: &[u8] = b"../../../.forebay/datasets/";
+/// The same for an input in a snapshot.
+const SNAPSHOT_TARGET: &[u8] = b"../../../.snapshots/";
 
 /// A dataset mount that is being served.
 pub struct DatasetMount {
@@ -135,13 +137,13 @@ impl DatasetMount {
         for (variable, name) in inputs {
             let number = |suffix| env.get(&format!("{variable}_{suffix}")).and_then(|text| text.parse::<u64>().ok());
             let (files, bytes) = (number("FILES").unwrap_or(0), number("BYTES").unwrap_or(0));
-            let why = match self.is_frozen(job, &name).await {
+            let why = match self.unfrozen_reason(job, &name).await {
                 Err(error) => format!("it could not be looked up: {error}"),
-                Ok(false) => "it was staged by release 0.1.0 or at cluster level 1, so it is not frozen".to_owned(),
-                Ok(true) if self.has_passthrough && bytes / files.max(1) >= PASSTHROUGH_FILE_BYTES => {
+                Ok(Some(why)) => why.to_owned(),
+                Ok(None) if self.has_passthrough && bytes / files.max(1) >= PASSTHROUGH_FILE_BYTES => {
                     "its files are large, and the node has passthrough=".to_owned()
                 }
-                Ok(true) => {
+                Ok(None) => {
                     if bytes / STREAMED_TIMES_MEMORY > node_memory_bytes() {
                         self.streaming().insert(job, uid);
                     }
@@ -159,15 +161,20 @@ impl DatasetMount {
         self.streaming().remove(&job);
     }
 
-    async fn is_frozen(&self, job: u32, input: &str) -> Result<bool, ClientError> {
+    /// Why an input is not a frozen dataset, or `None` if it is one.
+    async fn unfrozen_reason(&self, job: u32, input: &str) -> Result<Option<&'static str>, ClientError> {
+        const OLD: &str = "it was staged by release 0.1.0 or at cluster level 1, so it is not frozen";
         let link = self.fs.resolve(&Cred::ROOT, &format!("/job/{job}/in/{input}")).await?;
         let target = self.fs.readlink(&Cred::ROOT, link.ino).await?;
-        let Some(below) = target.strip_prefix(INPUT_TARGET) else { return Ok(false) };
+        if target.starts_with(SNAPSHOT_TARGET) {
+            return Ok(Some("it is in a snapshot"));
+        }
+        let Some(below) = target.strip_prefix(INPUT_TARGET) else { return Ok(Some(OLD)) };
         let name = below.split(|byte| *byte == b'/').next().unwrap_or_default();
         let datasets = self.fs.resolve(&Cred::ROOT, "/.forebay/datasets").await?;
         match self.files.reader.lookup(datasets.ino, &Bytes::copy_from_slice(name)).await {
-            Ok(_) => Ok(true),
-            Err(ClientError::Posix(forebay_types::Errno::NoEntry)) => Ok(false),
+            Ok(_) => Ok(None),
+            Err(ClientError::Posix(forebay_types::Errno::NoEntry)) => Ok(Some(OLD)),
             Err(error) => Err(error),
         }
     }

@@ -11,7 +11,7 @@ use forebay_wire::meta::{NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
 use crate::fuse::error_log::ErrorLog;
 
 /// Preferred I/O size that `stat` reports (`st_blksize`), in bytes.
-const BLOCK_BYTES: u32 = 128 * 1024;
+pub(crate) const BLOCK_BYTES: u32 = 128 * 1024;
 /// Unit in which `stat` counts allocated space, in bytes.
 const STAT_UNIT: u64 = 512;
 
@@ -135,7 +135,7 @@ pub(super) fn xattr_when(flags: i32) -> Result<XattrWhen, Errno> {
 
 /// The access that an `open` requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct OpenMode {
+pub(crate) struct OpenMode {
     pub read: bool,
     pub write: bool,
     pub truncate: bool,

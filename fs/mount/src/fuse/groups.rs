@@ -18,7 +18,7 @@ const MAX_CALLERS: usize = 4096;
 
 /// Cache of recently read groups.
 #[derive(Default)]
-pub(super) struct GroupCache {
+pub(crate) struct GroupCache {
     known: Mutex<HashMap<Caller, (Instant, Vec<u32>)>>,
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use crate::fuse::Channels;
 use crate::fuse::front::Front;
 use crate::mounts::{self, MountEntry};
+use crate::snapshots::Router;
 use crate::{MountError, MountOptions, MountSource, Passthrough, Traffic};
 
 /// How far the kernel reads ahead of a sequential reader, in KiB.
@@ -72,7 +73,8 @@ impl FuseSession {
             flags: mount_flags(options),
             default_permissions: true,
         };
-        device.mount(mountpoint, &settings).map_err(failed)?;
+        let mount = if options.blkdev { Device::mount_block } else { Device::mount };
+        mount(&device, mountpoint, &settings).map_err(failed)?;
         let entry = mounts::at(mountpoint).map_err(failed)?;
         let entry = entry.ok_or_else(|| failed(io::Error::other("the mount disappeared right after mounting")))?;
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
@@ -86,7 +88,7 @@ impl FuseSession {
         let transport = Classic::new(device);
         let mut passthrough =
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
-        let front = Front::new(fs, options, passthrough.clone(), runtime.clone());
+        let front = Front::new(fs.clone(), options, passthrough.clone(), runtime.clone());
         let (traffic, channels) = (front.traffic.clone(), front.channels.clone());
         if options.accounting {
             match crate::Accounting::start() {
@@ -101,7 +103,8 @@ impl FuseSession {
             }
             error
         };
-        let session = Session::start(transport, Arc::new(front), settings, runtime.clone()).map_err(|error| {
+        let router = Arc::new(Router::new(front, fs));
+        let session = Session::start(transport, router, settings, runtime.clone()).map_err(|error| {
             unserved(failed(match error {
                 SessionError::Io { source, .. } => source,
                 other => io::Error::other(other),
@@ -126,7 +129,8 @@ impl FuseSession {
 /// Raises read-ahead through sysfs, because INIT offers less than the kernel can do. If this fails, the mount is only
 /// slower.
 pub(crate) fn read_ahead(entry: &MountEntry) {
-    let path = format!("/sys/class/bdi/{}/read_ahead_kb", entry.device);
+    let suffix = if entry.is_blkdev() { "-fuseblk" } else { "" };
+    let path = format!("/sys/class/bdi/{}{suffix}/read_ahead_kb", entry.device);
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KIB.to_string()) {
         tracing::info!(path, %error, "cannot raise the kernel's read-ahead");
     }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;
-use forebay_types::{Cred, Errno, FileKind, InodeId};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 
 use crate::fuse::convert::xattr_when;
 use crate::fuse::{Ops, Outcome};
@@ -13,6 +13,30 @@ const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_defaul
 const HOT_BYTES: &[u8] = b"system.forebay.hot_bytes";
 const COLD_BYTES: &[u8] = b"system.forebay.cold_bytes";
 
+/// Whether an xattr is computed from the inode's attributes.
+pub(crate) fn is_computed(name: &[u8]) -> bool {
+    name == HOT_BYTES || name == COLD_BYTES
+}
+
+/// The value of a computed xattr.
+pub(crate) fn compute(name: &[u8], attr: &Attr) -> Outcome<Bytes> {
+    if attr.kind != FileKind::Regular {
+        return Err(Errno::NoData.into());
+    }
+    let hot_bytes = attr.allocated_bytes.saturating_sub(attr.cold_bytes);
+    Ok(if name == HOT_BYTES { hot_bytes } else { attr.cold_bytes }.to_string().into())
+}
+
+/// The reply to `listxattr`: each name followed by a NUL.
+pub(crate) fn name_list(names: &[Bytes]) -> Bytes {
+    let mut list = Vec::new();
+    for name in names {
+        list.extend_from_slice(name);
+        list.push(0);
+    }
+    list.into()
+}
+
 impl Ops {
     pub(super) async fn get_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<Bytes> {
         let lacks = name == CAPABILITY && self.negative_xattr_cache.lacks_capability(ino)
@@ -20,25 +44,14 @@ impl Ops {
         if lacks {
             return Err(Errno::NoData.into());
         }
-        if name == HOT_BYTES || name == COLD_BYTES {
-            let attr = self.fs.getattr(ino).await?;
-            if attr.kind != FileKind::Regular {
-                return Err(Errno::NoData.into());
-            }
-            let hot_bytes = attr.allocated_bytes.saturating_sub(attr.cold_bytes);
-            return Ok(if name == HOT_BYTES { hot_bytes } else { attr.cold_bytes }.to_string().into());
+        if is_computed(name) {
+            return compute(name, &self.fs.getattr(ino).await?);
         }
         self.fs.getxattr(&self.cred(caller), ino, name).await
     }
 
     pub(super) async fn list_xattrs(&self, caller: Caller, ino: InodeId) -> Outcome<Bytes> {
-        let names = self.fs.listxattr(&self.cred(caller), ino).await?;
-        let mut list = Vec::new();
-        for name in names {
-            list.extend_from_slice(&name);
-            list.push(0);
-        }
-        Ok(list.into())
+        Ok(name_list(&self.fs.listxattr(&self.cred(caller), ino).await?))
     }
 
     pub(super) async fn set_xattr(

@@ -101,7 +101,7 @@ async fn run(
 }
 
 /// Sends a request to the shard's leader, and retries with backoff while `wanted` returns true.
-pub(super) async fn call_until_answered(
+pub(crate) async fn call_until_answered(
     client: &Cluster,
     mut request: MetaRequest,
     wanted: impl Fn() -> bool,

@@ -20,7 +20,8 @@ use forebay_types::{Attr, ByteRange, Cred, Extent, FileKind, InodeId, TierId};
 use forebay_wire::tier::TierError;
 
 pub(super) use self::collector::collect;
-pub(super) use self::objects::read_cold;
+pub(crate) use self::objects::read_verified;
+pub(super) use self::objects::{read_cold, read_for_client};
 pub(super) use self::policy::{apply_policy, note_recall};
 use self::session::OwnSession;
 use super::error::is_gone;

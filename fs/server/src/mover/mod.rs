@@ -19,6 +19,7 @@
 //! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
 
 mod creates;
+mod download;
 mod error;
 mod evict;
 mod export;
@@ -33,6 +34,7 @@ mod stores;
 mod task;
 mod tiers;
 mod transfer;
+mod upload;
 mod walk;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,6 +48,7 @@ use forebay_types::{FsId, TaskId, TierId, Uuid};
 use forebay_wire::tier::{Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 use tokio::task::JoinSet;
 
+pub(crate) use self::evict::read_verified;
 use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub(crate) use self::stores::Stores;
@@ -131,6 +134,10 @@ impl Mover {
             }
             TierRequest::Share { share, step } => {
                 return self.share(share, step).await.unwrap_or_else(TierReply::Error);
+            }
+            TierRequest::ReadCold { object, len } => {
+                let read = evict::read_for_client(&self.stores, &object, len).await;
+                return read.map_or_else(TierReply::Error, TierReply::Data);
             }
             TierRequest::Store(request) => return self.stores.tiers.handle(*request).await,
             TierRequest::Fence { fs, tier, token, hold_ms } => {
@@ -234,6 +241,8 @@ fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::Export { fs, .. }
         | TaskSpec::ApplyPolicy { fs, .. }
         | TaskSpec::Collect { fs, .. }
+        | TaskSpec::Upload { fs, .. }
+        | TaskSpec::Download { fs, .. }
         | TaskSpec::Remove { fs, .. } => *fs,
         TaskSpec::Stage(staging) => staging.fs,
         TaskSpec::Deliver(delivery) => delivery.fs,
@@ -269,6 +278,8 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
         }
         TaskSpec::Deliver(delivery) => export::deliver(work, *delivery).await,
         TaskSpec::Remove { parent, name, .. } => remove::run(work, parent, &name).await,
+        TaskSpec::Upload { snapshot, tier, .. } => upload::run(work, snapshot, tier).await,
+        TaskSpec::Download { tier, manifest, .. } => download::run(work, tier, &manifest).await,
     }
 }
 

@@ -57,7 +57,9 @@ impl Stores {
         }
         let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
         let named = |map: &ClusterMap| map.filesystems.iter().find(|fs| fs.id == id).cloned();
-        let entry = match named(&*self.cluster.map().await.map_err(explain)?) {
+        // A restore may have ended since the known map.
+        let known = named(&*self.cluster.map().await.map_err(explain)?);
+        let entry = match known.filter(|entry| !entry.is_being_restored()) {
             Some(entry) => entry,
             None => named(&*self.cluster.current_map().await.map_err(explain)?)
                 .ok_or_else(|| TierError::Invalid { reason: format!("there is no filesystem {id}") })?,

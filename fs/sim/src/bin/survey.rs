@@ -1,13 +1,14 @@
-//! `survey [bytes|copies|killed] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1), and reports every
-//! failure instead of stopping at the first.
+//! `survey [bytes|copies|killed|snapshots|snapshot-bytes] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1),
+//! and reports every failure instead of stopping at the first.
 //!
 //! By default it runs the metadata simulation. `bytes` selects the data-path simulation, `copies` the same with
-//! unreplicated shards, and `killed` a simulation whose only faults are killed daemons.
+//! unreplicated shards, and `killed` a simulation whose only faults are killed daemons. `snapshots` and
+//! `snapshot-bytes` add snapshots to the two simulations.
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 
-use forebay_sim::{Outcome, run, run_bytes, run_killed, run_whole};
+use forebay_sim::{Outcome, run, run_bytes, run_killed, run_snapshots, run_whole, run_whole_snapshots};
 
 fn main() -> ExitCode {
     let mut args: Vec<String> = std::env::args().skip(1).collect();
@@ -15,6 +16,8 @@ fn main() -> ExitCode {
         Some("bytes") => |seed| run_whole(seed, None),
         Some("copies") => |seed| run_bytes(seed, None),
         Some("killed") => run_killed,
+        Some("snapshots") => |seed| run_snapshots(seed, None),
+        Some("snapshot-bytes") => run_whole_snapshots,
         _ => |seed| run(seed, None),
     };
     args.drain(..usize::from(args.first().is_some_and(|arg| arg.parse::<u64>().is_err())));
@@ -24,7 +27,7 @@ fn main() -> ExitCode {
         Some([first]) => (*first, 100),
         Some([first, count]) => (*first, *count),
         _ => {
-            eprintln!("usage: survey [bytes|copies|killed] [FIRST [COUNT]]");
+            eprintln!("usage: survey [bytes|copies|killed|snapshots|snapshot-bytes] [FIRST [COUNT]]");
             return ExitCode::FAILURE;
         }
     };

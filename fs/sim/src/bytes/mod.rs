@@ -30,6 +30,7 @@ mod programs;
 mod rebuild;
 mod replicas;
 mod shards;
+mod snapshots;
 mod stripes;
 mod tasks;
 mod world;
@@ -48,6 +49,7 @@ use crate::world::Outcome;
 pub use boundaries::Victims;
 use profile::FeatureLevel;
 use programs::Program;
+use snapshots::Snapshots;
 use world::{MS, World};
 
 /// Time limit for reaching quiescence, and the interval between checks.
@@ -116,6 +118,12 @@ pub fn run_whole(seed: u64, bug: Option<InjectedBug>) -> Outcome {
     run_in(World::new(seed, bug, FeatureLevel::Copies))
 }
 
+/// [`run_whole`] with snapshots. The data of the last one is read back at the end.
+#[must_use]
+pub fn run_whole_snapshots(seed: u64) -> Outcome {
+    run_in(World::new(seed, None, FeatureLevel::Snapshots))
+}
+
 /// A short [`run_whole`] whose only fault is a crash at the given effect boundary, counted from 0. Returns `None` if
 /// the run has fewer boundaries.
 #[must_use]
@@ -161,10 +169,15 @@ fn run_in(world: Rc<World>) -> Outcome {
     let directories = begun.unwrap_or_default();
     world.tasks.spawn(tasks::TaskGroup::WORLD, check::inspect(world.clone()));
     let crew = injector::Crew::begin(&world, directories.clone());
+    let snapshots = Rc::new(Snapshots::default());
+    if world.profile.snapshot_mean > 0 {
+        world.tasks.spawn(tasks::TaskGroup::WORLD, snapshots.clone().run(world.clone()));
+    }
     if let Err(reason) = world.tasks.run_until(world.profile.active_ns) {
         world.oracle.borrow_mut().violated(Rule::ComesToRest, reason);
     }
     crew.calm(&world);
+    rest(&world, || snapshots.is_busy.get().then(|| "a snapshot is being taken or deleted".into()));
     rest(&world, || crew.is_busy().or_else(|| (world.packing.get() > 0).then(|| "files are being packed".into())));
     let (sessions, all) = (crew.sessions(&world), world.clone());
     first(
@@ -180,9 +193,10 @@ fn run_in(world: Rc<World>) -> Outcome {
         let reader = Program::new(&world, metadata::OUTSIDE, directories, Vec::new());
         reader.contact.begin(tasks::TaskGroup::WORLD);
         let looked = Rc::new(std::cell::Cell::new(false));
-        let (done, all) = (looked.clone(), world.clone());
+        let (done, all, snapshots) = (looked.clone(), world.clone(), snapshots.clone());
         world.tasks.spawn(tasks::TaskGroup::WORLD, async move {
             check::at_rest(&all, &reader).await;
+            snapshots.check(&all, &reader).await;
             done.set(true);
         });
         rest(&world, || (!looked.get()).then(|| "files are still being read".into()));
@@ -197,6 +211,7 @@ fn run_in(world: Rc<World>) -> Outcome {
         reclaimed_range_writes: 0,
         prefetched_names: 0,
         logged_reservations: 0,
+        snapshots: snapshots.taken.get(),
         events: world.tasks.count.get(),
         virtual_ms: world.tasks.now() / MS,
         longest_ms: 0,

@@ -30,6 +30,8 @@ pub(super) enum FeatureLevel {
     Compared,
     /// Cross-shard copies, and crashes at effect boundaries.
     Copies,
+    /// Filesystem snapshots.
+    Snapshots,
 }
 
 /// The cluster shape, workload and fault rates of a run. Times are in nanoseconds; a mean interval of 0 disables that
@@ -104,6 +106,8 @@ pub(super) struct FaultProfile {
     pub copies: bool,
     /// Mean interval between crashes scheduled at an upcoming effect boundary.
     pub boundary_mean: u64,
+    /// Mean interval between snapshots.
+    pub snapshot_mean: u64,
     /// A crash scheduled from the start, after this many boundaries.
     pub crash_after: Option<(u64, Victims)>,
 }
@@ -183,6 +187,7 @@ impl FaultProfile {
             refuses: false,
             copies: false,
             boundary_mean: 0,
+            snapshot_mean: 0,
             crash_after: None,
         }
     }
@@ -198,7 +203,14 @@ impl FaultProfile {
             return all;
         }
         let mut rng = Rng::new(seed.rotate_left(24));
-        Self { copies: rng.chance(600), boundary_mean: sometimes(&mut rng, 3_000, 20_000) * MS, ..all }
+        let all = Self { copies: rng.chance(600), boundary_mean: sometimes(&mut rng, 3_000, 20_000) * MS, ..all };
+        if reach >= FeatureLevel::Snapshots { all.with_snapshots() } else { all }
+    }
+
+    /// Adds snapshots, and space for the two that exist at once.
+    fn with_snapshots(self) -> Self {
+        let active_ns = self.active_ns.min(40_000 * MS);
+        Self { active_ns, snapshot_mean: active_ns / 4, segments: self.segments * 3, ..self }
     }
 
     /// A run short enough to repeat for each effect boundary: one program works for a few seconds, with defragmentation

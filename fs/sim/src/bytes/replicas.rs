@@ -303,7 +303,7 @@ impl World {
                     self.tasks.spawn(TaskGroup::WORLD, self.clone().deliver(Packet { from: to, to: from, body }));
                 }
             }
-            Node::Registry | Node::Client(_) => {}
+            Node::Registry | Node::Coordinator | Node::Client(_) => {}
         }
     }
 

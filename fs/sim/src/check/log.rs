@@ -150,6 +150,12 @@ impl Logs {
         op.sequence >> 63 == 1 && did.is_some_and(|did| did.in_doubt || did.lost_at.is_some())
     }
 
+    /// Returns when the shard replayed an operation, if its client's leases were valid until then.
+    pub fn replayed_at(&self, (session, _, number): (SessionId, ShardId, u64)) -> Option<u64> {
+        let did = self.sessions.get(&session).and_then(|all| all.get(&number))?;
+        did.done_at.filter(|_| !did.in_doubt && did.lost_at.is_none())
+    }
+
     /// Returns when an operation became visible to others, if its lease expired before that.
     pub fn doubtful_until(&self, (session, _, number): (SessionId, ShardId, u64)) -> Option<u64> {
         let did = self.sessions.get(&session).and_then(|all| all.get(&number))?;

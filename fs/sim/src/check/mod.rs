@@ -12,6 +12,7 @@
 //! * [`leases`], during the run: an exclusive lease excludes all others, and range leases are disjoint;
 //! * [`locks`], during the run: no conflicting locks are held;
 //! * [`log`]: shards replay delegated operations in order with the same result, and synced ones are durable;
+//! * [`snapshots`]: each snapshot is a whole tree, has all earlier writes, and never changes;
 //! * [`writes`]: a completed write is visible to every later read, and is committed before later writes to its bytes.
 
 pub(crate) mod examine;
@@ -22,6 +23,7 @@ pub(crate) mod log;
 pub(crate) mod namespace;
 pub(crate) mod news;
 pub(crate) mod replicas;
+pub(crate) mod snapshots;
 pub(crate) mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +92,8 @@ pub enum Rule {
     RedundancyWhole,
     /// When quiescent, each drive's usage matches the referenced chunks that it holds.
     SpaceCounted,
+    /// A snapshot is a whole tree, holds every write that completed before it began, and never changes.
+    SnapshotRight,
 }
 
 /// The inode that a name refers to, if any.
@@ -133,6 +137,7 @@ pub(crate) struct Watch {
     pending: BTreeMap<OpId, Mutation>,
     pub log: log::Logs,
     pub taken: Vec<locks::Taken>,
+    pub snapshots: snapshots::Snapshots,
     /// Applied changes for the data-path oracle, or `None` if there is no oracle.
     pub news: Option<Vec<news::AppliedChange>>,
 }
@@ -198,6 +203,7 @@ impl Watch {
         if let Some(news) = &mut self.news {
             news.extend(news::AppliedChange::of(shard, entry, applied, &mut self.pending));
         }
+        self.note_snapshot_step(shard, entry, applied);
         let operation = self.operation(entry, applied);
         if let Input::Peer(PeerStep { action: PeerAction::MakePart { ino, dir, .. }, .. }) = &entry.input
             && self.homes.insert(*ino, *dir).is_none()

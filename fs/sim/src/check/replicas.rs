@@ -73,6 +73,7 @@ pub(crate) fn at_rest(watch: &mut Watch, hosts: &mut Hosts, shards: u16) {
         let mut first = None;
         for (host, replica) in hosts.values().filter_map(|host| Some((host, host.replicas.get(&shard)?))) {
             fsck(watch, host.id, replica);
+            watch.compare_snapshots(&replica.shard);
             let state = rows(replica);
             match &first {
                 None => first = Some((host.id, state)),

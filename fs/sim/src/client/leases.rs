@@ -239,6 +239,13 @@ impl Client {
 
     pub(super) fn give_back(&mut self, known: &Registration, revoke: Revoke, step: &mut Step<'_>) {
         let Revoke { fs, ino, keep, number, .. } = revoke;
+        // An older client treats this inode like any unknown one.
+        if ino == InodeId::FLUSH && step.faults.ranging >> self.id & 1 == 1 {
+            let files = self.writes.dirty().into_iter().filter(|file| file.shard() == known.shard);
+            let flushed = ReleasedLease { fs, ino, keep: Some(LeaseMode::Exclusive), number };
+            let last = [TaskStep::SendLog, TaskStep::Tell(known.shard, known.number, flushed)];
+            return self.begin_job(files.map(TaskStep::WriteBack).chain(last), step);
+        }
         let now = self.now(step);
         if let Some(until) = self.delegation_cache.time_slice_end(ino, now) {
             return self.after(step, until - now, Timer::Turn(*known, revoke));

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use forebay_cache::{FreezeGuard, LocalResult, OpenPrefetchRequest};
 use forebay_meta::listing::PartRead;
-use forebay_types::{Attr, Cred, InodeId, OpId, ShardId};
+use forebay_types::{Attr, Cred, InodeId, LeaseMode, OpId, ShardId};
 use forebay_wire::lease::ReleasedLease;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, ReadOp};
 
@@ -222,6 +222,11 @@ impl Client {
                 matches!(left, TaskStep::Unseal | TaskStep::Tell(..) | TaskStep::EndFallback(_) | TaskStep::Synced(_));
             of_names || matches!(left, TaskStep::WriteBack(_) | TaskStep::EndWriteBack(_))
         });
+        for left in &mut task.todo {
+            if let TaskStep::Tell(_, _, ReleasedLease { ino: InodeId::FLUSH, keep, .. }) = left {
+                *keep = Some(LeaseMode::Shared);
+            }
+        }
         if let Some(ino) = gives {
             self.lose_delegations(ino.shard(), step);
         }

@@ -271,7 +271,7 @@ impl Host {
                         Ok(permit) => permit,
                         Err(leader) => return done(not_served(call.shard, leader)),
                     };
-                    self.sessions.insert(*session);
+                    self.sessions.extend((*session != HOST_SESSION).then_some(*session));
                     if matches!(call.what, CallKind::Read { .. }) {
                         return to(call, Stage::Look(permit));
                     }

@@ -20,6 +20,13 @@ pub fn stored_bytes(data_bytes: u64) -> u64 {
     data_bytes + data_bytes.div_ceil(BLOCK_BYTES) * CHECKSUM_BYTES as u64
 }
 
+/// The size of the data in an object of this size. Returns `None` if no object has that size.
+#[must_use]
+pub fn data_bytes(stored: u64) -> Option<u64> {
+    let data = stored.checked_sub(stored.div_ceil(STORED_BLOCK_BYTES) * CHECKSUM_BYTES as u64)?;
+    (stored_bytes(data) == stored).then_some(data)
+}
+
 /// The part of an object with `data_bytes` of data that [`decode`] needs for `range` of that data.
 #[must_use]
 pub fn stored_range(data_bytes: u64, range: ByteRange) -> ByteRange {

@@ -40,6 +40,7 @@ impl ReadOp {
             | Self::CloseAll { .. }
             // A directory's position in the tree is not confidential.
             | Self::Above { .. }
+            | Self::Snapshot(_)
             | Self::Fsck(_) => None,
         }
     }
@@ -79,6 +80,7 @@ impl MutateOp {
             | Self::EndSession { .. }
             | Self::ReserveInodes { .. }
             | Self::Purge { .. }
+            | Self::Snapshot(_)
             | Self::Logged { .. }
             | Self::Quota(_) => Vec::new(),
         }

@@ -283,6 +283,8 @@ pub enum MutateOp {
         /// [`Errno::NoSpace`](forebay_types::Errno::NoSpace).
         free_bytes: u64,
     },
+    /// A step of taking, deleting or copying a snapshot. Only for the superuser.
+    Snapshot(super::SnapshotOp),
 }
 
 /// One file of [`MutateOp::CreateAll`].

@@ -253,6 +253,8 @@ pub enum ReadOp {
         /// The file.
         ino: InodeId,
     },
+    /// A read about snapshots. Only for the superuser.
+    Snapshot(super::SnapshotRead),
 }
 
 /// Describes the entries that a session still has cached from an ended delegation.

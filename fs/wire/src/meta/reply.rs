@@ -160,6 +160,8 @@ pub enum MetaReply {
         /// As in [`Grant::after`](super::Grant::after).
         after: u64,
     },
+    /// A reply about snapshots.
+    Snapshot(Box<super::SnapshotReply>),
 }
 
 /// A live stripe, for a host that verifies its chunks.

@@ -53,7 +53,7 @@ local function check_argument(at, verb, index, text)
          near and "write " .. near .. "=..., without spaces"
          or "write options as key=value, with keys " .. table.concat(names, ", "))
    elseif argument.kind == "uri" then
-      check_uri(at, text)
+      check_uri(at, text, verb.name == "in")
    else
       check_scratch_path(at, text)
    end
@@ -110,6 +110,12 @@ function add.scratch(all, at, _, said)
 end
 
 add["in"] = function(all, at, arguments, said)
+   for _, key in ipairs({ "include", "exclude", "ready" }) do
+      if said[key] and starts_with(arguments[1].value, "snapshot://") then
+         refuse(said[key].at, "E-DIR-KEY", "'" .. key .. "=' does not apply to a snapshot, which is read in place",
+            "remove it; a longer path selects a part of the snapshot")
+      end
+   end
    local name = said.as and said.as.value or arguments[1].value:gsub("/$", ""):match("[^/]*$")
    if not is_name(name) then
       refuse(at, "E-DIR-NAME", "'" .. name .. "', the last component of the source, is not a valid name", "add as=NAME")

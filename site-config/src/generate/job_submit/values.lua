@@ -87,7 +87,18 @@ local function check_file(at, text, rest)
    check_components(at, inner)
 end
 
-local function check_uri(at, text)
+local function check_snapshot(at, text, rest, is_source)
+   local name, path = rest:match("^([^/]*)/?(.*)$")
+   if #name > 63 or not name:find("^[A-Za-z0-9%%][A-Za-z0-9._%%-]*$") then
+      refuse(at, "E-DIR-VALUE", "'" .. name .. "' is not a valid snapshot name", "write snapshot://NAME/path")
+   end
+   if path ~= "" then check_components(at, path) end
+   if not is_source then
+      refuse(at, "E-DIR-VALUE", "'" .. text .. "' is in a snapshot, which only the directive 'in' can name", URI_REMEDY)
+   end
+end
+
+local function check_uri(at, text, is_source)
    check_template(at, text)
    check_length(at, text)
    local colon = text:find("://", 1, true)
@@ -102,6 +113,8 @@ local function check_uri(at, text)
       check_bucket(at, rest)
    elseif scheme == "file" then
       check_file(at, text, rest)
+   elseif scheme == "snapshot" then
+      check_snapshot(at, text, rest, is_source)
    else
       refuse(at, "E-DIR-UNSUPPORTED", "the scheme '" .. scheme .. "://' " .. LATER, URI_REMEDY)
    end

@@ -23,6 +23,7 @@ use crate::record::{
     CookieRecord, Counters, Dentry, ExtentRecord, FragmentedRecord, Inode, Record, SlotRecord, StripeRecord, TxnRecord,
     decode,
 };
+use crate::snapshot::versions;
 use crate::split::Names;
 use crate::tx::Tx;
 
@@ -105,6 +106,10 @@ fn row(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Fault> {
     let (prefix, _) = tx.keys.everything();
     let whole: Key = [&prefix[..], key].concat().into();
     let Some(value) = tx.get_raw(&whole)? else { return Ok(()) };
+    if versions::is_version(key) {
+        versions::repair(tx, whole, &value);
+        return Ok(());
+    }
     if is_sound(tx, key, &value) {
         return Ok(());
     }
@@ -141,6 +146,7 @@ fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
             let number = key::number(key, 1);
             decode::<TxnRecord>("row", value).is_ok_and(|r| r.round.txn == TxnId { source: tx.me, number })
         }
+        // This includes a list of snapshots: without it, their rows would no longer be saved.
         _ => true,
     };
     readable && super::examine::belongs(tx.me, key)

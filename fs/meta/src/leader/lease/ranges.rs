@@ -14,8 +14,9 @@
 
 use std::collections::BTreeMap;
 
-use forebay_types::{ByteRange, LeaseMode, SessionId, limits};
+use forebay_types::{ByteRange, FsId, LeaseMode, SessionId, limits};
 
+use super::flush::inodes_of;
 use super::{CONTENTION_NS, DEFAULT_MAX_LEASES, Inode, LeaseTable, Nanos};
 
 /// A file is shared after this many commits without a read. Fewer would penalise programs that both read and write.
@@ -111,6 +112,17 @@ impl SharedFile {
 impl SharedFiles {
     fn holder(&self, inode: Inode, session: SessionId) -> Option<&RangeHolder> {
         self.files.get(&inode)?.holders.get(&session)
+    }
+
+    /// The range leases on a filesystem's files.
+    pub(super) fn holders_in(&self, fs: FsId) -> impl Iterator<Item = (Inode, SessionId)> {
+        let files = self.files.range(inodes_of(fs));
+        files.flat_map(|(inode, file)| file.holders.keys().map(move |session| (*inode, *session)))
+    }
+
+    /// Whether the session's range lease on a file is being revoked.
+    pub(super) fn is_being_revoked(&self, inode: Inode, session: SessionId) -> bool {
+        self.holder(inode, session).is_some_and(|holder| holder.revocation.is_some())
     }
 
     fn remove(&mut self, inode: Inode, session: SessionId) {

@@ -1,6 +1,6 @@
 //! Revocation and release of leases.
 
-use forebay_types::{LeaseMode, SessionId};
+use forebay_types::{InodeId, LeaseMode, SessionId};
 use forebay_wire::lease::Revoke;
 
 use super::time_slices::HandoverCredit;
@@ -63,6 +63,9 @@ impl LeaseTable {
     /// A session that only downgrades after a full revocation is *held up*: changes may be applied, but are not
     /// revealed until it has released the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
+        if let (fs, InodeId::FLUSH) = inode {
+            return self.flush_answered(fs, session, keep, number);
+        }
         self.shared.give(session, inode, keep, number);
         let Some(leases) = self.inodes.get_mut(&inode) else { return };
         let Some(holder) = leases.holders.get_mut(&session) else { return };

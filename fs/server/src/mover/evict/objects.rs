@@ -5,13 +5,14 @@ use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::evict::{Part, key};
-use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, Location, ObjectRef, TierId};
+use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, Location, ObjectRef, TierId, limits};
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use super::session::OwnSession;
 use crate::mover::error;
+use crate::mover::stores::Stores;
 use crate::mover::task::Work;
 use crate::mover::tiers::released_etag;
 use crate::mover::transfer::Subject;
@@ -29,17 +30,7 @@ pub(in crate::mover) async fn read_cold(
     object: &ObjectRef,
 ) -> Result<Bytes, TierError> {
     let tier = subject.work.tier(object.tier).await?;
-    let within = ByteRange::new(object.offset, range.len);
-    let read = if key::has_checksums(&object.key) {
-        read_verified(&tier, object, within).await
-    } else {
-        tier.get_range(&object.key, &object.etag, within).await
-    };
-    match read {
-        Ok(data) if data.len() as u64 != range.len => {
-            let reason = format!("received {} bytes instead of {}", data.len(), range.len);
-            Err(TierError::Unavailable { url: tier.url(&object.key), reason })
-        }
+    match read_object(&tier, object, range.len).await {
         // The range may have been recalled or overwritten since its extents were read, and the object collected.
         Err(missing @ TierError::Missing { .. }) if key::is_evicted(&object.key) => {
             let is_in_object = |extent: &Extent| matches!(&extent.location, Location::Object(o) if o.key == object.key);
@@ -50,9 +41,39 @@ pub(in crate::mover) async fn read_cold(
     }
 }
 
+/// Reads cold data for a client that cannot recall it, because it belongs to a snapshot.
+pub(in crate::mover) async fn read_for_client(
+    stores: &Stores,
+    object: &ObjectRef,
+    len: u32,
+) -> Result<Bytes, TierError> {
+    if len > limits::COLD_READ_BYTES || object.offset.saturating_add(u64::from(len)) > object.object_bytes {
+        let reason = format!("a read of {len} bytes at {} is too long for {}", object.offset, object.key);
+        return Err(TierError::Invalid { reason });
+    }
+    let tier = stores.tier(object.tier).await?;
+    let _turn = stores.down.acquire(object.tier, u64::from(len)).await;
+    read_object(&tier, object, u64::from(len)).await
+}
+
+/// Reads `len` bytes from the object's offset on.
+async fn read_object(tier: &Tier, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
+    let within = ByteRange::new(object.offset, len);
+    let data = if key::has_checksums(&object.key) {
+        read_verified(tier, object, within).await?
+    } else {
+        tier.get_range(&object.key, &object.etag, within).await?
+    };
+    if data.len() as u64 != len {
+        let reason = format!("received {} bytes instead of {len}", data.len());
+        return Err(TierError::Unavailable { url: tier.url(&object.key), reason });
+    }
+    Ok(data)
+}
+
 /// Reads a range of an evicted object's data. The checksums identify the object, so a copy of it in another store is
 /// accepted although its ETag differs.
-async fn read_verified(tier: &Tier, object: &ObjectRef, range: ByteRange) -> Result<Bytes, TierError> {
+pub(crate) async fn read_verified(tier: &Tier, object: &ObjectRef, range: ByteRange) -> Result<Bytes, TierError> {
     let stored = blocks::stored_range(object.object_bytes, range);
     let (mut etag, mut reads) = (object.etag.clone(), 0);
     loop {

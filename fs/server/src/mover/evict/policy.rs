@@ -4,7 +4,7 @@
 
 mod candidates;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -89,7 +89,7 @@ impl Pass<'_> {
         loop {
             let before = self.freed_bytes();
             let mut coldest = Coldest::new(free_bytes.saturating_sub(before), COLDEST_FILES);
-            self.evict_old(policy, &mut coldest).await?;
+            self.evict_old(policy, &mut coldest, free_bytes > before).await?;
             coldest.freed(self.freed_bytes() - before);
             let selected = coldest.into_files();
             let may_be_more = selected.len() == COLDEST_FILES;
@@ -100,19 +100,31 @@ impl Pass<'_> {
         }
     }
 
-    /// Walks the policy's directories, evicts the old files, and offers the others to `coldest`.
-    async fn evict_old(&self, policy: &Policy, coldest: &mut Coldest<Candidate>) -> Result<(), TierError> {
+    /// Walks the policy's directories, evicts the old files, and offers the others to `coldest` if `for_space`.
+    async fn evict_old(
+        &self,
+        policy: &Policy,
+        coldest: &mut Coldest<Candidate>,
+        for_space: bool,
+    ) -> Result<(), TierError> {
         let mut candidates = Candidates::start(self.evictor.work, policy).await;
         let (mut old, mut old_bytes) = (Vec::new(), 0);
         while let Some(files) = candidates.next().await? {
+            let mut young = Vec::new();
             for file in files {
                 let hot_bytes = file.hot_bytes();
                 if policy.is_due(file.idle_s) {
                     old_bytes += hot_bytes;
                     old.push(file);
-                } else if hot_bytes > limits::INLINE_MAX as u64 {
+                } else if for_space && hot_bytes > limits::INLINE_MAX as u64 {
                     // Smaller files are in the metadata, and take no space on the drives.
-                    coldest.offer(file.idle_s, hot_bytes.saturating_sub(file.attr.saved_bytes), file);
+                    young.push(file);
+                }
+            }
+            let shared = self.shared_with_snapshots(&young).await?;
+            for file in young {
+                if !shared.contains(&file.attr.ino) {
+                    coldest.offer(file.idle_s, file.hot_bytes().saturating_sub(file.attr.saved_bytes), file);
                 }
             }
             if old.len() >= PACK_FILES || old_bytes >= BATCH_BYTES {
@@ -122,6 +134,19 @@ impl Pass<'_> {
         }
         self.evict(old).await;
         Ok(())
+    }
+
+    /// The files whose eviction would free nothing, because a snapshot keeps the hot copy.
+    async fn shared_with_snapshots(&self, files: &[Candidate]) -> Result<BTreeSet<InodeId>, TierError> {
+        if files.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let inodes: Vec<InodeId> = files.iter().map(|file| file.attr.ino).collect();
+        let ask = |fs: Filesystem| {
+            let inodes = inodes.clone();
+            async move { fs.shared_with_snapshots(&inodes).await }
+        };
+        self.evictor.work.retry_on_fs("", ask).await
     }
 
     /// Evicts files. The small ones go first, so that none waits in the queue for long after its last check.

@@ -1,0 +1,175 @@
+//! Reads the files of a snapshot. Their extents never change, so they are cached without a lease.
+
+use std::collections::HashMap;
+use std::sync::{MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use forebay_types::{ByteRange, Errno, Extent, InodeId, Location};
+
+use super::SnapshotReader;
+use crate::ClientError;
+use crate::cluster::RetryBudget;
+use crate::extent_cache::{ExtentCache, KnownExtents};
+use crate::read::{ahead, joined, window};
+use crate::stripe::ReadError;
+
+/// Memory for one reader's cached extents. A full cache is cleared.
+const CACHED_BYTES: usize = 32 << 20;
+/// Estimated memory of a cached window without its extents. It includes a node of the file's tree.
+const WINDOW_OVERHEAD_BYTES: usize = 2048;
+
+/// The cached windows of files' extent maps.
+#[derive(Default)]
+pub(super) struct ExtentMaps {
+    /// Each file's windows, and the bytes counted for them.
+    files: HashMap<InodeId, (ExtentCache, usize)>,
+    bytes: usize,
+}
+
+impl ExtentMaps {
+    fn find(&self, ino: InodeId, range: ByteRange) -> Option<KnownExtents> {
+        let (windows, _) = self.files.get(&ino)?;
+        windows.find(windows.any()?.attr.version, range).cloned()
+    }
+
+    fn add(&mut self, ino: InodeId, known: KnownExtents) {
+        let bytes = WINDOW_OVERHEAD_BYTES + known.extents.iter().map(memory_of).sum::<usize>();
+        if self.bytes + bytes > CACHED_BYTES {
+            *self = Self::default();
+        }
+        let (windows, counted) = self.files.entry(ino).or_default();
+        windows.add(known);
+        *counted += bytes;
+        self.bytes += bytes;
+    }
+
+    fn remove(&mut self, ino: InodeId) {
+        self.bytes -= self.files.remove(&ino).map_or(0, |(_, counted)| counted);
+    }
+}
+
+fn memory_of(extent: &Extent) -> usize {
+    let beside = match &extent.location {
+        Location::Inline(bytes) => bytes.len(),
+        Location::Object(object) => object.key.len() + object.etag.len(),
+        Location::Hole | Location::Stripe(_) | Location::Compressed(_) => 0,
+    };
+    size_of::<Extent>() + beside
+}
+
+fn is_data(extent: &Extent) -> bool {
+    extent.location != Location::Hole
+}
+
+/// The beginning of `range` that lies in the file and that `known` describes. Empty only at the end of either.
+fn described(known: &KnownExtents, range: ByteRange) -> Result<ByteRange, ClientError> {
+    let inside = ByteRange::between(range.offset, range.end().min(known.attr.size));
+    if !inside.is_empty() && known.range.end() <= inside.offset {
+        return Err(ClientError::UnexpectedReply { what: "Extents" });
+    }
+    Ok(ByteRange::between(inside.offset, inside.end().min(known.range.end())))
+}
+
+impl SnapshotReader {
+    /// Reads up to `len` bytes from `offset` on, as consecutive pieces; fewer only where the file ends.
+    pub async fn read(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
+        let (mut pieces, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
+        while !rest.is_empty() {
+            let known = self.window_at(ino, rest).await?;
+            let wanted = described(&known, rest)?;
+            if wanted.is_empty() {
+                break;
+            }
+            let parts = known.parts(wanted).collect();
+            pieces.extend(self.fetch(parts, wanted).await?);
+            rest = ByteRange::between(wanted.end(), rest.end().min(known.attr.size));
+        }
+        Ok(pieces)
+    }
+
+    /// All extents of a range that hold data, clipped to the range and to the file.
+    pub async fn extents(&self, ino: InodeId, range: ByteRange) -> Result<Vec<Extent>, ClientError> {
+        let (mut all, mut rest) = (Vec::new(), range);
+        while !rest.is_empty() {
+            let known = self.fs.fetch_extents(ino, rest).await?;
+            let part = described(&known, rest)?;
+            all.extend(known.parts(part).filter(is_data));
+            rest = ByteRange::between(part.end(), rest.end().min(known.attr.size));
+        }
+        Ok(all)
+    }
+
+    /// Reads a range, hot or cold, given its extents in order. Gaps between them read as zeros.
+    pub async fn read_extents(&self, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
+        let parts = extents.iter().filter_map(|extent| extent.clip(range)).collect();
+        self.fetch(parts, range).await.map(joined)
+    }
+
+    /// [`Filesystem::seek`](crate::Filesystem::seek) in the snapshot.
+    pub async fn seek(&self, ino: InodeId, offset: u64, hole: bool) -> Result<u64, ClientError> {
+        let mut known = self.window_at(ino, ByteRange::new(offset, 1)).await?;
+        let (size, mut at) = (known.attr.size, offset);
+        while at < size {
+            let part = described(&known, ByteRange::between(at, size))?;
+            for extent in known.parts(part).filter(is_data) {
+                match (hole, extent.range.offset > at) {
+                    (false, _) => return Ok(extent.range.offset),
+                    (true, true) => return Ok(at),
+                    (true, false) => at = extent.range.end(),
+                }
+            }
+            if hole && (at < part.end() || at == size) {
+                return Ok(at);
+            }
+            at = part.end();
+            if at < size {
+                // The rest may be terabytes of hole, so it is not fetched window by window.
+                known = self.fs.fetch_extents(ino, ByteRange::between(at, size)).await?;
+            }
+        }
+        Err(Errno::NoDevice.into())
+    }
+
+    /// Frees the extents that are cached for a file.
+    pub fn release(&self, ino: InodeId) {
+        self.maps().remove(ino);
+    }
+
+    fn maps(&self) -> MutexGuard<'_, ExtentMaps> {
+        self.maps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The extents of a range or of its beginning, from the cache or from the shard.
+    async fn window_at(&self, ino: InodeId, range: ByteRange) -> Result<KnownExtents, ClientError> {
+        let cached = self.maps().find(ino, range);
+        if let Some(known) = cached {
+            return Ok(known);
+        }
+        let mut known = self.fs.fetch_extents(ino, ahead(window(range), range)).await?;
+        if !known.cover(range) {
+            known = self.fs.fetch_extents(ino, ahead(range.offset, range)).await?;
+        }
+        self.maps().add(ino, known.clone());
+        Ok(known)
+    }
+
+    /// Fetches the data of a range, given its clipped extents.
+    async fn fetch(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ClientError> {
+        let mut attempts = RetryBudget::new(self.fs.cluster().options().timeout);
+        loop {
+            // Data is freed only after the snapshot's deletion, which a read of the root then reports.
+            match Box::pin(self.fs.fetch_all(parts.clone(), wanted)).await {
+                Ok(pieces) => return Ok(pieces),
+                Err(ReadError::Gone) => {
+                    Box::pin(self.getattr(InodeId::ROOT)).await?;
+                    attempts.pause("the drives do not have the snapshot's data; run 'forebay fsck'").await?;
+                }
+                Err(ReadError::Failed(error @ ClientError::Tier(_))) => {
+                    Box::pin(self.getattr(InodeId::ROOT)).await?;
+                    return Err(error);
+                }
+                Err(ReadError::Failed(error)) => return Err(error),
+            }
+        }
+    }
+}

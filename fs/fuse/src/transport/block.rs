@@ -1,0 +1,96 @@
+//! The loop device that a `fuseblk` mount needs. The kernel never reads or writes it.
+#![allow(unsafe_code, reason = "the ioctls of loop devices")]
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Component, Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+
+/// Block size of the mount, and size of its device.
+pub(super) const BLOCK_BYTES: u64 = 4096;
+/// How often to ask for a free loop device, which another process may take first.
+const ATTEMPTS: usize = 64;
+
+mod ioctl {
+    //! `LOOP_SET_FD`, `LOOP_CLR_FD` and `LOOP_CTL_GET_FREE`
+    nix::ioctl_write_int_bad!(attach, 0x4C00);
+    nix::ioctl_none_bad!(detach, 0x4C01);
+    nix::ioctl_none_bad!(find_free, 0x4C82);
+}
+
+/// A loop device. Once this is dropped, the kernel frees the device when its mount ends.
+struct LoopDevice {
+    path: PathBuf,
+    file: File,
+}
+
+impl LoopDevice {
+    fn new() -> io::Result<Self> {
+        let open = |path: &Path| File::options().read(true).write(true).open(path);
+        let memory = File::from(memfd_create(c"forebay-blkdev", MFdFlags::MFD_CLOEXEC)?);
+        memory.set_len(BLOCK_BYTES)?;
+        let control = open(Path::new("/dev/loop-control"))?;
+        for _ in 0..ATTEMPTS {
+            // SAFETY: the ioctl takes no argument.
+            let number = unsafe { ioctl::find_free(control.as_raw_fd()) }?;
+            let path = PathBuf::from(format!("/dev/loop{number}"));
+            let file = open(&path)?;
+            // SAFETY: the argument is an open descriptor, passed by value.
+            match unsafe { ioctl::attach(file.as_raw_fd(), memory.as_raw_fd()) } {
+                Ok(_) => return Ok(Self { path, file }),
+                Err(Errno::EBUSY) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Err(Errno::EBUSY.into())
+    }
+}
+
+impl Drop for LoopDevice {
+    fn drop(&mut self) {
+        // SAFETY: the ioctl takes no argument.
+        if let Err(error) = unsafe { ioctl::detach(self.file.as_raw_fd()) } {
+            tracing::warn!(device = %self.path.display(), %error, "cannot release the loop device; use losetup -d");
+        }
+    }
+}
+
+/// Keeps this process's mount namespace open until the process exits.
+///
+/// The last process of a namespace unmounts everything in it, before its descriptors are released. A killed daemon
+/// would thus wait forever for its own reply to DESTROY. If a descriptor holds the namespace, the unmount follows the
+/// release of all descriptors, which has ended the connection.
+pub(super) fn hold_namespace() -> io::Result<()> {
+    File::open("/proc/self/ns/mnt").map(std::mem::forget)
+}
+
+/// Runs `mount` where the relative path `source` leads to a new loop device. The kernel looks a block mount's source
+/// up as a path, so this lets `/proc/mounts` show the same source as for any other mount.
+pub(super) fn with_device_at(source: &str, mount: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    let is_name = |component| matches!(component, Component::Normal(_));
+    if !Path::new(source).components().all(is_name) || source.ends_with('/') || source.ends_with("/.") {
+        return Err(io::Error::other(format!("the source '{source}' must end in a name; remove its last '/'")));
+    }
+    let device = LoopDevice::new().map_err(|error| {
+        io::Error::other(format!("cannot create a loop device: {error}; run modprobe loop as root, or omit blkdev"))
+    })?;
+    let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join("forebay-blkdev-XXXXXX"))?;
+    let link = dir.join(source);
+    let mount_in_dir = || {
+        std::fs::create_dir_all(link.parent().unwrap_or(&dir))?;
+        std::os::unix::fs::symlink(&device.path, &link)?;
+        // This gives the thread a working directory of its own.
+        unshare(CloneFlags::CLONE_FS)?;
+        std::env::set_current_dir(&dir)?;
+        mount()
+    };
+    let mounted = std::thread::scope(|scope| scope.spawn(mount_in_dir).join());
+    if let Err(error) = std::fs::remove_dir_all(&dir) {
+        tracing::warn!(dir = %dir.display(), %error, "cannot remove a temporary directory");
+    }
+    mounted.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

@@ -1,0 +1,81 @@
+//! Node ids and inode numbers below `.snapshots`.
+//!
+//! An inode number leaves no space for a snapshot's id, so node ids index a table. They have the top bit set, which no
+//! live inode has, and are never reused.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use forebay_fuse::abi::NodeId;
+use forebay_types::{FsId, InodeId};
+
+const TOP_BIT: u64 = 1 << 63;
+/// The node of `.snapshots` itself, and its inode number. It is not in the table.
+pub(super) const DIRECTORY_NODE: NodeId = NodeId(TOP_BIT);
+
+/// An inode of a snapshot.
+type Key = (FsId, InodeId);
+
+/// Whether a node is `.snapshots` or below it.
+pub(super) fn is_snapshot_node(node: NodeId) -> bool {
+    node.0 & TOP_BIT != 0
+}
+
+/// The `st_ino` of a snapshot's inode. It differs from the live file's, and is the same on every node.
+pub(super) fn shown_number(snapshot: FsId, ino: InodeId) -> u64 {
+    let mixed = u64::from(snapshot.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    TOP_BIT | (ino.0 ^ (mixed >> 1))
+}
+
+struct Slot<T> {
+    key: Key,
+    lookups: u64,
+    value: T,
+}
+
+/// The nodes that the kernel knows, each with a value.
+pub(super) struct Nodes<T> {
+    slots: HashMap<NodeId, Slot<T>>,
+    ids: HashMap<Key, NodeId>,
+    last: u64,
+}
+
+impl<T> Nodes<T> {
+    pub fn new() -> Self {
+        Self { slots: HashMap::new(), ids: HashMap::new(), last: 0 }
+    }
+
+    pub fn get(&self, node: NodeId) -> Option<&T> {
+        self.slots.get(&node).map(|slot| &slot.value)
+    }
+
+    pub fn find(&self, key: Key) -> Option<&T> {
+        self.get(*self.ids.get(&key)?)
+    }
+
+    /// Counts a lookup of an inode and returns its node. A known node keeps its value.
+    pub fn look_up(&mut self, key: Key, value: T) -> NodeId {
+        let node = *self.ids.entry(key).or_insert_with(|| {
+            self.last += 1;
+            NodeId(TOP_BIT | self.last)
+        });
+        self.slots.entry(node).or_insert(Slot { key, lookups: 0, value }).lookups += 1;
+        node
+    }
+
+    /// Ends some lookups of a node. Removes it and returns its value if none is left.
+    pub fn forget(&mut self, node: NodeId, lookups: u64) -> Option<T> {
+        let Entry::Occupied(mut slot) = self.slots.entry(node) else { return None };
+        if slot.get().lookups > lookups {
+            slot.get_mut().lookups -= lookups;
+            return None;
+        }
+        let Slot { key, value, .. } = slot.remove();
+        self.ids.remove(&key);
+        Some(value)
+    }
+}
+
+#[cfg(test)]
+#[path = "nodes_tests.rs"]
+mod tests;

@@ -1,0 +1,32 @@
+use std::collections::BTreeSet;
+
+use super::*;
+
+const FIRST: FsId = FsId(FsId::FIRST_SNAPSHOT.0 + 1);
+const SECOND: FsId = FsId(FsId::FIRST_SNAPSHOT.0 + 2);
+
+#[test]
+fn a_node_lasts_until_its_last_lookup_is_forgotten() {
+    let (mut nodes, key) = (Nodes::new(), (FIRST, InodeId::ROOT));
+    let node = nodes.look_up(key, "first");
+    assert!(is_snapshot_node(node) && node != DIRECTORY_NODE);
+    assert_eq!([nodes.look_up(key, "later"), nodes.look_up(key, "later")], [node, node]);
+    assert_ne!(nodes.look_up((SECOND, InodeId::ROOT), "other"), node);
+    assert_eq!(nodes.forget(node, 2), None);
+    assert_eq!((nodes.get(node), nodes.find(key)), (Some(&"first"), Some(&"first")));
+    assert_eq!(nodes.forget(node, 1), Some("first"));
+    assert_eq!((nodes.get(node), nodes.find(key)), (None, None));
+    assert_eq!(nodes.forget(node, 1), None);
+    assert_ne!(nodes.look_up(key, "again"), node, "an id is not reused");
+}
+
+#[test]
+fn inode_numbers_differ_between_snapshots_and_from_live_ones() {
+    let mut numbers = BTreeSet::from([DIRECTORY_NODE.0]);
+    for snapshot in FIRST.0..FIRST.0 + 100 {
+        for ino in 1..1000 {
+            let number = shown_number(FsId(snapshot), InodeId(ino));
+            assert!(is_snapshot_node(NodeId(number)) && numbers.insert(number), "{snapshot} {ino}");
+        }
+    }
+}

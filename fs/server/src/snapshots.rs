@@ -1,0 +1,200 @@
+//! The snapshot coordinator. On the leader of the cluster group, it takes the shards through every cut, deletion, clone
+//! and restore that the catalog lists as unfinished.
+//!
+//! It stores nothing. Shards ignore outdated steps, so work may be aborted or repeated at any point, and a deposed
+//! coordinator does no harm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_meta::{CutDriver, CutProgress, Input, host_mutation};
+use forebay_tier::evict::policy::{REPORT_XATTR, XATTR};
+use forebay_types::{Epoch, Errno, FsId, InodeId, ShardId};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, SnapshotOp, SnapshotReply};
+use forebay_wire::snapshot::{SnapshotCatalog, SnapshotNote, SnapshotState};
+use futures::future::join_all;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use crate::host::Member;
+use crate::metadata::call_until_answered;
+
+/// The shard of the cluster group, which also has every root directory.
+const SHARD: ShardId = ShardId(0);
+/// Interval between reads of the catalog, unless it changes earlier.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a call is retried before it counts as unanswered.
+const RETRY_FOR: Duration = Duration::from_secs(1);
+/// The pause before the next page, or before asking again whether transactions have ended.
+const STEP_PAUSE: Duration = Duration::from_millis(5);
+/// The pause after a shard has refused a step.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
+
+/// Unfinished work.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Work {
+    Cut { fs: FsId, id: FsId },
+    Drop { fs: FsId, id: FsId },
+    Copy { into: FsId, id: FsId, snapshot: FsId, is_clone: bool },
+}
+
+/// Returns the work that can run now. The cuts of one filesystem run one at a time, in the order of their ids.
+fn runnable(catalog: &SnapshotCatalog) -> BTreeSet<Work> {
+    let (mut all, mut cutting) = (BTreeSet::new(), BTreeSet::new());
+    for entry in &catalog.snapshots {
+        let (fs, id) = (entry.fs, entry.id);
+        all.extend(match entry.state {
+            SnapshotState::Creating => cutting.insert(fs).then_some(Work::Cut { fs, id }),
+            SnapshotState::Deleting => Some(Work::Drop { fs, id }),
+            SnapshotState::Ready => None,
+        });
+    }
+    for job in &catalog.copies {
+        let is_clone = catalog.snapshots.iter().any(|entry| entry.id == job.snapshot && entry.fs != job.into);
+        all.insert(Work::Copy { into: job.into, id: job.id, snapshot: job.snapshot, is_clone });
+    }
+    all
+}
+
+/// Background task. Only this loop calls the cluster group, because an aborted call could leave a change uncommitted.
+pub(crate) async fn run(member: Arc<Member>) {
+    let mut tasks: JoinSet<(Work, SnapshotNote)> = JoinSet::new();
+    let mut running: BTreeMap<Work, AbortHandle> = BTreeMap::new();
+    loop {
+        let wanted = runnable(&catalog(&member).await);
+        running.retain(|work, task| {
+            if !wanted.contains(work) {
+                task.abort();
+            }
+            wanted.contains(work)
+        });
+        for work in wanted {
+            running.entry(work).or_insert_with(|| tasks.spawn(perform(member.clone(), work)));
+        }
+        let ended = tokio::select! {
+            Some(ended) = tasks.join_next() => ended,
+            () = member.group.catalog_changed() => continue,
+            () = sleep(INTERVAL) => continue,
+        };
+        match ended {
+            Ok((work, note)) => {
+                running.remove(&work);
+                // If this is not committed, the catalog still lists the work, or the deletion of the cut.
+                member.group.handle(ClusterRequest::SnapshotNote(note), true).await;
+            }
+            Err(error) if error.is_cancelled() => {}
+            Err(error) => {
+                tracing::error!(%error, "work on a snapshot ended unexpectedly, and starts again");
+                running.retain(|_, task| task.id() != error.id());
+                sleep(INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Returns the catalog, or an empty one if this host does not lead the cluster group.
+async fn catalog(member: &Member) -> SnapshotCatalog {
+    match member.group.handle(ClusterRequest::Snapshots { fs: None }, true).await {
+        ClusterReply::Snapshots(catalog) => *catalog,
+        _ => SnapshotCatalog::default(),
+    }
+}
+
+async fn perform(member: Arc<Member>, work: Work) -> (Work, SnapshotNote) {
+    let note = match work {
+        Work::Cut { fs, id } => cut(&member, fs, id).await,
+        Work::Drop { fs, id } => {
+            finish_everywhere(&member, fs, SnapshotOp::Drop { id }).await;
+            SnapshotNote::Dropped { id }
+        }
+        Work::Copy { into, id, snapshot, is_clone } => {
+            finish_everywhere(&member, into, SnapshotOp::Pause { id, step: 0, pause: Pause::Everything }).await;
+            finish_everywhere(&member, into, SnapshotOp::Copy { id, snapshot }).await;
+            finish_everywhere(&member, into, SnapshotOp::Resume { id }).await;
+            if is_clone {
+                remove_policy(&member, into).await;
+            }
+            SnapshotNote::Copied { id }
+        }
+    };
+    (work, note)
+}
+
+async fn cut(member: &Member, fs: FsId, id: FsId) -> SnapshotNote {
+    let mut driver = CutDriver::new(fs, id, member.clock.millis());
+    loop {
+        let mut calls = Vec::new();
+        for shard in shards(member) {
+            calls.push(ask(member, shard, driver.call()));
+        }
+        let replies = join_all(calls).await;
+        match driver.advance(member.clock.millis(), &replies) {
+            CutProgress::Next { after_ms: 0 } => {}
+            CutProgress::Next { after_ms } => sleep(Duration::from_millis(after_ms)).await,
+            CutProgress::Taken => return SnapshotNote::Taken { id },
+            CutProgress::Failed(reason) => {
+                tracing::warn!(%fs, snapshot = id.snapshot_number(), reason, "gave up a snapshot");
+                return SnapshotNote::Failed { id, reason };
+            }
+        }
+    }
+}
+
+fn shards(member: &Member) -> Vec<ShardId> {
+    member.map.get().shards.iter().map(|shard| shard.id).collect()
+}
+
+/// Calls a shard's leader. The last attempt runs to its own timeout, which is how a silent leader is noticed.
+async fn ask(member: &Member, shard: ShardId, call: MetaCall) -> Option<MetaReply> {
+    let (request, until) = (MetaRequest { shard, epoch: Epoch(0), number: 0, call }, Instant::now() + RETRY_FOR);
+    call_until_answered(&member.client, request, move || Instant::now() < until).await
+}
+
+/// Repeats `op` on each shard until it is done there. A shard that is down delays no other.
+async fn finish_everywhere(member: &Member, fs: FsId, op: SnapshotOp) {
+    let mut calls = Vec::new();
+    for shard in shards(member) {
+        calls.push(finish(member, shard, fs, op));
+    }
+    join_all(calls).await;
+}
+
+async fn finish(member: &Member, shard: ShardId, fs: FsId, op: SnapshotOp) {
+    loop {
+        let Input::Mutate(mutation) = host_mutation(fs, MutateOp::Snapshot(op)) else {
+            unreachable!("a host's mutation is a mutation")
+        };
+        match ask(member, shard, MetaCall::Mutate(mutation)).await {
+            Some(MetaReply::Done) => return,
+            Some(MetaReply::Snapshot(reply)) if *reply == SnapshotReply::NotYet => sleep(STEP_PAUSE).await,
+            None => sleep(STEP_PAUSE).await,
+            Some(reply) => {
+                tracing::warn!(%shard, %fs, ?op, ?reply, "a shard refused a step of a snapshot, will retry");
+                sleep(REFUSAL_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Removes a clone's tiering policy, which names a tier of the source. No client has seen the clone yet.
+async fn remove_policy(member: &Member, fs: FsId) {
+    for name in [XATTR, REPORT_XATTR] {
+        let op = MutateOp::RemoveXattr { ino: InodeId::ROOT, name: Bytes::from_static(name.as_bytes()) };
+        loop {
+            match member.metadata.submit(SHARD, host_mutation(fs, op.clone())).await {
+                MetaReply::Error(error) if error != MetaError::from(Errno::NoData) => {
+                    tracing::warn!(%fs, %error, "cannot remove the tiering policy of a clone, will retry");
+                    sleep(REFUSAL_PAUSE).await;
+                }
+                _ => break,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "snapshots_tests.rs"]
+mod tests;

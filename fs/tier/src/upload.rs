@@ -1,0 +1,49 @@
+//! The format of uploaded snapshots, which `docs/internals/snapshots.md` specifies.
+//!
+//! A [`Locator`] names a [`Manifest`], whose layers of [`Record`]s describe the inodes. An upload finds the [`changes`]
+//! since an earlier one, and a [`Packer`] turns them into objects. A reader [merges](Merge) the layers into [`Node`]s,
+//! and checks that these form a [`Tree`].
+
+mod diff;
+mod locator;
+mod merge;
+mod pack;
+mod record;
+mod tree;
+
+pub use self::diff::{Change, Span, changes, describe, id_of, spans};
+pub use self::locator::{Locator, MANIFESTS, MARKERS, OBJECTS, number_of};
+pub use self::merge::Merge;
+pub use self::pack::{Packer, Sealed};
+pub use self::record::{Data, Entry, Hex, Inode, Kind, Manifest, Marker, Object, Parts, Record, Time, Value, Xattr};
+pub use self::tree::{Node, Tree, TreeBuilder};
+
+/// The version of the format that this release writes and reads.
+pub const FORMAT: u32 = 1;
+/// The most layers of a manifest. An upload that would have more writes all records again.
+pub const LAYERS_MAX: usize = 64;
+/// A data record lies within an aligned range of this size.
+pub const SPAN_BYTES: u64 = 4 << 20;
+/// The most data in one object.
+pub const PACK_BYTES: u64 = 32 << 20;
+/// The attribute of a root directory while a download fills it: the manifest's key, and then [`DOWNLOADED`].
+pub const DOWNLOAD_XATTR: &str = "trusted.forebay.download";
+/// Appended to [`DOWNLOAD_XATTR`] before the root opens to users. A repeated download then changes only the root.
+pub const DOWNLOADED: &str = " complete";
+/// Attributes with this prefix describe the state of one cluster, and are neither uploaded nor restored.
+const PRIVATE_XATTRS: &[u8] = b"trusted.forebay.";
+
+/// Why the contents of an upload are invalid.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Malformed(pub String);
+
+/// Returns the BLAKE3 hash of `data`, in hexadecimal.
+#[must_use]
+pub fn hash(data: &[u8]) -> String {
+    blake3::hash(data).to_hex().as_str().to_owned()
+}
+
+#[cfg(test)]
+#[path = "upload_tests.rs"]
+mod tests;

@@ -1,0 +1,42 @@
+//! What the stager records and says about an input that is in a snapshot.
+
+use chrono::DateTime;
+use forebay_types::{Errno, TierId};
+use forebay_wire::stager::{InputSnapshot, Problem};
+
+use crate::core::{Probed, printable, short_size, user_problem};
+use crate::fs::{FsError, StagingDirection, problem_of};
+
+/// Returns the result of probing `path` in a snapshot.
+pub(crate) fn probed(snapshot: InputSnapshot, path: &str, files: u64, bytes: u64) -> Probed {
+    let (prefix, pin, snapshot) = (path.to_owned(), snapshot.id.to_string(), Some(snapshot));
+    Probed { tier: TierId(0), prefix, file: None, files, bytes, pin, left_out: Vec::new(), snapshot }
+}
+
+/// Returns the line that names an input's snapshot in a status or a report.
+pub(crate) fn describe(snapshot: &InputSnapshot) -> String {
+    let mut line = format!("snapshot {}, id {}", printable(&snapshot.name), snapshot.id);
+    if let Some(time) = DateTime::from_timestamp(snapshot.time_s, 0) {
+        line += &format!(", taken {}", time.format("%Y-%m-%dT%H:%M:%SZ"));
+    }
+    if snapshot.cold_bytes > 0 {
+        line += &format!("; {} is read from a cold tier", short_size(snapshot.cold_bytes));
+    }
+    if snapshot.partly_counted {
+        line += "; not all files were counted";
+    }
+    line
+}
+
+/// Converts an error of probing or holding the snapshot of `uri` to the problem that the job's user sees.
+pub(crate) fn problem(uri: &str, error: &FsError) -> Problem {
+    let FsError::Namespace { errno, .. } = error else { return problem_of(error, StagingDirection::In) };
+    let (code, cause, remedy) = match errno {
+        Errno::Stale => ("E-IN-404", "there is no such snapshot", "use one that .snapshots on the mount lists"),
+        Errno::NoEntry => ("E-IN-404", "the snapshot has no such path", "write the path below the filesystem's root"),
+        Errno::Access => ("E-IN-403", "the permissions in the snapshot deny you access", "use another snapshot"),
+        Errno::Loop => ("E-IN-NAME", "the path has a symlink", "write the path that it points to"),
+        _ => return problem_of(error, StagingDirection::In),
+    };
+    user_problem(code, format!("{uri}: {cause}"), remedy)
+}
