@@ -38,7 +38,10 @@ const WRITERS: usize = 8;
 const ALONE_AT_ONCE: usize = 16;
 /// A file with more dirty data justifies a stripe. Smaller files do once there are as many as one commit can hold.
 const ENOUGH_BYTES: u64 = limits::INLINE_MAX as u64;
-/// Small files wait no longer than this for others to share a stripe with.
+/// While a batch is being written, the next one starts only once this much is queued. A stripe costs a request and a
+/// flush on each of its drives however little it holds.
+const CONCURRENT_BATCH_BYTES: u64 = 1 << 20;
+/// Files wait no longer than this for others to share a stripe with.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How long `close` waits for its flush again after a write-back failed.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(30);
@@ -59,6 +62,8 @@ struct Waiting {
     large: usize,
     /// Bytes of all queued files and of those being written.
     bytes: u64,
+    /// The part of `bytes` that is being written.
+    in_flight_bytes: u64,
     writers: usize,
     /// One writer is waiting for more files.
     gathers: bool,
@@ -68,7 +73,8 @@ struct Waiting {
 
 impl Waiting {
     fn has_enough(&self) -> bool {
-        self.large > 0 || self.files.len() >= limits::FILES_PER_COMMIT
+        let may_start = self.in_flight_bytes == 0 || self.bytes - self.in_flight_bytes >= CONCURRENT_BATCH_BYTES;
+        self.large > 0 && may_start || self.files.len() >= limits::FILES_PER_COMMIT
     }
 
     fn pop(&mut self) -> Option<ClosedFile> {
@@ -118,7 +124,9 @@ impl CloseQueue {
         waiting.files.push_back(ClosedFile { file, bytes, since });
         waiting.large += usize::from(bytes > ENOUGH_BYTES);
         waiting.bytes += bytes;
-        let begins = waiting.writers == 0 || waiting.writers < WRITERS && waiting.has_enough();
+        // The batch in flight may be stalled, so another writer has to watch the time for this file.
+        let needs_timer = bytes > ENOUGH_BYTES && !waiting.gathers;
+        let begins = waiting.writers == 0 || waiting.writers < WRITERS && (waiting.has_enough() || needs_timer);
         waiting.writers += usize::from(begins);
         begins
     }
@@ -128,6 +136,7 @@ impl CloseQueue {
     fn next(&self, last: &WriteGroup, stripe_bytes: u64) -> Task {
         let mut waiting = self.lock();
         waiting.bytes -= last.bytes;
+        waiting.in_flight_bytes -= last.bytes;
         self.news.send_replace(());
         let due = waiting.files.front().map(|first| first.since + BATCH_WINDOW);
         if let Some(due) = due.filter(|due| !waiting.has_enough() && !waiting.gathers && *due > Instant::now()) {
@@ -156,6 +165,7 @@ impl CloseQueue {
             waiting.large += usize::from(closed.bytes > ENOUGH_BYTES);
             waiting.files.push_front(closed);
         }
+        waiting.in_flight_bytes += next.bytes;
         Task::Write(next)
     }
 

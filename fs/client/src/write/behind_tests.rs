@@ -51,9 +51,44 @@ fn full_batch_starts_at_once_and_shards_do_not_mix() {
     assert_eq!((first.files.len(), first.bytes), (1, 4096));
     let second = written(close_queue.next(&first, STRIPE_BYTES));
     assert_eq!(second.files.len(), limits::FILES_PER_COMMIT);
+    assert!(matches!(close_queue.next(&second, STRIPE_BYTES), Task::End));
     // A large file justifies a stripe by itself.
     assert!(close_queue.add(closed(1, 1 << 16).next().unwrap()));
-    assert_eq!(written(close_queue.next(&second, STRIPE_BYTES)).bytes, 1 << 16);
+    assert_eq!(written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES)).bytes, 1 << 16);
+}
+
+/// A queue with one file of 100 KiB in flight and a second one waiting, and further such files.
+fn one_in_flight() -> (CloseQueue, WriteGroup, impl Iterator<Item = Arc<File>>) {
+    let (close_queue, mut files) = (CloseQueue::default(), closed(1, 100 << 10));
+    assert!(close_queue.add(files.next().unwrap()));
+    let first = written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES));
+    assert!(close_queue.add(files.next().unwrap()));
+    // The window must not pass on a slow machine.
+    close_queue.lock().files[0].since += Duration::from_secs(3600);
+    assert!(matches!(close_queue.next(&WriteGroup::default(), STRIPE_BYTES), Task::Gather(_)));
+    (close_queue, first, files)
+}
+
+#[test]
+fn files_that_are_closed_during_a_write_share_the_next_stripe() {
+    let (close_queue, first, files) = one_in_flight();
+    assert!(files.take(3).all(|file| !close_queue.add(file)));
+    assert_eq!(written(close_queue.next(&first, STRIPE_BYTES)).files.len(), 4);
+}
+
+#[test]
+fn a_full_stripe_does_not_wait_for_the_write_in_flight() {
+    let (close_queue, _first, mut files) = one_in_flight();
+    assert_eq!(files.position(|file| close_queue.add(file)), Some(9));
+    assert_eq!(written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES)).files.len(), 10);
+}
+
+#[test]
+fn a_stalled_write_delays_other_files_only_for_the_batch_window() {
+    let (close_queue, _first, _) = one_in_flight();
+    close_queue.lock().files[0].since = Instant::now() - BATCH_WINDOW;
+    close_queue.gathered();
+    assert_eq!(written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES)).files.len(), 1);
 }
 
 #[test]
