@@ -1,6 +1,7 @@
 //! Reads, writes and deletes uploaded snapshots. It needs a store but no cluster, so movers and the command line share
 //! it. [`forebay_tier::upload`] is the format.
 
+mod commit;
 mod delete;
 mod reader;
 

@@ -70,10 +70,13 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
         let run = begin(&repository).await?;
         write_layer(Source { work, snapshot }, (&repository, tier), run, &mut manifest).await?;
         match read_run(&repository).await? {
-            Some(found) if found == run => commit(work, &repository, &manifest).await?,
+            Some(found) if found == run => {
+                let sent = repository.commit(&manifest).await?;
+                work.task.change(|account| account.moved(sent));
+            }
             // Another task has finished the same upload.
             _ if repository.complete().await?.contains(&locator.number) => {}
-            _ => return Err(TierError::Invalid { reason: format!("{locator} was deleted during its upload") }),
+            _ => return Err(repository.deleted()),
         }
     }
     repository.remove(&locator.marker_key()).await
@@ -134,15 +137,6 @@ async fn begin(repository: &Repository) -> Result<Uuid, TierError> {
         }
         Err(error) => Err(error),
     }
-}
-
-async fn commit(work: &Work, repository: &Repository, manifest: &Manifest) -> Result<(), TierError> {
-    match repository.write(&repository.locator().manifest_key(), &manifest.encode(), PutMode::Create).await {
-        Ok(sent) => work.task.change(|account| account.moved(sent)),
-        Err(TierError::Exists { .. }) => {}
-        Err(error) => return Err(error),
-    }
-    Ok(())
 }
 
 /// Returns the layers of the repository's newest upload.

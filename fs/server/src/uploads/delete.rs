@@ -62,6 +62,10 @@ impl Repository {
         for batch in keys.chunks(DELETES) {
             self.tier.delete(batch.to_vec()).await?;
         }
+        if !complete.contains(&number) {
+            // This upload may have been running, and have written its manifest during the sweep.
+            self.remove(&self.locator.manifest_key()).await?;
+        }
         Ok(Deletion { existed, objects: keys.len() as u64, bytes: garbage.values().sum(), blocked_by })
     }
 }

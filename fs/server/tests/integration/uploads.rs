@@ -174,6 +174,23 @@ async fn an_interrupted_upload_resumes_and_no_deletion_takes_its_objects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_that_is_deleted_just_before_its_commit_fails_and_leaves_no_manifest() {
+    let source = Source::new().await;
+    let (id, upload) = source.snapshot("only").await;
+    source.upload(id).await;
+    let manifest = upload.manifest().await.unwrap();
+
+    // A missing marker alone does not mean a deletion.
+    std::fs::remove_file(source.cold.join(upload.locator().manifest_key())).unwrap();
+    assert!(upload.commit(&manifest).await.unwrap() > 0);
+
+    assert!(upload.delete().await.unwrap().existed);
+    let error = upload.commit(&manifest).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("{} was deleted during its upload", upload.locator())), "{error}");
+    assert_eq!(files_below(&source.cold), Vec::<PathBuf>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_download_stops_when_another_task_has_finished_it() {
     let source = Source::new().await;
     let deep = ["x"; 500].join("/");
