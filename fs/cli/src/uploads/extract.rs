@@ -54,7 +54,7 @@ pub async fn run(repository: &Repository, dir: &Path, output: &Output) -> anyhow
         let len: u64 = node.data.iter().map(|(_, data)| data.len).sum();
         match target.create(&node, &mut packs).await {
             Ok(()) => (files, written) = (files + 1, written + len),
-            // Each further file would wait for the store in vain.
+            // The store is down, so each further file would time out too.
             Err(error) if matches!(error.downcast_ref(), Some(ClientError::Tier(cause)) if cause.is_transient()) => {
                 return Err(error.context(format!("cannot restore {}", shown(node.id))));
             }
