@@ -136,6 +136,30 @@ fn assert_store_refused(node: &Node) {
     assert!(!said.stderr.contains("listening"), "{said:?}");
 }
 
+/// Takes a snapshot while an open file has buffered data, and then overwrites that. Closing any copy of the descriptor
+/// would flush, so the process that takes the snapshot starts first.
+const WRITE_AROUND_SNAPSHOT: &str = r#"
+import os, subprocess, sys
+command = ["bash", "-c", 'read -r; exec "$@"', "bash", *sys.argv[1:]]
+taking = subprocess.Popen(command, stdin=subprocess.PIPE)
+os.mkdir("/mnt/forebay/alice/unsynced")
+fd = os.open("/mnt/forebay/alice/unsynced/f", os.O_CREAT | os.O_WRONLY, 0o644)
+os.write(fd, b"before")
+taking.communicate(b"\n")
+assert taking.returncode == 0
+os.pwrite(fd, b"later.", 0)
+"#;
+
+/// Checks that a snapshot has the buffered writes of an old client, which knows nothing of snapshots.
+fn assert_snapshot_flushes_old_client(at: &Mounted) {
+    let (old, hosts) = (at.client(0), at.cluster.addresses().join(","));
+    std::fs::copy(paths::built("forebay").unwrap(), old.disk().join("forebay")).unwrap();
+    let script = old.command("python3").args(["-c", WRITE_AROUND_SNAPSHOT, &format!("{}/forebay", paths::DISK)]);
+    let create = ["--hosts", &hosts, "--key", KEY, "fs", "snapshot", "create", at.cluster.filesystem(), "mixed"];
+    script.args(create).run().unwrap();
+    assert_eq!(at.run(1, "cat ../.snapshots/mixed/alice/unsynced/f unsynced/f").unwrap(), "beforelater.");
+}
+
 /// Creates a cluster and mounts it on two compute nodes, all with the old programs.
 fn old_cluster() -> (Mounted, Slurm) {
     let programs = paths::build_dir().join(RELEASE).canonicalize().expect("run tests/released/build first");
@@ -177,6 +201,8 @@ fn long_rolling_upgrade_and_rollback_fail_no_io() {
 
     // The old programs must be able to read all that the new ones stored, also in the cluster's map.
     ask(&at, "fs create second");
+    let early = forebay(&at, "fs snapshot create second early");
+    assert!(!early.status.success() && early.stderr.contains("cluster upgrade finish"), "{early:?}");
     load.wait_progress().unwrap();
     roll(&mut at, &load, &HOSTS, Build::Old);
     assert_eq!(wait_host_levels(&at, [1, 1, 1, 1]), 1);
@@ -191,6 +217,7 @@ fn long_rolling_upgrade_and_rollback_fail_no_io() {
         let listed = |name: &str| older.iter().any(|session| session["client"] == name);
         status["finished"] == true && listed("n1") && listed("n2") && !listed("c1")
     });
+    assert_snapshot_flushes_old_client(&at);
     load.wait_progress().unwrap();
 
     stop(&mut at, "s1");

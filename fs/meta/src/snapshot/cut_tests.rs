@@ -55,7 +55,7 @@ fn step_is_repeated_until_all_shards_finish_it_in_one_round() {
 }
 
 #[test]
-fn long_pause_lets_mutations_run_again_under_a_higher_step() {
+fn overlong_pause_lets_mutations_run_again_under_a_higher_step() {
     let mut driver = after(2);
     assert_eq!(driver.advance(FULL_PAUSE_MS - 1, &not_yet()), AGAIN);
     assert_eq!(driver.advance(FULL_PAUSE_MS, &not_yet()), AT_ONCE);
