@@ -137,6 +137,8 @@ impl Stripes {
             self.reconstruct(wants, &mut chunks, &[wanted])?;
             Ok(chunks[wanted].take().unwrap_or_default())
         };
+        // Boxed, so that a healthy read does not copy this future's state with its own.
+        let otherwise = |failure| Box::pin(otherwise(failure));
         let holder = group.holders(piece.index).find(|drive| map.drive_is_up(*drive));
         let blocks = match holder {
             Some(drive) => {

@@ -33,11 +33,12 @@ impl Handler for Inner {
         deadline: Duration,
     ) -> (Vec<u8>, Bytes) {
         self.counters.asked(service, peer.role, body.len() + payload.len());
+        // The rare services have large futures. Unboxed, they would be allocated and copied for every request.
         let (answer, payload) = match service {
-            Service::Cluster => (self.cluster(peer, &body).await, Bytes::new()),
+            Service::Cluster => (Box::pin(self.cluster(peer, &body)).await, Bytes::new()),
             Service::Meta => (self.meta(&body, deadline).await, Bytes::new()),
             Service::Chunk => self.chunk(&body, payload).await,
-            Service::Tier => (self.tier(peer, &body).await, Bytes::new()),
+            Service::Tier => (Box::pin(self.tier(peer, &body)).await, Bytes::new()),
             Service::Lease => (self.lease(&body, deadline).await, Bytes::new()),
             Service::Lock => (self.lock(&body, deadline).await, Bytes::new()),
             Service::Raft => (self.raft(peer, &body).await, Bytes::new()),
