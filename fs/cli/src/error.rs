@@ -69,6 +69,30 @@ pub enum UsageError {
         /// The existing filesystems.
         have: String,
     },
+    /// No snapshot of that name.
+    #[error("filesystem '{fs}' has no snapshot '{name}': see 'forebay fs snapshot list {fs}'")]
+    UnknownSnapshot {
+        /// The filesystem.
+        fs: String,
+        /// The requested snapshot.
+        name: String,
+    },
+    /// A snapshot has that name.
+    #[error("filesystem '{fs}' already has a snapshot '{name}': choose another name, or delete that snapshot")]
+    SnapshotExists {
+        /// The filesystem.
+        fs: String,
+        /// The requested name.
+        name: String,
+    },
+    /// No snapshot schedule of that name.
+    #[error("filesystem '{fs}' has no schedule '{name}': see 'forebay fs snapshot schedule list {fs}'")]
+    UnknownSchedule {
+        /// The filesystem.
+        fs: String,
+        /// The requested schedule.
+        name: String,
+    },
     /// `forebay fs export` got too few or too many arguments.
     #[error("expected a path and a URL: forebay fs export [FS] PATH URL")]
     ExportArguments,

@@ -78,6 +78,18 @@ fn a_snapshot_is_read_only_and_keeps_its_permissions() {
     let as_bob = "cd /mnt/forebay/.snapshots/first/alice/d; cat f private denied 2>/dev/null || true";
     assert_eq!(at.client(1).shell(&User::bob(), as_bob).unwrap().trim(), "old");
 
+    let fs = at.cluster.filesystem();
+    for (command, remedy) in [
+        (format!("fs snapshot create {fs} first"), "choose another name"),
+        (format!("fs snapshot delete {fs} First"), "forebay fs snapshot list"),
+        (format!("fs snapshot restore {fs} First"), "forebay fs snapshot list"),
+        (format!("fs clone {fs}@First copy"), "forebay fs snapshot list"),
+        (format!("fs snapshot schedule remove {fs} hourly"), "forebay fs snapshot schedule list"),
+    ] {
+        let error = at.cluster.ask(&command.split(' ').collect::<Vec<_>>()).unwrap_err();
+        assert!(format!("{error:#}").contains(remedy), "{command}: {error:#}");
+    }
+
     // The name passes to a new snapshot.
     snapshot(&at, "delete");
     at.run(1, "test ! -e ../.snapshots/first").unwrap();

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::snapshot::connect;
+use super::snapshot::{connect, with_remedy};
 use super::snapshot_wait::Wait;
 use crate::connect::Connection;
 use crate::output::Output;
@@ -36,7 +36,7 @@ fn parse_source(text: &str) -> Result<Source, String> {
 pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
     let Arguments { source: Source { fs, snapshot }, new, wait } = arguments;
     let (cluster, source) = connect(connection, &fs).await?;
-    let entry = cluster.find_snapshot(source, &snapshot).await?;
+    let entry = cluster.find_snapshot(source, &snapshot).await.map_err(with_remedy(&fs))?;
     let work = cluster.begin_clone(entry.id, &new).await?;
     let what = format!("the clone '{new}'");
     wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), output).await?;

@@ -6,6 +6,7 @@ use chrono::DateTime;
 use clap::Subcommand;
 use forebay_client::{ClientError, Cluster};
 use forebay_types::{Cred, Errno, FsId, InodeId};
+use forebay_wire::cluster::ClusterError;
 use forebay_wire::level::Level;
 use forebay_wire::snapshot::{DIRECTORY, SnapshotEntry, SnapshotState};
 use serde_json::{Value, json};
@@ -90,6 +91,23 @@ pub(super) async fn connect(connection: &Connection, fs: &str) -> anyhow::Result
     }
 }
 
+/// Adds the filesystem and a remedy to an error about the name of a snapshot or a schedule.
+pub(super) fn with_remedy(fs: &str) -> impl FnOnce(ClientError) -> anyhow::Error {
+    let fs = fs.to_owned();
+    move |error| match error {
+        ClientError::Cluster(ClusterError::NotFound { what, name }) if what == "snapshot" => {
+            UsageError::UnknownSnapshot { fs, name }.into()
+        }
+        ClientError::Cluster(ClusterError::NotFound { what, name }) if what == "schedule" => {
+            UsageError::UnknownSchedule { fs, name }.into()
+        }
+        ClientError::Cluster(ClusterError::Exists { what, name }) if what == "snapshot" => {
+            UsageError::SnapshotExists { fs, name }.into()
+        }
+        error => error.into(),
+    }
+}
+
 /// Fails if the filesystem's root has a real entry with the name under which mounts show snapshots.
 pub(super) async fn need_free_directory_name(connection: &Connection, name: &str) -> anyhow::Result<()> {
     let fs = connection.filesystem(name).await?;
@@ -118,7 +136,8 @@ async fn create(connection: &Connection, Named { fs, name }: &Named, output: &Ou
     let (cluster, id) = connect(connection, fs).await?;
     need_free_directory_name(connection, fs).await?;
     let what = format!("snapshot '{name}'");
-    let entry = with_notice(&cluster, &what, cluster.create_snapshot(id, name), output).await?;
+    let entry =
+        with_notice(&cluster, &what, cluster.create_snapshot(id, name), output).await.map_err(with_remedy(fs))?;
     output.print(&describe(fs, &entry), || {
         format!("took snapshot '{name}' of filesystem '{fs}'; mounts show it as {DIRECTORY}/{name}")
     });
@@ -175,7 +194,7 @@ async fn remove(
     output: &Output,
 ) -> anyhow::Result<()> {
     let (cluster, id) = connect(connection, fs).await?;
-    let entry = cluster.find_snapshot(id, name).await?;
+    let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
     let work = cluster.begin_snapshot_deletion(entry.id, force).await?;
     let what = format!("the deletion of snapshot '{name}'");
     // The mounts' caches expire while the shards work.
@@ -196,7 +215,7 @@ async fn restore(
     output: &Output,
 ) -> anyhow::Result<()> {
     let (cluster, id) = connect(connection, fs).await?;
-    let entry = cluster.find_snapshot(id, name).await?;
+    let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
     let warning = format!("This undoes every change to filesystem '{fs}' since snapshot '{name}'.");
     if !yes && !delete::is_confirmed(&warning, fs)? {
         return Err(UsageError::RestoreNotConfirmed { fs: fs.clone() }.into());

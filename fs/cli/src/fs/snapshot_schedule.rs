@@ -4,7 +4,7 @@ use clap::Subcommand;
 use forebay_wire::snapshot::{Schedule, SnapshotAdmin};
 use serde_json::{Value, json};
 
-use super::snapshot::{connect, need_free_directory_name};
+use super::snapshot::{connect, need_free_directory_name, with_remedy};
 use crate::connect::Connection;
 use crate::output::{Output, table};
 
@@ -77,7 +77,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Remove { fs, name } => {
             let (cluster, id) = connect(connection, &fs).await?;
-            cluster.change_snapshots(SnapshotAdmin::RemoveSchedule { fs: id, name: name.clone() }).await?;
+            let removal = SnapshotAdmin::RemoveSchedule { fs: id, name: name.clone() };
+            cluster.change_snapshots(removal).await.map_err(with_remedy(&fs))?;
             output.print(&json!({ "name": name }), || format!("removed schedule '{name}'; its snapshots stay"));
         }
     }

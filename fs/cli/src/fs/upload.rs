@@ -8,6 +8,7 @@ use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec, TaskState};
 use serde_json::json;
 
+use super::snapshot::with_remedy;
 use crate::connect::Connection;
 use crate::output::{Output, bytes};
 
@@ -27,7 +28,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     fs.abandon().await;
     let cluster = fs.cluster();
     cluster.require_level(Level::TWO, "uploading a snapshot").await?;
-    let snapshot = cluster.find_snapshot(fs.id(), &arguments.name).await?.id;
+    let snapshot = cluster.find_snapshot(fs.id(), &arguments.name).await.map_err(with_remedy(&arguments.fs))?.id;
     let map = cluster.current_map().await?;
     let tier = super::choose_tier(&map, &fs, arguments.tier.as_deref())?;
     let url = &map.tiers.iter().find(|entry| entry.id == tier).context("the tier has been detached")?.url;
