@@ -79,7 +79,7 @@ impl Coordinator {
     /// Describes its unfinished work, if any.
     pub fn waits_for(&self) -> Option<String> {
         let (id, work) = self.works.first_key_value()?;
-        Some(format!("snapshot {} is unfinished: {:?}", id.snapshot_number(), work.driver))
+        Some(format!("snapshot {} is unfinished: {:?}, with {:?}", id.snapshot_number(), work.driver, work.replies))
     }
 
     /// Handles a timer.
@@ -116,12 +116,16 @@ impl Coordinator {
         let Some(work) = self.works.get_mut(&snapshot) else { return };
         let call = work.driver.as_ref().map_or_else(|| deletion(snapshot), CutDriver::call);
         let shards = self.map.shards.len();
-        work.replies = vec![Some(MetaReply::Done); shards];
+        let previous = std::mem::replace(&mut work.replies, vec![Some(MetaReply::Done); shards]);
         if is_skipped(&call, step.bug) {
             return self.end_round(snapshot, step);
         }
-        let only = work.only;
-        for shard in (0..shards as u16).map(ShardId).filter(|shard| only.is_none_or(|only| only == *shard)) {
+        let is_called = |shard: &ShardId| match work.driver {
+            Some(_) => work.only.is_none_or(|only| only == *shard),
+            // Like the server, repeat a deletion only on the shards that have not finished it.
+            None => !matches!(previous.get(usize::from(shard.0)), Some(Some(MetaReply::Done))),
+        };
+        for shard in (0..shards as u16).map(ShardId).filter(is_called) {
             self.last_call += 1;
             let (id, host) = (self.last_call, *self.leaders.entry(shard).or_insert(self.map.replicas(shard)[0]));
             self.calls.insert(id, Call { snapshot, shard, host });

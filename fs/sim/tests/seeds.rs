@@ -585,6 +585,12 @@ fn snapshots_are_whole_and_hold_earlier_writes() {
     assert!(taken >= 8, "only {taken} snapshots were taken");
 }
 
+/// The disks stall so often that needless log entries would depose each leader while it waits for a lost session.
+#[test]
+fn a_snapshot_is_deleted_on_stalling_disks() {
+    check_snapshots(4_304_849_375_122_801_566);
+}
+
 #[test]
 fn snapshots_keep_their_data() {
     let mut taken = 0;
