@@ -570,6 +570,11 @@ fn fixed_seeds_of_bytes() {
     }
 }
 
+#[test]
+fn space_is_counted_right_when_balancing_starts_during_the_final_check() {
+    check_whole(7_990_266_891_977_463_269);
+}
+
 /// Checks a seed with snapshots, and returns how many it took.
 fn check_snapshots(seed: u64) -> u64 {
     let _replay = Replay(seed, "long_fresh_seeds_of_snapshots");

@@ -103,9 +103,13 @@ pub(super) async fn at_rest(world: &World, reader: &Program) {
     }
     world.check_replicas();
     let map = world.true_map();
-    for (drive, keys) in wanted(world) {
-        let open = map.drive(drive).and_then(|entry| world.host(entry.host)).and_then(|host| host.drive(drive));
-        let Some(open) = open else { continue };
+    let with_counter = |(drive, keys)| {
+        let open = world.host(map.drive(drive)?.host)?.drive(drive)?;
+        Some((drive, keys, open.stats().live_bytes, open))
+    };
+    // Take all counters before the first read: reads take time, in which the balancer may start a move.
+    let drives: Vec<_> = wanted(world).into_iter().filter_map(with_counter).collect();
+    for (drive, keys, counted, open) in drives {
         let mut live_bytes = 0;
         for key in keys {
             let written =
@@ -118,7 +122,6 @@ pub(super) async fn at_rest(world: &World, reader: &Program) {
                 world.oracle.borrow_mut().violated(Rule::RedundancyWhole, detail);
             }
         }
-        let counted = open.stats().live_bytes;
         if counted != live_bytes {
             let detail = format!("{drive} counts {counted} bytes and has {live_bytes}");
             world.oracle.borrow_mut().violated(Rule::SpaceCounted, detail);
