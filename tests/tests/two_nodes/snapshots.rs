@@ -83,6 +83,7 @@ fn a_snapshot_is_read_only_and_keeps_its_permissions() {
         (format!("fs snapshot create {fs} first"), "choose another name"),
         (format!("fs snapshot delete {fs} First"), "forebay fs snapshot list"),
         (format!("fs snapshot restore {fs} First"), "forebay fs snapshot list"),
+        (format!("fs snapshot upload {fs} First --tier cold"), "forebay fs snapshot list"),
         (format!("fs clone {fs}@First copy"), "forebay fs snapshot list"),
         (format!("fs snapshot schedule remove {fs} hourly"), "forebay fs snapshot schedule list"),
     ] {
