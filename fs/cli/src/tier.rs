@@ -85,7 +85,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     let cluster = connection.cluster()?;
     match command {
         Command::Attach { fs, name, url, store, id } => {
-            attach::attach(connection, NewTier { fs, name, url, id: id.map(TierId) }, &store, output).await?;
+            let tier = NewTier { fs, name, url, id: id.map(TierId), create: id.is_none() };
+            attach::attach(connection, tier, &store, output).await?;
         }
         Command::Update { fs, name, store } => attach::update(&cluster, &fs, &name, &store, output).await?,
         Command::Check { fs, name } => attach::check(&cluster, &fs, &name, output).await?,

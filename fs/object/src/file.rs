@@ -20,7 +20,7 @@ mod walk;
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +103,23 @@ impl FileTier {
             Ok(Err(e)) => Err(unavailable(e.to_string())),
             Err(_) => Err(unavailable(format!("no answer within {} s", DEADLINE.as_secs()))),
         }
+    }
+
+    /// Creates the root directory if it is missing.
+    pub(crate) async fn create_root(self: Arc<Self>) -> Result<(), TierError> {
+        self.block("", |tier| {
+            let is_missing = tier.root.symlink_metadata().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+            let Some(parent) = tier.root.parent().filter(|_| is_missing) else { return Ok(()) };
+            let created = std::fs::DirBuilder::new().mode(0o755).create(&tier.root);
+            match created.and_then(|()| std::fs::File::open(parent)?.sync_all()) {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    Err(TierError::Missing { url: format!("file://{}", parent.display()) })
+                }
+                done => done.map_err(|e| tier.explain("", &e)),
+            }
+        })
+        .await
     }
 
     pub(crate) async fn head(self: Arc<Self>, key: &str) -> Result<ObjectMeta, TierError> {

@@ -151,6 +151,16 @@ impl Tier {
         }
     }
 
+    /// Creates the directory of a `file://` tier, but not its parents. Does nothing if it exists, or for another URL.
+    pub async fn create_directory(url: &str) -> Result<(), TierError> {
+        if url.starts_with("file:")
+            && let Store::File(tier) = Self::open_with(url, &StoreSettings::default(), None)?.store
+        {
+            tier.create_root().await?;
+        }
+        Ok(())
+    }
+
     /// Tries the tier at `url` and reports what works. Fails if it is unusable. With `write`, it also writes and deletes
     /// a small object in an object store.
     pub async fn try_out(url: &str, settings: &StoreSettings, write: bool) -> Result<StoreReport, TierError> {

@@ -88,7 +88,7 @@ async fn attach(fs: &Filesystem, locator: &Locator, store: &StoreFlags) -> anyho
     let (cluster, url) = (fs.cluster(), locator.root.clone());
     let map = cluster.current_map().await?;
     let Some(known) = map.tiers.iter().find(|tier| tier.fs == fs.id() && tier.name == TIER) else {
-        let new = NewTier { fs: fs.name().to_owned(), name: TIER.to_owned(), url, id: None };
+        let new = NewTier { fs: fs.name().to_owned(), name: TIER.to_owned(), url, id: None, create: false };
         return Ok(tier::add(cluster, new, store).await?.0);
     };
     if known.url.trim_end_matches('/') != url {

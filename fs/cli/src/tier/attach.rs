@@ -22,6 +22,8 @@ pub struct NewTier {
     pub name: String,
     pub url: String,
     pub id: Option<TierId>,
+    /// Whether to create a missing directory. Not for a tier that must already hold data.
+    pub create: bool,
 }
 
 pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, output: &Output) -> anyhow::Result<()> {
@@ -39,7 +41,7 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
 
 /// Tries a store and attaches it. Returns the tier's id and the result of the trial.
 pub async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) -> anyhow::Result<(TierId, StoreReport)> {
-    let NewTier { fs, name, url, id } = tier;
+    let NewTier { fs, name, url, id, create } = tier;
     let mut options = flags.options(&url, true)?;
     if url.starts_with("file:") && !options.is_empty() {
         forebay_program::message!("forebay: warning: a directory tier has no use for the settings of an object store");
@@ -57,8 +59,13 @@ pub async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) -> anyhow
     cluster.require_level(request.level(), "a tier with these settings").await?;
     let mut report = StoreReport::default();
     if is_free && !flags.no_check {
-        let tried = trial::run(cluster, &url, None, &options).await;
-        report = tried.with_context(|| format!("tier '{name}' is not attached (--no-check skips this trial)"))?;
+        let is_directory = url.starts_with("file:");
+        let need = if is_directory { "every storage host must have the directory's filesystem mounted; " } else { "" };
+        let refused = || format!("tier '{name}' is not attached ({need}--no-check skips this trial)");
+        if create && is_directory {
+            trial::create_directory(cluster, &url).await.with_context(refused)?;
+        }
+        report = trial::run(cluster, &url, None, &options).await.with_context(refused)?;
     }
     let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
         bail!("unexpected reply from the cluster to AttachStore");

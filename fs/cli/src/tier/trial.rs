@@ -26,31 +26,45 @@ pub async fn ask_hosts(cluster: &Cluster, request: impl Fn(bool) -> StoreRequest
     let map = cluster.current_map().await?;
     let mut calls = JoinSet::new();
     for (at, host) in map.hosts.iter().filter(|host| host.state == HostState::Up).enumerate() {
-        let (peer, name) = (cluster.peer(&host.address), host.name.clone());
-        let request = TierRequest::Store(Box::new(request(at == 0)));
-        calls.spawn(async move {
-            let report = match call_tier(&peer, &request, CALL_TIMEOUT).await {
-                Ok(TierReply::Tried(report)) => Ok(report),
-                Ok(TierReply::Error(error)) => Err(ClientError::Tier(error)),
-                Ok(_) => Err(ClientError::UnexpectedReply { what: "a trial of a store" }),
-                Err(error) => Err(error.into()),
-            };
-            (at, (name, report))
-        });
+        let (cluster, host, request) = (cluster.clone(), host.clone(), request(at == 0));
+        calls.spawn(async move { (at, (host.name, ask(&cluster, &host.address, request).await)) });
     }
     let mut answers = calls.join_all().await;
     answers.sort_by_key(|(at, _)| *at);
     Ok(answers.into_iter().map(|(_, answer)| answer).collect())
 }
 
-/// Tries settings on every live host; the first also writes. Fails if the store is unusable from any of them.
+async fn ask(cluster: &Cluster, address: &str, request: StoreRequest) -> Result<StoreReport, ClientError> {
+    match call_tier(&cluster.peer(address), &TierRequest::Store(Box::new(request)), CALL_TIMEOUT).await? {
+        TierReply::Tried(report) => Ok(report),
+        TierReply::Error(error) => Err(ClientError::Tier(error)),
+        _ => Err(ClientError::UnexpectedReply { what: "a trial of a store" }),
+    }
+}
+
+/// Has one host create the directory of a new tier. [`run`] then shows whether the other hosts share it.
+pub async fn create_directory(cluster: &Cluster, url: &str) -> anyhow::Result<()> {
+    let map = cluster.current_map().await?;
+    for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
+        let request = StoreRequest::Try { url: url.to_owned(), tier: None, options: Vec::new(), write: true };
+        match ask(cluster, &host.address, request).await {
+            Err(ClientError::Net(error)) if error.is_transient() => {}
+            reply => return reply.map(drop).with_context(|| format!("host {}", host.name)),
+        }
+    }
+    bail!("no storage host responds")
+}
+
+/// Tries settings on every live host; the first also writes to an object store. Fails if any of them cannot use it.
 pub async fn run(
     cluster: &Cluster,
     url: &str,
     tier: Option<TierId>,
     options: &[StoreOption],
 ) -> anyhow::Result<StoreReport> {
-    let request = |write| StoreRequest::Try { url: url.to_owned(), tier, options: options.to_vec(), write };
+    let writes = !url.starts_with("file:");
+    let request =
+        |first| StoreRequest::Try { url: url.to_owned(), tier, options: options.to_vec(), write: first && writes };
     let mut merged: Option<StoreReport> = None;
     for (host, report) in ask_hosts(cluster, request).await? {
         // A host that has just died is not yet marked down.

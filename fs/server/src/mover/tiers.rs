@@ -104,6 +104,10 @@ impl Tiers {
                     Some(id) => self.settings(id).await?,
                     None => StoreSettings::default(),
                 };
+                // The directory of an attached tier is not created again: its filesystem may only be unmounted.
+                if write && tier.is_none() {
+                    Tier::create_directory(&url).await?;
+                }
                 Tier::try_out(&url, &base.with(options), write).await
             }
             StoreRequest::Reload { tier } => {
