@@ -27,6 +27,9 @@ pub enum WebhookError {
     /// The receiver cannot be reached, or has refused an event.
     #[error("cannot post to the webhook: {0}; check the receiver and [admin] webhook")]
     Post(String),
+    /// The system has no usable CA certificates.
+    #[error("cannot set up TLS for [admin] webhook; install the package ca-certificates")]
+    Tls(#[source] reqwest::Error),
     /// The cursor file cannot be used.
     #[error("cannot use the webhook's cursor file {}: {reason}; repair or remove it", path.display())]
     Cursor {
@@ -71,7 +74,8 @@ impl Webhook {
         let url = url.ok_or(WebhookError::Url)?;
         // A redirect could turn the POST into a GET without the event. Only the configured host may see the URL.
         let client = reqwest::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).no_proxy();
-        Ok(Self { client: client.build().map_err(post_error)?, url, cursor_file: cursor_file.into() })
+        let client = if url.scheme() == "http" { client.tls_certs_only([]) } else { client };
+        Ok(Self { client: client.build().map_err(WebhookError::Tls)?, url, cursor_file: cursor_file.into() })
     }
 
     /// Delivers events until the future is dropped. Failures are logged, and retried with growing pauses.

@@ -99,8 +99,11 @@ impl Fault {
     pub fn of_network(error: &(dyn Error + 'static)) -> Self {
         let text = chain(error).last().unwrap_or(error).to_string();
         if text.contains("certificate") {
-            let remedy =
-                if text.contains("UnknownIssuer") { " (for a private CA, set the tier's --ca-file)" } else { "" };
+            let remedy = if text.contains("UnknownIssuer") {
+                " (install ca-certificates, or for a private CA, set the tier's --ca-file)"
+            } else {
+                ""
+            };
             Self::new(Cause::Tls, &format!("{text}{remedy}"))
         } else if text.contains("corrupt message") {
             Self::new(Cause::Tls, "the endpoint does not speak TLS (does its URL begin with http://?)")

@@ -107,7 +107,10 @@ fn client(settings: &StoreSettings, allow_http: bool) -> Result<HttpClient, Faul
         }
         options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
-    Ok(ReqwestConnector::default().connect(&options)?)
+    // The client cannot be built from an empty system store. Without that store, plain HTTP works, and an HTTPS request
+    // fails with an unknown issuer.
+    let connect = |options: &ClientOptions| ReqwestConnector::default().connect(options);
+    Ok(connect(&options).or_else(|_| connect(&options.with_no_system_certificates(true)))?)
 }
 
 fn silent(wait: Duration) -> Fault {
