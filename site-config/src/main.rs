@@ -1,6 +1,6 @@
 //! `forebay-site`: checks `site.toml`, generates what Slurm and systemd need from it, and checks a live installation.
 //!
-//! Exit codes: 0 success, 1 a check of `doctor` failed, 2 usage error or invalid `site.toml`.
+//! Exit codes: 0 success, 1 a check of `doctor` or `check-removal` failed, 2 usage error or invalid `site.toml`.
 
 mod command;
 
@@ -14,11 +14,11 @@ use forebay_program::console;
 use forebay_site_config::generate::SitePolicy;
 use forebay_site_config::{SiteConfig, SiteError, differences, generate};
 
-use crate::command::{doctor, init, install, slurm};
+use crate::command::{doctor, init, install, removal, slurm};
 
 /// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
-/// Exit codes: 0 success; 1 a check of doctor failed; 2 invalid usage or an invalid site.toml.
+/// Exit codes: 0 success; 1 a check of doctor or check-removal failed; 2 invalid usage or an invalid site.toml.
 #[derive(Parser)]
 #[command(name = "forebay-site", version = forebay_program::version(), max_term_width = 100)]
 struct Arguments {
@@ -78,6 +78,11 @@ enum Task {
         #[arg(long)]
         json: bool,
     },
+    /// List the Slurm settings on this host that still need the package forebay-slurm. Its removal runs this check.
+    CheckRemoval {
+        #[command(flatten)]
+        source: Source,
+    },
 }
 
 #[derive(clap::Args)]
@@ -133,6 +138,10 @@ fn main() -> ExitCode {
         Task::Install(arguments) => install::run(&arguments),
         Task::Check { source, json } => check(&source.path(), json),
         Task::Gen { what, source, dir, merge, json } => produce(what, &source.path(), dir.as_deref(), &merge, json),
+        Task::CheckRemoval { source } => match removal::check(&source.path()) {
+            Ok(false) => return ExitCode::FAILURE,
+            outcome => outcome.map(drop),
+        },
         Task::Doctor { source, role, json } => match examine(&source.path(), role, json) {
             Ok(false) => return ExitCode::FAILURE,
             outcome => outcome.map(drop),

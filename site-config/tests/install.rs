@@ -95,3 +95,33 @@ fn install_writes_nothing_outside_its_root() {
     assert!(code == 2 && said.contains("leads out of"), "{said}");
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn check_removal_names_each_setting_that_needs_the_package() {
+    const PLUGIN: &str = "required /usr/lib64/slurm/spank_forebay.so\r\n";
+    let check = |files: &[(&str, &str)]| {
+        let dir = image(&[&[("slurm.conf", "")], files].concat());
+        let root = dir.path();
+        let slurm = format!("slurm = {{ conf = '{}/slurm.conf', scontrol = '/bin/false' }}\n", root.display());
+        fs::write(root.join(SITE), read(root, SITE) + &slurm).unwrap();
+        site(root, &format!("check-removal --file {SITE}"))
+    };
+    let script = generate::job_submit();
+    let cases: [(&[(&str, &str)], &str); 5] = [
+        (&[("plugstack.conf", PLUGIN)], "/plugstack.conf"),
+        (&[("plugstack.conf", "include more/*.conf"), ("more/a.conf", PLUGIN)], "more/a.conf"),
+        (&[("slurm.conf", "PlugStackConfig=other"), ("other", PLUGIN)], "/other"),
+        (&[("slurm.conf", "INCLUDE f.conf"), ("f.conf", "epilog=/usr/libexec/forebay/epilog")], "remove Epilog="),
+        (&[("slurm.conf", "JobSubmitPlugins=lua"), ("job_submit.lua", &script)], "JobSubmitPlugins"),
+    ];
+    for (files, named) in cases {
+        let (code, output) = check(files);
+        assert!(code == 1 && output.contains(named), "{named}: {output}");
+    }
+    let (code, output) = check(&[
+        ("plugstack.conf", &format!("#{PLUGIN}optional other.so")),
+        ("slurm.conf", "#Prolog=/usr/libexec/forebay/prolog"),
+        ("job_submit.lua", &script),
+    ]);
+    assert_eq!(code, 0, "{output}");
+}

@@ -114,6 +114,7 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
         let url = listener.as_ref().map(TcpListener::local_addr).transpose()?.map(|at| format!("https://{at}/"));
         let daemon = Daemon::start(&settings, listener, target)?;
         output.print(&json!({ "url": url }), || format!("serving {}", url.as_deref().unwrap_or("the webhook only")));
+        forebay_program::service::notify_ready();
         daemon
     };
     tokio::select! {

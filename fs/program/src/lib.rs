@@ -6,6 +6,7 @@ pub mod console;
 pub mod input;
 mod manuals;
 pub mod processor;
+pub mod service;
 
 use std::io::Write;
 use std::sync::LazyLock;

@@ -108,6 +108,7 @@ async fn serve(config: HostConfig, rdma: RdmaMode, metrics: Option<SocketAddr>) 
         }
     }
     tracing::info!(address = %host.address(), "listening");
+    forebay_program::service::notify_ready();
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

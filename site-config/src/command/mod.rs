@@ -4,4 +4,5 @@ pub mod doctor;
 pub mod init;
 pub mod install;
 mod program;
+pub mod removal;
 pub mod slurm;

@@ -11,7 +11,7 @@ use forebay_site_config::{SiteConfig, SlurmVersion};
 use super::program;
 
 /// Maximum nesting of `Include` lines; it also ends a cycle.
-const MAX_INCLUDE_DEPTH: u32 = 8;
+pub const MAX_INCLUDE_DEPTH: u32 = 8;
 
 /// Returns the command for Slurm's program `name`, which is installed beside `scontrol`.
 pub fn command(config: &SiteConfig, name: &str) -> Command {
@@ -79,7 +79,7 @@ fn merge(config: &SiteConfig, site: &SlurmSettings, policy: SitePolicy, runs: &d
 }
 
 /// Reads a `slurm.conf`, replacing each `Include` line with the file that it names.
-fn with_includes(root: &Path, path: &Path, config: &SiteConfig, depth: u32) -> anyhow::Result<String> {
+pub fn with_includes(root: &Path, path: &Path, config: &SiteConfig, depth: u32) -> anyhow::Result<String> {
     if depth > MAX_INCLUDE_DEPTH {
         bail!("{}: Include lines are nested more than {MAX_INCLUDE_DEPTH} deep; remove the cycle", path.display());
     }
@@ -103,16 +103,30 @@ fn with_includes(root: &Path, path: &Path, config: &SiteConfig, depth: u32) -> a
 /// Whether the `Prolog` or `Epilog` value `setting`, a path or a glob, runs `hook` on this host: through a symlink, or
 /// through a script that names it.
 pub fn runs_hook(setting: &str, hook: &str) -> bool {
-    let setting = Path::new(setting);
-    let pattern = setting.file_name().unwrap_or_default().to_string_lossy();
-    let Some(entries) = setting.parent().and_then(|directory| directory.read_dir().ok()) else { return false };
     let target = Path::new(hook).canonicalize().unwrap_or_else(|_| hook.into());
     let calls_hook = |text: String| text.lines().any(|line| !line.trim_start().starts_with('#') && line.contains(hook));
-    entries.flatten().filter(|entry| pattern_matches(&pattern, &entry.file_name().to_string_lossy())).any(|entry| {
-        let path = entry.path();
+    expand(Path::new(setting)).into_iter().any(|path| {
         path.canonicalize().or_else(|_| path.read_link()).is_ok_and(|found| found == target)
             || (path.is_file() && std::fs::read_to_string(path).is_ok_and(calls_hook))
     })
+}
+
+/// Returns the files that `glob` names. Only its last component may have wildcards.
+pub fn expand(glob: &Path) -> Vec<PathBuf> {
+    let pattern = glob.file_name().unwrap_or_default().to_string_lossy();
+    let entries = glob.parent().and_then(|directory| directory.read_dir().ok()).into_iter().flatten().flatten();
+    let matching = entries.filter(|entry| pattern_matches(&pattern, &entry.file_name().to_string_lossy()));
+    matching.map(|entry| entry.path()).collect()
+}
+
+/// Whether a line of `plugstack.conf` loads Forebay's SPANK plugin.
+pub fn loads_plugin(config: &SiteConfig, line: &str) -> bool {
+    match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["required" | "optional", plugin, ..] => {
+            plugin.ends_with("spank_forebay.so") || Path::new(plugin) == config.paths.spank
+        }
+        _ => false,
+    }
 }
 
 /// Returns the version of the installed Slurm, or else the oldest supported one.

@@ -1,4 +1,8 @@
 //! Generates systemd units: one storage daemon per storage directory, the stager, and the compute nodes' mount.
+//!
+//! A host with several roles starts them in this order, and stops them in reverse: network filesystems, each `forebayd`,
+//! `forebay-storage.service`, then the mount and the stager. `forebayd` does not name the mount in `Before=`: a mount
+//! without `nofail`, as in an older unit or in fstab, precedes `remote-fs.target`, and the order would be a cycle.
 
 use crate::schema::SiteConfig;
 
@@ -18,6 +22,7 @@ pub struct Unit {
 pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
     let mut units = vec![forebayd(config), stagerd(config, site), mount(config)];
     units.extend(config.admin.is_on().then(|| admin(config, site)));
+    units.push(storage(config));
     units
 }
 
@@ -30,9 +35,14 @@ fn forebayd(config: &SiteConfig) -> Unit {
 Description=Forebay storage daemon %i
 # Directory tiers are usually network filesystems.
 After=network-online.target remote-fs.target
-Wants=network-online.target
+Wants=network-online.target forebay-storage.service
+Before=forebay-storage.service
+StartLimitIntervalSec=0
 
 [Service]
+Type=notify
+# After a crash, the recovery of large drives takes a while.
+TimeoutStartSec=infinity
 # One file per instance sets FOREBAYD_OPTIONS; see `forebayd --help`.
 EnvironmentFile=-/etc/forebay/forebayd-%i.env
 ExecStart={bin}/forebayd --dir /var/lib/forebay/%i --key \"{key}\"{metrics} $FOREBAYD_OPTIONS
@@ -52,6 +62,25 @@ WantedBy=multi-user.target
     Unit { name: "forebayd@.service".to_owned(), content, hosts: "storage hosts, one instance per storage directory" }
 }
 
+/// The unit that stands for all instances of `forebayd@`, because `After=` cannot name a template.
+fn storage(config: &SiteConfig) -> Unit {
+    let bin = config.paths.bin.display();
+    let content = format!(
+        "\
+[Unit]
+Description=Forebay storage on this host
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+# Flush the mounts that are left at shutdown, such as those made by hand, while forebayd still runs.
+ExecStop=/bin/sh -c '! findmnt -t fuse.forebay,fuseblk.forebay >/dev/null || exec {bin}/forebay local sync'
+TimeoutStopSec=300
+"
+    );
+    Unit { name: "forebay-storage.service".to_owned(), content, hosts: "storage hosts" }
+}
+
 fn stagerd(config: &SiteConfig, site: &str) -> Unit {
     let bin = config.paths.bin.display();
     let variable = SiteConfig::PATH_VARIABLE;
@@ -59,10 +88,14 @@ fn stagerd(config: &SiteConfig, site: &str) -> Unit {
         "\
 [Unit]
 Description=Forebay stager
-After=network-online.target slurmctld.service
+After=network-online.target slurmctld.service forebay-storage.service
 Wants=network-online.target
+# The stager exits if the storage hosts are down when it starts, and must come back with them.
+StartLimitIntervalSec=0
 
 [Service]
+Type=notify
+TimeoutStartSec=300
 Environment={variable}={site}
 ExecStart={bin}/forebay-stagerd
 # Only the stager gets SIGTERM, so that it does not see its Slurm commands fail first.
@@ -90,10 +123,12 @@ fn admin(config: &SiteConfig, site: &str) -> Unit {
         "\
 [Unit]
 Description=Forebay REST API, dashboard and webhook
-After=network-online.target forebay-stagerd.service
+After=network-online.target forebay-stagerd.service forebay-storage.service
 Wants=network-online.target
+StartLimitIntervalSec=0
 
 [Service]
+Type=notify
 Environment={variable}={site}
 ExecStart={bin}/forebay admin serve
 Restart=always
@@ -114,16 +149,17 @@ fn mount(config: &SiteConfig) -> Unit {
         "\
 [Unit]
 Description=Forebay on this compute node
-After=network-online.target
+After=network-online.target forebay-storage.service
 Wants=network-online.target
-# The client daemon outlives jobs, and must be running before slurmd starts one.
-Before=slurmd.service
+# The client daemon outlives jobs, and must be running before slurmd starts one or a user logs in.
+Before=slurmd.service systemd-user-sessions.service
 
 [Mount]
 What={}
 Where={}
 Type=forebay
-Options=_netdev,{}
+# Without nofail, the mount would precede remote-fs.target, and so a forebayd on this host.
+Options=_netdev,nofail,{}
 TimeoutSec=60
 # RDMA locks the client's buffers in memory.
 LimitMEMLOCK=infinity

@@ -19,7 +19,7 @@ fn units_name_the_sites_paths() {
     let config = SiteConfig::parse(text, std::path::Path::new("site.example.toml")).unwrap();
     let units = systemd(&config, "/etc/forebay/site.toml");
     let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
-    assert_eq!(names, ["forebayd@.service", "forebay-stagerd.service", "mnt-forebay.mount"]);
+    assert_eq!(names, ["forebayd@.service", "forebay-stagerd.service", "mnt-forebay.mount", "forebay-storage.service"]);
     assert!(units[1].content.contains("Environment=FOREBAY_SITE=/etc/forebay/site.toml\n"));
     let mount = &units[2].content;
     assert!(mount.contains("What=st1.example.org:7440,st2.example.org:7440,st3.example.org:7440/scratch\n"), "{mount}");
@@ -42,4 +42,26 @@ fn admin_unit_exists_once_the_api_is_configured() {
     config.admin.listen = "0.0.0.0:7443".to_owned();
     let unit = systemd(&config, "/etc/forebay/site.toml").into_iter().find(|unit| unit.name == "forebay-admin.service");
     assert!(unit.unwrap().content.contains("ExecStart=/usr/bin/forebay admin serve\n"));
+}
+
+#[test]
+fn clients_start_after_the_local_storage_is_ready() {
+    let text = include_str!("../../site.example.toml");
+    let config = SiteConfig::parse(text, std::path::Path::new("site.example.toml")).unwrap();
+    let has = |unit: &Unit, key: &str, word: &str| {
+        let mut values = unit.content.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+        assert!(values.any(|value| value.split([' ', ',']).any(|one| one == word)), "{}: {key}={word}", unit.name);
+    };
+    let (host, mount, stager, admin) = (forebayd(&config), mount(&config), stagerd(&config, "s"), admin(&config, "s"));
+    let between = storage(&config).name;
+    has(&host, "Wants", &between);
+    has(&host, "Before", &between);
+    has(&mount, "Options", "nofail");
+    for client in [&mount, &stager, &admin] {
+        has(client, "After", &between);
+    }
+    for daemon in [&host, &stager, &admin] {
+        has(daemon, "Type", "notify");
+        has(daemon, "StartLimitIntervalSec", "0");
+    }
 }

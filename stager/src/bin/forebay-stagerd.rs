@@ -99,6 +99,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     tracing::info!(socket = %socket.display(), cluster = config.cluster.name, "serving");
     let serving = tokio::spawn(server.run());
+    forebay_program::service::notify_ready();
     let ended = daemon
         .run(async {
             if let Err(error) = terminated().await {

@@ -14,7 +14,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         let remedy = if error.rejected {
             "use the cluster's key and the same release as its hosts"
         } else {
-            "check the network, and 'systemctl status forebayd' on the storage hosts"
+            "check the network, and 'systemctl status forebayd@*' on the storage hosts"
         };
         let cause = format!("the cluster does not report its state: {}", error.reason);
         found.add(Critical, "cluster-unreachable", "cluster", cause, remedy);
@@ -59,7 +59,7 @@ fn filesystem(Filesystem { name, usage, .. }: &Filesystem, found: &mut Findings)
 fn host(host: &Host, found: &mut Findings) {
     let name = &host.name;
     if !host.up {
-        let remedy = "check its power, its network and 'systemctl status forebayd'; if it is lost, add a host and run \
+        let remedy = "check its power, its network and 'systemctl status forebayd@*'; if it is lost, add a host and run \
                       'forebay cluster host remove'";
         found.add(Warning, "host-down", name, format!("host {name} ({}) is down", host.address), remedy);
     } else if let Some(error) = &host.error {

@@ -40,7 +40,7 @@ pub struct Arguments {
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Role {
-    /// A storage host: the unit of forebayd.
+    /// A storage host: the units of forebayd.
     Storage,
     /// The host of slurmctld: forebay.conf, the submit script, plugstack.conf and the services' units.
     Controller,
@@ -118,7 +118,7 @@ impl Plan<'_> {
     fn units(&mut self, roles: &[Role], site: &Path) -> anyhow::Result<()> {
         for unit in generate::systemd(self.config, &site.to_string_lossy()) {
             let role = match unit.name.as_str() {
-                "forebayd@.service" => Role::Storage,
+                "forebayd@.service" | "forebay-storage.service" => Role::Storage,
                 name if name.ends_with(".mount") => Role::Node,
                 _ => Role::Controller,
             };
@@ -132,7 +132,9 @@ impl Plan<'_> {
                 continue;
             }
             let step = format!("systemctl daemon-reload, then enable or restart {}", unit.name.replace('@', "@main"));
-            self.put(&path, format!("# Written by `forebay-site install`.\n{}", unit.content), Some(step))?;
+            // A unit that cannot be enabled is started by another.
+            let step = unit.content.contains("[Install]").then_some(step);
+            self.put(&path, format!("# Written by `forebay-site install`.\n{}", unit.content), step)?;
         }
         Ok(())
     }
@@ -173,15 +175,9 @@ impl Plan<'_> {
         let path = self.config.slurm.conf.with_file_name("plugstack.conf");
         let generated = generate::plugstack(self.config);
         let wanted = generated.lines().last().unwrap_or_default();
-        let is_ours = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["required" | "optional", plugin, ..] => {
-                plugin.ends_with("spank_forebay.so") || Path::new(plugin) == self.config.paths.spank
-            }
-            _ => false,
-        };
         let (mut text, mut found) = (String::new(), false);
         for line in read(self.root, &path)?.unwrap_or_default().lines() {
-            if !is_ours(line) {
+            if !slurm::loads_plugin(self.config, line) {
                 text += &format!("{line}\n");
             } else if !std::mem::replace(&mut found, true) {
                 text += &format!("{wanted}\n");
