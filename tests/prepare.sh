@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
-# Outside the checkout: RocksDB alone compiles for over 20 minutes on two cores, so its build outlives a clone.
+# Outside the checkout, so that a new clone compiles only what differs.
 FOREBAY_CACHE="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/forebay"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$FOREBAY_CACHE/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-auto}"
@@ -46,19 +46,26 @@ install_packages() {
 
 need_root() { [ "$(id -u)" = 0 ] || fail "needs root: it makes namespaces and mounts of its own (and changes nothing outside them)"; }
 
-# build_and_exec [--release] PROGRAM [ARGUMENT...]: runs a program of the tests crate, after building everything.
+# Every build in the shared folder goes between these two, also one that fails; see tests/source-times.py.
+before_build() { python3 tests/source-times.py restore "$CARGO_TARGET_DIR"; }
+after_build() { python3 tests/source-times.py confirm "$CARGO_TARGET_DIR"; }
+
+# build_and_exec [--release] PROGRAM [ARGUMENT...]: builds Forebay and a program of the tests crate, and runs that.
 build_and_exec() {
-    local profile=dev folder=debug
-    if [ "$1" = --release ]; then
-        profile=release folder=release
-        shift
-    fi
-    local program=$1
-    shift
+    local folder=debug
     need_root
     install_packages
     step "build"
-    cargo build --workspace --profile "$profile"
-    [ -x "$CARGO_TARGET_DIR/$folder/$program" ] || fail "the workspace builds no $program: tests/src/bin/$program.rs is missing"
-    exec "$CARGO_TARGET_DIR/$folder/$program" "$@"
+    before_build
+    if [ "$1" = --release ]; then
+        folder=release
+        shift
+        site-config/packaging/compile >/dev/null
+        # Apart, so that the features which these ask of dependencies do not reach the programs that ship.
+        cargo build --release --package=forebay-{tests,memory-fs} --bin={"$1",forebay-lab,forebay-memory-fs}
+    else
+        cargo build --workspace
+    fi
+    after_build
+    exec "$CARGO_TARGET_DIR/$folder/$1" "${@:2}"
 }

@@ -83,7 +83,7 @@ fn bypass_settings_reach_mount_unit_and_containers() {
         ("dataset_mount = \"/sets\", rdma = \"require\"", "node.sock,datasets=/sets,rdma=require\n", 3),
     ] {
         let site = config(&format!("bypass = {{ {keys} }}\n"));
-        let unit = systemd(&site, "/site.toml").pop().unwrap().content;
+        let unit = systemd(&site, "/site.toml").into_iter().find(|unit| unit.name.ends_with(".mount")).unwrap().content;
         assert!(unit.contains(options), "{unit}");
         for text in [apptainer(&site), enroot(&site)] {
             assert_eq!((settings(&text).len(), text.contains("/sets")), (binds, keys.contains("/sets")), "{text}");

@@ -49,7 +49,7 @@ fn interpreters() -> Vec<&'static str> {
     let runs = |name: &&str| Command::new(name).arg("-v").output().is_ok();
     let found: Vec<&str> = ["lua5.1", "lua5.2", "lua5.3", "lua5.4", "lua"].into_iter().filter(runs).collect();
     if found.is_empty() {
-        eprintln!("SKIPPED: no Lua interpreter, so job_submit.lua is not run; apt-get install lua5.1 lua5.3");
+        forebay_skip::skipped("lua", "no Lua interpreter, so job_submit.lua is not run; apt-get install lua5.1 lua5.3");
     }
     found
 }

@@ -1,36 +1,23 @@
-"""check.py ARCHIVE: opens a release's stored state with the programs in PATH and compares it with its manifest.
+"""What the checks of all releases share: unpacking a stored state, and comparing it with its manifest.
 
-Run by tests/tests/released.rs, as root in namespaces of its own. docs/internals/formats.md describes the archive.
+tests/tests/release/stores.rs runs the checks as root in namespaces of their own. docs/internals/formats.md describes
+the archives.
 """
 
 import contextlib
-import errno
 import grp
 import hashlib
 import json
 import os
 import pwd
-import random
 import stat
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster import (
-    COLD,
-    FILESYSTEMS,
-    MOUNTS,
-    Cluster,
-    CommandError,
-    forebay,
-    run,
-    set_jobs,
-)
-
-SCRATCH = MOUNTS / "scratch"
-NEW_DATA = random.Random(1).randbytes(300_000)
+from cluster import COLD, CommandError, forebay, run
 
 
 def sha256(data: bytes) -> str:
@@ -52,6 +39,16 @@ def differences(where: str, released: Any, found: Any) -> Iterator[str]:
 def expect(where: str, released: Any, found: Any) -> None:
     wrong = list(differences(where, released, found))
     assert not wrong, f"{len(wrong)} differences:\n" + "\n".join(wrong[:20])
+
+
+def expect_refusal(arguments: str, reason: str) -> None:
+    try:
+        forebay(arguments)
+    except CommandError as error:
+        said = str(error)
+    else:
+        said = "success"
+    assert reason in said, f"{arguments}: {said}"
 
 
 def restore_cold_tier(entries: list[dict[str, Any]]) -> None:
@@ -99,22 +96,6 @@ def attributes(path: Path) -> dict[str, Any]:
     return {**numbers, "mode": f"{status.st_mode:o}", "xattrs": xattrs, "target": target}
 
 
-def check_files(when: str, files: dict[str, dict[str, Any]]) -> None:
-    paths = {
-        str(path.relative_to(MOUNTS)): path for top in (SCRATCH / "tree", MOUNTS / "packed") for path in below(top)
-    }
-    expect(f"{when}: missing or extra paths", [], sorted(paths.keys() ^ files.keys()))
-    found = {name: attributes(path) for name, path in paths.items()}
-    for name, released in files.items():
-        expect(f"{when}: attribute names of {name}", sorted(released["xattrs"]), sorted(found[name]["xattrs"]))
-        if "parts" in released:
-            with paths[name].open("rb") as file:
-                ranges = [part[:2] for part in released["parts"]]
-                found[name]["parts"] = [[at, size, sha256(os.pread(file.fileno(), size, at))] for at, size in ranges]
-    expect(when, files, found)
-    print(f"{when}: {len(files)} entries are as released")
-
-
 def owner_here(owner: str) -> str:
     """The release listed quota owners by number, because its machine had no names for them."""
     kind, _, number = owner.partition(" ")
@@ -126,165 +107,20 @@ def owner_here(owner: str) -> str:
     return owner
 
 
-def check_settings(manifest: dict[str, Any]) -> None:
-    expect("cluster id", manifest["cluster"], forebay("status")["id"])
-    expect("settings", manifest["settings"], forebay("cluster set"))
-    expect("tiers", manifest["tiers"], forebay("fs tier list scratch"))
-
-
-def check_usage(manifest: dict[str, Any]) -> None:
-    expect("filesystems", manifest["filesystems"], forebay("fs list"))
-    quotas = [{**quota, "owner": owner_here(quota["owner"])} for quota in manifest["quotas"]]
-    expect("quotas", quotas, forebay("fs quota list scratch"))
-
-
-def check_integrity() -> None:
-    for name in FILESYSTEMS:
-        run("forebay", "fsck", name)
-
-
-def write(path: Path, data: bytes) -> int | None:
-    """Returns the error number if the write fails."""
-    try:
-        with path.open("wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-    except OSError as error:
-        return error.errno
-    return None
-
-
-def check_writes(files: dict[str, dict[str, Any]]) -> None:
-    """The directory quota and the seal still hold, and new data can be written beside the old."""
-    too_large = SCRATCH / "tree/quota/too-large"
-    expect("a write past the quota", errno.EDQUOT, write(too_large, bytes(2 << 20)))
-    too_large.unlink()
-    changed = attributes(too_large.parent)
-    files["scratch/tree/quota"].update(mtime_ns=changed["mtime_ns"], ctime_ns=changed["ctime_ns"])
-    expect("a write to a sealed file", errno.EPERM, write(SCRATCH / "tree/sealed/file", b"x"))
-    expect("a new file", None, write(SCRATCH / "new", NEW_DATA))
-
-
-def job(number: str) -> Any:
-    answer = forebay(f"job status {number}")
-    return answer[0] if isinstance(answer, list) else answer
-
-
-def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:
-    """Job 102 was running when the release's stager stopped; the current one has to deliver its results."""
-    set_jobs({101: "COMPLETED", 102: "RUNNING"})
-    cluster.start_stager()
-    expect("jobs", manifest["jobs"], {number: job(number) for number in manifest["jobs"]})
-    expect("staged input", manifest["dataset"], sha256((SCRATCH / "job/102/in/data/part0").read_bytes()))
-    set_jobs({101: "COMPLETED", 102: "COMPLETED"})
-    cluster.wait("job 102 is staged out", lambda: job("102")["outputs"][0]["committed"])
-    results = {number: sha256((COLD / "out" / number / "model").read_bytes()) for number in manifest["results"]}
-    expect("results", manifest["results"], results)
-    cluster.stop("stager")
-    print("the running job's results were delivered")
-
-
-def expect_refusal(arguments: str, reason: str) -> None:
-    try:
-        forebay(arguments)
-    except CommandError as error:
-        said = str(error)
-    else:
-        said = "success"
-    assert reason in said, f"{arguments}: {said}"
-
-
-def expect_level(level: int) -> None:
-    host = {"level": 2, "store_level": level}
-    expect("the upgrade", {"level": level, "hosts": [host] * 3}, forebay("cluster upgrade status"))
-
-
-def evict(name: str) -> list[Path]:
-    """Writes and evicts a file. Returns the objects that this has created."""
-    before = set(COLD.rglob("*"))
-    expect("a file to evict", None, write(SCRATCH / name, NEW_DATA))
-    forebay(f"fs evict scratch /{name}")
-    return [path for path in set(COLD.rglob("*")) - before if path.is_file()]
-
-
-def check_level_1() -> None:
-    """New features are refused, or do what the release did."""
-    expect_level(1)
-    for arguments in ("events", "fs tier collect scratch"):
-        expect_refusal(arguments, "forebay cluster upgrade finish")
-    expect("plain objects", [sha256(NEW_DATA)], [sha256(path.read_bytes()) for path in evict("evicted-1")])
-    (SCRATCH / "dataset").mkdir()
-    try:
-        os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
-    except OSError as error:
-        expect("freezing at level 1", errno.EIO, error.errno)
-    else:
-        raise AssertionError("a directory was frozen at level 1")
-
-
-def check_finish(cluster: Cluster) -> None:
-    """The mounts stay in use while the level rises."""
-    cluster.wait("h1 may stop", lambda: forebay("cluster host ok-to-stop h1")["ok"])
-    for changed in (True, False):
-        expect("finish", {"level": 2, "changed": changed}, forebay("cluster upgrade finish"))
-    expect_level(2)
-    assert any("level 2" in event["text"] for event in forebay("events")), "the upgrade has no event"
-    os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
-    expect("objects with checksums", [".1"], [path.suffix for path in evict("evicted-2")])
-
-
-def check(archive: str) -> None:
+def unpack(archive: str) -> None:
     run("tar", "--extract", "--numeric-owner", "--use-compress-program=zstd --long=27", "--file", archive)
+
+
+def main(check: Callable[[dict[str, Any]], None]) -> None:
+    """Unpacks the archive that the first argument names, and calls `check` with its manifest."""
+    unpack(sys.argv[1])
     manifest = json.loads(Path("manifest.json").read_text())
-    files = manifest["files"]
     restore_cold_tier(manifest["cold"])
-    cluster = Cluster()
-
-    # h3 was stopped early, so it catches up from log entries that the release wrote.
-    cluster.start_hosts()
-    check_settings(manifest)
-    check_usage(manifest)
-    expect("the release's last scrub", {"clean": True}, forebay("scrub --status"))
-    expect("a new scrub", {"clean": True}, forebay("scrub"))
-    check_integrity()
-    expect("a recall", {"moved_bytes": 40960}, forebay("fs recall scratch /tree/imported/to-recall"))
-    with cluster.mounted():
-        check_files("with all hosts", files)
-        check_writes(files)
-        check_jobs(cluster, manifest)
-        check_level_1()
-
-    # Now reads need parity, and every shard needs the replica that caught up.
-    cluster.stop("h1")
-    with cluster.mounted():
-        check_files("without h1", files)
-    expect_refusal("cluster host ok-to-stop h2", "host h1 is down")
-    expect_refusal("cluster upgrade finish", "host h1")
-
-    # The second start reads what this release wrote at level 1, and the third the migrated records.
-    cluster.stop("h2", "h3")
-    cluster.start_hosts()
-    expect_level(1)
-    with cluster.mounted():
-        check_finish(cluster)
-    cluster.stop("h1", "h2", "h3")
-    cluster.start_hosts()
-    expect_level(2)
-    check_settings(manifest)
-    with cluster.mounted():
-        check_files("after the upgrade", files)
-        for name in ("new", "evicted-1", "evicted-2"):
-            expect(f"the file {name}", sha256(NEW_DATA), sha256((SCRATCH / name).read_bytes()))
-    check_integrity()
-    print("the state is complete")
-
-
-if __name__ == "__main__":
     try:
-        check(sys.argv[1])
+        check(manifest)
     except Exception:
         for log in sorted(Path.cwd().glob("*.log")):
             for line in log.read_text(errors="replace").splitlines()[-8:]:
                 print(f"{log.name}: {line}", file=sys.stderr)
         raise
+    print("the state is complete")

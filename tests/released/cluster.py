@@ -1,4 +1,4 @@
-"""The three hosts, two mounts and stager that an archived state belongs to.
+"""The three hosts, mounts and stager that an archived state belongs to.
 
 The state fixes the hosts' addresses and the paths below /run/released. Everything else is relative to the current
 directory, and the programs come from PATH. Processes that are left end with the test's node.
@@ -18,9 +18,7 @@ BASE = Path("/run/released")
 COLD = BASE / "cold"
 MOUNTS = BASE / "mnt"
 PORTS = {"h1": 7441, "h2": 7442, "h3": 7443}
-DRIVES = {"h1": 2, "h2": 1, "h3": 1}
 ADDRESSES = [f"127.0.0.1:{port}" for port in PORTS.values()]
-FILESYSTEMS = ("scratch", "packed")
 WAIT_SECONDS = 90
 
 
@@ -39,10 +37,17 @@ def forebay(arguments: str) -> Any:
     return json.loads(run("forebay", "--json", *arguments.split()))
 
 
+def job(number: str) -> Any:
+    answer = forebay(f"job status {number}")
+    return answer[0] if isinstance(answer, list) else answer
+
+
 class Cluster:
     """Starts and stops the daemons."""
 
-    def __init__(self) -> None:
+    def __init__(self, drives: dict[str, int], filesystems: tuple[str, ...], more_settings: str = "") -> None:
+        self.drives = drives
+        self.filesystems = filesystems
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
         here = Path.cwd()
         Path("site.toml").write_text(
@@ -53,6 +58,7 @@ socket = {{ stagerd = "{BASE}/stagerd.sock", node = "{BASE}/node.sock" }}
 store = {{ journal = "{here}/journal" }}
 slurm = {{ poll = "1s", squeue = "{here}/squeue", scontrol = "{here}/scontrol" }}
 node = {{ mount = "{MOUNTS}/scratch" }}
+{more_settings}
 """
         )
         os.environ["FOREBAY_SITE"] = str(here / "site.toml")
@@ -83,28 +89,39 @@ node = {{ mount = "{MOUNTS}/scratch" }}
 
     def start_hosts(self) -> None:
         """Returns when every drive works and every replica has applied its leader's log."""
-        for (name, count), address in zip(DRIVES.items(), ADDRESSES, strict=True):
+        for (name, count), address in zip(self.drives.items(), ADDRESSES, strict=True):
             drives = [f"--drive={name}/drive{n}:48MiB" for n in range(count)]
             options = [f"--dir={name}", f"--name={name}", f"--listen={address}", "--key=cluster.key"]
             self.start(name, "forebayd", "--split-above=64", *options, *drives)
         self.wait("the hosts listen", all_listen)
-        self.wait("the replicas have caught up", is_healthy)
+        self.wait("the replicas have caught up", lambda: is_healthy(sum(self.drives.values())))
+
+    def fsck(self) -> None:
+        for name in self.filesystems:
+            run("forebay", "fsck", name)
 
     @contextmanager
-    def mounted(self) -> Iterator[None]:
-        """Mounts each filesystem with a new client, which has nothing cached."""
+    def mounted(self, *names: str) -> Iterator[None]:
+        """Mounts these filesystems, or else all, each with a new client that has nothing cached."""
+        names = names or self.filesystems
         options = f"key={Path.cwd()}/cluster.key,node_socket=none,name=check"
-        for name in FILESYSTEMS:
+        for name in names:
             (MOUNTS / name).mkdir(parents=True, exist_ok=True)
             source = f"{','.join(ADDRESSES)}/{name}"
             self.start(name, "forebay-client", "--foreground", source, str(MOUNTS / name), "-o", options)
-        self.wait("the filesystems are mounted", lambda: all((MOUNTS / name).is_mount() for name in FILESYSTEMS))
+        self.wait("the filesystems are mounted", lambda: all((MOUNTS / name).is_mount() for name in names))
         yield
-        self.stop(*FILESYSTEMS)
+        self.stop(*names)
 
     def start_stager(self) -> None:
-        """The journal names jobs that no real Slurm has, so `squeue` prints what `set_jobs` has written."""
-        scripts = {"squeue": f"exec cat {Path.cwd()}/jobs.json", "scontrol": '[ "$1" = update ]'}
+        """The journal names jobs that no real Slurm has, so `squeue` prints what `set_jobs` has written.
+
+        The script of job N is the file N.sh.
+        """
+        scripts = {
+            "squeue": f"exec cat {Path.cwd()}/jobs.json",
+            "scontrol": f'if [ "$1" = write ]; then cat "{Path.cwd()}/$3.sh"; else [ "$1" = update ]; fi',
+        }
         for name, line in scripts.items():
             Path(name).write_text(f"#!/bin/sh\n{line}\n")
             Path(name).chmod(0o755)
@@ -113,12 +130,14 @@ node = {{ mount = "{MOUNTS}/scratch" }}
 
 
 def set_jobs(states: dict[int, str]) -> None:
-    """Lists the archived jobs in these states. The stager recognises a job by its id and submit time."""
+    """Lists jobs in these states; a pending one is held. The stager recognises a job by its id and submit time."""
     owner = {"user_id": 2001, "group_id": 2001, "user_name": "alice", "current_working_directory": "/"}
-    job = {"name": "train", "batch_flag": True, "restart_cnt": 0, "priority": 5, "nodes": "rig", "state_reason": "None"}
-    comment = {"admin_comment": "forebay: waiting for data"}
+    batch = {"name": "train", "batch_flag": True, "restart_cnt": 0, "admin_comment": "forebay: waiting for data"}
+    held = {"priority": 0, "nodes": "", "state_reason": "JobHeldUser"}
+    started = {"priority": 5, "nodes": "rig", "state_reason": "None"}
     jobs = [
-        {**owner, **job, **comment, "job_id": number, "job_state": state, "submit_time": 1795183187 + number}
+        {**owner, **batch, "job_id": number, "job_state": state, "submit_time": 1795183187 + number}
+        | (held if state == "PENDING" else started)
         for number, state in states.items()
     ]
     Path("jobs.new").write_text(json.dumps({"jobs": jobs, "errors": []}))
@@ -131,11 +150,11 @@ def all_listen() -> bool:
     return True
 
 
-def is_healthy() -> bool:
+def is_healthy(drives: int) -> bool:
     status = forebay("status")
     for shard in status["shards"]:
         applied = [replica["applied"] for replica in shard["applied_by"]]
         if not shard["leader"] or len(applied) != len(shard["replicas"]) or min(applied) != max(applied):
             return False
     working = [drive for drive in status["drives"] if drive["active"] and not drive["failure"]]
-    return len(working) == sum(DRIVES.values()) and all(host["up"] for host in status["hosts"])
+    return len(working) == len(status["drives"]) == drives and all(host["up"] for host in status["hosts"])

@@ -1,7 +1,7 @@
 //! The health rules: pure functions from a [`Status`] to alerts.
 //!
 //! An alert's code and subject identify it from one snapshot to the next. Scripts match the codes, so they never
-//! change; `docs/monitoring.md` lists them.
+//! change; `docs/operations/monitoring.md` lists them.
 
 mod services;
 mod storage;

@@ -11,7 +11,7 @@ use forebay_wire::tier::TierError;
 use crate::error::UsageError;
 use crate::fs::snapshot_wait::WaitExpired;
 
-/// The codes, as `forebay --help` and `docs/reference.md` list them.
+/// The codes, as `forebay --help` and `docs/reference/commands.md` list them.
 pub const HELP: &str = "\
 Exit codes:
   0  success

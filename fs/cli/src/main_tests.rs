@@ -14,7 +14,7 @@ use super::Arguments;
 const MINIMAL_SITE: &str = "schema = 1\n[cluster]\nname = \"c\"\n[storage]\nhosts = [\"h:1\"]\nfilesystem = \"f\"\n";
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this")).join("../..")
 }
 
 fn page(path: &str) -> String {
@@ -149,30 +149,30 @@ fn undocumented(command: &clap::Command, name: &str, reference: &str, missing: &
 #[test]
 fn reference_lists_every_command_and_flag() {
     let mut missing = Vec::new();
-    undocumented(&Arguments::command(), "forebay", &page("docs/reference.md"), &mut missing);
-    assert!(missing.is_empty(), "add to docs/reference.md: {missing:?}");
+    undocumented(&Arguments::command(), "forebay", &page("docs/reference/commands.md"), &mut missing);
+    assert!(missing.is_empty(), "add to docs/reference/commands.md: {missing:?}");
 }
 
 #[test]
 fn reference_lists_every_site_key() {
-    let reference = page("docs/reference.md");
+    let reference = page("docs/reference/site-toml.md");
     let config = serde_json::to_value(SiteConfig::parse(MINIMAL_SITE, Path::new("minimal")).unwrap()).unwrap();
     for (section, keys) in config.as_object().unwrap() {
         for key in keys.as_object().into_iter().flat_map(|keys| keys.keys()) {
-            assert!(reference.contains(&format!("`[{section}] {key}`")), "add [{section}] {key} to docs/reference.md");
+            assert!(reference.contains(&format!("`[{section}] {key}`")), "add [{section}] {key} to site-toml.md");
         }
     }
 }
 
 #[test]
 fn jobs_page_lists_every_directive_key() {
-    let jobs = page("docs/jobs.md");
+    let jobs = page("docs/jobs/directives.md");
     for verb in VERBS.iter().filter(|verb| verb.supported) {
         let heading = format!("`{}`", verb.name);
         let section = jobs.split("\n### ").find(|section| section.starts_with(&heading));
-        let section = section.unwrap_or_else(|| panic!("add a section for {heading} to docs/jobs.md"));
+        let section = section.unwrap_or_else(|| panic!("add a section for {heading} to docs/jobs/directives.md"));
         for key in verb.supported_keys() {
-            assert!(section.contains(&format!("| `{key}=")), "add {key}= of {heading} to docs/jobs.md");
+            assert!(section.contains(&format!("| `{key}=")), "add {key}= of {heading} to docs/jobs/directives.md");
         }
     }
 }

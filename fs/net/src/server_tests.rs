@@ -341,7 +341,9 @@ async fn shutdown_finishes_requests_in_flight() {
 
 #[tokio::test]
 async fn ipv6_works_where_the_machine_has_it() {
-    let Ok(server) = Server::bind("[::1]:0".parse().unwrap(), key(), "host1", Echo::new()).await else { return };
+    let Ok(server) = Server::bind("[::1]:0".parse().unwrap(), key(), "host1", Echo::new()).await else {
+        forebay_skip::skip!("ipv6", "cannot listen on [::1]")
+    };
     let connection = client().connect(&server.local_addr().to_string()).await.unwrap();
     assert_eq!(connection.them(), &Endpoint { role: Role::Host, name: "host1".into() });
     assert_eq!(connection.call(Service::Tier, b"x".to_vec(), Bytes::new(), LONG).await.unwrap().body, "x");

@@ -181,7 +181,7 @@ async fn writes_respect_file_modes() {
 #[tokio::test]
 async fn files_written_for_a_user_are_owned_by_the_user() {
     if !nix::unistd::geteuid().is_root() {
-        return; // Only root can give files away.
+        forebay_skip::skip!("root", "only root can act as another user");
     }
     let (dir, tier) = tier();
     let user = stranger();
@@ -211,7 +211,7 @@ fn invalid_tier_urls_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_user_writes_share_a_new_directory() {
     if !nix::unistd::geteuid().is_root() {
-        return;
+        forebay_skip::skip!("root", "only root can act as another user");
     }
     let (dir, tier) = tier();
     chmod(dir.path(), 0o1777);
@@ -271,7 +271,7 @@ async fn evicted_data_is_closed_to_users() {
 #[tokio::test]
 async fn acl_entries_for_named_users_apply() {
     if !nix::unistd::geteuid().is_root() {
-        return; // Only root can act as another user.
+        forebay_skip::skip!("root", "only root can act as another user");
     }
     let (dir, tier) = tier();
     chmod(dir.path(), 0o711);
@@ -295,7 +295,7 @@ async fn acl_entries_for_named_users_apply() {
 #[test]
 fn a_squashed_root_reads_private_files_as_their_owner() {
     if !nix::unistd::geteuid().is_root() {
-        return; // Only root can act as another user.
+        forebay_skip::skip!("root", "only root can act as another user");
     }
     let dir = tempfile::tempdir().unwrap();
     chmod(dir.path(), 0o755);
@@ -334,6 +334,8 @@ async fn reads_survive_a_copy_or_restore_but_not_a_replacement() {
     if nix::unistd::geteuid().is_root() {
         shell(dir.path(), "chown 54321 d/a");
         assert!(matches!(read("d/a", &a.etag).await, Err(TierError::Changed { .. })), "it is another user's file");
+    } else {
+        forebay_skip::skipped("root", "only root can change a file's owner");
     }
     shell(dir.path(), "echo x >d/b");
     assert!(matches!(read("d/b", &b.etag).await, Err(TierError::Changed { .. })));

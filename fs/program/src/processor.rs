@@ -7,7 +7,7 @@
 pub enum Library {
     /// Reed-Solomon coding, which its crate compiles for Haswell on x86-64.
     ErasureCoding,
-    /// RocksDB, with the flags in `.cargo/config.toml`.
+    /// RocksDB, with the flags in `fs/storage/build-rocksdb`.
     RocksDb,
 }
 

@@ -16,6 +16,9 @@ use rocksdb::{
 
 /// Bloom filter bits per key of a table. About 1% of lookups of absent keys then read a block.
 const BLOOM_BITS: f64 = 10.0;
+/// The format of `.sst` files. RocksDB's default rises with its releases, and an older Forebay could not open the store
+/// after a rollback.
+const TABLE_FORMAT: i32 = 7;
 /// Size of a memtable's Bloom filter, as a fraction of the write buffer.
 const MEMTABLE_BLOOM: f64 = 0.05;
 /// Size of the cache for the tables' data blocks, indexes and filters.
@@ -83,8 +86,9 @@ impl RocksKv {
         options.set_max_background_jobs(2);
         options.set_keep_log_file_num(2);
         options.set_bytes_per_sync(1 << 20);
-        // Many lookups are for absent keys: directory entries and inodes that are about to be created.
         let mut tables = BlockBasedOptions::default();
+        tables.set_format_version(TABLE_FORMAT);
+        // Many lookups are for absent keys: directory entries and inodes that are about to be created.
         tables.set_bloom_filter(BLOOM_BITS, false);
         let mut cache = LruCacheOptions::default();
         cache.set_capacity(BLOCK_CACHE_BYTES);

@@ -164,3 +164,16 @@ fn large_block_after_a_scanned_range_is_cached() {
     };
     assert_eq!([read_by_a_look(), read_by_a_look()], [1, 0]);
 }
+
+#[test]
+fn tables_are_compressed_and_have_the_format_that_released_programs_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let kv = RocksKv::open(dir.path()).unwrap();
+    kv.write(batch(&[("a", Some(&"1".repeat(100_000)))]), Durability::Flushed).unwrap();
+    kv.db.flush().unwrap();
+    let mut files = dir.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let table = std::fs::read(files.find(|path| path.extension().is_some_and(|end| end == "sst")).unwrap()).unwrap();
+    assert!(table.len() < 10_000, "{} bytes", table.len());
+    // A table ends with its format version and a magic number of 8 bytes.
+    assert_eq!(table[table.len() - 12..][..4], 7u32.to_le_bytes());
+}

@@ -3,7 +3,7 @@
 use super::tree::{File, Finding, Tree};
 
 /// The page that lists every error code.
-const ERROR_CODES_PAGE: &str = "docs/jobs.md";
+const ERROR_CODES_PAGE: &str = "docs/reference/error-codes.md";
 /// Inline code that starts with one of these is taken for a path in the repository.
 const SOURCE_FOLDERS: [&str; 8] =
     ["docs/", "epilog/", "fs/", "prolog/", "site-config/", "spank-plugin/", "stager/", "tests/"];

@@ -163,7 +163,10 @@ fn broken_links_anchors_and_paths_are_found() {
 #[test]
 fn an_undocumented_error_code_is_found() {
     let source = "fail(\"E-IN-404\");\nfail(\"forebay: E-IN-NEW: text\");\n";
-    let tree =
-        Tree::of(&[("docs/jobs.md", "`E-IN-404`"), ("stager/src/a.rs", source), ("stager/src/a_tests.rs", source)]);
+    let tree = Tree::of(&[
+        ("docs/reference/error-codes.md", "`E-IN-404`"),
+        ("stager/src/a.rs", source),
+        ("stager/src/a_tests.rs", source),
+    ]);
     assert_eq!(at(&error_codes(&tree)), [("stager/src/a.rs", 2)]);
 }

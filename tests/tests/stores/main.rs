@@ -122,7 +122,7 @@ fn attach_tries_the_store_and_update_replaces_its_settings() {
     fails(&at, &format!("{attach} s3://cold {flags} --profile first"), 3, "certificate");
     fails(&at, &format!("{attach} s3://cold {trusted} --profile second"), 3, "check the tier's credentials");
     fails(&at, &format!("{attach} s3://warm {trusted} --profile first"), 3, "s3://warm does not exist");
-    fails(&at, &format!("{attach} file:///run/lab/cold/typo"), 3, "does not exist");
+    fails(&at, &format!("{attach} file:///run/lab/cold/typo/new"), 3, "does not exist");
     assert_eq!(succeeds(&at, "fs tier list demo"), serde_json::json!([]));
     let attached = succeeds(&at, &format!("{attach} s3://cold {trusted} --profile first --sse s3"));
     assert_all_works(&attached);

@@ -1,4 +1,4 @@
-//! The API's limits on size, time, connections and request rate. `docs/api.md` states them.
+//! The API's limits on size, time, connections and request rate. `docs/reference/api.md` states them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -11,7 +11,7 @@
 //! times reflect only requests that reach the daemon, not page cache hits.
 //!
 //! The kernel alone does not handle some races between applications. [`estale_retry`] closes those on dentries;
-//! [`appenders`], [`recent_page_reads`] and [`inflight_ranges`] close those on pages. `tests/tests/races.rs` exercises them.
+//! [`appenders`], [`recent_page_reads`] and [`inflight_ranges`] close those on pages. `tests/tests/mount/races.rs` exercises them.
 
 mod appenders;
 mod attributes;

@@ -215,7 +215,9 @@ async fn off_and_a_machine_without_a_device_say_why() {
     let connector = Connector::new(key(), Role::Client, "node");
     connector.use_rdma(RdmaMode::Off, &[]).await.unwrap();
     assert_eq!(connector.chunk_traffic().rdma_unused.as_deref(), Some(TURNED_OFF));
-    let Err(absent) = forebay_rdma::find_device() else { return };
+    let Err(absent) = forebay_rdma::find_device() else {
+        forebay_skip::skip!("no-rdma-device", "this machine has an RDMA device")
+    };
     let connector = Connector::new(key(), Role::Client, "node");
     connector.use_rdma(RdmaMode::Auto, &[]).await.unwrap();
     assert_eq!(connector.chunk_traffic().rdma_unused, Some(absent.to_string()));

@@ -1,7 +1,7 @@
 //! Measures the time and memory that a very large directory takes, using the shards' state machines on the hosts' real
 //! store, without network or Raft.
 //!
-//! `FOREBAY_LARGE_DIRECTORY=10000000 cargo test -p forebay-server --test integration large_directory -- --nocapture`
+//! `FOREBAY_LARGE_DIRECTORY=10000000 cargo test --workspace --test integration large_directory -- --nocapture`
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ impl LoopDevice {
     /// Returns `None` if the kernel has no loop devices.
     fn new() -> Option<Self> {
         if !Path::new("/dev/loop-control").exists() {
-            eprintln!("skipped: this kernel has no loop devices");
+            forebay_skip::skipped("loop-device", "this kernel has no loop devices");
             return None;
         }
         let file = tempfile::NamedTempFile::new_in(".").unwrap();

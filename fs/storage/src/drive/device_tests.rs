@@ -23,7 +23,7 @@ fn engines() -> Vec<(&'static str, Box<dyn Device>, tempfile::NamedTempFile)> {
         let file = tempfile::NamedTempFile::new_in(".").unwrap();
         match start(Arc::new(forebay_direct::open(file.path(), false).unwrap())) {
             Ok(device) => engines.push((way, device, file)),
-            Err(error) => eprintln!("skipped: {way} is not to be had here: {error}"),
+            Err(error) => forebay_skip::skipped("io-uring", format_args!("{way}: {error}")),
         }
     }
     engines
@@ -84,7 +84,7 @@ fn vectored_write_reads_back_into_pool_and_heap_buffers() {
 fn unpollable_file_falls_back_to_interrupts() {
     let file = Arc::new(tempfile::tempfile().unwrap());
     let Ok(mut device) = uring(file.clone(), true, true) else {
-        return eprintln!("skipped: io_uring is not to be had here");
+        forebay_skip::skip!("io-uring", "the kernel refuses a polled ring");
     };
     assert!(polled::try_out(&file).is_none());
     device.begin(1, Io::Write { at: 0, buffer: AlignedBuffer::of(&[&[7; 4096]]), payload: Bytes::new() });
@@ -112,7 +112,7 @@ fn flush_reaches_the_kernel() {
         let mut device = match start(Arc::new(file), engine) {
             Ok(device) => device,
             Err(error) => {
-                eprintln!("skipped: {engine:?} is not to be had here: {error}");
+                forebay_skip::skipped("io-uring", format_args!("{engine:?}: {error}"));
                 continue;
             }
         };

@@ -70,7 +70,7 @@ fn engines() -> Vec<IoEngine> {
     match device::start(probe, IoEngine::Uring) {
         Ok(_) => vec![IoEngine::Threads, IoEngine::Uring],
         Err(error) => {
-            eprintln!("skipped: io_uring is not to be had here: {error}");
+            forebay_skip::skipped("io-uring", error);
             vec![IoEngine::Threads]
         }
     }

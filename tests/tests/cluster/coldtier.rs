@@ -178,3 +178,19 @@ fn any_host_logged(lab: &Lab, text: &str) -> bool {
     let mut hosts = logs.filter(|path| path.to_string_lossy().contains("forebayd"));
     hosts.any(|path| String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains(text))
 }
+
+#[test]
+fn attach_creates_a_shared_directory_whose_parent_exists() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let attach = |path: &str| at.cluster.ask(&["fs", "tier", "attach", "demo", "new", &format!("file://{path}")]);
+    let refusal = attach("/run/lab/cold/typo/new").unwrap_err().to_string();
+    assert!(refusal.contains("/run/lab/cold/typo does not exist"), "{refusal}");
+    assert!(!at.lab.cold().join("typo").exists());
+    let refusal = attach("/run/lab/disk/of-each-host").unwrap_err().to_string();
+    assert!(refusal.contains("every storage host"), "{refusal}");
+
+    attach("/run/lab/cold/new/").unwrap();
+    std::fs::remove_dir(at.lab.cold().join("new")).unwrap();
+    at.cluster.ask(&["fs", "tier", "check", "demo", "new"]).unwrap_err();
+    assert!(!at.lab.cold().join("new").exists(), "a check must not hide that a tier is gone");
+}

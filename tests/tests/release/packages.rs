@@ -1,4 +1,4 @@
-//! The packages hold what a site needs, and `docs/install.md` leads from them to a staged job.
+//! The packages hold what a site needs. `tests/fresh-install` installs and uses them.
 
 use std::process::Command;
 
@@ -30,6 +30,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/libexec/forebay/prolog",
         "/usr/lib64/slurm/spank_forebay.so",
         "/usr/lib/systemd/system/forebayd@.service",
+        "/usr/lib/systemd/system/forebay-storage.service",
         "/usr/share/man/man1/forebay-cluster-create.1.gz",
         "/usr/share/bash-completion/completions/forebay-site",
         "/etc/logrotate.d/forebay-client",
@@ -62,8 +63,14 @@ fn long_rpm_packages_and_the_tarball_are_complete() {
 }
 
 #[test]
-fn long_the_manual_leads_from_a_fresh_system_to_a_staged_job() {
-    let packages = build("deb");
-    let listing = run(Command::new(paths::workspace().join("tests/fresh-install")).arg(packages.path()));
-    assert!(listing.contains("hello.txt"), "{listing}");
+fn programs_need_no_newer_library_than_rhel_9_has() {
+    let programs = ["", "d", "-client", "-site", "-stagerd", "-prolog", "-epilog"].map(|end| format!("forebay{end}"));
+    let libraries = ["forebay_verbs", "forebay_bypass", "spank_forebay"].map(|name| format!("lib{name}.so"));
+    for name in programs.iter().chain(&libraries) {
+        let headers = run(Command::new("objdump").arg("--private-headers").arg(paths::built(name).unwrap()));
+        assert!(!headers.contains("libstdc++"), "{name}: {headers}");
+        let minor = |word: &str| word.strip_prefix("GLIBC_2.")?.split('.').next()?.parse::<u32>().ok();
+        let newest = headers.split_whitespace().filter_map(minor).max();
+        assert!(newest.is_some_and(|minor| minor <= 34), "{name}: {headers}");
+    }
 }

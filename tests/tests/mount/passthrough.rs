@@ -47,6 +47,9 @@ fn mount_and_read(at: &Mounted, dir: &str) -> bool {
     let can = !status(at)["passthrough"].is_null();
     assert_eq!(can, !log(at).contains(OLD_KERNEL));
     assert!(can || !std::fs::read_to_string("/proc/kallsyms").unwrap_or_default().contains("fuse_passthrough_open"));
+    if !can {
+        forebay_skip::skipped("fuse-passthrough", "this kernel has no FUSE passthrough");
+    }
     can
 }
 

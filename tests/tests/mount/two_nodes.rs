@@ -1,6 +1,5 @@
 //! Cache coherence between two nodes: applications on one see the other's changes, through the kernel's caches.
 
-#[path = "two_nodes/snapshots.rs"]
 mod snapshots;
 
 use std::sync::atomic::{AtomicU32, Ordering};

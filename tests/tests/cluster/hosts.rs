@@ -1,6 +1,5 @@
 //! Hosts under load: added, drained, removed, down for a long time, and slow.
 
-#[path = "hosts/reconfigure.rs"]
 mod reconfigure;
 
 use std::sync::atomic::{AtomicBool, Ordering};

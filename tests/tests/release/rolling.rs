@@ -1,9 +1,10 @@
-//! A rolling upgrade from the real programs of release 0.1.0, with a rollback, under load.
+//! A rolling upgrade from the real programs of each release, with a rollback, under load.
 //!
 //! `tests/released/build` makes those programs. A node "installs" them by mounting them over this build's, so that the
 //! harness, `mount` and the daemon's recipe all run them under their usual paths.
 
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use forebay_tests::cluster::{DIR, KEY, PORT};
@@ -16,21 +17,43 @@ use crate::load::Load;
 
 const SOON: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
-/// The folder of the old programs, among the build outputs.
-const RELEASE: &str = "release-0.1.0";
+/// Where the nodes see the old programs, below `/run/lab`.
+const RELEASE: &str = "release";
+/// The cluster level and protocol version of this build.
+const NEWEST_LEVEL: u32 = 2;
+const NEWEST_PROTOCOL: u16 = 19;
 /// With 3+1 and three metadata replicas, these can spare one host and not two.
 const HOSTS: [&str; 4] = ["s1", "s2", "s3", "s4"];
 
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, Debug)]
+struct Release {
+    name: &'static str,
+    /// The version that its programs report.
+    reports: &'static str,
+    /// The highest cluster level that it supports, at which it creates a cluster.
+    level: u32,
+    protocol: u16,
+}
+
+impl Release {
+    fn programs(self) -> PathBuf {
+        paths::build_dir()
+            .join(format!("release-{}", self.name))
+            .canonicalize()
+            .expect("run tests/released/build first")
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
 enum Build {
-    Old,
+    Old(Release),
     New,
 }
 
 /// Replaces a node's programs with those of the other build.
 fn install(node: &Node, build: Build) -> Result<(), LabError> {
     let change = match build {
-        Build::Old => format!("mount --bind /run/lab/{RELEASE}/$name"),
+        Build::Old(_) => format!("mount --bind /run/lab/{RELEASE}/$name"),
         Build::New => "umount --lazy".to_owned(),
     };
     let script = format!("for name in forebayd forebay forebay-client; do {change} {}/$name; done", paths::BIN);
@@ -38,7 +61,7 @@ fn install(node: &Node, build: Build) -> Result<(), LabError> {
 }
 
 /// Prints the end of each daemon's log if the test fails.
-struct LogEnds(std::path::PathBuf);
+struct LogEnds(PathBuf);
 
 impl Drop for LogEnds {
     fn drop(&mut self) {
@@ -74,13 +97,19 @@ fn wait_upgrade(at: &Mounted, what: &str, wanted: impl Fn(&Value) -> bool) -> Va
     wait::until_every(POLL, what, SOON, look).unwrap()
 }
 
-/// Waits until every host is up and reports that it supports this level. Returns the cluster's level.
-fn wait_host_levels(at: &Mounted, levels: [u32; 4]) -> Value {
+/// Waits until the first `upgraded` hosts report this build and the others the release, whose level the cluster keeps.
+fn wait_hosts(at: &Mounted, release: Release, upgraded: usize) {
+    let new = json!([env!("CARGO_PKG_VERSION"), NEWEST_LEVEL, NEWEST_PROTOCOL]);
+    let old = json!([release.reports, release.level, release.protocol]);
     let reports = |status: &Value| {
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
-        HOSTS.iter().zip(levels).all(|(name, level)| hosts.iter().any(|h| h["name"] == *name && h["level"] == level))
+        HOSTS.iter().enumerate().all(|(place, name)| {
+            let wanted = if place < upgraded { &new } else { &old };
+            hosts.iter().any(|h| h["name"] == *name && json!([h["version"], h["level"], h["protocol"]]) == *wanted)
+        })
     };
-    wait_upgrade(at, &format!("the hosts support the levels {levels:?}"), reports)["level"].clone()
+    let status = wait_upgrade(at, &format!("{upgraded} hosts report {new} and the others {old}"), reports);
+    assert_eq!(status["level"], release.level);
 }
 
 /// Stops a host as soon as `ok-to-stop` allows it.
@@ -98,8 +127,12 @@ fn stop(at: &mut Mounted, host: &str) {
 fn start(at: &mut Mounted, host: &str, build: Build) {
     at.cluster.restart(&[host]).unwrap();
     let running = std::fs::metadata(format!("/proc/{}/exe", at.cluster.daemon(host).pid())).unwrap();
-    let old = std::fs::metadata(paths::build_dir().join(RELEASE).join("forebayd")).unwrap();
-    assert_eq!((running.dev(), running.ino()) == (old.dev(), old.ino()), build == Build::Old, "the program of {host}");
+    let program = match build {
+        Build::Old(release) => release.programs().join("forebayd"),
+        Build::New => paths::built("forebayd").unwrap(),
+    };
+    let wanted = std::fs::metadata(program).unwrap();
+    assert_eq!((running.dev(), running.ino()), (wanted.dev(), wanted.ino()), "the program of {host}");
 }
 
 /// Restarts hosts into a build, one at a time. The workloads must make progress without each, and with it again.
@@ -118,13 +151,20 @@ fn roll(at: &mut Mounted, load: &Load, hosts: &[&str], build: Build) {
     }
 }
 
-/// Checks that `finish` is refused because of `older`, and that it converts no store.
-fn assert_cannot_finish(at: &Mounted, older: &str) {
-    let said = forebay(at, "cluster upgrade finish");
-    assert!(!said.status.success() && said.stderr.contains(older) && said.stderr.contains("older release"), "{said:?}");
+/// Checks that `finish` converts no store. If there is a level to rise to, it must be refused because of `older`.
+fn assert_finish_changes_nothing(at: &Mounted, release: Release, older: &str) {
+    if release.level < NEWEST_LEVEL {
+        let said = forebay(at, "cluster upgrade finish");
+        assert!(
+            !said.status.success() && said.stderr.contains(older) && said.stderr.contains("older release"),
+            "{said:?}"
+        );
+    } else {
+        assert_eq!(ask(at, "cluster upgrade finish")["changed"], false);
+    }
     let status = ask(at, "cluster upgrade status");
-    assert!(status["level"] == 1 && status["can_finish"] == false, "{status}");
-    assert!(status["hosts"].as_array().unwrap().iter().all(|host| host["store_level"] != 2), "{status}");
+    assert!(status["level"] == release.level && status["can_finish"] == false, "{status}");
+    assert!(status["hosts"].as_array().unwrap().iter().all(|host| host["store_level"] == release.level), "{status}");
 }
 
 /// Checks that the old `forebayd` does not start on the store of a stopped host.
@@ -150,7 +190,7 @@ assert taking.returncode == 0
 os.pwrite(fd, b"later.", 0)
 "#;
 
-/// Checks that a snapshot has the buffered writes of an old client, which knows nothing of snapshots.
+/// Checks that a snapshot has the buffered writes of an old client. That of 0.1.0 knows nothing of snapshots.
 fn assert_snapshot_flushes_old_client(at: &Mounted) {
     let (old, hosts) = (at.client(0), at.cluster.addresses().join(","));
     std::fs::copy(paths::built("forebay").unwrap(), old.disk().join("forebay")).unwrap();
@@ -161,13 +201,16 @@ fn assert_snapshot_flushes_old_client(at: &Mounted) {
 }
 
 /// Creates a cluster and mounts it on two compute nodes, all with the old programs.
-fn old_cluster() -> (Mounted, Slurm) {
-    let programs = paths::build_dir().join(RELEASE).canonicalize().expect("run tests/released/build first");
+fn old_cluster(release: Release) -> (Mounted, Slurm) {
+    let programs = release.programs();
     let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).node("c1").bind(RELEASE, programs).start().unwrap();
-    // An old host logs each first attempt of a new program, which then dials again in the old protocol.
-    lab.expect_logged(&["connection refused*protocol version", "this host stalled"]);
+    if release.protocol < NEWEST_PROTOCOL {
+        // An old host logs each first attempt of a new program, which then dials again in the old protocol.
+        lab.expect_logged(&["connection refused*protocol version"]);
+    }
+    lab.expect_logged(&["this host stalled"]);
     for name in HOSTS.into_iter().chain(["n1", "n2"]) {
-        install(&lab.node(name), Build::Old).unwrap();
+        install(&lab.node(name), Build::Old(release)).unwrap();
     }
     let settings = ClusterSettings { code: "3+1".to_owned(), hosts: 4, shards: 4, ..ClusterSettings::default() };
     let cluster = Cluster::start(&lab, &settings).unwrap();
@@ -178,14 +221,30 @@ fn old_cluster() -> (Mounted, Slurm) {
     (Mounted { cluster, clients: vec![lab.node("n1")], lab }, slurm)
 }
 
-#[test]
-fn long_rolling_upgrade_and_rollback_fail_no_io() {
-    let (mut at, slurm) = old_cluster();
+/// The old programs must be able to read all that the new ones stored, also in the cluster's map.
+fn roll_back(at: &mut Mounted, load: &Load, release: Release) {
+    let has_snapshots = release.level >= 2;
+    ask(at, "fs create second");
+    let early = forebay(at, "fs snapshot create second early");
+    assert_eq!(early.status.success(), has_snapshots, "{early:?}");
+    assert!(has_snapshots || early.stderr.contains("cluster upgrade finish"), "{early:?}");
+    load.wait_progress().unwrap();
+    roll(at, load, &HOSTS, Build::Old(release));
+    wait_hosts(at, release, 0);
+    let status = at.cluster.ask(&["status"]).unwrap();
+    assert!(status["filesystems"].as_array().unwrap().iter().any(|fs| fs["name"] == "second"), "{status}");
+    if has_snapshots {
+        assert_eq!(at.cluster.ask(&["fs", "snapshot", "list", "second"]).unwrap()[0]["name"], "early");
+    }
+}
+
+fn upgrade_from(release: Release) {
+    let (mut at, slurm) = old_cluster(release);
     let _logs = LogEnds(at.lab.logs());
     let mut load = Load::start(&at, slurm).unwrap();
     load.wait_progress().unwrap();
-    assert_eq!(wait_host_levels(&at, [1, 1, 1, 1]), 1);
-    assert_cannot_finish(&at, "s1");
+    wait_hosts(&at, release, 0);
+    assert_finish_changes_nothing(&at, release, "s1");
 
     // A new client joins the mixed cluster, and works until the end.
     roll(&mut at, &load, &HOSTS[..2], Build::New);
@@ -194,36 +253,34 @@ fn long_rolling_upgrade_and_rollback_fail_no_io() {
     at.clients.push(new_client);
     load.add(&at, 1).unwrap();
     roll(&mut at, &load, &HOSTS[2..3], Build::New);
-    assert_eq!(wait_host_levels(&at, [2, 2, 2, 1]), 1);
-    assert_cannot_finish(&at, "s4");
+    wait_hosts(&at, release, 3);
+    assert_finish_changes_nothing(&at, release, "s4");
     roll(&mut at, &load, &HOSTS[3..], Build::New);
-    assert_eq!(wait_host_levels(&at, [2, 2, 2, 2]), 1);
+    wait_hosts(&at, release, 4);
 
-    // The old programs must be able to read all that the new ones stored, also in the cluster's map.
-    ask(&at, "fs create second");
-    let early = forebay(&at, "fs snapshot create second early");
-    assert!(!early.status.success() && early.stderr.contains("cluster upgrade finish"), "{early:?}");
-    load.wait_progress().unwrap();
-    roll(&mut at, &load, &HOSTS, Build::Old);
-    assert_eq!(wait_host_levels(&at, [1, 1, 1, 1]), 1);
-    let status = at.cluster.ask(&["status"]).unwrap();
-    assert!(status["filesystems"].as_array().unwrap().iter().any(|fs| fs["name"] == "second"), "{status}");
-
+    roll_back(&mut at, &load, release);
     roll(&mut at, &load, &HOSTS, Build::New);
-    wait_upgrade(&at, "the upgrade can be finished", |status| status["can_finish"] == true);
-    assert_eq!(ask(&at, "cluster upgrade finish")["level"], 2);
+    wait_hosts(&at, release, 4);
+    let (level_rises, protocol_rises) = (release.level < NEWEST_LEVEL, release.protocol < NEWEST_PROTOCOL);
+    wait_upgrade(&at, &format!("can_finish is {level_rises}"), |status| status["can_finish"] == level_rises);
+    assert_eq!(ask(&at, "cluster upgrade finish")["level"], NEWEST_LEVEL);
     wait_upgrade(&at, "the upgrade is finished, with the old mounts still there", |status| {
         let older = status["older_sessions"].as_array().cloned().unwrap_or_default();
         let listed = |name: &str| older.iter().any(|session| session["client"] == name);
-        status["finished"] == true && listed("n1") && listed("n2") && !listed("c1")
+        status["finished"] == true && ["n1", "n2", "c1"].map(listed) == [protocol_rises, protocol_rises, false]
     });
     assert_snapshot_flushes_old_client(&at);
     load.wait_progress().unwrap();
 
-    stop(&mut at, "s1");
-    assert_store_refused(&at.lab.node("s1"));
-    start(&mut at, "s1", Build::New);
-    load.wait_progress().unwrap();
+    // Only a new level ends the chance to roll back.
+    if level_rises {
+        stop(&mut at, "s1");
+        assert_store_refused(&at.lab.node("s1"));
+        start(&mut at, "s1", Build::New);
+        load.wait_progress().unwrap();
+    } else {
+        roll(&mut at, &load, &HOSTS[..1], Build::Old(release));
+    }
 
     // After a remount, the old and the new client read everything from the hosts.
     let verify = load.end().unwrap();
@@ -232,4 +289,14 @@ fn long_rolling_upgrade_and_rollback_fail_no_io() {
         at.run(place, &verify).unwrap();
     }
     at.check_sound().unwrap();
+}
+
+#[test]
+fn long_rolling_upgrade_from_0_1_0_and_rollback_fail_no_io() {
+    upgrade_from(Release { name: "0.1.0", reports: "0.1.0", level: 1, protocol: 18 });
+}
+
+#[test]
+fn long_rolling_upgrade_from_0_2_0_and_rollback_fail_no_io() {
+    upgrade_from(Release { name: "0.2.0", reports: "0.1.0", level: 2, protocol: 19 });
 }

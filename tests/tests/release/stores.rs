@@ -1,11 +1,6 @@
 //! The current programs open the stored state of each release, and find everything in it.
 //!
-//! `tests/released/check.py` does the work, on a node of its own because the state names fixed addresses and paths.
-
-#[path = "released/load.rs"]
-mod load;
-#[path = "released/rolling.rs"]
-mod rolling;
+//! A script in `tests/released` does the work, on a node of its own because the state names fixed addresses and paths.
 
 use std::time::Duration;
 
@@ -14,16 +9,16 @@ use forebay_tests::{Lab, paths};
 /// Far longer than the check takes; each of its waits has its own shorter timeout.
 const DEADLINE: Duration = Duration::from_secs(330);
 
-fn check(release: &str) {
+fn check(script: &str, archives: &[&str]) {
     paths::require("zstd", "zstd").unwrap();
     let lab = Lab::builder().node("a").start().unwrap();
     let node = lab.node("a");
     // Copy the files in, because the node may not see the checkout's directory.
-    for file in ["check.py", "cluster.py", &format!("{release}.tar.zst")] {
+    for file in ["check.py", "cluster.py", script].iter().chain(archives).copied() {
         let bytes = std::fs::read(paths::workspace().join("tests/released").join(file)).unwrap();
         node.command("cp").args(["/dev/stdin", file]).current_dir(paths::DISK).input(bytes).run().unwrap();
     }
-    let script = node.command("python3").args(["-B", "check.py", &format!("{release}.tar.zst")]);
+    let script = node.command("python3").args(["-B", script]).args(archives.iter().copied());
     let output = script.current_dir(paths::DISK).deadline(DEADLINE).output().unwrap();
     println!("{}", output.stdout);
     assert!(output.status.success(), "{}", output.stderr);
@@ -32,5 +27,15 @@ fn check(release: &str) {
 
 #[test]
 fn the_state_of_release_0_1_0_is_complete() {
-    check("0.1.0");
+    check("check_0_1_0.py", &["0.1.0.tar.zst"]);
+}
+
+#[test]
+fn the_state_of_release_0_2_0_is_complete() {
+    check("check_0_2_0.py", &["0.2.0.tar.zst"]);
+}
+
+#[test]
+fn the_sst_files_of_release_0_2_0_are_readable() {
+    check("check_0_2_0.py", &["0.2.0.tar.zst", "0.2.0-tables.tar.zst"]);
 }

@@ -1,0 +1,14 @@
+//! Real FUSE mounts: POSIX behaviour, coherence between nodes and kernel bypass.
+
+mod bypass;
+mod datasets;
+mod mpi;
+mod never_hangs;
+mod passthrough;
+mod posix_calls;
+mod posix_conformance;
+mod posix_programs;
+mod quotas;
+mod races;
+mod random_operations;
+mod two_nodes;

@@ -1,0 +1,8 @@
+//! What a release ships, and upgrades from earlier releases.
+
+mod load;
+mod minimal_host;
+mod packages;
+mod readme;
+mod rolling;
+mod stores;
