@@ -419,7 +419,7 @@ impl Mount {
                 return Ok(());
             }
         }
-        if !self.session.in_flight.drain(self.timeout + GRACE).await {
+        if !self.session.in_flight.close(self.timeout + GRACE).await {
             tracing::warn!("requests were still in flight at shutdown");
         }
         let dirty = self.fs.dirty_bytes();

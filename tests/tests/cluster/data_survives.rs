@@ -141,6 +141,33 @@ fn synced_data_survives_a_client_kill_with_open_files() {
     at.check_sound().unwrap();
 }
 
+/// Keeps the mount busy until a call fails, and notes each file that it has closed.
+const WRITE_UNTIL_REFUSED: &str = r#"exec python3 - <<'END'
+import itertools
+closed = open("/run/lab/shared/closed", "w", buffering=1)
+try:
+    for n in itertools.count():
+        with open(str(n), "w") as file: print(n, file=file)
+        print(n, file=closed)
+except OSError: pass
+END"#;
+
+/// As at a shutdown, where jobs outlive `slurmd`.
+#[test]
+fn closed_files_survive_sigterm_to_a_busy_client() {
+    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    at.lab.expect_logged(&["mount is still in use"]);
+    let writer = in_background(&at, 0, "writer", WRITE_UNTIL_REFUSED);
+    writer.wait_ready(SOON, || at.lab.shared().join("closed").metadata().is_ok_and(|file| file.len() > 0)).unwrap();
+    let pid = at.local_status(0).unwrap()["pid"].clone();
+    at.client(0)
+        .shell(&User::root(), &format!("kill {pid}; while [ -e /proc/{pid}/exe ]; do sleep 0.1; done"))
+        .unwrap();
+    wait::until_true("the writer has failed", SOON, || !writer.runs().unwrap()).unwrap();
+    at.run(1, "xargs cat </run/lab/shared/closed | cmp - /run/lab/shared/closed").unwrap();
+    at.check_sound().unwrap();
+}
+
 /// Creates, renames and removes entries, and syncs only their directory.
 const SYNC_FOLDER: &str = r#"exec python3 - <<'END'
 import os, time

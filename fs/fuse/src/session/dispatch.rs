@@ -42,7 +42,7 @@ impl<F: Filesystem> Dispatcher<F> {
         Self { filesystem, requests, runtime, dialect, permits, lock_permits }
     }
 
-    /// The semaphore that limits requests in flight.
+    /// The semaphore that limits requests in flight. Closing it makes all requests fail.
     pub fn permits(&self) -> Arc<Semaphore> {
         self.permits.clone()
     }
@@ -81,6 +81,7 @@ impl<F: Filesystem> Dispatcher<F> {
             Operation::Interrupt { unique } => self.requests.interrupt(unique),
             Operation::Init(_) => refuse(ticket, Errno::EPROTO),
             Operation::Unsupported => refuse(ticket, Errno::ENOSYS),
+            _ if self.permits.is_closed() => refuse(ticket, Errno::ENOTCONN),
             operation => return Some((Pending::new(header, &operation, ticket), operation)),
         }
         None
@@ -89,6 +90,7 @@ impl<F: Filesystem> Dispatcher<F> {
     /// Returns a future that runs the request and sends its reply.
     fn execute(&self, pending: Arc<Pending>, operation: Operation) -> impl Future<Output = ()> + Send + use<F> {
         let (filesystem, context) = (self.filesystem.clone(), Context { pending });
+        let permits = self.permits.clone();
         async move {
             let pending = &context.pending;
             let answer = {
@@ -101,6 +103,8 @@ impl<F: Filesystem> Dispatcher<F> {
                 .await
             };
             let answer = match answer {
+                // A request that never waits holds no permit, so the last flush may have begun without its effect.
+                Ok(_) if permits.is_closed() => Err(Errno::ENOTCONN),
                 Ok(answer) => answer,
                 Err(errno) => {
                     pending.part(errno).await;
@@ -136,7 +140,7 @@ impl<F: Filesystem> Dispatcher<F> {
         }
         let Some(permit) = self.permit(&pending) else {
             drop(at);
-            return pending.answer(Err(Errno::ENOLCK));
+            return pending.answer(Err(if self.permits.is_closed() { Errno::ENOTCONN } else { Errno::ENOLCK }));
         };
         self.requests.add(&pending);
         let over = RequestGuard { requests: self.requests.clone(), pending, _permit: permit };
@@ -146,7 +150,7 @@ impl<F: Filesystem> Dispatcher<F> {
         });
     }
 
-    /// Takes a permit for one more request. Returns `None` if too many are waiting for locks.
+    /// Takes a permit for one more request. Returns `None` if too many are waiting for locks, or after a close.
     fn permit(&self, pending: &Pending) -> Option<OwnedSemaphorePermit> {
         if pending.waits_for_lock {
             return self.lock_permits.clone().try_acquire_owned().ok();

@@ -89,9 +89,12 @@ pub struct Session {
 pub struct InFlight(Arc<Semaphore>);
 
 impl InFlight {
-    /// Waits up to `timeout` for all requests except lock waits to finish. Returns whether they did.
-    pub async fn drain(&self, timeout: Duration) -> bool {
-        matches!(tokio::time::timeout(timeout, self.0.acquire_many(MAX_REQUESTS)).await, Ok(Ok(_)))
+    /// Waits up to `timeout` for all requests except lock waits to finish, and returns whether they did. From then on
+    /// every request fails with `ENOTCONN`, so a flush that follows covers all that applications saw succeed.
+    pub async fn close(&self, timeout: Duration) -> bool {
+        let drained = tokio::time::timeout(timeout, self.0.acquire_many(MAX_REQUESTS)).await;
+        self.0.close();
+        matches!(drained, Ok(Ok(_)))
     }
 }
 
