@@ -58,7 +58,8 @@ fn install_shows_its_changes_and_makes_them_only_when_told() {
         assert!(!root.join("etc/systemd").exists() && !root.join("etc/slurm").exists());
     }
     assert_eq!(site(root, "install --root . --role node --yes").0, 0);
-    assert_eq!(fs::read_dir(root.join("etc/systemd/system")).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(root.join("etc/systemd/system")).unwrap().count(), 2);
+    assert!(read(root, "etc/systemd/system/forebay-local.service").contains("ExecStop="));
     assert!(read(root, "etc/systemd/system/mnt-forebay.mount").contains("Type=forebay"));
     assert_eq!(site(root, "install --root . --role node"), (0, "Every file is up to date.\n".to_owned()));
 }

@@ -1,7 +1,7 @@
 //! Generates systemd units: one storage daemon per storage directory, the stager, and the compute nodes' mount.
 //!
 //! A host with several roles starts them in this order, and stops them in reverse: network filesystems, each `forebayd`,
-//! `forebay-storage.service`, then the mount and the stager. `forebayd` does not name the mount in `Before=`: a mount
+//! `forebay-local.service`, then the mount and the stager. `forebayd` does not name the mount in `Before=`: a mount
 //! without `nofail`, as in an older unit or in fstab, precedes `remote-fs.target`, and the order would be a cycle.
 
 use crate::schema::SiteConfig;
@@ -22,7 +22,7 @@ pub struct Unit {
 pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
     let mut units = vec![forebayd(config), stagerd(config, site), mount(config)];
     units.extend(config.admin.is_on().then(|| admin(config, site)));
-    units.push(storage(config));
+    units.push(local());
     units
 }
 
@@ -35,8 +35,8 @@ fn forebayd(config: &SiteConfig) -> Unit {
 Description=Forebay storage daemon %i
 # Directory tiers are usually network filesystems.
 After=network-online.target remote-fs.target
-Wants=network-online.target forebay-storage.service
-Before=forebay-storage.service
+Wants=network-online.target forebay-local.service
+Before=forebay-local.service
 StartLimitIntervalSec=0
 
 [Service]
@@ -62,23 +62,28 @@ WantedBy=multi-user.target
     Unit { name: "forebayd@.service".to_owned(), content, hosts: "storage hosts, one instance per storage directory" }
 }
 
-/// The unit that stands for all instances of `forebayd@`, because `After=` cannot name a template.
-fn storage(config: &SiteConfig) -> Unit {
-    let bin = config.paths.bin.display();
-    let content = format!(
-        "\
-[Unit]
-Description=Forebay storage on this host
+/// The unit that stands for all instances of `forebayd@`, because `After=` cannot name a template. It is also the last
+/// to stop while the network and the local storage are up.
+fn local() -> Unit {
+    let content = r"[Unit]
+Description=Forebay's storage and mounts on this host
+After=network-online.target
 
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-# Flush the mounts that are left at shutdown, such as those made by hand, while forebayd still runs.
-ExecStop=/bin/sh -c '! findmnt -t fuse.forebay,fuseblk.forebay >/dev/null || exec {bin}/forebay local sync'
+# At shutdown, end the clients of mounts that are busy or were made by hand. Each refuses further calls, and flushes.
+ExecStop=/bin/sh -c 'systemctl is-system-running | grep -qx stopping || exit 0; \
+    pids=$$(find /proc/[0-9]*/comm -user root -exec grep -lsx forebay-client {} + 2>/dev/null | cut -d / -f 3); \
+    for pid in $$pids; do kill $$pid; done; \
+    for pid in $$pids; do while [ -e /proc/$$pid/exe ]; do sleep 0.1; done; done'
 TimeoutStopSec=300
-"
-    );
-    Unit { name: "forebay-storage.service".to_owned(), content, hosts: "storage hosts" }
+";
+    Unit {
+        name: "forebay-local.service".to_owned(),
+        content: content.to_owned(),
+        hosts: "storage hosts, compute nodes",
+    }
 }
 
 fn stagerd(config: &SiteConfig, site: &str) -> Unit {
@@ -88,7 +93,7 @@ fn stagerd(config: &SiteConfig, site: &str) -> Unit {
         "\
 [Unit]
 Description=Forebay stager
-After=network-online.target slurmctld.service forebay-storage.service
+After=network-online.target slurmctld.service forebay-local.service
 Wants=network-online.target
 # The stager exits if the storage hosts are down when it starts, and must come back with them.
 StartLimitIntervalSec=0
@@ -123,7 +128,7 @@ fn admin(config: &SiteConfig, site: &str) -> Unit {
         "\
 [Unit]
 Description=Forebay REST API, dashboard and webhook
-After=network-online.target forebay-stagerd.service forebay-storage.service
+After=network-online.target forebay-stagerd.service forebay-local.service
 Wants=network-online.target
 StartLimitIntervalSec=0
 
@@ -149,8 +154,8 @@ fn mount(config: &SiteConfig) -> Unit {
         "\
 [Unit]
 Description=Forebay on this compute node
-After=network-online.target forebay-storage.service
-Wants=network-online.target
+After=network-online.target forebay-local.service
+Wants=network-online.target forebay-local.service
 # The client daemon outlives jobs, and must be running before slurmd starts one or a user logs in.
 Before=slurmd.service systemd-user-sessions.service
 

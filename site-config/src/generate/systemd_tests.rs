@@ -19,7 +19,7 @@ fn units_name_the_sites_paths() {
     let config = SiteConfig::parse(text, std::path::Path::new("site.example.toml")).unwrap();
     let units = systemd(&config, "/etc/forebay/site.toml");
     let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
-    assert_eq!(names, ["forebayd@.service", "forebay-stagerd.service", "mnt-forebay.mount", "forebay-storage.service"]);
+    assert_eq!(names, ["forebayd@.service", "forebay-stagerd.service", "mnt-forebay.mount", "forebay-local.service"]);
     assert!(units[1].content.contains("Environment=FOREBAY_SITE=/etc/forebay/site.toml\n"));
     let mount = &units[2].content;
     assert!(mount.contains("What=st1.example.org:7440,st2.example.org:7440,st3.example.org:7440/scratch\n"), "{mount}");
@@ -53,9 +53,11 @@ fn clients_start_after_the_local_storage_is_ready() {
         assert!(values.any(|value| value.split([' ', ',']).any(|one| one == word)), "{}: {key}={word}", unit.name);
     };
     let (host, mount, stager, admin) = (forebayd(&config), mount(&config), stagerd(&config, "s"), admin(&config, "s"));
-    let between = storage(&config).name;
+    let between = local().name;
     has(&host, "Wants", &between);
     has(&host, "Before", &between);
+    has(&mount, "Wants", &between);
+    has(&local(), "After", "network-online.target");
     has(&mount, "Options", "nofail");
     for client in [&mount, &stager, &admin] {
         has(client, "After", &between);

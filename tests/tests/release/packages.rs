@@ -30,7 +30,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/libexec/forebay/prolog",
         "/usr/lib64/slurm/spank_forebay.so",
         "/usr/lib/systemd/system/forebayd@.service",
-        "/usr/lib/systemd/system/forebay-storage.service",
+        "/usr/lib/systemd/system/forebay-local.service",
         "/usr/share/man/man1/forebay-cluster-create.1.gz",
         "/usr/share/bash-completion/completions/forebay-site",
         "/etc/logrotate.d/forebay-client",

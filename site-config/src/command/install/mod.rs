@@ -117,12 +117,13 @@ impl Plan<'_> {
 
     fn units(&mut self, roles: &[Role], site: &Path) -> anyhow::Result<()> {
         for unit in generate::systemd(self.config, &site.to_string_lossy()) {
-            let role = match unit.name.as_str() {
-                "forebayd@.service" | "forebay-storage.service" => Role::Storage,
-                name if name.ends_with(".mount") => Role::Node,
-                _ => Role::Controller,
+            let users: &[Role] = match unit.name.as_str() {
+                "forebayd@.service" => &[Role::Storage],
+                "forebay-local.service" => &[Role::Storage, Role::Node],
+                name if name.ends_with(".mount") => &[Role::Node],
+                _ => &[Role::Controller],
             };
-            if !roles.contains(&role) {
+            if !users.iter().any(|role| roles.contains(role)) {
                 continue;
             }
             // A copy of the packaged unit would hide the unit of the next release.
