@@ -55,9 +55,9 @@ fn main() -> io::Result<()> {
     let mut library = rustc("forebay_bypass", "cdylib", "src/lib.rs", &out_dir);
     library.args(["--cfg=shared_library", "-Clto=fat", "-Cstrip=debuginfo", "--extern"]);
     library.arg(format!("forebay_channel={}", out_dir.join("libforebay_channel.rlib").display()));
-    // No start files, so no code runs at load time. Before glibc 2.34, `dlsym` is in libdl.
+    // No start files, so the only initialiser is that of `preload/next.rs`. Before glibc 2.34, `dlsym` is in libdl.
     let soname = format!("-Wl,-soname,{LIBRARY}");
-    let link = ["-nostartfiles", "-Wl,-z,defs", &soname, "-Wl,--no-as-needed", "-lc", "-l:libdl.so.2"];
+    let link = ["-nostartfiles", "-Wl,-z,defs,-z,initfirst", &soname, "-Wl,--no-as-needed", "-lc", "-l:libdl.so.2"];
     run(library.args(link.map(|argument| format!("-Clink-arg={argument}"))));
 
     // OUT_DIR is <profile folder>/build/<package>/out.

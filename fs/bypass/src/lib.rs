@@ -1,8 +1,8 @@
 //! `libforebay_bypass.so`: the preload library ([`preload`]) and the C API ([`api`], `include/forebay.h`).
 //!
 //! Both move file data through shared-memory channels to the client daemon, and use the kernel whenever they cannot.
-//! The library runs inside arbitrary programs, also in signal handlers. So it has no `std`, no allocator, no locks, no
-//! threads and no initialiser, and it keeps no descriptor.
+//! The library runs inside arbitrary programs, also in signal handlers. So it has no `std`, no allocator, no locks and
+//! no threads, and it keeps no descriptor.
 //!
 //! `build.rs` compiles this source into the shared library with `--cfg shared_library`. Without that flag no symbol is
 //! exported, so the unit tests keep libc's `read` and `write`.

@@ -1,4 +1,4 @@
-//! The built library exports its interface and nothing more, loads on glibc 2.17, and runs no code at load time.
+//! The built library exports its interface and nothing more, loads on glibc 2.17, and has one initialiser.
 
 use std::process::Command;
 
@@ -21,7 +21,7 @@ fn symbols(which: &str) -> Vec<String> {
 #[test]
 fn exports_the_replaced_functions_and_those_of_the_header() {
     let replaced = "close read readv pread pread64 preadv preadv64 preadv2 preadv64v2 __read_chk __pread_chk \
-        __pread64_chk write writev pwrite pwrite64 pwritev pwritev64 pwritev2 pwritev64v2";
+        __pread64_chk write writev pwrite pwrite64 pwritev pwritev64 pwritev2 pwritev64v2 __asan_default_options";
     let declared = include_str!("../include/forebay.h").split([' ', '*']).filter_map(|word| word.split_once('('));
     let declared = declared.map(|(name, _)| name).filter(|name| name.starts_with("forebay_"));
     let mut expected: Vec<&str> = replaced.split_whitespace().chain(declared).collect();
@@ -41,9 +41,10 @@ fn needs_no_symbol_newer_than_glibc_2_17() {
 }
 
 #[test]
-fn has_no_initialiser_and_needs_only_glibc() {
+fn has_one_initialiser_and_needs_only_glibc() {
     let dynamic = inspect("readelf", &["--dynamic"]);
-    assert!(!dynamic.contains("INIT") && !dynamic.contains("FINI"), "{dynamic}");
+    assert!(!dynamic.contains("(INIT)") && !dynamic.contains("FINI"), "{dynamic}");
+    assert!(dynamic.lines().any(|line| line.contains("(INIT_ARRAYSZ)") && line.ends_with(" 8 (bytes)")), "{dynamic}");
     let needed = dynamic.lines().filter(|line| line.contains("(NEEDED)")).filter_map(|line| line.rsplit(' ').next());
     assert_eq!(needed.collect::<Vec<_>>(), ["[libc.so.6]", "[libdl.so.2]"]);
 }

@@ -11,7 +11,7 @@ mod read;
 mod slots;
 mod write;
 
-use core::ffi::c_void;
+use core::ffi::{c_char, c_void};
 
 use forebay_channel::sys::{self, Errno};
 
@@ -22,6 +22,13 @@ use position::At;
 
 /// The result of a call that the library carried out itself, or `None` if it did nothing.
 type Attempt = Option<Result<usize, Errno>>;
+
+/// AddressSanitizer's default options. Without this one, it refuses to start when another library is preloaded, in case
+/// that library hides its allocator.
+#[cfg_attr(shared_library, unsafe(no_mangle))]
+pub extern "C" fn __asan_default_options() -> *const c_char {
+    c"verify_asan_link_order=0".as_ptr()
+}
 
 /// Defines each function from its bypass attempt and from the system call that stands in while its next definition is
 /// unknown.
