@@ -40,6 +40,8 @@ struct Transfer {
     shard: ShardId,
     pages: Arc<Mutex<Pages>>,
     asked: Instant,
+    /// Whether its last page has been read. It then pins no snapshot, and stays only to repeat that page.
+    is_finished: bool,
 }
 
 /// The pages of one transfer. The lock is held until a page is complete, so that duplicate requests get the same page.
@@ -82,7 +84,7 @@ impl Transfers {
     pub fn open(&self, shard: ShardId, export: Export<Arc<dyn Kv>>) -> RaftReply {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.retain(|_, transfer| transfer.asked.elapsed() < IDLE);
-        if table.len() >= TRANSFERS {
+        if table.values().filter(|transfer| !transfer.is_finished).count() >= TRANSFERS {
             return RaftReply::Refused { reason: format!("{TRANSFERS} snapshot transfers are already in flight") };
         }
         let (pages, reader) = sync::sync_channel(AHEAD);
@@ -92,7 +94,7 @@ impl Transfers {
         }
         let transfer = self.next.fetch_add(1, Ordering::Relaxed);
         let pages = Arc::new(Mutex::new(Pages { reader, last: None, next: 0 }));
-        table.insert(transfer, Transfer { shard, pages, asked: Instant::now() });
+        table.insert(transfer, Transfer { shard, pages, asked: Instant::now(), is_finished: false });
         RaftReply::State { transfer }
     }
 
@@ -112,7 +114,11 @@ impl Transfers {
         };
         // This may block on the reader thread. It continues if the request is cancelled, so that no page is lost.
         let read = tokio::task::spawn_blocking(move || pages.lock().unwrap_or_else(PoisonError::into_inner).page(page));
-        read.await.unwrap_or_else(|error| refused(&error.to_string()))
+        let reply = read.await.unwrap_or_else(|error| refused(&error.to_string()));
+        if let Some(transfer) = self.table.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&id) {
+            transfer.is_finished |= matches!(reply, RaftReply::Rows { end: true, .. });
+        }
+        reply
     }
 }
 
