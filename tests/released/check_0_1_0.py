@@ -79,7 +79,7 @@ def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:
 
 
 def expect_level(level: int) -> None:
-    host = {"level": 2, "store_level": level}
+    host = {"level": 3, "store_level": level}
     expect("the upgrade", {"level": level, "hosts": [host] * 3}, forebay("cluster upgrade status"))
 
 
@@ -88,7 +88,7 @@ def evict(name: str) -> list[Path]:
     before = set(COLD.rglob("*"))
     expect("a file to evict", None, write(SCRATCH / name, NEW_DATA))
     forebay(f"fs evict scratch /{name}")
-    return [path for path in set(COLD.rglob("*")) - before if path.is_file()]
+    return [path for path in set(COLD.rglob("*")) - before if path.is_file() and path.suffix != ".id"]
 
 
 def check_level_1() -> None:
@@ -110,9 +110,9 @@ def check_finish(cluster: Cluster) -> None:
     """The mounts stay in use while the level rises."""
     cluster.wait("h1 may stop", lambda: forebay("cluster host ok-to-stop h1")["ok"])
     for changed in (True, False):
-        expect("finish", {"level": 2, "changed": changed}, forebay("cluster upgrade finish"))
-    expect_level(2)
-    assert any("level 2" in event["text"] for event in forebay("events")), "the upgrade has no event"
+        expect("finish", {"level": 3, "changed": changed}, forebay("cluster upgrade finish"))
+    expect_level(3)
+    assert any("level 3" in event["text"] for event in forebay("events")), "the upgrade has no event"
     os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
     expect("objects with checksums", [".1"], [path.suffix for path in evict("evicted-2")])
 
@@ -150,7 +150,7 @@ def check(manifest: dict[str, Any]) -> None:
         check_finish(cluster)
     cluster.stop("h1", "h2", "h3")
     cluster.start_hosts()
-    expect_level(2)
+    expect_level(3)
     check_settings(manifest)
     with cluster.mounted():
         check_files("after the upgrade", files)

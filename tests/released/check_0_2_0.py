@@ -202,7 +202,13 @@ def check_tables(manifest: dict[str, Any]) -> None:
     for folder in folders:
         tables, logs = (sum(file.stat().st_size for file in folder.glob(names)) for names in ("*.sst", "*.log"))
         assert tables > 10 * logs, f"{folder} has {tables} bytes in tables and {logs} in write-ahead logs"
-    check_stored(Cluster(DRIVES, FILESYSTEMS, ACCESS), manifest)
+    cluster = Cluster(DRIVES, FILESYSTEMS, ACCESS)
+    check_stored(cluster, manifest)
+    expect("finish", {"level": 3, "changed": True}, forebay("cluster upgrade finish"))
+    cluster.stop("h1", "h2", "h3")
+    cluster.start_hosts()
+    check_trees(cluster, "at level 3", manifest["trees"], ("ctime_ns",))
+    expect("a scrub that compares the replicas", {"clean": True}, forebay("scrub"))
 
 
 if __name__ == "__main__":

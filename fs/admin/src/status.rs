@@ -9,11 +9,13 @@ mod probe;
 pub mod slots;
 mod stager;
 
+use forebay_wire::report::HostReport;
 use forebay_wire::stats::HostStats;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::collector::{Collector, collect, collect_hosts};
+pub use self::probe::host_report;
 pub use self::probe::{filesystem_usage, tier_status};
 pub use self::stager::{ParkedOutput, Stager, StagingJob};
 
@@ -130,6 +132,13 @@ pub struct Host {
     /// Its counters.
     #[serde(skip)]
     pub counters: Option<HostStats>,
+    /// The size of the filesystem that holds its metadata.
+    pub metadata_disk_bytes: Option<u64>,
+    /// The free space there.
+    pub metadata_free_bytes: Option<u64>,
+    /// Its own report.
+    #[serde(skip)]
+    pub report: Option<HostReport>,
 }
 
 /// A drive.
@@ -155,6 +164,10 @@ pub struct Drive {
     pub damaged_chunks: u64,
     /// Why it has failed.
     pub failure: Option<String>,
+    /// The identity in its superblock.
+    pub uuid: String,
+    /// Its block device or file, if its host responds.
+    pub path: Option<String>,
 }
 
 /// The condition of a drive.

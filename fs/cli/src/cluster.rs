@@ -41,6 +41,8 @@ pub enum Command {
     Upgrade(crate::upgrade::Command),
     /// Show or change the settings for rebuild, scrub, balancing and defragmentation.
     Set(settings::Wanted),
+    /// Bring back a cluster whose hosts have lost their metadata, from the replicas that survive.
+    Recover(crate::recover::Arguments),
     /// Create a cluster from hosts that run forebayd. Run it again to resume after a failure.
     Create {
         /// The cluster's name.
@@ -71,6 +73,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Host(command) => host::run(connection, command, output).await,
         Command::Drive(command) => drive::run(connection, command, output).await,
         Command::Upgrade(command) => crate::upgrade::run(connection, command, output).await,
+        Command::Recover(arguments) => crate::recover::run(connection, arguments, output).await,
         Command::Set(wanted) => settings::run(connection, wanted, output).await,
         Command::Create { name, ec, shards, members } => {
             let cluster = cluster_of(connection, &members)?;

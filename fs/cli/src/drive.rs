@@ -18,7 +18,7 @@ use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// List drives with their host, state, usage and latency.
+    /// List drives with their host, state, usage, latency and path.
     List,
     /// Format a drive on a running host and add it to the cluster. Nothing is overwritten, and the host remembers the
     /// drive across restarts. Run it again to resume after a failure.
@@ -70,8 +70,9 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
                 bail!("unexpected reply from the cluster to Status");
             };
-            let all: Vec<Value> = status.map.drives.iter().map(|drive| as_json(&status, drive)).collect();
-            output.print(&json!(all), || as_text(&status));
+            let paths = paths(&cluster, &status.map).await;
+            let all: Vec<Value> = status.map.drives.iter().map(|drive| as_json(&status, drive, &paths)).collect();
+            output.print(&json!(all), || as_text(&status, &paths));
         }
         Command::Add { host, path } => {
             let added = add(&cluster, &host, path).await?;
@@ -146,7 +147,20 @@ fn state(map: &ClusterMap, drive: &DriveEntry) -> &'static str {
     }
 }
 
-fn as_json(status: &ClusterStatus, drive: &DriveEntry) -> Value {
+/// The block device or file of each drive whose host responds.
+type Paths = std::collections::BTreeMap<forebay_types::Uuid, String>;
+
+async fn paths(cluster: &Cluster, map: &ClusterMap) -> Paths {
+    let mut calls = tokio::task::JoinSet::new();
+    for host in map.hosts.iter().filter(|host| host.state == forebay_wire::map::HostState::Up) {
+        let (cluster, address) = (cluster.clone(), host.address.clone());
+        calls.spawn(async move { forebay_admin::status::host_report(&cluster, &address).await.ok().flatten() });
+    }
+    let reports = calls.join_all().await.into_iter().flatten();
+    reports.flat_map(|report| report.drives).map(|drive| (drive.uuid, drive.path)).collect()
+}
+
+fn as_json(status: &ClusterStatus, drive: &DriveEntry, paths: &Paths) -> Value {
     let stats = status.drives.iter().find(|stats| stats.drive == drive.id);
     let host = status.map.host(drive.host).map(|host| host.name.as_str());
     json!({
@@ -156,7 +170,7 @@ fn as_json(status: &ClusterStatus, drive: &DriveEntry) -> Value {
         "chunks": stats.map(|s| s.chunks), "corrupt_chunks": stats.map(|s| s.corrupt_chunks),
         "write_us": stats.and_then(|s| s.times.write_us.checked_div(s.times.writes)),
         "read_us": stats.and_then(|s| s.times.read_us.checked_div(s.times.reads)),
-        "failure": stats.map(|s| s.failure.as_str()),
+        "failure": stats.map(|s| s.failure.as_str()), "path": paths.get(&drive.uuid),
     })
 }
 
@@ -165,8 +179,9 @@ fn mean(sum_us: u64, count: u64) -> Option<String> {
     (count > 0).then(|| format!("{:.1} ms", sum_us as f64 / count as f64 / 1000.0))
 }
 
-fn as_text(status: &ClusterStatus) -> String {
-    let heading = ["DRIVE", "HOST", "STATE", "SIZE", "LIVE", "FREE", "CHUNKS", "CORRUPT", "WRITE", "READ", "UUID"];
+fn as_text(status: &ClusterStatus, paths: &Paths) -> String {
+    let heading =
+        ["DRIVE", "HOST", "STATE", "SIZE", "LIVE", "FREE", "CHUNKS", "CORRUPT", "WRITE", "READ", "UUID", "PATH"];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     let mut failures = Vec::new();
     for drive in &status.map.drives {
@@ -185,6 +200,7 @@ fn as_text(status: &ClusterStatus) -> String {
             known(stats.and_then(|s| mean(s.times.write_us, s.times.writes))),
             known(stats.and_then(|s| mean(s.times.read_us, s.times.reads))),
             drive.uuid.to_string(),
+            known(paths.get(&drive.uuid).cloned()),
         ]);
         failures.extend(stats.filter(|s| !s.failure.is_empty()).map(|s| format!("{}: {}", drive.id, s.failure)));
     }

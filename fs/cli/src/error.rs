@@ -187,6 +187,21 @@ pub enum UsageError {
         /// The filesystem.
         fs: String,
     },
+    /// A recovery was not confirmed.
+    #[error("cluster '{cluster}' is unchanged: to recover it as shown, type its name on a terminal, or give --yes")]
+    RecoveryNotConfirmed {
+        /// The cluster.
+        cluster: String,
+    },
+    /// An upload is still needed.
+    #[error(
+        "the upload is not deleted, because {users} would lose data: recall all files there and delete the snapshots from \
+         before that, or delete the filesystem; if it or its cluster no longer exists, give --force"
+    )]
+    UploadInUse {
+        /// The filesystems that need it.
+        users: String,
+    },
     /// A deletion was not confirmed.
     #[error("filesystem '{fs}' was not deleted: type its name on a terminal when asked, or pass --yes")]
     NotConfirmed {

@@ -20,7 +20,7 @@ use forebay_client::{Cluster, Filesystem};
 use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, TierId};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
-use forebay_wire::tier::{Progress, TaskSpec};
+use forebay_wire::tier::TaskSpec;
 use serde_json::json;
 
 use crate::connect::Connection;
@@ -169,17 +169,25 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Recall(target) | Command::Tier(TierCommand::Fetch(target)) => {
             let Target { fs, path, range } = target;
             let fs = connection.filesystem(&fs).await?;
-            let root = find(&fs, &path).await?;
+            let root = or_abandon(&fs, find(&fs, &path).await).await?;
             run_task(&fs, TaskSpec::Recall { fs: fs.id(), root, range }, "recalled", output).await
         }
         Command::Evict(eviction) | Command::Tier(TierCommand::Release(eviction)) => {
             let Eviction { target: Target { fs, path, range }, tier } = eviction;
             let fs = connection.filesystem(&fs).await?;
-            let root = find(&fs, &path).await?;
-            let tier = choose_tier(&*fs.cluster().current_map().await?, &fs, tier.as_deref())?;
+            let root = or_abandon(&fs, find(&fs, &path).await).await?;
+            let tier = or_abandon(&fs, choose_tier(&*fs.cluster().current_map().await?, &fs, tier.as_deref())).await?;
             run_task(&fs, TaskSpec::Evict { fs: fs.id(), root, range, tier }, "evicted", output).await
         }
     }
+}
+
+/// Ends the session on an error. Until it expires, it would make a deletion or restore fail.
+async fn or_abandon<T>(fs: &Filesystem, result: anyhow::Result<T>) -> anyhow::Result<T> {
+    if result.is_err() {
+        fs.abandon().await;
+    }
+    result
 }
 
 /// Resolves a path to its inode. An error includes the path.
@@ -304,15 +312,8 @@ async fn import(
 }
 
 pub(crate) async fn run_task(fs: &Filesystem, spec: TaskSpec, verb: &str, output: &Output) -> anyhow::Result<()> {
-    let bar = output.progress();
-    let show = |progress: &Progress| {
-        bar.set_length(progress.bytes);
-        bar.set_position(progress.done_bytes);
-        bar.set_message(format!("{} of {} files", progress.done_files, progress.files));
-    };
     let (task, reports) = (Cluster::new_task_id()?, matches!(spec, TaskSpec::Import { .. } | TaskSpec::Deliver(_)));
-    let result = fs.cluster().run_task(task, spec, show).await;
-    bar.finish_and_clear();
+    let result = crate::progress::follow(fs.cluster(), task, spec, output.progress()).await;
     fs.abandon().await;
     let done = result?;
     let left_out = if reports { export::left_out(fs.cluster(), task).await? } else { Vec::new() };

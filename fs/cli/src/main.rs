@@ -8,6 +8,7 @@ mod admin;
 mod alerts;
 mod audit;
 mod cluster;
+mod confirm;
 mod connect;
 mod dataset;
 mod dev;
@@ -24,8 +25,10 @@ mod job;
 mod key;
 mod local;
 mod output;
+mod progress;
 mod quota;
 mod rates;
+mod recover;
 mod redundancy;
 mod scrub;
 mod settings;
@@ -163,7 +166,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
-                    Command::Snapshot(command) => uploads::run(command, output).await,
+                    Command::Snapshot(command) => uploads::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
                     Command::Admin(command) => admin::run(&connection, command, output).await,

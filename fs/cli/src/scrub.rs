@@ -1,12 +1,13 @@
-//! `forebay scrub`: asks the hosts to verify the chunks on their drives, and prints the results.
+//! `forebay scrub`: asks the hosts to verify their drives, the metadata replicas and the cold data, and prints the results.
 
 use std::time::Duration;
 
 use clap::Args;
 use forebay_client::Cluster;
-use forebay_net::call_cluster;
+use forebay_net::{NetError, call_cluster};
+use forebay_program::console::printable;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::scrub::{ScrubReport, ScrubStatus};
+use forebay_wire::scrub::{ScrubFindings, ScrubReport, ScrubStatus};
 use serde_json::{Value, json};
 
 use crate::connect::Connection;
@@ -22,9 +23,9 @@ const MISSES_MAX: u32 = 20;
 #[derive(Args, Clone, Copy)]
 #[command(after_help = "\
 Hosts also scrub on a schedule ('forebay cluster set --scrub-every'). A corrupt or missing chunk is rebuilt from the
-rest of its stripe; 'forebay status' shows stripes that still await repair as LACKING.
-
-Exit codes: 0 no problems; 1 chunks were corrupt, missing or skipped; for the others see 'forebay --help'.")]
+rest of its stripe; 'forebay status' shows stripes that still await repair as LACKING. A metadata replica that the
+majority contradicts is replaced. Files whose cold data or upload is damaged are listed.
+Exit codes: 0 no problems; 1 something was damaged, missing or skipped; for the others see 'forebay --help'.")]
 pub struct Wanted {
     /// Show the last scrub's results and the current one's progress, without starting one.
     #[arg(long)]
@@ -32,12 +33,17 @@ pub struct Wanted {
     /// Start a scrub and return without waiting for it.
     #[arg(long, conflicts_with = "status")]
     no_wait: bool,
+    /// Only check that evicted and uploaded objects exist, as a scheduled scrub does, without downloading them.
+    #[arg(long, conflicts_with = "status")]
+    no_cold_reads: bool,
 }
 
 struct Host {
     name: String,
     address: String,
     said: Result<ScrubStatus, String>,
+    /// Of its last scrub.
+    findings: ScrubFindings,
 }
 
 /// Runs the command and returns the exit code.
@@ -94,18 +100,31 @@ impl Watch {
 
 async fn one(cluster: Cluster, name: String, address: String, wanted: Wanted) -> Host {
     let mut watch = Watch::default();
-    let said = loop {
-        let said = ask(&cluster, &address, !wanted.status && watch.begins()).await;
+    let mut said = loop {
+        let said = ask(&cluster, &address, !wanted.status && watch.begins(), !wanted.no_cold_reads).await;
         if wanted.status || wanted.no_wait || watch.heard(&said) {
             break said;
         }
         tokio::time::sleep(POLL).await;
     };
-    Host { name, address, said }
+    let mut findings = ScrubFindings::default();
+    if said.is_ok() {
+        match forebay_admin::status::host_report(&cluster, &address).await {
+            Ok(report) => findings = report.map(|report| report.findings).unwrap_or_default(),
+            Err(error) => said = Err(error.to_string()),
+        }
+    }
+    Host { name, address, said, findings }
 }
 
-async fn ask(cluster: &Cluster, address: &str, begin: bool) -> Result<ScrubStatus, String> {
-    match call_cluster(&cluster.peer(address), &ClusterRequest::Scrub { begin }, HOST_TIMEOUT).await {
+async fn ask(cluster: &Cluster, address: &str, begin: bool, is_full: bool) -> Result<ScrubStatus, String> {
+    let (peer, plain) = (cluster.peer(address), ClusterRequest::Scrub { begin });
+    let request = if begin && is_full { &ClusterRequest::FullScrub } else { &plain };
+    let reply = match call_cluster(&peer, request, HOST_TIMEOUT).await {
+        Err(NetError::Unsupported { .. }) => call_cluster(&peer, &plain, HOST_TIMEOUT).await,
+        reply => reply,
+    };
+    match reply {
         Ok(ClusterReply::Scrub(status)) => Ok(*status),
         Ok(ClusterReply::Error(error)) => Err(error.to_string()),
         Ok(other) => Err(format!("unexpected reply to Scrub: {other:?}")),
@@ -115,7 +134,7 @@ async fn ask(cluster: &Cluster, address: &str, begin: bool) -> Result<ScrubStatu
 
 fn is_clean(host: &Host) -> bool {
     let clean = |report: &ScrubReport| report.damaged == 0 && report.absent == 0 && report.left_out.is_empty();
-    host.said.as_ref().is_ok_and(|said| said.last.as_ref().is_none_or(clean))
+    host.findings.damage.is_empty() && host.said.as_ref().is_ok_and(|said| said.last.as_ref().is_none_or(clean))
 }
 
 fn report_json(report: &ScrubReport) -> Value {
@@ -125,11 +144,48 @@ fn report_json(report: &ScrubReport) -> Value {
     })
 }
 
+fn findings_json(findings: &ScrubFindings) -> Value {
+    let damage = findings.damage.iter().map(|damage| {
+        json!({ "code": damage.kind.code(), "count": damage.count, "examples": damage.examples, "remedy": damage.kind.remedy() })
+    });
+    json!({
+        "shards": findings.shards, "cold_extents": findings.cold_extents, "uploads": findings.uploads,
+        "damage": damage.collect::<Vec<_>>(),
+    })
+}
+
+/// Returns a line on what was checked besides the drives, and lines for the damage.
+fn findings_text(hosts: &[Host]) -> Vec<String> {
+    let sum = |count: fn(&ScrubFindings) -> u64| hosts.iter().map(|host| count(&host.findings)).sum::<u64>();
+    let (shards, extents, uploads) = (sum(|all| all.shards), sum(|all| all.cold_extents), sum(|all| all.uploads));
+    let mut lines = Vec::new();
+    if shards + extents + uploads > 0 {
+        lines.push(format!("also checked: the replicas of {shards} shards, {extents} cold extents, {uploads} uploads"));
+    }
+    let mut remedies = Vec::new();
+    for host in hosts {
+        for damage in &host.findings.damage {
+            let code = damage.kind.code();
+            lines.extend(damage.examples.iter().map(|example| format!("{code}: {}", printable(example))));
+            if let more @ 1.. = damage.count - damage.examples.len() as u64 {
+                lines.push(format!("{code}: {more} more, which the log of {} lists", host.name));
+            }
+            let remedy = format!("for {code}: {}", damage.kind.remedy());
+            if !remedies.contains(&remedy) {
+                remedies.push(remedy);
+            }
+        }
+    }
+    lines.extend(remedies);
+    lines
+}
+
 fn as_json(host: &Host) -> Value {
     match &host.said {
         Ok(said) => json!({
             "name": host.name, "address": host.address,
             "last": said.last.as_ref().map(report_json), "current": said.current.as_ref().map(report_json),
+            "findings": findings_json(&host.findings),
         }),
         Err(reason) => json!({ "name": host.name, "address": host.address, "error": reason }),
     }
@@ -166,6 +222,7 @@ fn as_text(hosts: &[Host]) -> String {
                 .into(),
         );
     }
+    notes.extend(findings_text(hosts));
     let mut text = table(&rows);
     if !notes.is_empty() {
         text += &format!("\n\n{}", notes.join("\n"));

@@ -16,6 +16,7 @@ use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
 use serde_json::json;
 
 pub use self::attach::{NewTier, add};
+pub use self::detach::release;
 pub use self::flags::{StoreFlags, invalid};
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -48,6 +49,16 @@ pub enum Command {
     },
     /// Try a tier from every storage host, and show what its store supports.
     Check {
+        /// The filesystem.
+        fs: String,
+        /// The tier's name.
+        name: String,
+    },
+    /// Declare that a tier's URL leads to the right place, although the object that identifies the tier is not there.
+    Adopt {
+        /// Also if none of the tier's evicted data is there.
+        #[arg(long)]
+        force: bool,
         /// The filesystem.
         fs: String,
         /// The tier's name.
@@ -90,6 +101,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Update { fs, name, store } => attach::update(&cluster, &fs, &name, &store, output).await?,
         Command::Check { fs, name } => attach::check(&cluster, &fs, &name, output).await?,
+        Command::Adopt { fs, name, force } => attach::adopt(&cluster, &fs, &name, force, output).await?,
         Command::Usage { fs } => {
             let fs = connection.filesystem(&fs).await?;
             let shown = usage::show(&fs, output).await;

@@ -1,6 +1,7 @@
 //! `forebay snapshot`: works on uploaded snapshots, with a store but no cluster.
 
 mod extract;
+mod users;
 
 use std::path::PathBuf;
 
@@ -14,6 +15,7 @@ use forebay_wire::store::StoreSettings;
 use forebay_wire::tier::TierError;
 use serde_json::json;
 
+use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 use crate::tier::{StoreFlags, invalid};
 
@@ -29,7 +31,13 @@ pub enum Command {
     /// List the uploads of the same filesystem in the same store.
     List(Box<Upload>),
     /// Delete an upload, and the objects that no other upload needs.
-    Delete(Box<Upload>),
+    Delete {
+        #[command(flatten)]
+        upload: Box<Upload>,
+        /// Delete it even if a downloaded filesystem needs it. The files that are not recalled there are lost.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 /// An upload, and how to reach its store.
@@ -65,11 +73,19 @@ impl Upload {
     }
 }
 
-pub async fn run(command: Command, output: &Output) -> anyhow::Result<()> {
+pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     match command {
         Command::Extract { upload, dir } => extract::run(&upload.open()?, &dir, output).await,
         Command::List(upload) => Ok(list(&upload.open()?, output).await.map_err(ClientError::Tier)?),
-        Command::Delete(upload) => delete(&upload.open()?, output).await,
+        Command::Delete { upload, force } => {
+            let repository = upload.open()?;
+            if force {
+                repository.remove_claims().await.map_err(ClientError::Tier)?;
+            } else {
+                users::need_none(connection, &repository).await?;
+            }
+            delete(&repository, output).await
+        }
     }
 }
 

@@ -6,7 +6,7 @@ pub use forebay_meta::fsck::Summary;
 use forebay_meta::fsck::{Answer, FsckDriver, FsckRequest};
 use forebay_types::{Cred, Errno, FileKind, InodeId, ShardId};
 use forebay_wire::meta::{Finding, FsckRead, FsckReply, MetaReply, MutateOp, ReadOp};
-use forebay_wire::tier::ColdFile;
+use forebay_wire::tier::{ColdFile, ImportInUse};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -179,6 +179,29 @@ impl Checker<'_> {
             }
         }
         all.sort_unstable();
+        Ok(all)
+    }
+
+    /// The versions of imported objects that files need, in any filesystem or snapshot. `digests` identify the objects.
+    pub async fn imports_in_use(self, digests: &[u64], with_hot_files: bool) -> Result<Vec<ImportInUse>, ClientError> {
+        let map = self.fs.shards.cluster.current_map().await?;
+        let (mut sorted, mut all) = (digests.to_vec(), Vec::new());
+        sorted.sort_unstable();
+        for digests in sorted.chunks(FsckRead::IMPORTS_MAX) {
+            let scan = u64::from_be_bytes(crate::task::random_id()?.0[..8].try_into().unwrap_or_default());
+            let request = FsckRead::ImportsInUse { scan, digests: digests.to_vec(), with_hot_files };
+            for shard in &map.shards {
+                loop {
+                    match self.ask(shard.id, request.clone()).await? {
+                        FsckReply::ImportsInUse(None) => {}
+                        FsckReply::ImportsInUse(Some(found)) => break all.extend(found),
+                        _ => return Err(ClientError::UnexpectedReply { what: "imports in use" }),
+                    }
+                }
+            }
+        }
+        all.sort_unstable();
+        all.dedup();
         Ok(all)
     }
 

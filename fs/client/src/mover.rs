@@ -93,6 +93,11 @@ impl MoverOps<'_> {
         }
     }
 
+    /// The first offset in `range` that is not in a hole.
+    pub async fn first_data(self, ino: InodeId, range: ByteRange) -> Result<Option<u64>, ClientError> {
+        Ok(self.fs.fetch_extents(ino, range).await?.extents.first().map(|extent| extent.range.offset))
+    }
+
     /// The lifetime class of a file's stripes.
     pub async fn lifetime_class(self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
         Ok(self.fs.fetch_extents(ino, ByteRange::new(0, 1)).await?.class)

@@ -172,7 +172,7 @@ async fn call_mover(peer: &Peer, request: &TierRequest) -> Result<TierReply, Net
 }
 
 async fn is_older(peer: &Peer) -> bool {
-    peer.version(CALL_TIMEOUT).await.is_ok_and(|version| version < forebay_wire::VERSION)
+    peer.version(CALL_TIMEOUT).await.is_ok_and(|version| version < forebay_wire::compat::V19)
 }
 
 fn progress(reply: TierReply) -> Result<Progress, ClientError> {

@@ -11,7 +11,11 @@ use crate::Cluster;
 pub fn check_addresses(map: &ClusterMap, hosts: &[(HostId, String)]) -> Result<(), ClusterError> {
     let invalid = |reason: String| Err(ClusterError::Invalid { reason });
     for (n, (id, address)) in hosts.iter().enumerate() {
-        let name = &map.host(*id).ok_or(ClusterError::Removed { host: *id })?.name;
+        let host = map.host(*id).ok_or(ClusterError::Removed { host: *id })?;
+        let name = &host.name;
+        if host.is_lost() {
+            return invalid(format!("a recovery has left out host {name}: see 'forebay cluster recover --help'"));
+        }
         if let Some(other) = map.hosts.iter().find(|other| other.id != *id && other.address == *address) {
             return invalid(format!(
                 "host {name} cannot take {address}, which is the address of host {0}: choose another, or first give {0} \

@@ -70,7 +70,7 @@ pub struct Cluster {
     /// The highest id that a deleted filesystem had. Ids are never reused.
     pub(crate) last_deleted_fs: u32,
     /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
-    map_extensions: Extensions,
+    pub(crate) map_extensions: Extensions,
     pub(crate) upgrade: Upgrade,
     /// When the next balancing pass is due.
     balance_at_ms: u64,
@@ -272,6 +272,9 @@ impl Cluster {
             | ClusterRequest::KeyStatus
             | ClusterRequest::PrepareDrive { .. }
             | ClusterRequest::Redirect { .. }
+            | ClusterRequest::HostReport
+            | ClusterRequest::FullScrub
+            | ClusterRequest::Recover(_)
             | ClusterRequest::HostLevel
             | ClusterRequest::PrepareLevel(_)
             | ClusterRequest::ReportActivity(_)

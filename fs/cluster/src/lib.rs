@@ -41,6 +41,7 @@ mod latency;
 pub mod placement;
 mod rebuild;
 mod records;
+pub mod recovery;
 mod replicas;
 mod schedules;
 mod sessions;

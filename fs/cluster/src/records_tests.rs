@@ -171,9 +171,9 @@ fn finish_needs_every_host_and_is_one_batch_that_can_be_repeated() {
 
 #[test]
 fn a_new_cluster_has_the_level_of_its_first_batch() {
-    for level in [Level::ONE, Level::TWO] {
+    for level in [Level::ONE, Level::TWO, Level::THREE] {
         let kv = MemoryKv::new();
-        kv.write(form_at(level, Cluster::first_batch(&map())), Durability::Flushed).unwrap();
+        kv.write(Cluster::first_batch_at(level, &map()), Durability::Flushed).unwrap();
         assert_eq!(load(&kv).level(), level);
         assert_eq!(kv.get(b"c/map").unwrap(), (level == Level::ONE).then(|| encode(&map())));
     }

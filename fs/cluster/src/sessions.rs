@@ -109,6 +109,14 @@ impl Sessions {
         all.into_iter().for_each(|id| self.close(id, stores));
     }
 
+    /// Ends all sessions, and never gives out the next `skipped` ids.
+    pub fn close_all(&mut self, skipped: u64, stores: &mut Batch) {
+        let all: Vec<SessionId> = self.live.keys().copied().collect();
+        all.into_iter().for_each(|id| self.close(id, stores));
+        self.next += skipped;
+        stores.put(NEXT_KEY, self.next.to_be_bytes());
+    }
+
     pub fn expire(&mut self, now_ms: u64, stores: &mut Batch) {
         let silent = |session: &Live| now_ms.saturating_sub(session.renewed_ms) > SESSION_TIMEOUT_MS;
         let ended: Vec<SessionId> = self.live.iter().filter(|(_, s)| silent(s)).map(|(id, _)| *id).collect();

@@ -168,6 +168,12 @@ impl Catalog {
         }
     }
 
+    /// Never gives out the next `count` ids.
+    pub fn skip_ids(&mut self, count: u32, stores: &mut Batch) {
+        self.next = FsId(self.next.0 + count);
+        stores.put(NEXT_KEY, self.next.0.to_be_bytes());
+    }
+
     /// Takes the next id. It writes, so it must be a request's last step that can fail.
     fn new_id(&mut self, stores: &mut Batch) -> Result<FsId, ClusterError> {
         let id = self.next;

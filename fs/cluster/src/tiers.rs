@@ -66,6 +66,15 @@ impl Tiers {
         self.credentials.iter().for_each(|(id, keys)| CREDENTIALS.put_migrated(stores, &record_id(*id), keys));
     }
 
+    /// Adopts the tiers of a newer map. One that this state does not know has no credentials until it is updated.
+    pub fn adopt(&mut self, tiers: &[TierEntry], stores: &mut Batch) {
+        for tier in tiers {
+            self.next = self.next.max(tier.id.0 + 1);
+            CREDENTIALS.put(stores, &record_id(tier.id), self.credentials.entry(tier.id).or_default());
+        }
+        stores.put(NEXT_KEY, self.next.to_be_bytes());
+    }
+
     pub fn credentials(&self, tier: TierId) -> Result<ClusterReply, ClusterError> {
         let missing = || ClusterError::NotFound { what: "tier".into(), name: tier.to_string() };
         self.credentials.get(&tier).cloned().map(ClusterReply::Credentials).ok_or_else(missing)

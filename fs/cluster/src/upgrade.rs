@@ -1,7 +1,7 @@
 //! The cluster's level, and the step that raises it.
 //!
-//! The level is not a record of its own: it is 1 while the map is stored as release 0.1.0 stored it, and 2 once the map
-//! has its versioned key. One log entry moves all records, so every replica changes level at the same place in the log.
+//! The level is 1 while the map is stored as release 0.1.0 stored it, and 2 once the map has its versioned key. A higher
+//! level has a key of its own. One log entry raises it, so every replica changes level at the same place in the log.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,15 @@ use forebay_wire::level::{Level, LevelStatus};
 use crate::cluster::{Cluster, MAP};
 use crate::records::form_at;
 
+/// Key of a level above 2, as 4 big-endian bytes.
+const LEVEL_KEY: &[u8] = b"c/level";
+
+fn put_level(stores: &mut Batch, level: Level) {
+    if level > Level::TWO {
+        stores.put(LEVEL_KEY, level.0.to_be_bytes());
+    }
+}
+
 /// The level of a cluster, and the progress towards the next one.
 pub(crate) struct Upgrade {
     pub level: Level,
@@ -22,11 +31,25 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
-        Ok(Self { level: if MAP.is_versioned(kv, b"")? { Level::TWO } else { Level::ONE }, prepared: BTreeSet::new() })
+        let damaged = |_| KvError { reason: "cannot read the cluster's level (key c/level): it is damaged".into() };
+        let level = match kv.get(LEVEL_KEY)? {
+            Some(bytes) => Level(u32::from_be_bytes(bytes.try_into().map_err(damaged)?)),
+            None if MAP.is_versioned(kv, b"")? => Level::TWO,
+            None => Level::ONE,
+        };
+        Ok(Self { level, prepared: BTreeSet::new() })
     }
 }
 
 impl Cluster {
+    /// Like [`Self::first_batch`], for a cluster that starts at `level`.
+    #[must_use]
+    pub fn first_batch_at(level: Level, map: &forebay_wire::map::ClusterMap) -> Batch {
+        let mut batch = form_at(level, Self::first_batch(map));
+        put_level(&mut batch, level);
+        batch
+    }
+
     /// The cluster's level.
     #[must_use]
     pub fn level(&self) -> Level {
@@ -63,12 +86,16 @@ impl Cluster {
         if let Some(host) = self.map.hosts.iter().find(|host| !self.upgrade.prepared.contains(&host.id)) {
             return invalid(format!("host {} is not ready for level {level}: run the command again", host.name));
         }
-        self.upgrade.level = level;
-        self.events.is_off = false;
-        self.sessions.migrate(stores);
-        self.answers.migrate(stores);
-        self.tiers.migrate(stores);
-        MAP.delete(stores, b"");
+        if self.level() == Level::ONE {
+            self.events.is_off = false;
+            self.sessions.migrate(stores);
+            self.answers.migrate(stores);
+            self.tiers.migrate(stores);
+            MAP.delete(stores, b"");
+        }
+        // A host that is prepared for this level is not prepared for the next.
+        self.upgrade = Upgrade { level, prepared: BTreeSet::new() };
+        put_level(stores, level);
         self.store_map(stores);
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }

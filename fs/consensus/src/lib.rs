@@ -33,6 +33,7 @@ mod group;
 mod log;
 mod members;
 mod read_lease;
+mod stored_log;
 
 use forebay_types::LogPosition;
 
@@ -40,6 +41,7 @@ pub use group::{Committed, CommittedData, ELECTION_TICKS, Group, Outcome, RaftSt
 pub use log::ConsensusError;
 pub use members::{decode_members, encode_members, next_change};
 pub use read_lease::{CONFIRM_TIMEOUT_NS, Leadership, MIN_TICK_NS, READ_LEASE_NS, ReadPermit};
+pub use stored_log::StoredLog;
 
 /// The position at which a new group's log starts. It is above 0, so that an empty replica always receives a snapshot.
 pub const FIRST: LogPosition = LogPosition { index: 5, term: 5 };

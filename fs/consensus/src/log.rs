@@ -140,14 +140,25 @@ impl<K: Kv> Log<K> {
     /// least `term`, and `floor`, the index that a new log must reach before the replica may vote.
     pub fn forget(&self, batch: &mut Batch, term: u64, floor: u64) -> Result<(), KvError> {
         let keys = self.keys;
-        self.kv.visit(&keys.table(0, &[]), &keys.table(0xff, &[]), &mut |key, _| {
-            batch.delete(key);
-            true
-        })?;
+        Self::erase(&self.kv, keys.0, batch)?;
         let vote = if self.promises.term >= term { self.promises.vote } else { 0 };
         batch.put(keys.promises(), bytes_of(&[self.promises.term.max(term), vote, 0]));
         batch.put(keys.floor(), bytes_of(&[self.floor.max(floor)]));
         Ok(())
+    }
+
+    /// The highest term that the replica has seen.
+    pub fn current_term(&self) -> u64 {
+        self.promises.term
+    }
+
+    /// Adds the deletion of all the group's records to `batch`.
+    pub fn erase(kv: &K, shard: ShardId, batch: &mut Batch) -> Result<(), KvError> {
+        let keys = Keys(shard);
+        kv.visit(&keys.table(0, &[]), &keys.table(0xff, &[]), &mut |key, _| {
+            batch.delete(key);
+            true
+        })
     }
 
     /// Whether the log has reached the floor, and so has every entry that an earlier, erased log may have had.
@@ -253,7 +264,7 @@ impl<K: Kv> Log<K> {
         ConsensusError::Corrupt { what: "log", shard: self.keys.0, reason }
     }
 
-    fn term_of(&self, index: u64) -> Result<Option<u64>, ConsensusError> {
+    pub fn term_of(&self, index: u64) -> Result<Option<u64>, ConsensusError> {
         if index == self.cut.index {
             return Ok(Some(self.cut.term));
         }
@@ -273,7 +284,7 @@ impl<K: Kv> Log<K> {
     }
 
     /// Reads entries from the store.
-    fn read(&self, low: u64, high: u64, limit: usize) -> Result<Vec<Entry>, ConsensusError> {
+    pub fn read(&self, low: u64, high: u64, limit: usize) -> Result<Vec<Entry>, ConsensusError> {
         let rows = self.kv.scan(&self.keys.entry(low), &self.keys.entry(high), limit)?;
         let shard = self.keys.0;
         let corrupt = |reason: String| ConsensusError::Corrupt { what: "log entry", shard, reason };

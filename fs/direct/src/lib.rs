@@ -26,6 +26,12 @@ pub use heap::keep_freed_memory;
 pub use pool::{BufferPool, PoolBuffer, PoolStats};
 pub use sizing::Sizing;
 
+/// Returns the size of the filesystem that holds `path`, and the bytes that an ordinary user can still write to it.
+pub fn disk_space(path: &Path) -> io::Result<(u64, u64)> {
+    let found = nix::sys::statvfs::statvfs(path)?;
+    Ok((found.blocks() * found.fragment_size(), found.blocks_available() * found.fragment_size()))
+}
+
 /// Opens a file read-write with `O_DIRECT`, or without it if the filesystem does not support it. With `new`, creates
 /// the file with mode 0600 and fails if it exists.
 pub fn open(path: &Path, new: bool) -> io::Result<File> {

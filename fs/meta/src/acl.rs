@@ -44,6 +44,18 @@ pub(crate) fn encode(acl: &Acl) -> Bytes {
     out.into()
 }
 
+/// Returns the mode for a copy that lacks a file's access ACL, given as an attribute value. The copy admits no user
+/// whom the ACL keeps out. An unreadable ACL admits only the owner.
+#[must_use]
+pub fn plain_mode(mode: u16, acl: &[u8]) -> u16 {
+    let Ok(Some(acl)) = decode(acl) else { return mode & !0o077 };
+    let mask = acl.mask.unwrap_or(7);
+    let least = |entries: &[(u32, u8)]| entries.iter().fold(7, |least, (_, perm)| least & perm & mask);
+    // A named user may be in either class of the copy, and a member of a named group among the others.
+    let (group, other) = (acl.group & mask & least(&acl.users), acl.other & least(&acl.users) & least(&acl.groups));
+    mode & !0o077 | u16::from(group) << 3 | u16::from(other)
+}
+
 /// Decodes an attribute value. Returns `None` for a value without entries, which removes the ACL.
 pub(crate) fn decode(value: &[u8]) -> Result<Option<Acl>, Errno> {
     let Some((version, entries)) = value.split_first_chunk::<4>() else {

@@ -6,13 +6,15 @@ use forebay_types::{
 };
 use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, Mutation, PeerStep, TxnId};
-use forebay_wire::stored::{self, Extensions};
+use forebay_wire::stored::{self, Extensions, FormatError, Tag};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ShardError;
 
 /// Version of the log entry encoding, stored as the first byte.
 pub const ENTRY_VERSION: u8 = 11;
+/// Holds [`Entry::split_above`]. It is optional because release 0.2.0 may be a member: that one uses its own setting.
+const SPLIT_ABOVE: Tag = Tag::optional(1);
 
 /// A requested change to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -109,6 +111,11 @@ pub enum Input {
         /// The number of the mark to clear.
         number: u64,
     },
+    /// Changes nothing. Each replica computes a digest of its state as of this entry, for a scrub to compare.
+    Digest {
+        /// Identifies the comparison.
+        id: u64,
+    },
 }
 
 impl Input {
@@ -130,6 +137,7 @@ impl Input {
             | Self::Split { .. }
             | Self::Displace { .. }
             | Self::Heard { .. } => Level::ONE,
+            Self::Digest { .. } => Level::THREE,
         }
     }
 
@@ -153,20 +161,31 @@ pub struct Entry {
     pub placements: Vec<(PgId, Geometry)>,
     /// The requested change.
     pub input: Input,
+    /// For [`Input::Split`]: the leader's threshold, which every replica applies. Earlier releases logged none.
+    #[serde(skip)]
+    pub split_above: Option<u64>,
 }
 
 impl Entry {
     /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        stored::encode(ENTRY_VERSION, self, &Extensions::default())
+        let mut extensions = Extensions::default();
+        if let Some(threshold) = self.split_above {
+            extensions.set(SPLIT_ABOVE, Bytes::copy_from_slice(&threshold.to_be_bytes()));
+        }
+        stored::encode(ENTRY_VERSION, self, &extensions)
     }
 
-    /// The inverse of [`Self::encode`]. Optional extensions are skipped: the log keeps and replicates the original
-    /// bytes.
+    /// The inverse of [`Self::encode`]. Unknown optional extensions are skipped: the log keeps and replicates the
+    /// original bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, ShardError> {
-        let decoded = stored::decode(ENTRY_VERSION, bytes);
-        decoded.map(|(entry, _)| entry).map_err(|error| ShardError::unreadable("log entry", error))
+        let unreadable = |error| ShardError::unreadable("log entry", error);
+        let (entry, mut extensions): (Self, _) = stored::decode(ENTRY_VERSION, bytes).map_err(unreadable)?;
+        let threshold = extensions.take(SPLIT_ABOVE).map(|value| <[u8; 8]>::try_from(&value[..])).transpose();
+        let threshold =
+            threshold.map_err(|_| unreadable(FormatError::Corrupt("its split threshold is damaged".into())))?;
+        Ok(Self { split_above: threshold.map(u64::from_be_bytes), ..entry })
     }
 }
 

@@ -17,6 +17,7 @@ fn entry() -> Entry {
         held: false,
         placements: Vec::new(),
         input: Input::Mutate(Box::new(mutation)),
+        split_above: None,
     }
 }
 

@@ -26,8 +26,8 @@ pub struct ShardConfig {
     pub shard_count: u16,
     /// The key that verifies chunk receipts.
     pub receipt_key: ReceiptKey,
-    /// Directories with more entries are split across shards; [`u64::MAX`] disables splitting. Stored state does not
-    /// depend on it.
+    /// Directories with more entries are split across shards; [`u64::MAX`] disables splitting. Only the leader's
+    /// value counts, because it is [logged](Entry::split_above).
     pub split_above: u64,
     /// How many entries move at a time during a split, at least 1. Stored state depends on it, so it must always be the
     /// same on all replicas: [`SPLIT_WINDOW`](crate::SPLIT_WINDOW), except in tests.
@@ -131,6 +131,7 @@ impl<K: Kv> Shard<K> {
             held: false,
             placements: Vec::new(),
             input: Input::Erased { stripes: Vec::new() },
+            split_above: None,
         };
         match &mut input {
             Input::Mutate(mutation) => self.prepare_mutation(mutation, placement, opens, &mut entry)?,
@@ -147,8 +148,9 @@ impl<K: Kv> Shard<K> {
                 _ => {}
             },
             Input::Reap { fs, ino } if opens.is_open(*fs, *ino) => return Err(MetaError::Busy),
+            Input::Split { .. } => entry.split_above = Some(self.config.split_above),
             Input::Join { .. }
-            | Input::Split { .. }
+            | Input::Digest { .. }
             | Input::Answer { .. }
             | Input::Reap { .. }
             | Input::Erased { .. }
@@ -486,6 +488,28 @@ impl<K: Kv> Export<K> {
 }
 
 impl<K: Kv> Export<K> {
+    /// Returns a hash of the replicated state as of the time of the call, or `None` if `go_on` has stopped it. `go_on`
+    /// is called with the size of each row, so its first call shows that later writes no longer count.
+    pub fn digest(&self, mut go_on: impl FnMut(usize) -> bool) -> Result<Option<[u8; 32]>, ShardError> {
+        let (mut hasher, mut is_stopped) = (blake3::Hasher::new(), false);
+        self.visit(&mut |key, value| {
+            // Replicas may list the group's members in different orders.
+            if key != b"B" {
+                for part in [key, value] {
+                    hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+                }
+            }
+            is_stopped = !go_on(key.len() + value.len());
+            !is_stopped
+        })?;
+        Ok((!is_stopped).then(|| hasher.finalize().into()))
+    }
+
+    /// Reads an inode as it is now.
+    pub(crate) fn inode(&self, fs: FsId, ino: InodeId) -> Result<Option<Inode>, ShardError> {
+        self.kv.get(&self.keys.inode(fs, ino))?.map(|bytes| decode("inode", &bytes)).transpose()
+    }
+
     /// Like [`Self::visit`], for the rows of one table and with full keys.
     pub(crate) fn visit_table(&self, table: u8, visit: &mut Visitor<'_>) -> Result<(), ShardError> {
         let (start, end) = self.keys.all(table);
@@ -535,7 +559,12 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Displace { sessions, number } => session::displace(tx, sessions, *number).map(Some),
         Input::Heard { session, number } => session::heard(tx, *session, *number).map(Some),
         Input::Split { fs, .. } if tx.snapshots.pause(*fs).is_some() => Err(MetaError::Busy.into()),
-        Input::Split { fs, dir, parts } => split::begin(tx, *fs, *dir, *parts).map(Some),
+        Input::Split { fs, dir, parts } => {
+            // An entry of an earlier release has no threshold, and its replicas have used their own.
+            let threshold = entry.split_above.unwrap_or(tx.split_threshold);
+            split::begin(tx, *fs, *dir, *parts, threshold).map(Some)
+        }
+        Input::Digest { .. } => Ok(Some(MetaReply::Done)),
         Input::Cluster { writes } => {
             for (key, value) in writes {
                 let key = tx.keys.cluster(key);

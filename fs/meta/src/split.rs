@@ -199,7 +199,7 @@ pub(crate) fn needs_split(tx: &Tx<'_>, dir: &Inode) -> bool {
 }
 
 /// Starts a split, or resumes one whose transaction was lost.
-pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Result<MetaReply, Fault> {
+pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16, threshold: u64) -> Result<MetaReply, Fault> {
     let mut inode = dir::need_inode(tx, fs, dir)?;
     let fits = inode.is_dir() && inode.attr.nlink > 0 && inode.dying.is_none();
     if !fits || inode.next_cookie >= FIRST_PART_COOKIE - COOKIES_KEPT || crate::ops::purge::has_begun(tx, fs)? {
@@ -207,7 +207,7 @@ pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Resu
     }
     let known = match &inode.names {
         // It has shrunk since, perhaps in the same batch of a client's log that took it over the threshold.
-        Names::Whole if inode.attr.size <= tx.split_threshold => return Ok(MetaReply::Done),
+        Names::Whole if inode.attr.size <= threshold => return Ok(MetaReply::Done),
         Names::Whole if (2..=PARTS_MAX).contains(&parts) && tx.shard_count > 1 => Vec::new(),
         Names::Split(split) if split.until.is_some() && split.txn.is_none() => split.parts.clone(),
         _ => return Ok(MetaReply::Done),

@@ -78,7 +78,7 @@ pub(crate) struct Tx<'a> {
     pub keys: Keys,
     pub me: ShardId,
     pub shard_count: u16,
-    /// A directory with more entries needs to be split.
+    /// A directory with more entries needs to be split. It is this host's setting, so it must only cause effects.
     pub split_threshold: u64,
     /// How many entries move at a time during a split.
     pub split_window: usize,

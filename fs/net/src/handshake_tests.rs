@@ -89,6 +89,6 @@ async fn other_protocols_are_rejected() {
 
 #[test]
 fn golden_proof() {
-    let proof = proof(&key(7), b'C', VERSION, &[&[1; 32], &[2; 32], &[2, 1, b'x']]);
+    let proof = proof(&key(7), b'C', 19, &[&[1; 32], &[2; 32], &[2, 1, b'x']]);
     assert_eq!(&proof.to_hex()[..32], "7a62eca9b9f642236cb8d494a59bcfe9");
 }

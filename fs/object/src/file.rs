@@ -31,7 +31,7 @@ use forebay_wire::tier::{TierError, TierUser};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use self::version::{etag_of, has_same_size, is_copy};
-pub use self::version::{is_same_file, released_etag};
+pub use self::version::{is_same_file, released_etag, with_owner};
 pub use self::walk::{Entry, First};
 use crate::{ObjectMeta, name};
 
@@ -173,6 +173,18 @@ impl FileTier {
             self.clone().block(&key, move |tier| tier.unlink(&owned)).await?;
         }
         Ok(())
+    }
+
+    /// Removes those of the directories `keys` that are empty, in order.
+    pub async fn remove_empty_directories(self: Arc<Self>, keys: Vec<String>) -> Result<(), TierError> {
+        self.block("", move |tier| {
+            for (dir, name) in keys.iter().map(|key| name::split(key)) {
+                // One that is missing, in use or not ours stays as it is.
+                let _ = tier.open_dir(dir, None).map(|fd| unlinkat(&fd, name, UnlinkatFlags::RemoveDir));
+            }
+            Ok(())
+        })
+        .await
     }
 
     fn unlink(&self, key: &str) -> Result<(), TierError> {

@@ -344,6 +344,23 @@ async fn reads_survive_a_copy_or_restore_but_not_a_replacement() {
     assert_eq!(read(".forebay-evicted/1/k", &evicted.etag).await.unwrap(), "o");
 }
 
+/// The ETags of release 0.1.0 have no owner, and a recall reads as root.
+#[tokio::test]
+async fn private_file_in_the_place_of_an_old_import_is_read_only_for_its_owner() {
+    let (dir, tier) = tier();
+    shell(dir.path(), "echo a >mine; echo b >secret; chmod 600 secret; touch -d @1500000000.123456789 mine secret");
+    let released = released_etag(&tier.head("mine").await.unwrap().etag).to_owned();
+    shell(dir.path(), "mv secret mine");
+    let owner = nix::unistd::geteuid().as_raw();
+    for etag in [released.clone(), with_owner(&released, owner + 1).unwrap()] {
+        assert!(matches!(tier.get_range("mine", &etag, ByteRange::new(0, 1)).await, Err(TierError::Changed { .. })));
+    }
+    assert_eq!(
+        tier.get_range("mine", &with_owner(&released, owner).unwrap(), ByteRange::new(0, 1)).await.unwrap(),
+        "b"
+    );
+}
+
 #[tokio::test]
 async fn links_resolve_only_inside_the_tier_and_as_the_user() {
     let (dir, tier) = tier();

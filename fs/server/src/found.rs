@@ -15,6 +15,22 @@ use forebay_types::{DriveId, Uuid};
 use crate::host::HostError;
 use crate::identity::{self, DriveSpec, KnownDrive};
 
+/// The administrator creates this file in the directory of a host that has lost its metadata and kept its drives.
+pub(crate) const RECOVERY_FILE: &str = "recover";
+
+/// Remembers the drives at these paths, whichever cluster they belong to. A recovery then returns them to it.
+pub(crate) fn take_back(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<(), HostError> {
+    let mut known = identity::load_drives(kv)?;
+    for spec in specs {
+        let Ok(there) = drive::inspect(&spec.path) else { continue };
+        if !known.iter().any(|drive| drive.uuid == there.drive) {
+            tracing::info!(path = %spec.path.display(), "the drive waits for 'forebay cluster recover'");
+            known.push(remembered(spec, &there));
+        }
+    }
+    Ok(identity::store_drives(kv, &known)?)
+}
+
 /// Finds the drives at these paths, creates those that do not exist yet, and persists the list of all drives ever
 /// configured.
 pub(crate) fn drives(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<Vec<KnownDrive>, HostError> {

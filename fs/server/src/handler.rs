@@ -37,7 +37,7 @@ impl Handler for Inner {
         let (answer, payload) = match service {
             Service::Cluster => (Box::pin(self.cluster(peer, &body)).await, Bytes::new()),
             Service::Meta => (self.meta(&body, deadline).await, Bytes::new()),
-            Service::Chunk => self.chunk(&body, payload).await,
+            Service::Chunk => self.chunk(peer, &body, payload).await,
             Service::Tier => (Box::pin(self.tier(peer, &body)).await, Bytes::new()),
             Service::Lease => (self.lease(&body, deadline).await, Bytes::new()),
             Service::Lock => (self.lock(&body, deadline).await, Bytes::new()),
@@ -88,6 +88,10 @@ impl Inner {
                     Ok(epoch) => ClusterReply::Done { epoch },
                     Err(error) => ClusterReply::Error(error),
                 }
+            }
+            ClusterRequest::HostReport => ClusterReply::HostReport(Box::new(self.report())),
+            ClusterRequest::Recover(step) => {
+                self.recover(step).await.map_or_else(ClusterReply::Error, ClusterReply::Replicas)
             }
             ClusterRequest::HostLevel => self.host_level().map_or_else(ClusterReply::Error, ClusterReply::HostLevel),
             ClusterRequest::PrepareLevel(level) => {
@@ -183,9 +187,10 @@ impl Inner {
         forebay_wire::encode(&reply)
     }
 
-    async fn chunk(&self, body: &[u8], payload: Bytes) -> (Vec<u8>, Bytes) {
+    async fn chunk(&self, peer: &PeerInfo, body: &[u8], payload: Bytes) -> (Vec<u8>, Bytes) {
         let invalid = |reason: String| (ChunkReply::Error(ChunkError::Invalid { reason }), Bytes::new());
         let (reply, payload) = match (forebay_wire::decode::<ChunkRequest>(body), self.member()) {
+            (Ok(_), Some(member)) if member.is_lost(peer) => invalid(Member::lost_refusal(peer)),
             (Ok(request), Some(member)) => {
                 let (started, received) = (Instant::now(), payload.len());
                 let (reply, payload) = member.drives.handle(request, payload).await;
@@ -228,6 +233,9 @@ impl Member {
             }
             self.client.redirect(&map, hosts);
             return ClusterReply::Done { epoch: map.epoch };
+        }
+        if request == ClusterRequest::FullScrub {
+            return ClusterReply::Scrub(Box::new(self.scrubs.ask_full()));
         }
         if let ClusterRequest::GetMap { newer_than } = request {
             return ClusterReply::Map((map.epoch > newer_than).then(|| Box::new((*map).clone())));

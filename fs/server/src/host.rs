@@ -135,6 +135,9 @@ pub(crate) struct Member {
     pub clock: Arc<Clock>,
     pub rebuilds: Rebuilds,
     pub scrubs: Scrubs,
+    pub receipt_key: ReceiptKey,
+    /// Whether a recovery has stopped the replicas. Locked during each of its steps.
+    pub is_suspended: tokio::sync::Mutex<bool>,
     /// Each filesystem that has a capacity, with that and its used bytes. Empty unless this host leads shard 0.
     pub capacities: watch::Sender<Vec<(FsId, u64, u64)>>,
 }
@@ -155,6 +158,11 @@ impl Host {
     pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
         let kv = Arc::new(crate::store::open(&config.dir)?);
+        let recovery = config.dir.join(found::RECOVERY_FILE);
+        if recovery.exists() {
+            found::take_back(&*kv, &config.drives)?;
+            std::fs::remove_file(&recovery).map_err(io(format!("cannot remove {}", recovery.display())))?;
+        }
         let known_drives = found::drives(&*kv, &config.drives)?;
         let rdma = Arc::new(RdmaPort::open(rdma_mode, config.listen.ip(), config.key.clone()).await?);
         match rdma.listening() {
@@ -201,6 +209,11 @@ impl Host {
         self.inner.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(serving);
     }
 
+    /// Returns once the metadata disk has been full and has space again. The host must then be stopped and started.
+    pub async fn needs_restart(&self) {
+        self.inner.disk_freed().await;
+    }
+
     /// Stops the host: waits for in-flight requests, then closes the drives.
     pub async fn stop(self) {
         if !self.server.shutdown(STOP_GRACE).await {
@@ -245,8 +258,12 @@ impl Inner {
         let invalid = |reason: String| ClusterError::Invalid { reason };
         for entry in map.drives.iter().filter(|drive| drive.host == you) {
             let known = self.known_drives.borrow().iter().find(|known| known.uuid == entry.uuid).cloned();
-            let known =
-                known.ok_or_else(|| invalid(format!("host {} has no drive {}", self.config.name, entry.uuid)))?;
+            let known = match known {
+                Some(known) => known,
+                // A host that rejoins after a recovery may have lost a drive too. That one counts as failed.
+                None if new.is_none() => continue,
+                None => return Err(invalid(format!("host {} has no drive {}", self.config.name, entry.uuid))),
+            };
             drive::adopt(&known.path, map.cluster, entry.id).map_err(|error| invalid(error.to_string()))?;
         }
         let mut batch = identity::membership_batch(you, &map);
@@ -321,9 +338,22 @@ impl Inner {
         let (kv, clock, rebuilds) = (self.kv.clone(), self.clock.clone(), Rebuilds::default());
         let scrubs = Scrubs::load(&*kv)?;
         let capacities = watch::Sender::new(Vec::new());
-        let member =
-            Member { id, map: shared, kv, client, drives, metadata, group, mover, clock, rebuilds, scrubs, capacities };
-        let member = Arc::new(member);
+        let member = Arc::new(Member {
+            id,
+            map: shared,
+            kv,
+            client,
+            drives,
+            metadata,
+            group,
+            mover,
+            clock,
+            rebuilds,
+            scrubs,
+            receipt_key: receipt_key.clone(),
+            is_suspended: tokio::sync::Mutex::new(false),
+            capacities,
+        });
         self.spawn_background(&member, taken_over, to_split);
         let follow = follow_drives(member.clone(), self.known_drives.subscribe());
         self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(follow);

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -11,6 +12,9 @@ use forebay_program::processor::{self, Library};
 use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
 use forebay_types::limits;
 use tracing_subscriber::EnvFilter;
+
+/// The pause between attempts to start again after the metadata disk was full.
+const RESTART_PAUSE: Duration = Duration::from_secs(5);
 
 /// A storage host of a Forebay cluster: drives, metadata shards and object-store movers.
 ///
@@ -34,7 +38,7 @@ struct Arguments {
     /// A drive: PATH:SIZE for a file, such as /data/d1:64GiB, or a block device. Repeat for each drive.
     #[arg(long = "drive", value_name = "PATH[:SIZE]")]
     drives: Vec<DriveSpec>,
-    /// Split directories with more entries than this across metadata shards, or never. Use the same value on all hosts.
+    /// Split directories with more entries than this across metadata shards, or never. Each shard goes by its leader's value.
     #[arg(long, value_name = "NAMES", default_value_t = limits::NAMES_PER_DIRECTORY_PART, value_parser = names_or_never)]
     split_above: u64,
     /// Move chunks over RDMA: auto (where it works, else TCP), off, or require (do not start without it).
@@ -86,20 +90,52 @@ fn start_and_serve() -> anyhow::Result<()> {
     // Use half of the cores, because metadata and each drive have their own threads. Idle workers are woken to look for
     // work, and with few cores that costs more than the work itself.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
-    let runtime = runtime.context("no runtime")?;
-    runtime.block_on(serve(config, arguments.rdma, arguments.metrics))
+    let mut has_run = false;
+    loop {
+        // Dropping the runtime ends every task, and so closes the store.
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
+        match runtime.context("no runtime")?.block_on(serve(&config, arguments.rdma, arguments.metrics, has_run))? {
+            Ending::Stopped => return Ok(()),
+            Ending::Restart => has_run = true,
+        }
+    }
+}
+
+/// Why a host has ended.
+enum Ending {
+    Stopped,
+    /// Its metadata disk has been full, and RocksDB accepts no writes until it is opened again.
+    Restart,
 }
 
 fn host_name() -> std::io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/hostname")?.trim().to_string())
 }
 
-async fn serve(config: HostConfig, rdma: RdmaMode, metrics: Option<SocketAddr>) -> anyhow::Result<()> {
+async fn serve(
+    config: &HostConfig,
+    rdma: RdmaMode,
+    metrics: Option<SocketAddr>,
+    has_run: bool,
+) -> anyhow::Result<Ending> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let host = Host::start_with_rdma(config, rdma).await?;
+    let mut stopped = std::pin::pin!(async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    });
+    let host = match Host::start_with_rdma(config.clone(), rdma).await {
+        Err(error) if has_run => {
+            tracing::error!(%error, "cannot start again, will retry");
+            return Ok(tokio::time::timeout(RESTART_PAUSE, stopped)
+                .await
+                .map_or(Ending::Restart, |()| Ending::Stopped));
+        }
+        started => started?,
+    };
     if let Some(address) = metrics {
         match MetricsListener::bind(address).await {
             Ok(listener) => host.serve_metrics(listener),
@@ -109,11 +145,18 @@ async fn serve(config: HostConfig, rdma: RdmaMode, metrics: Option<SocketAddr>) 
     }
     tracing::info!(address = %host.address(), "listening");
     forebay_program::service::notify_ready();
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+    let ending = tokio::select! {
+        () = &mut stopped => Ending::Stopped,
+        () = host.needs_restart() => Ending::Restart,
+    };
+    match ending {
+        Ending::Stopped => tracing::info!("stopping"),
+        Ending::Restart => tracing::warn!("the metadata disk has space again: restarting"),
     }
-    tracing::info!("stopping");
     host.stop().await;
-    Ok(())
+    // A signal during a restart must not be lost with this runtime.
+    Ok(match ending {
+        Ending::Restart if tokio::time::timeout(Duration::ZERO, stopped).await.is_err() => Ending::Restart,
+        _ => Ending::Stopped,
+    })
 }

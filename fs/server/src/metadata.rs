@@ -7,6 +7,7 @@
 mod admission;
 mod backup_rounds;
 mod calls;
+mod digest;
 mod driver;
 mod evicted_objects;
 mod fsck;
@@ -22,7 +23,7 @@ mod transport;
 mod wants;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ use forebay_wire::cluster::{ReplicaStatus, UnwantedReplica};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
-use forebay_wire::raft::{Members, RaftReply, RaftRequest};
+use forebay_wire::raft::{DigestState, Members, RaftReply, RaftRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -103,7 +104,9 @@ pub(crate) struct Metadata {
     client: forebay_client::Cluster,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
-    object_scans: evicted_objects::Scans,
+    object_scans: evicted_objects::Scans<u64>,
+    import_scans: evicted_objects::Scans<forebay_wire::tier::ImportInUse>,
+    failure: Arc<OnceLock<String>>,
     backup_rounds: backup_rounds::BackupRounds,
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
@@ -138,7 +141,7 @@ pub(crate) fn first_batch(map: &ClusterMap, me: HostId, level: Level) -> Batch {
         batch.writes.extend(Group::<Arc<dyn Kv>>::first_batch(shard.id).writes);
         batch.writes.extend(AnyShard::first_batch(shard.id, FIRST, encode_members(&members)).writes);
         if shard.id == ShardId(0) {
-            let state = forebay_cluster::form_at(level, forebay_cluster::Cluster::first_batch(map));
+            let state = forebay_cluster::Cluster::first_batch_at(level, map);
             batch.writes.extend(AnyShard::first_cluster_state(state).writes);
         }
     }
@@ -170,7 +173,7 @@ impl Metadata {
             replicas.insert(shard.id, replica);
         }
         let (queue, inbox) = mpsc::channel(QUEUE);
-        let pulse = Arc::new(LatencyStats::new());
+        let (pulse, failure) = (Arc::new(LatencyStats::new()), Arc::new(OnceLock::new()));
         let runtime = tokio::runtime::Handle::current();
         let driver = Driver {
             me: setup.me,
@@ -193,6 +196,8 @@ impl Metadata {
             pulse: pulse.clone(),
             most_leases: setup.most_leases,
             erasing: BTreeSet::new(),
+            is_suspended: false,
+            failure: failure.clone(),
             took_over: setup.took_over,
             crowded: setup.crowded,
             split_above: setup.split_above,
@@ -216,12 +221,27 @@ impl Metadata {
             client: setup.client.clone(),
             transfers: transfer::Transfers::default(),
             checks: fsck::Checks::default(),
-            object_scans: evicted_objects::Scans::default(),
+            object_scans: evicted_objects::Scans::new(),
+            import_scans: evicted_objects::Scans::new(),
+            failure,
             backup_rounds: backup_rounds::BackupRounds::new(setup.client),
             splitting: Mutex::default(),
             pulse,
             driver: Mutex::new(Some(thread)),
         }))
+    }
+
+    /// Returns why the store has failed, if it has. The host then serves no metadata.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.get().cloned()
+    }
+
+    /// Stops all replicas, or starts them again from the store.
+    pub async fn suspend(&self, suspend: bool) {
+        let (done, ended) = oneshot::channel();
+        // Both fail only if the driver has ended, and then no replica runs.
+        let _ = self.queue.send(Work::Suspend { suspend, done }).await;
+        let _ = ended.await;
     }
 
     /// Returns the status of each replica.
@@ -379,6 +399,19 @@ impl Metadata {
                 }
                 None => RaftReply::Refused { reason: format!("there is no replica of {shard} here") },
             },
+            RaftRequest::Digest { shard, id } => {
+                RaftReply::Digest(self.table.get(shard).map_or(DigestState::Unknown, |served| served.digest.state(id)))
+            }
+            RaftRequest::Replace { shard, from } => {
+                let Some(served) = self.table.get(shard) else {
+                    return RaftReply::Refused { reason: format!("there is no replica of {shard} here") };
+                };
+                served.digest.set(DigestState::Replacing);
+                match self.queue.send(Work::Replace { shard, from }).await {
+                    Ok(()) => RaftReply::Taken,
+                    Err(_) => RaftReply::Refused { reason: "this host no longer serves metadata".into() },
+                }
+            }
             RaftRequest::NextRows { transfer, page } => {
                 let by = self.map.get().hosts.iter().find(|host| host.name == from).map(|host| host.id);
                 if let (Some(by), Some(shard)) = (by, self.transfers.shard(transfer)) {

@@ -175,6 +175,9 @@ impl Packer {
                 }
             }
             at += WINDOW_BYTES;
+            if extents.is_empty() && at < attr.size {
+                at = fs.mover().first_data(ino, ByteRange::between(at, attr.size)).await?.unwrap_or(attr.size);
+            }
             if at >= attr.size {
                 return Ok(PassOutcome::Packed(now));
             }

@@ -4,8 +4,16 @@
 //! missing chunk is reported to its shard at once and rebuilt ([`crate::damage`]). The rate is limited by a cluster
 //! setting, and reduced while drives are busy ([`Throttle`]). The time of the last scrub is persisted in the host's store.
 //! An interrupted scrub starts over.
+//!
+//! For the shards that the host leads, it also compares the [`replicas`] and checks the [`cold`] data. The leader of shard 0
+//! checks the [`uploads`].
+
+mod cold;
+mod replicas;
+mod uploads;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,12 +23,14 @@ use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
 use forebay_wire::chunk::ChunkError;
 use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
-use forebay_wire::scrub::{REASONS_MAX, ScrubReport, ScrubStatus};
+use forebay_wire::scrub::{DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
 use tokio::sync::Notify;
 
 use crate::host::Member;
+use crate::mover::Stores;
 
 pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
+const LAST_FINDINGS: Table<ScrubFindings> = Table::new("findings of the last scrub", b"h/findings");
 /// Delay in milliseconds before the very first scrub, and before repeating a scrub that skipped something.
 const RETRY_DELAY_MS: u64 = 3_600_000;
 /// How long to retry a shard that does not reply. Longer than an election takes.
@@ -34,6 +44,9 @@ const INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct Scrubs {
     status: Mutex<ScrubStatus>,
+    findings: Mutex<ScrubFindings>,
+    /// Whether the requested or running scrub is to read all cold data.
+    is_full: AtomicBool,
     wanted: Notify,
 }
 
@@ -41,7 +54,19 @@ impl Scrubs {
     /// Loads the last report from the host's store.
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let last = LAST_REPORT.get(kv, b"")?.map(|(report, _)| report);
-        Ok(Self { status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }), wanted: Notify::new() })
+        let findings = Mutex::new(LAST_FINDINGS.get(kv, b"")?.unwrap_or_default().0);
+        Ok(Self { status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }), findings, ..Self::default() })
+    }
+
+    /// The findings of the last scrub.
+    pub fn findings(&self) -> ScrubFindings {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Starts a scrub that reads all cold data, or makes the running one do so from now on.
+    pub fn ask_full(&self) -> ScrubStatus {
+        self.is_full.store(true, Ordering::Relaxed);
+        self.ask(true)
     }
 
     fn status(&self) -> std::sync::MutexGuard<'_, ScrubStatus> {
@@ -64,6 +89,9 @@ pub(crate) struct Scrubber {
     member: Arc<Member>,
     pace: Throttle,
     report: ScrubReport,
+    findings: ScrubFindings,
+    /// Whether the last scrub found damage that may show only when the data is read.
+    had_cold_damage: bool,
     since: Instant,
     /// Shards that timed out in this scrub. They are skipped, to avoid waiting again for every placement group.
     silent: BTreeSet<ShardId>,
@@ -72,7 +100,8 @@ pub(crate) struct Scrubber {
 impl Scrubber {
     pub fn new(member: Arc<Member>) -> Self {
         let pace = Throttle::new(member.map.get().settings.scrub_bytes_per_sec);
-        Self { member, pace, report: ScrubReport::default(), since: Instant::now(), silent: BTreeSet::new() }
+        let (report, findings, silent) = Default::default();
+        Self { member, pace, report, findings, had_cold_damage: false, since: Instant::now(), silent }
     }
 
     /// Scrubs on schedule and on request.
@@ -115,22 +144,55 @@ impl Scrubber {
         self.silent.clear();
         self.report = ScrubReport { begun_s: self.member.clock.wall().secs, ..ScrubReport::default() };
         self.show();
-        let (map, me) = (self.member.map.get(), self.member.id);
+        let is_cold = |kind| matches!(kind, DamageKind::EvictedFile | DamageKind::UploadedFile);
+        self.had_cold_damage = self.member.scrubs.findings().damage.iter().any(|damage| is_cold(damage.kind));
+        // Read once, while the other hosts do the same, so that each shard is covered whatever the leaders do later.
+        let (map, me, led) = (self.member.map.get(), self.member.id, self.member.metadata.led());
+        for shard in &led {
+            self.compare_replicas(*shard).await;
+        }
         for drive in map.drives.iter().filter(|drive| drive.host == me) {
             self.drive(drive.id).await;
         }
+        let stores = Stores::new(self.member.client.clone(), "scrub".to_owned());
+        self.cold_data(&stores, &led).await;
+        if led.contains(&ShardId(0)) {
+            self.uploads(&stores).await;
+        }
+        stores.close().await;
+        let findings = std::mem::take(&mut self.findings);
         self.show();
         let report = std::mem::take(&mut self.report);
         tracing::info!(?report, "scrub ended");
         let mut batch = Batch::default();
         LAST_REPORT.put(&mut batch, b"", &report);
+        LAST_FINDINGS.put(&mut batch, b"", &findings);
         if let Err(error) = crate::store::write(&*self.member.kv, batch, Durability::Flushed) {
             tracing::warn!(%error, "cannot save the scrub time: the scrub will run again when the host restarts");
         }
+        *self.member.scrubs.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
         let mut status = self.member.scrubs.status();
+        self.member.scrubs.is_full.store(false, Ordering::Relaxed);
         status.ended += 1;
         status.last = Some(report);
         status.current = None;
+    }
+
+    /// Whether cold data is read in full. Otherwise a scrub only checks that its objects exist, since stores charge for reads.
+    fn reads_cold_data(&self) -> bool {
+        self.had_cold_damage || self.member.scrubs.is_full.load(Ordering::Relaxed)
+    }
+
+    fn note_damage(&mut self, kind: DamageKind, what: String) {
+        tracing::error!(kind = kind.code(), what, "the scrub has found damage");
+        self.findings.add(kind, what);
+    }
+
+    /// Waits until the rate limit allows reading `bytes`.
+    async fn throttle(&mut self, bytes: u64) {
+        self.pace.set_budget(self.member.map.get().settings.scrub_bytes_per_sec);
+        // This sleep is the rate limit, so there is no event to wait for.
+        tokio::time::sleep(Duration::from_millis(self.pace.take(self.member.clock.millis(), bytes))).await;
     }
 
     fn show(&mut self) {
@@ -213,9 +275,7 @@ impl Scrubber {
                 continue;
             }
             let bytes = u64::from(live.chunk_bytes);
-            self.pace.set_budget(self.member.map.get().settings.scrub_bytes_per_sec);
-            // This sleep is the rate limit, so there is no event to wait for.
-            tokio::time::sleep(Duration::from_millis(self.pace.take(self.member.clock.millis(), bytes))).await;
+            self.throttle(bytes).await;
             let begun = Instant::now();
             match self.member.drives.verify(drive, key, live.chunk_bytes).await {
                 Ok(()) => self.pace.took(begun.elapsed().as_micros() as u64),

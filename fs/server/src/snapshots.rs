@@ -8,13 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use forebay_meta::{CutDriver, CutProgress, Input, host_mutation};
 use forebay_tier::evict::policy::{REPORT_XATTR, XATTR};
 use forebay_types::{Epoch, Errno, FsId, InodeId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, SnapshotOp, SnapshotReply};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{
+    MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, SnapshotOp, SnapshotReply, XattrWhen,
+};
 use forebay_wire::snapshot::{SnapshotCatalog, SnapshotNote, SnapshotState};
+use forebay_wire::xattr;
 use futures::future::join_all;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
@@ -112,11 +115,21 @@ async fn perform(member: Arc<Member>, work: Work) -> (Work, SnapshotNote) {
         }
         Work::Copy { into, id, snapshot, is_clone } => {
             finish_everywhere(&member, into, SnapshotOp::Pause { id, step: 0, pause: Pause::Everything }).await;
-            finish_everywhere(&member, into, SnapshotOp::Copy { id, snapshot }).await;
+            let copy = match member.client.level() >= Level::THREE {
+                true => SnapshotOp::CopyFiles { id, snapshot },
+                false => SnapshotOp::Copy { id, snapshot },
+            };
+            finish_everywhere(&member, into, copy).await;
             finish_everywhere(&member, into, SnapshotOp::Resume { id }).await;
             if is_clone {
-                remove_policy(&member, into).await;
+                // Below level 3 the clone has got its source's policy, which names a tier of the source.
+                for name in [XATTR, REPORT_XATTR] {
+                    change_root(&member, into, MutateOp::RemoveXattr { ino: InodeId::ROOT, name: name.into() }).await;
+                }
             }
+            let (name, value) = (xattr::RESTORED.into(), id.snapshot_number().to_string().into());
+            change_root(&member, into, MutateOp::SetXattr { ino: InodeId::ROOT, name, value, when: XattrWhen::Always })
+                .await;
             SnapshotNote::Copied { id }
         }
     };
@@ -179,18 +192,15 @@ async fn finish(member: &Member, shard: ShardId, fs: FsId, op: SnapshotOp) {
     }
 }
 
-/// Removes a clone's tiering policy, which names a tier of the source. No client has seen the clone yet.
-async fn remove_policy(member: &Member, fs: FsId) {
-    for name in [XATTR, REPORT_XATTR] {
-        let op = MutateOp::RemoveXattr { ino: InodeId::ROOT, name: Bytes::from_static(name.as_bytes()) };
-        loop {
-            match member.metadata.submit(SHARD, host_mutation(fs, op.clone())).await {
-                MetaReply::Error(error) if error != MetaError::from(Errno::NoData) => {
-                    tracing::warn!(%fs, %error, "cannot remove the tiering policy of a clone, will retry");
-                    sleep(REFUSAL_PAUSE).await;
-                }
-                _ => break,
+/// Changes an attribute of the root of a filesystem that no client has seen since its restore or clone.
+async fn change_root(member: &Member, fs: FsId, op: MutateOp) {
+    loop {
+        match member.metadata.submit(SHARD, host_mutation(fs, op.clone())).await {
+            MetaReply::Error(error) if error != MetaError::from(Errno::NoData) => {
+                tracing::warn!(%fs, %error, "cannot finish a restore or a clone, will retry");
+                sleep(REFUSAL_PAUSE).await;
             }
+            _ => return,
         }
     }
 }

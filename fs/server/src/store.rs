@@ -1,8 +1,8 @@
 //! Opens a host's metadata store: makes it private, refuses a newer format, and migrates an older one.
 //!
 //! The key `h/format` holds the format as 4 big-endian bytes. Release 0.1.0 wrote no such key, and counts as format 1.
-//! A format is the lowest cluster level that a program must support to open the store. A store keeps format 1, which
-//! allows a rollback, until its cluster goes to level 2.
+//! A format is the lowest cluster level that a program must support to open the store. A store keeps its format, which
+//! allows a rollback, until its cluster goes to a higher level.
 
 use std::fs::{DirBuilder, Permissions};
 use std::io;
@@ -18,7 +18,7 @@ use crate::host::HostError;
 use crate::{identity, scrub};
 
 /// The newest format. It rises whenever an older program could not read everything written.
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 3;
 const RELEASED_FORMAT: u32 = 1;
 const FORMAT_KEY: &[u8] = b"h/format";
 /// The highest level that the host has seen its cluster at, as 4 big-endian bytes. Absent for level 1.
@@ -77,9 +77,12 @@ pub(crate) fn write(kv: &dyn Kv, batch: Batch, durability: Durability) -> Result
 /// Migrates the store to the format of `level`, unless it has that already. Older programs then refuse it.
 pub(crate) fn migrate(kv: &dyn Kv, level: Level) -> Result<(), KvError> {
     let _migrating = MIGRATING.write().unwrap_or_else(PoisonError::into_inner);
-    if format(kv)? < level.min(Level(FORMAT)) {
-        kv.write(upgrade(kv)?, Durability::Flushed)?;
-        tracing::info!(format = FORMAT, "migrated the metadata store: release 0.1.0 can no longer open it");
+    let (old, new) = (format(kv)?, level.min(Level(FORMAT)));
+    if old < new {
+        let mut batch = if old == Level::ONE { upgrade(kv)? } else { Batch::default() };
+        batch.put(FORMAT_KEY, new.0.to_be_bytes());
+        kv.write(batch, Durability::Flushed)?;
+        tracing::info!(format = new.0, "migrated the metadata store: earlier releases can no longer open it");
     }
     Ok(())
 }
@@ -94,13 +97,12 @@ fn check_format(path: &Path, value: Option<Vec<u8>>) -> Result<u32, HostError> {
     }
 }
 
-/// One batch, so that a crash leaves the store in the old format or in the new one. It covers only the host's own
+/// The writes that leave format 1: one batch, so that a crash leaves the store in the old format or in the new one. It covers only the host's own
 /// records: replicated ones change through their shard's log.
 fn upgrade(kv: &dyn Kv) -> Result<Batch, KvError> {
     let mut batch = Batch::default();
     identity::migrate(kv, &mut batch)?;
     scrub::LAST_REPORT.migrate(kv, &mut batch)?;
-    batch.put(FORMAT_KEY, FORMAT.to_be_bytes());
     Ok(batch)
 }
 

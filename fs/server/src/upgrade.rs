@@ -52,14 +52,21 @@ impl Inner {
 }
 
 impl Member {
-    /// Background task that waits for the newest level, and stores it. It also migrates the store of a host that joins
-    /// a cluster at that level.
+    /// Background task that stores the cluster's level until that is the newest. It also migrates the store of a host
+    /// that joins a cluster.
     pub(crate) async fn follow_level(self: Arc<Self>) {
-        while !self.client.current_level().await.is_ok_and(|level| level >= Level::NEWEST) {
+        loop {
+            let Ok(level) = self.client.current_level().await else {
+                tokio::time::sleep(FOLLOW_EVERY).await;
+                continue;
+            };
+            if let Err(error) = self.store_level(level).await {
+                return tracing::error!(%error, "cannot store the cluster's level; the next start tries again");
+            }
+            if level >= Level::NEWEST {
+                return;
+            }
             tokio::time::sleep(FOLLOW_EVERY).await;
-        }
-        if let Err(error) = self.store_level(Level::NEWEST).await {
-            tracing::error!(%error, "cannot store the cluster's level; the next start tries again");
         }
     }
 
@@ -74,7 +81,11 @@ impl Member {
     }
 
     /// Fails for a host whose program is older than the cluster's level: it could not read what it would receive.
+    /// Also fails for one that a recovery has left out.
     pub(crate) fn check_peer(&self, peer: &PeerInfo) -> Result<(), String> {
+        if self.is_lost(peer) {
+            return Err(Self::lost_refusal(peer));
+        }
         if peer.role == Role::Host && Level::of_protocol(peer.version) < self.client.level() {
             return Err(self.too_old(&peer.name));
         }
@@ -98,6 +109,9 @@ impl Member {
                 // A host that does not reply is refused by `check_peer` later.
                 match call_cluster(&peer, &ClusterRequest::HostLevel, NEW_HOST_TIMEOUT).await {
                     Err(NetError::Unsupported { .. }) => {
+                        Err(ClusterError::Invalid { reason: self.too_old(&host.name) })
+                    }
+                    Ok(ClusterReply::HostLevel(found)) if found.supported < self.client.level() => {
                         Err(ClusterError::Invalid { reason: self.too_old(&host.name) })
                     }
                     _ => Ok(()),

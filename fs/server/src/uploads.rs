@@ -1,6 +1,7 @@
 //! Reads, writes and deletes uploaded snapshots. It needs a store but no cluster, so movers and the command line share
 //! it. [`forebay_tier::upload`] is the format.
 
+mod claims;
 mod commit;
 mod delete;
 mod reader;
@@ -15,6 +16,7 @@ use forebay_types::{ByteRange, ObjectRef, TierId};
 use forebay_wire::tier::TierError;
 use futures::stream::{self, StreamExt};
 
+pub use self::claims::Claim;
 pub use self::delete::Deletion;
 pub use self::reader::{Inodes, PackReader};
 use crate::mover::read_verified;
@@ -72,7 +74,7 @@ impl Repository {
     }
 
     /// Lists the packs and segments: their keys below the repository, and their stored sizes.
-    pub(crate) async fn objects(&self) -> Result<BTreeMap<String, u64>, TierError> {
+    pub async fn objects(&self) -> Result<BTreeMap<String, u64>, TierError> {
         let listed = self.list(OBJECTS).await?.into_iter().map(|(name, size)| (format!("{OBJECTS}/{name}"), size));
         Ok(listed.filter(|(key, _)| Object::is_key(key)).collect())
     }
@@ -104,6 +106,14 @@ impl Repository {
         let found = self.tier.head(&key).await?;
         self.check_size(&key, found.size_bytes, object.bytes)?;
         Ok(found)
+    }
+
+    /// Checks a pack or segment like [`Self::head`] and, if `reads`, verifies all its checksums.
+    pub(crate) async fn verify(&self, object: &Object, reads: bool) -> Result<(), TierError> {
+        let (found, key) = (self.head(object).await?, self.locator.key(&object.key));
+        self.tier.check_readable(&found)?;
+        let len = if reads { object.bytes } else { 0 };
+        self.read(&key, &found.etag, object.bytes, ByteRange::new(0, len)).await.map(drop)
     }
 
     fn check_size(&self, key: &str, stored_bytes: u64, data_bytes: u64) -> Result<(), TierError> {

@@ -5,7 +5,7 @@
 //! flushed writes share syncs through RocksDB's write groups.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use forebay_env::{Batch, Durability, Kv, KvError, Pair, Visitor};
 use rocksdb::statistics::{StatsLevel, Ticker};
@@ -74,6 +74,7 @@ pub struct RocksKv {
     /// Holds the database's statistics.
     options: Options,
     put_bytes: AtomicU64,
+    is_out_of_space: AtomicBool,
 }
 
 impl RocksKv {
@@ -111,6 +112,12 @@ impl RocksKv {
         options
     }
 
+    /// Whether a write has failed for lack of space. The database must then be opened again.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        self.is_out_of_space.load(Ordering::Relaxed)
+    }
+
     /// Reads one key of the database in `path` without changing any file. Fails if there is no database.
     pub fn peek(path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         DB::open_for_read_only(&Self::options(), path, false).and_then(|db| db.get(key)).map_err(failed)
@@ -128,7 +135,7 @@ impl RocksKv {
                 OpenError::Failed { path: path.into(), reason }
             }
         })?;
-        Ok(Self { db, options, put_bytes: AtomicU64::new(0) })
+        Ok(Self { db, options, put_bytes: AtomicU64::new(0), is_out_of_space: AtomicBool::new(false) })
     }
 
     /// Returns the write counters since the database was opened.
@@ -214,7 +221,11 @@ impl Kv for RocksKv {
         }
         let mut options = WriteOptions::default();
         options.set_sync(durability == Durability::Flushed);
-        self.db.write_opt(writes, &options).map_err(failed)?;
+        self.db.write_opt(writes, &options).map_err(failed).inspect_err(|error| {
+            if ["No space left", "quota exceeded"].iter().any(|cause| error.reason.contains(cause)) {
+                self.is_out_of_space.store(true, Ordering::Relaxed);
+            }
+        })?;
         self.put_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
     }

@@ -20,7 +20,9 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
         TaskSpec::Stage(staging) => staging.tier == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.
         TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } => *fs == of,
-        TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } => false,
+        TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } | TaskSpec::ReleaseTier { .. } => {
+            false
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! A hold is an extended attribute on a file or directory, named after its holder. It covers everything below.
 
 /// Prefix of a hold's attribute name. The rest is the holder's name.
-pub const XATTR_PREFIX: &str = "trusted.forebay.hold.";
+pub const XATTR_PREFIX: &str = forebay_wire::xattr::HOLD_PREFIX;
 
 /// Returns the alphabetically first holder among an inode's extended attribute names.
 pub fn holder<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {

@@ -4,12 +4,14 @@
 //! version for which it is valid. Any later change raises the version, which turns the record into a hint that must be
 //! verified against the data. Every extent exchange also writes the record, because a recall may stop at any point, and
 //! a repeated import must still recognise the file.
+//!
+//! A record names its filesystem and inode, because a copy of the file may reach the same version with other data.
 
-use forebay_types::{Attr, Extent, Location, ObjectRef, TierId};
+use forebay_types::{Attr, Extent, FsId, InodeId, Location, ObjectRef, TierId};
 use serde::{Deserialize, Serialize};
 
 /// Extended attribute that holds an [`Origin`].
-pub const XATTR: &str = "trusted.forebay.origin";
+pub const XATTR: &str = forebay_wire::xattr::ORIGIN;
 
 /// The object a file was imported from.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -26,14 +28,39 @@ pub struct Origin {
     pub version: u64,
 }
 
+/// An origin with the file that it describes. Earlier releases named no file.
+#[derive(Serialize, Deserialize)]
+struct Bound {
+    #[serde(flatten)]
+    origin: Origin,
+    file: Option<(FsId, InodeId)>,
+}
+
 impl Origin {
-    /// Decodes a record. Returns `None` if it is unreadable.
+    /// Decodes the record of a file. Returns `None` if it is unreadable, or was copied from another file. A record that
+    /// names no file may have been copied too, so it is valid for no version, and only a hint.
+    #[must_use]
+    pub fn decode_for(value: &[u8], file: (FsId, InodeId)) -> Option<Self> {
+        match serde_json::from_slice(value).ok()? {
+            Bound { origin, file: None } => Some(Self { version: 0, ..origin }),
+            Bound { origin, file: Some(named) } => (named == file).then_some(origin),
+        }
+    }
+
+    /// Encodes the record of a file as JSON.
+    #[must_use]
+    pub fn encode_for(&self, file: (FsId, InodeId)) -> Vec<u8> {
+        serde_json::to_vec(&Bound { origin: self.clone(), file: Some(file) })
+            .expect("strings and numbers always serialize")
+    }
+
+    /// Decodes a record as earlier releases do, whichever file it names.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
-    /// Encodes the record as JSON.
+    /// Encodes the record as earlier releases do, without a file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers always serialize")
@@ -66,7 +93,7 @@ impl Origin {
     /// Whether the record is valid for the file's current version and size.
     #[must_use]
     pub fn holds_for(&self, attr: &Attr) -> bool {
-        self.version == attr.version && self.size == attr.size
+        self.version != 0 && self.version == attr.version && self.size == attr.size
     }
 
     /// Returns the extent location of the object's data at `offset`.

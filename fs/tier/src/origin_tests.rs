@@ -95,3 +95,15 @@ fn golden_origin() {
     let text = r#"{"tier":2,"key":"a/b","etag":"\"x\"","size":5,"version":9}"#;
     assert_eq!(String::from_utf8(origin.encode()).unwrap(), text);
 }
+
+#[test]
+fn a_record_is_valid_only_on_its_own_file() {
+    let origin = Origin { tier: TierId(1), key: "k".into(), etag: "e".into(), size: 9, version: 4 };
+    let file = (FsId(1), InodeId(1025));
+    let record = origin.encode_for(file);
+    assert_eq!(Origin::decode_for(&record, file), Some(origin.clone()));
+    assert_eq!(Origin::decode_for(&record, (FsId(1), InodeId(2049))), None);
+    assert_eq!(Origin::decode_for(&record, (FsId(2), InodeId(1025))), None);
+    assert_eq!(Origin::decode(&record), Some(origin.clone()), "earlier releases still read it");
+    assert_eq!(Origin::decode_for(&origin.encode(), file), Some(Origin { version: 0, ..origin }));
+}

@@ -85,7 +85,7 @@ impl Account {
     pub fn found(&mut self, bytes: u64) {
         self.change(|this| {
             this.progress.files += 1;
-            this.progress.bytes += bytes;
+            this.progress.bytes = this.progress.bytes.saturating_add(bytes);
         });
     }
 
@@ -101,13 +101,13 @@ impl Account {
 
     /// Counts the bytes of a piece of a file, but not the file.
     pub fn found_piece(&mut self, bytes: u64) {
-        self.change(|this| this.progress.bytes += bytes);
+        self.change(|this| this.progress.bytes = this.progress.bytes.saturating_add(bytes));
     }
 
     /// Adds what a share reports beyond what it has `counted` so far. No counter goes down when a share is redone.
     pub fn share_at(&mut self, counted: &mut ShareCounts, now: &Progress) {
         let raise = |total: &mut u64, counted: &mut u64, now: u64| {
-            *total += now.saturating_sub(*counted);
+            *total = total.saturating_add(now.saturating_sub(*counted));
             *counted = now.max(*counted);
         };
         self.change(|Self { progress, .. }| {
@@ -130,7 +130,9 @@ impl Account {
     /// Changes a file's completed bytes from `before` to `now`. The count may go down after replanning.
     pub fn file_at(&mut self, before: u64, now: u64) {
         if before != now {
-            self.change(|this| this.progress.done_bytes = this.progress.done_bytes - before + now);
+            self.change(|this| {
+                this.progress.done_bytes = this.progress.done_bytes.saturating_sub(before).saturating_add(now)
+            });
         }
     }
 

@@ -11,8 +11,8 @@ mod pack;
 mod record;
 mod tree;
 
-pub use self::diff::{Change, Span, changes, describe, id_of, spans};
-pub use self::locator::{Locator, MANIFESTS, MARKERS, OBJECTS, number_of};
+pub use self::diff::{Change, Span, changes, describe, id_of, ino_of, spans};
+pub use self::locator::{CLAIMS, Locator, MANIFESTS, MARKERS, OBJECTS, number_of};
 pub use self::merge::Merge;
 pub use self::pack::{Packer, Sealed};
 pub use self::record::{Data, Entry, Hex, Inode, Kind, Manifest, Marker, Object, Parts, Record, Time, Value, Xattr};
@@ -28,10 +28,12 @@ pub const SPAN_BYTES: u64 = 4 << 20;
 pub const PACK_BYTES: u64 = 32 << 20;
 /// The attribute of a root directory while a download fills it: the manifest's key, and then [`DOWNLOADED`].
 pub const DOWNLOAD_XATTR: &str = "trusted.forebay.download";
+/// The attribute of a root directory that a download has filled: the manifest's key.
+pub const SOURCE_XATTR: &str = "trusted.forebay.source-upload";
 /// Appended to [`DOWNLOAD_XATTR`] before the root opens to users. A repeated download then changes only the root.
 pub const DOWNLOADED: &str = " complete";
 /// Attributes with this prefix describe the state of one cluster, and are neither uploaded nor restored.
-const PRIVATE_XATTRS: &[u8] = b"trusted.forebay.";
+const PRIVATE_XATTRS: &[u8] = forebay_wire::xattr::PREFIX.as_bytes();
 
 /// Why the contents of an upload are invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -12,6 +12,8 @@ use crate::event::{EventBody, EventPage, EventQuery};
 use crate::keys::KeyStatus;
 use crate::level::{HostLevel, Level, LevelStatus};
 use crate::map::{ClusterMap, Settings};
+use crate::recovery::{RecoveryStep, StoredReplica};
+use crate::report::HostReport;
 use crate::scrub::ScrubStatus;
 use crate::snapshot::{SnapshotAdmin, SnapshotCatalog, SnapshotNote};
 use crate::stats::HostStats;
@@ -146,6 +148,12 @@ pub enum ClusterRequest {
     },
     /// Record a hold on a snapshot, or finished work. Returns [`ClusterReply::Done`].
     SnapshotNote(SnapshotNote),
+    /// Get the receiving host's own report. Any host serves it, also outside a cluster.
+    HostReport,
+    /// Like [`Self::Scrub`] with `begin`, but the scrub also reads all evicted and uploaded data.
+    FullScrub,
+    /// Take the receiving host through a step of a recovery.
+    Recover(RecoveryStep),
 }
 
 /// An administrative change to the cluster.
@@ -452,6 +460,10 @@ pub enum ClusterReply {
     },
     /// Reply to [`ClusterRequest::Snapshots`].
     Snapshots(Box<SnapshotCatalog>),
+    /// Reply to [`ClusterRequest::HostReport`].
+    HostReport(Box<HostReport>),
+    /// Reply to [`ClusterRequest::Recover`]: the host's replicas after the step.
+    Replicas(Vec<StoredReplica>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the
@@ -538,7 +550,9 @@ pub enum WaitsFor {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum ClusterError {
     /// The host is not in a cluster yet.
-    #[error("host {name} is not in a cluster yet: run 'forebay cluster create' first")]
+    #[error(
+        "host {name} is not in a cluster yet: run 'forebay cluster create' first, or 'forebay cluster recover' if it has lost its metadata"
+    )]
     NotFormed {
         /// The host.
         name: String,

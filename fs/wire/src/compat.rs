@@ -14,7 +14,7 @@ use crate::chunk::ChunkRequest;
 use crate::cluster::{AdminRequest, ClusterRequest};
 use crate::lease::LeaseRequest;
 use crate::lock::{LockCall, LockRequest};
-use crate::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, PeerAction, ReadOp, StripeCall};
+use crate::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, PeerAction, ReadOp, SnapshotOp, StripeCall};
 use crate::raft::RaftRequest;
 use crate::tier::{Conflict, TaskSpec, TierRequest};
 
@@ -24,6 +24,8 @@ mod reply;
 pub const V18: u16 = 18;
 /// The version that added RDMA links, and the variants listed under it here.
 pub const V19: u16 = 19;
+/// The version of release 0.3.0.
+pub const V20: u16 = 20;
 /// The oldest version that this program speaks.
 pub const OLDEST_VERSION: u16 = V18;
 
@@ -74,6 +76,7 @@ impl Request for ClusterRequest {
             | Self::Snapshots { .. }
             | Self::SnapshotNote(_)
             | Self::Events(_) => V19,
+            Self::HostReport | Self::FullScrub | Self::Recover(_) => V20,
         }
     }
 }
@@ -168,6 +171,7 @@ impl Request for FsckRead {
         match self {
             Self::Examine { .. } | Self::Watch { .. } | Self::Look { .. } | Self::Loans { .. } => V18,
             Self::ColdFiles { .. } | Self::EvictedObjects { .. } | Self::FileUse { .. } => V19,
+            Self::ImportsInUse { .. } | Self::FreesSpace => V20,
         }
     }
 }
@@ -202,6 +206,7 @@ impl Request for MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => V18,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
+            Self::Snapshot(SnapshotOp::CopyFiles { .. }) => V20,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }
@@ -261,6 +266,7 @@ impl Request for RaftRequest {
     fn min_version(&self) -> u16 {
         match self {
             Self::Messages(_) | Self::OpenState { .. } | Self::NextRows { .. } => V18,
+            Self::Digest { .. } | Self::Replace { .. } => V20,
         }
     }
 }
@@ -271,6 +277,7 @@ impl Request for TierRequest {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
+            Self::Identity { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {
                 V19
             }
@@ -293,6 +300,7 @@ impl Request for TaskSpec {
             | Self::Upload { .. }
             | Self::Download { .. }
             | Self::Collect { .. } => V19,
+            Self::ReleaseTier { .. } => V20,
         }
     }
 }

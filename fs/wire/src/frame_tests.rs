@@ -39,7 +39,7 @@ proptest! {
 
 #[test]
 fn golden_header() {
-    let raw = header(0x0102_0304_0506_0708, b"body", 9).encode(VERSION, b"body");
+    let raw = header(0x0102_0304_0506_0708, b"body", 9).encode(19, b"body");
     assert_eq!(
         &raw[..28],
         b"fb\x13\x00\x02\x01\x00\x00\x08\x07\x06\x05\x04\x03\x02\x01\x04\x00\x00\x00\x09\x00\x00\x00\xe8\x03\x00\x00"

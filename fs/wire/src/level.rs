@@ -12,7 +12,7 @@ use forebay_types::{Owner, SessionId, frozen};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{AdminRequest, ClusterRequest};
-use crate::meta::{MutateOp, PeerAction, QuotaChange};
+use crate::meta::{MutateOp, PeerAction, QuotaChange, SnapshotOp};
 use crate::tier::TaskSpec;
 
 /// A cluster level.
@@ -22,15 +22,21 @@ pub struct Level(pub u32);
 impl Level {
     /// The level of a cluster that release 0.1.0 created.
     pub const ONE: Self = Self(1);
-    /// The level of the release after 0.1.0.
+    /// The level of release 0.2.0.
     pub const TWO: Self = Self(2);
+    /// The level of release 0.3.0.
+    pub const THREE: Self = Self(3);
     /// The highest level that this program supports, and the level of a new cluster.
-    pub const NEWEST: Self = Self::TWO;
+    pub const NEWEST: Self = Self::THREE;
 
     /// The highest level of a program whose newest protocol version is `version`.
     #[must_use]
     pub fn of_protocol(version: u16) -> Self {
-        if version <= 18 { Self::ONE } else { Self::TWO }
+        match version {
+            ..=18 => Self::ONE,
+            19 => Self::TWO,
+            _ => Self::THREE,
+        }
     }
 
     /// Checks that a cluster at this level allows `what`, which needs the level `needed`.
@@ -114,6 +120,9 @@ impl ClusterRequest {
             | Self::PrepareDrive { .. }
             | Self::Redirect { .. }
             | Self::Snapshots { .. }
+            | Self::HostReport
+            | Self::FullScrub
+            | Self::Recover(_)
             | Self::HostLevel
             | Self::PrepareLevel(_) => Level::ONE,
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
@@ -179,6 +188,7 @@ impl MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => Level::ONE,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
+            Self::Snapshot(SnapshotOp::CopyFiles { .. }) => Level::THREE,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }
@@ -242,6 +252,7 @@ impl TaskSpec {
             | Self::Export { .. }
             | Self::Remove { .. }
             | Self::Deliver(_)
+            | Self::ReleaseTier { .. }
             | Self::Stage(_) => Level::ONE,
             // Both rely on the leader of every shard, and the collector on every mover.
             Self::ApplyPolicy { .. } | Self::Collect { .. } => Level::TWO,

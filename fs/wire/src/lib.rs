@@ -28,6 +28,8 @@ pub mod meta;
 pub mod metrics;
 pub mod node;
 pub mod raft;
+pub mod recovery;
+pub mod report;
 pub mod scrub;
 pub mod snapshot;
 pub mod stager;
@@ -35,9 +37,10 @@ pub mod stats;
 pub mod store;
 pub mod stored;
 pub mod tier;
+pub mod xattr;
 
 /// The newest version of the network protocol. A connection to an older program has an older one: see [`compat`].
-pub const VERSION: u16 = 19;
+pub const VERSION: u16 = 20;
 
 /// A body that could not be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

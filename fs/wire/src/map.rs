@@ -92,6 +92,17 @@ pub struct HostEntry {
     pub slow: bool,
 }
 
+impl HostEntry {
+    /// The address of a host that a recovery has left out. No host can have it.
+    pub const LOST_ADDRESS: &str = "0.0.0.0:0";
+
+    /// Whether a recovery has left the host out. Its metadata is outdated, so the other hosts refuse it.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.address == Self::LOST_ADDRESS
+    }
+}
+
 /// Whether a host is up.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum HostState {

@@ -25,6 +25,35 @@ pub enum RaftRequest {
         /// Page number, from 0. A page may be requested again until the next one has been requested.
         page: u32,
     },
+    /// Get the digest of a replica's state, which a log entry has asked for. Returns [`RaftReply::Digest`].
+    Digest {
+        /// The shard.
+        shard: ShardId,
+        /// The id in that entry.
+        id: u64,
+    },
+    /// Replace a replica's state with that of another replica. Returns [`RaftReply::Taken`] once that has begun.
+    Replace {
+        /// The shard.
+        shard: ShardId,
+        /// The host to fetch the state from.
+        from: HostId,
+    },
+}
+
+/// How far a replica is with a digest.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum DigestState {
+    /// It has not applied the entry, or has restarted since.
+    Unknown,
+    /// It is reading its state.
+    Running,
+    /// Its state is being replaced.
+    Replacing,
+    /// The BLAKE3 hash of its rows.
+    Done([u8; 32]),
+    /// It cannot read its rows.
+    Unreadable,
 }
 
 /// A reply of the Raft service.
@@ -49,6 +78,8 @@ pub enum RaftReply {
         /// The reason, for logging.
         reason: String,
     },
+    /// Reply to [`RaftRequest::Digest`].
+    Digest(DigestState),
 }
 
 /// One message of one group.

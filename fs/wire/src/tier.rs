@@ -98,6 +98,33 @@ pub enum TierRequest {
         /// How many bytes, at most [`forebay_types::limits::COLD_READ_BYTES`].
         len: u32,
     },
+    /// Write the object that identifies a tier. Returns an empty [`TierReply::Tried`].
+    Identity {
+        /// The tier.
+        tier: TierId,
+        /// When to write it.
+        step: IdentityStep,
+    },
+}
+
+/// When to write the object that identifies a tier.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum IdentityStep {
+    /// Write it, unless the place has none of the data that files have in the tier.
+    Write,
+    /// Write it in any case.
+    Adopt,
+}
+
+/// A version of an imported object that a file needs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub struct ImportInUse {
+    /// The digest of its tier and key.
+    pub digest: u64,
+    /// The ETag that the file is pinned to.
+    pub etag: String,
+    /// The object's size.
+    pub size_bytes: u64,
 }
 
 /// A request about a share: some files of a large task. A share that gets no request for a few seconds stops.
@@ -264,6 +291,14 @@ pub enum TaskSpec {
         tier: TierId,
         /// Key of the upload's manifest below the tier's root.
         manifest: String,
+    },
+    /// Delete a filesystem's own records from a tier that it no longer needs: the tier's identity, and the claim of a
+    /// download.
+    ReleaseTier {
+        /// The filesystem.
+        fs: FsId,
+        /// The tier.
+        tier: TierId,
     },
 }
 

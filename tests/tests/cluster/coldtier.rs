@@ -190,7 +190,7 @@ fn attach_creates_a_shared_directory_whose_parent_exists() {
     assert!(refusal.contains("every storage host"), "{refusal}");
 
     attach("/run/lab/cold/new/").unwrap();
-    std::fs::remove_dir(at.lab.cold().join("new")).unwrap();
+    std::fs::remove_dir_all(at.lab.cold().join("new")).unwrap();
     at.cluster.ask(&["fs", "tier", "check", "demo", "new"]).unwrap_err();
     assert!(!at.lab.cold().join("new").exists(), "a check must not hide that a tier is gone");
 }

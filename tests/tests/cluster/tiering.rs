@@ -72,9 +72,10 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-/// The evicted objects, without the temporary files of uploads.
+/// The evicted objects, without the tier's identity and the temporary files of uploads.
 fn objects(at: &Mounted) -> Vec<PathBuf> {
     let mut all = files_below(&at.lab.cold().join(".forebay-evicted"));
+    all.retain(|path| path.extension().is_none_or(|extension| extension != "id"));
     all.retain(|path| !path.file_name().unwrap().to_string_lossy().starts_with('.'));
     all
 }
@@ -146,7 +147,7 @@ fn long_policy_survives_killed_hosts_with_every_byte() {
     };
     wait_for("the first upload", || {
         read_busy(&at);
-        (at.lab.cold().join(".forebay-evicted").exists(), String::new())
+        (files_below(&at.lab.cold().join(".forebay-evicted")).len() > 1, String::new())
     });
     at.cluster.kill(&[&leader]).unwrap();
     wait_for("the next leader has evicted the rest", || {

@@ -97,7 +97,8 @@ fn objects_are_fetched_once_and_pipelines_read_fresh_results() {
     assert_eq!(at.fetched(&alice, "set"), 0);
     let (code, reply) = at.dataset(&bob, &["evict", "COLD/set/", "--wait"]);
     assert_eq!((code, &reply["datasets"][0]["state"]), (Some(0), &"COLD".into()), "{reply}");
-    assert!(!at.cold.objects.join(".forebay-evicted").exists(), "shared files go back to their source");
+    let evicted = at.lab.node("ctl").shell(&User::root(), "find /run/lab/cold -path '*/.forebay-evicted/*.1' -type f");
+    assert_eq!(evicted.unwrap(), "", "shared files go back to their source");
     // So does a dataset whose source the operator has imported and recalled.
     at.put("ahead", "f", MIB);
     let (fs, url) = (at.cluster.filesystem(), format!("{}/ahead/", at.cold.url));

@@ -1,6 +1,8 @@
 //! The rules about hosts, drives, redundancy and space.
 
 use forebay_stager::core::{short_duration, short_size};
+use forebay_wire::report::{HostReport, MetadataDisk};
+use forebay_wire::scrub::DamageKind;
 
 use super::Severity::{Critical, Info, Warning};
 use super::{FULL_PERCENT, Findings, NEARLY_FULL_PERCENT, count};
@@ -8,6 +10,8 @@ use crate::status::{Capacity, Drive, DriveCondition, Filesystem, Host, Redundanc
 
 /// A steady growth that fills the hot tier within this time is reported before it is nearly full.
 const FILLING_WITHIN_S: u64 = 3600;
+/// A metadata disk with more free space than this is not reported, however full it is.
+const METADATA_AMPLE_BYTES: u64 = 16 << 30;
 
 pub(super) fn check(status: &Status, found: &mut Findings) {
     if let Some(error) = &status.error {
@@ -21,6 +25,10 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     for entry in &status.hosts {
         host(entry, found);
+        if let Some(report) = &entry.report {
+            metadata_disk(&entry.name, &report.metadata_disk, found);
+            scrub(&entry.name, report, found);
+        }
     }
     for entry in &status.drives {
         drive(entry, found);
@@ -58,7 +66,17 @@ fn filesystem(Filesystem { name, usage, .. }: &Filesystem, found: &mut Findings)
 
 fn host(host: &Host, found: &mut Findings) {
     let name = &host.name;
-    if !host.up {
+    if host.address == forebay_wire::map::HostEntry::LOST_ADDRESS {
+        let remedy =
+            "return its drives with 'forebay cluster recover', or drain it and run 'forebay cluster host remove'";
+        found.add(
+            Warning,
+            "host-down",
+            name,
+            format!("host {name} was absent from a recovery, and is locked out"),
+            remedy,
+        );
+    } else if !host.up {
         let remedy = "check its power, its network and 'systemctl status forebayd@*'; if it is lost, add a host and run \
                       'forebay cluster host remove'";
         found.add(Warning, "host-down", name, format!("host {name} ({}) is down", host.address), remedy);
@@ -75,10 +93,51 @@ fn host(host: &Host, found: &mut Findings) {
     }
 }
 
+fn metadata_disk(host: &str, disk: &MetadataDisk, found: &mut Findings) {
+    let MetadataDisk { path, total_bytes, free_bytes, failure } = disk;
+    if let Some(failure) = failure {
+        let remedy = "if its disk is full, free some space, and it restarts by itself; otherwise see its log";
+        found.add(Critical, "metadata-failed", host, format!("host {host} serves no metadata: {failure}"), remedy);
+    }
+    let used_bytes = total_bytes.saturating_sub(*free_bytes);
+    let percent =
+        Capacity { total_bytes: *total_bytes, used_bytes, free_bytes: *free_bytes, trend: None }.used_percent();
+    let (severity, code) = if *total_bytes == 0 || *free_bytes > METADATA_AMPLE_BYTES {
+        return;
+    } else if percent >= FULL_PERCENT {
+        (Critical, "metadata-disk-full")
+    } else if percent >= NEARLY_FULL_PERCENT {
+        (Warning, "metadata-disk-nearly-full")
+    } else {
+        return;
+    };
+    let cause = format!(
+        "the metadata disk of host {host} is {percent:.0} % full, with {} free at {path}",
+        short_size(*free_bytes)
+    );
+    found.add(severity, code, host, cause, "free space on that filesystem or enlarge it, or remove files");
+}
+
+fn scrub(host: &str, report: &HostReport, found: &mut Findings) {
+    for damage in &report.findings.damage {
+        let (severity, noun) = match damage.kind {
+            DamageKind::ReplicaReplaced => (Warning, "wrong metadata replica"),
+            DamageKind::ReplicasDiffer => (Critical, "metadata difference"),
+            DamageKind::EvictedFile => (Critical, "unreadable evicted file"),
+            DamageKind::ImportedFile => (Warning, "unreadable imported file"),
+            DamageKind::UploadedFile => (Critical, "damaged uploaded file"),
+        };
+        let example = damage.examples.first().map_or("", String::as_str);
+        let cause = format!("the last scrub of {host} found {}, such as {example}", count(damage.count as usize, noun));
+        found.add(severity, damage.kind.code(), host, cause, damage.kind.remedy());
+    }
+}
+
 fn drive(drive: &Drive, found: &mut Findings) {
     let subject = format!("drive-{}", drive.id);
     let mut warn = |code, what: &str, remedy| {
-        found.add(Warning, code, &subject, format!("{subject} of {} {what}", drive.host), remedy);
+        let path = drive.path.as_ref().map_or_else(String::new, |path| format!(" ({path})"));
+        found.add(Warning, code, &subject, format!("{subject} of {}{path} {what}", drive.host), remedy);
     };
     match drive.state {
         // The alert about a host covers its drives.

@@ -113,6 +113,8 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
         full: up && stats.is_some_and(is_full),
         damaged_chunks: stats.map_or(0, |stats| stats.damaged_chunks),
         failure: stats.map(|stats| stats.failure.clone()).filter(|failure| !failure.is_empty()),
+        uuid: entry.uuid.to_string(),
+        path: None,
     }
 }
 

@@ -7,6 +7,7 @@ use forebay_client::{ClientError, Cluster};
 use forebay_net::{NetError, call_cluster, call_tier};
 use forebay_types::{Owner, TierId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::report::HostReport;
 use forebay_wire::stats;
 use forebay_wire::store::{StoreReport, StoreRequest};
 use forebay_wire::tier::{TierReply, TierRequest};
@@ -75,7 +76,23 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
         });
     }
     join_all(calls).await;
+    let reports = status.hosts.iter().filter_map(|host| host.report.as_ref());
+    let paths: BTreeMap<String, &String> =
+        reports.flat_map(|report| &report.drives).map(|drive| (drive.uuid.to_string(), &drive.path)).collect();
+    for drive in &mut status.drives {
+        drive.path = paths.get(&drive.uuid).map(|path| (*path).clone());
+    }
     status
+}
+
+/// Requests a host's own report. Returns `None` if its release has none.
+pub async fn host_report(cluster: &Cluster, address: &str) -> Result<Option<HostReport>, ClientError> {
+    match call_cluster(&cluster.peer(address), &ClusterRequest::HostReport, HOST_TIMEOUT).await {
+        Ok(ClusterReply::HostReport(report)) => Ok(Some(*report)),
+        Ok(_) => Err(ClientError::UnexpectedReply { what: "HostReport" }),
+        Err(NetError::Unsupported { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError> {
@@ -93,6 +110,9 @@ async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError>
     host.clock_offset_ms = clock_offset_ms(counters.get(stats::WALL_CLOCK_MS), sent_ms, sent.elapsed());
     host.uptime_s = Some(counters.get(stats::UPTIME_MS) / 1000);
     host.counters = Some(counters);
+    host.report = host_report(cluster, &host.address).await?;
+    let disk = host.report.as_ref().map(|report| &report.metadata_disk).filter(|disk| disk.total_bytes > 0);
+    (host.metadata_disk_bytes, host.metadata_free_bytes) = disk.map(|disk| (disk.total_bytes, disk.free_bytes)).unzip();
     Ok(())
 }
 

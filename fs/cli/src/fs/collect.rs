@@ -1,6 +1,5 @@
 //! `forebay fs tier collect`: deletes unreferenced evicted objects now.
 
-use forebay_client::Cluster;
 use forebay_wire::tier::TaskSpec;
 use serde_json::json;
 
@@ -30,7 +29,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     }
     let spec = TaskSpec::Collect { fs: fs.id(), dry_run, legacy };
     fs.cluster().require_level(spec.level(), "collecting evicted objects").await?;
-    let done = fs.cluster().run_task(Cluster::new_task_id()?, spec, |_| {}).await?;
+    let done = crate::progress::run_quietly(fs.cluster(), spec).await?;
     let (kept, kept_bytes) = (done.files - done.done_files, done.bytes - done.done_bytes);
     let value = json!({
         "dry_run": dry_run,

@@ -1,11 +1,9 @@
 //! `forebay fs delete`: deletes a filesystem. Every step can be repeated, so a second run finishes an interrupted one.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use forebay_client::{ClientError, Cluster, Filesystem};
-use forebay_program::console;
 use forebay_types::{FsId, TierId};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::level::Level;
@@ -21,6 +19,7 @@ use crate::output::Output;
 /// How long a client that has just been unmounted may take to close its session.
 const CLOSING: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const OBJECTS_REMAIN: &str = "cannot delete its evicted objects, which --keep-objects skips";
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -64,13 +63,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
 
 /// Shows `warning` on a terminal, and returns whether the user then types the filesystem's name.
 pub(super) fn is_confirmed(warning: &str, name: &str) -> anyhow::Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        return Ok(false);
-    }
-    console::message(format_args!("{warning} Type the filesystem's name to confirm:"));
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).context("cannot read the confirmation")?;
-    Ok(answer.trim() == name)
+    crate::confirm::by_name(warning, "filesystem", name)
 }
 
 /// Fails if a clone has data in one of the filesystem's tiers, which the deletion detaches.
@@ -106,14 +99,29 @@ async fn begin(cluster: &Cluster, fs: FsId) -> Result<(), ClientError> {
 async fn finish(cluster: &Cluster, entry: &FsEntry, arguments: &Arguments) -> anyhow::Result<u64> {
     let name = [entry.given_name(), FsEntry::DELETING_SUFFIX].concat();
     let fs = Filesystem::mount(cluster, &name, FsEntry::DELETING_CLIENT).await?;
+    let map = cluster.current_map().await?;
+    let tiers: Vec<_> = map.tiers.iter().filter(|tier| tier.fs == entry.id && !arguments.keep_objects).collect();
+    let release = async || {
+        for tier in &tiers {
+            crate::tier::release(cluster, tier).await.context(OBJECTS_REMAIN)?;
+        }
+        anyhow::Ok(())
+    };
+    // First, because the filesystem's root says which records it has in its tiers.
+    if let Err(error) = release().await {
+        fs.abandon().await;
+        return Err(error);
+    }
     let purged = fs.purge().await;
     fs.abandon().await;
     purged?;
     let mut deleted_objects = 0;
-    if !arguments.keep_objects && cluster.current_map().await?.tiers.iter().any(|tier| tier.fs == entry.id) {
+    if !tiers.is_empty() {
         let spec = TaskSpec::Collect { fs: entry.id, dry_run: false, legacy: arguments.legacy };
-        let done = cluster.run_task(Cluster::new_task_id()?, spec, |_| {}).await;
-        deleted_objects = done.context("cannot delete its evicted objects, which --keep-objects skips")?.done_files;
+        let done = crate::progress::run_quietly(cluster, spec).await;
+        deleted_objects = done.context(OBJECTS_REMAIN)?.done_files;
+        // Removes the directories that are empty now.
+        release().await?;
     }
     cluster.administer(AdminRequest::DeleteFs { fs: entry.id, finish: true }).await?;
     Ok(deleted_objects)

@@ -50,19 +50,8 @@ pub(super) async fn run_with_progress(
     spec: TaskSpec,
     output: &Output,
 ) -> Result<Progress, ClientError> {
-    let bar = output.progress();
-    let show = |progress: &Progress| {
-        bar.set_length(progress.bytes);
-        bar.set_position(progress.done_bytes);
-        bar.set_message(match &progress.state {
-            TaskState::Retrying(error) => forebay_program::console::printable(&format!("retrying: {error}")),
-            _ => format!("{} of {} files", progress.done_files, progress.files),
-        });
-    };
     let task = start_or_join(cluster, &spec).await?;
-    let result = cluster.run_task(task, spec, show).await;
-    bar.finish_and_clear();
-    result
+    crate::progress::follow(cluster, task, spec, output.progress()).await
 }
 
 /// Starts a task, or joins the one that an interrupted command has left running. The ids therefore derive from `spec`.

@@ -1,4 +1,4 @@
-//! `forebay fs tier attach`, `update` and `check`.
+//! `forebay fs tier attach`, `update`, `check` and `adopt`.
 
 use anyhow::{Context, bail};
 use forebay_client::{ClientError, Cluster};
@@ -7,7 +7,7 @@ use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredenti
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::store::{StoreAuth, StoreOption, StoreReport, StoreRequest, StoreSettings};
-use forebay_wire::tier::TierError;
+use forebay_wire::tier::{IdentityStep, TierError};
 use serde_json::json;
 
 use super::flags::{StoreFlags, invalid};
@@ -28,7 +28,17 @@ pub struct NewTier {
 
 pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, output: &Output) -> anyhow::Result<()> {
     let (name, url) = (tier.name.clone(), tier.url.clone());
-    let (tier, report) = add(&connection.cluster()?, tier, flags).await?;
+    let cluster = connection.cluster()?;
+    let (tier, report) = add(&cluster, tier, flags).await?;
+    let is_read_only = report.features.iter().any(|feature| feature.name == "write" && feature.problem.is_some());
+    if !flags.no_check
+        && !is_read_only
+        && let Err(error) = identify(&cluster, tier, &url, IdentityStep::Write).await
+        // A directory that the hosts may not write to needs no identity.
+        && !matches!(error.downcast_ref(), Some(ClientError::Tier(TierError::Forbidden { .. })))
+    {
+        forebay_program::message!("forebay: warning: {}", forebay_program::console::with_causes(error.as_ref()));
+    }
     let warning = connection.open_tier_warning(&url);
     let mut value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
     trial::add_json(&mut value, &report);
@@ -36,6 +46,22 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     if let Some(warning) = warning.filter(|_| !output.is_json()) {
         forebay_program::message!("forebay: warning: {warning}");
     }
+    Ok(())
+}
+
+/// Has one host write the tier's identity, and checks that every host finds it.
+async fn identify(cluster: &Cluster, tier: TierId, url: &str, step: IdentityStep) -> anyhow::Result<StoreReport> {
+    trial::write_identity(cluster, tier, step).await?;
+    trial::run(cluster, url, Some(tier), &[]).await
+}
+
+pub async fn adopt(cluster: &Cluster, fs: &str, name: &str, force: bool, output: &Output) -> anyhow::Result<()> {
+    let tier = find(&*cluster.current_map().await?, fs, name)?;
+    let report =
+        identify(cluster, tier.id, &tier.url, if force { IdentityStep::Adopt } else { IdentityStep::Write }).await?;
+    let text = format!("adopted {} as tier '{name}' of filesystem '{fs}'", tier.url);
+    crate::audit::record(cluster, forebay_admin::events::Category::Tier, &text).await;
+    show(&tier, text, &report, output);
     Ok(())
 }
 

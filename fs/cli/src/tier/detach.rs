@@ -12,8 +12,9 @@ use forebay_stager::core::ControlFile;
 use forebay_stager::fs::{CONTROL, JOBS};
 use forebay_types::{Cred, Errno, FileKind, InodeId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
+use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, HostState, TierEntry};
-use forebay_wire::tier::{TierReply, TierRequest};
+use forebay_wire::tier::{TaskSpec, TierError, TierReply, TierRequest};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -52,6 +53,15 @@ pub async fn if_unused(fs: &Filesystem, name: &str) -> anyhow::Result<()> {
     result
 }
 
+/// Deletes a filesystem's own records from a tier. Hosts of earlier releases have written none.
+pub async fn release(cluster: &Cluster, tier: &TierEntry) -> Result<(), ClientError> {
+    let spec = TaskSpec::ReleaseTier { fs: tier.fs, tier: tier.id };
+    match crate::progress::run_quietly(cluster, spec).await {
+        Err(error) if !error.is_unsupported() => Err(error),
+        _ => Ok(()),
+    }
+}
+
 impl Detach<'_> {
     async fn run(&self) -> anyhow::Result<()> {
         let (running, _) = self.fence(HOLD_MS).await?;
@@ -84,7 +94,31 @@ impl Detach<'_> {
         if found.is_none() {
             found = snapshot_tiers::in_clones(self.fs.cluster(), self.fs.id(), &tiers).await?;
         }
-        found.map_or(Ok(()), |reason| Err(self.in_use(reason)))
+        if let Some(reason) = found {
+            return Err(self.in_use(reason));
+        }
+        if let Err(error) = self.clean_up().await {
+            let (fs, error) = (self.fs.name(), forebay_program::console::with_causes(&error));
+            forebay_program::message!(
+                "forebay: warning: evicted objects may remain in the tier ({error}): to delete them, attach it again and \
+                 run 'forebay fs tier collect {fs}'"
+            );
+        }
+        Ok(())
+    }
+
+    /// Deletes the evicted objects, which nothing needs any more, and then the filesystem's own records.
+    async fn clean_up(&self) -> Result<(), ClientError> {
+        let (cluster, fs) = (self.fs.cluster(), self.fs.id());
+        if cluster.current_level().await? >= Level::TWO {
+            let collect = TaskSpec::Collect { fs, dry_run: false, legacy: false };
+            match crate::progress::run_quietly(cluster, collect).await {
+                // Nothing was evicted to a tier that the hosts may not list.
+                Ok(_) | Err(ClientError::Tier(TierError::Forbidden { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        release(cluster, self.tier).await
     }
 
     fn in_use(&self, reason: String) -> anyhow::Error {

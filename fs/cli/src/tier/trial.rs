@@ -8,7 +8,7 @@ use forebay_net::call_tier;
 use forebay_types::TierId;
 use forebay_wire::map::HostState;
 use forebay_wire::store::{StoreOption, StoreReport, StoreRequest, Trial};
-use forebay_wire::tier::{TierReply, TierRequest};
+use forebay_wire::tier::{IdentityStep, TierReply, TierRequest};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
@@ -53,6 +53,19 @@ pub async fn create_directory(cluster: &Cluster, url: &str) -> anyhow::Result<()
         }
     }
     bail!("no storage host responds")
+}
+
+/// Has one host write a tier's identity. Hosts of earlier releases write none, and check none.
+pub async fn write_identity(cluster: &Cluster, tier: TierId, step: IdentityStep) -> anyhow::Result<()> {
+    let map = cluster.current_map().await?;
+    for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
+        match call_tier(&cluster.peer(&host.address), &TierRequest::Identity { tier, step }, CALL_TIMEOUT).await {
+            Ok(TierReply::Error(error)) => return Err(ClientError::Tier(error).into()),
+            Ok(_) => break,
+            Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Tries settings on every live host; the first also writes to an object store. Fails if any of them cannot use it.

@@ -17,7 +17,7 @@ mod plan;
 pub(crate) mod repair;
 mod space;
 mod splits;
-mod tiers;
+pub(crate) mod tiers;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};

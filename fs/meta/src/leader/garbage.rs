@@ -75,6 +75,22 @@ impl GarbageSweep {
     }
 }
 
+impl<K: Kv> Shard<K> {
+    /// Whether stripes that files referenced are about to be erased. Those that are long overdue do not count, because
+    /// they wait for a drive that is down.
+    pub fn frees_space(&self, wall: Timestamp) -> Result<bool, MetaError> {
+        const ROWS: usize = 1024;
+        let view = self.view(wall);
+        let (_, from) = view.keys.garbage_until(Timestamp { secs: wall.secs - ERASE_GRACE_SECS / 2, ..wall });
+        for (row, _) in view.scan(&(from, view.keys.all(b'G').1), ROWS)? {
+            if garbage(&view, key::stripe_of(&row))?.is_some_and(|record| !was_never_committed(record)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
 /// The next step for garbage stripes whose grace period has ended.
 #[derive(PartialEq, Eq, Debug)]
 pub struct ErasurePlan {

@@ -300,6 +300,7 @@ fn removed_by(entry: &Entry) -> Vec<Inode> {
         | Input::Split { .. }
         | Input::Displace { .. }
         | Input::Heard { .. }
+        | Input::Digest { .. }
         | Input::Cluster { .. } => return Vec::new(),
     };
     inodes.iter().map(|ino| (fs, *ino)).collect()

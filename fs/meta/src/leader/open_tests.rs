@@ -9,7 +9,14 @@ const ONE: SessionId = SessionId(1);
 const TWO: SessionId = SessionId(2);
 
 fn entry(closed: &[InodeId], input: Input) -> Entry {
-    Entry { now: Timestamp::default(), closed: closed.to_vec(), held: false, placements: Vec::new(), input }
+    Entry {
+        now: Timestamp::default(),
+        closed: closed.to_vec(),
+        held: false,
+        placements: Vec::new(),
+        input,
+        split_above: None,
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use super::View;
 use super::versions::{self, TABLES};
 use crate::error::Fault;
 use crate::key;
+use crate::ops::xattr::listed_bytes;
 use crate::quota;
 use crate::record::{FragmentedRecord, Inode, decode, encode};
 use crate::tx::Tx;
@@ -17,7 +18,13 @@ const PAGE_ROWS: usize = 1024;
 
 /// Copies a page of a snapshot into `fs`: a restore if the snapshot is of `fs`, otherwise a clone. Returns the next
 /// page's cursor.
-pub(super) fn page(tx: &mut Tx<'_>, fs: FsId, snapshot: FsId, from: &[u8]) -> Result<Option<Bytes>, Fault> {
+pub(super) fn page(
+    tx: &mut Tx<'_>,
+    fs: FsId,
+    snapshot: FsId,
+    from: &[u8],
+    keeps_settings: bool,
+) -> Result<Option<Bytes>, Fault> {
     let view = View::open(tx, snapshot)?;
     let is_clone = view.fs != fs;
     for table in TABLES {
@@ -25,6 +32,9 @@ pub(super) fn page(tx: &mut Tx<'_>, fs: FsId, snapshot: FsId, from: &[u8]) -> Re
         let page = if is_clone { view.page(&range, PAGE_ROWS)? } else { view.saved(&range, PAGE_ROWS)? };
         for (mut row, value) in page.rows {
             row[4..8].copy_from_slice(&fs.0.to_be_bytes());
+            if keeps_settings && table == b'X' && keep_setting(tx, fs, &row, value.is_some())? {
+                continue;
+            }
             let value = if is_clone && table == key::INODES { value.map(without_quota) } else { value };
             put_row(tx, fs, row, value)?;
         }
@@ -33,6 +43,26 @@ pub(super) fn page(tx: &mut Tx<'_>, fs: FsId, snapshot: FsId, from: &[u8]) -> Re
         }
     }
     Ok(None)
+}
+
+/// Returns whether an extended attribute is a setting of an existing inode, and so must stay as it is. The inode has
+/// already been copied, so it counts the attribute if that `is_in_snapshot`. This corrects the count.
+fn keep_setting(tx: &mut Tx<'_>, fs: FsId, row: &[u8], is_in_snapshot: bool) -> Result<bool, Fault> {
+    let name = row.get(16..).unwrap_or_default();
+    if !forebay_wire::xattr::is_setting(name) {
+        return Ok(false);
+    }
+    let stored = tx.get_raw(&tx.keys.inode(fs, key::ino_of(row)))?;
+    let Some(mut inode) = stored.and_then(|bytes| decode::<Inode>("inode", &bytes).ok()) else { return Ok(false) };
+    match (tx.get_raw(row)?.is_some(), is_in_snapshot) {
+        (true, false) => {
+            (inode.xattr_list_bytes, inode.attr.xattrs) = (inode.xattr_list_bytes + listed_bytes(name), true)
+        }
+        (false, true) => inode.xattr_list_bytes = inode.xattr_list_bytes.saturating_sub(listed_bytes(name)),
+        _ => return Ok(true),
+    }
+    tx.set_inode(fs, &inode);
+    Ok(true)
 }
 
 /// An inode's row, charged to no quota directory.

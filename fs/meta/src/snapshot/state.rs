@@ -101,7 +101,7 @@ impl Snapshots {
         match input {
             Input::Mutate(m) => match &m.op {
                 MutateOp::EndSession { .. } => Ok(()),
-                MutateOp::Snapshot(SnapshotOp::Copy { snapshot, .. }) => {
+                MutateOp::Snapshot(SnapshotOp::Copy { snapshot, .. } | SnapshotOp::CopyFiles { snapshot, .. }) => {
                     self.source(*snapshot)?;
                     self.need_readable(m.fs)
                 }

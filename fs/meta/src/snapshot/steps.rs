@@ -52,7 +52,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, op: SnapshotOp) -> Result<Met
     | SnapshotOp::Cut { id, .. }
     | SnapshotOp::Resume { id }
     | SnapshotOp::Drop { id }
-    | SnapshotOp::Copy { id, .. }) = op;
+    | SnapshotOp::Copy { id, .. }
+    | SnapshotOp::CopyFiles { id, .. }) = op;
     if !id.is_snapshot() {
         return Err(Errno::Invalid.into());
     }
@@ -70,7 +71,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, op: SnapshotOp) -> Result<Met
         SnapshotOp::Cut { step, .. } => cut(tx, fs, &mut state, id, step).map(|()| true)?,
         SnapshotOp::Resume { .. } => resume(tx, fs, &mut state, id).map(|()| true)?,
         SnapshotOp::Drop { .. } => delete(tx, fs, &mut state, id)?,
-        SnapshotOp::Copy { snapshot, .. } => copy_page(tx, m, &mut state, id, snapshot)?,
+        SnapshotOp::Copy { snapshot, .. } => copy_page(tx, m, &mut state, id, (snapshot, false))?,
+        SnapshotOp::CopyFiles { snapshot, .. } => copy_page(tx, m, &mut state, id, (snapshot, true))?,
     };
     if state != before {
         tx.put(row, &state);
@@ -128,7 +130,7 @@ fn copy_page(
     m: &Mutation,
     state: &mut SnapshotState,
     id: FsId,
-    snapshot: FsId,
+    (snapshot, keeps_settings): (FsId, bool),
 ) -> Result<bool, Fault> {
     if id < state.last || (id == state.last && state.copy == CopyState::Finished) {
         return Ok(true);
@@ -137,7 +139,7 @@ fn copy_page(
         return Err(Errno::Stale.into());
     }
     let from = if let CopyState::At(from) = &state.copy { from.clone() } else { Bytes::new() };
-    state.copy = copy::page(tx, m.fs, snapshot, &from)?.map_or(CopyState::Finished, CopyState::At);
+    state.copy = copy::page(tx, m.fs, snapshot, &from, keeps_settings)?.map_or(CopyState::Finished, CopyState::At);
     if state.copy == CopyState::Finished
         && tx.me == InodeId::ROOT.shard()
         && tx.get_raw(&tx.keys.inode(m.fs, InodeId::ROOT))?.is_none()

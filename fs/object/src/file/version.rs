@@ -92,7 +92,15 @@ pub(super) fn is_copy(expected: &str, found: &str, meta: &Metadata) -> bool {
     let is_younger = born_ns(meta).unwrap_or_else(|| ctime_ns(meta)) > was.mtime_ns;
     let is_replaced = was.directory.is_some() && was.directory == is.directory;
     // A recall reads as root. Without the owner, a user could move another's private file into the place of their own.
-    has_time && is_younger && !is_replaced && was.size == is.size && agree(was.owner, is.owner)
+    let has_owner = if was.owner.is_some() { was.owner == is.owner } else { meta.mode() & 0o004 != 0 };
+    has_time && is_younger && !is_replaced && was.size == is.size && has_owner
+}
+
+/// Adds an owner to an ETag of release 0.1.0, which has none and so accepts only copies that every user may read.
+/// Returns `None` for any other ETag.
+#[must_use]
+pub fn with_owner(etag: &str, uid: u32) -> Option<String> {
+    Version::parse(etag).filter(|version| version.owner.is_none()).map(|_| format!("{etag}-{uid:x}"))
 }
 
 /// Whether two ETags have the same size.

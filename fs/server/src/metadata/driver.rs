@@ -1,8 +1,10 @@
 //! The thread that drives all replicas of a host. Each iteration takes the queued work, persists the writes of all
 //! replicas with one flush, applies committed entries and replies. The next batch accumulates during the flush.
 
+mod replace;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use forebay_consensus::{MIN_TICK_NS, Outcome, next_change};
 use forebay_env::{Batch, Durability, Kv};
@@ -12,8 +14,9 @@ use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::map::HostState;
 use forebay_wire::meta::{MetaError, MetaReply};
 use forebay_wire::raft::{MembersChange, RaftBody, RaftMessage};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
+pub(super) use self::replace::Replacement;
 use super::outbox::Outbox;
 use super::pulse::LatencyStats;
 use super::replica::{FollowUp, Replica, Waiter, answer};
@@ -51,6 +54,10 @@ pub(crate) enum Work {
     Unwanted(UnwantedReplica),
     /// All rows of a removed replica have been erased.
     Erased { shard: ShardId },
+    /// Replace a replica's state with that of the replica on another host.
+    Replace { shard: ShardId, from: HostId },
+    /// Stop all replicas for a recovery, or start them again. `done` is dropped afterwards.
+    Suspend { suspend: bool, done: oneshot::Sender<()> },
     /// The host is stopping.
     Stop,
 }
@@ -70,8 +77,12 @@ pub(super) struct Driver {
     pub transport: Transport,
     pub pulse: Arc<LatencyStats>,
     pub most_leases: usize,
-    /// Shards whose rows are being erased. Their messages are dropped meanwhile.
+    /// Shards whose rows are being erased, or fetched for a replica that was closed. Their messages are dropped meanwhile.
     pub erasing: BTreeSet<ShardId>,
+    /// Whether a recovery has stopped all replicas.
+    pub is_suspended: bool,
+    /// Why the driver has ended, if the store has failed.
+    pub failure: Arc<OnceLock<String>>,
     pub took_over: OnLeadership,
     pub crowded: Crowded,
     pub split_above: u64,
@@ -105,9 +116,11 @@ impl Driver {
             if let Err(reason) = self.turn() {
                 tracing::error!(
                     reason,
-                    "the metadata store failed: this host serves no metadata until it is restarted"
+                    "the metadata store failed: this host serves no metadata until it restarts, which it does by itself \
+                     once a full disk has space again"
                 );
-                self.table.clear();
+                self.failure.get_or_init(|| reason);
+                self.close_all();
                 return;
             }
         }
@@ -127,7 +140,27 @@ impl Driver {
             Work::FetchGoesOn { shard, by } => self.with(shard, |replica| replica.group.record_fetch_progress(by)),
             Work::Unwanted(replica) => self.unwanted(replica),
             Work::Erased { shard } => drop(self.erasing.remove(&shard)),
+            Work::Replace { shard, from } => self.begin_replacement(shard, from),
+            Work::Suspend { suspend, done } => {
+                self.is_suspended = suspend;
+                if suspend {
+                    self.close_all()
+                } else {
+                    self.balance()
+                }
+                drop(done);
+            }
             Work::Stop => {}
+        }
+    }
+
+    fn close_all(&mut self) {
+        self.table.clear();
+        for (shard, replica) in std::mem::take(&mut self.replicas) {
+            if replica.fetching && replica.replacement.is_none_or(|replacement| replacement.is_fetching()) {
+                self.erasing.insert(shard);
+            }
+            replica.close();
         }
     }
 
@@ -138,12 +171,15 @@ impl Driver {
     }
 
     fn input(&mut self, shard: ShardId, term: Option<u64>, input: Input, waiter: Waiter) {
-        if let Err(refusal) = super::admission::check(self.client.level(), &input) {
+        let level = self.client.level();
+        if let Err(refusal) = super::admission::check(level, &input) {
             return answer(waiter, MetaReply::Error(refusal));
         }
         let epoch = self.map.epoch();
         match self.replicas.get_mut(&shard) {
-            Some(replica) if replica.leads() => replica.propose((&*self.clock, &self.placement), term, input, waiter),
+            Some(replica) if replica.leads() => {
+                replica.propose((&*self.clock, &self.placement, level), term, input, waiter)
+            }
             Some(replica) => answer(waiter, replica.not_served(epoch)),
             None => answer(waiter, MetaReply::Error(MetaError::NotServed { shard, epoch, leader: None })),
         }
@@ -167,7 +203,7 @@ impl Driver {
             return true;
         }
         let map = self.map.get();
-        if usize::from(shard.0) >= map.shards.len() || self.erasing.contains(&shard) {
+        if usize::from(shard.0) >= map.shards.len() || self.erasing.contains(&shard) || self.is_suspended {
             return false;
         }
         let (shard_count, receipt_key) = (map.shards.len() as u16, self.receipt_key.clone());
@@ -203,7 +239,13 @@ impl Driver {
     }
 
     fn fetched(&mut self, shard: ShardId, from: HostId, staging: Result<RaftSnapshotReceiver, String>) {
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        let Some(replica) = self.replicas.get_mut(&shard) else {
+            self.erasing.remove(&shard);
+            return;
+        };
+        if replica.replacement.is_some() {
+            return self.replacement_fetched(shard, staging);
+        }
         replica.fetching = false;
         let term = replica.group.raft_status().term;
         let taken = staging.and_then(|staging| replica.fetched(from, staging).map_err(|error| error.to_string()));
@@ -271,6 +313,7 @@ impl Driver {
             }
         }
         self.dice = seed;
+        self.install_replacements();
         if self.ticks.is_multiple_of(BALANCE_TICKS) {
             self.balance();
         }

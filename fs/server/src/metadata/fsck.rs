@@ -140,6 +140,13 @@ impl Metadata {
                 Err(error) => MetaReply::Error(error),
             },
             FsckRead::EvictedObjects { scan, from } => self.evicted_objects(served, scan, from).await,
+            FsckRead::ImportsInUse { scan, digests, with_hot_files } => {
+                self.imports_in_use(served, scan, digests, with_hot_files).await
+            }
+            FsckRead::FreesSpace => match read_lock(&served.shard).frees_space(self.clock.wall()) {
+                Ok(frees) => MetaReply::Fsck(Box::new(FsckReply::FreesSpace(frees))),
+                Err(error) => MetaReply::Error(error),
+            },
             FsckRead::FileUse { inodes } => {
                 let mut reply = served.opens().file_use(self.clock.wall(), fs, &inodes);
                 if let FsckReply::FileUse { open, .. } = &mut reply {

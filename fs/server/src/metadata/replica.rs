@@ -10,11 +10,14 @@ use forebay_env::{Batch, Kv};
 use forebay_meta::{Applied, Effect, Entry, Input, OpenTable, RaftSnapshotReceiver, Shard, ShardConfig, ShardError};
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
 use forebay_wire::cluster::ReplicaStatus;
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaError, MetaReply, TxnId};
 use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::digest::Digest;
+use super::driver::Replacement;
 use super::lead::LeaderLease;
 use super::leases::SharedLeaderState;
 use super::wants::QuotaDemands;
@@ -40,6 +43,7 @@ pub(crate) struct ReplicaHandle {
     pub leases: SharedLeaderState,
     pub lead: LeaderLease,
     pub wants: QuotaDemands,
+    pub digest: Digest,
     status: Mutex<ReplicaStatus>,
 }
 
@@ -87,6 +91,8 @@ pub(super) struct Replica {
     pub served: Arc<ReplicaHandle>,
     pub group: Group<Arc<dyn Kv>>,
     pub fetching: bool,
+    /// Set while the state is being replaced by another replica's.
+    pub replacement: Option<Replacement>,
     /// Ticks since this replica began to lead.
     pub led_ticks: u32,
     me: HostId,
@@ -139,10 +145,12 @@ impl Replica {
                 leases: SharedLeaderState::new(most_leases),
                 lead: LeaderLease::new(),
                 wants: QuotaDemands::default(),
+                digest: Digest::new(),
                 status,
             }),
             group,
             fetching: false,
+            replacement: None,
             led_ticks: 0,
             me,
             config,
@@ -154,6 +162,20 @@ impl Replica {
             confirmed_ns: None,
             removed: BTreeMap::new(),
         })
+    }
+
+    /// Stops the replica. Waiting callers are sent to another leader, and the handle serves no more reads.
+    pub fn close(mut self) {
+        self.served.lead.set(Leadership::default());
+        self.served.leases.leadership_changed();
+        self.fail_waiters();
+    }
+
+    fn fail_waiters(&mut self) {
+        std::mem::take(&mut self.proposed).into_iter().for_each(|lost| self.lose(lost));
+        for waiter in std::mem::take(&mut self.waiting).into_values().flatten() {
+            answer(Some(waiter), MetaReply::Error(MetaError::Busy));
+        }
     }
 
     /// Whether `host` was removed from the group too recently to rejoin.
@@ -187,7 +209,7 @@ impl Replica {
     /// Prepares an input and proposes it.
     pub fn propose(
         &mut self,
-        (clock, placement): (&Clock, &MapPlacement),
+        (clock, placement, level): (&Clock, &MapPlacement, Level),
         term: Option<u64>,
         input: Input,
         waiter: Waiter,
@@ -198,6 +220,8 @@ impl Replica {
         let mut opens = self.served.opens();
         let prepared = read_lock(&self.served.shard).prepare(clock.wall(), placement, &mut opens, input);
         let entry = match prepared {
+            // Release 0.1.0 cannot read an entry with extensions.
+            Ok(entry) if level == Level::ONE => Entry { split_above: None, ..entry },
             Ok(entry) => entry,
             Err(error) => return answer(waiter, MetaReply::Error(error)),
         };
@@ -312,6 +336,10 @@ impl Replica {
             // No read may run between applying the entry and revoking the leases.
             Some(_) => self.served.leases.apply(now_ns, &entry.input, || self.shard_mut().apply(at, &entry))?,
         };
+        if let Input::Digest { id } = entry.input {
+            let export = read_lock(&self.served.shard).export();
+            self.served.digest.start(id, export);
+        }
         if self.leading.is_some() && ours {
             let mut opens = self.served.opens();
             opens.settle(&entry);
@@ -369,10 +397,7 @@ impl Replica {
         }
         if self.leading.is_some() {
             tracing::info!(shard = %self.served.id, term = raft_status.term, leader = ?raft_status.leader, "lost leadership");
-            std::mem::take(&mut self.proposed).into_iter().for_each(|lost| self.lose(lost));
-            for waiter in std::mem::take(&mut self.waiting).into_values().flatten() {
-                answer(Some(waiter), MetaReply::Error(MetaError::Busy));
-            }
+            self.fail_waiters();
         }
         self.leading = leads.map(|term| (term, false));
         self.confirmed_ns = None;
@@ -422,7 +447,8 @@ impl Replica {
     /// Truncates the log if it has grown too long.
     pub fn truncate(&mut self, batch: &mut Batch) -> Result<(), forebay_consensus::ConsensusError> {
         let applied = read_lock(&self.served.shard).applied().index;
-        if applied.saturating_sub(self.group.first()) < LOG_KEPT + LOG_SLACK {
+        // A replacement state is brought up to date from this log.
+        if applied.saturating_sub(self.group.first()) < LOG_KEPT + LOG_SLACK || self.replacement.is_some() {
             return Ok(());
         }
         self.group.truncate(batch, applied - LOG_KEPT)

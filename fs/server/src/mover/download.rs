@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_object::Tier;
 use forebay_tier::progress::Account;
-use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Kind, Locator, Manifest, Node, Object, Tree};
+use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Kind, Locator, Manifest, Node, Object, SOURCE_XATTR, Tree};
 use forebay_types::{ByteRange, Compression, Cred, Errno, Extent, InodeId, Location, ObjectRef, TierId, limits};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime, XattrWhen};
@@ -21,7 +22,7 @@ use futures::future::{FutureExt, join_all, try_join_all};
 
 use super::error;
 use super::task::Work;
-use crate::uploads::Repository;
+use crate::uploads::{Claim, Repository};
 
 /// Inodes that are created, and packs that are checked, concurrently.
 const CONCURRENCY: usize = 64;
@@ -36,7 +37,15 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
     let store = work.tier(tier).await?;
     let locator = Locator::parse(&store.url(key)).map_err(|fault| TierError::Invalid { reason: fault.0 })?;
     let repository = Repository::new(store, locator);
-    let manifest = repository.manifest().await?;
+    // First, so that a deletion either sees the claim or has removed the manifest by the time it is read.
+    claim_upload(work, &repository, false).await?;
+    let manifest = match repository.manifest().await {
+        Err(missing @ TierError::Missing { .. }) if work.on_fs("", |fs| state_of(fs).boxed()).await?.is_none() => {
+            repository.remove_claim(work.stores.map().await?.cluster, work.fs).await?;
+            return Err(missing);
+        }
+        manifest => manifest?,
+    };
     let (tree, packs) = repository.tree(&manifest).await?;
     let (etags, bad_pack) = check_packs(&repository, packs).await?;
     let complete = format!("{key}{DOWNLOADED}");
@@ -53,11 +62,55 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
     } else if state.as_deref() == Some(complete.as_bytes()) {
         work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
     } else {
+        repository.remove_claim(work.stores.map().await?.cluster, work.fs).await?;
         let reason = "the filesystem is not empty: download into a new one".to_owned();
         return Err(TierError::Invalid { reason });
     }
     work.on_fs("", |fs| set_attributes(fs, InodeId::ROOT, tree.root()).boxed()).await?;
+    let record = |fs: Filesystem| {
+        let (name, value) = (SOURCE_XATTR.as_bytes(), key.as_bytes());
+        async move { fs.setxattr(&Cred::ROOT, InodeId::ROOT, name, value, XattrWhen::Always).await }.boxed()
+    };
+    work.on_fs("", record).await?;
+    claim_upload(work, &repository, true).await?;
     bad_pack.map_or(Ok(()), Err)
+}
+
+/// Records in the store that the task's filesystem needs the upload, unless the store is read-only for this cluster.
+pub(super) async fn claim_upload(work: &Work, repository: &Repository, is_complete: bool) -> Result<(), TierError> {
+    let map = work.stores.cluster().current_map().await.map_err(|failure| error::filesystem("", failure))?;
+    let name = map.filesystems.iter().find(|fs| fs.id == work.fs).map(|fs| fs.given_name().to_owned());
+    let (cluster_name, filesystem) = (map.name.clone(), name.unwrap_or_default());
+    let claim = Claim { cluster: map.cluster.to_string(), fs: work.fs.0, cluster_name, filesystem, is_complete };
+    match repository.put_claim(&claim).await {
+        Err(error) if !error.is_transient() => {
+            tracing::debug!(%error, "the upload cannot be claimed");
+            Ok(())
+        }
+        claimed => claimed,
+    }
+}
+
+async fn state_of(fs: Filesystem) -> Result<Option<Bytes>, ClientError> {
+    root_attribute(&fs, DOWNLOAD_XATTR).await
+}
+
+async fn root_attribute(fs: &Filesystem, name: &str) -> Result<Option<Bytes>, ClientError> {
+    match fs.getxattr(&Cred::ROOT, InodeId::ROOT, name.as_bytes()).await {
+        Err(ClientError::Posix(Errno::NoData | Errno::NoEntry | Errno::Stale)) => Ok(None),
+        state => state.map(Some),
+    }
+}
+
+/// Returns where in `store` the upload would be that a filesystem was downloaded from, and whether that has finished.
+pub(super) async fn source_of(fs: &Filesystem, store: &Tier) -> Result<Option<(Repository, bool)>, TierError> {
+    let found = futures::try_join!(root_attribute(fs, SOURCE_XATTR), root_attribute(fs, DOWNLOAD_XATTR));
+    let (source, state) = found.map_err(|failure| error::filesystem("", failure))?;
+    let is_finished = state.as_ref().is_none_or(|state| state.ends_with(DOWNLOADED.as_bytes()));
+    let Some(key) = source.or(state) else { return Ok(None) };
+    let key = String::from_utf8_lossy(&key);
+    let locator = Locator::parse(&store.url(key.strip_suffix(DOWNLOADED).unwrap_or(&key))).ok();
+    Ok(locator.map(|locator| (Repository::new(store.clone(), locator), is_finished)))
 }
 
 /// Returns the ETags of the packs by key, and the error of the first that is missing or has the wrong size. The files
@@ -88,9 +141,8 @@ async fn check_packs(
 /// Returns the root's [`DOWNLOAD_XATTR`]. An empty filesystem without one is closed to users and gets `key`.
 async fn claim(fs: Filesystem, key: &str) -> Result<Option<Bytes>, ClientError> {
     let root = Cred::ROOT;
-    match fs.getxattr(&root, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await {
-        Err(ClientError::Posix(Errno::NoData)) => {}
-        state => return state.map(Some),
+    if let Some(state) = state_of(fs.clone()).await? {
+        return Ok(Some(state));
     }
     if !is_empty(&fs).await? {
         return Ok(None);

@@ -20,10 +20,10 @@ use forebay_types::{Attr, ByteRange, Cred, Extent, FileKind, InodeId, TierId};
 use forebay_wire::tier::TierError;
 
 pub(super) use self::collector::collect;
-pub(crate) use self::objects::read_verified;
-pub(super) use self::objects::{read_cold, read_for_client};
+pub(super) use self::objects::{read_cold, read_for_client, write_verified};
+pub(crate) use self::objects::{read_object, read_verified};
 pub(super) use self::policy::{apply_policy, note_recall};
-use self::session::OwnSession;
+pub(super) use self::session::OwnSession;
 use super::error::is_gone;
 use super::lock;
 use super::task::{FileProgress, Work};
@@ -38,7 +38,7 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>, ti
     }
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
     let evictor = &Evictor::new(work, tier, None);
-    let how = WalkOptions { cred: Cred::ROOT, respect_holds: true };
+    let how = WalkOptions { respect_holds: true, ..WalkOptions::ROOT };
     let walked = walk::each(work, attr, how, |found| Box::pin(visit(evictor, found, range))).await;
     evictor.flush().await;
     evictor.session.close().await;

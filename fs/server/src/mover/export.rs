@@ -6,6 +6,7 @@
 
 mod commit;
 mod outline;
+mod overwrite;
 mod source;
 pub(super) mod upload;
 
@@ -25,9 +26,13 @@ use self::commit::Destination;
 use self::outline::{Node, NodeKind, Outline};
 use self::source::{Item, Source, View};
 use self::upload::{Upload, UploadFile, Uploaded};
-use super::lock;
+use super::evict::OwnSession;
 use super::spread::{self, Queue};
 use super::task::Work;
+use super::{identity, lock, walk};
+
+/// The most bytes of holes in an exported file. Each is written and hashed as a zero.
+const HOLES_MAX_BYTES: u64 = 1 << 40;
 
 /// The destination and options of an export. The fields are those of [`Delivery`].
 pub(super) struct ExportTarget {
@@ -61,6 +66,8 @@ struct Export<'a> {
     to: &'a ExportTarget,
     keys: &'a Keys,
     outline: Mutex<Outline>,
+    /// The keys of the objects that the files were imported from and still equal.
+    unchanged: Mutex<HashSet<String>>,
     /// The permission bits of those who may read every file, and so the manifest with its names and hashes.
     readers: AtomicU16,
 }
@@ -95,15 +102,22 @@ pub(super) async fn deliver(work: &Work, delivery: Delivery) -> Result<(), TierE
 /// `path` names the source in messages. Its last component is what a single file is called in a destination directory.
 async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget) -> Result<(), TierError> {
     let tier = work.retry(|| work.tier(to.tier)).await?.as_user(to.as_user.as_ref());
+    work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
-    let export = &Export { work, tier: &tier, to, keys, outline: Mutex::default(), readers: 0o044.into() };
+    let (outline, unchanged) = Default::default();
+    let export = &Export { work, tier: &tier, to, keys, outline, unchanged, readers: 0o044.into() };
     // Checked before anything is written, so that an earlier job's results are not mixed with a part of this job's.
     let taken = &destination.files_of_another().await?;
     if !taken.is_empty() {
         source.each(&|path, item| Box::pin(export.check_free(taken, path, item))).await?;
     }
     let (files, overwrites) = (Mutex::new(Vec::new()), to.conflict == Conflict::Overwrite);
+    // Ends with the export.
+    let session = OwnSession::default();
+    if overwrites {
+        export.prepare_overwrite(source, &session).await?;
+    }
     if !work.task.has_failures() {
         let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites };
         let walk = |queue: Queue<UploadFile>| async move {
@@ -129,7 +143,11 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
         manifest.native = outline.write(work, &directory, keys, mode).await?;
     }
     work.task.set_left_out(outline.left_out);
-    destination.commit(manifest, 0o600 | export.readers.load(Ordering::Relaxed)).await
+    // Not retried here: if the tier was unmounted meanwhile, the files must be copied again.
+    identity::need_mounted(&work.stores, to.tier).await?;
+    destination.commit(manifest, 0o600 | export.readers.load(Ordering::Relaxed)).await?;
+    session.close().await;
+    Ok(())
 }
 
 /// BLAKE3 of an object, in hexadecimal.
@@ -164,7 +182,12 @@ impl Export<'_> {
         let shown = self.keys.shown(&placed).to_owned();
         let (attr, parents, kind) = match item {
             Item::File(attr, parents) => {
-                queue.push(self.upload_of(attr, parents, self.keys.file(&placed), shown)).await;
+                if attr.size.saturating_sub(attr.allocated_bytes) > HOLES_MAX_BYTES {
+                    let reason = "has more than 1 TiB of holes, which would be copied as zeros: pack it with 'tar -S'";
+                    return Err(TierError::NotCopyable { path: shown, reason: reason.to_owned() });
+                }
+                let mode = walk::copy_mode(self.work, &cred_of(self.to.as_user.as_ref()), &shown, &attr).await?;
+                queue.push(self.upload_of(attr, mode, parents, self.keys.file(&placed), shown)).await;
                 return Ok(());
             }
             Item::Link { attr, parents, target, resolves_to } => {
@@ -190,14 +213,13 @@ impl Export<'_> {
     }
 
     /// Describes a file's copy, which must not admit more users than the file does.
-    fn upload_of(&self, attr: Attr, directories: Vec<u16>, key: String, shown: String) -> UploadFile {
-        // With an ACL, which is not copied, the group bits are its mask and not the group's permissions.
-        let mode = if attr.acl { attr.mode & (0o707 | ((attr.mode & 0o007) << 3)) } else { attr.mode };
+    fn upload_of(&self, attr: Attr, mode: u16, directories: Vec<u16>, key: String, shown: String) -> UploadFile {
         let group = self.to.as_user.as_ref().filter(|user| user.gid != attr.gid).map(|_| attr.gid);
         let readers = readers_of(mode, &directories);
         let other_group = group.is_some() && readers & 0o004 == 0;
         self.readers.fetch_and(if other_group { 0 } else { readers }, Ordering::Relaxed);
-        UploadFile { size_bytes: attr.size, attr, key, shown, mode, directories, group }
+        let is_unchanged = lock(&self.unchanged).remove(&key);
+        UploadFile { size_bytes: attr.size, attr, key, shown, mode, directories, group, is_unchanged }
     }
 }
 

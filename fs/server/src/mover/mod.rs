@@ -14,7 +14,7 @@
 //!
 //! * Data is read through the extents that were listed, never from the file's current contents, so an exchange never
 //!   changes what the file contains.
-//! * An object that an extent may be pinned to is never replaced.
+//! * An object that an extent may be pinned to is saved before it is replaced ([`replaced`]).
 //! * A host's in-flight work is bounded.
 //! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
 
@@ -23,11 +23,14 @@ mod download;
 mod error;
 mod evict;
 mod export;
+mod identity;
 mod import;
 mod limiter;
+mod overlap;
 mod probe;
 mod recall;
 mod remove;
+mod replaced;
 mod scan;
 mod spread;
 mod stores;
@@ -38,7 +41,7 @@ mod upload;
 mod walk;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use forebay_client::Cluster;
 use forebay_tier::fence::{self, Fences};
@@ -48,7 +51,7 @@ use forebay_types::{FsId, TaskId, TierId, Uuid};
 use forebay_wire::tier::{Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 use tokio::task::JoinSet;
 
-pub(crate) use self::evict::read_verified;
+pub(crate) use self::evict::{read_object, read_verified};
 use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub(crate) use self::stores::Stores;
@@ -70,7 +73,6 @@ pub struct Mover {
     shares: Shares,
     /// Locked before `table` and `shares`, so that no task starts between setting a fence and counting the running tasks.
     fences: Mutex<Fences>,
-    started: Instant,
 }
 
 /// A guard that records a task's outcome, even if the task is aborted.
@@ -109,7 +111,6 @@ impl Mover {
             probes: Probes::default(),
             shares: Shares::default(),
             fences: Mutex::default(),
-            started: Instant::now(),
         })
     }
 
@@ -139,7 +140,13 @@ impl Mover {
                 let read = evict::read_for_client(&self.stores, &object, len).await;
                 return read.map_or_else(TierReply::Error, TierReply::Data);
             }
-            TierRequest::Store(request) => return self.stores.tiers.handle(*request).await,
+            TierRequest::Store(request) => {
+                return self.try_store(*request).await.map_or_else(TierReply::Error, TierReply::Tried);
+            }
+            TierRequest::Identity { tier, step } => {
+                let written = identity::write(&self.stores, tier, step).await;
+                return written.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
+            }
             TierRequest::Fence { fs, tier, token, hold_ms } => {
                 return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
             }
@@ -148,7 +155,7 @@ impl Mover {
     }
 
     async fn probe(&self, source: Source) -> TierReply {
-        if let Err(error) = lock(&self.fences).admit_probe(self.now_ms(), source.tier) {
+        if let Err(error) = lock(&self.fences).admit_probe(self.stores.now_ms(), source.tier) {
             return TierReply::Error(error);
         }
         self.probes.probe(&self.stores, source).await.unwrap_or_else(TierReply::Error)
@@ -158,7 +165,7 @@ impl Mover {
         match step {
             ShareStep::Start(spec) => {
                 let fences = lock(&self.fences);
-                spec.tier.map_or(Ok(()), |tier| fences.admit_probe(self.now_ms(), tier))?;
+                spec.tier.map_or(Ok(()), |tier| fences.admit_probe(self.stores.now_ms(), tier))?;
                 self.shares.start(&self.stores, id, *spec)?;
             }
             ShareStep::Poll => {}
@@ -167,17 +174,13 @@ impl Mover {
         self.shares.poll(id).await
     }
 
-    fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
-    }
-
     async fn fence(&self, fs: FsId, tier: TierId, token: Uuid, hold_ms: u32) -> Result<TierReply, TierError> {
         if hold_ms == 0 {
             // The next task must not find a detached tier in this host's copy of the map.
             self.stores.refresh_map().await?;
         }
         let mut fences = lock(&self.fences);
-        let renewed = fences.set(self.now_ms(), token, (fs, tier), hold_ms);
+        let renewed = fences.set(self.stores.now_ms(), token, (fs, tier), hold_ms);
         let running = lock(&self.table).running_specs().filter(|spec| fence::uses(spec, fs, tier)).count() as u32;
         // A share may outlive the host of its task.
         Ok(TierReply::Fenced { running: running.max(self.shares.using(tier).min(1)), renewed })
@@ -187,7 +190,7 @@ impl Mover {
         let make = |before: Option<&Arc<Task>>| Arc::new(Task::new(before.map_or(0, |task| task.progress().version)));
         let started = {
             let fences = lock(&self.fences);
-            fences.admit(self.now_ms(), &spec)?;
+            fences.admit(self.stores.now_ms(), &spec)?;
             lock(&self.table).start(id, &spec, make)?
         };
         let task = match started {
@@ -243,6 +246,7 @@ fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::Collect { fs, .. }
         | TaskSpec::Upload { fs, .. }
         | TaskSpec::Download { fs, .. }
+        | TaskSpec::ReleaseTier { fs, .. }
         | TaskSpec::Remove { fs, .. } => *fs,
         TaskSpec::Stage(staging) => staging.fs,
         TaskSpec::Deliver(delivery) => delivery.fs,
@@ -280,6 +284,7 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
         TaskSpec::Remove { parent, name, .. } => remove::run(work, parent, &name).await,
         TaskSpec::Upload { snapshot, tier, .. } => upload::run(work, snapshot, tier).await,
         TaskSpec::Download { tier, manifest, .. } => download::run(work, tier, &manifest).await,
+        TaskSpec::ReleaseTier { tier, .. } => identity::release(work, tier).await,
     }
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
     let produce = |queue: Queue<ColdRange>| async move {
         let queue = &queue;
         let visit = |found: Found| enqueue(work, found, range, donors, large, queue).boxed();
-        walk::each(work, attr, WalkOptions { cred: Cred::ROOT, respect_holds: false }, visit).await
+        walk::each(work, attr, WalkOptions::ROOT, visit).await
     };
     let walked = spread::run(work, Recall { donors: donors.clone() }, &|piece| large.done(&piece), produce).await;
     large.record_origins(work).await;
@@ -221,7 +221,7 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
         if window.end() >= attr.size {
             break;
         }
-        at = window.end();
+        at = subject.after(window, &extents, range).await?;
         left = RemainingRanges::all_of(ByteRange::between(at, range.end()));
     }
     match known {
@@ -264,7 +264,11 @@ pub(super) struct OriginTracker(Mutex<Option<Tracked>>);
 
 impl OriginTracker {
     /// Determines the origin from the file's extents, or from the record that an earlier transfer left.
-    async fn origin_of(subject: &Subject<'_>, attr: &Attr, extents: &[Extent]) -> Result<Option<Origin>, TierError> {
+    pub async fn origin_of(
+        subject: &Subject<'_>,
+        attr: &Attr,
+        extents: &[Extent],
+    ) -> Result<Option<Origin>, TierError> {
         let mut origin = None;
         if attr.cold_bytes == attr.size {
             origin = Origin::of_cold(attr, extents);
@@ -309,7 +313,7 @@ impl OriginTracker {
 }
 
 async fn write_origin(subject: &Subject<'_>, origin: &Origin) -> Result<(), TierError> {
-    let (ino, value) = (subject.ino, origin.encode());
+    let (ino, value) = (subject.ino, origin.encode_for(subject.file()));
     let set = |fs: Filesystem| async move {
         fs.setxattr(&Cred::ROOT, ino, origin::XATTR.as_bytes(), &value, XattrWhen::Always).await
     };
@@ -325,7 +329,7 @@ pub(super) async fn recorded(subject: &Subject<'_>) -> Result<Option<Origin>, Ti
     let ino = subject.ino;
     let get = |fs: Filesystem| async move { fs.getxattr(&Cred::ROOT, ino, origin::XATTR.as_bytes()).await };
     match subject.work.on_fs(subject.path, get).await {
-        Ok(value) => Ok(Origin::decode(&value)),
+        Ok(value) => Ok(Origin::decode_for(&value, subject.file())),
         Err(TierError::Filesystem { errno: Errno::NoData, .. }) => Ok(None),
         Err(error) => Err(error),
     }

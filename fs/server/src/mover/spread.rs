@@ -17,7 +17,7 @@ use forebay_client::Cluster;
 use forebay_tier::progress::ShareCounts;
 use forebay_tier::share::{HostLoads, SharePacker};
 use forebay_types::{HostId, TaskId, TierId};
-use forebay_wire::compat::V19;
+use forebay_wire::compat::V20;
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::tier::{Progress, ShareKind, ShareSpec, TaskState, TierError};
@@ -137,10 +137,10 @@ fn decode<T: DeserializeOwned>(text: &str) -> Result<T, TierError> {
 async fn candidates(cluster: &Cluster, map: &ClusterMap) -> Vec<HostId> {
     let mut checks = Vec::new();
     for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
-        let (id, peer) = (host.id, (cluster.level() < Level::TWO).then(|| cluster.peer(&host.address)));
+        let (id, peer) = (host.id, (cluster.level() < Level::THREE).then(|| cluster.peer(&host.address)));
         checks.push(async move {
             let Some(peer) = peer else { return Some(id) };
-            let is_old = peer.version(VERSION_TIMEOUT).await.is_ok_and(|version| version < V19);
+            let is_old = peer.version(VERSION_TIMEOUT).await.is_ok_and(|version| version < V20);
             (!is_old).then_some(id)
         });
     }

@@ -2,11 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_object::Tier;
+use forebay_tier::evict::key;
+use forebay_tier::evict::policy::Retained;
 use forebay_types::{Errno, FsId, SessionId, TierId};
-use forebay_wire::map::ClusterMap;
+use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::tier::TierError;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -34,6 +37,9 @@ pub(crate) struct Stores {
     pub up: Limiter,
     /// Permits for writing recalled data.
     pub writes: Semaphore,
+    /// For each filesystem, what its policy has evicted here and snapshots still hold.
+    pub(super) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
+    started: Instant,
 }
 
 impl Stores {
@@ -46,6 +52,8 @@ impl Stores {
             down: Limiter::new(DOWN_BYTES),
             up: Limiter::new(UP_BYTES),
             writes: Semaphore::new(WRITES),
+            retained: std::sync::Mutex::default(),
+            started: Instant::now(),
         }
     }
 
@@ -87,6 +95,20 @@ impl Stores {
     /// Returns an open tier.
     pub async fn tier(&self, id: TierId) -> Result<Tier, TierError> {
         self.tiers.get(id).await
+    }
+
+    /// Returns an attached tier, and the directory of its filesystem's objects there.
+    pub(super) async fn place_of(&self, id: TierId) -> Result<(TierEntry, String), TierError> {
+        // This fetches the map if the tier is newer.
+        self.tier(id).await?;
+        let map = self.map().await?;
+        let entry = map.tiers.iter().find(|tier| tier.id == id).ok_or(TierError::NoTier { tier: id })?;
+        Ok((entry.clone(), key::directory(map.cluster, entry.fs)))
+    }
+
+    /// Milliseconds of a monotonic clock.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
     }
 
     /// The host's connections to the cluster.

@@ -10,9 +10,9 @@ use forebay_object::Tier;
 use forebay_types::{Epoch, TierId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::store::{StoreReport, StoreRequest, StoreSettings};
-use forebay_wire::tier::{TierError, TierReply};
+use forebay_wire::tier::TierError;
 
-use super::{Mover, error, lock};
+use super::{Mover, error, identity, lock};
 
 /// Interval between checks for new settings, which a running transfer does not ask for.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -93,30 +93,6 @@ impl Tiers {
         }
     }
 
-    pub async fn handle(&self, request: StoreRequest) -> TierReply {
-        self.answer(request).await.map_or_else(TierReply::Error, TierReply::Tried)
-    }
-
-    async fn answer(&self, request: StoreRequest) -> Result<StoreReport, TierError> {
-        match request {
-            StoreRequest::Try { url, tier, options, write } => {
-                let base = match tier {
-                    Some(id) => self.settings(id).await?,
-                    None => StoreSettings::default(),
-                };
-                // The directory of an attached tier is not created again: its filesystem may only be unmounted.
-                if write && tier.is_none() {
-                    Tier::create_directory(&url).await?;
-                }
-                Tier::try_out(&url, &base.with(options), write).await
-            }
-            StoreRequest::Reload { tier } => {
-                self.cluster.current_map().await.map_err(|error| error::filesystem("", error))?;
-                self.get(tier).await.map(|_| StoreReport::default())
-            }
-        }
-    }
-
     /// Returns the attached tiers among those for which `wanted` holds. It skips one that cannot be opened now.
     async fn attached(&self, wanted: impl Fn(TierId) -> bool) -> Vec<Tier> {
         let (mut tiers, map) = (Vec::new(), self.cluster.known_map());
@@ -147,6 +123,29 @@ impl Tiers {
 }
 
 impl Mover {
+    pub(super) async fn try_store(&self, request: StoreRequest) -> Result<StoreReport, TierError> {
+        let tiers = &self.stores.tiers;
+        match request {
+            StoreRequest::Try { url, tier: None, options, write } => {
+                if write {
+                    Tier::create_directory(&url).await?;
+                }
+                Tier::try_out(&url, &StoreSettings::default().with(options), write).await
+            }
+            // The directory of an attached tier is not created again: its filesystem may only be unmounted.
+            StoreRequest::Try { url, tier: Some(id), options, write } => {
+                let settings = tiers.settings(id).await?.with(options);
+                let report = Tier::try_out(&url, &settings, write).await?;
+                identity::check(&self.stores, id, &Tier::open_with(&url, &settings, None)?).await?;
+                Ok(report)
+            }
+            StoreRequest::Reload { tier } => {
+                self.stores.refresh_map().await?;
+                tiers.get(tier).await.map(|_| StoreReport::default())
+            }
+        }
+    }
+
     /// Starts the background work on tiers. The host records its multipart uploads in the directory `uploads`.
     pub fn watch_tiers(&self, uploads: PathBuf) {
         let stores = self.stores.clone();

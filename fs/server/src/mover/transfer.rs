@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use forebay_client::{Filesystem, Written};
 use forebay_tier::origin::{self, Origin};
-use forebay_types::{Attr, ByteRange, Extent, InodeId, Location};
+use forebay_types::{Attr, ByteRange, Extent, FsId, InodeId, Location};
 use forebay_wire::tier::TierError;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt};
@@ -52,6 +52,25 @@ impl<'a> Subject<'a> {
         self.work.on_fs(self.path, |fs| async move { fs.mover().extents_of(ino, range).await }).await
     }
 
+    /// Returns where the next window of `range` begins, given a window and its extents. It skips a long hole at once.
+    pub async fn after(&self, window: ByteRange, extents: &[Extent], range: ByteRange) -> Result<u64, TierError> {
+        if !extents.is_empty() || window.end() >= range.end() {
+            return Ok(window.end());
+        }
+        Ok(self.first_data(ByteRange::between(window.end(), range.end())).await?.unwrap_or(range.end()))
+    }
+
+    /// Returns the first offset in `range` that is not in a hole.
+    pub async fn first_data(&self, range: ByteRange) -> Result<Option<u64>, TierError> {
+        let ino = self.ino;
+        self.work.on_fs(self.path, |fs| async move { fs.mover().first_data(ino, range).await }).await
+    }
+
+    /// Identifies the file in its origin record.
+    pub fn file(&self) -> (FsId, InodeId) {
+        (self.work.fs, self.ino)
+    }
+
     /// Reads the data of one extent.
     async fn fetch(self, piece: Extent) -> Result<Bytes, TierError> {
         match &piece.location {
@@ -73,7 +92,8 @@ impl<'a> Subject<'a> {
         replace: Written,
         left: Option<&Origin>,
     ) -> Result<Option<Attr>, TierError> {
-        let xattr = left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode().into()));
+        let xattr =
+            left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode_for(self.file()).into()));
         match fs.mover().exchange(self.ino, expect, replace, xattr).await {
             Ok(attr) => Ok(Some(attr)),
             Err(error) if is_stale_map(&error) => Ok(None),

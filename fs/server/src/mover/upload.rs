@@ -3,9 +3,10 @@
 //! The order is marker, objects, manifest, and removal of the marker. While the marker exists, no deletion frees the
 //! objects that this upload writes or builds on. A restarted upload forms the same objects, and skips those that exist.
 
+mod repair;
 mod source;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,9 +25,10 @@ use forebay_wire::snapshot::SnapshotState;
 use forebay_wire::tier::TierError;
 use futures::future::{FutureExt, try_join, try_join_all};
 
+use self::repair::Stored;
 use self::source::Source;
-use super::error;
 use super::task::Work;
+use super::{error, identity};
 use crate::uploads::{Inodes, Repository};
 
 /// Inodes that are described, and spans that are read, concurrently.
@@ -65,31 +67,30 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
     let store = work.tier(tier).await?;
     let locator = Locator::new(&store.url(""), work.stores.map().await?.cluster, work.fs, snapshot);
     let repository = Repository::new(store, locator.clone());
-    if !is_complete(work, &repository).await? {
-        let mut manifest = new_manifest(work, snapshot).await?;
-        let run = begin(&repository).await?;
-        write_layer(Source { work, snapshot }, (&repository, tier), run, &mut manifest).await?;
-        match read_run(&repository).await? {
-            Some(found) if found == run => {
-                let sent = repository.commit(&manifest).await?;
-                work.task.change(|account| account.moved(sent));
-            }
-            // Another task has finished the same upload.
-            _ if repository.complete().await?.contains(&locator.number) => {}
-            _ => return Err(repository.deleted()),
+    identity::ensure(&work.stores, tier).await?;
+    let source = Source { work, snapshot };
+    let (base, damaged) = match repair::examine(source, &repository).await? {
+        Stored::Whole(manifest) => {
+            work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
+            return repository.remove(&locator.marker_key()).await;
         }
+        Stored::Nothing => (None, BTreeSet::new()),
+        Stored::Damaged { layers, packs } => (Some(layers), packs),
+    };
+    let mode = if base.is_some() { PutMode::Overwrite } else { PutMode::Create };
+    let mut manifest = new_manifest(work, snapshot).await?;
+    let run = begin(&repository).await?;
+    write_layer(source, (&repository, tier), run, (base, &damaged), &mut manifest).await?;
+    match read_run(&repository).await? {
+        Some(found) if found == run => {
+            let sent = repository.commit_as(&manifest, mode).await?;
+            work.task.change(|account| account.moved(sent));
+        }
+        // Another task has finished the same upload.
+        _ if repository.complete().await?.contains(&locator.number) => {}
+        _ => return Err(repository.deleted()),
     }
     repository.remove(&locator.marker_key()).await
-}
-
-/// Whether the manifest exists. If so, the task counts its files as done.
-async fn is_complete(work: &Work, repository: &Repository) -> Result<bool, TierError> {
-    let manifest = match repository.manifest().await {
-        Err(TierError::Missing { .. }) => return Ok(false),
-        manifest => manifest?,
-    };
-    work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
-    Ok(true)
 }
 
 /// Returns the manifest of a snapshot, without counts and layers.
@@ -156,11 +157,13 @@ fn data_bytes(attr: &Attr) -> u64 {
     if attr.kind == FileKind::Regular { attr.allocated_bytes.min(attr.size) } else { 0 }
 }
 
-/// Writes the objects of the upload, and fills in the manifest's counts and layers.
+/// Writes the objects of the upload, and fills in the manifest's counts and layers. It builds on `base`, or else on the
+/// newest upload, and reuses nothing in the `damaged` packs.
 async fn write_layer(
     source: Source<'_>,
     (repository, tier): (&Repository, TierId),
     run: Uuid,
+    (base, damaged): (Option<Vec<Vec<Object>>>, &BTreeSet<String>),
     manifest: &mut Manifest,
 ) -> Result<(), TierError> {
     let work = source.work;
@@ -174,8 +177,12 @@ async fn write_layer(
             }
         }
     }
-    let base = newest_layers(repository).await?;
-    let stored = repository.objects().await?;
+    let base = match base {
+        Some(layers) => layers,
+        None => newest_layers(repository).await?,
+    };
+    let mut stored = repository.objects().await?;
+    stored.retain(|key, _| !damaged.contains(key));
     let mut old = repository.inodes(&base);
     let next_old = old.next_parts().await?;
     let (target, is_full) = (Target { work, repository, tier, stored: &stored }, base.len() >= LAYERS_MAX);
@@ -320,8 +327,8 @@ impl LayerWriter<'_> {
         let _memory = target.work.stores.up.reserve(2 * PACK_BYTES).await;
         let mut reads = Vec::new();
         for step in &steps {
-            if let Change::Read { span, .. } = step {
-                reads.push(source.read(span).boxed());
+            if let Change::Read { id, span, .. } = step {
+                reads.push(source.read(*id, span).boxed());
             }
         }
         let (reading, writing) = (try_join_all(reads).boxed(), target.write_all(self.packer.take()).boxed());

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use forebay_tier::hold;
-use forebay_types::{Attr, Cred, FileKind, InodeId};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
 use forebay_wire::tier::TierError;
 use futures::future::{BoxFuture, FutureExt};
@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use super::error::is_gone;
 use super::task::Work;
 
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 /// Entries per `readdir` request.
 const PAGE: u32 = 512;
 /// Maximum entries queued for the visitors.
@@ -39,6 +40,13 @@ pub(super) struct WalkOptions {
     pub cred: Cred,
     /// Whether to skip directories that have a hold, and report them as failures.
     pub respect_holds: bool,
+    /// Whether directories have the [mode of their copy](copy_mode), in place of their own.
+    pub for_copy: bool,
+}
+
+impl WalkOptions {
+    /// Everything, as it is.
+    pub const ROOT: Self = Self { cred: Cred::ROOT, respect_holds: false, for_copy: false };
 }
 
 /// A directory on the walk's stack.
@@ -87,7 +95,7 @@ async fn walk(
     loop {
         match next.take() {
             Some(found) if found.attr.kind == FileKind::Directory && !enters(&found.path) => {}
-            Some(found) if found.attr.kind == FileKind::Directory => match held(work, &how, &found).await {
+            Some(mut found) if found.attr.kind == FileKind::Directory => match enter(work, &how, &mut found).await {
                 Ok(()) => levels.push(Level { found, after: 0, page: VecDeque::new(), last: false }),
                 Err(error) => work.failed(error),
             },
@@ -115,7 +123,31 @@ async fn walk(
     }
 }
 
-async fn held(work: &Work, how: &WalkOptions, found: &Found) -> Result<(), TierError> {
+/// Returns the mode for a copy that `cred` makes of a file or directory. The copy has no ACL, and a directory's has the
+/// copier's group, so the mode keeps out the users whom those kept out.
+pub(super) async fn copy_mode(work: &Work, cred: &Cred, path: &str, attr: &Attr) -> Result<u16, TierError> {
+    let (mut mode, ino) = (attr.mode, attr.ino);
+    if attr.acl {
+        let get = |fs: forebay_client::Filesystem| async move { fs.getxattr(&Cred::ROOT, ino, ACCESS_ACL).await };
+        match work.retry_on_fs(path, get).await {
+            Ok(acl) => mode &= forebay_meta::plain_mode(mode, &acl),
+            Err(TierError::Filesystem { errno: Errno::NoData, .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if attr.kind == FileKind::Directory && cred.uid != 0 && attr.gid != cred.gid {
+        // The copy's group has members of both classes, and so have its others.
+        let common = mode >> 3 & mode & 0o007;
+        mode = mode & !0o077 | common << 3 | common;
+    }
+    Ok(mode)
+}
+
+/// Prepares to read a directory. Fails if a hold forbids that.
+async fn enter(work: &Work, how: &WalkOptions, found: &mut Found) -> Result<(), TierError> {
+    if how.for_copy {
+        found.attr.mode = copy_mode(work, &how.cred, &found.path, &found.attr).await?;
+    }
     if !how.respect_holds {
         return Ok(());
     }

@@ -12,8 +12,13 @@ use super::Repository;
 impl Repository {
     /// Writes the manifest unless it exists, and returns the bytes sent. Fails if the upload's objects were deleted.
     pub async fn commit(&self, manifest: &Manifest) -> Result<u64, TierError> {
+        self.commit_as(manifest, PutMode::Create).await
+    }
+
+    /// Like [`Self::commit`], but can replace the manifest of a damaged upload.
+    pub(crate) async fn commit_as(&self, manifest: &Manifest, mode: PutMode) -> Result<u64, TierError> {
         let key = self.locator.manifest_key();
-        let sent = match self.write(&key, &manifest.encode(), PutMode::Create).await {
+        let sent = match self.write(&key, &manifest.encode(), mode).await {
             Err(TierError::Exists { .. }) => return Ok(0),
             sent => sent?,
         };

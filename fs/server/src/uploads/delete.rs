@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use forebay_tier::name;
 use forebay_wire::tier::TierError;
 
 use super::Repository;
@@ -22,11 +23,23 @@ pub struct Deletion {
     pub objects: u64,
     /// Their stored bytes.
     pub bytes: u64,
-    /// The numbers of unfinished or just finished uploads. If there are any, no pack or segment was deleted.
+    /// The numbers of uploads that are unfinished, just finished, or deleted and still claimed. If there are any, no
+    /// pack or segment was deleted.
     pub blocked_by: BTreeSet<u32>,
 }
 
 impl Repository {
+    /// Returns the keys, below the repository, of the upload's segments and packs.
+    pub async fn needed_objects(&self) -> Result<BTreeSet<String>, TierError> {
+        let manifest = self.manifest().await?;
+        let mut needed: BTreeSet<String> = manifest.layers.concat().into_iter().map(|segment| segment.key).collect();
+        let mut inodes = self.inodes(&manifest.layers);
+        while let Some(node) = inodes.next_node().await? {
+            needed.extend(node.data.into_iter().map(|(_, data)| data.pack.key));
+        }
+        Ok(needed)
+    }
+
     /// Deletes the upload, complete or not, and then sweeps the repository. It deletes no pack or segment if the
     /// records of another upload cannot be read.
     pub async fn delete(&self) -> Result<Deletion, TierError> {
@@ -38,22 +51,16 @@ impl Repository {
         let mut garbage = self.objects().await?;
         let complete = self.complete().await?;
         for other in complete.clone() {
-            let upload = self.with_number(other);
-            let manifest = upload.manifest().await?;
-            for segment in manifest.layers.concat() {
-                garbage.remove(&segment.key);
-            }
-            let mut inodes = upload.inodes(&manifest.layers);
-            while let Some(node) = inodes.next_node().await? {
-                for (_, data) in &node.data {
-                    garbage.remove(&data.pack.key);
-                }
+            for key in self.with_number(other).needed_objects().await? {
+                garbage.remove(&key);
             }
         }
 
         let mut blocked_by = self.unfinished().await?;
         let complete_now = self.complete().await?;
         blocked_by.extend(complete_now.difference(&complete));
+        // A download has begun just before its upload was deleted.
+        blocked_by.extend(self.claimed().await?.into_iter().filter(|claimed| !complete.contains(claimed)));
         blocked_by.extend(self.unfinished().await?);
         if !blocked_by.is_empty() {
             return Ok(Deletion { existed, blocked_by, ..Deletion::default() });
@@ -66,6 +73,22 @@ impl Repository {
             // This upload may have been running, and have written its manifest during the sweep.
             self.remove(&self.locator.manifest_key()).await?;
         }
+        self.remove_empty_directories(&keys, complete.is_empty()).await?;
         Ok(Deletion { existed, objects: keys.len() as u64, bytes: garbage.values().sum(), blocked_by })
+    }
+
+    /// In a directory tier, removes the directories that the `deleted` objects and this upload's claims have left empty.
+    /// Those that a new upload writes to go only with the last upload.
+    async fn remove_empty_directories(&self, deleted: &[String], is_last: bool) -> Result<(), TierError> {
+        let Some(files) = self.tier.directory() else { return Ok(()) };
+        let own = deleted.iter().map(|key| name::split(key).0.to_owned()).chain([self.claims_directory()]);
+        let mut directories: BTreeSet<String> = own.collect();
+        if is_last {
+            let shared = [self.locator.marker_key(), self.locator.manifest_key()];
+            let below: Vec<String> = directories.iter().cloned().chain(shared).collect();
+            let parents = below.iter().flat_map(|key| key.match_indices('/').map(|(at, _)| key[..at].to_owned()));
+            directories.extend(parents);
+        }
+        files.remove_empty_directories(directories.into_iter().rev().collect()).await
     }
 }

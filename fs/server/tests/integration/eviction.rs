@@ -34,8 +34,10 @@ fn noise(len: usize, seed: u64) -> Bytes {
     (0..len).map(next).collect::<Vec<u8>>().into()
 }
 
+/// The objects below a directory, without the tier's identity.
 fn files_below(dir: &Path) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| path.extension().is_none_or(|extension| extension != "id"));
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 

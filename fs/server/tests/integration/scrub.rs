@@ -7,14 +7,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use forebay_env::{Batch, Durability, Kv};
 use forebay_net::{call_chunk, call_cluster};
 use forebay_testbed::directories::leader;
 use forebay_testbed::files::write_files;
 use forebay_testbed::{Plan, TIMEOUT, Testbed, until};
-use forebay_types::{DriveId, Epoch, ShardId, StripeId};
+use forebay_types::{Cred, DriveId, Epoch, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::{ClusterMap, HostState, Settings};
+use forebay_wire::meta::XattrWhen;
+use forebay_wire::scrub::DamageKind;
 
 /// Timeout for rebuilding this small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
@@ -279,4 +282,47 @@ async fn lost_stripe_is_reported_and_others_stay_readable() {
     }
     assert!(refused > 0 && read > 0, "{read} read, {refused} refused");
     reader.unmount().await.unwrap();
+}
+
+/// Changes the value of a file's extended attribute in a killed host's replica of the root's shard.
+async fn alter_attribute(world: &Testbed, n: usize) {
+    let kv = crate::fsck::store(&world.store(n)).await;
+    let rows = [b"m\0\0X", b"n\0\0X"].map(|start| kv.scan(start, &[start[0], 0, 0, b'Y'], 100).unwrap()).concat();
+    let (key, value) = rows.into_iter().find(|(key, _)| key.ends_with(b"user.colour")).expect("the row is applied");
+    let mut value = value.to_vec();
+    *value.last_mut().unwrap() ^= 1;
+    let mut batch = Batch::default();
+    batch.put(key, value);
+    kv.write(batch, Durability::Flushed).unwrap();
+}
+
+/// Scrubs every host, and returns the kinds of damage that they have found.
+async fn scrub_all(world: &Testbed) -> Vec<DamageKind> {
+    let mut found = Vec::new();
+    for (n, address) in world.addresses().iter().enumerate() {
+        world.scrub(n).await;
+        let reply = call_cluster(&world.cluster("admin").peer(address), &ClusterRequest::HostReport, TIMEOUT).await;
+        let Ok(ClusterReply::HostReport(report)) = reply else { panic!("{reply:?}") };
+        found.extend(report.findings.damage.iter().map(|damage| damage.kind));
+    }
+    found
+}
+
+/// Each host is wrong in turn, so one of them leads the shard.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scrub_replaces_a_replica_that_the_majority_contradicts() {
+    let mut world = Testbed::start(Plan::THREE).await;
+    let fs = world.mount("one").await;
+    fs.setxattr(&Cred::ROOT, fs.root(), b"user.colour", b"red", XattrWhen::Always).await.unwrap();
+    for n in 0..3 {
+        assert_eq!(scrub_all(&world).await, []);
+        world.kill(n);
+        alter_attribute(&world, n).await;
+        world.restart(n).await;
+        world.wait_redundant(SOON).await;
+        // A shard whose leader changes between two hosts' scrubs can be missed by both.
+        until("the replica is replaced", SOON, async || scrub_all(&world).await == [DamageKind::ReplicaReplaced]).await;
+        assert_eq!(fs.getxattr(&Cred::ROOT, fs.root(), b"user.colour").await.unwrap(), "red");
+    }
+    assert_eq!(scrub_all(&world).await, []);
 }

@@ -41,8 +41,10 @@ async fn read(fs: &Filesystem, path: &str) -> Bytes {
     data
 }
 
+/// The objects below a directory, without the tier's identity.
 fn files_below(dir: &Path) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| path.extension().is_none_or(|extension| extension != "id"));
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 

@@ -50,7 +50,12 @@ impl Pages {
             }
             FsckRead::Loans { loans } => FsckReply::Loans(shard.probe_loans(loans).expect("store failed")),
             FsckRead::ColdFiles { from } => shard.cold_files(fs, *from).expect("store failed"),
-            FsckRead::EvictedObjects { .. } | FsckRead::FileUse { .. } => unreachable!("only tiering sends these"),
+            FsckRead::EvictedObjects { .. }
+            | FsckRead::ImportsInUse { .. }
+            | FsckRead::FreesSpace
+            | FsckRead::FileUse { .. } => {
+                unreachable!("only tiering sends these")
+            }
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 FsckReply::Seen(shard.look(*watch, fs, inodes, moving, (txns, holds)).expect("store failed"))
             }

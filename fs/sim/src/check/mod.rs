@@ -196,7 +196,9 @@ impl Watch {
         let mut digest = Digest::new();
         digest.number(at.term);
         digest.debug(entry);
-        digest.debug(applied);
+        // Each host suggests splits by its own threshold. Only the leader acts on them, by logging an entry.
+        let effects = applied.effects.iter().filter(|effect| !matches!(effect, Effect::Crowded { .. }));
+        digest.debug(&Applied { effects: effects.cloned().collect(), ..applied.clone() });
         if !self.note(shard.id(), at, digest.value(), &format!("{host} came to {applied:?}")) {
             return;
         }

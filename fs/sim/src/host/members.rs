@@ -36,10 +36,11 @@ impl Host {
             shard,
             shard_count: self.map.shards.len() as u16,
             receipt_key: receipt_key(),
-            split_above: faults.split_above,
+            // Hosts differ in their settings, and their replicas must still agree.
+            split_above: faults.split_above.saturating_add(u64::from(self.id.0 % 3) * 2),
             split_window: faults.split_window,
         };
-        let bounds = (faults.log_kept, faults.most_leases);
+        let bounds = (faults.log_kept, faults.most_leases + self.id.0 as usize % 3);
         let replica = Replica::open(self.kv.clone(), config, (self.id, preferred), bounds);
         self.replicas.insert(shard, replica);
     }

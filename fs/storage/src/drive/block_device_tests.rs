@@ -1,6 +1,6 @@
 //! Tests a drive on a raw block device, using a loop device over a file.
 
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
 
 use forebay_drive::SUPERBLOCK_OFFSETS;
@@ -83,4 +83,20 @@ async fn drive_works_on_a_raw_block_device() {
     drop(file);
     let (_, report) = device.open(IoEngine::Auto).unwrap();
     assert_eq!(report, RecoveryReport { chunks, ..RecoveryReport::default() });
+}
+
+/// `mkfs` and `mount` claim a device with `O_EXCL`. udev holds a shared lock on it while it probes.
+#[tokio::test]
+async fn open_drive_is_claimed_and_udev_does_not_keep_it_from_opening() {
+    let Some(device) = LoopDevice::new() else { return };
+    let probing = File::open(&device.path).unwrap();
+    probing.lock_shared().unwrap();
+    create(&device.path, &NewDrive { size_bytes: 0, ..new_drive() }).unwrap();
+    let (drive, _) = device.open(IoEngine::Auto).unwrap();
+    let claim = || File::options().read(true).custom_flags(libc::O_EXCL).open(&device.path);
+    assert_eq!(claim().unwrap_err().raw_os_error(), Some(libc::EBUSY));
+    drive.shutdown().await.unwrap();
+    let _claimed = claim().unwrap();
+    let refusal = device.open(IoEngine::Auto).err().expect("another program has claimed it").to_string();
+    assert!(refusal.contains("in use"), "{refusal}");
 }

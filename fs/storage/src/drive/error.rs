@@ -25,7 +25,7 @@ pub enum OpenError {
     },
     /// The drive does not belong to this host.
     #[error(
-        "{} is drive {drive} of cluster {cluster}, which does not belong to this host: return it to its host, or wipe it if nothing on it is needed", path.display()
+        "{} is drive {drive} of cluster {cluster}, which does not belong to this host: return it to its host, or wipe it if nothing on it is needed; if this host has lost its directory, see 'forebay cluster recover --help'", path.display()
     )]
     NotOurs {
         /// The path.
@@ -42,7 +42,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The kernel uses the block device.
-    #[error("{} is mounted, or part of a volume, an array or swap space: choose another device", path.display())]
+    #[error("{} is mounted, or in use as a drive, volume, array or swap space: choose another device", path.display())]
     Claimed {
         /// Path of the device.
         path: PathBuf,

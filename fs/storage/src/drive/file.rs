@@ -39,7 +39,7 @@ pub struct NewDrive {
 pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
     let is_device = std::fs::metadata(path).is_ok_and(|meta| meta.file_type().is_block_device());
     let size_bytes = match new.size_bytes {
-        0 if is_device => size_of(&open_file(path, false)?, path)?,
+        0 if is_device => size_of(&open_to_read(path)?, path)?,
         given => given,
     };
     let layout = match new.segment_bytes {
@@ -47,8 +47,7 @@ pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
         None => Layout::choose(size_bytes),
     }
     .map_err(|reason| OpenError::Layout { path: path.to_owned(), reason })?;
-    let file = open_file(path, !is_device)?;
-    lock(&file, path)?;
+    let file = claim(path, !is_device)?;
     let failed = |action| move |source| OpenError::Io { path: path.to_owned(), action, source };
     if is_device {
         if read_superblocks(&file).is_ok() {
@@ -93,8 +92,7 @@ pub fn check_unclaimed(path: &Path) -> Result<(), OpenError> {
 /// # Errors
 /// There is no drive, or it cannot be read.
 pub fn inspect(path: &Path) -> Result<Superblock, OpenError> {
-    let file = open_file(path, false)?;
-    superblock(&file, path)
+    superblock(&open_to_read(path)?, path)
 }
 
 /// Assigns a drive that belongs to no cluster to `cluster`. A drive that already has this cluster and id is unchanged.
@@ -102,8 +100,7 @@ pub fn inspect(path: &Path) -> Result<Superblock, OpenError> {
 /// # Errors
 /// The drive belongs to another cluster, is in use, or cannot be written.
 pub fn adopt(path: &Path, cluster: Uuid, drive_id: DriveId) -> Result<Superblock, OpenError> {
-    let file = open_file(path, false)?;
-    lock(&file, path)?;
+    let file = claim(path, false)?;
     let old = superblock(&file, path)?;
     let new = Superblock { cluster, drive_id, ..old };
     if old.cluster != Uuid::NIL && old != new {
@@ -115,10 +112,9 @@ pub fn adopt(path: &Path, cluster: Uuid, drive_id: DriveId) -> Result<Superblock
 }
 
 /// Opens, locks and validates the drive at `path`, and increments its start count. This also makes all earlier writes
-/// durable. The file stays locked while it is open.
+/// durable. No other program can claim the drive while the file is open.
 pub(super) fn open(path: &Path, cluster: Option<Uuid>) -> Result<(File, Superblock), OpenError> {
-    let file = open_file(path, false)?;
-    lock(&file, path)?;
+    let file = claim(path, false)?;
     let superblock = superblock(&file, path)?;
     match cluster {
         Some(wanted) if wanted != superblock.cluster => {
@@ -141,12 +137,63 @@ fn is_empty(file: &File, bytes: u64) -> io::Result<bool> {
     Ok(start.as_ref().iter().all(|byte| *byte == 0))
 }
 
-fn open_file(path: &Path, new: bool) -> Result<File, OpenError> {
-    forebay_direct::open(path, new).map_err(|source| match source.kind() {
+fn open_error(path: &Path, new: bool, source: io::Error) -> OpenError {
+    match source.kind() {
         io::ErrorKind::AlreadyExists => OpenError::Exists { path: path.to_owned() },
         io::ErrorKind::NotFound if !new => OpenError::Missing { path: path.to_owned() },
         _ => OpenError::Io { path: path.to_owned(), action: "open it", source },
-    })
+    }
+}
+
+/// Opens a drive without write access, because udev probes a device again whenever a writer closes it.
+fn open_to_read(path: &Path) -> Result<File, OpenError> {
+    let open = |flags| File::options().read(true).custom_flags(flags).open(path);
+    let opened = match open(libc::O_DIRECT) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(0),
+        opened => opened,
+    };
+    opened.map_err(|source| open_error(path, false, source))
+}
+
+/// Opens a drive for writing, and keeps other writers out for as long as the file is open.
+fn claim(path: &Path, new: bool) -> Result<File, OpenError> {
+    if std::fs::metadata(path).is_ok_and(|meta| meta.file_type().is_block_device()) {
+        return claim_device(path);
+    }
+    let file = forebay_direct::open(path, new).map_err(|source| open_error(path, new, source))?;
+    lock(&file, path)?;
+    Ok(file)
+}
+
+/// Claims a block device with `O_EXCL`, which `mkfs` and `mount` respect under any of its names.
+///
+/// Its lock is shared, so that udev can still probe it. That keeps out earlier releases, which rely on the lock alone.
+fn claim_device(path: &Path) -> Result<File, OpenError> {
+    let until = Instant::now() + CLEANUP_WAIT;
+    loop {
+        let opened = File::options().read(true).write(true).custom_flags(libc::O_DIRECT | libc::O_EXCL).open(path);
+        let refusal = match opened {
+            Ok(file) => match file.try_lock_shared() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::WouldBlock) => {
+                    OpenError::InUse { path: path.to_owned(), process: lock_holder(&file) }
+                }
+                Err(TryLockError::Error(source)) => {
+                    return Err(OpenError::Io { path: path.to_owned(), action: "lock it", source });
+                }
+            },
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => match lock_holder(&open_to_read(path)?) {
+                Some(process) => OpenError::InUse { path: path.to_owned(), process: Some(process) },
+                None => OpenError::Claimed { path: path.to_owned() },
+            },
+            Err(source) => return Err(open_error(path, false, source)),
+        };
+        // A killed process keeps its claim for a moment, and the kernel does not say when that ends.
+        if Instant::now() >= until {
+            return Err(refusal);
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 fn lock(file: &File, path: &Path) -> Result<(), OpenError> {

@@ -4,11 +4,13 @@
 //! id, which bounds the directories of a directory tier, and `.1` is the version of the [layout](super::blocks).
 //! Release 0.1.0 wrote plain data to `.forebay-evicted/<filesystem>/<inode>/<version>-<offset>-<random>`.
 
-use forebay_types::{FsId, InodeId, SessionId, Uuid};
+use forebay_types::{FsId, InodeId, SessionId, TierId, Uuid};
 
 use crate::name::{self, EVICTED_PREFIX};
 
 const SUFFIX: &str = ".1";
+/// The directory, below a filesystem's, of the copies of imported objects that an export has replaced.
+const REPLACED: &str = "replaced";
 
 /// The directory of a filesystem's evicted objects.
 #[must_use]
@@ -70,9 +72,45 @@ pub fn has_checksums(key: &str) -> bool {
 /// Identifies an evicted object, through whichever tier it is reached. A collision only keeps an object too long.
 #[must_use]
 pub fn digest(key: &str) -> u64 {
+    hash(name::split(key).1)
+}
+
+fn hash(text: &str) -> u64 {
     let mut first = [0; 8];
-    first.copy_from_slice(&blake3::hash(name::split(key).1.as_bytes()).as_bytes()[..8]);
+    first.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..8]);
     u64::from_le_bytes(first)
+}
+
+/// Returns the key of the object that identifies a tier.
+#[must_use]
+pub fn identity(directory: &str, tier: TierId) -> String {
+    format!("{directory}/tier-{}.id", tier.0)
+}
+
+/// Identifies an imported object, in any version.
+#[must_use]
+pub fn import_digest(tier: TierId, key: &str) -> u64 {
+    hash(&format!("{}/{key}", tier.0))
+}
+
+/// Returns the key of the saved copy of one version of an imported object.
+#[must_use]
+pub fn replaced(directory: &str, import_digest: u64, etag: &str) -> String {
+    format!("{directory}/{REPLACED}/{import_digest:016x}-{:016x}{SUFFIX}", hash(etag))
+}
+
+/// Returns the [`import_digest`] in a key of [`replaced`], or `None` for any other key.
+#[must_use]
+pub fn replaced_digest(directory: &str, key: &str) -> Option<u64> {
+    let name = key.strip_prefix(directory)?.strip_prefix(&format!("/{REPLACED}/"))?.strip_suffix(SUFFIX)?;
+    u64::from_str_radix(name.split_once('-')?.0, 16).ok()
+}
+
+/// Returns the directories that a filesystem's objects can be in, innermost first.
+#[must_use]
+pub fn directories(directory: &str) -> Vec<String> {
+    let inner = (0..=u8::MAX).map(|first| format!("{directory}/{first:02x}"));
+    inner.chain([format!("{directory}/{REPLACED}"), directory.to_owned(), EVICTED_PREFIX.to_owned()]).collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use forebay_types::{Attr, TierId, Timestamp};
+use forebay_types::{Attr, FsId, TierId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Extended attribute of the root directory that holds the [`Policy`].
@@ -175,6 +175,29 @@ impl Pressure {
         let level = self.freed.iter().fold(used_bytes, |level, (_, bytes)| level.saturating_sub(*bytes));
         let share = |percent: u8| (u128::from(total_bytes) * u128::from(percent) / 100) as u64;
         if level > share(marks.high_percent) { level.saturating_sub(share(marks.low_percent)) } else { 0 }
+    }
+}
+
+/// The bytes of one filesystem that were evicted for space and that snapshots still hold. They will be free without
+/// further evictions. Times are milliseconds of a monotonic clock.
+#[derive(Debug, Default)]
+pub struct Retained {
+    /// The newest snapshot at each eviction, the bytes, and when the snapshots up to that one were first seen gone.
+    evictions: Vec<(FsId, u64, Option<u64>)>,
+}
+
+impl Retained {
+    /// Notes that `bytes` were evicted while `newest` was the newest snapshot.
+    pub fn evicted(&mut self, newest: FsId, bytes: u64) {
+        self.evictions.push((newest, bytes, None));
+    }
+
+    /// Returns the bytes that are not free yet, given the oldest snapshot that a schedule still keeps.
+    pub fn bytes(&mut self, now_ms: u64, oldest: Option<FsId>) -> u64 {
+        self.evictions.retain_mut(|(newest, _, gone_ms)| {
+            oldest.is_some_and(|oldest| oldest <= *newest) || now_ms < *gone_ms.get_or_insert(now_ms) + FREED_WITHIN_MS
+        });
+        self.evictions.iter().map(|(_, bytes, _)| bytes).sum()
     }
 }
 

@@ -92,3 +92,13 @@ fn stored_policy_stays_readable() {
     assert_eq!(policy.watermarks, Some(Watermarks { high_percent: 90, low_percent: 80 }));
     assert!(policy.is_due(604_800) && !policy.is_due(604_799) && policy.paths == ["/projects"]);
 }
+
+#[test]
+fn evicted_bytes_count_until_their_snapshots_are_gone_and_the_drives_have_caught_up() {
+    let mut retained = Retained::default();
+    retained.evicted(FsId(5), 100);
+    retained.evicted(FsId(7), 10);
+    assert_eq!(retained.bytes(1_000_000, Some(FsId(5))), 110);
+    assert_eq!(retained.bytes(2_000_000, Some(FsId(6))), 110);
+    assert_eq!(retained.bytes(2_000_000 + FREED_WITHIN_MS, Some(FsId(6))), 10);
+}

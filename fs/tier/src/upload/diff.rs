@@ -14,6 +14,12 @@ pub fn id_of(ino: InodeId) -> u64 {
     ino.0.rotate_right(limits::SHARD_BITS)
 }
 
+/// The inverse of [`id_of`].
+#[must_use]
+pub fn ino_of(id: u64) -> InodeId {
+    InodeId(id.rotate_left(limits::SHARD_BITS))
+}
+
 /// Returns the values of an inode, except those of its data.
 #[must_use]
 pub fn describe(attr: &Attr, target: &[u8], mut xattrs: Vec<(Vec<u8>, Vec<u8>)>, entries: &[DirEntry]) -> Parts {

@@ -11,6 +11,8 @@ use crate::name::EVICTED_PREFIX;
 pub const MANIFESTS: &str = "uploads";
 /// The directory of the markers of unfinished uploads.
 pub const MARKERS: &str = "pending";
+/// The directory of the claims of downloaded filesystems.
+pub const CLAIMS: &str = "downloads";
 /// The directory of packs and segments.
 pub const OBJECTS: &str = "objects";
 

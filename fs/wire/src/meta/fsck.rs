@@ -106,9 +106,23 @@ pub enum FsckRead {
         /// Inodes of this shard, at most [`Self::INODES_MAX`].
         inodes: Vec<InodeId>,
     },
+    /// Get the versions of some imported objects that extents reference, in any filesystem or snapshot. The scan begins
+    /// with the first request that has this id. Returns [`FsckReply::ImportsInUse`].
+    ImportsInUse {
+        /// Random id of the scan.
+        scan: u64,
+        /// Digests of the objects' tiers and keys: sorted, and at most [`Self::IMPORTS_MAX`].
+        digests: Vec<u64>,
+        /// Also count hot files that an eviction may point back at their source.
+        with_hot_files: bool,
+    },
+    /// Ask whether deleted data is about to be erased, in any filesystem. Returns [`FsckReply::FreesSpace`].
+    FreesSpace,
 }
 
 impl FsckRead {
+    /// Most objects in one request.
+    pub const IMPORTS_MAX: usize = 16_384;
     /// Most inodes, transactions or transaction locks in one request.
     pub const INODES_MAX: usize = 4096;
 }
@@ -149,6 +163,10 @@ pub enum FsckReply {
         /// The others that it has seen closed, each with the time of its last close.
         closed: Vec<(InodeId, Timestamp)>,
     },
+    /// The versions that are in use; `None` while the scan is running.
+    ImportsInUse(Option<Vec<crate::tier::ImportInUse>>),
+    /// Whether deleted data is about to be erased.
+    FreesSpace(bool),
 }
 
 /// One page of a scan's results.

@@ -52,6 +52,13 @@ pub enum SnapshotOp {
         /// Its source.
         snapshot: FsId,
     },
+    /// Like [`Self::Copy`], but leaves [settings](crate::xattr::is_setting) as they are.
+    CopyFiles {
+        /// The copy.
+        id: FsId,
+        /// Its source.
+        snapshot: FsId,
+    },
 }
 
 /// A read about snapshots.

@@ -82,7 +82,10 @@ impl World {
                     }
                     FsckRead::Loans { loans } => FsckReply::Loans(host.shard.probe_loans(loans).unwrap()),
                     FsckRead::ColdFiles { from } => host.shard.cold_files(FS, *from).unwrap(),
-                    FsckRead::EvictedObjects { .. } | FsckRead::FileUse { .. } => {
+                    FsckRead::EvictedObjects { .. }
+                    | FsckRead::ImportsInUse { .. }
+                    | FsckRead::FreesSpace
+                    | FsckRead::FileUse { .. } => {
                         unreachable!("only tiering sends these")
                     }
                     FsckRead::Look { watch, inodes, moving, txns, holds } => {

@@ -4,6 +4,8 @@
 //! already has one. So an object is garbage for good if, *after* its session has ended on every shard, a snapshot of
 //! each shard lacks it. No clock is involved, and several collectors may run at once. An object is kept if its key is
 //! not one that this cluster wrote for this filesystem, and nothing is deleted unless every shard has answered.
+//!
+//! It also deletes the copies of [replaced](crate::mover::replaced) imports, and keeps a download's claim up to date.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +17,9 @@ use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
-use super::session::OwnSession;
-use crate::mover::error;
+use super::session::{CLIENT, OwnSession};
 use crate::mover::task::{FileProgress, Work};
+use crate::mover::{download, error};
 
 /// Unreferenced objects that are held in memory, and confirmed by one scan.
 const BATCH: usize = 100_000;
@@ -68,7 +70,7 @@ pub(in crate::mover) async fn collect(work: &Work, dry_run: bool, legacy: bool) 
             for prefix in &prefixes {
                 collector.sweep(&tier, prefix).await?;
             }
-            Ok::<(), TierError>(())
+            collector.update_claim(&tier).await
         };
         if let Err(error) = swept.await {
             work.failed(error);
@@ -80,13 +82,17 @@ pub(in crate::mover) async fn collect(work: &Work, dry_run: bool, legacy: bool) 
 
 impl<'a> Collector<'a> {
     async fn sweep(&mut self, tier: &Tier, prefix: &str) -> Result<(), TierError> {
-        let mut suspects = Vec::new();
+        let (mut suspects, mut copies) = (Vec::new(), Vec::new());
         let mut listing = tier.list(prefix, None);
         while let Some(listed) = listing.next().await {
             let object = match listed {
                 Err(TierError::Missing { .. } | TierError::BadName { .. }) => continue,
                 listed => listed?,
             };
+            if let Some(digest) = key::replaced_digest(&self.directory, &object.key) {
+                copies.push((digest, object.key, self.work.found(object.size_bytes)));
+                continue;
+            }
             let writer = key::writer(&self.directory, &object.key);
             if writer.is_none() && !key::is_legacy(self.work.fs, &object.key) {
                 continue;
@@ -105,7 +111,47 @@ impl<'a> Collector<'a> {
                 self.delete(tier, std::mem::take(&mut suspects)).await?;
             }
         }
-        self.delete(tier, suspects).await
+        self.delete(tier, suspects).await?;
+        self.delete_copies(tier, copies).await
+    }
+
+    /// Deletes those copies of replaced imports that no extent needs. Each is given with the digest of its original.
+    async fn delete_copies(&self, tier: &Tier, copies: Vec<(u64, String, FileProgress<'a>)>) -> Result<(), TierError> {
+        if copies.is_empty() {
+            return Ok(());
+        }
+        let sessions = self.fs.status().await.map_err(explain)?.sessions;
+        if sessions.iter().any(|(session, client, ..)| client == CLIENT && *session != self.fs.session()) {
+            return Ok(());
+        }
+        let digests: Vec<u64> = copies.iter().map(|(digest, ..)| *digest).collect();
+        let in_use = self.fs.checker().imports_in_use(&digests, false).await.map_err(explain)?;
+        let needed: BTreeSet<String> =
+            in_use.iter().map(|import| key::replaced(&self.directory, import.digest, &import.etag)).collect();
+        for (_, key, counted) in copies {
+            if needed.contains(&key) {
+                continue;
+            }
+            if !self.dry_run {
+                tier.delete(vec![key]).await?;
+            }
+            counted.finish();
+        }
+        Ok(())
+    }
+
+    /// Removes a finished download's claim once no file needs the repository, and otherwise writes it if it is missing.
+    async fn update_claim(&mut self, tier: &Tier) -> Result<(), TierError> {
+        let source = download::source_of(&self.fs, tier).await?;
+        let Some((repository, true)) = source.filter(|_| !self.dry_run) else { return Ok(()) };
+        let objects = repository.objects().await?;
+        if !objects.is_empty() {
+            self.scan().await?;
+        }
+        if objects.keys().all(|key| self.is_unreferenced(key)) {
+            return repository.remove_claim(self.work.stores.map().await?.cluster, self.work.fs).await;
+        }
+        download::claim_upload(self.work, &repository, true).await
     }
 
     async fn scan(&mut self) -> Result<(), TierError> {

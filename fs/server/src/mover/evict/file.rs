@@ -45,8 +45,9 @@ struct Eviction<'a, 'w> {
 async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError> {
     let (subject, range, counted) = (item.subject(evictor.work), item.range, &item.counted);
     let fs = subject.work.filesystem().await?;
-    let origin = source(subject).await?;
-    let known = OriginTracker::from(origin.as_ref().map(|(origin, _)| origin.clone()));
+    let origin = source(evictor, subject).await?;
+    let known =
+        OriginTracker::from(origin.as_ref().map(|(origin, _)| origin.clone()).filter(|origin| origin.version != 0));
     let mut at = range.offset;
     let mut looks = 0;
     let mut cold = false;
@@ -67,7 +68,7 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
             }
             continue;
         }
-        at = window.end();
+        at = subject.after(window, &extents, range).await?;
         cold = at >= attr.size && range.offset == 0;
         if at >= attr.size {
             break;
@@ -84,11 +85,11 @@ pub(super) async fn recorded_source(subject: Subject<'_>) -> Result<Option<Origi
 }
 
 /// Returns the file's source and its tier, if the object still exists unchanged.
-async fn source(subject: Subject<'_>) -> Result<Option<(Origin, Tier)>, TierError> {
-    match recorded_source(subject).await? {
-        Some(origin) => still_there(subject.work, origin).await,
-        None => Ok(None),
-    }
+async fn source(evictor: &Evictor<'_>, subject: Subject<'_>) -> Result<Option<(Origin, Tier)>, TierError> {
+    let Some(origin) = recorded_source(subject).await? else { return Ok(None) };
+    // While this session exists, the collector keeps the copy that an export saves before it replaces the source.
+    evictor.session.get(subject.work).await?;
+    still_there(subject.work, origin).await
 }
 
 async fn still_there(work: &Work, origin: Origin) -> Result<Option<(Origin, Tier)>, TierError> {
@@ -96,6 +97,10 @@ async fn still_there(work: &Work, origin: Origin) -> Result<Option<(Origin, Tier
         Err(TierError::NoTier { .. }) => return Ok(None),
         tier => tier?,
     };
+    // The record came with a clone or a copy, and nothing keeps the other filesystem's tier attached.
+    if work.stores.place_of(origin.tier).await?.0.fs != work.fs {
+        return Ok(None);
+    }
     let meta = match tier.head(&origin.key).await {
         Ok(meta) => meta,
         Err(error) if error.is_transient() => return Err(error),

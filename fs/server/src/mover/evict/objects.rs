@@ -11,11 +11,11 @@ use futures::future::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use super::session::OwnSession;
-use crate::mover::error;
 use crate::mover::stores::Stores;
 use crate::mover::task::Work;
 use crate::mover::tiers::released_etag;
 use crate::mover::transfer::Subject;
+use crate::mover::{error, identity, replaced};
 
 /// A new object is read back in requests of this size, and this many at a time.
 const READ_BACK_BYTES: u64 = 4 << 20;
@@ -29,8 +29,16 @@ pub(in crate::mover) async fn read_cold(
     range: ByteRange,
     object: &ObjectRef,
 ) -> Result<Bytes, TierError> {
-    let tier = subject.work.tier(object.tier).await?;
-    match read_object(&tier, object, range.len).await {
+    let stores = &subject.work.stores;
+    match read_object(stores, object, range.len).await {
+        Err(changed @ TierError::Changed { .. }) if forebay_object::file::with_owner(&object.etag, 0).is_some() => {
+            let (attr, _) = subject.look(range).await?;
+            let etag = forebay_object::file::with_owner(&object.etag, attr.uid).unwrap_or_default();
+            let owned = ObjectRef { etag, ..object.clone() };
+            read_object(stores, &owned, range.len)
+                .await
+                .map_err(|error| if error.is_transient() { error } else { changed })
+        }
         // The range may have been recalled or overwritten since its extents were read, and the object collected.
         Err(missing @ TierError::Missing { .. }) if key::is_evicted(&object.key) => {
             let is_in_object = |extent: &Extent| matches!(&extent.location, Location::Object(o) if o.key == object.key);
@@ -51,13 +59,25 @@ pub(in crate::mover) async fn read_for_client(
         let reason = format!("a read of {len} bytes at {} is too long for {}", object.offset, object.key);
         return Err(TierError::Invalid { reason });
     }
-    let tier = stores.tier(object.tier).await?;
     let _turn = stores.down.acquire(object.tier, u64::from(len)).await;
-    read_object(&tier, object, u64::from(len)).await
+    read_object(stores, object, u64::from(len)).await
 }
 
-/// Reads `len` bytes from the object's offset on.
-async fn read_object(tier: &Tier, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
+/// Reads `len` bytes from the object's offset on. An imported object that an export has replaced is read from its copy.
+pub(crate) async fn read_object(stores: &Stores, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
+    let tier = stores.tier(object.tier).await?;
+    match read_exactly(&tier, object, len).await {
+        Err(lost) if !lost.is_transient() && !key::is_evicted(&object.key) => {
+            match read_exactly(&tier, &replaced::copy_of(stores, object).await?, len).await {
+                Err(error) if !error.is_transient() && !matches!(error, TierError::Verify { .. }) => Err(lost),
+                read => read,
+            }
+        }
+        read => read,
+    }
+}
+
+async fn read_exactly(tier: &Tier, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
     let within = ByteRange::new(object.offset, len);
     let data = if key::has_checksums(&object.key) {
         read_verified(tier, object, within).await?
@@ -90,6 +110,49 @@ pub(crate) async fn read_verified(tier: &Tier, object: &ObjectRef, range: ByteRa
     }
 }
 
+/// Writes the object's data with checksums and reads it back. Returns the object with its ETag, or deletes it.
+pub(in crate::mover) async fn write_verified(
+    tier: &Tier,
+    object: ObjectRef,
+    data: BoxStream<'_, Result<Bytes, TierError>>,
+) -> Result<ObjectRef, TierError> {
+    let (key, len) = (object.key.clone(), object.object_bytes);
+    let mut encoder = Encoder::new(&key, len);
+    let stored = data.map_ok(move |piece| Bytes::from(encoder.encode(&piece))).boxed();
+    let stored_bytes = blocks::stored_bytes(len);
+    let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
+    // A key is never used for other data, so a store needs no conditional writes.
+    let put = tier.put_with_modes(&key, stored, Some(stored_bytes), PutMode::Overwrite, None, private).await?;
+    let object = ObjectRef { etag: put.etag, ..object };
+    let verified = if put.size_bytes == stored_bytes {
+        read_back(tier, &object).await
+    } else {
+        let reason = format!("it has {} bytes instead of {stored_bytes}", put.size_bytes);
+        Err(TierError::Verify { url: tier.url(&key), reason })
+    };
+    if verified.is_err() {
+        discard(tier, key).await;
+    }
+    verified.map(|()| object)
+}
+
+async fn read_back(tier: &Tier, object: &ObjectRef) -> Result<(), TierError> {
+    let len = object.object_bytes;
+    let read = |n: u64| {
+        let range = ByteRange::between(n * READ_BACK_BYTES, len.min((n + 1) * READ_BACK_BYTES));
+        read_verified(tier, object, range).boxed()
+    };
+    let mut reads = stream::iter(0..len.div_ceil(READ_BACK_BYTES)).map(read).buffered(CONCURRENT_READS).boxed();
+    while reads.try_next().await?.is_some() {}
+    Ok(())
+}
+
+async fn discard(tier: &Tier, key: String) {
+    if let Err(error) = tier.delete(vec![key]).await {
+        tracing::info!(%error, "an unreferenced object remains until the next collection");
+    }
+}
+
 /// An object that is uploaded and verified, and that no file references yet.
 pub(super) struct NewObject<'a> {
     tier: Tier,
@@ -113,25 +176,21 @@ impl<'a> NewObject<'a> {
         let writer = session.get(work).await?;
         let directory = key::directory(writer.cluster().map().await.map_err(explain)?.cluster, work.fs);
         let key = key::new(&directory, writer.session(), Cluster::new_task_id().map_err(explain)?);
-        let mut encoder = Encoder::new(&key, len);
-        let stored = data.map_ok(move |piece| Bytes::from(encoder.encode(&piece))).boxed();
-        let stored_bytes = blocks::stored_bytes(len);
-        let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
-        // The key is random, so nothing is replaced, and a store needs no conditional writes.
-        let put = tier.put_with_modes(&key, stored, Some(stored_bytes), PutMode::Overwrite, None, private).await?;
-        let object = ObjectRef { tier: tier_id, key, etag: put.etag, object_bytes: len, offset: 0 };
-        let new = Self { tier, object, writer, session };
-        let verified = if put.size_bytes == stored_bytes {
-            new.read_back().await
-        } else {
-            let reason = format!("it has {} bytes instead of {stored_bytes}", put.size_bytes);
-            Err(TierError::Verify { url: new.tier.url(&new.object.key), reason })
-        };
-        if let Err(error) = verified {
-            new.discard().await;
-            return Err(error);
+        identity::ensure(&work.stores, tier_id).await?;
+        let object = ObjectRef { tier: tier_id, key, etag: String::new(), object_bytes: len, offset: 0 };
+        let object = write_verified(&tier, object, data).await?;
+        Self { tier, object, writer, session }.in_real_tier(work).await
+    }
+
+    /// Checks the tier's identity again, because its filesystem may have been unmounted before the write began.
+    async fn in_real_tier(self, work: &Work) -> Result<Self, TierError> {
+        match identity::ensure(&work.stores, self.object.tier).await {
+            Ok(()) => Ok(self),
+            Err(error) => {
+                self.discard().await;
+                Err(error)
+            }
         }
-        Ok(new)
     }
 
     /// Uploads data as release 0.1.0 did, which cannot read checksums. The key names the file's inode number, its
@@ -147,6 +206,7 @@ impl<'a> NewObject<'a> {
         let tier = work.tier(tier_id).await?;
         let writer = session.get(work).await?;
         let random = Cluster::new_task_id().map_err(|error| error::filesystem("", error))?;
+        identity::ensure(&work.stores, tier_id).await?;
         let key = key::new_legacy(work.fs, ino, version, offset, random);
         let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
         let put = tier.put_with_modes(&key, data, Some(len), PutMode::Overwrite, None, private).await?;
@@ -159,18 +219,7 @@ impl<'a> NewObject<'a> {
             new.discard().await;
             return Err(error);
         }
-        Ok(new)
-    }
-
-    async fn read_back(&self) -> Result<(), TierError> {
-        let len = self.object.object_bytes;
-        let read = |n: u64| {
-            let range = ByteRange::between(n * READ_BACK_BYTES, len.min((n + 1) * READ_BACK_BYTES));
-            read_verified(&self.tier, &self.object, range).boxed()
-        };
-        let mut reads = stream::iter(0..len.div_ceil(READ_BACK_BYTES)).map(read).buffered(CONCURRENT_READS).boxed();
-        while reads.try_next().await?.is_some() {}
-        Ok(())
+        new.in_real_tier(work).await
     }
 
     /// Points a part of a file at the object's data from `offset` on. Returns `None` if the file's extents have changed.
@@ -191,8 +240,6 @@ impl<'a> NewObject<'a> {
 
     /// Deletes the object. No exchange may have succeeded, or be in doubt.
     pub async fn discard(self) {
-        if let Err(error) = self.tier.delete(vec![self.object.key]).await {
-            tracing::info!(%error, "an unreferenced object remains until the next collection");
-        }
+        discard(&self.tier, self.object.key).await;
     }
 }

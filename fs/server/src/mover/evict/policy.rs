@@ -3,6 +3,7 @@
 //! A file is checked again just before it is evicted, because a walk may take hours.
 
 mod candidates;
+mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -19,6 +20,7 @@ use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
 use self::candidates::{Candidate, Candidates};
+use self::snapshots::Snapshots;
 use super::{Evictor, Item, check_no_hold_above};
 use crate::mover::lock;
 use crate::mover::task::Work;
@@ -40,7 +42,13 @@ pub(in crate::mover) async fn apply_policy(work: &Work, free_bytes: u64) -> Resu
     let Some(policy) = stored(work).await? else { return Ok(()) };
     work.tier(policy.tier).await?;
     let stager = candidates::stager_directories(work).await?;
-    let pass = Pass { evictor: Evictor::new(work, policy.tier, Some(ATTEMPTS)), stager, unheld: Mutex::default() };
+    if work.stores.place_of(policy.tier).await?.0.fs != work.fs {
+        let reason = "the policy was copied from another filesystem: set it again, or clear it".to_owned();
+        return Err(TierError::Invalid { reason });
+    }
+    let snapshots = Snapshots::of(work).await?;
+    let evictor = Evictor::new(work, policy.tier, Some(ATTEMPTS));
+    let pass = Pass { evictor, stager, snapshots, unheld: Mutex::default() };
     let ended = pass.run(&policy, free_bytes).await;
     pass.evictor.session.close().await;
     ended
@@ -76,6 +84,7 @@ struct Pass<'a> {
     evictor: Evictor<'a>,
     /// The directories that the stager manages.
     stager: Vec<InodeId>,
+    snapshots: Snapshots,
     /// When directories were last found to be neither held nor the stager's.
     unheld: Mutex<BTreeMap<InodeId, Instant>>,
 }
@@ -88,27 +97,39 @@ impl Pass<'_> {
     async fn run(&self, policy: &Policy, free_bytes: u64) -> Result<(), TierError> {
         loop {
             let before = self.freed_bytes();
-            let mut coldest = Coldest::new(free_bytes.saturating_sub(before), COLDEST_FILES);
-            self.evict_old(policy, &mut coldest, free_bytes > before).await?;
+            let wanted = free_bytes.saturating_sub(before);
+            let mut coldest = Coldest::new(wanted, COLDEST_FILES);
+            let mut shared = Coldest::new(wanted.saturating_sub(self.snapshots.retained_bytes), COLDEST_FILES);
+            let is_held_up = self.evict_old(policy, (&mut coldest, &mut shared), wanted > 0).await?;
             coldest.freed(self.freed_bytes() - before);
             let selected = coldest.into_files();
             let may_be_more = selected.len() == COLDEST_FILES;
             self.evict(selected).await;
-            if !may_be_more || self.freed_bytes() == before || self.freed_bytes() >= free_bytes {
-                return Ok(());
+            if may_be_more && self.freed_bytes() > before && self.freed_bytes() < free_bytes {
+                continue;
             }
+            // These come last, because their space is free only when the schedule has deleted their snapshots.
+            let unshared = self.freed_bytes();
+            shared.freed(unshared - before);
+            self.evict(shared.into_files()).await;
+            self.snapshots.retain(self.evictor.work, self.freed_bytes() - unshared);
+            if is_held_up && self.freed_bytes() + self.snapshots.retained_bytes < free_bytes {
+                return Err(self.snapshots.refusal());
+            }
+            return Ok(());
         }
     }
 
-    /// Walks the policy's directories, evicts the old files, and offers the others to `coldest` if `for_space`.
+    /// Walks the policy's directories, evicts the old files, and offers the others to `coldest` if `for_space`, or to
+    /// `retained` if a scheduled snapshot has their data. Returns whether it has skipped files for another snapshot.
     async fn evict_old(
         &self,
         policy: &Policy,
-        coldest: &mut Coldest<Candidate>,
+        (coldest, retained): (&mut Coldest<Candidate>, &mut Coldest<Candidate>),
         for_space: bool,
-    ) -> Result<(), TierError> {
+    ) -> Result<bool, TierError> {
         let mut candidates = Candidates::start(self.evictor.work, policy).await;
-        let (mut old, mut old_bytes) = (Vec::new(), 0);
+        let (mut old, mut old_bytes, mut is_held_up) = (Vec::new(), 0, false);
         while let Some(files) = candidates.next().await? {
             let mut young = Vec::new();
             for file in files {
@@ -123,8 +144,13 @@ impl Pass<'_> {
             }
             let shared = self.shared_with_snapshots(&young).await?;
             for file in young {
+                let bytes = file.hot_bytes().saturating_sub(file.attr.saved_bytes);
                 if !shared.contains(&file.attr.ino) {
-                    coldest.offer(file.idle_s, file.hot_bytes().saturating_sub(file.attr.saved_bytes), file);
+                    coldest.offer(file.idle_s, bytes, file);
+                } else if self.snapshots.will_release(&file.attr) {
+                    retained.offer(file.idle_s, bytes, file);
+                } else {
+                    is_held_up = true;
                 }
             }
             if old.len() >= PACK_FILES || old_bytes >= BATCH_BYTES {
@@ -133,10 +159,10 @@ impl Pass<'_> {
             }
         }
         self.evict(old).await;
-        Ok(())
+        Ok(is_held_up)
     }
 
-    /// The files whose eviction would free nothing, because a snapshot keeps the hot copy.
+    /// The files whose eviction frees nothing at once, because a snapshot keeps the hot copy.
     async fn shared_with_snapshots(&self, files: &[Candidate]) -> Result<BTreeSet<InodeId>, TierError> {
         if files.is_empty() {
             return Ok(BTreeSet::new());

@@ -13,11 +13,11 @@ use crate::mover::error;
 use crate::mover::task::Work;
 
 /// The client name that session lists show.
-const CLIENT: &str = "tiering";
+pub(super) const CLIENT: &str = "tiering";
 
 /// A session that is opened on first use, and ended when this is closed or dropped.
 #[derive(Default)]
-pub(super) struct OwnSession(Mutex<Option<Filesystem>>);
+pub(in crate::mover) struct OwnSession(Mutex<Option<Filesystem>>);
 
 impl OwnSession {
     pub async fn get(&self, work: &Work) -> Result<Filesystem, TierError> {

@@ -117,7 +117,10 @@ async fn resolve(work: &Work, cred: &Cred, mut resolver: Resolver, shown: &str) 
 impl<'a> Source<'a> {
     /// The tree at an inode.
     pub async fn at(work: &'a Work, cred: Cred, root: InodeId) -> Result<Self, TierError> {
-        let attr = walk::root(work, root).await?;
+        let mut attr = walk::root(work, root).await?;
+        if attr.kind == FileKind::Directory {
+            attr.mode = walk::copy_mode(work, &cred, "", &attr).await?;
+        }
         let root = Tree { path: String::new(), attr, trail: Trail::new(), link: None, parents: Vec::new() };
         Ok(Self { work, cred, view: None, root, selection: Selection::default() })
     }
@@ -153,7 +156,7 @@ impl<'a> Source<'a> {
         let mut source = Self::at(work, cred, ino).await?.of_data(&shown)?;
         if trail.len() == 1 {
             // A scratch directory is always 0700, which says nothing about who may read the results.
-            source.root.attr.mode = 0o755;
+            (source.root.attr.mode, source.root.attr.gid) = (0o755, source.cred.gid);
         }
         (source.root.trail, source.view) = (trail, Some(view));
         Ok(source)
@@ -196,7 +199,7 @@ impl<'a> Source<'a> {
     /// Visits one tree, and returns the directories that its links lead to.
     async fn walk<'v>(&self, tree: &Tree, visit: &Visit<'v>) -> Result<Vec<Tree>, TierError> {
         let (linked, skipped) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        let (how, later) = (WalkOptions { cred: self.cred.clone(), respect_holds: false }, &linked);
+        let (how, later) = (WalkOptions { cred: self.cred.clone(), respect_holds: false, for_copy: true }, &linked);
         // A directory that is left out is not read, so it cannot fail the export.
         let enters = |below: &str| {
             let path = name::join(&tree.path, below);

@@ -42,6 +42,9 @@ pub(in crate::mover) struct UploadFile {
     pub directories: Vec<u16>,
     /// [`Modes::group`].
     pub group: Option<u32>,
+    /// Whether the object is the file's source and equals it. Files may be pinned to it, so it is not written again.
+    #[serde(default)]
+    pub is_unchanged: bool,
 }
 
 /// A copied file's entry in the manifest.
@@ -92,6 +95,10 @@ impl Copying<'_> {
         let _turn = self.subject.work.stores.up.acquire(self.how.tier, *size_bytes).await;
         counted.set(0);
         let (attr, _) = self.subject.look(ByteRange::new(0, 1)).await?;
+        if self.file.is_unchanged {
+            let reason = "it or its file has changed during the export: export again".to_owned();
+            return self.accept(attr, TierError::Verify { url: self.tier.url(key), reason }).await;
+        }
         let digest = Mutex::new(Digest::default());
         let data = contents(self.subject, attr)
             .inspect_ok(|bytes| {

@@ -97,6 +97,7 @@ async fn fetch(subject: Subject<'_>, whole: ByteRange, stop: &AtomicBool) -> Res
     drop(slot);
     // A single exchange moves the whole file, so the record that it leaves is the final one.
     let record = Origin::of_cold(&attr, &expect).map(|origin| Tracked::new(origin).next());
-    let xattr = record.map(|record| (Bytes::from_static(origin::XATTR.as_bytes()), record.encode().into()));
+    let xattr =
+        record.map(|record| (Bytes::from_static(origin::XATTR.as_bytes()), record.encode_for(subject.file()).into()));
     Ok((data.len() as u64 == whole.len).then_some(SmallFile { ino: subject.ino, expect, data, xattr }))
 }

@@ -16,7 +16,7 @@ use crate::mover::error::is_gone;
 use crate::mover::lock;
 use crate::mover::spread::Queue;
 use crate::mover::task::{FileProgress, Work};
-use crate::mover::transfer::Subject;
+use crate::mover::transfer::{Subject, window};
 
 /// A piece that has been recalled.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +42,7 @@ struct LargeFile<'a> {
 pub(super) struct LargeFiles<'a>(Mutex<Vec<LargeFile<'a>>>);
 
 impl<'a> LargeFiles<'a> {
-    /// Queues the pieces of a file.
+    /// Queues the pieces of a file, except those of long holes.
     pub async fn queue(&self, work: &'a Work, file: ColdRange, queue: &Queue<ColdRange>) -> Result<(), TierError> {
         let ColdRange { path, ino, range, .. } = file;
         let subject = Subject { work, path: &path, ino };
@@ -51,12 +51,25 @@ impl<'a> LargeFiles<'a> {
             OriginTracker::origin_of(&subject, &attr, &extents).await
         };
         let origin = work.retry(find_origin).await?;
+        let (mut pieces, mut rest) = (Vec::new(), range);
+        while let Some(at) = work.retry(|| subject.first_data(rest)).await? {
+            let data = window(range, at);
+            pieces.extend(cut(data));
+            rest = ByteRange::between(data.end(), range.end());
+            if rest.len == 0 {
+                break;
+            }
+        }
+        if pieces.is_empty() {
+            work.found(0).finish();
+            return Ok(());
+        }
         let piece_of = {
-            let (pieces_left, counted, mut files) = (cut(range).count(), work.found(0), lock(&self.0));
+            let (pieces_left, counted, mut files) = (pieces.len(), work.found(0), lock(&self.0));
             files.push(LargeFile { path: path.clone(), ino, origin, pieces_left, exchanges: 0, counted });
             Some(files.len() - 1)
         };
-        for range in cut(range) {
+        for range in pieces {
             queue.push(ColdRange { path: path.clone(), ino, range, is_whole: false, piece_of }).await;
         }
         Ok(())

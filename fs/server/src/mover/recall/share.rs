@@ -103,7 +103,7 @@ async fn share(subject: Subject<'_>, donor: InodeId, origin: Origin) -> Result<b
 }
 
 async fn record(subject: Subject<'_>, origin: Origin) -> Result<(), TierError> {
-    let (ino, value) = (subject.ino, origin.encode());
+    let (ino, value) = (subject.ino, origin.encode_for(subject.file()));
     let set = |fs: Filesystem| async move {
         fs.setxattr(&Cred::ROOT, ino, origin::XATTR.as_bytes(), &value, XattrWhen::Always).await
     };

@@ -50,11 +50,30 @@ impl<'a> Source<'a> {
         described.map_err(|error| self.explain(error))
     }
 
-    /// Reads the data of a span.
-    pub async fn read(self, span: &Span) -> Result<Bytes, TierError> {
+    /// Reads the data of a span of the file with this id. If that data is lost, the error has the file's path.
+    pub async fn read(self, file: u64, span: &Span) -> Result<Bytes, TierError> {
         let id = self.snapshot;
-        let read = self.work.retry_on_fs("the snapshot's data", move |fs| read(fs.snapshot(id), span).boxed()).await;
-        read.map_err(|error| self.explain(error))
+        let cause =
+            match self.work.retry_on_fs("the snapshot's data", move |fs| read(fs.snapshot(id), span).boxed()).await {
+                Err(error @ TierError::Filesystem { .. }) => return Err(self.explain(error)),
+                Err(cause) => cause,
+                data => return data,
+            };
+        let ino = upload::ino_of(file);
+        let mut paths = crate::paths::find(&self.work.filesystem().await?, Some(id), [ino].into()).await;
+        let reason = format!(
+            "cannot be read ({cause}): put the object back and upload again, or remove the file, delete this upload and \
+             upload a new snapshot; 'forebay scrub' lists all such files"
+        );
+        Err(TierError::NotCopyable { path: paths.remove(&ino).unwrap_or_else(|| ino.to_string()), reason })
+    }
+
+    /// Reads a range of the file with this id.
+    pub async fn read_range(self, file: u64, range: ByteRange) -> Result<Bytes, TierError> {
+        let (id, ino) = (self.snapshot, upload::ino_of(file));
+        let look = move |fs: forebay_client::Filesystem| async move { fs.snapshot(id).extents(ino, range).await };
+        let extents = self.work.retry_on_fs("", look).await.map_err(|error| self.explain(error))?;
+        self.read(file, &Span { range, extents }).await
     }
 }
 

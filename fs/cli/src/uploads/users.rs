@@ -1,0 +1,83 @@
+//! Finds the downloaded filesystems that still need an upload.
+//!
+//! They leave claims in the store. The cluster that this machine belongs to is also asked, if it responds: its claim may
+//! be outdated, and it has none if its store is read-only or its release is older.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use forebay_client::{ClientError, Filesystem};
+use forebay_program::console::printable;
+use forebay_server::uploads::Repository;
+use forebay_tier::evict::key;
+use forebay_wire::tier::TierError;
+
+use crate::connect::Connection;
+use crate::error::UsageError;
+
+/// How long to wait for the cluster, which may no longer exist.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// What a cluster's extents say about an upload.
+struct Local {
+    cluster: String,
+    /// Whether they reference any of its objects.
+    is_used: bool,
+    /// If they reference objects that no other upload has: the filesystems that have the store attached.
+    users: Option<Vec<String>>,
+}
+
+async fn needed_objects(upload: &Repository) -> Result<BTreeSet<String>, TierError> {
+    match upload.needed_objects().await {
+        Err(TierError::Missing { .. } | TierError::Verify { .. }) => Ok(BTreeSet::new()),
+        needed => needed,
+    }
+}
+
+async fn ask_cluster(connection: &Connection, upload: &Repository) -> Result<Option<Local>, ClientError> {
+    let Ok(cluster) = connection.cluster() else { return Ok(None) };
+    let Ok(Ok(map)) = tokio::time::timeout(CLUSTER_TIMEOUT, cluster.current_map()).await else { return Ok(None) };
+    let locator = upload.locator();
+    let is_attached = |fs| map.tiers.iter().any(|tier| tier.fs == fs && tier.url == locator.root);
+    let is_source = |fs: forebay_types::FsId| locator.repository == format!("{}-{}", map.cluster, fs.0);
+    let others =
+        map.filesystems.iter().filter(|fs| is_attached(fs.id) && !is_source(fs.id) && fs.name == fs.given_name());
+    let names: Vec<String> = others.map(|fs| fs.name.clone()).collect();
+    let Some(name) = names.first() else { return Ok(None) };
+    let fs = Filesystem::mount(&cluster, name, "forebay-snapshot").await?;
+    let digests = fs.checker().evicted_objects().await;
+    fs.abandon().await;
+    let digests = digests?;
+
+    let mut used: BTreeSet<String> = upload.objects().await?.into_keys().collect();
+    used.retain(|object| digests.binary_search(&key::digest(object)).is_ok());
+    let is_used = !used.is_empty() && !used.is_disjoint(&needed_objects(upload).await?);
+    for other in upload.complete().await? {
+        if other != locator.number && !used.is_empty() {
+            used = &used - &needed_objects(&upload.with_number(other)).await?;
+        }
+    }
+    Ok(Some(Local { cluster: map.cluster.to_string(), is_used, users: (!used.is_empty()).then_some(names) }))
+}
+
+/// Fails if a filesystem needs the upload. Otherwise removes the outdated claims.
+pub async fn need_none(connection: &Connection, upload: &Repository) -> anyhow::Result<()> {
+    let local = ask_cluster(connection, upload).await?;
+    let mut users = Vec::new();
+    let claims = upload.claims().await.map_err(ClientError::Tier)?;
+    for claim in &claims {
+        if !local.as_ref().is_some_and(|local| local.cluster == claim.cluster && claim.is_complete && !local.is_used) {
+            users.push(format!("filesystem '{}' of cluster '{}'", claim.filesystem, claim.cluster_name));
+        }
+    }
+    if let Some(names) = local.and_then(|local| local.users).filter(|_| users.is_empty()) {
+        users.push(format!("one of the filesystems '{}'", names.join("', '")));
+    }
+    if !users.is_empty() {
+        return Err(UsageError::UploadInUse { users: printable(&users.join(" and ")) }.into());
+    }
+    if !claims.is_empty() {
+        upload.remove_claims().await.map_err(ClientError::Tier)?;
+    }
+    Ok(())
+}

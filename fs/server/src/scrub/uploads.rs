@@ -1,0 +1,78 @@
+//! Checks the uploads that the cluster's filesystems have in their attached tiers, and names the files that are damaged.
+
+use std::collections::BTreeMap;
+
+use forebay_tier::upload::{Locator, Object};
+use forebay_types::FsId;
+use forebay_wire::map::TierEntry;
+use forebay_wire::scrub::DamageKind;
+use forebay_wire::tier::TierError;
+
+use super::Scrubber;
+use crate::mover::Stores;
+use crate::uploads::Repository;
+
+/// The packs of a repository that have been checked, each with its damage. Uploads share most of them.
+type Checked = BTreeMap<Object, Option<String>>;
+
+impl Scrubber {
+    pub(super) async fn uploads(&mut self, stores: &Stores) {
+        for tier in &self.member.map.get().tiers {
+            match self.repository(stores, tier).await {
+                // A tier that this cluster may not list has none of its uploads.
+                Ok(()) | Err(TierError::Forbidden { .. } | TierError::NoTier { .. }) => {}
+                Err(error) => self.note_skipped(format!("the uploads in tier '{}': {error}", tier.name)),
+            }
+        }
+    }
+
+    async fn repository(&mut self, stores: &Stores, tier: &TierEntry) -> Result<(), TierError> {
+        let store = stores.tier(tier.id).await?;
+        let locator = Locator::new(&store.url(""), self.member.map.get().cluster, tier.fs, FsId(0));
+        let (repository, mut checked) = (Repository::new(store, locator), Checked::new());
+        for number in repository.complete().await? {
+            let upload = repository.with_number(number);
+            let damage = match self.damaged_files(&upload, &mut checked).await {
+                Err(error) if error.is_transient() => return Err(error),
+                Err(error) => vec![format!("all files: {error}")],
+                Ok(files) => files,
+            };
+            self.findings.uploads += 1;
+            // It may have been deleted meanwhile.
+            if !damage.is_empty() && repository.complete().await?.contains(&number) {
+                for file in damage {
+                    self.note_damage(DamageKind::UploadedFile, format!("upload {}: {file}", upload.locator()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the path of each file that cannot be restored, with the cause.
+    async fn damaged_files(&mut self, upload: &Repository, checked: &mut Checked) -> Result<Vec<String>, TierError> {
+        let manifest = upload.manifest().await?;
+        let (tree, packs) = upload.tree(&manifest).await?;
+        let mut is_whole = true;
+        for pack in packs {
+            if !checked.contains_key(&pack) {
+                let reads = self.reads_cold_data();
+                self.throttle(if reads { pack.bytes } else { 0 }).await;
+                let damage = match upload.verify(&pack, reads).await {
+                    Err(error) if error.is_transient() => return Err(error),
+                    // An upload may be archived on purpose.
+                    Ok(()) | Err(TierError::Archived { .. }) => None,
+                    Err(error) => Some(error.to_string()),
+                };
+                checked.insert(pack.clone(), damage);
+                self.show();
+            }
+            is_whole &= checked[&pack].is_none();
+        }
+        let (mut inodes, mut files) = (upload.inodes(&manifest.layers), Vec::new());
+        while !is_whole && let Some(node) = inodes.next_file(&tree).await? {
+            let damage = node.data.iter().find_map(|(_, data)| checked.get(&data.pack)?.as_ref());
+            files.extend(damage.map(|cause| format!("{}: {cause}", tree.path(node.id))));
+        }
+        Ok(files)
+    }
+}

@@ -1,0 +1,39 @@
+//! What a host knows about itself and does not send in its heartbeats.
+
+use forebay_types::Uuid;
+use serde::{Deserialize, Serialize};
+
+use crate::scrub::ScrubFindings;
+
+/// The reply to [`ClusterRequest::HostReport`](crate::cluster::ClusterRequest::HostReport).
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct HostReport {
+    /// The filesystem of the host's metadata store.
+    pub metadata_disk: MetadataDisk,
+    /// The drives that the host has been given.
+    pub drives: Vec<DrivePath>,
+    /// The findings of its last scrub.
+    pub findings: ScrubFindings,
+}
+
+/// The filesystem that holds a metadata store.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct MetadataDisk {
+    /// The store's directory.
+    pub path: String,
+    /// The size of the filesystem; 0 if it is unknown.
+    pub total_bytes: u64,
+    /// The space that the store can still use.
+    pub free_bytes: u64,
+    /// Why the host serves no metadata, if it does not.
+    pub failure: Option<String>,
+}
+
+/// Where a host finds a drive.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DrivePath {
+    /// The drive's identity.
+    pub uuid: Uuid,
+    /// A block device or a file.
+    pub path: String,
+}

@@ -1,0 +1,33 @@
+//! The extended attributes in which Forebay keeps its own state. `docs/internals/formats.md` lists them.
+//!
+//! Mounts do not list them, so copy tools leave them behind.
+
+use forebay_types::frozen;
+
+/// The start of every such name.
+pub const PREFIX: &str = "trusted.forebay.";
+/// The object that a file was imported from.
+pub const ORIGIN: &str = "trusted.forebay.origin";
+/// The start of a hold's name. The rest names the holder.
+pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
+/// On a root directory: the number of the last restore or clone into the filesystem, in decimal.
+pub const RESTORED: &str = "trusted.forebay.restored";
+
+/// Whether an attribute holds Forebay's own state.
+#[must_use]
+pub fn is_internal(name: &[u8]) -> bool {
+    name.starts_with(PREFIX.as_bytes())
+}
+
+/// Whether only Forebay may change an attribute. An administrator may set holds and freeze directories by hand.
+#[must_use]
+pub fn is_read_only(name: &[u8]) -> bool {
+    is_internal(name) && !name.starts_with(HOLD_PREFIX.as_bytes()) && name != frozen::XATTR.as_bytes()
+}
+
+/// Whether an attribute is a setting or a job's state, which a restore leaves as it is and a clone does not copy. The
+/// others describe their file. Applying a log entry depends on this, so it must never change.
+#[must_use]
+pub fn is_setting(name: &[u8]) -> bool {
+    is_internal(name) && name != ORIGIN.as_bytes() && name != frozen::XATTR.as_bytes()
+}
