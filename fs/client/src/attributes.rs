@@ -12,6 +12,7 @@ impl Filesystem {
     /// Changes attributes; a change of size goes through [`Self::truncate`].
     pub(crate) async fn setattr(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
         // A later commit of earlier writes must not overwrite explicitly set attributes.
+        self.until_merged(ino).await;
         let file = self.files.find(ino);
         let stays = match &file {
             Some(file) => {

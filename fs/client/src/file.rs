@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::extent_cache::ExtentCache;
-use crate::write::{CloseQueue, Prewritten, RangeWrites};
+use crate::write::{CloseQueue, MergeQueue, Prewritten, RangeWrites};
 
 /// The file table is split by inode into this many maps, each with its own lock.
 const TABLE_SHARDS: usize = 32;
@@ -29,6 +29,8 @@ pub(crate) struct FileState {
     pub prewritten_bytes: u64,
     /// The application has overwritten prewritten data, so prewriting does not pay for this file.
     pub overwrites: bool,
+    /// Mapped pages that are not in `dirty` yet.
+    pub merges: MergeQueue,
     /// Writes under range leases.
     pub ranges: RangeWrites,
     /// When the oldest byte of `dirty` was written.
@@ -90,6 +92,8 @@ pub(crate) struct File {
     pub range_flush_lock: tokio::sync::Mutex<()>,
     /// Tells a running write-back that there is more to prewrite.
     pub dirtied: tokio::sync::Notify,
+    /// Signals that pages have left the merge queue.
+    pub merged: tokio::sync::Notify,
     lost: AtomicU64,
     locks_lost: AtomicU64,
     /// Serializes recalls of cold ranges.
@@ -238,6 +242,7 @@ impl Files {
                 flush_lock: Arc::default(),
                 range_flush_lock: tokio::sync::Mutex::default(),
                 dirtied: tokio::sync::Notify::new(),
+                merged: tokio::sync::Notify::new(),
                 lost: AtomicU64::new(0),
                 locks_lost: AtomicU64::new(0),
                 recall_lock: tokio::sync::Mutex::default(),
@@ -256,7 +261,7 @@ impl Files {
         let mut files = self.table(ino);
         let Some(file) = files.get(&ino) else { return };
         let state = file.lock();
-        let idle = state.opens == 0 && state.is_clean() && state.error.is_none();
+        let idle = state.opens == 0 && state.is_clean() && state.merges.is_empty() && state.error.is_none();
         drop(state);
         if idle {
             files.remove(&ino);

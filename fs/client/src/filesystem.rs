@@ -96,15 +96,20 @@ impl Filesystem {
             name: name.into(),
             background,
         };
-        this.background.lock().spawn(this.clone().write_back_old());
-        this.background.lock().spawn(this.clone().run_lease_renewal());
-        this.background.lock().spawn(this.clone().run_lease_eviction());
-        this.background.lock().spawn(this.clone().run_log_sender());
-        this.background.lock().spawn(this.clone().run_access_sender());
-        this.background.lock().spawn(this.clone().end_kept_accesses());
-        this.background.lock().spawn(this.clone().flush_expired_closes());
-        this.background.lock().spawn(this.clone().trim_read_around());
+        this.spawn(this.clone().write_back_old());
+        this.spawn(this.clone().run_lease_renewal());
+        this.spawn(this.clone().run_lease_eviction());
+        this.spawn(this.clone().run_log_sender());
+        this.spawn(this.clone().run_access_sender());
+        this.spawn(this.clone().end_kept_accesses());
+        this.spawn(this.clone().flush_expired_closes());
+        this.spawn(this.clone().trim_read_around());
         Ok(this)
+    }
+
+    /// Runs a task until the filesystem is unmounted.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.background.lock().spawn(task);
     }
 
     /// Lets writes use the spare space that is reserved for rebuilds. For work that frees space.
@@ -204,7 +209,7 @@ impl Filesystem {
     /// The session.
     #[must_use]
     pub fn session(&self) -> SessionId {
-        self.shards.session.id
+        self.shards.session.id()
     }
 
     /// The root directory.
@@ -244,6 +249,7 @@ impl Filesystem {
     /// Ends the session without flushing.
     pub async fn abandon(&self) {
         self.background.stop();
+        self.shards.session.set_replaced(false);
         self.end_shard_sessions().await;
         self.shards.session.close(Duration::from_secs(5)).await;
     }

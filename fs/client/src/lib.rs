@@ -55,6 +55,7 @@ mod read;
 mod read_around;
 mod read_cache;
 mod redirect;
+mod reopen;
 mod repair;
 mod route;
 mod session;

@@ -93,6 +93,10 @@ impl Locks {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn has_only_lost(&self, ino: InodeId) -> bool {
+        self.held().has_only_lost(ino)
+    }
+
     fn numbers(&self) -> MutexGuard<'_, HashMap<ShardId, LockNumbers>> {
         self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -225,7 +229,11 @@ impl Shards {
     async fn lock_call(&self, shard: ShardId, op: u64, call: &LockCall) -> Result<(LockReply, u64), ClientError> {
         let mut attempts = RetryBudget::new(self.cluster.options().timeout);
         let wait = if matches!(call, LockCall::Wait { .. }) { self.lock_wait() } else { Duration::ZERO };
+        let session = self.session.id();
         loop {
+            if self.session.id() != session {
+                return Err(ClientError::SessionEnded);
+            }
             let map = self.cluster.map().await?;
             let Some(host) = self.cluster.leader(&map, shard) else {
                 return Err(ClientError::Posix(Errno::Stale));
@@ -235,7 +243,7 @@ impl Shards {
                 self.ensure_registered(shard, 0, &attempts).await?;
                 continue;
             }
-            let (fs, session, answered_below) = (self.fs, self.session.id, self.locks.answered_below(shard));
+            let (fs, answered_below) = (self.fs, self.locks.answered_below(shard));
             let request = LockRequest { shard, fs, session, number, op, answered_below, call: call.clone() };
             let timeout = attempts.call_timeout().min(wait + SHARD_TIMEOUT);
             match call_lock(&self.cluster.peer(&host.address), &request, timeout).await {
@@ -360,7 +368,9 @@ impl Filesystem {
         wait: bool,
         until_known: impl Send + 'static,
     ) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
         let shards = &self.shards;
+        shards.session.until_open(&RetryBudget::new(shards.cluster.options().timeout)).await?;
         let lock = FileLock { session: self.session(), ..lock };
         let settled = async {
             shards.locks.until_settled((ino, lock.owner)).await;
@@ -399,6 +409,7 @@ impl Filesystem {
     /// Unlocks a range for an owner on this node. The release completes in the background even if this returns an
     /// error.
     pub async fn unlock(&self, ino: InodeId, span: LockSpan) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
         let span = LockSpan { session: self.session(), ..span };
         if !self.shards.locks.held().clear(ino, &span) {
             return Ok(());
@@ -408,6 +419,7 @@ impl Filesystem {
 
     /// Releases all of an owner's locks of one kind on a file. See [`Self::unlock`].
     pub async fn unlock_all(&self, ino: InodeId, kind: LockKind, owner: u64) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
         if !self.shards.locks.held().clear_owner(ino, kind, owner) {
             return Ok(());
         }
@@ -418,10 +430,17 @@ impl Filesystem {
     /// On the last close of a handle, releases the locks taken through it and the `flock` lock of the given owner. See
     /// [`Self::unlock`].
     pub async fn close_locks(&self, ino: InodeId, handle: u64, flock: Option<u64>) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
         if !self.shards.locks.held().close(ino, handle, flock) {
             return Ok(());
         }
         self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await
+    }
+
+    /// Whether this node holds a lock on the file.
+    #[must_use]
+    pub fn has_locks(&self, ino: InodeId) -> bool {
+        self.shards.locks.held().has_file(ino)
     }
 
     /// Whether a lock held through a handle was lost to another session. Reads and writes through that handle should

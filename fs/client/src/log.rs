@@ -176,7 +176,7 @@ impl Shards {
         // A file that its shard treats as open cannot be removed locally.
         heard(self.flush_deferred_closes_of(inodes.iter().copied())).await;
         let call =
-            MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op: ReadOp::Adopt { inodes } };
+            MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op: ReadOp::Adopt { inodes } };
         let asked = tokio::time::timeout(DELEGATION_WAIT, self.call(shard, call)).await;
         let files = match asked {
             Ok(Ok(MetaAnswer { reply: MetaReply::Adopted(files), .. })) => files,
@@ -231,7 +231,7 @@ impl Shards {
         tokio::spawn(async move {
             for owners in owners.chunks(limits::OWNERS_PER_MESSAGE) {
                 let op = ReadOp::OwnerUsage { owners: owners.to_vec() };
-                let call = MetaCall::Read { fs: this.fs, session: this.session.id, cred: Cred::ROOT, op };
+                let call = MetaCall::Read { fs: this.fs, session: this.session.id(), cred: Cred::ROOT, op };
                 match this.call(shard, call).await {
                     Ok(MetaAnswer { reply: MetaReply::OwnerUsage(usage), .. }) => {
                         note(this.delegations(), shard, owners, &usage);
@@ -246,7 +246,7 @@ impl Shards {
     pub(crate) async fn request_delegation(&self, dir: InodeId, cred: &Cred) {
         let _asked_for = self.delegations().begin_request(dir);
         let op = ReadOp::Delegate { dir, known: self.delegations().look(|mirrors| mirrors.known_names(dir)) };
-        let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: cred.clone(), op };
+        let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: cred.clone(), op };
         let asked = tokio::time::timeout(DELEGATION_WAIT, self.call(dir.shard(), call)).await;
         let Ok(Ok(answer)) = asked else { return self.delegations().refused(dir) };
         let MetaReply::Delegated(delegated) = &answer.reply else { return self.delegations().refused(dir) };
@@ -255,7 +255,7 @@ impl Shards {
         // mirror.
         let core = self.leases.lock();
         if core.may_take_over(dir, &answer, self.leases.now()) {
-            self.delegations().add((self.fs, self.session.id), dir, map.shards.len() as u16, delegated);
+            self.delegations().add((self.fs, self.session.id()), dir, map.shards.len() as u16, delegated);
         }
     }
 
@@ -424,7 +424,7 @@ impl Shards {
         if self.delegations().is_open(ino) {
             self.opens.tell(ino);
             let op = ReadOp::Open { ino, read: false, write: false, turn: self.leases.next_attempt() };
-            let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
+            let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
             if let Err(error) = self.call(ino.shard(), call).await {
                 // A new leader learns of it from the registration.
                 tracing::warn!(%ino, %error, "cannot report an open file to its shard");

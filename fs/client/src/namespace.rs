@@ -457,6 +457,7 @@ impl Filesystem {
     /// Ends one [`Self::open`]. Dirty data is flushed first, or queued for write-back after close. Flush errors are
     /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
         let follows = self.may_write_after_close(ino);
         let flushed = if follows { Ok(()) } else { self.flush(ino).await };
         self.report_access(ino).await;

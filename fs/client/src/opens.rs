@@ -124,7 +124,7 @@ impl Shards {
         for (shard, inodes) in by_shard {
             for inodes in inodes.chunks(limits::CLOSED_PER_MESSAGE) {
                 let op = ReadOp::CloseAll { inodes: inodes.to_vec(), turn };
-                let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
+                let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
                 if let Err(error) = self.call(shard, call).await {
                     tracing::debug!(%shard, %error, "cannot report closed files to their shard");
                 }

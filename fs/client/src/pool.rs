@@ -90,6 +90,12 @@ pub(crate) struct StripePool {
 }
 
 impl StripePool {
+    /// Drops all ids, after the session that they belong to has ended.
+    pub fn clear(&self) {
+        self.free.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.batches.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
     /// Takes a stripe in a placement group that the map shows as writable.
     pub async fn take(
         &self,

@@ -1,22 +1,33 @@
-//! The client's session: opened once, renewed in the background, closed at the end.
+//! The client's session: renewed in the background, and closed at the end. A mount [replaces](crate::reopen) one that
+//! the cluster has ended.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_types::{OpId, SessionId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
+use crate::cluster::RetryBudget;
 use crate::{ClientError, Cluster};
 
 /// A registration with the cluster, and the numbering of its mutations.
 pub(crate) struct Session {
-    pub id: SessionId,
     cluster: Cluster,
-    ended: Arc<AtomicBool>,
+    state: watch::Sender<State>,
     numbers: Mutex<Numbers>,
-    renewal: tokio::task::JoinHandle<()>,
+    renewal_interval: Duration,
+    renewal: Mutex<JoinHandle<()>>,
+}
+
+#[derive(Clone, Copy)]
+struct State {
+    id: SessionId,
+    has_ended: bool,
+    /// Whether a new session follows one that has ended.
+    is_replaced: bool,
 }
 
 #[derive(Default)]
@@ -39,15 +50,48 @@ impl Session {
         let ClusterReply::Session { session: id, timeout_ms } = cluster.ask(&request).await? else {
             return Err(ClientError::UnexpectedReply { what: "OpenSession" });
         };
-        let ended = Arc::new(AtomicBool::new(false));
-        let interval = Duration::from_millis(timeout_ms / 3);
-        let renewal = tokio::spawn(renew(cluster.clone(), id, interval, ended.clone()));
-        Ok(Self { id, cluster: cluster.clone(), ended, numbers: Mutex::default(), renewal })
+        let state = watch::Sender::new(State { id, has_ended: false, is_replaced: false });
+        let renewal_interval = Duration::from_millis(timeout_ms / 3);
+        let renewal = Mutex::new(tokio::spawn(renew(cluster.clone(), id, renewal_interval, state.clone())));
+        Ok(Self { cluster: cluster.clone(), state, numbers: Mutex::default(), renewal_interval, renewal })
+    }
+
+    pub fn id(&self) -> SessionId {
+        self.state.borrow().id
     }
 
     /// Fails if the session has ended.
     pub fn check(&self) -> Result<(), ClientError> {
-        if self.ended.load(Ordering::Relaxed) { Err(ClientError::SessionEnded) } else { Ok(()) }
+        if self.state.borrow().has_ended { Err(ClientError::SessionEnded) } else { Ok(()) }
+    }
+
+    /// Like [`Self::check`], but waits for the next session if one follows.
+    pub async fn until_open(&self, attempts: &RetryBudget) -> Result<(), ClientError> {
+        if self.check().is_ok() {
+            return Ok(());
+        }
+        let settled = async {
+            let _ = self.state.subscribe().wait_for(|state| !(state.has_ended && state.is_replaced)).await;
+            self.check()
+        };
+        Box::pin(attempts.within("the session has ended, and no new one could be opened", settled)).await
+    }
+
+    pub async fn until_ended(&self) {
+        let _ = self.state.subscribe().wait_for(|state| state.has_ended).await;
+    }
+
+    /// Sets whether a new session follows one that has ended.
+    pub fn set_replaced(&self, is_replaced: bool) {
+        self.state.send_modify(|state| state.is_replaced = is_replaced);
+    }
+
+    /// Continues as `next`. Mutations keep their numbering.
+    pub fn continue_as(&self, next: &Self) {
+        let id = next.id();
+        self.state.send_modify(|state| (state.id, state.has_ended) = (id, false));
+        let renewal = tokio::spawn(renew(self.cluster.clone(), id, next.renewal_interval, self.state.clone()));
+        std::mem::replace(&mut *self.renewal(), renewal).abort();
     }
 
     /// Allocates an id for a mutation.
@@ -57,7 +101,7 @@ impl Session {
         numbers.last += 1;
         let sequence = numbers.last;
         numbers.unanswered.insert(sequence);
-        Ok(SequenceGuard { session: self.clone(), id: OpId { session: self.id, sequence } })
+        Ok(SequenceGuard { session: self.clone(), id: OpId { session: self.id(), sequence } })
     }
 
     /// Every mutation below this number has been answered.
@@ -66,19 +110,24 @@ impl Session {
         numbers.unanswered.first().copied().unwrap_or(numbers.last + 1)
     }
 
-    /// Records that the session has ended.
-    pub fn mark_ended(&self) {
-        self.ended.store(true, Ordering::Relaxed);
+    /// Records that a session has ended, which may be an earlier one.
+    pub fn mark_ended(&self, id: SessionId) {
+        mark_ended(&self.state, id);
     }
 
     /// Ends the session, and notifies the cluster if it can be reached within `timeout`.
     pub async fn close(&self, timeout: Duration) {
-        self.renewal.abort();
-        let request = ClusterRequest::CloseSession { session: self.id };
+        self.renewal().abort();
+        self.set_replaced(false);
+        let request = ClusterRequest::CloseSession { session: self.id() };
         if let Err(error) = self.cluster.ask_within(&request, timeout).await {
             tracing::info!(%error, "cannot close the session; it will expire");
         }
-        self.mark_ended();
+        self.mark_ended(self.id());
+    }
+
+    fn renewal(&self) -> std::sync::MutexGuard<'_, JoinHandle<()>> {
+        self.renewal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Numbers> {
@@ -94,12 +143,16 @@ impl Drop for SequenceGuard {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.renewal.abort();
+        self.renewal().abort();
     }
 }
 
+fn mark_ended(state: &watch::Sender<State>, id: SessionId) {
+    state.send_modify(|state| state.has_ended |= state.id == id);
+}
+
 /// Renews until the cluster says that the session has ended.
-async fn renew(cluster: Cluster, session: SessionId, interval: Duration, ended: Arc<AtomicBool>) {
+async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: watch::Sender<State>) {
     let mut timer = tokio::time::interval(interval);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -109,8 +162,7 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, ended: 
             Ok(_) => drop(tokio::join!(cluster.refresh(), tokio::time::timeout(interval / 2, cluster.current_level()))),
             Err(ClientError::Cluster(ClusterError::SessionEnded { .. })) => {
                 tracing::error!(%session, "the cluster has ended this client's session");
-                ended.store(true, Ordering::Relaxed);
-                return;
+                return mark_ended(&state, session);
             }
             Err(error) => tracing::info!(%error, %session, "session renewal failed; retrying"),
         }

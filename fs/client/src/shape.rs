@@ -32,6 +32,7 @@ impl Filesystem {
     pub async fn truncate(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
         let Some(size) = set.size else { return self.setattr(cred, ino, set).await };
         let file = self.files.get(ino);
+        file.until_merged().await;
         let _one_at_a_time = self.lock_whole(&file).await;
         self.flush_below(&file, size).await?;
         file.lock().cuts_begun += 1;
@@ -90,6 +91,7 @@ impl Filesystem {
             return Err(Errno::NoSpace.into());
         }
         let file = self.files.get(ino);
+        file.until_merged().await;
         let _one_at_a_time = self.lock_whole(&file).await;
         self.flush_locked(&file).await?;
         let op = match reserves {
@@ -130,6 +132,7 @@ impl Filesystem {
         }
         // Lock in inode order, so that two copies in opposite directions cannot deadlock.
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
+        tokio::join!(first.until_merged(), second.until_merged());
         let _first = self.lock_whole(&first).await;
         self.flush_locked(&first).await?;
         let _second = if from == to { None } else { Some(self.lock_whole(&second).await) };
@@ -184,6 +187,7 @@ impl Filesystem {
     /// The first byte at or after `offset` that is data (or, with `hole`, that is a hole; the end of the file counts
     /// as one). `ENXIO` where there is none.
     pub async fn seek(&self, ino: InodeId, offset: u64, hole: bool) -> Result<u64, ClientError> {
+        self.until_merged(ino).await;
         self.settle(ino).await?;
         let (file, mut at) = (self.files.get(ino), offset);
         loop {

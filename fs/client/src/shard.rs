@@ -129,7 +129,7 @@ impl Shards {
         if let ReadOp::Open { ino, .. } = op {
             self.opens.tell(ino);
         }
-        let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: cred.clone(), op };
+        let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: cred.clone(), op };
         // Boxed, as below, so that operations served locally do not have to move a large future around.
         Box::pin(self.call_in(attempts, shard, call, None)).await
     }
@@ -139,7 +139,7 @@ impl Shards {
         let op = ReadOp::Close { ino, turn: self.leases.next_attempt() };
         self.leases.delegations.read(true, false, &Cred::ROOT, &op);
         if told {
-            let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
+            let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
             Box::pin(self.call(ino.shard(), call)).await?;
         }
         Ok(())
@@ -226,6 +226,7 @@ impl Shards {
         }
         self.flush_close_before(&op).await;
         let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
+        self.session.until_open(&attempts).await?;
         let number = self.session.number()?;
         let kept = fallback.is_sealed().then(|| op.clone());
         let answer = Box::pin(self.call_in(attempts, shard, self.mutation(number.id, cred, op), fence)).await;
@@ -262,6 +263,14 @@ impl Shards {
             // A registration records its losses before it publishes its number, so this check sees them.
             if let Some(fence) = &fence {
                 fence.check(&self.leases)?;
+            }
+            match &mut request.call {
+                MetaCall::Read { session, .. } => *session = self.session.id(),
+                // The next session could not tell whether an earlier attempt has run.
+                MetaCall::Mutate(mutation) if mutation.id.session != self.session.id() => {
+                    return Err(ClientError::SessionEnded);
+                }
+                _ => {}
             }
             request.number = number;
             if let Some(beside) = &mut beside {
@@ -316,9 +325,10 @@ impl Shards {
         match error {
             MetaError::Posix(errno) => Err(errno.into()),
             MetaError::Split { dir } => Err(ClientError::Split { dir }),
-            MetaError::SessionEnded(_) => {
-                self.session.mark_ended();
-                Err(ClientError::SessionEnded)
+            MetaError::SessionEnded(session) => {
+                self.session.mark_ended(session);
+                self.session.until_open(attempts).await?;
+                attempts.pause(&error).await
             }
             MetaError::Storage { reason } => Err(ClientError::MetadataStore { reason }),
             MetaError::NotDurable { stripe, have, need } => Err(ClientError::NotDurable { stripe, have, need }),
@@ -386,7 +396,7 @@ impl Shards {
             });
             let leases = self.cluster.options().leases;
             let op = ReadOp::Register { inodes, exclusive: claims.clone(), locks, leases };
-            let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
+            let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
             let request = MetaRequest { shard, epoch: map.epoch, number, call };
             let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {

@@ -2,6 +2,7 @@
 
 mod behind;
 mod flush_batch;
+mod merge;
 mod pages;
 mod ranges;
 mod run_bounded;
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 
 pub(crate) use behind::CloseQueue;
 use flush_batch::FlushBatch;
+pub(crate) use merge::MergeQueue;
 pub(crate) use ranges::RangeWrites;
 pub(crate) use stream::Prewritten;
 pub use stripes::Written;
@@ -74,6 +76,7 @@ impl Filesystem {
         }
         let locks_lost = file.times_lock_lost();
         check_end(offset, data.len())?;
+        file.until_merged().await;
         let range = ByteRange::new(offset, data.len() as u64);
         for asks in [false, true] {
             if asks {
@@ -99,6 +102,7 @@ impl Filesystem {
     pub async fn append(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
         let file = self.files.get(ino);
         let locks_lost = file.times_lock_lost();
+        file.until_merged().await;
         let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
             let mut at = 0;
@@ -250,6 +254,7 @@ impl Filesystem {
     /// directory only goes into the operation log. Reports an earlier write-back error, once.
     pub async fn flush(&self, ino: InodeId) -> Result<(), ClientError> {
         let Some(file) = self.files.find(ino) else { return Ok(()) };
+        file.until_merged().await;
         let result = self.flush_file(&file).await;
         let earlier = file.lock().error.take();
         result?;
@@ -269,6 +274,7 @@ impl Filesystem {
     /// reported, and is also kept for the writer's own `fsync` or `close`.
     pub async fn sync_for_others(&self) -> Result<(), ClientError> {
         let flushed = futures::stream::iter(self.files.all()).map(|file| async move {
+            file.until_merged().await;
             let result = self.flush_file(&file).await;
             let mut state = file.lock();
             let error = state.error.take().or(result.err());

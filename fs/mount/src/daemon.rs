@@ -183,8 +183,12 @@ async fn serve(
     request.options.node_socket.take_if(|_| listener.is_none());
     let request = &request;
     let fs = Filesystem::mount(&cluster, &request.source.filesystem, &name).await.map_err(cluster_error)?;
-    if let Err(error) = enter_subdirectory(&fs, &request.source).await.and_then(|()| cache_reads(&fs, &request.options))
-    {
+    let prepared = async {
+        fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;
+        enter_subdirectory(&fs, &request.source).await?;
+        cache_reads(&fs, &request.options)
+    };
+    if let Err(error) = prepared.await {
         fs.abandon().await;
         return Err(error);
     }

@@ -346,6 +346,7 @@ writer, reader = open_both("mapped", PAGE)
 base = mapped(reader)
 assert byte_at(base) == ord("a")
 os.write(writer, b"b")
+assert os.fstat(reader).st_size == PAGE + 1
 assert byte_at(base + PAGE) == ord("b") and byte_at(base + 2 * PAGE) == -signal.SIGBUS
 
 writer, reader = open_both("cut", 2 * PAGE)
@@ -357,6 +358,7 @@ assert byte_at(base + PAGE) == -signal.SIGBUS
 writer, reader = open_both("sent", PAGE)
 assert send(reader, 0) == b"a" * 4096
 os.write(writer, b"more")
+assert kernel_size(reader) in (PAGE, PAGE + 4) and os.fstat(reader).st_size == PAGE + 4
 assert send(reader, PAGE) == b"more" and send(reader, PAGE + 4) == b""
 
 # A reader may still hold a page with zeros past the end, so the kernel must keep its size until it asks.
@@ -385,7 +387,7 @@ for name, size in sizes.items():
 "#;
 
 #[test]
-fn mappings_and_sendfile_see_a_file_grow_on_another_mount() {
+fn mappings_and_sendfile_see_a_file_grow_on_another_mount_after_fstat() {
     let at = start();
     let other = at.cluster.mount_again(at.client(0)).unwrap();
     at.client(0).command("python3").args(["-c", GROWN_ELSEWHERE, &other]).user(&User::root()).run().unwrap();

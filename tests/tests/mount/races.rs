@@ -437,3 +437,22 @@ for round in range(45):
 "#,
     );
 }
+
+/// Without the lock the kernel can drop a call, as the manual says.
+#[test]
+fn exchanges_under_a_lock_all_take_effect() {
+    race_after(
+        "echo a >a; echo b >b; touch lock; chown alice a b lock",
+        r#"
+import ctypes, fcntl
+lock = open("lock")
+for _ in range(75 + (rank == 0)):
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    before = open("a").read()
+    assert ctypes.CDLL(None).renameat2(-100, b"a", -100, b"b", 2) == 0 and open("b").read() == before
+    fcntl.flock(lock, fcntl.LOCK_UN)
+together()
+assert open("a").read() == "b\n"
+"#,
+    );
+}

@@ -80,6 +80,12 @@ impl HeldLocks {
         here.flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock))).collect()
     }
 
+    /// Whether this node holds a lock on the file.
+    #[must_use]
+    pub fn has_file(&self, ino: InodeId) -> bool {
+        self.files.get(&ino).is_some_and(|file| !file.held.is_empty())
+    }
+
     /// Records that another session took one of this node's locks. Returns false if it was being released anyway.
     pub fn lose(&mut self, ino: InodeId, lock: &FileLock) -> bool {
         let had = !self.within(ino, &lock.span()).is_empty();
@@ -88,6 +94,12 @@ impl HeldLocks {
             self.lost.insert((ino, lock.handle));
         }
         had
+    }
+
+    /// Whether a lock on the file was lost through a handle that is still open, and none has been taken since.
+    #[must_use]
+    pub fn has_only_lost(&self, ino: InodeId) -> bool {
+        !self.has_file(ino) && self.lost.range((ino, 0)..=(ino, u64::MAX)).next().is_some()
     }
 
     /// Whether a lock taken through this handle was lost.

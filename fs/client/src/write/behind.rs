@@ -184,6 +184,7 @@ impl Filesystem {
     /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
     /// which starts at [`Self::release`]. Reports an earlier write-back error, once.
     pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
         if !self.may_write_after_close(ino) {
             return self.flush(ino).await;
         }

@@ -1,5 +1,7 @@
 //! Stores packed file data: small amounts inline, the rest in stripes on the drives.
 
+use std::time::Duration;
+
 use forebay_cache::{BuiltStripe, Packed, Run, build_stripe, build_stripe_pieces, join};
 use forebay_direct::BufferPool;
 use forebay_erasure::LayoutError;
@@ -14,8 +16,11 @@ use crate::pool::UncommittedStripe;
 
 /// Batches of one file in flight at once: 32 stripes.
 pub(super) const BATCHES_AT_ONCE: usize = 8;
-/// After this many stripes found their drives full, the filesystem counts as full.
+/// After this many stripes found their drives full, the filesystem counts as full, unless deleted data is about to be
+/// erased.
 const FULL_STRIPES: u32 = 3;
+/// Pause between attempts while a writer waits for that.
+const FREEING_PAUSE: Duration = Duration::from_millis(500);
 
 /// File data that is durable but not yet referenced by the extent map. Dropping it abandons its stripes.
 #[derive(Default)]
@@ -190,7 +195,12 @@ impl Filesystem {
     async fn before_retry(&self, retries: &mut Retries, error: ClientError) -> Result<(), ClientError> {
         retries.full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
         if retries.full >= FULL_STRIPES {
-            return Err(error);
+            if !Box::pin(self.is_space_being_freed()).await {
+                return Err(error);
+            }
+            // The erasure may end during the pause, so several more stripes are tried.
+            retries.full = 0;
+            tokio::time::sleep(FREEING_PAUSE).await;
         }
         retries.attempts.pause(&error).await.map_err(|_| error)?;
         retries.attempts.refresh(&self.shards.cluster).await;

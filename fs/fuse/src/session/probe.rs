@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
@@ -62,14 +62,6 @@ impl Probe {
         if is_ours { Ok(root) } else { Err(Errno::EXDEV) }
     }
 
-    /// Whether [`Self::open`] can work: the daemon has the privilege, and the mount is still in place. Sends no request.
-    pub async fn is_usable(self: &Arc<Self>) -> bool {
-        static MAY_OPEN_HANDLES: LazyLock<bool> = LazyLock::new(may_open_handles);
-        let probe = self.clone();
-        let check = move || *MAY_OPEN_HANDLES && probe.open_root(OFlag::O_PATH).is_ok();
-        tokio::task::spawn_blocking(check).await.unwrap_or(false)
-    }
-
     /// Opens, by handle, a file that has a request in flight. This also opens the mount's root.
     ///
     /// # Errors
@@ -110,17 +102,6 @@ impl Probed {
             asked.map(drop)
         })
     }
-}
-
-/// Whether this process has `CAP_DAC_READ_SEARCH` in the initial user namespace, which maps every user id.
-fn may_open_handles() -> bool {
-    const CAP_DAC_READ_SEARCH: u64 = 1 << 2;
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
-    // A kernel without user namespaces has no such file.
-    let map = std::fs::read_to_string("/proc/self/uid_map").ok();
-    effective.is_some_and(|all| all & CAP_DAC_READ_SEARCH != 0)
-        && map.is_none_or(|map| map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 fn stat(file: &OwnedFd, sync: i32) -> Result<libc::statx, Errno> {

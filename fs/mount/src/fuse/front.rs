@@ -125,16 +125,17 @@ impl Front {
 
     /// Builds the reply to an `open` with these flags. `is_new` means that it created an empty file.
     fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
-        let handle = self.ops.new_handle(OpenMode::of(flags).write);
+        let mode = OpenMode::of(flags);
+        let handle = self.ops.new_handle(mode.write);
         self.ops.open_files.open((ino, handle), flags, is_new);
-        self.ops.kernel.growth.opened(ino, writes(handle));
         if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
             // With passthrough, no read will reach the daemon.
             self.accessed(ino, flags);
             return Opened { handle, flags: opened::PASSTHROUGH, backing };
         }
         let direct = if self.ops.appenders.open(ino, handle, flags) { opened::DIRECT_IO } else { 0 };
-        Opened { handle, flags: self.keeps(ino) | direct, backing: 0 }
+        let drops_pages = mode.read && mode.write && self.ops.mapped.opened(ino, handle);
+        Opened { handle, flags: if drops_pages { direct } else { self.keeps(ino) | direct }, backing: 0 }
     }
 
     /// Records a read for the access time, unless the mount options or the open flags disable that.
@@ -321,11 +322,6 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         let mode = OpenMode::of(flags.cast_signed());
-        let _opening = if mode.write {
-            Some(self.ops.kernel.begin_write_open(inode(node)).await.map_err(self.refuse_found(at))?)
-        } else {
-            None
-        };
         self.ops.open(at.caller(), inode(node), mode).await.map_err(self.refuse_found(at))?;
         Ok(self.opened(inode(node), flags.cast_signed(), false))
     }
@@ -420,7 +416,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(), Errno> {
         let ino = inode(node);
         self.ops.appenders.release(ino, handle);
-        self.ops.kernel.growth.closed(ino, writes(handle));
+        self.ops.mapped.released(ino, handle);
         if let Some(copies) = &self.passthrough {
             copies.release(ino);
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use forebay_client::{Allocation, Writer};
 use forebay_fuse::Context;
 use forebay_fuse::abi::{Caller, WriteRequest};
@@ -61,6 +62,7 @@ impl Ops {
         }
         let _under_way = self.writes.begin(ino, size..u64::MAX);
         let attr = self.kernel.resizing(ino, change).await?;
+        self.mapped.zeroed(ino, size..u64::MAX);
         if attr.size == size {
             resizing.finish(thread);
         }
@@ -77,7 +79,11 @@ impl Ops {
     ) -> Outcome<()> {
         let allocation = allocation(mode).ok_or(Errno::NotSupported)?;
         let range = ByteRange { offset, len: len.min(u64::MAX - offset) };
-        self.fs.fallocate(ino, range, allocation, caller.uid != 0).await
+        self.fs.fallocate(ino, range, allocation, caller.uid != 0).await?;
+        if allocation.zero {
+            self.mapped.zeroed(ino, range.offset..range.end());
+        }
+        Ok(())
     }
 
     /// `write`. An append descriptor writes at the end of the file.
@@ -89,7 +95,10 @@ impl Ops {
         let pages = Arc::new(self.kernel.pages.uses(ino, &bytes, phase));
         at.hold(pages.clone());
         if from_cache {
-            return self.fs.write_pages(ino, write.offset, write.data, self.killed.are_stuck()).await;
+            return self.write_back(ino, write.offset, write.data).await;
+        }
+        if write.flags.cast_signed() & nix::libc::O_DIRECT == 0 && !self.appenders.has(ino, write.handle) {
+            self.mapped.written(ino, write.offset, &write.data, thread);
         }
         let _under_way = self.writes.begin(ino, bytes.clone());
         self.kernel.sizes.writing(ino, thread, bytes.end);
@@ -105,6 +114,18 @@ impl Ops {
             Box::pin(self.kernel.pages.invalidate_range(ino, bytes, pending_invalidation)).await;
         }
         written
+    }
+
+    /// Handles the kernel's write-back of mapped pages.
+    async fn write_back(&self, ino: InodeId, offset: u64, data: Bytes) -> Outcome<()> {
+        let before = self.mapped.written_back(ino, offset, &data);
+        let let_go = self.killed.are_stuck();
+        if self.fs.writes_behind(ino) && !self.fs.is_merging(ino) && !self.kernel.pages.is_pending(ino) {
+            // No other node has changed the file since the kernel read these pages.
+            self.fs.check_mapped_stores(ino)?;
+            return self.fs.write_pages(ino, offset, data, let_go).await;
+        }
+        self.fs.merge_pages(ino, offset, (before, data), let_go).await
     }
 
     /// Passes an application's write to the client.

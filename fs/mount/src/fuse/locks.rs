@@ -2,7 +2,7 @@
 //!
 //! A process's `fcntl` locks are released when it closes any descriptor of the file, which the kernel reports by FLUSH
 //! with the lock owner. Open file description locks and `flock` locks are released with the last descriptor of the open
-//! file, which it reports by RELEASE with the handle.
+//! file, which it reports by RELEASE with the handle. Before both, the kernel writes back the file's mapped pages by itself.
 
 use forebay_fuse::Context;
 use forebay_fuse::abi::{self, Handle, HeldLock, LockOwner, LockRange, LockRequest};
@@ -20,6 +20,10 @@ impl Ops {
     /// Acquires or releases a lock. With `wait`, blocks until it is granted or the request is interrupted. An
     /// interrupted caller gets `EINTR` only once it is known which lock it holds.
     pub(super) async fn set_lock(&self, at: &Context, ino: InodeId, request: &LockRequest, wait: bool) -> Outcome<()> {
+        // A shared lock may replace an exclusive one.
+        if request.mode != Some(abi::LockMode::Exclusive) && self.fs.has_locks(ino) {
+            Box::pin(self.mapped.write_back(ino, at.caller().pid)).await;
+        }
         match request.mode {
             Some(mode) => {
                 let (until_known, known) = tokio::sync::oneshot::channel::<()>();

@@ -28,6 +28,7 @@ mod io;
 mod kernel;
 mod killed;
 mod locks;
+mod mapped;
 mod names;
 mod negative_xattr_cache;
 mod privileges;
@@ -56,6 +57,7 @@ struct Ops {
     killed: killed::Killed,
     estale_retry: estale_retry::EstaleRetries,
     kernel: Arc<kernel::Kernel>,
+    mapped: Arc<mapped::MappedFiles>,
     /// Applications' writes and truncations in flight. The kernel has already copied the data into its pages, so a page
     /// that it drops and rereads meanwhile must include the write.
     writes: inflight_ranges::InflightRanges,
@@ -69,6 +71,7 @@ impl Ops {
         let kernel = kernel::Kernel::new(fs.clone(), runtime);
         Self {
             open_files: channel::open_files::OpenFiles::new(kernel.pages.page_bytes),
+            mapped: mapped::MappedFiles::new(kernel.pages.clone()),
             kernel,
             fs,
             listings: directories::Listings::default(),

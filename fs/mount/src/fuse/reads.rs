@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use forebay_fuse::Context;
 use forebay_fuse::abi::ReadRequest;
-use forebay_types::{ByteRange, Errno, InodeId};
+use forebay_types::{ByteRange, InodeId};
 
 use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
@@ -23,16 +23,14 @@ impl Ops {
         });
         self.open_files.cover(ino, bytes.end, false);
         self.writes.until_done(ino, bytes).await;
+        self.fs.until_merged(ino).await;
         self.fs.reads(handle.0, ino, range);
         let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };
         let pieces = match self.read_leased(&pages, ino, range).await? {
             Some(pieces) => pieces,
             None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
         };
-        // The size has been restored by now. Should it be raised all the same, an error is better than zeros.
-        if end_of(range, &pieces) < range.end() && !self.kernel.growth.pad(ino) {
-            return Err(Errno::Io.into());
-        }
+        self.mapped.filled(ino, range, &pieces, at.caller().pid);
         at.hold(pages);
         Ok(pieces)
     }
@@ -49,11 +47,6 @@ impl Ops {
                 break;
             }
             let Some(attr) = pages.begin_reading(|| self.fs.seen(ino)) else { continue };
-            if self.kernel.growth.is_raising(ino) {
-                pages.end_reading(Phase::Waiting);
-                Box::pin(self.kernel.growth.until_raised(ino)).await;
-                continue;
-            }
             self.appenders.paged(ino);
             // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
@@ -83,7 +76,6 @@ impl Ops {
         pages.must_not_keep();
         let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
         if end_of(range, &pieces) < range.end() {
-            self.kernel.need_true_size(ino).await?;
             self.kernel.shorten(&self.fs.getattr(ino).await?).await;
         }
         Ok(pieces)

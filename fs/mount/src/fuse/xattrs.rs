@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
+use forebay_wire::xattr;
 
 use crate::fuse::convert::xattr_when;
 use crate::fuse::{Ops, Outcome};
@@ -27,14 +28,21 @@ pub(crate) fn compute(name: &[u8], attr: &Attr) -> Outcome<Bytes> {
     Ok(if name == HOT_BYTES { hot_bytes } else { attr.cold_bytes }.to_string().into())
 }
 
-/// The reply to `listxattr`: each name followed by a NUL.
+/// The reply to `listxattr`: each name followed by a NUL. Forebay's own state is left out, so that root's copy tools
+/// do not carry it to other files.
 pub(crate) fn name_list(names: &[Bytes]) -> Bytes {
     let mut list = Vec::new();
-    for name in names {
+    for name in names.iter().filter(|name| !xattr::is_internal(name)) {
         list.extend_from_slice(name);
         list.push(0);
     }
     list.into()
+}
+
+/// Refuses a change of Forebay's own state, as from an archive that an earlier release's mount filled. Copy tools
+/// skip an attribute that is not supported.
+fn check_writable(name: &[u8]) -> Outcome<()> {
+    if xattr::is_read_only(name) { Err(Errno::NotSupported.into()) } else { Ok(()) }
 }
 
 impl Ops {
@@ -62,12 +70,14 @@ impl Ops {
         value: &[u8],
         flags: i32,
     ) -> Outcome<()> {
+        check_writable(name)?;
         let set = self.fs.setxattr(&self.cred(caller), ino, name, value, xattr_when(flags)?).await;
         self.negative_xattr_cache.changed(ino);
         set
     }
 
     pub(super) async fn remove_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<()> {
+        check_writable(name)?;
         // The kernel removes capabilities in the name of any user who changes the file, and checks for itself that an
         // explicit removal is permitted. An immutable file cannot be changed, so it keeps them.
         let is_forced = name == CAPABILITY && !self.fs.getattr(ino).await?.sealed;

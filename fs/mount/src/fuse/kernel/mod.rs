@@ -13,12 +13,11 @@
 //! ([`Kernel::forget_names`]). If the kernel blocks that, the mount waits for their timeouts, as for short-lived
 //! dentries.
 //!
-//! [`dentry_expiry`], [`dir_parents`] and [`locked`] track the kernel's dentries; [`pages`], [`sizes`] and [`growth`]
-//! track its files.
+//! [`dentry_expiry`], [`dir_parents`] and [`locked`] track the kernel's dentries; [`pages`] and [`sizes`] track its
+//! files.
 
 mod dentry_expiry;
 mod dir_parents;
-mod growth;
 mod locked;
 pub(super) mod pages;
 mod sizes;
@@ -39,7 +38,6 @@ use tokio::time::sleep_until;
 use crate::fuse::{Outcome, convert};
 use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
 use dir_parents::DirParents;
-use growth::Growth;
 use locked::Locked;
 use pages::{INVALIDATION_TIMEOUT, Pages};
 use sizes::Sizes;
@@ -75,7 +73,6 @@ pub(super) struct Kernel {
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
-    pub growth: Arc<Growth>,
     /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
     replies_in_flight: Arc<RwLock<()>>,
 }
@@ -112,7 +109,6 @@ impl Kernel {
             dir_parents: Mutex::default(),
             locked: Locked::default(),
             sizes: Sizes::default(),
-            growth: Arc::default(),
             replies_in_flight: Arc::default(),
         });
         fs.set_invalidation_listener(this.clone());
@@ -145,8 +141,7 @@ impl Kernel {
     fn attr_ttl(&self, at: &Context, attr: &Attr) -> Duration {
         let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
         let life = self.fs.attr_ttl(attr);
-        // The kernel makes attributes valid just before it stores their size, so `stat` could find a raised one.
-        if self.pages.is_invalidating(attr) || self.growth.raised(attr.ino).is_some() {
+        if self.pages.is_invalidating(attr) {
             return Duration::ZERO;
         }
         at.hold(guard);
@@ -266,7 +261,6 @@ impl Kernel {
     /// Handles FORGET: the kernel has dropped `lookups` references to the inode.
     pub fn forgotten(&self, ino: InodeId, lookups: u64) {
         lock(&self.dir_parents).forget(ino, lookups);
-        self.growth.forgotten(ino);
     }
 
     /// Returns attributes for GETATTR once it is safe to send them. After the reply, the kernel serves reads from its
@@ -297,13 +291,11 @@ impl Kernel {
                 );
             }
             if reads {
-                self.need_true_size(ino).await?;
                 self.shorten(&attr).await;
             }
-            Outcome::Ok(())
         });
         if reads {
-            settled.await?;
+            settled.await;
         } else {
             let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, settled).await;
         }
@@ -312,8 +304,6 @@ impl Kernel {
 
     /// Runs a request that changes a file's size.
     pub async fn resizing(&self, ino: InodeId, work: impl Future<Output = Outcome<Attr>>) -> Outcome<Attr> {
-        // The kernel zeroes the rest of the last page, and replaces a raised size with the one in the reply.
-        self.growth.pad(ino);
         self.sizes.cutting(ino, INVALIDATION_TIMEOUT);
         let attr = work.await?;
         let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, self.sizes.cut(&attr)).await;
@@ -349,23 +339,16 @@ impl Kernel {
         self.written(ino);
     }
 
-    /// Makes the kernel drop a size from before the file's last truncation, or a [raised](growth) one. Returns false if
-    /// the caller must retry, because the kernel accepts no size while a local application is changing it.
+    /// Makes the kernel drop a size from before the file's last truncation. Returns false if the caller must retry,
+    /// because the kernel accepts no size while a local application is changing it.
     pub async fn shorten(&self, attr: &Attr) -> bool {
-        let raised = self.growth.raised(attr.ino);
-        if raised.is_none() && self.sizes.is_short_enough(attr) {
+        if self.sizes.is_short_enough(attr) {
             return true;
         }
         let begun = Instant::now();
         match Box::pin(tokio::time::timeout(INVALIDATION_TIMEOUT, self.probe(attr))).await {
-            Ok(Ok(()) | Err(NOT_SHORTER)) => {
-                self.sizes.shortened(attr, begun);
-                if let Some(token) = raised {
-                    self.growth.restored(attr.ino, token);
-                }
-            }
+            Ok(Ok(()) | Err(NOT_SHORTER)) => self.sizes.shortened(attr, begun),
             Ok(Err(Errno::EBUSY)) => return false,
-            _ if raised.is_some() => return false,
             failed => tracing::debug!(ino = %attr.ino, ?failed, "the kernel may have a stale, larger file size"),
         }
         true
@@ -448,19 +431,12 @@ impl Kernel {
 impl InvalidationListener for Kernel {
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()> {
         let pending_invalidation = self.pages.pending_invalidation(ino);
-        let attr = self.fs.seen(ino);
-        self.sizes.shared(ino, attr.map_or(0, |attr| attr.size));
-        let raising = attr.and_then(|attr| self.announce_raise(&attr));
+        self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
         Box::pin(async move {
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
             drop(self.replies_in_flight.write().await);
             self.expire_all_dentries(ino).await;
-            let Some(raising) = raising else { return self.pages.forget(ino, pending_invalidation).await };
-            self.pages.forget(ino, pending_invalidation.clone()).await;
-            // Any other reference belongs to a blocked invalidation. Old pages may then still be there.
-            if Arc::strong_count(&pending_invalidation) == 1 {
-                self.raise_size(ino, (raising, pending_invalidation)).await;
-            }
+            self.pages.forget(ino, pending_invalidation).await;
         })
     }
 

@@ -148,7 +148,12 @@ impl Pages {
 
     /// Whether `attr` belongs to a regular file with an invalidation pending.
     pub fn is_invalidating(&self, attr: &Attr) -> bool {
-        attr.kind == FileKind::Regular && self.invalidating.has(attr.ino)
+        attr.kind == FileKind::Regular && self.is_pending(attr.ino)
+    }
+
+    /// Whether the file has an invalidation pending.
+    pub fn is_pending(&self, ino: InodeId) -> bool {
+        self.invalidating.has(ino)
     }
 
     /// Waits for the file's currently pending invalidations to complete.

@@ -1,0 +1,274 @@
+//! Merges the changed bytes of mapped pages into a file that other nodes may have changed too.
+//!
+//! Writing only the changed bytes would cut an array of numbers into an extent per number. So the client reads the
+//! current data, applies the changes, and buffers the result under the exclusive lease if the file's version is still
+//! the one that it read. That happens in the background, because the node that holds the lease may be waiting for the
+//! write-back of these very pages.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use forebay_types::InodeId;
+use futures::future::BoxFuture;
+
+use super::check_end;
+use crate::ClientError;
+use crate::cluster::RetryBudget;
+use crate::file::File;
+use crate::filesystem::Filesystem;
+
+/// Bytes of pages that are merged in one step.
+const BATCH_BYTES: usize = 8 << 20;
+/// Write-back waits while more bytes of a file's pages than this are queued.
+const QUEUE_BYTES: usize = 64 << 20;
+/// Attempts to merge a batch, before the client writes its changed bytes one run at a time.
+const TRIES: u32 = 32;
+
+/// Pages before and after an application's stores.
+#[derive(Clone)]
+struct Patch {
+    offset: u64,
+    before: Bytes,
+    after: Bytes,
+    /// The file's count of lost locks when the patch was queued.
+    locks_lost: u64,
+}
+
+impl Patch {
+    fn bytes(&self) -> Range<u64> {
+        self.offset..self.offset + self.after.len() as u64
+    }
+
+    /// Applies the changed bytes to `data`, which is the file's data from `offset` on. Skips those past its end.
+    fn apply(&self, offset: u64, data: &mut [u8]) {
+        let target = data.iter_mut().skip((self.offset - offset) as usize);
+        for (byte, (before, after)) in target.zip(self.before.iter().zip(&self.after)) {
+            *byte = if before == after { *byte } else { *after };
+        }
+    }
+
+    /// The runs of changed bytes, each with its offset.
+    fn runs(&self) -> impl Iterator<Item = (u64, Bytes)> {
+        let mut end = 0;
+        std::iter::from_fn(move || {
+            let differs = |at: &usize| self.before[*at] != self.after[*at];
+            let start = (end..self.after.len()).find(differs)?;
+            end = (start..self.after.len()).find(|at| !differs(at)).unwrap_or(self.after.len());
+            Some((self.offset + start as u64, self.after.slice(start..end)))
+        })
+    }
+}
+
+/// The disjoint ranges that the patches cover, in order.
+fn spans(patches: &[Patch]) -> Vec<Range<u64>> {
+    let mut ranges: Vec<Range<u64>> = patches.iter().map(Patch::bytes).collect();
+    ranges.sort_unstable_by_key(|range| range.start);
+    let mut spans: Vec<Range<u64>> = Vec::new();
+    for range in ranges {
+        match spans.last_mut() {
+            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+            _ => spans.push(range),
+        }
+    }
+    spans
+}
+
+/// A file's patches that are not in its write buffer yet, oldest first. A task runs while there are any.
+#[derive(Default)]
+pub(crate) struct MergeQueue {
+    patches: VecDeque<Patch>,
+    bytes: usize,
+    /// The number of patches that have left the queue.
+    done: u64,
+}
+
+impl MergeQueue {
+    pub fn is_empty(&self) -> bool {
+        self.patches.is_empty()
+    }
+
+    fn next_batch(&self) -> Vec<Patch> {
+        let mut bytes = 0;
+        let fits = |patch: &&Patch| {
+            let had_room = bytes < BATCH_BYTES;
+            bytes += patch.after.len();
+            had_room
+        };
+        self.patches.iter().take_while(fits).cloned().collect()
+    }
+
+    fn finish(&mut self, count: usize) {
+        self.bytes -= self.patches.drain(..count).map(|patch| patch.after.len()).sum::<usize>();
+        self.done += count as u64;
+    }
+}
+
+impl File {
+    /// Waits until the patches that are queued now have been merged.
+    pub(crate) async fn until_merged(&self) {
+        let last = {
+            let merges = &self.lock().merges;
+            (!merges.is_empty()).then(|| merges.done + merges.patches.len() as u64)
+        };
+        if let Some(last) = last {
+            Box::pin(self.until_queue(|merges| merges.done >= last)).await;
+        }
+    }
+
+    async fn until_queue(&self, is_so: impl Fn(&MergeQueue) -> bool) {
+        loop {
+            let merged = self.merged.notified();
+            if is_so(&self.lock().merges) {
+                return;
+            }
+            merged.await;
+        }
+    }
+}
+
+impl Filesystem {
+    /// Writes the bytes of `after` that differ from `before`, and keeps what other nodes have written to the rest. It
+    /// does not extend the file. Both must have the same length.
+    ///
+    /// This returns before the bytes are written, and an error is reported like one of write-back. Later writes,
+    /// flushes and unlocks wait for them; a read must follow [`Self::until_merged`]. While too much is queued, this
+    /// waits, but only until `let_go` completes.
+    ///
+    /// # Errors
+    /// The range is past the maximum file size, the lengths differ, or [a lock was lost](Self::check_mapped_stores).
+    pub async fn merge_pages(
+        &self,
+        ino: InodeId,
+        offset: u64,
+        (before, after): (Bytes, Bytes),
+        let_go: impl Future<Output = ()>,
+    ) -> Result<(), ClientError> {
+        check_end(offset, after.len())?;
+        if before.len() != after.len() {
+            return Err(forebay_types::Errno::Invalid.into());
+        }
+        let file = self.files.get(ino);
+        // A request's buffer can be much larger than its data.
+        let patch = Patch { offset, before, after: Bytes::copy_from_slice(&after), locks_lost: file.times_lock_lost() };
+        // After the count was taken, so that one of the two shows a loss.
+        self.check_mapped_stores(ino)?;
+        {
+            let merges = &mut file.lock().merges;
+            if merges.is_empty() {
+                tokio::spawn(self.clone().merge_task(file.clone()));
+            }
+            merges.bytes += patch.after.len();
+            merges.patches.push_back(patch);
+        }
+        tokio::select! {
+            biased;
+            () = file.until_queue(|merges| merges.bytes <= QUEUE_BYTES) => {}
+            () = let_go => {}
+        }
+        Ok(())
+    }
+
+    /// Fails if a lock on the file was lost. Mapped stores may have been made under it, and must be discarded.
+    pub fn check_mapped_stores(&self, ino: InodeId) -> Result<(), ClientError> {
+        if self.shards.locks.has_only_lost(ino) { Err(ClientError::LeaseLost { ino }) } else { Ok(()) }
+    }
+
+    /// Whether pages from [`Self::merge_pages`] are still queued.
+    #[must_use]
+    pub fn is_merging(&self, ino: InodeId) -> bool {
+        self.files.find(ino).is_some_and(|file| !file.lock().merges.is_empty())
+    }
+
+    /// Waits until reads see the pages that [`Self::merge_pages`] has taken so far.
+    pub async fn until_merged(&self, ino: InodeId) {
+        if let Some(file) = self.files.find(ino) {
+            file.until_merged().await;
+        }
+    }
+
+    /// Boxed, because the compiler cannot prove `Send` for callers that spawn so deep a future.
+    fn merge_task(self, file: Arc<File>) -> BoxFuture<'static, ()> {
+        Box::pin(self.merge_queued(file))
+    }
+
+    async fn merge_queued(self, file: Arc<File>) {
+        loop {
+            let batch = file.lock().merges.next_batch();
+            let merged = self.merge_batch(&file, &batch).await;
+            let mut state = file.lock();
+            if let Err(error) = merged {
+                tracing::warn!(ino = %file.ino, %error, "cannot write back mapped pages");
+                state.error = Some(error);
+            }
+            state.merges.finish(batch.len());
+            file.merged.notify_waiters();
+            if state.merges.is_empty() {
+                return;
+            }
+        }
+    }
+
+    async fn merge_batch(&self, file: &Arc<File>, batch: &[Patch]) -> Result<(), ClientError> {
+        let locks_lost = batch[0].locks_lost;
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        for _ in 0..TRIES {
+            match self.try_merge(file, batch).await {
+                Ok(Some(unsent)) => return self.flush_if_over_limit(file, unsent).await,
+                Ok(None) if attempts.pause("other nodes write the file").await.is_ok() => {}
+                Ok(None) => break,
+                Err(error) => {
+                    tracing::debug!(ino = %file.ino, %error, "cannot merge mapped pages");
+                    break;
+                }
+            }
+        }
+        {
+            let mut state = file.lock();
+            file.check_locks(locks_lost)?;
+            for (offset, run) in batch.iter().flat_map(Patch::runs) {
+                self.buffer_data(&mut state, offset, run);
+            }
+        }
+        self.flush_file(file).await
+    }
+
+    /// Returns the memory of the file's unsent data, or `None` if the file changed or another node has the lease.
+    async fn try_merge(&self, file: &Arc<File>, batch: &[Patch]) -> Result<Option<u64>, ClientError> {
+        let ino = file.ino;
+        if !self.writes_behind(ino) {
+            // This makes the other nodes flush, and their changes would fail the attempt.
+            self.want_exclusive(ino, true).await?;
+        }
+        let version = self.getattr(ino).await?.version;
+        let read = |span: Range<u64>| async move {
+            let data = self.read(ino, span.start, (span.end - span.start) as u32).await?;
+            Ok::<_, ClientError>((span.start, Vec::from(data)))
+        };
+        let current = futures::future::try_join_all(spans(batch).into_iter().map(read)).await?;
+        if !self.writes_behind(ino) {
+            self.want_exclusive(ino, true).await?;
+        }
+        let mut state = file.lock();
+        let is_same = self.writes_behind(ino) && self.shards.leases.attr(ino).is_some_and(|now| now.version == version);
+        if !is_same {
+            return Ok(None);
+        }
+        file.check_locks(batch[0].locks_lost)?;
+        let mut unsent = 0;
+        for (offset, mut data) in current.into_iter().filter(|(_, data)| !data.is_empty()) {
+            let span = forebay_types::ByteRange::new(offset, data.len() as u64);
+            // A write that began before the patches were queued may have been buffered since the read.
+            state.unstored(span).read(offset, &mut data);
+            let inside = batch.iter().filter(|patch| (span.offset..span.end()).contains(&patch.offset));
+            inside.for_each(|patch| patch.apply(offset, &mut data));
+            unsent = self.buffer_data(&mut state, offset, data.into());
+        }
+        Ok(Some(unsent))
+    }
+}
+
+#[cfg(test)]
+#[path = "merge_tests.rs"]
+mod tests;

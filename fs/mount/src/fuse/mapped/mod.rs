@@ -1,0 +1,207 @@
+//! Finds the bytes that applications have stored through shared mappings.
+//!
+//! The kernel writes back whole pages, and two nodes may have stored to different bytes of one page. So the mount keeps
+//! a [copy](copies) of each page that it gives to the kernel, and [merges](forebay_client::Filesystem::merge_pages) only
+//! the bytes that differ from it.
+//!
+//! FUSE does not report `mmap`. A writable shared mapping needs a descriptor that is open for reading and writing, so
+//! every file with such a descriptor is tracked. To spare streams the copying, a file that has reached
+//! [`UNMAPPED_BYTES`] stays tracked only if [its user has mapped it](processes).
+
+mod copies;
+mod processes;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use forebay_fuse::abi::Handle;
+use forebay_types::{ByteRange, InodeId};
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use crate::fuse::kernel::lock;
+use crate::fuse::kernel::pages::{INVALIDATION_TIMEOUT, Pages};
+use copies::PageCopies;
+
+/// Memory of one file's copies at which the mount checks whether the file is mapped.
+const UNMAPPED_BYTES: u64 = 64 << 20;
+/// All copies together may take this fraction of the node's memory, and at least [`LEAST_LIMIT_BYTES`].
+const MEMORY_DIVISOR: u64 = 16;
+const LEAST_LIMIT_BYTES: u64 = 256 << 20;
+
+/// What is known about a file's mappings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Unknown,
+    Checking,
+    Mapped,
+    /// The file was not mapped when it reached [`UNMAPPED_BYTES`]. It has no copies.
+    Unmapped,
+}
+
+struct File {
+    /// The descriptors that are open for reading and writing.
+    handles: FxHashSet<u64>,
+    copies: PageCopies,
+    usage: Use,
+}
+
+/// The files that may have a writable shared mapping.
+pub(super) struct MappedFiles {
+    pages: Arc<Pages>,
+    files: Mutex<FxHashMap<InodeId, Arc<Mutex<File>>>>,
+    /// Memory of all copies.
+    bytes: AtomicU64,
+    limit_bytes: u64,
+    is_trimming: AtomicBool,
+}
+
+impl MappedFiles {
+    pub fn new(pages: Arc<Pages>) -> Arc<Self> {
+        let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
+        let limit_bytes = (memory / MEMORY_DIVISOR).max(LEAST_LIMIT_BYTES);
+        let (files, bytes, is_trimming) = Default::default();
+        Arc::new(Self { pages, files, bytes, limit_bytes, is_trimming })
+    }
+
+    /// Records a descriptor that is open for reading and writing. Returns true if the kernel must drop the pages that
+    /// it has, because they have no copies.
+    pub fn opened(&self, ino: InodeId, handle: Handle) -> bool {
+        let new = || File {
+            handles: FxHashSet::default(),
+            copies: PageCopies::new(self.pages.page_bytes),
+            usage: Use::Unmapped,
+        };
+        let mut files = lock(&self.files);
+        let mut file = lock(files.entry(ino).or_insert_with(|| Arc::new(Mutex::new(new()))));
+        file.handles.insert(handle.0);
+        let was_untracked = file.usage == Use::Unmapped;
+        if was_untracked {
+            file.usage = Use::Unknown;
+        }
+        was_untracked
+    }
+
+    /// Handles RELEASE, which follows the write-back of the descriptor's mappings.
+    pub fn released(&self, ino: InodeId, handle: Handle) {
+        let mut files = lock(&self.files);
+        let Some(entry) = files.get(&ino).cloned() else { return };
+        let mut file = lock(&entry);
+        if file.handles.remove(&handle.0) && file.handles.is_empty() {
+            files.remove(&ino);
+            drop(files);
+            self.untrack(&mut file);
+        }
+    }
+
+    /// Records the reply to a READ of pages by `thread`. The kernel fills the rest of `range` with zeros.
+    pub fn filled(self: &Arc<Self>, ino: InodeId, range: ByteRange, pieces: &[Bytes], thread: u32) {
+        self.record(ino, thread, |copies| copies.fill(range.offset..range.end(), pieces));
+    }
+
+    /// Records data that `thread` has written through the page cache.
+    pub fn written(self: &Arc<Self>, ino: InodeId, offset: u64, data: &[u8], thread: u32) {
+        self.record(ino, thread, |copies| copies.write(offset, data));
+    }
+
+    /// Records that the kernel drops the whole pages of `bytes` and zeroes the rest.
+    pub fn zeroed(&self, ino: InodeId, bytes: Range<u64>) {
+        if let Some(file) = self.find(ino) {
+            self.change(&mut lock(&file), |copies| copies.zero(bytes));
+        }
+    }
+
+    /// Records a write-back, and returns what the pages held before the stores. For a page without a copy, every byte
+    /// of the result differs from `data`.
+    pub fn written_back(self: &Arc<Self>, ino: InodeId, offset: u64, data: &[u8]) -> Bytes {
+        let Some(file) = self.find(ino) else { return data.iter().map(|byte| !byte).collect() };
+        let mut file = lock(&file);
+        if std::mem::replace(&mut file.usage, Use::Mapped) == Use::Unmapped {
+            let pages = self.pages.clone();
+            tokio::spawn(async move { pages.forget(ino, pages.pending_invalidation(ino)).await });
+        }
+        let before = file.copies.read(offset, data);
+        self.change(&mut file, |copies| copies.write(offset, data));
+        self.trim_if_over_limit();
+        before
+    }
+
+    /// Makes the kernel write back the file's mapped pages, if it is known to have any or `thread` has mapped it.
+    pub async fn write_back(&self, ino: InodeId, thread: u32) {
+        let Some(usage) = self.find(ino).map(|file| lock(&file).usage) else { return };
+        if usage == Use::Mapped || processes::may_have_mapped(thread, ino).await {
+            // No notification writes pages back without dropping them.
+            self.invalidate(ino).await;
+        }
+    }
+
+    async fn invalidate(&self, ino: InodeId) {
+        self.pages.forget(ino, self.pages.pending_invalidation(ino)).await;
+        self.pages.until_invalidated(ino).await;
+    }
+
+    fn find(&self, ino: InodeId) -> Option<Arc<Mutex<File>>> {
+        lock(&self.files).get(&ino).cloned()
+    }
+
+    /// Changes a file's copies, and counts their memory.
+    fn change(&self, file: &mut File, change: impl FnOnce(&mut PageCopies)) {
+        let before = file.copies.memory_bytes();
+        change(&mut file.copies);
+        self.bytes.fetch_add(file.copies.memory_bytes(), Ordering::Relaxed);
+        self.bytes.fetch_sub(before, Ordering::Relaxed);
+    }
+
+    fn untrack(&self, file: &mut File) {
+        file.usage = Use::Unmapped;
+        self.change(file, |copies| *copies = PageCopies::new(self.pages.page_bytes));
+    }
+
+    fn record(self: &Arc<Self>, ino: InodeId, thread: u32, change: impl FnOnce(&mut PageCopies)) {
+        let Some(entry) = self.find(ino) else { return };
+        let mut file = lock(&entry);
+        if file.usage == Use::Unmapped {
+            return;
+        }
+        self.change(&mut file, change);
+        if file.usage == Use::Unknown && file.copies.memory_bytes() > UNMAPPED_BYTES {
+            file.usage = Use::Checking;
+            // The request must not wait: reading a process's mappings can wait for its page fault.
+            let (this, entry) = (self.clone(), entry.clone());
+            tokio::spawn(async move {
+                let is_mapped = processes::may_have_mapped(thread, ino).await;
+                let mut file = lock(&entry);
+                match file.usage {
+                    Use::Checking if is_mapped => file.usage = Use::Mapped,
+                    Use::Checking => this.untrack(&mut file),
+                    _ => {}
+                }
+            });
+        }
+        self.trim_if_over_limit();
+    }
+
+    fn trim_if_over_limit(self: &Arc<Self>) {
+        if self.bytes.load(Ordering::Relaxed) > self.limit_bytes && !self.is_trimming.swap(true, Ordering::Relaxed) {
+            tokio::spawn(self.clone().trim());
+        }
+    }
+
+    /// Drops the pages and the copies of the largest files, until half of the limit is free.
+    async fn trim(self: Arc<Self>) {
+        let mut files: Vec<_> = lock(&self.files).iter().map(|(ino, file)| (*ino, file.clone())).collect();
+        files.sort_by_cached_key(|(_, file)| std::cmp::Reverse(lock(file).copies.memory_bytes()));
+        for (ino, file) in files {
+            if self.bytes.load(Ordering::Relaxed) <= self.limit_bytes / 2 {
+                break;
+            }
+            let age = lock(&file).copies.begin_age();
+            // A copy must stay for as long as the kernel may have its page.
+            if tokio::time::timeout(10 * INVALIDATION_TIMEOUT, self.invalidate(ino)).await.is_ok() {
+                self.change(&mut lock(&file), |copies| copies.drop_older_than(age));
+            }
+        }
+        self.is_trimming.store(false, Ordering::Relaxed);
+    }
+}
