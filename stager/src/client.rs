@@ -130,7 +130,11 @@ impl StagerClient {
         };
         stream.set_read_timeout(Some(wait_limit))?;
         stream.set_write_timeout(Some(Duration::from_secs(30)))?;
-        stream.write_all(&call)?;
+        match stream.write_all(&call) {
+            // A busy stager replies and closes without reading.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
+            written => written?,
+        }
         let mut line = Vec::new();
         BufReader::new(stream.take(REPLY_MAX_BYTES)).read_until(b'\n', &mut line)?;
         if line.is_empty() {

@@ -2,10 +2,11 @@
 //!
 //! The stager has one session at a time. It first fences its predecessor's sessions, so that a killed daemon's requests
 //! in flight cannot overwrite this daemon's changes. If the cluster ends the stager's own session, for example after a
-//! network outage, it opens a new one.
+//! network outage, it opens a new one, unless the filesystem was restored meanwhile.
 
 mod calls;
 mod datasets;
+mod directories;
 mod inspect;
 mod paths;
 mod snapshots;
@@ -22,11 +23,12 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::EventBody;
 use forebay_wire::node::PathReport;
 use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 
 use crate::core::{NodeMark, Probed, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
 use crate::fs::{CONTROL, Filter, Found, FsError, JOBS, Located, StagingFs};
+use crate::journal::Identity;
 use crate::throughput::Throughput;
 
 /// How long one operation is retried before it fails with a transient error.
@@ -39,6 +41,9 @@ pub struct ForebayFs {
     name: String,
     client: String,
     id: FsId,
+    identity: Identity,
+    /// Signals that the filesystem no longer has this identity.
+    replaced: Notify,
     opened: Mutex<Option<Calls>>,
     throughput: Arc<Throughput>,
 }
@@ -55,13 +60,27 @@ impl ForebayFs {
         let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
         let cluster = Cluster::new(hosts, key, Role::Client, client, options);
         let fs = Filesystem::mount(&cluster, name, client).await?;
-        if let Err(error) = end_predecessors(&fs, client).await {
-            fs.abandon().await;
-            return Err(error);
-        }
-        let id = fs.id();
-        let opened = Mutex::new(Some(Calls { fs }));
-        Ok(Arc::new(Self { cluster, name: name.into(), client: client.into(), id, opened, throughput: Arc::default() }))
+        let identity = match async { end_predecessors(&fs, client).await.and(identify(&fs).await) }.await {
+            Ok(identity) => identity,
+            Err(error) => {
+                fs.abandon().await;
+                return Err(error);
+            }
+        };
+        let (id, name, client) = (fs.id(), name.into(), client.into());
+        let (opened, (replaced, throughput)) = (Mutex::new(Some(Calls { fs })), Default::default());
+        Ok(Arc::new(Self { cluster, name, client, id, identity, replaced, opened, throughput }))
+    }
+
+    /// Returns which contents the filesystem had when the stager connected.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Completes if the filesystem was restored or replaced while the stager had no session. All calls fail from then on.
+    pub async fn until_replaced(&self) {
+        self.replaced.notified().await;
     }
 
     /// Returns the counts of what this connection's tasks have staged.
@@ -102,7 +121,14 @@ impl ForebayFs {
             return Ok(calls.clone());
         }
         let fs = Filesystem::mount(&self.cluster, &self.name, &self.client).await.map_err(failed(self.name.clone()))?;
-        Ok(opened.insert(Calls { fs }).clone())
+        let identity = identify(&fs).await;
+        if identity.as_ref().is_ok_and(|identity| *identity == self.identity) {
+            return Ok(opened.insert(Calls { fs }).clone());
+        }
+        fs.abandon().await;
+        identity.map_err(failed(self.name.clone()))?;
+        self.replaced.notify_one();
+        Err(FsError::Unreachable { reason: "it was restored or replaced".into() })
     }
 
     /// Converts the result of a session's calls. If the session has ended, drops it so that the next call opens a new
@@ -117,6 +143,11 @@ impl ForebayFs {
         }
         result.map_err(failed(path))
     }
+}
+
+async fn identify(fs: &Filesystem) -> Result<Identity, ClientError> {
+    let restore = fs.last_restore().await?.map(|mark| String::from_utf8_lossy(&mark).into_owned());
+    Ok(Identity { cluster: fs.cluster().map().await?.cluster.to_string(), fs: fs.id(), restore })
 }
 
 /// Fences all other sessions with this client name, on every shard.
@@ -247,8 +278,8 @@ impl StagingFs for ForebayFs {
 
     async fn jobs_directory(&self) -> Result<InodeId, FsError> {
         let calls = self.calls().await?;
-        let attr = calls.fs.make_dirs(&ROOT, JOBS, 0o755).await;
-        self.said(calls.fs.session(), JOBS.into(), attr).await.map(|attr| attr.ino)
+        let made = calls.ensure_own(JOBS).await;
+        self.said(calls.fs.session(), JOBS.into(), made).await
     }
 
     async fn start_task(&self, task: TaskId, spec: TaskSpec) -> Result<(), FsError> {

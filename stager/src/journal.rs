@@ -6,12 +6,15 @@
 use std::sync::Arc;
 
 use forebay_env::{Batch, Durability, Key, Kv, KvError};
+use forebay_types::FsId;
+use serde::{Deserialize, Serialize};
 
 use crate::core::datasets::{DatasetEffect, Entry, Target};
-use crate::core::{Effect, JobKey, RECORD_VERSION, Record};
+use crate::core::{Effect, JobKey, RECORD_VERSION, Record, SlurmState, Stage};
 
 const PREFIX: &[u8] = b"job/";
 const DATASET_PREFIX: &[u8] = b"dataset/";
+const IDENTITY_KEY: &[u8] = b"filesystem";
 const PAGE: usize = 1024;
 
 /// Why the journal cannot be read or written.
@@ -40,6 +43,17 @@ pub enum JournalError {
     },
 }
 
+/// The filesystem that the records describe.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Identity {
+    /// The storage cluster's id.
+    pub cluster: String,
+    /// The filesystem's id.
+    pub fs: FsId,
+    /// The mark of its last restore.
+    pub restore: Option<String>,
+}
+
 /// Reads and writes the job records in a key-value store.
 pub struct Journal {
     kv: Arc<dyn Kv>,
@@ -61,6 +75,37 @@ fn dataset_key(target: Target) -> Vec<u8> {
         Target::Space | Target::Inventory => String::new(),
     };
     [DATASET_PREFIX, name.as_bytes()].concat()
+}
+
+fn encode(key: impl std::fmt::Display, record: &impl Serialize) -> Result<Vec<u8>, JournalError> {
+    let mut value = vec![RECORD_VERSION];
+    let written = serde_json::to_writer(&mut value, record);
+    written.map(|()| value).map_err(|error| JournalError::Damaged { key: key.to_string(), reason: error.to_string() })
+}
+
+/// Drops a dataset's record, or makes a prefetch list its source again.
+fn forget_dataset(entry: Entry) -> DatasetEffect {
+    let Entry::Prefetch(mut prefetch) = entry else { return DatasetEffect::Forget(entry.target()) };
+    (prefetch.dataset, prefetch.admitted, prefetch.list_at_ms) = (None, false, Some(0));
+    DatasetEffect::Store(Box::new(Entry::Prefetch(prefetch)))
+}
+
+/// Clears what a job's record says of its datasets, which would otherwise bring their records back. A job that has
+/// not started is staged again.
+fn forget_inputs(mut record: Record) -> Option<Record> {
+    let has_datasets = record.inputs.iter().any(|input| input.dataset.is_some());
+    let is_active = record.stage <= Stage::Running;
+    for input in record.inputs.iter_mut().filter(|input| input.dataset.is_some()) {
+        (input.imported, input.hot) = (None, false);
+        input.inode = input.inode.filter(|_| !is_active);
+    }
+    if matches!(record.stage, Stage::Staging | Stage::Ready) {
+        // Its view may be gone too.
+        record.hold_wanted |=
+            record.stage == Stage::Ready && record.seen.state == SlurmState::Pending && !record.seen.held;
+        (record.stage, record.view, record.attach) = (Stage::Admitted, false, String::new());
+    }
+    (is_active || (has_datasets && record.active())).then_some(record)
 }
 
 fn decode<T: serde::de::DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, JournalError> {
@@ -90,6 +135,25 @@ impl Journal {
         self.scan(DATASET_PREFIX, b"dataset0")
     }
 
+    /// Records which filesystem the stager works on. If that has changed, as after a restore, forgets which datasets
+    /// are staged, and returns true. Their directories are then checked against their sources before the next use.
+    pub fn follow(&self, identity: &Identity) -> Result<bool, JournalError> {
+        let known: Option<Identity> = self.scan(IDENTITY_KEY, b"filesystem0")?.pop();
+        // A journal without an identity is from a release that marked no restores.
+        let has_changed = known.as_ref().map_or(identity.restore.is_some(), |known| known != identity);
+        if has_changed {
+            let datasets = self.load_datasets()?.into_iter().map(forget_dataset).map(Effect::Dataset);
+            let jobs = self.load()?.into_iter().filter_map(forget_inputs).map(Box::new).map(Effect::Journal);
+            self.write(&datasets.chain(jobs).collect::<Vec<_>>())?;
+        }
+        if known.as_ref() != Some(identity) {
+            let mut batch = Batch::default();
+            batch.put(IDENTITY_KEY, encode("filesystem", identity)?);
+            self.kv.write(batch, Durability::Flushed)?;
+        }
+        Ok(has_changed)
+    }
+
     fn scan<T: serde::de::DeserializeOwned>(&self, prefix: &[u8], end: &[u8]) -> Result<Vec<T>, JournalError> {
         let mut records = Vec::new();
         let mut from = Key::from(prefix);
@@ -109,22 +173,10 @@ impl Journal {
         let mut batch = Batch::default();
         for effect in effects {
             match effect {
-                Effect::Journal(record) => {
-                    let mut value = vec![RECORD_VERSION];
-                    serde_json::to_writer(&mut value, record).map_err(|error| JournalError::Damaged {
-                        key: record.key.to_string(),
-                        reason: error.to_string(),
-                    })?;
-                    batch.put(key_of(&record.key), value);
-                }
+                Effect::Journal(record) => batch.put(key_of(&record.key), encode(&record.key, record)?),
                 Effect::Forget(key) => batch.delete(key_of(key)),
                 Effect::Dataset(DatasetEffect::Store(entry)) => {
-                    let mut value = vec![RECORD_VERSION];
-                    serde_json::to_writer(&mut value, entry).map_err(|error| JournalError::Damaged {
-                        key: format!("{:?}", entry.target()),
-                        reason: error.to_string(),
-                    })?;
-                    batch.put(dataset_key(entry.target()), value);
+                    batch.put(dataset_key(entry.target()), encode(format_args!("{:?}", entry.target()), entry)?);
                 }
                 Effect::Dataset(DatasetEffect::Forget(target)) => batch.delete(dataset_key(*target)),
                 Effect::Dataset(_) | Effect::Perform { .. } | Effect::CancelTask(_) => {}

@@ -53,3 +53,18 @@ fn record_of_0_1_0_loads_and_can_be_retried() {
     let core = Core::recover(Policy::default(), vec![decode(b"job", &value).unwrap()], 10_000);
     assert_eq!(core.may_retry(core.find(7).unwrap()), Ok(()));
 }
+
+#[test]
+fn a_restore_makes_a_ready_job_stage_again_once() {
+    let journal = Journal::new(Arc::new(MemoryKv::new()));
+    let ready = Record { stage: Stage::Ready, view: true, ..some_record() };
+    journal.write(&[Effect::Journal(Box::new(ready.clone()))]).unwrap();
+    let mut identity = Identity { cluster: "c".into(), fs: FsId(1), restore: None };
+    assert!(!journal.follow(&identity).unwrap());
+    assert_eq!(journal.load().unwrap(), [ready]);
+    identity.restore = Some("1".into());
+    assert!(journal.follow(&identity).unwrap());
+    let record = journal.load().unwrap().remove(0);
+    assert_eq!((record.stage, record.view, record.hold_wanted), (Stage::Admitted, false, true));
+    assert!(!journal.follow(&identity).unwrap());
+}

@@ -4,6 +4,7 @@
 //! never from the message. Line length, the number of connections and every wait are bounded.
 
 mod network;
+mod slots;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -14,10 +15,10 @@ use forebay_wire::activity::{ActivityQuery, JobIo};
 use forebay_wire::stager::{JobStatus, Refusal, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub use self::network::NetworkServer;
+use self::slots::Slots;
 use crate::check::Checker;
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::fs::{FsError, StagingDirection, problem_of};
@@ -28,7 +29,7 @@ use crate::perform::{Performer, tier_user};
 use crate::reached::reached;
 use crate::remote::Munge;
 
-/// Maximum number of concurrent callers.
+/// Maximum number of concurrent callers. One user gets at most half, and root has as many again for itself.
 const CALLERS: usize = 256;
 /// Maximum request size in bytes. It fits the largest allowed script with every character escaped.
 const LINE_MAX_BYTES: u64 = 8 << 20;
@@ -117,7 +118,7 @@ impl Server {
 
     /// Serves until dropped.
     pub async fn run(self) {
-        let slots = Arc::new(Semaphore::new(CALLERS));
+        let (users, root) = (Slots::new(CALLERS), Slots::new(CALLERS));
         loop {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -128,21 +129,22 @@ impl Server {
                     continue;
                 }
             };
-            let (service, slots) = (self.service.clone(), slots.clone());
+            let Ok(peer) = stream.peer_cred() else { continue };
+            let (service, caller) = (self.service.clone(), (peer.uid(), peer.gid()));
+            let slot = if peer.uid() == 0 { &root } else { &users }.take(peer.uid());
             tokio::spawn(async move {
-                let reply = |slot: bool| async move {
-                    if slot { answer(&service, stream).await } else { turn_away(stream).await }
-                };
-                let slot = slots.try_acquire();
-                let _ = reply(slot.is_ok()).await;
+                let _ = if slot.is_some() { answer(&service, caller, stream).await } else { turn_away(stream).await };
             });
         }
     }
 }
 
 async fn turn_away(mut stream: UnixStream) -> std::io::Result<()> {
-    let line = line_of(&refused(8, "E-BUSY", "the stager has too many connections; try again"))?;
-    timeout(CALLER_TIMEOUT, stream.write_all(&line)).await?
+    timeout(CALLER_TIMEOUT, stream.write_all(&busy()?)).await?
+}
+
+fn busy() -> std::io::Result<Vec<u8>> {
+    line_of(&refused(8, "E-BUSY", "the stager has too many connections, or you have too many of them; try again"))
 }
 
 fn line_of(reply: &StagerReply) -> std::io::Result<Vec<u8>> {
@@ -158,11 +160,10 @@ async fn read_line(stream: &mut (impl AsyncBufRead + Unpin), most: u64) -> std::
     Ok(line)
 }
 
-async fn answer(service: &Service, stream: UnixStream) -> std::io::Result<()> {
-    let peer = stream.peer_cred()?;
+async fn answer(service: &Service, caller: (u32, u32), stream: UnixStream) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let call = read_line(&mut stream, LINE_MAX_BYTES).await?;
-    let Some(reply) = service.reply((peer.uid(), peer.gid()), call, &mut stream).await? else { return Ok(()) };
+    let Some(reply) = service.reply(caller, call, &mut stream).await? else { return Ok(()) };
     timeout(CALLER_TIMEOUT, stream.write_all(&reply)).await?
 }
 

@@ -26,7 +26,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Stages Slurm jobs' data between the cold tiers and Forebay.
 ///
-/// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 not started, or the journal cannot be written; 2 wrong usage.
+/// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 not started, the journal cannot be written, or the filesystem was
+/// restored; 2 wrong usage.
 #[derive(Parser)]
 #[command(name = "forebay-stagerd", version = forebay_program::version())]
 struct Arguments {
@@ -77,7 +78,11 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     if let Some(rules) = PathRules::new(&config, slurm.clone(), fs.clone()).context("path-rules.json in the journal")? {
         tokio::spawn(rules.run());
     }
-    let (daemon, handle) = Daemon::new(settings, Journal::new(Arc::new(kv)), slurm, fs.clone())?;
+    let journal = Journal::new(Arc::new(kv));
+    if journal.follow(fs.identity())? {
+        tracing::warn!("the filesystem was restored or replaced: every dataset is checked again before its next use");
+    }
+    let (daemon, handle) = Daemon::new(settings, journal, slurm, fs.clone())?;
     let daemon = daemon.with_audit(Audit::start(fs.clone()));
     if let Some(address) = config.metrics.at(config.metrics.stager_port) {
         match MetricsListener::bind(address).await {
@@ -100,17 +105,19 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     tracing::info!(socket = %socket.display(), cluster = config.cluster.name, "serving");
     let serving = tokio::spawn(server.run());
     forebay_program::service::notify_ready();
-    let ended = daemon
-        .run(async {
-            if let Err(error) = terminated().await {
-                tracing::error!("cannot install signal handlers: {error:#}");
-            }
-        })
-        .await;
+    let stopped = async {
+        if let Err(error) = terminated().await {
+            tracing::error!("cannot install signal handlers: {error:#}");
+        }
+    };
+    let ended = tokio::select! {
+        ended = daemon.run(stopped) => ended.context("the journal cannot be written: nothing is staged until it can"),
+        () = fs.until_replaced() => Err(anyhow::anyhow!("the filesystem was restored or replaced: start the stager again")),
+    };
     serving.abort();
     fs.close().await;
     let _ = std::fs::remove_file(&socket);
-    ended.context("the journal cannot be written: nothing is staged until it can")
+    ended
 }
 
 fn main() -> std::process::ExitCode {

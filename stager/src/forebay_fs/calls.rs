@@ -10,7 +10,7 @@ use forebay_types::{
     Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass, Limits, Location, Owner, Quota, Uuid,
 };
 use forebay_wire::level::Level;
-use forebay_wire::meta::{NewContent, NewNode, RenameHow, SetAttr, XattrWhen};
+use forebay_wire::meta::{NewContent, NewNode, RenameHow, XattrWhen};
 
 use crate::core::{NodeMark, ViewSpec};
 use crate::fs::{CONTROL, DATASETS, JOBS, SUBMITTED_XATTR, hold_attribute};
@@ -28,7 +28,7 @@ pub(super) struct Calls {
 impl Calls {
     /// Creates `<DATASETS>/<id>` if it does not exist, and marks it frozen.
     pub async fn ensure_dataset(&self, dataset: Uuid, owner: (u32, u32)) -> Result<InodeId, ClientError> {
-        let parent = self.fs.make_dirs(&ROOT, DATASETS, 0o755).await?.ino;
+        let parent = self.ensure_own(DATASETS).await?;
         // Freezing is the last step, so later jobs have nothing to change.
         if let Some(dir) = self.lookup(parent, &dataset.to_string()).await?
             && (dir.uid, dir.gid) == owner
@@ -64,30 +64,7 @@ impl Calls {
         }
     }
 
-    /// Creates a subdirectory if it is missing, and gives it this owner, mode and lifetime class.
-    async fn directory(
-        &self,
-        parent: InodeId,
-        name: &str,
-        owner: (u32, u32),
-        mode: u16,
-        class: Option<LifetimeClass>,
-    ) -> Result<Attr, ClientError> {
-        let attr = self.fs.make_dir(&ROOT, parent, name.as_bytes(), mode).await?;
-        let right = (attr.uid, attr.gid) == owner && attr.mode == mode;
-        if right && class.is_none() {
-            return Ok(attr);
-        }
-        let set = SetAttr { uid: Some(owner.0), gid: Some(owner.1), class, ..SetAttr::default() };
-        let attr = self.fs.set(&ROOT, attr.ino, set).await?;
-        if attr.mode == mode {
-            return Ok(attr);
-        }
-        // Set the mode last, because changing the owner clears the set-id bits.
-        self.fs.set(&ROOT, attr.ino, SetAttr { mode: Some(mode), ..SetAttr::default() }).await
-    }
-
-    async fn lookup(&self, parent: InodeId, name: &str) -> Result<Option<Attr>, ClientError> {
+    pub async fn lookup(&self, parent: InodeId, name: &str) -> Result<Option<Attr>, ClientError> {
         match self.fs.lookup(&ROOT, parent, name.as_bytes()).await {
             Ok(attr) => Ok(Some(attr)),
             Err(ClientError::Posix(Errno::NoEntry | Errno::NotDirectory)) => Ok(None),
@@ -154,7 +131,7 @@ impl Calls {
 
     pub async fn make_view(&self, view: &ViewSpec) -> Result<(), ClientError> {
         let owner = (view.uid, view.gid);
-        let jobs = self.fs.make_dirs(&ROOT, JOBS, 0o755).await?.ino;
+        let jobs = self.ensure_own(JOBS).await?;
         let (name, submitted) = (view.job.to_string(), view.submit_s.to_string());
         if let Some(found) = self.lookup(jobs, &name).await?
             && self.is_of_another_job(&found, view).await?
@@ -181,7 +158,7 @@ impl Calls {
     }
 
     pub async fn move_view(&self, job: u32, to: &str) -> Result<(), ClientError> {
-        let jobs = self.fs.make_dirs(&ROOT, JOBS, 0o755).await?.ino;
+        let jobs = self.ensure_own(JOBS).await?;
         let (from, to) = (job.to_string(), to.as_bytes());
         match self.fs.rename(&ROOT, (jobs, from.as_bytes()), (jobs, to), RenameHow::NoReplace).await {
             Ok(()) | Err(ClientError::Posix(Errno::NoEntry)) => Ok(()),

@@ -17,6 +17,14 @@ use crate::inspect::Inspect;
 /// Maximum number of the operator's imports that a recall looks into.
 const IMPORTS_MAX: usize = 4;
 
+impl ForebayFs {
+    async fn find_datasets(&self) -> Result<Option<InodeId>, FsError> {
+        let calls = self.calls().await?;
+        let found = calls.find_own(DATASETS).await;
+        self.said(calls.fs.session(), DATASETS.into(), found).await
+    }
+}
+
 #[async_trait]
 impl DatasetFs for ForebayFs {
     async fn space(&self) -> Result<Space, FsError> {
@@ -33,21 +41,21 @@ impl DatasetFs for ForebayFs {
     }
 
     async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError> {
-        let Some(dir) = self.find(DATASETS).await? else { return Ok(Vec::new()) };
+        let Some(dir) = self.find_datasets().await? else { return Ok(Vec::new()) };
         let calls = self.calls().await?;
-        let entries = calls.fs.list(&ROOT, dir.ino).await;
+        let entries = calls.fs.list(&ROOT, dir).await;
         let entries = self.said(calls.fs.session(), DATASETS.into(), entries).await?;
         Ok(entries.iter().filter_map(|entry| std::str::from_utf8(&entry.name).ok()?.parse().ok()).collect())
     }
 
     async fn find_dataset(&self, dataset: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError> {
         let path = dataset_path(dataset);
-        let (Some(parent), Some(dir)) = (self.find(DATASETS).await?, self.find(&path).await?) else { return Ok(None) };
+        let (Some(parent), Some(dir)) = (self.find_datasets().await?, self.find(&path).await?) else { return Ok(None) };
         let calls = self.calls().await?;
         let names = calls.fs.listxattr(&ROOT, dir.ino).await;
         let names = self.said(calls.fs.session(), path, names).await?;
         let holder = names.iter().find_map(|name| name.strip_prefix(HOLD_PREFIX.as_bytes()));
-        Ok(Some((parent.ino, dir.ino, holder.map(|holder| String::from_utf8_lossy(holder).into_owned()))))
+        Ok(Some((parent, dir.ino, holder.map(|holder| String::from_utf8_lossy(holder).into_owned()))))
     }
 
     async fn first_tier(&self) -> Result<Option<TierId>, FsError> {
@@ -88,9 +96,9 @@ async fn set_donors(calls: &Calls, dir: InodeId, source: &Located, mut donors: V
 
 /// Returns the operator's imports that overlap a source, and forgets those whose directory is gone.
 async fn imports(calls: &Calls, source: &Located) -> Result<Vec<Donor>, ClientError> {
-    let Some(dir) = calls.find(IMPORTS).await? else { return Ok(Vec::new()) };
+    let Some(dir) = calls.find_own(IMPORTS).await? else { return Ok(Vec::new()) };
     let mut donors = Vec::new();
-    for entry in calls.fs.list(&ROOT, dir.ino).await? {
+    for entry in calls.fs.list(&ROOT, dir).await? {
         let Ok(root) = String::from_utf8_lossy(&entry.name).parse().map(InodeId) else { continue };
         let text = calls.fs.readlink(&ROOT, entry.ino).await?;
         let text = String::from_utf8_lossy(&text);
@@ -100,9 +108,7 @@ async fn imports(calls: &Calls, source: &Located) -> Result<Vec<Donor>, ClientEr
         }
         match calls.fs.getattr(root).await {
             Ok(_) => donors.push(Donor { root, prefix: prefix.into() }),
-            Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => {
-                calls.fs.unlink(&ROOT, dir.ino, &entry.name).await?
-            }
+            Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => calls.fs.unlink(&ROOT, dir, &entry.name).await?,
             Err(error) => return Err(error),
         }
     }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use forebay_site_config::PathRule;
+use forebay_site_config::{AccessRule, PathRule};
 use forebay_types::{Attr, FileKind};
 use forebay_wire::tier::{Conflict, TaskSpec, TaskState, TierError};
 use tokio::sync::Semaphore;
 
+use crate::access::{self, Use};
 use crate::core::{JobKey, MANIFEST, SlurmJob, TaskKind, substitutions, task_id};
 use crate::forebay_fs::ForebayFs;
 use crate::fs::{FsError, Located, StagingFs};
@@ -24,6 +25,7 @@ const POLL_MS: u32 = 2_000;
 /// Applies a site's rules.
 pub struct Applier {
     rules: Vec<PathRule>,
+    access: Vec<AccessRule>,
     cluster: String,
     fs: Arc<ForebayFs>,
     slots: Semaphore,
@@ -31,8 +33,8 @@ pub struct Applier {
 
 impl Applier {
     /// `cluster` is Slurm's cluster name.
-    pub fn new(rules: Vec<PathRule>, cluster: String, fs: Arc<ForebayFs>) -> Self {
-        Self { rules, cluster, fs, slots: Semaphore::new(JOBS_AT_ONCE) }
+    pub fn new(rules: Vec<PathRule>, access: Vec<AccessRule>, cluster: String, fs: Arc<ForebayFs>) -> Self {
+        Self { rules, access, cluster, fs, slots: Semaphore::new(JOBS_AT_ONCE) }
     }
 
     /// The paths that the rules name for a job.
@@ -60,6 +62,11 @@ impl Applier {
         if let Some(destination) = rule.export() {
             check_exportable(&root, job)?;
             let uri = destination.resolve(&substitutions(job)).map_err(|error| error.to_string())?.to_string();
+            let (directory, wanted) =
+                (format!("{}/", uri.trim_end_matches('/')), Use::Write(forebay_directive::Conflict::Fail));
+            access::check(&self.access, &directory, (job.uid, job.gid), wanted)
+                .await
+                .map_err(|problem| problem.text)?;
             let Located { tier, prefix } = self.locate(&uri).await?;
             if rule.overwrites() {
                 // The destination may be where the files were imported from, and a cold file would lose its object.

@@ -46,7 +46,7 @@ impl PathRules {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ledger::default(),
             read => serde_json::from_slice(&read?)?,
         };
-        let applier = Arc::new(Applier::new(rules, config.cluster.name.clone(), fs));
+        let applier = Arc::new(Applier::new(rules, config.access.clone(), config.cluster.name.clone(), fs));
         let poll = config.slurm.poll.duration();
         Ok(Some(Self { applier, slurm, poll, file, ledger, in_flight: BTreeMap::new(), tries: JoinSet::new() }))
     }

@@ -3,7 +3,7 @@
 //! It has its own limits, so that no peer on the network can use up the Unix socket's connections.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +12,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{CALLER_TIMEOUT, LINE_MAX_BYTES, Service, read_line};
+use super::slots::{Slot, Slots};
+use super::{CALLER_TIMEOUT, LINE_MAX_BYTES, Service, busy, read_line};
 use crate::remote::{CREDENTIAL_MAX_BYTES, Munge, UNSIGNED, binding, challenge};
 
-/// Maximum number of concurrent connections. Each task of a large array may be waiting on one.
+/// Maximum number of concurrent connections. Each task of a large array may be waiting on one. One user
+/// gets at most half, and so does one address before its callers are authenticated.
 const CONNECTIONS: usize = 4096;
 /// Maximum number of concurrent munge processes.
 const MUNGE_AT_ONCE: usize = 16;
-/// Maximum number of request lines that are being read at once, which bounds their memory.
+/// Maximum number of long request lines that are being read at once, which bounds their memory.
 const READS_AT_ONCE: usize = 64;
+/// A line of more bytes is long.
+const SHORT_LINE_BYTES: u64 = 64 << 10;
 
 /// Accepts munge-authenticated requests over TCP.
 pub struct NetworkServer {
@@ -33,6 +37,7 @@ struct Shared {
     munge: Munge,
     munge_slots: Semaphore,
     read_slots: Semaphore,
+    user_slots: Arc<Slots<u32>>,
 }
 
 impl NetworkServer {
@@ -43,12 +48,15 @@ impl NetworkServer {
             Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?,
         };
         let (munge_slots, read_slots) = (Semaphore::new(MUNGE_AT_ONCE), Semaphore::new(READS_AT_ONCE));
-        Ok(Self { listener, shared: Arc::new(Shared { service, munge, munge_slots, read_slots }) })
+        Ok(Self {
+            listener,
+            shared: Arc::new(Shared { service, munge, munge_slots, read_slots, user_slots: Slots::new(CONNECTIONS) }),
+        })
     }
 
     /// Serves until dropped.
     pub async fn run(self) {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS));
+        let (slots, address_slots) = (Arc::new(Semaphore::new(CONNECTIONS)), Slots::new(CONNECTIONS));
         while let Ok(slot) = slots.clone().acquire_owned().await {
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
@@ -58,9 +66,10 @@ impl NetworkServer {
                     continue;
                 }
             };
+            let Some(address_slot) = address_slots.take(peer.ip()) else { continue };
             let shared = self.shared.clone();
             tokio::spawn(async move {
-                if let Err(error) = shared.answer(stream).await {
+                if let Err(error) = shared.answer(stream, address_slot).await {
                     tracing::debug!(%peer, %error, "a remote request failed");
                 }
                 drop(slot);
@@ -83,7 +92,7 @@ impl Shared {
         timeout(CALLER_TIMEOUT, tokio::task::spawn_blocking(move || work(&munge))).await??
     }
 
-    async fn answer(&self, stream: TcpStream) -> io::Result<()> {
+    async fn answer(&self, stream: TcpStream, address_slot: Slot<IpAddr>) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let challenge = challenge()?;
         send(&mut stream, &[&challenge]).await?;
@@ -97,7 +106,12 @@ impl Shared {
                 return timeout(CALLER_TIMEOUT, super::hangup(&mut stream)).await.map_err(io::Error::from);
             }
         };
-        let Some(reply) = self.service.reply(caller, call, &mut stream).await? else { return Ok(()) };
+        drop(address_slot);
+        let reply = match self.user_slots.take(caller.0) {
+            Some(_slot) => self.service.reply(caller, call, &mut stream).await?,
+            None => Some(busy()?),
+        };
+        let Some(reply) = reply else { return Ok(()) };
         let payload = binding(&credential, &reply);
         let signature = self.with_munge(move |munge| munge.sign(&payload)).await?;
         send(&mut stream, &[&signature, &reply]).await
@@ -114,8 +128,11 @@ impl Shared {
             return Err(io::Error::other("no munge credential"));
         }
         let signed = self.with_munge(move |munge| munge.verify(&credential)).await?;
-        let _slot = self.read_slots.acquire().await;
-        let call = read_line(stream, LINE_MAX_BYTES).await?;
+        let mut call = read_line(stream, SHORT_LINE_BYTES - 1).await?;
+        if call.len() as u64 == SHORT_LINE_BYTES && !call.ends_with(b"\n") {
+            let _slot = self.read_slots.acquire().await;
+            call.extend(read_line(stream, LINE_MAX_BYTES - SHORT_LINE_BYTES).await?);
+        }
         if signed.payload != binding(challenge, &call) {
             return Err(io::Error::other("the credential was made for another request"));
         }

@@ -173,6 +173,7 @@ fn what_cannot_be_copied_keeps_the_scratch(at: &Stage) {
         setfacl -m u:alice:- denied/x; sync -f .; touch /run/lab/shared/planted"
     );
     at.lab.node("n1").shell(&User::root(), &plant).unwrap();
+    at.lab.expect_logged(&["files of other users that its owner cannot remove"]);
     at.assert_kept(job, "PARKED", &cases.map(|(.., code)| code), "work/kept");
     assert_eq!(files(&at.dir("bad")), [] as [&str; 0], "no file of bob, and no marker");
     at.in_view(

@@ -138,8 +138,12 @@ impl Service {
 
     /// The control directory of a job's view; `None` where the job has no view.
     async fn control(&self, job: u32) -> Result<Option<InodeId>, ClientError> {
-        absent_is_none(self.fs.resolve(&Cred::ROOT, &format!("/job/{job}/.forebay")).await)
-            .map(|attr| attr.map(|a| a.ino))
+        // A directory that a user made could give another user's job any environment.
+        let is_roots = |attr: &Attr| attr.uid == 0;
+        let control = absent_is_none(self.fs.resolve(&Cred::ROOT, &format!("/job/{job}/.forebay")).await)?;
+        let Some(control) = control.filter(|attr| is_roots(attr) && attr.mode & 0o022 == 0) else { return Ok(None) };
+        let jobs = absent_is_none(self.fs.resolve(&Cred::ROOT, "/job").await)?;
+        Ok(jobs.filter(is_roots).map(|_| control.ino))
     }
 
     /// Durably creates this node's mark in an attempt's directory.
