@@ -306,7 +306,7 @@ pub struct Difference {
     pub value: Value,
 }
 
-/// The settings of `config` that differ from the defaults, in alphabetical order.
+/// The settings of `config` that differ from the defaults, in alphabetical order. Secrets are hidden.
 #[must_use]
 pub fn differences(config: &SiteConfig) -> Vec<Difference> {
     let known = known();
@@ -318,7 +318,9 @@ pub fn differences(config: &SiteConfig) -> Vec<Difference> {
             if default != value {
                 let none = default.as_str() == Some("") || default.as_array().is_some_and(Vec::is_empty);
                 let default = if none { Value::Null } else { default.clone() };
-                found.push(Difference { key: format!("{section}.{key}"), default, value: value.clone() });
+                let key = format!("{section}.{key}");
+                let hidden = config.admin.without_secret().filter(|_| key == "admin.webhook");
+                found.push(Difference { key, default, value: hidden.map_or_else(|| value.clone(), Value::from) });
             }
         }
     }

@@ -198,3 +198,20 @@ proptest::proptest! {
         let _ = read(&format!("{MINIMAL}{text}"));
     }
 }
+
+#[test]
+fn a_secret_in_the_webhook_is_hidden_and_gets_a_warning() {
+    for (webhook, shown, warns) in [
+        ("https://chat.example.org/hook/SECRET", "https://chat.example.org/(hidden)", true),
+        ("http://me:SECRET@chat.example.org:81", "http://chat.example.org:81/(hidden)", true),
+        ("https://chat.example.org?SECRET", "https://chat.example.org/(hidden)", true),
+        ("https://chat.example.org/", "https://chat.example.org/", false),
+        ("/etc/forebay/webhook.url", "/etc/forebay/webhook.url", false),
+    ] {
+        let mut config = SiteConfig::blank();
+        config.admin.webhook = webhook.into();
+        assert!(config.admin.impossible().is_empty());
+        assert_eq!(differences(&config)[0].value, shown);
+        assert_eq!(config.admin.webhook_warning().is_some(), warns, "{webhook}");
+    }
+}

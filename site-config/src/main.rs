@@ -173,12 +173,16 @@ fn print(text: &str) -> anyhow::Result<()> {
     console::write_stdout(text).map(drop).context("standard output")
 }
 
+fn warnings(config: &SiteConfig) -> Vec<String> {
+    config.access_warnings().into_iter().chain(config.admin.webhook_warning()).collect()
+}
+
 fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path);
     if json {
         let report = match &config {
             Ok(config) => {
-                serde_json::json!({ "ok": true, "file": path, "differences": differences(config), "warnings": config.access_warnings() })
+                serde_json::json!({ "ok": true, "file": path, "differences": differences(config), "warnings": warnings(config) })
             }
             Err(SiteError::Refused { faults, .. }) => {
                 serde_json::json!({ "ok": false, "file": path, "faults": faults })
@@ -196,7 +200,7 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
         let default = if one.default.is_null() { String::new() } else { format!("  (default {})", one.default) };
         text.push_str(&format!("  {} = {}{default}\n", one.key, one.value));
     }
-    text.extend(config.access_warnings().iter().map(|warning| format!("warning: {warning}\n")));
+    text.extend(warnings(&config).iter().map(|warning| format!("warning: {warning}\n")));
     print(&console::printable_lines(&text))
 }
 

@@ -58,7 +58,11 @@ impl Daemon {
             tasks.spawn(tls::serve(tokio::net::TcpListener::from_std(listener)?, acceptor, router));
         }
         if !settings.webhook.is_empty() {
-            let webhook = Webhook::new(&settings.webhook, settings.state.join("webhook.json"))?;
+            let cursor_file = settings.state.join("webhook.json");
+            let webhook = match settings.webhook_file() {
+                Some(file) => Webhook::from_file(file, cursor_file)?,
+                None => Webhook::new(&settings.webhook, cursor_file)?,
+            };
             tasks.spawn(webhook.run(target.cluster.clone()));
         }
         tasks.spawn(monitor::run(target.cluster, target.stager, settings.state.clone(), publisher));

@@ -2,7 +2,8 @@
 //!
 //! The URL often contains a secret, so no message of this module includes it.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,14 @@ pub enum WebhookError {
     /// The URL is invalid.
     #[error("[admin] webhook is not an HTTP URL: write it as in \"https://chat.example.org/hook\"")]
     Url,
+    /// The file with the URL cannot be used.
+    #[error("[admin] webhook: {}: {reason}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The cause and the remedy.
+        reason: String,
+    },
     /// The receiver cannot be reached, or has refused an event.
     #[error("cannot post to the webhook: {0}; check the receiver and [admin] webhook")]
     Post(String),
@@ -78,6 +87,15 @@ impl Webhook {
         Ok(Self { client: client.build().map_err(WebhookError::Tls)?, url, cursor_file: cursor_file.into() })
     }
 
+    /// Like [`Self::new`], with the URL in a file that other users cannot read.
+    pub fn from_file(path: &Path, cursor_file: impl Into<PathBuf>) -> Result<Self, WebhookError> {
+        let refused = |reason: String| WebhookError::File { path: path.into(), reason };
+        match Self::new(&read_url(path).map_err(refused)?, cursor_file) {
+            Err(WebhookError::Url) => Err(refused("it has no HTTP URL; write the URL alone, as UTF-8".into())),
+            other => other,
+        }
+    }
+
     /// Delivers events until the future is dropped. Failures are logged, and retried with growing pauses.
     pub async fn run(self, cluster: Cluster) {
         let mut pause = POLL;
@@ -124,6 +142,24 @@ impl Webhook {
             status => Err(WebhookError::Post(format!("it answered event {} with {status}", message.event.sequence))),
         }
     }
+}
+
+/// Returns the only word in a private file, or an empty string if it has more or none.
+fn read_url(path: &Path) -> Result<String, String> {
+    const BYTES_MAX: u64 = 8 << 10;
+    let failed = |error: io::Error| format!("{error}; write the URL into this file, with mode 0600");
+    let found = std::fs::metadata(path).map_err(failed)?;
+    if !found.is_file() || found.len() > BYTES_MAX {
+        return Err(format!("this is not a file of at most {BYTES_MAX} bytes; write the URL alone into it"));
+    }
+    if found.permissions().mode() & 0o007 != 0 {
+        return Err("all users have access to it; run chmod 600 on it".into());
+    }
+    let mut bytes = Vec::new();
+    std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)).map_err(failed)?;
+    let text = String::from_utf8(bytes).unwrap_or_default();
+    let url = text.trim_start_matches('\u{feff}').trim();
+    Ok(if url.contains(char::is_whitespace) { String::new() } else { url.into() })
 }
 
 fn post_error(error: reqwest::Error) -> WebhookError {

@@ -68,3 +68,24 @@ async fn webhook_error_does_not_show_the_url() {
     let error = webhook.deliver(&world.cluster("admin")).await.unwrap_err().to_string();
     assert!(error.contains("cannot post") && !error.contains("SECRET"), "{error}");
 }
+
+#[test]
+fn webhook_url_comes_from_a_private_file_however_it_was_saved() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("webhook.url");
+    let read = |text: &[u8], mode: u32| {
+        std::fs::write(&path, text).unwrap();
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+        Webhook::from_file(&path, "unused").err().map(|error| error.to_string()).unwrap_or_default()
+    };
+    assert_eq!(read(b"\xef\xbb\xbfhttp://127.0.0.1/SECRET\r\n\r\n", 0o640), "");
+    for (text, mode, cause) in [
+        (&b"http://127.0.0.1/SECRET"[..], 0o644, "chmod 600"),
+        (b"http://127.0.0.1/SECRET\nhttp://127.0.0.1/other", 0o600, "no HTTP URL"),
+        (b"\xff\xfeh\0", 0o600, "UTF-8"),
+        (&[b'h'; 9000], 0o600, "at most"),
+    ] {
+        let error = read(text, mode);
+        assert!(error.contains(cause) && error.contains("webhook.url") && !error.contains("SECRET"), "{error}");
+    }
+}
