@@ -165,6 +165,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Restarts a host's daemon, from now on with more arguments.
+    pub fn restart_with(&mut self, host: &str, args: &'static [&str]) -> Result<(), LabError> {
+        self.kill(&[host])?;
+        let (node, drive_mib, log) =
+            (self.daemon(host).node().clone(), self.settings.drive_mib, self.settings.log.clone());
+        let before = self.daemon(host).log_text().matches("listening").count();
+        let daemon = Daemon::start(&node, "forebayd", move |node| Ok(forebayd(node, drive_mib, &log)?.args(args)))?;
+        daemon.wait_ready(UP, || daemon.log_text().matches("listening").count() > before)?;
+        self.daemons.insert(host.to_owned(), daemon);
+        Ok(())
+    }
+
     /// `ip:port` of a host. Panics on an unknown host.
     pub fn address_of(&self, host: &str) -> String {
         let place = self.hosts.iter().position(|node| node.name() == host);

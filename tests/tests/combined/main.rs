@@ -1,0 +1,9 @@
+//! Features combined on real processes: none of them may lose, change or expose another's data.
+
+mod last_copy;
+mod mappings;
+mod model;
+mod own_state;
+mod recovery;
+mod scenario;
+mod users;

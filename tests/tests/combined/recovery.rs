@@ -1,0 +1,200 @@
+//! The cluster and its mounts come back after an outage, a full disk and the loss of metadata.
+
+use std::time::Duration;
+
+use forebay_tests::cluster::DIR;
+use forebay_tests::{ClusterSettings, Mounted, User};
+
+use crate::scenario::{run, run_on, small, start};
+
+#[test]
+fn mount_works_again_after_its_session_has_ended() {
+    let at = start();
+    at.lab.expect_anything_logged();
+    run(
+        &at,
+        r#"
+noise $T/want 3M
+cp $T/want $M/file
+fb fs create restored
+fb fs snapshot create restored empty
+mount_fs restored /mnt/restored
+noise /mnt/restored/file 1K
+python3 - <<'END' &
+import errno, fcntl, os, time
+os.chdir("/run/lab/shared")
+reader, locked = os.open("/mnt/forebay/file", os.O_RDONLY), os.open("/mnt/forebay/locked", os.O_CREAT | os.O_WRONLY)
+writer = os.open("/mnt/forebay/open", os.O_CREAT | os.O_WRONLY)
+fcntl.flock(locked, fcntl.LOCK_EX)
+os.fsync(reader), os.write(writer, b"first"), os.fsync(writer)
+open("ready", "w").close()
+while not os.path.exists("resumed"): time.sleep(0.1)
+assert os.read(reader, 4 << 20) == open("want", "rb").read()
+os.write(writer, b" second"), os.fsync(writer)
+try: os.write(locked, b"late")
+except OSError as error: assert error.errno == errno.EIO
+else: assert False, "a write under a lost lock"
+END
+holder=$!
+within 20 test -e $T/ready
+pkill -STOP -x forebay-client
+has_no_sessions() { test $(field 'len(j["sessions"])' status) = 0; }
+within 90 has_no_sessions
+within 30 fb fs snapshot restore restored empty --yes
+pkill -CONT -x forebay-client
+cmp $T/want $M/file
+flock -n $M/locked true
+touch $T/resumed
+wait $holder
+mkdir $M/dir
+cp $T/want $M/dir/new
+sync $M/dir/new
+refused Stale cat /mnt/restored/file
+remount
+test "$(cat $M/open)" = 'first second'
+cmp $T/want $M/dir/new
+"#,
+    );
+    at.check_sound().unwrap();
+}
+
+#[test]
+fn policy_evicts_beside_a_snapshot_schedule_and_a_huge_sparse_file() {
+    let at = Mounted::start(1, &ClusterSettings { drive_mib: 128, ..small() }).unwrap();
+    run(
+        &at,
+        r#"
+attach
+truncate -s 1E $M/sparse
+echo hi >>$M/sparse
+for n in {1..16}; do noise $M/f$n 4M; done
+remount
+fb fs snapshot schedule set demo often --every 15s --keep 1
+has_snapshot() { test -n "$(ls $M/.snapshots)"; }
+within 60 has_snapshot
+fb fs tier policy set demo --high 15% --low 10%
+has_evicted() { (($(field 'j["cold_bytes"]' fs show demo) >= 24 << 20)); }
+within 120 has_evicted
+fb fs tier policy clear demo
+fb fs evict demo /sparse
+fb fs recall demo /sparse
+test "$(tail -c 3 $M/sparse)" = hi
+refused holes fb fs export demo / file://$COLD/out/
+"#,
+    );
+}
+
+#[test]
+fn writer_gets_the_space_that_another_node_has_freed() {
+    let at = Mounted::start(1, &ClusterSettings { drive_mib: 128, ..small() }).unwrap();
+    run(
+        &at,
+        r#"
+mount_fs demo /mnt/second
+free() { df --output=avail -B 1M /mnt/second | tail -n 1; }
+size=$(($(free) * 2 / 3))M
+noise $M/first $size
+rm $M/first
+noise /mnt/second/second $size
+rm $M/second
+is_free() { (($(free) > ${size%M})); }
+within 120 is_free
+"#,
+    );
+}
+
+#[test]
+fn host_reports_a_full_metadata_disk_and_returns_when_it_is_freed() {
+    let mut at = start();
+    at.lab.expect_anything_logged();
+    let host = at.cluster.hosts()[0].clone();
+    at.cluster.kill(&["s1"]).unwrap();
+    let meta = format!("{DIR}/meta");
+    let script =
+        format!("mv {meta} {meta}.old; mkdir {meta}; mount -t tmpfs -o size=200M x {meta}; cp -a {meta}.old/. {meta}");
+    host.shell(&User::root(), &script).unwrap();
+    at.cluster.restart(&["s1"]).unwrap();
+    let leave =
+        |kib: u32| format!("fallocate -l $(($(df --output=avail -k {meta} | tail -n 1) - {kib}))K {meta}/other-{kib}");
+    run_on(&at.cluster, &host, &leave(4000));
+    run(&at, "within 60 says 'metadata-disk.*s1|s1.*metadata disk' fb alerts");
+    run_on(&at.cluster, &host, &leave(0));
+    run(
+        &at,
+        r#"
+n=0
+fill() { n=$((n + 1)); mkdir $M/d$n; for f in {1..200}; do head -c 3000 /dev/urandom >$M/d$n/$f; done; says 'metadata-disk-full|metadata-failed' fb alerts; }
+within 120 fill
+"#,
+    );
+    run_on(&at.cluster, &host, &format!("rm {meta}/other-*"));
+    run(&at, "has_no_alert() { ! says metadata- fb alerts; }; within 90 has_no_alert");
+    at.check_sound().unwrap();
+    at.cluster.kill(&["s2"]).unwrap();
+    run(&at, "noise $M/with-s1 1K");
+}
+
+fn erase_metadata(at: &mut Mounted, hosts: &[&str]) {
+    at.cluster.kill(hosts).unwrap();
+    for host in hosts {
+        at.lab.node(host).shell(&User::root(), &format!("rm -r {DIR}; mkdir {DIR}; touch {DIR}/recover")).unwrap();
+    }
+}
+
+const FILL: &str = r#"
+for d in {1..8}; do noise $T/want/d$d/large 3M; noise $T/want/d$d/small 100; done
+cp -r $T/want $M/data
+fb fs snapshot create demo before
+umount $M
+"#;
+
+#[test]
+fn cluster_recovers_from_one_replica_and_takes_its_drives_back() {
+    // More shards than a host sends at once.
+    let mut at = Mounted::start(1, &ClusterSettings { shards: 32, ..small() }).unwrap();
+    at.lab.expect_anything_logged();
+    run(&at, FILL);
+    at.check_sound().unwrap();
+    run(&at, "says 'nothing to recover' fb cluster recover");
+    erase_metadata(&mut at, &["s1", "s3"]);
+    at.cluster.restart(&["s1", "s3"]).unwrap();
+    run(
+        &at,
+        r#"
+says 'ARE LOST' fb cluster recover --dry-run
+test "$(field 'j["rejoining_hosts"], len(j["returned_drives"])' cluster recover --dry-run)" = "['s1', 's3'] 2"
+refused --yes fb cluster recover
+if says 'shows when the replicas are copied' fb cluster recover --yes; then fail 'the copies are slow'; fi
+fb fsck demo --repair
+mount_fs demo $M
+diff -r $T/want $M/data
+diff -r $T/want $M/.snapshots/before/data
+noise $T/want/after 3M
+cp $T/want/after $M/data/
+sync $M/data/after
+"#,
+    );
+    at.check_sound().unwrap();
+    at.cluster.kill(&["s2"]).unwrap();
+    run(&at, "remount; diff -r $T/want $M/data");
+}
+
+/// A host that comes back with its old replicas must not form a second cluster or undo the recovery.
+#[test]
+fn host_that_missed_the_recovery_is_locked_out() {
+    let mut at = start();
+    at.lab.expect_anything_logged();
+    run(&at, FILL);
+    at.check_sound().unwrap();
+    at.cluster.kill(&["s3"]).unwrap();
+    erase_metadata(&mut at, &["s2"]);
+    at.cluster.restart(&["s2"]).unwrap();
+    run(
+        &at,
+        "fb cluster recover --yes; mount_fs demo $M; diff -r $T/want $M/data; rm -r {$T/want,$M/data}/d1; umount $M",
+    );
+    at.cluster.restart(&["s3"]).unwrap();
+    at.cluster.wait_down(&["s3"], Duration::from_secs(60)).unwrap();
+    run(&at, "sleep 5; mount_fs demo $M; diff -r $T/want $M/data; fb fsck demo");
+    assert_eq!(at.cluster.down().unwrap(), ["s3"]);
+}
