@@ -168,11 +168,12 @@ fn assert_finish_changes_nothing(at: &Mounted, release: Release, older: &str) {
 }
 
 /// Checks that the old `forebayd` does not start on the store of a stopped host.
-fn assert_store_refused(node: &Node) {
+fn assert_store_refused(node: &Node, release: Release) {
     let old = node.command(format!("/run/lab/{RELEASE}/forebayd")).args(["--dir", DIR, "--key", KEY]);
     let old = old.args(["--name", node.name(), "--listen", &format!("{}:{PORT}", node.address())]);
     let said = old.args(["--drive", &format!("{}/drive0:2048MiB", paths::DISK)]).output().unwrap();
-    assert!(said.status.code() == Some(1) && said.stderr.contains("key-value store"), "{said:?}");
+    let reason = if release.level == 1 { "key-value store" } else { "has format 3" };
+    assert!(said.status.code() == Some(1) && said.stderr.contains(reason), "{said:?}");
     assert!(!said.stderr.contains("listening"), "{said:?}");
 }
 
@@ -275,7 +276,7 @@ fn upgrade_from(release: Release) {
     // Only a new level ends the chance to roll back.
     if level_rises {
         stop(&mut at, "s1");
-        assert_store_refused(&at.lab.node("s1"));
+        assert_store_refused(&at.lab.node("s1"), release);
         start(&mut at, "s1", Build::New);
         load.wait_progress().unwrap();
     } else {
