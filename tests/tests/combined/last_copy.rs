@@ -103,6 +103,8 @@ attach
 for n in 1 2 3; do noise $M/f$n 5M; done
 fb fs evict demo /
 fb fs recall demo /
+# As a host leaves it that is killed during an eviction.
+touch $(ls -d $COLD/.forebay-evicted/*/?? | tail -n 1)/.forebay-part.0123456789abcdef
 fb fs tier detach demo cold
 test -z "$(ls -A $COLD)" || fail "left: $(find $COLD)"
 "#,

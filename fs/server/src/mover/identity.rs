@@ -161,8 +161,28 @@ pub(super) async fn release(work: &Work, id: TierId) -> Result<(), TierError> {
         store.delete(vec![key]).await?;
     }
     if let Some(files) = store.directory() {
+        remove_partial_files(&tier.url, &directory).await;
         files.remove_empty_directories(key::directories(&directory)).await?;
     }
     session.close().await;
     Ok(())
+}
+
+/// Removes the temporary files that killed hosts have left among a filesystem's evicted objects. No listing shows them.
+/// No eviction may be running.
+async fn remove_partial_files(url: &str, directory: &str) {
+    let Some(root) = url.strip_prefix("file://") else { return };
+    let directory = std::path::PathBuf::from(format!("{root}/{directory}"));
+    let remove = move || {
+        let entries = |dir: &std::path::Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
+        for entry in entries(&directory).flat_map(|inner| entries(&inner.path())) {
+            if entry.file_name().as_encoded_bytes().starts_with(b".forebay-part.")
+                && let Err(error) = std::fs::remove_file(entry.path())
+            {
+                tracing::info!(path = %entry.path().display(), %error, "cannot remove a temporary file");
+            }
+        }
+    };
+    // Fails only during shutdown.
+    let _ = tokio::task::spawn_blocking(remove).await;
 }
