@@ -211,6 +211,7 @@ async fn await_replicas(cluster: &Cluster) -> bool {
                 return true;
             }
         }
+        // Hosts do not notify a command of new voters.
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     false

@@ -1,8 +1,8 @@
 //! Replaces a session that the cluster has ended, so that a mount outlives a long outage.
 //!
 //! The new session starts as if every shard had a new leader and the leases had expired: the registration reclaims the
-//! open files, and the dirty data of files that nobody has changed. Locks, delegations and uncommitted stripes belonged
-//! to the old session, and are lost.
+//! open files, and the dirty data of files that no other client has changed. Locks, delegations and uncommitted stripes
+//! belonged to the old session, and are lost.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::session::Session;
 
-/// Pause between attempts to open a session.
+/// Pause between attempts to open a session. No event signals that the cluster is back.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Filesystem {

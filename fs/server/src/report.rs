@@ -6,7 +6,7 @@ use forebay_wire::report::{DrivePath, HostReport, MetadataDisk};
 
 use crate::host::Inner;
 
-/// Interval between looks at the metadata disk.
+/// Interval between checks of the metadata disk. The kernel does not report freed space.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The free space with which a store is opened again, unless that is over a tenth of its disk.
 const RESTART_FREE_BYTES: u64 = 256 << 20;

@@ -19,7 +19,7 @@ pub(super) const BATCHES_AT_ONCE: usize = 8;
 /// After this many stripes found their drives full, the filesystem counts as full, unless deleted data is about to be
 /// erased.
 const FULL_STRIPES: u32 = 3;
-/// Pause between attempts while a writer waits for that.
+/// Pause between attempts while a writer waits for that. Hosts do not notify clients of an erasure.
 const FREEING_PAUSE: Duration = Duration::from_millis(500);
 
 /// File data that is durable but not yet referenced by the extent map. Dropping it abandons its stripes.

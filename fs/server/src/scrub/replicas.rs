@@ -17,6 +17,7 @@ use crate::host::Member;
 
 /// How long a replica may take to apply the entry, or to reply. It is then left out of the comparison.
 const BEHIND: Duration = Duration::from_secs(10);
+/// Least pause between polls. A digest can take longer than an RPC may wait.
 const POLL: Duration = Duration::from_millis(50);
 
 /// The result of a comparison.

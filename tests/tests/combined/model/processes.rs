@@ -38,6 +38,7 @@ impl Run {
         let delay = Duration::from_millis(self.below(100) as u64);
         let evict = self.cluster.forebay(&self.nodes[0]).unwrap().args(["fs", "evict", "demo", "/data"]);
         let evict = evict.spawn(&self.nodes[0].log_path("evict")).unwrap();
+        // The seed chooses how far the eviction gets. It must succeed at any point.
         std::thread::sleep(delay);
         println!("kill {host}");
         self.cluster.kill(&[&host]).unwrap();
