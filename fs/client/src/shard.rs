@@ -249,6 +249,8 @@ impl Shards {
         let mut beside = CrossShardGuard::of(&self.leases, &call);
         let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
         loop {
+            // A shard checks the session of a mutation only, and would serve a read from a restored filesystem.
+            self.session.until_open(&attempts).await?;
             let map = self.cluster.map().await?;
             request.epoch = map.epoch;
             let Some(host) = self.cluster.leader(&map, shard) else {

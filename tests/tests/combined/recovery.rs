@@ -49,7 +49,7 @@ wait $holder
 mkdir $M/dir
 cp $T/want $M/dir/new
 sync $M/dir/new
-refused Stale cat /mnt/restored/file
+within 20 says Stale cat /mnt/restored/file
 remount
 test "$(cat $M/open)" = 'first second'
 cmp $T/want $M/dir/new
