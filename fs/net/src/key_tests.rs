@@ -31,9 +31,13 @@ fn open_or_damaged_files_are_refused_with_a_remedy() {
     assert!(matches!(error, KeyError::Mode { mode: 0o644, .. }));
     assert!(error.to_string().contains("chmod 600"));
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-    for text in ["", "abc\n", &"0".repeat(63), &"0".repeat(65), &"g".repeat(64), &format!("{}\n\n", "0".repeat(64))] {
+    for text in ["", "abc\n", &"0".repeat(63), &"0".repeat(65), &"g".repeat(64), " \n\n"] {
         std::fs::write(&path, text).unwrap();
         assert!(matches!(ClusterKey::load(&path), Err(KeyError::Format { .. })), "{text:?}");
+    }
+    for (start, end) in [("", "\n\n"), ("", " \r\n"), ("\n  ", "\n \t\n")] {
+        std::fs::write(&path, format!("{start}{}{end}", "01".repeat(32))).unwrap();
+        assert_eq!(ClusterKey::load(&path).unwrap().derive("x"), ClusterKey::from_bytes([1; 32]).derive("x"));
     }
 }
 

@@ -1,4 +1,5 @@
 //! The key file: one key on each line, as 64 hexadecimal digits, the current key first. It has mode 0600.
+//! Blank lines and spaces do not count.
 //!
 //! Release 0.1.0 reads only a file with one key.
 
@@ -128,7 +129,7 @@ fn sync_folder(path: &Path) -> io::Result<()> {
 fn parse(text: &[u8]) -> Option<Vec<Secret>> {
     let text = std::str::from_utf8(text).ok()?;
     let mut keys = Vec::new();
-    for line in text.strip_prefix('\u{feff}').unwrap_or(text).lines() {
+    for line in text.strip_prefix('\u{feff}').unwrap_or(text).split_whitespace() {
         let key = parse_key(line.as_bytes())?;
         if !keys.contains(&key) {
             keys.push(key);
