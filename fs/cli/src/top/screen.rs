@@ -16,6 +16,8 @@ use super::{Figures, HOST_TIMEOUT, View};
 
 /// Longest wait for a key before new figures are drawn.
 const KEY_WAIT: Duration = Duration::from_millis(200);
+/// Spaces between columns.
+const SPACING: u16 = 2;
 const KEYS: &str = "j u n h f or Tab: view   Up Down: scroll   q: quit";
 
 /// Shows the figures and updates them, until the user quits or SIGTERM arrives.
@@ -91,10 +93,16 @@ fn draw(frame: &mut Frame<'_>, view: View, cells: &[Vec<String>], skipped: usize
     frame.render_widget(Tabs::new(View::ALL.map(View::word)).select(view as usize), top);
     if let Some((heading, lines)) = cells.split_first() {
         let width = |column: usize| cells.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-        let widths = (0..heading.len()).map(|column| Constraint::Length(width(column) as u16));
+        // The table would cut the cells of columns that do not fit, so those are left out.
+        let mut used = 0;
+        let fits = |column: &usize| {
+            used += width(*column) + if *column == 0 { 0 } else { SPACING.into() };
+            *column == 0 || used <= middle.width.into()
+        };
+        let widths = (0..heading.len()).take_while(fits).map(|column| Constraint::Length(width(column) as u16));
         let rows = lines.iter().skip(skipped).take(middle.height.into()).map(|line| Row::new(line.clone()));
         let heading = Row::new(heading.clone()).style(Style::new().bold());
-        frame.render_widget(Table::new(rows, widths).header(heading).column_spacing(2), middle);
+        frame.render_widget(Table::new(rows, widths).header(heading).column_spacing(SPACING), middle);
     }
     frame.render_widget(Line::styled(note, Style::new().yellow()), notes);
     frame.render_widget(Line::styled(KEYS, Style::new().dim()), keys);

@@ -19,3 +19,15 @@ fn every_view_is_drawn_and_names_stay_text() {
     assert!(drawn(View::Job).contains("4711  root"));
     assert!(drawn(View::Node).contains("n\\u{1b}[2J"));
 }
+
+#[test]
+fn a_narrow_terminal_leaves_out_columns_and_cuts_no_cell() {
+    let cells = [["JOB", "READ/S", "WRITTEN"], ["1234567", "900.00 KiB", "123.45 GiB"]]
+        .map(|row| row.map(String::from).to_vec());
+    for (width, expected) in [(31, "1234567  900.00 KiB  123.45 GiB"), (30, "1234567  900.00 KiB"), (18, "1234567")] {
+        let mut terminal = Terminal::new(TestBackend::new(width, 8)).unwrap();
+        terminal.draw(|frame| draw(frame, View::Job, &cells, 0, "")).unwrap();
+        let row: String = (0..width).map(|column| terminal.backend().buffer()[(column, 3)].symbol()).collect();
+        assert_eq!(row.trim_end(), expected);
+    }
+}
