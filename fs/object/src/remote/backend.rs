@@ -53,7 +53,7 @@ pub(super) fn region(settings: &StoreSettings) -> &str {
 
 /// Returns a client for each endpoint. They share one connection pool and one cache of credentials.
 pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Backend>>, Fault> {
-    let transport = Transport::to_store(settings)?;
+    let transport = Transport::to_store(settings, matches!(root.kind, Kind::Gcs))?;
     let anonymous = settings.auth == StoreAuth::Anonymous;
     let urls = endpoint_urls(root.kind, settings)?;
     let mut backends = Vec::new();

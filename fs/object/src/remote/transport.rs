@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use forebay_wire::store::{Secret, StoreSettings};
 use futures::stream::StreamExt;
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
+use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use object_store::client::{
@@ -53,19 +53,35 @@ pub(super) struct Transport {
     idle: Duration,
     secrets: Arc<[Secret]>,
     is_provider: bool,
+    accepts_gzip: bool,
 }
 
 impl Transport {
     /// Creates the transport to the store.
-    pub fn to_store(settings: &StoreSettings) -> Result<Self, Fault> {
+    ///
+    /// Unless a request `accepts_gzip`, Google decompresses an object that is stored with that encoding, and ignores the
+    /// range. Other stores' proxies could take the header as leave to compress.
+    pub fn to_store(settings: &StoreSettings, accepts_gzip: bool) -> Result<Self, Fault> {
         let plain = settings.endpoints.iter().any(|endpoint| !endpoint.url.to_ascii_lowercase().starts_with("https:"));
         let idle = if settings.endpoints.len() > 1 { SHORT_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
-        Ok(Self { client: client(settings, plain)?, idle, secrets: settings::secrets(settings), is_provider: false })
+        Ok(Self {
+            client: client(settings, plain)?,
+            idle,
+            secrets: settings::secrets(settings),
+            is_provider: false,
+            accepts_gzip,
+        })
     }
 
     /// Creates the transport to a credential provider.
     pub fn to_provider(settings: &StoreSettings) -> Result<Self, Fault> {
-        Ok(Self { client: client(settings, true)?, idle: SHORT_IDLE_TIMEOUT, secrets: Arc::new([]), is_provider: true })
+        Ok(Self {
+            client: client(settings, true)?,
+            idle: SHORT_IDLE_TIMEOUT,
+            secrets: Arc::new([]),
+            is_provider: true,
+            accepts_gzip: false,
+        })
     }
 
     /// Sends a request, and returns the response if it is a success.
@@ -73,7 +89,11 @@ impl Transport {
         self.exchange(request).await.map_err(|fault| if self.is_provider { fault.of_provider() } else { fault })
     }
 
-    async fn exchange(&self, request: HttpRequest) -> Result<(Parts, Bytes), Fault> {
+    async fn exchange(&self, mut request: HttpRequest) -> Result<(Parts, Bytes), Fault> {
+        let reads_object = [Method::GET, Method::HEAD].contains(request.method()) && request.uri().query().is_none();
+        if self.accepts_gzip && reads_object {
+            request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
         let range = requested_range(request.headers());
         let token = request.headers().get("x-amz-security-token").cloned();
         let completes =
@@ -182,3 +202,7 @@ impl HttpConnector for Transport {
         Ok(HttpClient::new(self.clone()))
     }
 }
+
+#[cfg(test)]
+#[path = "transport_tests.rs"]
+mod tests;
