@@ -58,11 +58,16 @@ pub fn parse(text: &str, profile: Option<&str>, provider: Option<(Provider, &str
         None if profile.get(&["type"]) == Some("service_account") => StoreAuth::ServiceAccount(Secret(text.into())),
         None => fixed(&profile)?,
     };
+    let account = owned(&["accountname", "azurestorageaccount", "azurestorageaccountname", "account"]);
+    let in_azure_cloud = || {
+        let scheme = profile.get(&["defaultendpointsprotocol"]).unwrap_or("https");
+        Some(format!("{scheme}://{}.blob.{}", account.as_ref()?, profile.get(&["endpointsuffix"])?))
+    };
     Ok(Credentials {
         auth,
-        account: owned(&["accountname", "azurestorageaccount", "azurestorageaccountname", "account"]),
         region: owned(&["region", "defaultregion"]),
-        endpoint: owned(&["endpointurl", "endpoint", "blobendpoint"]),
+        endpoint: owned(&["endpointurls3", "endpointurl", "endpoint", "blobendpoint"]).or_else(in_azure_cloud),
+        account,
     })
 }
 

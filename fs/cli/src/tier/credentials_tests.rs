@@ -96,3 +96,19 @@ fn errors_name_the_cause_and_repeat_no_secret() {
         assert!(error.contains(expected) && !error.contains("hush"), "{text}: {error}");
     }
 }
+
+#[test]
+fn every_form_of_an_endpoint_is_read() {
+    let endpoint = |text: &str| parse(text, None, None).map(|found| found.endpoint.unwrap_or_default());
+    let keys = "access_key=a\nsecret_key=b\n";
+    let services = "[services lab]\ns3 =\n  endpoint_url = https://s3.lab\nsts =\n  endpoint_url = https://sts.lab\n";
+    for text in [
+        format!("{keys}AWS_ENDPOINT_URL=https://all.lab\nAWS_ENDPOINT_URL_S3=https://s3.lab"),
+        format!("[profile x]\n{keys}services = lab\n{services}"),
+    ] {
+        assert_eq!(endpoint(&text).as_deref(), Ok("https://s3.lab"), "{text}");
+    }
+    assert!(endpoint(&format!("{keys}services = other\n{services}")).unwrap_err().contains("[services]"));
+    let azure = "DefaultEndpointsProtocol=https;AccountName=lab;AccountKey=aA==;EndpointSuffix=core.chinacloudapi.cn";
+    assert_eq!(endpoint(azure).as_deref(), Ok("https://lab.blob.core.chinacloudapi.cn"));
+}

@@ -41,8 +41,9 @@ pub fn select(text: &str, wanted: Option<&str>) -> Result<Profile, String> {
         true => BTreeMap::from([(DEFAULT.to_owned(), json(text)?)]),
         false => csv(text).map_or_else(|| ini(text), Ok)?,
     };
+    let services: BTreeMap<_, _> = profiles.extract_if(.., |name, _| name.starts_with(SERVICES)).collect();
     let names = profiles.keys().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ");
-    match wanted {
+    let mut profile = match wanted {
         _ if profiles.is_empty() => Err("is empty: it needs access_key=... and secret_key=...".to_owned()),
         Some(name) => profiles.remove(name).ok_or_else(|| format!("has no profile '{name}'; it has: {names}")),
         None => {
@@ -50,10 +51,19 @@ pub fn select(text: &str, wanted: Option<&str>) -> Result<Profile, String> {
             only.or_else(|| profiles.remove(DEFAULT))
                 .ok_or_else(|| format!("has no default profile: choose one with --profile, of {names}"))
         }
+    }?;
+    if let Some(name) = profile.get(&["services"]) {
+        let lacking = "lacks the [services] section that the profile names: add it, or an endpoint_url instead";
+        if let Some(url) = services.get(&format!("{SERVICES}{name}")).ok_or(lacking)?.get(&["s3endpointurl"]) {
+            profile.set("endpoint_url_s3", url);
+        }
     }
+    Ok(profile)
 }
 
 const DEFAULT: &str = "default";
+/// The start of the name of an AWS section that has the settings of each service.
+const SERVICES: &str = "services ";
 
 /// Reads the output of `aws sts`, `aws iam create-access-key`, `radosgw-admin user create` and MinIO's console.
 fn json(text: &str) -> Result<Profile, String> {
@@ -92,6 +102,7 @@ fn csv(text: &str) -> Option<BTreeMap<String, Profile>> {
 /// Reads `name = value` lines, with optional `[profile]` headers, as in INI, shell and YAML files.
 fn ini(text: &str) -> Result<BTreeMap<String, Profile>, String> {
     let (mut profiles, mut section) = (BTreeMap::<String, Profile>::new(), DEFAULT.to_owned());
+    let mut service = "";
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with(['#', ';']) || line == "---" {
             continue;
@@ -108,7 +119,12 @@ fn ini(text: &str) -> Result<BTreeMap<String, Profile>, String> {
         };
         let profile = profiles.entry(section.clone()).or_default();
         let lower = name.trim().to_ascii_lowercase();
-        if lower == "credential_process" {
+        if section.starts_with(SERVICES) {
+            match value.trim() {
+                "" => service = name,
+                _ => profile.set(&format!("{service}{name}"), unquoted(value)),
+            }
+        } else if lower == "credential_process" {
             profile.set(name, value.trim());
         } else if lower.replace('_', "").ends_with("connectionstring") {
             connection_string(profile, unquoted(value));
