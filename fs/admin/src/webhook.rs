@@ -5,17 +5,19 @@
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Cluster};
 use serde::{Deserialize, Serialize};
 
-use crate::events::{self, Event, Filter};
+use crate::events::{self, Category, Event, Filter, Severity};
 
 /// Interval between reads of the log, and the first pause after a failure.
 const POLL: Duration = Duration::from_secs(1);
 /// Longest pause after a failure.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The receiver is told when the log cannot be reached for this long. An election takes far less.
+const OUTAGE: Duration = Duration::from_secs(30);
 /// Timeout of one POST.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -98,9 +100,32 @@ impl Webhook {
 
     /// Delivers events until the future is dropped. Failures are logged, and retried with growing pauses.
     pub async fn run(self, cluster: Cluster) {
-        let mut pause = POLL;
+        self.run_with(cluster, OUTAGE).await;
+    }
+
+    /// Like [`Self::run`]. A cluster that is down logs nothing, so after `outage` the receiver is told directly.
+    pub async fn run_with(self, cluster: Cluster, outage: Duration) {
+        let (mut pause, mut reached, mut is_told, mut name) = (POLL, Instant::now(), false, String::new());
         loop {
-            match self.deliver(&cluster).await {
+            let delivered = self.deliver(&cluster).await;
+            let news = match &delivered {
+                Err(WebhookError::Log(
+                    error @ (ClientError::NoHost { .. } | ClientError::TimedOut { .. } | ClientError::Net(_)),
+                )) => (!is_told && reached.elapsed() >= outage).then(|| {
+                    (Severity::Critical, format!("the cluster does not respond: {error}; see 'forebay status'"))
+                }),
+                _ => {
+                    name = cluster.map().await.map_or(name, |map| map.name.clone());
+                    reached = Instant::now();
+                    is_told.then(|| (Severity::Info, "the cluster responds again".to_owned()))
+                }
+            };
+            if let Some((severity, text)) = news {
+                let (time_s, actor) = (forebay_client::wall_clock().secs, "monitor".to_owned());
+                let event = &Event { sequence: 0, time_s, category: Category::Cluster, severity, actor, text };
+                is_told ^= self.post(&Message { cluster: &name, missed: 0, event }).await.is_ok();
+            }
+            match delivered {
                 Ok(()) => pause = POLL,
                 Err(error) => {
                     pause = (pause * 2).min(LONGEST_PAUSE);

@@ -1,7 +1,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::time::Duration;
 
 use forebay_admin::webhook::Webhook;
+use forebay_client::{ClientOptions, Cluster};
+use forebay_net::{ClusterKey, Role};
 use forebay_testbed::{Plan, Testbed};
 use serde_json::Value;
 
@@ -29,7 +32,7 @@ fn receive(listener: &TcpListener, last: &str) -> Vec<Value> {
         let status = if bodies.len() == 2 { "503 Busy" } else { "200 OK" };
         let reply = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
         stream.get_mut().write_all(reply.as_bytes()).unwrap();
-        if bodies[bodies.len() - 1]["text"] == last {
+        if bodies[bodies.len() - 1]["text"].as_str().unwrap().starts_with(last) {
             return bodies;
         }
     }
@@ -67,6 +70,19 @@ async fn webhook_error_does_not_show_the_url() {
     let webhook = Webhook::new(&url, dir.path().join("cursor.json")).unwrap();
     let error = webhook.deliver(&world.cluster("admin")).await.unwrap_err().to_string();
     assert!(error.contains("cannot post") && !error.contains("SECRET"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhook_tells_of_a_cluster_that_is_down() {
+    let (dir, silent_host) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let seeds = vec![silent_host.local_addr().unwrap().to_string()];
+    let options = ClientOptions { timeout: Duration::from_millis(200), ..ClientOptions::default() };
+    let cluster = Cluster::new(seeds, ClusterKey::from_bytes([1; 32]), Role::Client, "admin", options);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let webhook = Webhook::new(&format!("http://{}/SECRET", listener.local_addr().unwrap()), dir.path().join("cursor"));
+    tokio::spawn(webhook.unwrap().run_with(cluster, Duration::ZERO));
+    let bodies = tokio::task::spawn_blocking(move || receive(&listener, "the cluster does not respond")).await.unwrap();
+    assert!(bodies.len() == 1 && bodies[0]["severity"] == "critical" && bodies[0]["sequence"] == 0, "{bodies:?}");
 }
 
 #[test]
