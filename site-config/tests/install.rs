@@ -77,7 +77,7 @@ fn install_keeps_what_the_site_has() {
     let root = dir.path();
     let (code, said) = site(root, "install --root . --role controller --yes");
     assert!(code == 0 && said.contains("  - optional /old/spank_forebay.so\n"), "{said}");
-    assert!(said.contains("next: add `Include /etc/slurm/forebay.conf`") && said.contains("next: call forebay.lua"));
+    assert!(said.contains("next: add `Include forebay.conf`") && said.contains("next: call forebay.lua"));
     assert_eq!([read(root, "etc/slurm/slurm.conf"), read(root, "etc/slurm/job_submit.lua")], [conf, own]);
     assert_eq!(read(root, "etc/slurm/forebay.lua"), generate::job_submit_module());
     assert!(read(root, "etc/slurm/forebay.conf").contains("PrologFlags=X11,Alloc,"));
@@ -86,6 +86,15 @@ fn install_keeps_what_the_site_has() {
     assert_eq!(names, ["other.so", "/usr/lib64/slurm/spank_forebay.so", "last.so"]);
     assert_eq!(read(root, "etc/slurm/plugstack.conf.forebay-old"), plugins);
     assert!(read(root, "etc/systemd/system/forebay-stagerd.service").contains("=/etc/forebay/site.toml\n"));
+}
+
+#[test]
+fn install_follows_plug_stack_config_and_names_the_backup_controller() {
+    let dir = image(&[("etc/slurm/slurm.conf", "SlurmctldHost=a\nSlurmctldHost=b\nPlugStackConfig=/opt/spank.conf\n")]);
+    let (code, said) = site(dir.path(), "install --root . --role controller --yes");
+    assert!(code == 0 && said.contains("next: run this command on every SlurmctldHost"), "{said}");
+    assert!(read(dir.path(), "opt/spank.conf").contains("spank_forebay.so"));
+    assert!(!dir.path().join("etc/slurm/plugstack.conf").exists());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use forebay_site_config::SiteConfig;
-use forebay_site_config::generate::{self, SitePolicy};
+use forebay_site_config::generate::{self, SitePolicy, SlurmSettings};
 
 use self::change::{Change, read};
 use super::slurm::{self, below};
@@ -151,11 +151,25 @@ impl Plan<'_> {
         let includes =
             |line: &str| line.trim_start().to_ascii_lowercase().starts_with("include") && line.contains("forebay.conf");
         if !String::from_utf8_lossy(&present).lines().any(includes) {
-            let (conf, ours) = (conf.display(), ours.display());
-            self.steps.push(format!("add `Include {ours}` at the end of {conf}, and remove the keys that it sets"));
+            // A configless Slurm sends its nodes an included file only if the name has no path.
+            let conf = conf.display();
+            self.steps
+                .push(format!("add `Include forebay.conf` at the end of {conf}, and remove the keys that it sets"));
         }
         let step = format!("copy {} to every host that has slurm.conf; restart slurmctld and slurmd", ours.display());
+        if self.settings()?.all("SlurmctldHost").len() > 1 {
+            self.steps.push("run this command on every SlurmctldHost: none starts without job_submit.lua".into());
+        }
         self.put(&ours, text, Some(step))
+    }
+
+    /// Returns the settings of this host's `slurm.conf`, if it has one.
+    fn settings(&self) -> anyhow::Result<SlurmSettings> {
+        let conf = &self.config.slurm.conf;
+        match below(self.root, conf).exists() {
+            true => Ok(SlurmSettings::parse(&slurm::with_includes(self.root, conf, self.config, 0)?)),
+            false => Ok(SlurmSettings::default()),
+        }
     }
 
     fn submit_script(&mut self) -> anyhow::Result<()> {
@@ -173,7 +187,9 @@ impl Plan<'_> {
 
     /// Replaces Forebay's line in `plugstack.conf`, or appends it. The lines of other plugins stay.
     fn plugstack(&mut self) -> anyhow::Result<()> {
-        let path = self.config.slurm.conf.with_file_name("plugstack.conf");
+        let settings = self.settings()?;
+        let name = settings.get("PlugStackConfig").unwrap_or("plugstack.conf");
+        let path = self.config.slurm.conf.with_file_name("").join(name);
         let generated = generate::plugstack(self.config);
         let wanted = generated.lines().last().unwrap_or_default();
         let (mut text, mut found) = (String::new(), false);
