@@ -30,7 +30,9 @@ pub(crate) fn summarize(job: u32, rows: &[ActivityRow], incomplete: bool, staged
     }
     let mut io = users.into_values().max_by_key(|io| (io.total.bytes(), io.total.operations()))?;
     let unread = unread(&io.total, staged_bytes).filter(|_| !incomplete);
-    let found = [small("read", &io.total.read), small("write", &io.total.write), unread, slow_node(&io.nodes)];
+    // While a storage host is down, the node that waits for it looks slow.
+    let slow = slow_node(&io.nodes).filter(|_| !incomplete);
+    let found = [small("read", &io.total.read), small("write", &io.total.write), unread, slow];
     io.advice = found.into_iter().flatten().collect();
     Some(io)
 }

@@ -30,5 +30,6 @@ fn a_slow_node_is_named_in_printable_text() {
     let io = summarize(7, &[node("a", 1000), node("b\x1b", 9000), node("c", 1000)], false, 0).unwrap();
     assert!(text(&io).contains("9 times as long on b\\u{1b} as"), "{}", text(&io));
     assert!(codes(&[node("a", 1000), node("b", 2000)], false, 0).is_empty());
+    assert!(codes(&[node("a", 1000), node("b", 9000), node("c", 1000)], true, 0).is_empty());
     assert!(codes(&[node("a", 9000)], false, 0).is_empty());
 }
