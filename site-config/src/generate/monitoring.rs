@@ -4,6 +4,8 @@ use serde_json::{Value, json};
 
 use crate::schema::SiteConfig;
 
+/// The threshold of `forebay alerts` for space that is nearly full.
+const NEARLY_FULL_PERCENT: u8 = 93;
 /// The dashboard's panels: title, unit, legend and query. `{}` stands for the selector of the cluster.
 const PANELS: [[&str; 4]; 17] = [
     ["Throughput of hosts", "Bps", "{{operation}}", "sum by (operation) (rate(forebay_host_io_bytes_total{}[2m]))"],
@@ -47,7 +49,7 @@ pub fn prometheus(config: &SiteConfig) -> Vec<(String, String)> {
     let mut hosts: Vec<&str> = config.storage.hosts.iter().map(|endpoint| endpoint.host.as_str()).collect();
     hosts.sort_unstable();
     hosts.dedup();
-    let stager = [config.remote.host.as_str()].into_iter().filter(|host| *host != "auto").collect();
+    let stager = config.remote.host.split(',').map(str::trim).filter(|host| *host != "auto").collect();
     let mut text = "\
 # forebay-scrape.yml: scrape settings, by `forebay-site gen prometheus`. Merge them into prometheus.yml.
 # List further targets in the files that file_sd_configs names, as in: [{targets: [\"node1:9441\"]}]
@@ -76,7 +78,9 @@ scrape_configs:
 "
         ));
     }
-    let rules = format!("---\n{}", include_str!("rules.yml"));
+    // A healthy cache fills up to its high watermark.
+    let full = (config.cache.high.0 + 1).clamp(NEARLY_FULL_PERCENT, 99).to_string();
+    let rules = format!("---\n{}", include_str!("rules.yml").replace("FULL_PERCENT", &full));
     vec![("forebay-scrape.yml".to_owned(), text), ("forebay-rules.yml".to_owned(), rules)]
 }
 

@@ -35,20 +35,20 @@ groups:
           summary: 'Data has been degraded or moving for 30 minutes.'
           remedy: 'See the rebuild in forebay status.'
       - alert: ForebayNearlyFull
-        expr: forebay_cluster_free_bytes / forebay_cluster_capacity_bytes < 0.1
+        expr: 1 - forebay_cluster_free_bytes / forebay_cluster_capacity_bytes > FULL_PERCENT / 100
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'Less than a tenth of the space is free.'
+          summary: 'The hot tier is more than FULL_PERCENT % full.'
           remedy: 'Evict or delete data, or add drives.'
       - alert: ForebayFilesystemNearlyFull
-        expr: forebay_filesystem_used_bytes / forebay_filesystem_capacity_bytes > 0.9
+        expr: forebay_filesystem_used_bytes / forebay_filesystem_capacity_bytes > FULL_PERCENT / 100
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'Less than a tenth of the capacity of {{ $labels.filesystem }} is free.'
+          summary: '{{ $labels.filesystem }} uses more than FULL_PERCENT % of its capacity.'
           remedy: 'Evict or delete data, or run forebay fs update --capacity.'
       - alert: ForebayFullSoon
         expr: predict_linear(forebay_cluster_free_bytes[1h], 4 * 3600) < 0
