@@ -6,20 +6,21 @@ use std::path::Path;
 
 use forebay_directive::grammar::nearest;
 use forebay_directive::lookalike::Lookalike;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeTable, DeValue, Deserializer, ValueDeserializer};
 
 use crate::error::{Fault, SiteError};
 use crate::schema::SiteConfig;
 use crate::value::DatasetMount;
+use crate::workspace::Workspaces;
 
 /// Planned keys and sections that this release does not support, each with a hint on what applies instead.
 const LATER: &[(&str, &str)] = &[
-    ("socket.shim", "there is no burst buffer gate in this release"),
+    ("socket.shim", "the burst buffer gate uses socket.stagerd"),
     ("store.sync", "the journal is always synchronous"),
-    ("store.ha_peer", "a cluster has one stager in this release"),
-    ("store.lease", "a cluster has one stager in this release"),
+    ("store.ha_peer", "a second stager stands by without any setting"),
+    ("store.lease", "the lease lasts as long as a client's session"),
     ("slurm.api", "Slurm is read with squeue"),
     ("slurm.url", "Slurm is read with squeue"),
     ("slurm.api_versions", "Slurm is read with squeue"),
@@ -28,7 +29,7 @@ const LATER: &[(&str, &str)] = &[
     ("slurm.min_poll_interval", "set slurm.poll"),
     ("slurm.user_token", "Slurm is read with squeue"),
     ("slurm.comment_rate", "set slurm.comment_min_interval"),
-    ("gate.bb_max_stage", "there is no burst buffer gate in this release"),
+    ("gate.bb_max_stage", "each job chooses gate=bb itself"),
     ("gate.release_margin", "jobs are released when their data is staged"),
     ("gate.lazy_allowed", "the lazy gate is allowed"),
     ("gate.late_wait", "a job that starts early recalls data as it reads"),
@@ -40,7 +41,7 @@ const LATER: &[(&str, &str)] = &[
     ("stage_in.part", "transfers choose their own sizes"),
     ("stage_in.coalesce", "transfers choose their own sizes"),
     ("stage_in.verify", "size and etag are always verified"),
-    ("stage_out.attached_max", "stage-out never keeps a job attached"),
+    ("stage_out.attached_max", "a job with gate=bb stays in STAGE_OUT until its outputs are delivered or parked"),
     ("stage_out.priority_boost", "outputs have no priorities in this release"),
     ("stage_out.default_when", "outputs are copied after success unless they set when="),
     ("flush.dirty_max_per_node", "the client bounds its own dirty data"),
@@ -81,6 +82,11 @@ pub(crate) fn decode<'a>(bytes: &'a [u8], path: &Path) -> Result<&'a str, SiteEr
 
 /// Parses and checks `text`.
 pub(crate) fn parse(text: &str, path: &Path) -> Result<SiteConfig, SiteError> {
+    parse_all(text, path).map(|(config, _)| config)
+}
+
+/// [`parse`] that also returns the section that [`SiteConfig`] cannot hold.
+pub(crate) fn parse_all(text: &str, path: &Path) -> Result<(SiteConfig, Workspaces), SiteError> {
     let refused = |faults| SiteError::Refused { path: path.to_path_buf(), faults };
     let tree = DeTable::parse(text).map_err(|found| refused(vec![syntax(text, &found)]))?;
     let mut faults = Vec::new();
@@ -88,10 +94,15 @@ pub(crate) fn parse(text: &str, path: &Path) -> Result<SiteConfig, SiteError> {
     if !faults.is_empty() {
         return Err(refused(faults));
     }
-    let config: SiteConfig = toml::from_str(text).map_err(|found| refused(vec![wrong_value(text, &tree, &found)]))?;
-    let faults = impossible(text, &tree, &config);
+    let wrong = |found| refused(vec![wrong_value(text, &tree, &found)]);
+    let mut rest = tree.clone();
+    let section = rest.get_mut().remove(Workspaces::SECTION);
+    let workspaces = section.map(|section| Workspaces::deserialize(ValueDeserializer::from(section)));
+    let workspaces = workspaces.transpose().map_err(wrong)?.unwrap_or_default();
+    let config = SiteConfig::deserialize(Deserializer::from(rest)).map_err(wrong)?;
+    let faults = impossible(text, &tree, &config, &workspaces);
     match faults.is_empty() {
-        true => Ok(config),
+        true => Ok((config, workspaces)),
         false => Err(refused(faults)),
     }
 }
@@ -123,7 +134,9 @@ fn syntax(text: &str, found: &toml::de::Error) -> Fault {
 
 /// Returns the default configuration as a JSON tree of sections and keys.
 fn known() -> Value {
-    serde_json::to_value(SiteConfig::blank()).unwrap_or_default()
+    let mut known = serde_json::to_value(SiteConfig::blank()).unwrap_or_default();
+    known[Workspaces::SECTION] = serde_json::to_value(Workspaces::default()).unwrap_or_default();
+    known
 }
 
 fn unknown_keys(text: &str, tree: &DeTable<'_>, faults: &mut Vec<Fault>) {
@@ -205,7 +218,12 @@ fn span_of(tree: &DeTable<'_>, section: &str, key: &str) -> usize {
 }
 
 /// Finds values that are well formed but cannot work.
-fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig) -> Vec<Fault> {
+fn impossible(
+    text: &str,
+    tree: &toml::Spanned<DeTable<'_>>,
+    config: &SiteConfig,
+    workspaces: &Workspaces,
+) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut refuse = |section: &str, key: &str, what: String, remedy: &str| {
         let full = if key.is_empty() { section.to_owned() } else { format!("{section}.{key}") };
@@ -273,6 +291,9 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
     }
     if let Some((key, what, remedy)) = impossible_bypass(config) {
         refuse("bypass", key, what.to_owned(), remedy);
+    }
+    if let Some((key, what, remedy)) = workspaces.impossible() {
+        refuse(Workspaces::SECTION, key, what.to_owned(), remedy);
     }
     faults
 }

@@ -12,7 +12,7 @@ use crate::schema::{SiteConfig, Socket};
 use crate::value::SlurmVersion;
 
 pub use containers::{apptainer, enroot};
-pub use lua::{job_submit, job_submit_module};
+pub use lua::{burst_buffer, job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
 pub use monitoring::{grafana, prometheus};
 pub use systemd::{Unit, systemd};
@@ -56,6 +56,22 @@ JobRequeue=1
 # JobCompType of its own keeps that; the stager then asks sacct.
 JobCompType=jobcomp/script
 JobCompLoc={libexec}/epilog
+"
+    )
+}
+
+/// The contents of `burst_buffer.conf`, for jobs with `gate=bb`.
+#[must_use]
+pub fn burst_buffer_conf() -> String {
+    let directive = forebay_directive::mark::BURST_BUFFER.trim_start_matches('#');
+    format!(
+        "\
+# burst_buffer.conf, by `forebay-site gen burst_buffer.conf`. Install it and burst_buffer.lua beside slurm.conf, and add
+# BurstBufferType=burst_buffer/lua there. job_submit.lua adds the directive to the jobs that have gate=bb.
+Directive={directive}
+# Slurm's maximum. The stager's own limits apply instead.
+StageInTimeout=2073600
+StageOutTimeout=2073600
 "
     )
 }

@@ -69,7 +69,7 @@ fn containers_bind_mounts_and_library_at_host_paths() {
         settings(&enroot(&site)),
         [
             "/fb/ /fb/ none x-create=dir,bind,rw,nosuid,nodev,nofail,silent",
-            "/fb-datasets /fb-datasets none x-create=dir,bind,ro,nosuid,nodev,nofail,silent",
+            "/fb-datasets /fb-datasets none x-create=dir,rbind,ro,nosuid,nodev,nofail,silent",
             "/b.so /b.so none x-create=file,bind,ro,nosuid,nodev,nofail,silent",
         ]
     );
@@ -98,5 +98,16 @@ fn job_submit_knows_every_word() {
     for verb in forebay_directive::grammar::VERBS {
         assert!(text.contains(&format!("name = \"{}\"", verb.name)));
         assert!(verb.keys.iter().all(|key| text.contains(&format!("name = \"{}\"", key.name))));
+    }
+}
+
+#[test]
+fn prometheus_tolerates_a_full_cache_and_scrapes_every_stager() {
+    let text =
+        "schema = 1\ncluster.name = 'c'\nstorage = { hosts = ['a:1'], filesystem = 'f' }\nremote.host = 'x, y'\n";
+    for (cache, threshold) in [("", "> 93 / 100"), ("cache.high = 0.96", "> 97 / 100")] {
+        let files = prometheus(&SiteConfig::parse(&format!("{text}{cache}"), Path::new("site.toml")).unwrap());
+        assert!(files[0].1.contains(r#"["x:9442","y:9442"]"#), "{}", files[0].1);
+        assert_eq!(files[1].1.matches(threshold).count(), 2);
     }
 }

@@ -17,6 +17,7 @@ mod metrics;
 mod path_rule;
 mod schema;
 mod value;
+mod workspace;
 
 pub use access::{AccessRule, Remote, open_tier_warning};
 pub use admin::Admin;
@@ -31,3 +32,4 @@ pub use schema::{
     StageOut, Storage, Store,
 };
 pub use value::{Backoff, DatasetMount, Endpoint, Retries, Seconds, SlurmVersion};
+pub use workspace::{Size, Workspaces};

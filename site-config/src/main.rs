@@ -49,7 +49,7 @@ enum Task {
     /// plugstack.conf. job_submit: job_submit.lua, to install beside slurm.conf. job_submit_module: the same as a module
     /// for a site's own job_submit.lua. systemd: units, each after a comment with its name. apptainer: bind lines for
     /// apptainer.conf. enroot: a file for /etc/enroot/mounts.d. prometheus: scrape settings and alert rules. grafana:
-    /// a dashboard.
+    /// a dashboard. burst_buffer and burst_buffer.conf: the two files beside slurm.conf that gate=bb needs.
     Gen {
         /// What to generate.
         what: Artifact,
@@ -119,6 +119,10 @@ enum Artifact {
     JobSubmit,
     #[value(name = "job_submit_module")]
     JobSubmitModule,
+    #[value(name = "burst_buffer")]
+    BurstBuffer,
+    #[value(name = "burst_buffer.conf")]
+    BurstBufferConf,
     #[value(name = "systemd")]
     Systemd,
     #[value(name = "apptainer")]
@@ -227,6 +231,8 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::Plugstack => vec![("plugstack.conf".to_owned(), generate::plugstack(&config))],
         Artifact::JobSubmit => vec![("job_submit.lua".to_owned(), generate::job_submit())],
         Artifact::JobSubmitModule => vec![("forebay.lua".to_owned(), generate::job_submit_module())],
+        Artifact::BurstBuffer => vec![("burst_buffer.lua".to_owned(), generate::burst_buffer(&config))],
+        Artifact::BurstBufferConf => vec![("burst_buffer.conf".to_owned(), generate::burst_buffer_conf())],
         Artifact::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
         Artifact::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
         Artifact::Prometheus if !config.metrics.enabled => {

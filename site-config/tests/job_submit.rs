@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-use forebay_directive::{Directives, has_statements, mark, warnings};
+use forebay_directive::{Directives, StagingRequest, has_statements, mark, warnings};
 use forebay_site_config::generate;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -131,7 +131,7 @@ fn assert_same(jobs: &[Job]) {
     let mut refused = 0;
     for (job, outcome) in jobs.iter().zip(outcomes) {
         let (script, option) = (job.script.as_deref().unwrap_or(""), job.option.as_deref().unwrap_or(""));
-        match Directives::from_script_and_option(script, option) {
+        match StagingRequest::parse(script, option).map(|request| request.directives) {
             Ok(said) => {
                 assert!(outcome.accepted, "{job:?}\n{outcome:?}");
                 let warned: Vec<&str> =
@@ -141,7 +141,7 @@ fn assert_same(jobs: &[Job]) {
                 assert_eq!(outcome.comment.is_some(), has_statements(script, option), "{job:?}");
                 let left = outcome.script.as_deref().unwrap_or("");
                 if job.script.is_some() && !option.is_empty() {
-                    let mut found = Directives::from_script(left).unwrap();
+                    let mut found = StagingRequest::parse(left, "").unwrap().directives;
                     assert!(left.ends_with(script.split_once('\n').map_or("", |(_, rest)| rest)), "{left}");
                     sort(&mut found);
                     let mut said = said.clone();
@@ -250,6 +250,13 @@ const LINES: &[&str] = &[
     "#FOREBAY out out: s3://b/x/ include=*.pt,logs/ exclude=tmp/",
     "#FOREBAY out out: s3://b/x/ exclude=a,,b",
     "#FOREBAY in s3://b/x mode=cow",
+    "#FOREBAY in snapshot://monday/x mode=cow",
+    "#FOREBAY use",
+    "#FOREBAY use workspace=run-1 owner=bob mode=ro",
+    "#FOREBAY use workspace=run_1",
+    "#FOREBAY out out: s3://b/x#why every=30m",
+    "#FOREBAY out out: s3://b/y every=0s",
+    "#FOREBAY opt tmpdir=yes chdir=yes",
     "#FOREBAY in /data/x",
     "#FOREBAY in posix:/data/x",
     "#FOREBAY in gs://b/x",

@@ -40,6 +40,14 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) {
     }
 }
 
+/// Removes the library from the environment that a job passes on to one that it submits.
+pub fn forget(host: &mut dyn Host, args: &PluginArgs) {
+    let old = host.own_env(PRELOAD).filter(|old| !old.contains(char::REPLACEMENT_CHARACTER));
+    if let Some(new) = old.zip(args.bypass_library.as_ref()).and_then(|(old, library)| edit(&old, library, false)) {
+        host.set_own_env(PRELOAD, Some(new.as_str()).filter(|new| !new.is_empty()));
+    }
+}
+
 /// Returns the list `preload` with `library` added or removed, or `None` if it needs no change. The loader splits the
 /// list at colons and spaces.
 fn edit(preload: &str, library: &str, wanted: bool) -> Option<String> {

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::host::{Context, Host};
 use crate::options::{self, PluginArgs};
-use crate::{bypass, submit, task};
+use crate::{bypass, start, submit, task};
 
 /// Return code for Slurm: success.
 pub const OK: i32 = 0;
@@ -20,6 +20,8 @@ pub enum Hook {
     InitPostOpt,
     /// A task is about to start, and the process is still root.
     TaskInitPrivileged,
+    /// A task is about to start, and the process has become its user's.
+    TaskInit,
 }
 
 /// Handles one hook call and returns the code for Slurm. `args` are the plugin's arguments in `plugstack.conf`.
@@ -34,12 +36,12 @@ pub fn dispatch(hook: Hook, host: &mut dyn Host, args: &[String]) -> i32 {
     }
 }
 
-/// Whether a failure of this hook affects only the user's command or job. On a node, a failure of any hook but the last
-/// before a task drains the node.
+/// Whether a failure of this hook affects only the user's command or job. On a node, a failure of any hook but those
+/// of a task drains the node.
 fn may_fail(hook: Hook, context: Context) -> bool {
     match context {
         Context::Allocator | Context::Local => true,
-        Context::Remote => hook == Hook::TaskInitPrivileged,
+        Context::Remote => matches!(hook, Hook::TaskInitPrivileged | Hook::TaskInit),
         Context::Other => false,
     }
 }
@@ -48,13 +50,18 @@ fn take(hook: Hook, host: &mut dyn Host, args: &PluginArgs) -> i32 {
     let context = host.context();
     let result = match (hook, context) {
         (_, Context::Other) => Ok(()),
+        (Hook::Init, Context::Allocator) => {
+            submit::forget_outer_job(host, args);
+            init(host, args)
+        }
         (Hook::Init, _) => init(host, args),
         (Hook::InitPostOpt, Context::Allocator | Context::Local) => submit::check(host, &options::end_component()),
         (Hook::TaskInitPrivileged, Context::Remote) => {
             let chosen = options::kept();
             task::prepare(host, args, &chosen).map(|()| bypass::prepare(host, args, &chosen))
         }
-        (Hook::InitPostOpt | Hook::TaskInitPrivileged, _) => Ok(()),
+        (Hook::TaskInit, Context::Remote) => start::prepare(host),
+        (Hook::InitPostOpt | Hook::TaskInitPrivileged | Hook::TaskInit, _) => Ok(()),
     };
     match result {
         Ok(()) => OK,

@@ -11,6 +11,7 @@ fn panic_never_drains_a_node() {
         (Hook::Init, Context::Allocator, FAILED),
         (Hook::Init, Context::Remote, OK),
         (Hook::TaskInitPrivileged, Context::Remote, FAILED),
+        (Hook::TaskInit, Context::Remote, FAILED),
     ] {
         let mut host = Fake { panics: true, ..Fake::new(context) };
         assert_eq!(call(hook, &mut host), answer);

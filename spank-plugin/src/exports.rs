@@ -53,6 +53,16 @@ unsafe extern "C" fn spank_task_init_privileged(handle: *mut Handle, argc: c_int
     unsafe { enter(Hook::TaskInitPrivileged, handle, argc, argv) }
 }
 
+/// Called just before Slurm starts a task, as its user.
+///
+/// # Safety
+/// As [`spank_init`].
+#[unsafe(export_name = "slurm_spank_task_init")]
+unsafe extern "C" fn spank_task_init(handle: *mut Handle, argc: c_int, argv: *const *const c_char) -> c_int {
+    // SAFETY: the arguments are passed on unchanged from Slurm.
+    unsafe { enter(Hook::TaskInit, handle, argc, argv) }
+}
+
 /// # Safety
 /// As [`spank_init`].
 unsafe fn enter(hook: Hook, handle: *mut Handle, argc: c_int, argv: *const *const c_char) -> c_int {

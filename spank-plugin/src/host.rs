@@ -35,6 +35,8 @@ pub trait Host {
     fn register_options(&mut self) -> Result<(), i32>;
     /// Reads a variable of the program's own environment.
     fn own_env(&self, name: &str) -> Option<String>;
+    /// Sets or removes a variable of the program's own environment.
+    fn set_own_env(&mut self, name: &str, value: Option<&str>);
     /// Sets a variable that the controller receives with the job. The error is Slurm's error code.
     fn set_submit_env(&mut self, name: &str, value: &str) -> Result<(), i32>;
     /// Removes the variables that start with `prefix`, except `keep`, from the program's own environment.

@@ -3,14 +3,14 @@
 //! In `sbatch`, `salloc` and `srun`, it adds the options `--forebay=`, `--forebay-strict` and `--forebay-bypass`, and
 //! refuses invalid directives (`submit`). Before each task on a node, it sets the `FOREBAY_*` variables that Prolog
 //! left in the job's state file, asks the daemon itself if Prolog got no reply, or fails the task with a reason
-//! (`task`). It then adds the bypass library to `LD_PRELOAD` (`bypass`). `dispatch` routes Slurm's calls to these
-//! modules.
+//! (`task`). It then adds the bypass library to `LD_PRELOAD` (`bypass`), and applies the job's options (`start`).
+//! `dispatch` routes Slurm's calls to these modules.
 //!
 //! Invariants:
 //!
 //! * Every hook call is synchronous, starts no thread, and keeps no state except the options.
 //! * No panic unwinds into C.
-//! * On a node, only the hook before a task ever fails, because any other failure would drain the node.
+//! * On a node, only the hooks before a task ever fail, because any other failure would drain the node.
 //! * A job that asks for data never runs without it.
 //!
 //! The bindings (`sys`, `numbers`) are written by hand. They cover eight functions and a dozen constants that have been
@@ -31,6 +31,8 @@ mod numbers;
 mod options;
 #[cfg(all(slurm_headers, not(test)))]
 mod slurm;
+#[cfg(any(slurm_headers, test))]
+mod start;
 #[cfg(any(slurm_headers, test))]
 mod submit;
 #[cfg(all(slurm_headers, not(test)))]

@@ -146,6 +146,11 @@ impl Host for Slurm {
         env::var_os(name).map(|value| value.to_string_lossy().into_owned())
     }
 
+    fn set_own_env(&mut self, name: &str, value: Option<&str>) {
+        // SAFETY: sbatch and salloc are single-threaded when they call plugins, and Slurm rereads `environ`.
+        unsafe { value.map_or_else(|| env::remove_var(name), |value| env::set_var(name, value)) };
+    }
+
     fn set_submit_env(&mut self, name: &str, value: &str) -> Result<(), i32> {
         let (name, value) = (c_string(name), c_string(value));
         // SAFETY: both strings are NUL-terminated and outlive the call, which copies them.

@@ -1,24 +1,47 @@
 //! Checks `--forebay=` in `sbatch`, `salloc` and `srun` before a job is created: refuses invalid directives, combines
 //! repeated options, and warns about those that cannot take effect.
 
-use forebay_directive::mark::OPTION_VARIABLE;
-use forebay_directive::{Directives, join_options};
+use forebay_directive::mark::{OPTION_VARIABLE, OUTER_WORK_VARIABLE};
+use forebay_directive::{StagingRequest, join_options};
 
-use crate::bypass;
 use crate::dispatch::Refused;
 use crate::host::{Context, Host};
-use crate::options::Specs;
+use crate::options::{PluginArgs, Specs};
+use crate::{bypass, start};
 
 /// The prefix of all Forebay environment variables.
 pub const OUR_ENV: &str = "FOREBAY_";
+
+/// The start of the variables in which Slurm passes a job's Forebay options on to the commands that it runs.
+const INHERITED_OPTIONS: &str = "SLURM_SPANK__SLURM_SPANK_OPTION_forebay_";
+
+/// Keeps a job that is submitted from within another from taking over that job's options, before Slurm reads them.
+pub fn forget_outer_job(host: &mut dyn Host, args: &PluginArgs) {
+    if host.own_env("SLURM_JOB_ID").is_none() {
+        return;
+    }
+    if host.own_env(&format!("{INHERITED_OPTIONS}forebay_bypass")).is_some() {
+        bypass::forget(host, args);
+    }
+    host.forget_own_env(INHERITED_OPTIONS, "");
+    let work = host.own_env(start::WORK);
+    if host.own_env("TMPDIR").zip(work).is_some_and(|(tmpdir, work)| std::path::Path::new(&tmpdir).starts_with(work)) {
+        host.set_own_env("TMPDIR", None);
+    }
+}
 
 /// Checks the text of `--forebay=`, and clears inherited Forebay variables. A job submitted from within another job
 /// must not inherit them: they would point at the outer job's data, or claim directives that the new job lacks.
 pub fn check(host: &mut dyn Host, specs: &Specs) -> Result<(), Refused> {
     if host.context() == Context::Allocator {
+        let outer_work = host.own_env(start::WORK);
         host.forget_own_env(OUR_ENV, bypass::SWITCH);
+        // Only the controller learns where the new job starts, so `job_submit.lua` warns if that is in there.
+        if let Some(work) = outer_work.filter(|work| std::env::current_dir().is_ok_and(|dir| dir.starts_with(work))) {
+            host.set_own_env(OUTER_WORK_VARIABLE, Some(&work));
+        }
     }
-    // Inside a job that was submitted with the option, Slurm first passes that job's value from the environment.
+    // In a step of a job that was submitted with the option, Slurm first passes that job's value from the environment.
     let inherited = host.own_env(&format!("SLURM_SPANK_{OPTION_VARIABLE}"));
     let (first, later) = specs.values.split_at(specs.first_component.unwrap_or(specs.values.len()));
     let is_new = |value: &String| Some(value) != inherited.as_ref();
@@ -63,7 +86,7 @@ fn warn(host: &mut dyn Host, text: &str) {
 }
 
 fn validate(host: &mut dyn Host, spec: &str) -> Result<(), Refused> {
-    let problem = match Directives::from_option(spec) {
+    let problem = match StagingRequest::parse("", spec) {
         Ok(directives) if directives.is_empty() => {
             "--forebay: column 1: the option requests nothing; write a directive as in --forebay=\"in s3://bucket/set/ as=set\""
                 .to_owned()

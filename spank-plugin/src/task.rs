@@ -1,6 +1,6 @@
 //! Sets a task's variables, or fails it with a reason, on the node just before the task starts.
 //!
-//! This is the only hook on a node whose failure fails the job without draining the node. It is also the last one that
+//! A failure of this hook fails the job without draining the node. It is also the last one that
 //! runs as root, and only root can read the job's state file.
 
 use std::collections::BTreeMap;
@@ -36,7 +36,10 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) -> 
             Ok(BTreeMap::new())
         }
     };
-    let outcome = outcome.and_then(|env| set(host, env, chosen));
+    let outcome = outcome.and_then(|env| {
+        crate::start::protect_workspaces(|name| env.get(name))?;
+        set(host, env, chosen)
+    });
     outcome.map_err(|text| {
         // All tasks on a node fail for the same reason, so only the first reports it.
         if host.local_task().unwrap_or(0) == 0 {

@@ -60,6 +60,7 @@ impl Host for Fake {
         Some(self.restart)
     }
     fn local_task(&self) -> Option<u32> {
+        assert!(!self.panics, "as a bug would");
         Some(self.task)
     }
     fn machine(&self) -> String {
@@ -75,6 +76,10 @@ impl Host for Fake {
     fn register_options(&mut self) -> Result<(), i32> {
         assert!(!self.panics, "as a bug would");
         self.registers
+    }
+    fn set_own_env(&mut self, name: &str, value: Option<&str>) {
+        self.env.remove(name);
+        self.env.extend(value.map(|value| (name.to_owned(), value.to_owned())));
     }
     fn own_env(&self, name: &str) -> Option<String> {
         self.getenv(name)

@@ -32,6 +32,7 @@ fn exports_what_spank_needs_and_nothing_more() {
             "slurm_spank_init",
             "slurm_spank_init_failure_mode",
             "slurm_spank_init_post_opt",
+            "slurm_spank_task_init",
             "slurm_spank_task_init_privileged",
             "spank_plugin_version",
         ]

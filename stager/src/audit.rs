@@ -29,7 +29,6 @@ impl Change {
     /// Describes a request about a job; `None` if it only reads.
     pub(crate) fn of_job(request: &LoopRequest) -> Option<Self> {
         let text = match request {
-            LoopRequest::Status(_) | LoopRequest::Report(_) | LoopRequest::CheckFigures => return None,
             LoopRequest::Retry(job) => format!("job retry {job}"),
             LoopRequest::Cancel(job) => format!("job cancel {job}"),
             LoopRequest::Amend(job, Amendment::Discard) => format!("job discard {job}"),
@@ -39,6 +38,8 @@ impl Change {
             LoopRequest::Amend(job, Amendment::Redirect { destination, .. }) => {
                 format!("job redirect {job} {}", shown(destination))
             }
+            // A job's own copies are no change by its user, and there can be thousands.
+            _ => return None,
         };
         Some(Self(EventCategory::Job, text))
     }
@@ -104,8 +105,7 @@ impl Audit {
 
 async fn write(fs: Arc<ForebayFs>, mut changes: mpsc::Receiver<(u32, Change)>) {
     while let Some((uid, Change(category, text))) = changes.recv().await {
-        let user = tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into()).ok().flatten()).await;
-        let user = user.ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
+        let user = crate::workspaces::user_name(uid).await;
         let (actor, text) = (format!("{user} via stager"), format!("ran forebay {text}"));
         // The change itself is already in this daemon's log.
         if let Err(error) = fs.record_event(EventBody { category, severity: EventSeverity::Info, actor, text }).await {

@@ -1,12 +1,12 @@
 //! `forebay job check`: validates a script's directives without submitting it.
 
-use forebay_directive::{Directives, Input, Output, Ready, Substitutions, Uri};
+use forebay_directive::{Conflict, Directives, Input, Output, Ready, Substitutions, Uri};
 use forebay_wire::stager::{CheckReport, InputStatus, OutputStatus, Problem};
-use forebay_wire::tier::TierUser;
+use forebay_wire::tier::{LeftOut, LeftOutReason, TierUser};
 
 use crate::access::Use;
 use crate::core::datasets::{Space, too_large};
-use crate::core::{Probed, read_directives, user_problem};
+use crate::core::{Probed, WorkspaceRecord, read_directives, user_problem};
 use crate::fs::{StagingDirection, problem_of};
 use crate::inspect::{Inspect, Survey};
 use crate::perform::{Performer, tier_user};
@@ -82,7 +82,8 @@ impl Checker<'_> {
             column: warning.column,
             ..user_problem(warning.code, warning.text, warning.remedy)
         }));
-        let directives: Directives = read_directives(self.script, &option)?.ok_or_else(none)?;
+        let request = read_directives(self.script, &option)?.ok_or_else(none)?;
+        let directives = &request.directives;
         let capacities = directives.scratch.iter().filter_map(|scratch| scratch.capacity_bytes);
         report.scratch_bytes = capacities.fold(0, u64::saturating_add);
         let submitter = Submitter::find(uid, gid).await?;
@@ -92,7 +93,13 @@ impl Checker<'_> {
         for output in &directives.outputs {
             self.output(output, &submitter, report).await;
         }
-        self.space(&directives, report).await
+        for used in WorkspaceRecord::all_of(&request) {
+            let found = self.performer.find_workspace(&used, &submitter.user).await;
+            report
+                .problems
+                .extend(found.err().map(|problem| self.placed(&format!("workspace={}", used.name), problem)));
+        }
+        self.space(directives, report).await
     }
 
     async fn input(&self, input: &Input, submitter: &Submitter, report: &mut CheckReport) {
@@ -122,7 +129,18 @@ impl Checker<'_> {
             report.warnings.push(self.placed(&uri, user_problem("W-IN-PATTERN", text, "correct or remove it")));
         }
         let Survey { files, bytes, left_out, .. } = found;
-        report.inputs.push(InputStatus { name, uri, files, bytes, ready_files: 0, ready_bytes: 0, left_out, snapshot });
+        let (ready_files, ready_bytes, problem) = (0, 0, None);
+        report.inputs.push(InputStatus {
+            name,
+            uri,
+            files,
+            bytes,
+            ready_files,
+            ready_bytes,
+            left_out,
+            snapshot,
+            problem,
+        });
     }
 
     async fn probe_snapshot(&self, uri: &Uri, submitter: &Submitter) -> Result<Probed, Problem> {
@@ -134,6 +152,8 @@ impl Checker<'_> {
         let patterns = (output.path.include().to_vec(), output.path.exclude().to_vec());
         if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), patterns).await {
             report.problems.push(self.placed(&uri, problem));
+        } else if let Some((problem, is_certain)) = self.taken(output, submitter).await {
+            if is_certain { &mut report.problems } else { &mut report.warnings }.push(self.placed(&uri, problem));
         }
         report.outputs.push(OutputStatus {
             path: output.path.to_string(),
@@ -146,6 +166,23 @@ impl Checker<'_> {
             problem: None,
             left_out: Vec::new(),
         });
+    }
+
+    /// Finds files at a destination that refuses to replace any. Also returns whether the output is certain to meet
+    /// them: it would for a single file, and for the results of an earlier job.
+    async fn taken(&self, output: &Output, submitter: &Submitter) -> Option<(Problem, bool)> {
+        if output.conflict != Conflict::Fail || !is_fixed(&output.destination) {
+            return None;
+        }
+        let (user, uri) = (submitter.user.clone(), submitter.resolve(&output.destination).ok()?);
+        let at = self.performer.admit(&uri, (user.uid, user.gid), Use::Write(Conflict::Fail)).await.ok()?;
+        let found = self.inspector?.survey(at, user, Default::default(), false).await.ok().filter(|it| it.files > 0)?;
+        let has_results = LeftOut::count_of(&found.left_out, LeftOutReason::Manifest) > 0;
+        let is_certain = has_results || (found.files == 1 && !uri.ends_with('/'));
+        let text =
+            format!("{uri} already has {} files, and a result with one of their names would be parked", found.files);
+        let remedy = "put %j in the destination, or use conflict=overwrite or conflict=version";
+        Some((user_problem(if is_certain { "E-OUT-EXISTS" } else { "W-OUT-EXISTS" }, text, remedy), is_certain))
     }
 
     /// Lists a source, or tries a destination.

@@ -14,14 +14,15 @@ use std::time::Duration;
 
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::{
-    CheckReport, InputStatus, JobPhase, JobStatus, Problem, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor,
+    CheckReport, InputStatus, JobPhase, JobStatus, OutputStatus, Problem, StagerCall, StagerReply, StagerRequest,
+    VERSION, WaitFor,
 };
 use forebay_wire::tier::LeftOut;
 use serde::Serialize;
 
 pub use self::job_id::JobId;
 use crate::core::{printable, short_duration, short_size};
-use crate::reached::{WaitOutcome, reached};
+use crate::reached::{WaitOutcome, has_failed_output, reached};
 use crate::remote::Route;
 
 /// Maximum size of a reply, in bytes.
@@ -100,6 +101,7 @@ impl StagerClient {
     pub fn call(&self, request: StagerRequest) -> Result<StagerReply, ClientError> {
         let own_wait = match &request {
             StagerRequest::Wait { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
+            StagerRequest::Out(_) | StagerRequest::Workspace(_) => Duration::from_secs(24 * 3600),
             _ => Duration::ZERO,
         };
         self.call_within(request, REPLY_TIMEOUT.saturating_add(own_wait))
@@ -194,13 +196,22 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
             let text = format!("{heading}\n{}", crate::job_io::text(io));
             Printed { exit_code: 0, text, json: json(&serde_json::json!({ "io": io })) }
         }
-        StagerReply::Pong { version } => {
+        StagerReply::Pong { version, .. } => {
             Printed { exit_code: 0, text: format!("forebay-stagerd {version}\n"), json: json(reply) }
         }
-        // Their commands format these themselves.
-        StagerReply::Tiers(_) | StagerReply::Quota(_) | StagerReply::Dataset(_) | StagerReply::Verdict(_) => {
-            Printed { exit_code: 0, text: json(reply), json: json(reply) }
+        StagerReply::Output(output) => {
+            let exit_code = if output.problem.is_some() && !output.committed { 6 } else { 0 };
+            Printed { exit_code, text: output_text(output), json: json(output) }
         }
+        StagerReply::Gate { is_open } => {
+            Printed { exit_code: if *is_open { 0 } else { 7 }, text: String::new(), json: json(reply) }
+        }
+        // Their commands format these themselves.
+        StagerReply::Workspaces(_)
+        | StagerReply::Tiers(_)
+        | StagerReply::Quota(_)
+        | StagerReply::Dataset(_)
+        | StagerReply::Verdict(_) => Printed { exit_code: 0, text: json(reply), json: json(reply) },
         StagerReply::Refused(refusal) => Printed {
             exit_code: refusal.exit_code,
             text: printable(&format!("{} ({})", refusal.text, refusal.code)) + "\n",
@@ -218,6 +229,7 @@ pub fn wait_code(job: &JobStatus, until: WaitFor) -> u8 {
         Some(WaitOutcome::Yes) => 0,
         None => 7,
         Some(WaitOutcome::Never) => match job.phase {
+            JobPhase::Done | JobPhase::Closed if !has_failed_output(job) && job.problem.is_some() => 5,
             JobPhase::Parked | JobPhase::Done | JobPhase::Closed if until == WaitFor::Out => 6,
             _ => 5,
         },
@@ -261,6 +273,9 @@ fn write_input_notes(out: &mut String, input: &InputStatus) {
         let _ = writeln!(out, "     {}", crate::snapshot_input::describe(snapshot));
     }
     write_left_out(out, &input.left_out);
+    if let Some(problem) = &input.problem {
+        let _ = writeln!(out, "     skipped: {}", problem_text(problem));
+    }
 }
 
 fn check_text(report: &CheckReport) -> String {
@@ -325,6 +340,21 @@ fn table(jobs: &[JobStatus]) -> String {
     out
 }
 
+fn output_text(output: &OutputStatus) -> String {
+    if !output.committed && output.problem.is_none() {
+        return format!("out  {} is being delivered  {}\n", printable(&output.path), printable(&output.uri));
+    }
+    let state = if output.committed { "committed" } else { "not committed" };
+    let (done, files) = (short_size(output.done_bytes), output.done_files);
+    let mut out =
+        format!("out  {} {state}, {done} in {files} files  {}\n", printable(&output.path), printable(&output.uri));
+    write_left_out(&mut out, &output.left_out);
+    if let Some(problem) = &output.problem {
+        let _ = writeln!(out, "     {}", problem_text(problem));
+    }
+    out
+}
+
 fn one(job: &JobStatus) -> String {
     let mut out = format!(
         "job {} ({})  attempt {}  {}  Slurm says {}\n{}\n",
@@ -348,21 +378,13 @@ fn one(job: &JobStatus) -> String {
         );
         write_input_notes(&mut out, input);
     }
-    for output in &job.outputs {
-        let state = if output.committed { "committed" } else { "not committed" };
-        let (done, files) = (short_size(output.done_bytes), output.done_files);
-        let _ = writeln!(
-            out,
-            "out  {} {state}, {done} in {files} files  {}",
-            printable(&output.path),
-            printable(&output.uri)
-        );
-        write_left_out(&mut out, &output.left_out);
-        if let Some(problem) = &output.problem {
-            let _ = writeln!(out, "     {}", problem_text(problem));
-        }
+    out.extend(job.outputs.iter().map(output_text));
+    for warning in &job.warnings {
+        let _ = writeln!(out, "warning: {}", problem_text(warning));
     }
-    let is_shown = job.outputs.iter().any(|output| output.problem == job.problem);
+    let problems =
+        job.inputs.iter().map(|input| &input.problem).chain(job.outputs.iter().map(|output| &output.problem));
+    let is_shown = problems.into_iter().any(|problem| *problem == job.problem);
     if let Some(problem) = job.problem.as_ref().filter(|_| !is_shown) {
         let _ = writeln!(out, "{}", problem_text(problem));
     }

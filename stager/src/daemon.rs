@@ -1,24 +1,27 @@
 //! The daemon's event loop: wait for a job list, a reply, a request or a deadline; step the core; write the journal;
 //! perform the effects.
 //!
-//! One task owns the core. Each effect runs as its own task and replies over a bounded channel. The daemon exits if it
-//! cannot write the journal, because it would otherwise act on state that a restart could lose.
+//! One task owns the core. Each effect runs as its own task and replies over a bounded channel. The events that are
+//! waiting share one write of the journal. The daemon exits if that fails, because it would otherwise act on state that
+//! a restart could lose. An effect that a standby would have to know of also waits for the journal's copy in the cluster.
 
 mod datasets;
+mod requests;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use forebay_wire::stager::{Amendment, JobReport, JobStatus, Refusal};
+use forebay_wire::stager::Problem;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub use self::requests::{Caller, LoopReply, LoopRequest};
 use crate::audit::{Audit, Change};
 use crate::core::datasets::Target;
 use crate::core::{Action, Core, Effect, EffectId, Input, Millis, Record, Slot, SlurmJob};
 use crate::fs::StagingFs;
-use crate::journal::{Journal, JournalError};
-use crate::perform::Performer;
+use crate::journal::{Barrier, Journal, JournalError};
+use crate::perform::{Performer, infra};
 use crate::settings::Settings;
 use crate::slurm::{Listing, Slurm, SlurmError};
 
@@ -28,47 +31,22 @@ const QUEUE: usize = 1024;
 const AFTER_SPLIT: Duration = Duration::from_millis(500);
 /// Maximum time for which the loop sleeps.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// Polls of Slurm may fail for this long, as during a restart of its controller, before an alert is raised.
+const SLURM_GRACE: Duration = Duration::from_secs(60);
+/// How long events are taken before the journal is written, and users' requests get their turn.
+const TURN: Duration = Duration::from_millis(50);
+/// A long queue is polled less often, so that listing it takes at most this fraction of the time.
+const LISTING_SHARE: u32 = 4;
+/// How long an effect waits for the journal's copy in the cluster, and how long the reply to a user's change does.
+const REPLICA_WAIT: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(3));
 
-/// The identity of a caller, which determines the jobs it may see.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Caller {
-    /// User id; root sees all jobs.
-    pub uid: u32,
-}
+/// Sends the reply to a user's change.
+type Acknowledgement = Box<dyn FnOnce() + Send>;
 
-/// A request from the server to the loop.
-#[derive(Debug)]
-pub enum LoopRequest {
-    /// The status of one job, or of all the caller's jobs.
-    Status(Option<u32>),
-    /// A job's report.
-    Report(u32),
-    /// Retry a job's staging.
-    Retry(u32),
-    /// Cancel a job's staging.
-    Cancel(u32),
-    /// Change what happens to a job's results.
-    Amend(u32, Amendment),
-    /// The figures that a script check needs.
-    CheckFigures,
-}
-
-/// The loop's reply to a request.
-#[derive(Debug)]
-pub enum LoopReply {
-    /// The status of the requested jobs.
-    Jobs(Vec<JobStatus>),
-    /// A job's report.
-    Report(Box<JobReport>),
-    /// The request was refused.
-    Refused(Refusal),
-    /// The figures that a script check needs.
-    CheckFigures {
-        /// Bytes per second at which inputs have been recalled, if known.
-        rate: Option<u64>,
-        /// The high watermark.
-        high_percent: u8,
-    },
+async fn replicated(barrier: Option<Barrier>) -> Result<(), Problem> {
+    let Some(barrier) = barrier else { return Ok(()) };
+    let text = "the filesystem cannot be reached: the stager's journal cannot be written to it";
+    if barrier.wait(REPLICA_WAIT.0).await { Ok(()) } else { Err(infra("E-INFRA-FS", text.into())) }
 }
 
 enum Event {
@@ -82,19 +60,23 @@ enum Event {
 /// The server's handle for sending requests to the loop.
 #[derive(Clone)]
 pub struct Handle {
-    events: mpsc::Sender<Event>,
+    /// Apart from the replies of effects, of which a long queue has thousands waiting.
+    requests: mpsc::Sender<Event>,
     changed: watch::Receiver<u64>,
+    slurm_outage: watch::Receiver<Option<Outage>>,
 }
 
+/// Since when polls of Slurm have failed, and why the last one did.
+type Outage = (Instant, String);
+
 impl Handle {
-    /// Sends a request to the loop and returns the reply, or `None` if the loop has ended.
-    pub async fn ask(&self, caller: Caller, question: LoopRequest) -> Option<LoopReply> {
-        let (reply, told) = oneshot::channel();
-        self.events.send(Event::Asked(caller, question, reply)).await.ok()?;
-        told.await.ok()
+    /// Returns why Slurm's job list cannot be read, once that has lasted for a while.
+    #[must_use]
+    pub fn slurm_error(&self) -> Option<String> {
+        self.slurm_outage.borrow().clone().filter(|(since, _)| since.elapsed() >= SLURM_GRACE).map(|(_, error)| error)
     }
 
-    /// Returns a watch channel whose value changes with every step of the core.
+    /// Returns a watch channel whose value changes whenever a record may have.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.clone()
@@ -129,16 +111,23 @@ pub struct Daemon {
     high_percent: u8,
     events: mpsc::Sender<Event>,
     queue: mpsc::Receiver<Event>,
+    requests: mpsc::Receiver<Event>,
     changed: watch::Sender<u64>,
     stops: HashMap<(crate::core::JobKey, Slot), watch::Sender<bool>>,
     dataset_stops: HashMap<Target, watch::Sender<bool>>,
-    slurm_down: bool,
+    slurm_outage: watch::Sender<Option<Outage>>,
     /// Jobs whose ending the completion hook should record.
     watched: HashSet<u32>,
     /// Final entries of jobs that Slurm no longer lists, to be added to the next list.
     ended: Vec<SlurmJob>,
     seeking_endings: bool,
     audit: Option<Audit>,
+    /// The effects and replies of the steps since the journal was last written.
+    effects: Vec<Effect>,
+    acknowledgements: Vec<Acknowledgement>,
+    next_list: Instant,
+    /// When the job list that is on its way was requested.
+    listing_since: Option<Instant>,
 }
 
 impl Daemon {
@@ -157,8 +146,10 @@ impl Daemon {
             Core::recover(settings.policy, records, clock.now()).with_datasets(journal.load_datasets()?, clock.now());
         let (events, queue) = mpsc::channel(QUEUE);
         let (changed, seen) = watch::channel(0);
-        let handle = Handle { events: events.clone(), changed: seen };
-        let performer = Arc::new(Performer::new(slurm.clone(), fs).with_access(access));
+        let slurm_outage = watch::Sender::new(None);
+        let (asking, requests) = mpsc::channel(QUEUE);
+        let handle = Handle { requests: asking, changed: seen, slurm_outage: slurm_outage.subscribe() };
+        let performer = Arc::new(Performer::new(slurm.clone(), fs).with_access(access).with_holds(core.records()));
         let (poll, stops) = (settings.poll, HashMap::new());
         let mut watched = HashSet::new();
         for job in core.records().map(|record| record.key.job) {
@@ -176,14 +167,19 @@ impl Daemon {
             high_percent,
             events,
             queue,
+            requests,
             changed,
             stops,
             dataset_stops: HashMap::new(),
-            slurm_down: false,
+            slurm_outage,
             watched,
             ended: Vec::new(),
             seeking_endings: false,
             audit: None,
+            effects: Vec::new(),
+            acknowledgements: Vec::new(),
+            next_list: Instant::now(),
+            listing_since: None,
         };
         Ok((daemon, handle))
     }
@@ -210,49 +206,65 @@ impl Daemon {
     /// Runs until `shutdown` completes. Effects in flight are dropped, and are requested again at the next start.
     pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), JournalError> {
         tokio::pin!(shutdown);
-        self.step(Input::Tick)?;
-        let mut next_list = Instant::now();
-        let (mut listing, mut list_began) = (false, Instant::now());
+        self.step(Input::Tick);
         loop {
-            if !listing && Instant::now() >= next_list {
-                (listing, list_began) = (true, Instant::now());
+            self.commit()?;
+            if self.listing_since.is_none() && Instant::now() >= self.next_list {
+                self.listing_since = Some(Instant::now());
                 let (slurm, events) = (self.slurm.clone(), self.events.clone());
                 tokio::spawn(async move {
                     let list = slurm.jobs().await;
                     let _ = events.send(Event::List(list)).await;
                 });
             }
-            let pause = self.pause(if listing { LONGEST_PAUSE } else { next_list - Instant::now() });
+            let pause = self.pause(self.listing_since.map_or(self.next_list - Instant::now(), |_| LONGEST_PAUSE));
             tokio::select! {
                 () = &mut shutdown => return Ok(()),
-                event = self.queue.recv() => match event {
-                    None => return Ok(()),
-                    Some(Event::Input(input)) => {
-                        // Tasks that were split off an array can be staged as soon as a job list shows them.
-                        if matches!(&input, Input::Done(id, _) if id.slot == Slot::Split) {
-                            next_list = next_list.min(Instant::now() + AFTER_SPLIT);
-                        }
-                        self.step(input)?;
-                    }
-                    Some(Event::Datasets(call)) => self.answer_datasets(call)?,
-                    Some(Event::List(list)) => {
-                        listing = false;
-                        next_list = Instant::now() + self.poll;
-                        let jobs = list.as_ref().map_or(0, |listing| listing.jobs.len());
-                        self.take_list(list)?;
-                        tracing::debug!(jobs, elapsed_ms = list_began.elapsed().as_millis(), "polled Slurm");
-                    }
-                    Some(Event::Endings(ended)) => {
-                        self.seeking_endings = false;
-                        self.ended = ended;
-                    }
-                    Some(Event::Asked(caller, question, reply)) => {
-                        let told = self.answer(caller, &question)?;
-                        let _ = reply.send(told);
-                    }
-                },
-                () = tokio::time::sleep(pause) => self.step(Input::Tick)?,
+                Some(request) = self.requests.recv() => self.take(request),
+                Some(event) = self.queue.recv() => self.take(event),
+                () = tokio::time::sleep(pause) => self.step(Input::Tick),
             }
+            self.take_waiting(|daemon| &mut daemon.requests);
+            self.take_waiting(|daemon| &mut daemon.queue);
+        }
+    }
+
+    fn take_waiting(&mut self, queue: fn(&mut Self) -> &mut mpsc::Receiver<Event>) {
+        let began = Instant::now();
+        while began.elapsed() < TURN
+            && let Ok(event) = queue(self).try_recv()
+        {
+            self.take(event);
+        }
+    }
+
+    fn take(&mut self, event: Event) {
+        match event {
+            Event::Input(input) => {
+                // Tasks that were split off an array can be staged as soon as a job list shows them.
+                if matches!(&input, Input::Done(id, _) if id.slot == Slot::Split) {
+                    self.next_list = self.next_list.min(Instant::now() + AFTER_SPLIT);
+                }
+                self.step(input);
+            }
+            Event::Datasets(call) => self.answer_datasets(call),
+            Event::List(list) => {
+                let jobs = list.as_ref().map_or(0, |listing| listing.jobs.len());
+                self.take_list(list);
+                let elapsed = self.listing_since.take().map(|since| since.elapsed()).unwrap_or_default();
+                let paced =
+                    if jobs > QUEUE { (elapsed * (LISTING_SHARE - 1)).min(LONGEST_PAUSE) } else { Duration::ZERO };
+                self.next_list = Instant::now() + self.poll.max(paced);
+                tracing::debug!(jobs, elapsed_ms = elapsed.as_millis(), "polled Slurm");
+            }
+            Event::Endings(ended) => {
+                self.seeking_endings = false;
+                self.ended = ended;
+            }
+            Event::Asked(caller, question, reply) => match self.answer(caller, &question) {
+                (told, true) => self.acknowledgements.push(Box::new(|| drop(reply.send(told)))),
+                (told, false) => drop(reply.send(told)),
+            },
         }
     }
 
@@ -262,22 +274,23 @@ impl Daemon {
         deadline.unwrap_or(LONGEST_PAUSE).min(LONGEST_PAUSE).min(at_most).max(Duration::from_millis(1))
     }
 
-    fn take_list(&mut self, list: Result<Listing, SlurmError>) -> Result<(), JournalError> {
+    fn take_list(&mut self, list: Result<Listing, SlurmError>) {
         match list {
             Ok(listing) => {
-                if std::mem::take(&mut self.slurm_down) {
+                if self.slurm_outage.send_replace(None).is_some() {
                     tracing::info!("Slurm is responding again");
                 }
                 let jobs = self.complete(listing);
-                self.step(Input::Snapshot(jobs))?;
+                self.core.set_burst_buffer(self.slurm.has_burst_buffer());
+                self.step(Input::Snapshot(jobs));
                 self.seek_endings();
-                Ok(())
             }
             Err(error) => {
-                if !std::mem::replace(&mut self.slurm_down, true) {
+                let since = self.slurm_outage.borrow().as_ref().map(|(since, _)| *since);
+                self.slurm_outage.send_replace(Some((since.unwrap_or_else(Instant::now), error.to_string())));
+                if since.is_none() {
                     tracing::warn!(%error, "cannot get Slurm's job list; staging continues, but nothing is released");
                 }
-                Ok(())
             }
         }
     }
@@ -289,6 +302,8 @@ impl Daemon {
             jobs.push(record.seen.clone());
         }
         if !self.ended.is_empty() {
+            let ended: HashSet<(u32, u32)> = self.ended.iter().map(|job| (job.job, job.restart)).collect();
+            jobs.retain(|job| !(job.stages_out && ended.contains(&(job.job, job.restart))));
             let listed: HashSet<u32> = jobs.iter().map(|job| job.job).collect();
             jobs.extend(self.ended.drain(..).filter(|job| !listed.contains(&job.job)));
         }
@@ -317,16 +332,33 @@ impl Daemon {
         }
     }
 
-    fn step(&mut self, input: Input) -> Result<(), JournalError> {
+    fn step(&mut self, input: Input) {
         if let Input::Done(id, _) | Input::Failed(id, _) = &input {
             self.stops.remove(&(id.key.clone(), id.slot));
         }
         if let Input::Dataset(crate::core::datasets::DatasetInput::Answer(target, _)) = &input {
             self.dataset_stops.remove(target);
         }
-        let mut effects = Vec::new();
-        self.core.step(self.clock.now(), input, &mut effects);
+        let began = self.clock.now();
+        self.core.step(began, input, &mut self.effects);
+        self.core.note_step_time(began, self.clock.now());
+    }
+
+    /// Writes the journal, and then performs the effects and sends the replies that have waited for that.
+    fn commit(&mut self) -> Result<(), JournalError> {
+        let effects = std::mem::take(&mut self.effects);
         self.journal.write(&effects)?;
+        for acknowledge in self.acknowledgements.drain(..) {
+            let barrier = self.journal.barrier();
+            // This host has the change, so an outage of the cluster does not make the request fail.
+            tokio::spawn(async move {
+                barrier.wait(REPLICA_WAIT.1).await;
+                acknowledge();
+            });
+        }
+        if effects.is_empty() {
+            return Ok(());
+        }
         for effect in effects {
             match effect {
                 Effect::Journal(record) => self.update_watch(record.key.job),
@@ -349,13 +381,18 @@ impl Daemon {
         let (stop, stopped) = watch::channel(false);
         self.stops.insert((id.key.clone(), id.slot), stop);
         let (performer, events) = (self.performer.clone(), self.events.clone());
+        let barrier = id.slot.needs_journal().then(|| self.journal.barrier());
         tokio::spawn(async move {
             let (progress_events, progress_id) = (events.clone(), id.clone());
             // Drop the progress report if the queue is full; a newer one will follow.
             let report = move |progress| {
                 let _ = progress_events.try_send(Event::Input(Input::Progress(progress_id.clone(), progress)));
             };
-            let input = match performer.perform(action, stopped, report).await {
+            let performed = async {
+                replicated(barrier).await?;
+                performer.perform(action, stopped, report).await
+            };
+            let input = match performed.await {
                 Ok(answer) => Input::Done(id, answer),
                 Err(problem) => {
                     tracing::info!(job = id.key.job, slot = ?id.slot, code = problem.code, "{}", problem.text);
@@ -364,55 +401,6 @@ impl Daemon {
             };
             let _ = events.send(Event::Input(input)).await;
         });
-    }
-
-    fn answer(&mut self, caller: Caller, question: &LoopRequest) -> Result<LoopReply, JournalError> {
-        let now = self.clock.now();
-        let allowed = |uid: u32| caller.uid == 0 || caller.uid == uid;
-        let job = match question {
-            LoopRequest::Status(None) => {
-                let own = self.core.records().filter(|record| allowed(record.seen.uid));
-                return Ok(LoopReply::Jobs(own.map(|record| self.core.status(record, now)).collect()));
-            }
-            LoopRequest::CheckFigures => {
-                return Ok(LoopReply::CheckFigures { rate: self.core.recall_rate(), high_percent: self.high_percent });
-            }
-            LoopRequest::Amend(job, _) => *job,
-            LoopRequest::Status(Some(job))
-            | LoopRequest::Report(job)
-            | LoopRequest::Retry(job)
-            | LoopRequest::Cancel(job) => *job,
-        };
-        // Reply as if another user's job did not exist.
-        let Some(record) = self.core.find(job).filter(|record| allowed(record.seen.uid)) else {
-            let text = format!(
-                "job {job} is not known to the stager: it has no #FOREBAY lines, belongs to another user, or ended long ago"
-            );
-            return Ok(LoopReply::Refused(Refusal { exit_code: 2, code: "E-JOB-UNKNOWN".into(), text }));
-        };
-        let key = record.key.clone();
-        let allowed = match question {
-            LoopRequest::Report(_) => return Ok(LoopReply::Report(Box::new(self.core.report(record, now)))),
-            LoopRequest::Amend(_, change) => {
-                self.core.may_amend(record, change).map(|()| Input::Amend(key, change.clone()))
-            }
-            LoopRequest::Status(_) | LoopRequest::CheckFigures => {
-                return Ok(LoopReply::Jobs(vec![self.core.status(record, now)]));
-            }
-            LoopRequest::Retry(_) => self.core.may_retry(record).map(|()| Input::Retry(key)),
-            LoopRequest::Cancel(_) => self.core.may_cancel(record).map(|()| Input::Cancel(key)),
-        };
-        match allowed {
-            Err(refusal) => Ok(LoopReply::Refused(refusal)),
-            Ok(input) => {
-                self.step(input)?;
-                self.record_change(caller.uid, Change::of_job(question));
-                let now = self.clock.now();
-                Ok(LoopReply::Jobs(
-                    self.core.find(job).map(|record| self.core.status(record, now)).into_iter().collect(),
-                ))
-            }
-        }
     }
 }
 

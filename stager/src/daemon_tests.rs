@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use async_trait::async_trait;
 use forebay_env::MemoryKv;
-use forebay_types::{FsId, InodeId, TaskId, TierId, Uuid};
+use forebay_types::{FsId, InodeId, Owner, TaskId, TierId, Uuid};
 use forebay_wire::stager::{JobPhase, StagerReply, StagerRequest, WaitFor};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierUser};
 
@@ -47,6 +47,9 @@ impl Slurm for OneJob {
     async fn hold(&self, _: &JobRef) -> Result<(), SlurmError> {
         Ok(())
     }
+    async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError> {
+        panic!("{job:?} has no dependency");
+    }
     async fn cancel(&self, _: &JobRef) -> Result<(), SlurmError> {
         Ok(())
     }
@@ -57,6 +60,12 @@ impl Slurm for OneJob {
         }
         job.admin_comment = text.into();
         Ok(())
+    }
+    async fn set_comment(&self, _: &JobRef, text: &str) -> Result<(), SlurmError> {
+        panic!("a job that its user never held needs no comment {text:?}");
+    }
+    fn has_burst_buffer(&self) -> bool {
+        false
     }
     async fn notify(&self, notice: &crate::core::Notice) -> Result<(), SlurmError> {
         panic!("a job without problems needs no {notice:?}");
@@ -86,8 +95,14 @@ impl crate::fs::DatasetFs for RecordingFs {
     async fn find_dataset(&self, _: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError> {
         Ok(Some((InodeId(4), InodeId(5), None)))
     }
-    async fn first_tier(&self) -> Result<Option<forebay_types::TierId>, FsError> {
-        Ok(None)
+    async fn quota_space(&self, _: &[Owner]) -> Result<BTreeMap<Owner, crate::core::datasets::Space>, FsError> {
+        Ok(BTreeMap::new())
+    }
+    async fn publish_reserved(&self, _: u64) -> Result<(), FsError> {
+        Ok(())
+    }
+    async fn tier_ids(&self) -> Result<Vec<TierId>, FsError> {
+        Ok(Vec::new())
     }
     async fn set_donors(&self, _: InodeId, _: &Located, _: Vec<forebay_wire::dataset::Donor>) -> Result<(), FsError> {
         Ok(())
@@ -98,6 +113,15 @@ impl crate::fs::DatasetFs for RecordingFs {
 impl StagingFs for RecordingFs {
     fn fs_id(&self) -> FsId {
         FsId(1)
+    }
+    fn has_lease(&self) -> bool {
+        true
+    }
+    async fn clone_files(&self, _: &str, source: &crate::core::CloneSource, _: TierUser) -> Result<(), FsError> {
+        panic!("the job needs no clone of {source:?}");
+    }
+    async fn find_workspace(&self, _: &str, _: &str) -> Result<Option<crate::workspaces::Workspace>, FsError> {
+        Ok(None)
     }
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError> {
         Ok(uri.strip_prefix("s3://b/").map(|prefix| Located { tier: TierId(1), prefix: prefix.into() }))
@@ -120,10 +144,10 @@ impl StagingFs for RecordingFs {
     async fn ensure_dataset(&self, _: Uuid, _: u32, _: u32) -> Result<InodeId, FsError> {
         Ok(InodeId(5))
     }
-    async fn set_hold(&self, _: Uuid, _: u32) -> Result<(), FsError> {
+    async fn set_hold(&self, _: Uuid) -> Result<(), FsError> {
         Ok(())
     }
-    async fn drop_hold(&self, _: Uuid, _: u32) -> Result<(), FsError> {
+    async fn drop_hold(&self, _: Uuid, _: crate::fs::Holder) -> Result<(), FsError> {
         Ok(())
     }
     async fn probe_snapshot(&self, name: &str, _: &str, _: TierUser) -> Result<crate::core::Probed, FsError> {
@@ -207,7 +231,8 @@ async fn job_is_staged_and_observable_on_the_socket() {
     }));
     let asked = tokio::task::spawn_blocking(move || {
         let client = StagerClient::new(path);
-        let wait = |until| client.call(StagerRequest::Wait { job: 7, until, timeout_ms: 20_000 }).unwrap();
+        let wait =
+            |until| client.call(StagerRequest::Wait { job: 7, until, timeout_ms: 20_000, whole_array: false }).unwrap();
         while matches!(client.call(StagerRequest::Status { job: Some(7) }).unwrap(), StagerReply::Refused(_)) {}
         let StagerReply::Job(ready) = wait(WaitFor::Ready) else { panic!("no job") };
         assert_eq!(wait_code(&ready, WaitFor::Ready), 0);
@@ -238,4 +263,19 @@ async fn job_is_staged_and_observable_on_the_socket() {
     stop.send(()).unwrap();
     running.await.unwrap().unwrap();
     serving.abort();
+}
+
+#[tokio::test]
+async fn failing_polls_are_reported_once_they_last_and_until_one_succeeds() {
+    let settings = Settings { policy: crate::core::Policy::default(), poll: Duration::from_secs(1) };
+    let (slurm, fs) = (Arc::new(OneJob::default()), Arc::new(RecordingFs::default()));
+    let (mut daemon, handle) = Daemon::new(settings, Journal::new(Arc::new(MemoryKv::new())), slurm, fs).unwrap();
+    let failure = || Err(SlurmError::NotThere { job: "1".into(), reason: "authentication error".into() });
+    daemon.take_list(failure());
+    assert_eq!(handle.slurm_error(), None);
+    daemon.slurm_outage.send_modify(|outage| outage.as_mut().unwrap().0 -= SLURM_GRACE);
+    daemon.take_list(failure());
+    assert!(handle.slurm_error().unwrap().contains("authentication error"));
+    daemon.take_list(Ok(Listing::default()));
+    assert_eq!(handle.slurm_error(), None);
 }

@@ -2,18 +2,24 @@
 //!
 //! The stager has one session at a time. It first fences its predecessor's sessions, so that a killed daemon's requests
 //! in flight cannot overwrite this daemon's changes. If the cluster ends the stager's own session, for example after a
-//! network outage, it opens a new one, unless the filesystem was restored meanwhile.
+//! network outage, it opens a new one, unless the filesystem was restored or another stager has taken over meanwhile.
 
+mod acl;
 mod calls;
+mod clone;
 mod datasets;
 mod directories;
 mod inspect;
+mod lease;
 mod paths;
+mod segments;
 mod snapshots;
+mod view;
+mod workspaces;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
@@ -23,17 +29,18 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::EventBody;
 use forebay_wire::node::PathReport;
 use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, watch};
 
-use crate::core::{NodeMark, Probed, ViewSpec};
+use crate::core::{CloneSource, NodeMark, Probed, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
-use crate::fs::{CONTROL, Filter, Found, FsError, JOBS, Located, StagingFs};
+use crate::fs::{CONTROL, Filter, Found, FsError, Holder, JOBS, Located, StagingFs};
 use crate::journal::Identity;
 use crate::throughput::Throughput;
+use crate::workspaces::Workspace;
 
 /// How long one operation is retried before it fails with a transient error.
 const TIMEOUT: Duration = Duration::from_secs(15);
-const ROOT: Cred = Cred::ROOT;
+static ROOT: Cred = Cred::ROOT;
 
 /// Root access to one filesystem of a Forebay cluster.
 pub struct ForebayFs {
@@ -42,15 +49,18 @@ pub struct ForebayFs {
     client: String,
     id: FsId,
     identity: Identity,
-    /// Signals that the filesystem no longer has this identity.
-    replaced: Notify,
+    /// Why this stager must stop, once the filesystem no longer has this identity or the lease is lost.
+    ousted: watch::Sender<Option<&'static str>>,
+    lease: OnceLock<lease::Lease>,
+    /// The reserved bytes that were published last, and when.
+    published: std::sync::Mutex<Option<(u64, Instant)>>,
     opened: Mutex<Option<Calls>>,
     throughput: Arc<Throughput>,
 }
 
 impl ForebayFs {
     /// Connects to the cluster through `hosts` and opens a session on the filesystem `name`. `client` must be unique to
-    /// the stager of one Slurm cluster: other sessions with that name belong to a predecessor and are fenced.
+    /// one host's stager of one Slurm cluster: other sessions with that name belong to a predecessor and are fenced.
     pub async fn connect(
         hosts: Vec<String>,
         key: ClusterKey,
@@ -68,8 +78,8 @@ impl ForebayFs {
             }
         };
         let (id, name, client) = (fs.id(), name.into(), client.into());
-        let (opened, (replaced, throughput)) = (Mutex::new(Some(Calls { fs })), Default::default());
-        Ok(Arc::new(Self { cluster, name, client, id, identity, replaced, opened, throughput }))
+        let (opened, (ousted, lease, published, throughput)) = (Mutex::new(Some(Calls { fs })), Default::default());
+        Ok(Arc::new(Self { cluster, name, client, id, identity, ousted, lease, published, opened, throughput }))
     }
 
     /// Returns which contents the filesystem had when the stager connected.
@@ -78,9 +88,10 @@ impl ForebayFs {
         &self.identity
     }
 
-    /// Completes if the filesystem was restored or replaced while the stager had no session. All calls fail from then on.
-    pub async fn until_replaced(&self) {
-        self.replaced.notified().await;
+    /// Completes with the reason if the filesystem was restored or replaced, or another stager has taken over, while
+    /// this one had no session. All calls fail from then on.
+    pub async fn until_ousted(&self) -> &'static str {
+        self.ousted.subscribe().wait_for(Option::is_some).await.ok().and_then(|reason| *reason).unwrap_or_default()
     }
 
     /// Returns the counts of what this connection's tasks have staged.
@@ -109,6 +120,7 @@ impl ForebayFs {
 
     /// Ends the session.
     pub async fn close(&self) {
+        self.ousted.send_replace(Some("the stager is stopping"));
         if let Some(calls) = self.opened.lock().await.take() {
             calls.fs.abandon().await;
         }
@@ -120,15 +132,39 @@ impl ForebayFs {
         if let Some(calls) = &*opened {
             return Ok(calls.clone());
         }
-        let fs = Filesystem::mount(&self.cluster, &self.name, &self.client).await.map_err(failed(self.name.clone()))?;
-        let identity = identify(&fs).await;
-        if identity.as_ref().is_ok_and(|identity| *identity == self.identity) {
-            return Ok(opened.insert(Calls { fs }).clone());
+        if let Some(reason) = *self.ousted.borrow() {
+            return Err(FsError::Unreachable { reason: reason.into() });
         }
-        fs.abandon().await;
-        identity.map_err(failed(self.name.clone()))?;
-        self.replaced.notify_one();
-        Err(FsError::Unreachable { reason: "it was restored or replaced".into() })
+        let fs = Filesystem::mount(&self.cluster, &self.name, &self.client).await.map_err(failed(self.name.clone()))?;
+        let calls = Calls { fs };
+        let reason = match self.reason_to_stop(&calls).await {
+            Ok(None) => return Ok(opened.insert(calls).clone()),
+            other => other,
+        };
+        calls.fs.abandon().await;
+        let reason = reason.map_err(failed(self.name.clone()))?;
+        self.ousted.send_replace(reason);
+        Err(FsError::Unreachable { reason: reason.unwrap_or_default().into() })
+    }
+
+    /// Checks what has happened while the stager had no session, and takes the lease again for the new one.
+    async fn reason_to_stop(&self, calls: &Calls) -> Result<Option<&'static str>, ClientError> {
+        if identify(&calls.fs).await? != self.identity {
+            return Ok(Some("the filesystem was restored or replaced"));
+        }
+        let Some(lease) = self.lease.get() else { return Ok(None) };
+        Ok((!lease.retake(calls, &self.client).await?).then_some("another stager has taken over"))
+    }
+
+    /// Runs `work` in the current session. Errors name `path`.
+    async fn with<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        path: &str,
+        work: impl FnOnce(Calls) -> F,
+    ) -> Result<T, FsError> {
+        let calls = self.calls().await?;
+        let session = calls.fs.session();
+        self.said(session, path.into(), work(calls).await).await
     }
 
     /// Converts the result of a session's calls. If the session has ended, drops it so that the next call opens a new
@@ -176,6 +212,10 @@ impl StagingFs for ForebayFs {
         self.id
     }
 
+    fn has_lease(&self) -> bool {
+        self.lease.get().is_some_and(lease::Lease::is_valid)
+    }
+
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError> {
         // Tiers may have been attached since the map was last fetched.
         let map = self.cluster.current_map().await.map_err(failed(uri.into()))?;
@@ -209,16 +249,24 @@ impl StagingFs for ForebayFs {
         self.said(calls.fs.session(), dataset_path(dataset), made).await
     }
 
-    async fn set_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError> {
-        let calls = self.calls().await?;
-        let set = calls.set_hold(dataset, job).await;
-        self.said(calls.fs.session(), dataset_path(dataset), set).await
+    async fn set_hold(&self, dataset: Uuid) -> Result<(), FsError> {
+        self.with(&dataset_path(dataset), |calls| async move { calls.set_hold(dataset).await }).await
     }
 
-    async fn drop_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError> {
-        let calls = self.calls().await?;
-        let dropped = calls.drop_hold(dataset, job).await;
-        self.said(calls.fs.session(), dataset_path(dataset), dropped).await
+    async fn drop_hold(&self, dataset: Uuid, holder: Holder) -> Result<(), FsError> {
+        self.with(&dataset_path(dataset), |calls| async move { calls.drop_hold(dataset, holder).await }).await
+    }
+
+    async fn clone_files(&self, view: &str, source: &CloneSource, user: TierUser) -> Result<(), FsError> {
+        let shown = match source {
+            CloneSource::Input { name, .. } => format!("input {name}"),
+            CloneSource::Output { path, .. } => path.replacen('/', ":", 1),
+        };
+        self.with(&shown, |calls| async move { clone::run(&calls, view, source, user).await }).await
+    }
+
+    async fn find_workspace(&self, owner: &str, name: &str) -> Result<Option<Workspace>, FsError> {
+        self.with(name, |calls| async move { calls.find_workspace(owner, name).await }).await
     }
 
     async fn probe_snapshot(&self, name: &str, path: &str, user: TierUser) -> Result<Probed, FsError> {

@@ -7,14 +7,15 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use forebay_types::{Errno, FsId, InodeId, TaskId, TierId, Uuid};
+use forebay_types::{Errno, FsId, InodeId, Owner, TaskId, TierId, Uuid};
 use forebay_wire::dataset::Donor;
 use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::{LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
-use crate::core::{NodeMark, Probed, ViewSpec};
+use crate::core::{CloneSource, NodeMark, Probed, ViewSpec};
+use crate::workspaces::Workspace;
 
 /// Directory of datasets in the filesystem's namespace: `<DATASETS>/<hex id>`, each 0500 and owned by its user.
 pub const DATASETS: &str = "/.forebay/datasets";
@@ -24,6 +25,12 @@ pub const IMPORTS: &str = "/.forebay/imports";
 pub const JOBS: &str = "/job";
 /// The control directory of a view. Only root can write it; the job's user can read it.
 pub const CONTROL: &str = ".forebay";
+/// The directory of a view that holds the writable clones of inputs. No scratch directory can have this name.
+pub const CLONED_INPUTS: &str = "in+cow";
+/// The directory in [`CONTROL`] that holds the clones of outputs, each named by its number.
+pub const CLONED_OUTPUTS: &str = "copies";
+/// The name of the cloned file or directory in such a clone.
+pub const CLONE_ROOT: &str = "data";
 /// The directory of datasets, relative to a view's `in/<name>` symlink.
 pub const DATASETS_FROM_INPUT: &str = "../../../.forebay/datasets";
 /// The directory of snapshots, relative to a view's `in/<name>` symlink.
@@ -34,10 +41,24 @@ pub const SUBMITTED_XATTR: &str = "trusted.forebay-submitted";
 /// Prefix of the extended attributes that protect a directory from eviction.
 pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
 
-/// Returns the name of the xattr on a dataset's directory that holds it in the hot tier for a job.
-#[must_use]
-pub fn hold_attribute(job: u32) -> String {
-    format!("{HOLD_PREFIX}{job}")
+/// Who holds a dataset in the hot tier.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Holder {
+    /// All jobs that use it.
+    Jobs,
+    /// One job, as earlier releases recorded it.
+    Job(u32),
+}
+
+impl Holder {
+    /// Returns the name of the hold's xattr on the dataset's directory.
+    #[must_use]
+    pub fn attribute(self) -> String {
+        match self {
+            Self::Jobs => format!("{HOLD_PREFIX}jobs"),
+            Self::Job(job) => format!("{HOLD_PREFIX}{job}"),
+        }
+    }
 }
 
 /// Why a filesystem call failed.
@@ -108,8 +129,12 @@ pub trait DatasetFs: Send + Sync {
     async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError>;
     /// Returns the inodes of [`DATASETS`] and of a dataset, and a job that holds it; `None` if it does not exist.
     async fn find_dataset(&self, dataset: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError>;
-    /// Returns the filesystem's oldest cold tier.
-    async fn first_tier(&self) -> Result<Option<TierId>, FsError>;
+    /// Returns the limit and the free bytes of those `owners` that have a quota of bytes.
+    async fn quota_space(&self, owners: &[Owner]) -> Result<BTreeMap<Owner, Space>, FsError>;
+    /// Tells the clients to leave this many bytes free for the scratch directories that have a capacity.
+    async fn publish_reserved(&self, bytes: u64) -> Result<(), FsError>;
+    /// Returns the filesystem's cold tiers, the oldest first.
+    async fn tier_ids(&self) -> Result<Vec<TierId>, FsError>;
     /// Names the donors for the next recall of a directory: these, and the operator's immutable imports of the prefix.
     async fn set_donors(&self, dir: InodeId, source: &Located, donors: Vec<Donor>) -> Result<(), FsError>;
 }
@@ -119,6 +144,8 @@ pub trait DatasetFs: Send + Sync {
 pub trait StagingFs: DatasetFs {
     /// The filesystem's id, for task specifications.
     fn fs_id(&self) -> FsId;
+    /// Whether it is certain that no other stager has taken over.
+    fn has_lease(&self) -> bool;
     /// Finds the tier of a URI; `None` if no attached tier contains it.
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError>;
     /// Probes a source, or with `write` a destination, as `user`. A source that does not exist is
@@ -129,10 +156,10 @@ pub trait StagingFs: DatasetFs {
     async fn probe_part(&self, at: &Located, user: TierUser, filter: Filter, write: bool) -> Result<Found, FsError>;
     /// Creates `<DATASETS>/<id>` if it does not exist, and returns its inode.
     async fn ensure_dataset(&self, dataset: Uuid, uid: u32, gid: u32) -> Result<InodeId, FsError>;
-    /// Sets a job's hold on a dataset, which protects it from eviction.
-    async fn set_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError>;
-    /// Removes a job's hold on a dataset. Succeeds if the hold or the dataset does not exist.
-    async fn drop_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError>;
+    /// Sets the hold of all jobs on a dataset, which protects it from eviction.
+    async fn set_hold(&self, dataset: Uuid) -> Result<(), FsError>;
+    /// Removes a hold on a dataset. Succeeds if the hold or the dataset does not exist.
+    async fn drop_hold(&self, dataset: Uuid, holder: Holder) -> Result<(), FsError>;
     /// Probes a path in the snapshot `name` as `user`. Fails with [`Errno::Stale`] if there is no such snapshot, and
     /// with [`Errno::Loop`] if the path has a symlink.
     async fn probe_snapshot(&self, name: &str, path: &str, user: TierUser) -> Result<Probed, FsError>;
@@ -142,6 +169,10 @@ pub trait StagingFs: DatasetFs {
     /// `Job`), the symlinks `in/<name>`, and [`CONTROL`]. Existing contents are kept, except for outdated symlinks.
     /// Another job's view at that path is first moved aside.
     async fn create_view(&self, view: &ViewSpec) -> Result<(), FsError>;
+    /// Clones files within `<JOBS>/<view>`, as far as `user` may read them. An existing clone stays as it is.
+    async fn clone_files(&self, view: &str, source: &CloneSource, user: TierUser) -> Result<(), FsError>;
+    /// Returns a user's workspace, which may have expired.
+    async fn find_workspace(&self, owner: &str, name: &str) -> Result<Option<Workspace>, FsError>;
     /// Renames a job's view within [`JOBS`]. Succeeds if the view no longer exists.
     async fn move_view(&self, job: u32, to: &str) -> Result<(), FsError>;
     /// Atomically replaces a file in the view's [`CONTROL`] directory, so that a reader never sees a partial file.

@@ -16,5 +16,8 @@ fn only_fixable_errors_are_user_faults() {
 
 #[test]
 fn hold_attribute_has_the_name_movers_expect() {
-    assert_eq!(hold_attribute(7), "trusted.forebay.hold.7");
+    assert_eq!(
+        [Holder::Job(7), Holder::Jobs].map(Holder::attribute),
+        ["trusted.forebay.hold.7", "trusted.forebay.hold.jobs"]
+    );
 }

@@ -2,19 +2,29 @@
 //!
 //! A step's records are flushed in one batch before any of its effects is performed. A record is a version byte
 //! followed by JSON. An unknown version is an error; the record is never skipped.
+//!
+//! The store is on the stager's host. [`replica`] keeps a second copy in the cluster, from which any host can take over.
 
-use std::sync::Arc;
+mod replica;
+mod segment;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_env::{Batch, Durability, Key, Kv, KvError};
 use forebay_types::FsId;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
 
+pub use self::replica::SegmentFiles;
 use crate::core::datasets::{DatasetEffect, Entry, Target};
 use crate::core::{Effect, JobKey, RECORD_VERSION, Record, SlurmState, Stage};
 
 const PREFIX: &[u8] = b"job/";
 const DATASET_PREFIX: &[u8] = b"dataset/";
 const IDENTITY_KEY: &[u8] = b"filesystem";
+const POSITION_KEY: &[u8] = b"position";
+const PATH_RULE_PREFIX: &[u8] = b"path-rule/";
 const PAGE: usize = 1024;
 
 /// Why the journal cannot be read or written.
@@ -34,11 +44,17 @@ pub enum JournalError {
         found: u8,
     },
     /// A record cannot be encoded or decoded.
-    #[error("journal record {key} is damaged: {reason}; move the journal directory away to start from Slurm alone")]
+    #[error("journal record {key} is damaged: {reason}; move the journal directory away to use the cluster's copy")]
     Damaged {
         /// The record's key.
         key: String,
         /// What is wrong with it.
+        reason: String,
+    },
+    /// The copy in the cluster cannot be read.
+    #[error("the journal in the cluster cannot be read: {reason}")]
+    Replica {
+        /// The cause.
         reason: String,
     },
 }
@@ -54,9 +70,47 @@ pub struct Identity {
     pub restore: Option<String>,
 }
 
-/// Reads and writes the job records in a key-value store.
+/// The new value of each key; `None` deletes it.
+type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// How far a copy of the journal has come. Of two copies, the one with the higher position is the newer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Debug)]
+struct Position {
+    /// Counts the starts of an active stager.
+    epoch: u64,
+    /// Counts the batches.
+    batch: u64,
+}
+
+#[derive(Default)]
+struct State {
+    position: Position,
+    /// What the cluster's copy lacks; `None` if there is no such copy.
+    unsent: Option<Changes>,
+}
+
+/// Reads and writes the job records in a key-value store. Clones share it.
+#[derive(Clone)]
 pub struct Journal {
     kv: Arc<dyn Kv>,
+    state: Arc<Mutex<State>>,
+    written: Arc<Notify>,
+    /// The last batch that the cluster has.
+    replicated: watch::Sender<u64>,
+}
+
+/// Completes once the cluster has everything that was written before it was made.
+pub struct Barrier {
+    batch: u64,
+    replicated: watch::Receiver<u64>,
+}
+
+impl Barrier {
+    /// Waits at most `limit`, and returns whether the cluster has it all.
+    pub async fn wait(mut self, limit: std::time::Duration) -> bool {
+        let reached = self.replicated.wait_for(|replicated| *replicated >= self.batch);
+        matches!(tokio::time::timeout(limit, reached).await, Ok(Ok(_)))
+    }
 }
 
 fn key_of(key: &JobKey) -> Vec<u8> {
@@ -122,7 +176,51 @@ impl Journal {
     /// Creates a journal backed by `kv`.
     #[must_use]
     pub fn new(kv: Arc<dyn Kv>) -> Self {
-        Self { kv }
+        Self { kv, state: Arc::default(), written: Arc::default(), replicated: watch::Sender::new(0) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a barrier for everything that has been written.
+    #[must_use]
+    pub fn barrier(&self) -> Barrier {
+        let state = self.state();
+        let batch = if state.unsent.is_some() { state.position.batch } else { 0 };
+        Barrier { batch, replicated: self.replicated.subscribe() }
+    }
+
+    /// Reads the jobs whose path rules have yet to be applied.
+    pub(crate) fn load_path_rules<T: serde::de::DeserializeOwned>(&self) -> Result<Vec<T>, JournalError> {
+        self.scan(PATH_RULE_PREFIX, b"path-rule0")
+    }
+
+    /// Stores or deletes such jobs.
+    pub(crate) fn write_path_rules<T: Serialize>(&self, jobs: &[(u32, Option<T>)]) -> Result<(), JournalError> {
+        let change = |(job, entry): &(u32, Option<T>)| {
+            let value = entry.as_ref().map(|entry| encode(job, entry)).transpose()?;
+            Ok(([PATH_RULE_PREFIX, &job.to_be_bytes()].concat(), value))
+        };
+        self.commit(jobs.iter().map(change).collect::<Result<_, JournalError>>()?)
+    }
+
+    fn commit(&self, mut changes: Changes) -> Result<(), JournalError> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let mut state = self.state();
+        if state.unsent.is_some() {
+            state.position.batch += 1;
+            changes.insert(POSITION_KEY.to_vec(), Some(encode("position", &state.position)?));
+        }
+        let writes = changes.iter().map(|(key, value)| (Key::from(key.as_slice()), value.clone())).collect();
+        self.kv.write(Batch { writes }, Durability::Flushed)?;
+        if let Some(unsent) = &mut state.unsent {
+            unsent.extend(changes);
+            self.written.notify_one();
+        }
+        Ok(())
     }
 
     /// Reads all records.
@@ -147,9 +245,7 @@ impl Journal {
             self.write(&datasets.chain(jobs).collect::<Vec<_>>())?;
         }
         if known.as_ref() != Some(identity) {
-            let mut batch = Batch::default();
-            batch.put(IDENTITY_KEY, encode("filesystem", identity)?);
-            self.kv.write(batch, Durability::Flushed)?;
+            self.commit([(IDENTITY_KEY.to_vec(), Some(encode("filesystem", identity)?))].into())?;
         }
         Ok(has_changed)
     }
@@ -168,21 +264,29 @@ impl Journal {
         }
     }
 
-    /// Makes the journal effects of a step durable, atomically.
+    /// Makes the journal effects of some steps durable on this host, atomically.
     pub fn write(&self, effects: &[Effect]) -> Result<(), JournalError> {
-        let mut batch = Batch::default();
-        for effect in effects {
-            match effect {
-                Effect::Journal(record) => batch.put(key_of(&record.key), encode(&record.key, record)?),
-                Effect::Forget(key) => batch.delete(key_of(key)),
-                Effect::Dataset(DatasetEffect::Store(entry)) => {
-                    batch.put(dataset_key(entry.target()), encode(format_args!("{:?}", entry.target()), entry)?);
-                }
-                Effect::Dataset(DatasetEffect::Forget(target)) => batch.delete(dataset_key(*target)),
-                Effect::Dataset(_) | Effect::Perform { .. } | Effect::CancelTask(_) => {}
+        let mut changes = Changes::new();
+        // Backwards, so that only the last state of each record is encoded.
+        for effect in effects.iter().rev() {
+            let key = match effect {
+                Effect::Journal(record) => key_of(&record.key),
+                Effect::Forget(key) => key_of(key),
+                Effect::Dataset(DatasetEffect::Store(entry)) => dataset_key(entry.target()),
+                Effect::Dataset(DatasetEffect::Forget(target)) => dataset_key(*target),
+                Effect::Dataset(_) | Effect::Perform { .. } | Effect::CancelTask(_) => continue,
+            };
+            if let std::collections::btree_map::Entry::Vacant(change) = changes.entry(key) {
+                change.insert(match effect {
+                    Effect::Journal(record) => Some(encode(&record.key, record)?),
+                    Effect::Dataset(DatasetEffect::Store(entry)) => {
+                        Some(encode(format_args!("{:?}", entry.target()), entry)?)
+                    }
+                    _ => None,
+                });
             }
         }
-        if batch.is_empty() { Ok(()) } else { Ok(self.kv.write(batch, Durability::Flushed)?) }
+        self.commit(changes)
     }
 }
 

@@ -6,6 +6,7 @@
 //! `forebay job` calls [`client`]. Losing the daemon delays jobs but never damages data; see
 //! `docs/internals/staging.md` for the invariants.
 #![forbid(unsafe_code)]
+#![recursion_limit = "256"]
 
 pub mod access;
 pub mod audit;
@@ -30,3 +31,4 @@ pub mod slurm;
 mod snapshot_input;
 pub mod stall_detector;
 pub mod throughput;
+pub mod workspaces;

@@ -3,24 +3,25 @@
 
 mod batch;
 mod datasets;
+mod holds;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use forebay_directive::{Conflict, Output, split_snapshot};
-use forebay_types::{InodeId, TaskId};
+use forebay_directive::{Conflict, split_snapshot};
+use forebay_types::InodeId;
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierError, TierUser};
+use forebay_wire::tier::{Progress, TierUser};
 use tokio::sync::{Semaphore, watch};
 
 use crate::access::Use;
-use crate::core::{Action, Answer, JobRef, MANIFEST, Probed, Work, export_prefix, user_problem};
+use crate::core::{Action, Answer, CloneSource, JobRef, Probed, Record, WorkspaceRecord, user_problem};
 use crate::fs::{Filter, Found, FsError, Located, StagingDirection, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
-use crate::snapshot_input;
-use crate::stall_detector::StallDetector;
+use crate::{snapshot_input, workspaces};
 
 /// Maximum number of concurrent Slurm commands.
 const CONCURRENT_SLURM_CALLS: usize = 8;
@@ -30,10 +31,8 @@ const CONCURRENT_FS_CALLS: usize = 64;
 const CONCURRENT_PROBES: usize = 64;
 /// Timeout of one filesystem call.
 const FS_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum time for which a host holds a task poll open, in milliseconds.
-const POLL_MS: u32 = 2_000;
-/// Pause between polls of a running task, whose progress changes with every file.
-const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of concurrent clones, and of removals.
+const CONCURRENT_TREES: usize = 32;
 
 /// Runs actions against Slurm and the filesystem, within concurrency limits.
 pub struct Performer {
@@ -42,6 +41,9 @@ pub struct Performer {
     slurm_slots: Semaphore,
     fs_slots: Semaphore,
     probe_slots: Semaphore,
+    clone_slots: Semaphore,
+    removal_slots: Semaphore,
+    holds: holds::Holds,
     access: Vec<forebay_site_config::AccessRule>,
     batches: batch::Batches,
 }
@@ -49,7 +51,7 @@ pub struct Performer {
 /// Becomes true when a task in flight should be cancelled.
 pub type Stop = watch::Receiver<bool>;
 
-fn infra(code: &str, text: String) -> Problem {
+pub(crate) fn infra(code: &str, text: String) -> Problem {
     let remedy = "wait: it is retried automatically".into();
     Problem { code: code.into(), class: FaultClass::Infra, text, remedy, line: 0, column: 0 }
 }
@@ -95,6 +97,9 @@ impl Performer {
             slurm_slots: Semaphore::new(CONCURRENT_SLURM_CALLS),
             fs_slots: Semaphore::new(CONCURRENT_FS_CALLS),
             probe_slots: Semaphore::new(CONCURRENT_PROBES),
+            clone_slots: Semaphore::new(CONCURRENT_TREES),
+            removal_slots: Semaphore::new(CONCURRENT_TREES),
+            holds: holds::Holds::default(),
             access: Vec::new(),
             batches: batch::Batches::default(),
         }
@@ -104,6 +109,19 @@ impl Performer {
     #[must_use]
     pub fn with_access(self, access: Vec<forebay_site_config::AccessRule>) -> Self {
         Self { access, ..self }
+    }
+
+    /// Takes over the dataset holds of the journal's records.
+    #[must_use]
+    pub fn with_holds<'a>(self, records: impl Iterator<Item = &'a Record>) -> Self {
+        Self { holds: holds::Holds::recover(records), ..self }
+    }
+
+    /// Returns the path of a workspace that a job of `user` names, if the job may use it.
+    pub async fn find_workspace(&self, used: &WorkspaceRecord, user: &TierUser) -> Result<String, Problem> {
+        let owner = if let Some(owner) = &used.owner { owner.clone() } else { workspaces::user_name(user.uid).await };
+        let found = self.call(StagingDirection::In, self.fs.find_workspace(&owner, &used.name)).await?;
+        workspaces::path_for_job(found, used, user)
     }
 
     /// Finds a URI's tier, if the site's rules allow the user this use of it.
@@ -124,15 +142,28 @@ impl Performer {
             | Action::SplitArray { .. }
             | Action::Release(_)
             | Action::Hold(_)
+            | Action::ReclaimHold(_)
             | Action::CancelJob(_)
             | Action::Notify(_)
+            | Action::UserComment { .. }
             | Action::Comment { .. } => self.in_slurm(action).await,
             Action::Run { task, view, uid, gid, work } => {
                 self.run_task(task, &view, (uid, gid), work, stop, report).await
             }
             Action::Probe { uri, uid, gid, write, include, exclude } => {
                 let user = tier_user(uid, gid).await?;
-                self.probe(&uri, user, (include, exclude), write).await.map(Answer::Probed)
+                Box::pin(self.probe(&uri, user, (include, exclude), write)).await.map(Answer::Probed)
+            }
+            Action::FindWorkspace { workspace, uid, gid } => {
+                Box::pin(self.find_workspace(&workspace, &tier_user(uid, gid).await?)).await.map(Answer::Workspace)
+            }
+            Action::Clone { view, uid, gid, source } => {
+                let is_input = matches!(source, CloneSource::Input { .. });
+                let doing = if is_input { StagingDirection::In } else { StagingDirection::Out };
+                // No deadline: a large tree takes minutes, and each of its requests has one.
+                let _slot = self.clone_slots.acquire().await;
+                let cloned = self.fs.clone_files(&view, &source, tier_user(uid, gid).await?).await;
+                cloned.map(|()| Answer::Done).map_err(|error| problem_of(&error, doing))
             }
             Action::HoldSnapshot { snapshot, uri, job, held } => {
                 let noted = async { Ok(self.fs.hold_snapshot(snapshot, job, held).await) };
@@ -144,7 +175,11 @@ impl Performer {
             | Action::MoveView { .. }
             | Action::Control { .. }
             | Action::ReadNodes { .. }
-            | Action::DropHold { .. } => self.in_fs(action).await,
+            | Action::DropHold { .. } => {
+                // The slot comes first, so that thousands of waiting actions do not each hold a large future.
+                let _slot = self.fs_slots.acquire().await;
+                Box::pin(self.in_fs(action)).await
+            }
         }
     }
 
@@ -154,7 +189,7 @@ impl Performer {
             Action::Release(job) => {
                 let release = |tasks: JobRef| async move {
                     let _slot = self.slurm_slots.acquire().await;
-                    self.slurm.release(&tasks).await.is_ok()
+                    self.fs.has_lease() && self.slurm.release(&tasks).await.is_ok()
                 };
                 self.batches.join(job, "release", release).await
             }
@@ -175,6 +210,11 @@ impl Performer {
             return Ok(Answer::Done);
         }
         let _slot = self.slurm_slots.acquire().await;
+        if matches!(action, Action::Release(_) | Action::Hold(_) | Action::ReclaimHold(_) | Action::CancelJob(_))
+            && !self.fs.has_lease()
+        {
+            return Err(infra("E-INFRA-FS", "the stager cannot confirm that no other has taken over".into()));
+        }
         let slurm = &self.slurm;
         match action {
             Action::FetchScript(job) => {
@@ -186,7 +226,9 @@ impl Performer {
                 Ok(()) | Err(SlurmError::NotThere { .. }) => Ok(Answer::Notified(notice.topic)),
                 Err(error) => Err(infra("E-INFRA-SLURM", error.to_string())),
             },
+            Action::ReclaimHold(job) => unless_gone(slurm.reclaim_hold(&job).await),
             Action::Hold(job) => unless_gone(slurm.hold(&job).await),
+            Action::UserComment { job, text } => unless_gone(slurm.set_comment(&job, &text).await),
             Action::CancelJob(job) => unless_gone(slurm.cancel(&job).await),
             Action::Comment { job: JobRef(job), text } => {
                 unless_gone(slurm.set_admin_comment(&JobRef(job), &text).await)
@@ -220,34 +262,34 @@ impl Performer {
     async fn in_fs(&self, action: Action) -> Result<Answer, Problem> {
         let fs = &self.fs;
         match action {
-            Action::Dataset { dataset, uid, gid, job } => {
-                let inode = self.call(StagingDirection::In, fs.ensure_dataset(dataset, uid, gid)).await?;
-                self.call(StagingDirection::In, fs.set_hold(dataset, job)).await?;
-                Ok(Answer::Dataset(inode))
-            }
+            Action::Dataset { dataset, uid, gid, job } => self
+                .call_free(StagingDirection::In, self.holds.take(&**fs, dataset, (uid, gid), job))
+                .await
+                .map(Answer::Dataset),
             Action::CreateView(view) => {
-                self.call(StagingDirection::In, fs.create_view(&view)).await.map(|()| Answer::Done)
+                self.call_free(StagingDirection::In, fs.create_view(&view)).await.map(|()| Answer::Done)
             }
             Action::MoveView { job, to } => {
-                self.call(StagingDirection::Out, fs.move_view(job, &to)).await.map(|()| Answer::Done)
+                self.call_free(StagingDirection::Out, fs.move_view(job, &to)).await.map(|()| Answer::Done)
             }
             Action::Control { job, file, json } => {
                 let written = fs.write_control(job, file.name(), json.as_bytes());
-                self.call(StagingDirection::In, written).await.map(|()| Answer::Done)
+                self.call_free(StagingDirection::In, written).await.map(|()| Answer::Done)
             }
             Action::ReadNodes { job, restart } => {
-                let marks = self.call(StagingDirection::Out, fs.nodes(job, restart)).await?;
+                let marks = self.call_free(StagingDirection::Out, fs.nodes(job, restart)).await?;
                 // Read the reports after the marks, because a node writes its report before its mark. A failure to read
                 // counters must never delay the results.
-                let paths = self.call(StagingDirection::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
+                let paths = self.call_free(StagingDirection::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
                     tracing::warn!(job, "cannot read the nodes' path reports: {}", problem.text);
                     BTreeMap::new()
                 });
                 Ok(Answer::Nodes(marks, paths))
             }
-            Action::DropHold { dataset, job } => {
-                self.call(StagingDirection::In, fs.drop_hold(dataset, job)).await.map(|()| Answer::Done)
-            }
+            Action::DropHold { dataset, job } => self
+                .call_free(StagingDirection::In, self.holds.release(&**fs, dataset, job))
+                .await
+                .map(|()| Answer::Done),
             _ => Ok(Answer::Done),
         }
     }
@@ -259,15 +301,6 @@ impl Performer {
             let text = format!("{uri} is not below any tier attached to the filesystem");
             user_problem(code, text, "use one that `forebay fs tier list` shows")
         })
-    }
-
-    /// Fails if the job has left files in `$FOREBAY_OUT`.
-    async fn check_drop_box(&self, view: &str, shown: &str) -> Result<(), Problem> {
-        if !self.call(StagingDirection::Out, self.fs.holds_files(view, Output::DROP_BOX)).await? {
-            return Ok(());
-        }
-        let text = format!("no 'out out:' line names the files in $FOREBAY_OUT ({shown})");
-        Err(user_problem("E-OUT-UNCLAIMED", text, "move them elsewhere"))
     }
 
     /// Returns the filter of a user's `include` and `exclude` patterns.
@@ -307,143 +340,5 @@ impl Performer {
         };
         let Found { file, files, bytes, pin, left_out } = found.map_err(|error| problem_of(&error, doing))?;
         Ok(Probed { tier: at.tier, prefix: at.prefix, file, files, bytes, pin, left_out, snapshot: None })
-    }
-
-    /// Builds the task specification for the movers; `None` if there is nothing to work on.
-    async fn spec(&self, view: &str, (uid, gid): (u32, u32), work: Work) -> Result<Option<TaskSpec>, Problem> {
-        let fs = self.fs.fs_id();
-        Ok(Some(match work {
-            Work::Export { path, view_path, uri, conflict, attempt, marker, label, id, job, include, exclude } => {
-                let Some(view) = self.call(StagingDirection::Out, self.fs.resolve(view, "")).await? else {
-                    return Ok(None);
-                };
-                let Located { tier, prefix } = self.admit(&uri, (uid, gid), Use::Write(conflict)).await?;
-                TaskSpec::Deliver(Box::new(Delivery {
-                    fs,
-                    view,
-                    view_path,
-                    path,
-                    tier,
-                    prefix: export_prefix(&prefix, conflict, attempt),
-                    as_user: tier_user(uid, gid).await?,
-                    conflict: match conflict {
-                        Conflict::Fail => tier::Conflict::Fail,
-                        Conflict::Overwrite => tier::Conflict::Overwrite,
-                        Conflict::Version => tier::Conflict::Version,
-                    },
-                    manifest: MANIFEST.into(),
-                    marker,
-                    label,
-                    id,
-                    tag: format!("job-{job}"),
-                    include,
-                    exclude,
-                }))
-            }
-            Work::CheckDropBox { shown } => return self.check_drop_box(view, &shown).await.map(|()| None),
-            Work::RemoveView => {
-                let parent = self.call(StagingDirection::Out, self.fs.jobs_directory()).await?;
-                TaskSpec::Remove { fs, parent, name: view.into() }
-            }
-        }))
-    }
-
-    /// Starts or joins a task and polls it until it ends.
-    async fn run_task(
-        &self,
-        task: TaskId,
-        view: &str,
-        owner: (u32, u32),
-        work: Work,
-        stop: Stop,
-        report: impl Fn(Progress) + Send,
-    ) -> Result<Answer, Problem> {
-        let removing = work == Work::RemoveView;
-        let doing = StagingDirection::Out;
-        let Some(spec) = self.spec(view, owner, work).await? else { return Ok(Answer::NothingThere) };
-        let ended = self.follow_task(task, spec, doing, stop, report).await?;
-        match ended {
-            // The view to remove does not exist, which counts as success.
-            Err(FsError::Namespace { errno: forebay_types::Errno::NoEntry, .. })
-            | Err(FsError::Tier(TierError::Filesystem { errno: forebay_types::Errno::NoEntry, .. }))
-                if removing =>
-            {
-                Ok(Answer::Done)
-            }
-            Err(error) => Err(problem_of(&error, doing)),
-            Ok(progress) if removing => Ok(Answer::Finished(progress)),
-            Ok(progress) => Ok(Answer::Delivered(progress, self.call(doing, self.fs.left_out(task)).await?)),
-        }
-    }
-
-    /// Watches a task until it ends, or cancels it on `stop`, which is the outer error.
-    async fn follow_task(
-        &self,
-        task: TaskId,
-        spec: TaskSpec,
-        doing: StagingDirection,
-        mut stop: Stop,
-        report: impl Fn(Progress) + Send,
-    ) -> Result<Result<Progress, FsError>, Problem> {
-        let watched = self.watch_task(task, spec, doing, report);
-        let stopped = async {
-            // A dropped sender is not a request to stop.
-            if stop.wait_for(|stopped| *stopped).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        tokio::select! {
-            ended = watched => Ok(ended),
-            () = stopped => {
-                self.call(doing, self.fs.cancel_task(task)).await?;
-                Err(infra("E-INFRA-STOPPED", "it was stopped".into()))
-            }
-        }
-    }
-
-    async fn watch_task(
-        &self,
-        task: TaskId,
-        spec: TaskSpec,
-        doing: StagingDirection,
-        report: impl Fn(Progress) + Send,
-    ) -> Result<Progress, FsError> {
-        let late =
-            || FsError::Unreachable { reason: format!("no answer within {} s ({doing:?})", FS_TIMEOUT.as_secs()) };
-        let mut started = false;
-        let mut version = 0;
-        let mut stall_detector = StallDetector::default();
-        loop {
-            if !started {
-                let start = self.fs.start_task(task, spec.clone());
-                tokio::time::timeout(FS_TIMEOUT, start).await.map_err(|_| late())??;
-                (started, version) = (true, 0);
-            }
-            let poll = self.fs.poll_task(task, version, POLL_MS);
-            let progress = match tokio::time::timeout(FS_TIMEOUT, poll).await.map_err(|_| late())? {
-                Err(FsError::Tier(TierError::NoTask)) => {
-                    started = false;
-                    continue;
-                }
-                other => other?,
-            };
-            version = progress.version;
-            if let TaskState::Retrying(error) = &progress.state
-                && stall_detector.is_reached(Instant::now(), &progress)
-            {
-                let stop = self.fs.cancel_task(task);
-                tokio::time::timeout(FS_TIMEOUT, stop).await.map_err(|_| late())??;
-                return Err(error.clone().into());
-            }
-            match &progress.state {
-                TaskState::Running | TaskState::Retrying(_) => {
-                    report(progress);
-                    tokio::time::sleep(REPORT_INTERVAL).await;
-                }
-                TaskState::Done => return Ok(progress),
-                TaskState::Failed(error) => return Err(error.clone().into()),
-                TaskState::Cancelled => return Err(FsError::Unreachable { reason: "the task was cancelled".into() }),
-            }
-        }
     }
 }

@@ -21,16 +21,22 @@ pub fn reached(status: &JobStatus, until: WaitFor) -> Option<WaitOutcome> {
     // A job that is cancelled while it runs still delivers its when=always outputs.
     let has_delivered = status.outputs.iter().any(|output| output.committed);
     let was_withdrawn = matches!(status.slurm_state.as_str(), "PENDING" | "CANCELLED") && !has_delivered;
+    let has_inputs = status.inputs.iter().all(|input| input.problem.is_none());
     match (status.phase, until) {
         (WaitUser | Cancelling, _) => Some(WaitOutcome::Never),
         (New | Resolving | Admitted | Staging | WaitInfra, _) => None,
         (Closed, _) if was_withdrawn => Some(WaitOutcome::Never),
-        (_, WaitFor::Ready) => Some(WaitOutcome::Yes),
+        (_, WaitFor::Ready) => Some(if has_inputs { WaitOutcome::Yes } else { WaitOutcome::Never }),
         (Ready | Bound | Running | Flushing | Sealed | Outgoing, WaitFor::Out) => None,
         (Parked, WaitFor::Out) => Some(WaitOutcome::Never),
         (Done | Closed, WaitFor::Out) => {
-            let failed = status.outputs.iter().any(|output| output.problem.is_some() && !output.committed);
-            Some(if failed { WaitOutcome::Never } else { WaitOutcome::Yes })
+            Some(if has_failed_output(status) || !has_inputs { WaitOutcome::Never } else { WaitOutcome::Yes })
         }
     }
+}
+
+/// Whether an output that the job asked for has not been delivered.
+#[must_use]
+pub fn has_failed_output(status: &JobStatus) -> bool {
+    status.outputs.iter().any(|output| output.problem.is_some() && !output.committed)
 }

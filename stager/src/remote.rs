@@ -108,16 +108,19 @@ pub struct Route {
     scontrol: PathBuf,
 }
 
-/// Finds the first controller in `slurm.conf` or in the output of `scontrol show config`. An address in parentheses
-/// takes precedence over the name.
-fn controller(config: &str) -> Option<String> {
-    config.lines().find_map(|line| {
+/// Finds the controllers in `slurm.conf` or in the output of `scontrol show config`, the primary first. An address in
+/// parentheses takes precedence over the name.
+fn controllers(config: &str) -> Vec<String> {
+    let hosts = |line: &str| {
         let (key, value) = line.split('#').next()?.split_once('=')?;
-        let keys = ["SlurmctldHost", "SlurmctldHost[0]", "ControlMachine"];
-        let value = value.split_whitespace().next()?.split(',').next()?.trim_matches('"');
-        let host = value.split_once('(').map_or(value, |(_, address)| address.trim_end_matches(')'));
-        keys.iter().any(|known| known.eq_ignore_ascii_case(key.trim())).then(|| host.to_owned())
-    })
+        let key = key.split('[').next()?.trim();
+        let keys = ["SlurmctldHost", "ControlMachine", "BackupController"];
+        let host =
+            |value: &str| value.split_once('(').map_or(value, |(_, address)| address.trim_end_matches(')')).to_owned();
+        let all = value.split_whitespace().next()?.trim_matches('"').split(',').map(host);
+        keys.iter().any(|known| known.eq_ignore_ascii_case(key)).then(|| all.collect::<Vec<_>>())
+    };
+    config.lines().filter_map(hosts).flatten().collect()
 }
 
 impl Route {
@@ -133,25 +136,34 @@ impl Route {
         })
     }
 
-    fn host(&self) -> io::Result<String> {
+    fn hosts(&self) -> io::Result<Vec<String>> {
         if self.host != "auto" {
-            return Ok(self.host.clone());
+            return Ok(self.host.split(',').map(|host| host.trim().to_owned()).collect());
         }
         // A configless node has no slurm.conf, and a file may include the line from another.
         let asked = || Command::new(&self.scontrol).args(["show", "config"]).output().ok().map(|output| output.stdout);
-        let find = |text: Vec<u8>| controller(&String::from_utf8_lossy(&text));
+        let find = |text: Vec<u8>| Some(controllers(&String::from_utf8_lossy(&text))).filter(|all| !all.is_empty());
         let found = std::fs::read(&self.slurm_conf).ok().and_then(find).or_else(|| asked().and_then(find));
         found.ok_or_else(|| io::Error::other("Slurm's controller is unknown here, so set [remote] host in site.toml"))
     }
 
     /// Sends one request line and returns the reply line, which is at most `most` bytes long.
     pub(crate) fn exchange(&self, call: &[u8], timeout: Duration, most: u64) -> io::Result<Vec<u8>> {
-        let host = self.host()?;
-        let reply = self.connect(&host).and_then(|stream| self.talk(stream, call, timeout, most));
-        reply.map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => io::Error::other(format!("{host}:{}: no answer in time", self.port)),
-            _ => io::Error::other(format!("{host}:{}: {error}", self.port)),
-        })
+        let mut failures = Vec::new();
+        // Only the active stager listens.
+        for host in self.hosts()? {
+            let text = |error: io::Error| match error.kind() {
+                io::ErrorKind::WouldBlock => format!("{host}:{}: no answer in time", self.port),
+                _ => format!("{host}:{}: {error}", self.port),
+            };
+            match self.connect(&host) {
+                Ok(stream) => {
+                    return self.talk(stream, call, timeout, most).map_err(|error| io::Error::other(text(error)));
+                }
+                Err(error) => failures.push(text(error)),
+            }
+        }
+        Err(io::Error::other(failures.join("; ")))
     }
 
     fn connect(&self, host: &str) -> io::Result<TcpStream> {

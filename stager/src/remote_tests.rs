@@ -8,9 +8,9 @@ fn the_payload_cannot_change_the_identity() {
 }
 
 #[test]
-fn the_controller_is_found_in_both_forms_of_the_configuration() {
+fn the_controllers_are_found_in_both_forms_of_the_configuration() {
     let file = "#SlurmctldHost=old\nClusterName=c\nslurmctldhost=ctl1 # first\nSlurmctldHost=ctl2\n";
-    assert_eq!(controller(file).as_deref(), Some("ctl1"));
-    assert_eq!(controller("SlurmctldHost[0]        = ctl(10.0.0.1)\n").as_deref(), Some("10.0.0.1"));
-    assert_eq!(controller("Include other.conf\n"), None);
+    assert_eq!(controllers(file), ["ctl1", "ctl2"]);
+    assert_eq!(controllers("SlurmctldHost[0]        = ctl(10.0.0.1)\n"), ["10.0.0.1"]);
+    assert!(controllers("Include other.conf\n").is_empty());
 }

@@ -5,6 +5,7 @@
 
 mod network;
 mod slots;
+mod waits;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_wire::activity::{ActivityQuery, JobIo};
-use forebay_wire::stager::{JobStatus, Refusal, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor};
+use forebay_wire::stager::{Refusal, StagerCall, StagerReply, StagerRequest, VERSION};
+use forebay_wire::workspace::WorkspaceRequest;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 pub use self::network::NetworkServer;
 use self::slots::Slots;
@@ -25,9 +27,10 @@ use crate::fs::{FsError, StagingDirection, problem_of};
 use crate::inspect::Inspect;
 use crate::job_io;
 use crate::node_faults::NodeFaults;
+use crate::path_rules::Failures;
 use crate::perform::{Performer, tier_user};
-use crate::reached::reached;
 use crate::remote::Munge;
+use crate::workspaces::Workspaces;
 
 /// Maximum number of concurrent callers. One user gets at most half, and root has as many again for itself.
 const CALLERS: usize = 256;
@@ -35,8 +38,6 @@ const CALLERS: usize = 256;
 const LINE_MAX_BYTES: u64 = 8 << 20;
 /// Timeout for a caller to send its request or read the reply.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum time for which one call may wait for a job.
-const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Timeout of a script check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -72,6 +73,8 @@ struct Service {
     performer: Arc<Performer>,
     inspector: Option<Arc<dyn Inspect>>,
     node_faults: Option<Arc<NodeFaults>>,
+    workspaces: Option<Arc<Workspaces>>,
+    path_rules: Failures,
 }
 
 fn refused(exit_code: u8, code: &str, text: impl Into<String>) -> StagerReply {
@@ -79,12 +82,18 @@ fn refused(exit_code: u8, code: &str, text: impl Into<String>) -> StagerReply {
 }
 
 impl Server {
+    /// Fails if another daemon listens on `path`.
+    pub fn check_free(path: &Path) -> Result<(), BindError> {
+        match std::os::unix::net::UnixStream::connect(path) {
+            Ok(_) => Err(BindError::InUse { path: path.into() }),
+            Err(_) => Ok(()),
+        }
+    }
+
     /// Listens on `path`, open to every user. Replaces a stale socket left by a dead daemon.
     pub fn bind(path: &Path, handle: Handle, performer: Arc<Performer>) -> Result<Self, BindError> {
         let failed = |source| BindError::Failed { path: path.into(), source };
-        if std::os::unix::net::UnixStream::connect(path).is_ok() {
-            return Err(BindError::InUse { path: path.into() });
-        }
+        Self::check_free(path)?;
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent).map_err(failed)?;
         }
@@ -94,7 +103,8 @@ impl Server {
         }
         let listener = UnixListener::bind(path).map_err(failed)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).map_err(failed)?;
-        Ok(Self { listener, service: Service { handle, performer, inspector: None, node_faults: None } })
+        let (inspector, node_faults, workspaces, path_rules) = Default::default();
+        Ok(Self { listener, service: Service { handle, performer, inspector, node_faults, workspaces, path_rules } })
     }
 
     /// Lets the server answer questions about the filesystem: tiers, quotas, free space and surveys.
@@ -108,6 +118,20 @@ impl Server {
     #[must_use]
     pub fn with_node_faults(mut self, node_faults: NodeFaults) -> Self {
         self.service.node_faults = Some(Arc::new(node_faults));
+        self
+    }
+
+    /// Lets the server answer `forebay workspace`.
+    #[must_use]
+    pub fn with_workspaces(mut self, workspaces: Arc<Workspaces>) -> Self {
+        self.service.workspaces = Some(workspaces);
+        self
+    }
+
+    /// Lets the server show the failures of path rules in the status of their jobs.
+    #[must_use]
+    pub fn with_path_rules(mut self, failures: Failures) -> Self {
+        self.service.path_rules = failures;
         self
     }
 
@@ -217,14 +241,29 @@ impl Service {
     async fn serve(&self, (uid, gid): (u32, u32), request: StagerRequest) -> StagerReply {
         let (caller, handle) = (Caller { uid }, &self.handle);
         let question = match request {
-            StagerRequest::Ping => return StagerReply::Pong { version: env!("CARGO_PKG_VERSION").into() },
+            StagerRequest::Ping => {
+                return StagerReply::Pong {
+                    version: env!("CARGO_PKG_VERSION").into(),
+                    slurm_error: handle.slurm_error(),
+                };
+            }
             StagerRequest::Check { script } => return self.check(&script, uid, gid).await,
-            StagerRequest::Wait { job, until, timeout_ms } => {
-                return wait(handle, caller, job, until, timeout_ms).await;
+            StagerRequest::Wait { job, until, timeout_ms, whole_array } => {
+                let question =
+                    || if whole_array { LoopRequest::SlowestTask(job, until) } else { LoopRequest::Status(Some(job)) };
+                return self.path_rules.add_to(
+                    waits::job(handle, caller, question, until, timeout_ms).await,
+                    uid,
+                    Some(job),
+                );
             }
             StagerRequest::Status { job } => {
-                return to_reply(handle.ask(caller, LoopRequest::Status(job)).await, false);
+                let reply = to_reply(handle.ask(caller, LoopRequest::Status(job)).await, false);
+                return self.path_rules.add_to(reply, uid, job);
             }
+            StagerRequest::Out(request) => return waits::copy(handle, caller, request).await,
+            StagerRequest::Workspace(request) => return self.workspaces(uid, gid, request).await,
+            StagerRequest::Gate { job, until } => LoopRequest::Gate(job, until),
             StagerRequest::Tasks { array, task } => return tasks(handle, caller, array, task).await,
             StagerRequest::Tiers => return self.tiers().await.unwrap_or_else(|error| unreachable_fs(&error)),
             StagerRequest::Quota => return self.quota(uid, gid).await.unwrap_or_else(|error| unreachable_fs(&error)),
@@ -241,6 +280,20 @@ impl Service {
             StagerRequest::Amend { job, amendment } => LoopRequest::Amend(job, amendment),
         };
         to_reply(handle.ask(caller, question).await, true)
+    }
+
+    async fn workspaces(&self, uid: u32, gid: u32, request: WorkspaceRequest) -> StagerReply {
+        let Some(workspaces) = self.workspaces.clone() else { return to_reply(None, false) };
+        // A task of its own, so that a caller who hangs up leaves no change half done.
+        let served = tokio::spawn(async move {
+            match tier_user(uid, gid).await {
+                Ok(user) => {
+                    workspaces.serve(&user, request).await.map_or_else(StagerReply::Refused, StagerReply::Workspaces)
+                }
+                Err(problem) => refused(8, &problem.code, problem.text),
+            }
+        });
+        served.await.unwrap_or_else(|_| to_reply(None, false))
     }
 
     async fn check(&self, script: &str, uid: u32, gid: u32) -> StagerReply {
@@ -303,41 +356,24 @@ fn unreachable_fs(error: &FsError) -> StagerReply {
 
 /// Returns the caller's tasks of an array, in the order of their indices.
 async fn tasks(handle: &Handle, caller: Caller, array: u32, task: Option<u32>) -> StagerReply {
-    let mut jobs = match to_reply(handle.ask(caller, LoopRequest::Status(None)).await, false) {
-        StagerReply::Jobs(jobs) => jobs,
-        other => return other,
-    };
-    jobs.retain(|job| job.array_job == Some(array) && (task.is_none() || job.array_task == task));
-    jobs.sort_by_key(|job| job.array_task);
-    StagerReply::Jobs(jobs)
+    let mut reply = to_reply(handle.ask(caller, LoopRequest::Tasks(array, task)).await, false);
+    if let StagerReply::Jobs(jobs) = &mut reply {
+        jobs.sort_by_key(|job| job.array_task);
+    }
+    reply
 }
 
 fn to_reply(reply: Option<LoopReply>, one: bool) -> StagerReply {
     match reply {
         None => refused(8, "E-STOPPING", "the stager is stopping; try again"),
         Some(LoopReply::Refused(refusal)) => StagerReply::Refused(refusal),
-        Some(LoopReply::CheckFigures { .. }) => refused(2, "E-CALL-MALFORMED", "the request has no such reply"),
+        Some(LoopReply::Gate(is_open)) => StagerReply::Gate { is_open },
+        Some(LoopReply::CheckFigures { .. } | LoopReply::Copy(..)) => {
+            refused(2, "E-CALL-MALFORMED", "the request has no such reply")
+        }
         Some(LoopReply::Report(report)) => StagerReply::Report(*report),
         Some(LoopReply::Jobs(mut jobs)) if one && jobs.len() == 1 => StagerReply::Job(jobs.remove(0)),
         Some(LoopReply::Jobs(jobs)) => StagerReply::Jobs(jobs),
-    }
-}
-
-async fn wait(handle: &Handle, caller: Caller, job: u32, until: WaitFor, timeout_ms: u64) -> StagerReply {
-    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(WAIT_MAX);
-    let mut changes = handle.changes();
-    loop {
-        changes.mark_unchanged();
-        let reply = to_reply(handle.ask(caller, LoopRequest::Status(Some(job))).await, true);
-        let done = |status: &JobStatus| reached(status, until).is_some();
-        match &reply {
-            StagerReply::Job(status) if !done(status) => {}
-            _ => return reply,
-        }
-        match timeout_at(deadline, changes.changed()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) | Err(_) => return reply,
-        }
     }
 }
 

@@ -118,16 +118,16 @@ async fn view_is_moved_aside_for_a_reused_job_id() {
 async fn holds_marks_and_control_files_are_idempotent() {
     let world = World::new().await;
     let stager = world.stager().await;
-    stager.drop_hold(SET, 7).await.unwrap();
-    let missing = stager.set_hold(SET, 7).await.unwrap_err();
+    stager.drop_hold(SET, forebay_stager::fs::Holder::Jobs).await.unwrap();
+    let missing = stager.set_hold(SET).await.unwrap_err();
     assert!(matches!(missing, FsError::Namespace { errno: Errno::NoEntry, .. }), "{missing}");
     stager.ensure_dataset(SET, 2001, 2002).await.unwrap();
     for _ in 0..2 {
-        stager.set_hold(SET, 7).await.unwrap();
+        stager.set_hold(SET).await.unwrap();
     }
-    assert_eq!(world.holds().await, ["trusted.forebay.hold.7"]);
+    assert_eq!(world.holds().await, ["trusted.forebay.hold.jobs"]);
     for _ in 0..2 {
-        stager.drop_hold(SET, 7).await.unwrap();
+        stager.drop_hold(SET, forebay_stager::fs::Holder::Jobs).await.unwrap();
     }
     assert_eq!(world.holds().await, [] as [&str; 0]);
     stager.create_view(&view(None)).await.unwrap();
@@ -205,10 +205,10 @@ async fn successor_fences_a_killed_stager() {
     let world = World::new().await;
     let killed = world.stager().await;
     killed.ensure_dataset(SET, 2001, 2002).await.unwrap();
-    killed.set_hold(SET, 7).await.unwrap();
+    killed.set_hold(SET).await.unwrap();
     let successor = world.stager().await;
-    successor.drop_hold(SET, 7).await.unwrap();
-    let late = killed.set_hold(SET, 7).await.unwrap_err();
+    successor.drop_hold(SET, forebay_stager::fs::Holder::Jobs).await.unwrap();
+    let late = killed.set_hold(SET).await.unwrap_err();
     assert!(is_ended(&late), "{late}");
     assert_eq!(world.holds().await, [] as [&str; 0]);
 }
@@ -235,14 +235,14 @@ async fn a_session_that_the_cluster_has_ended_is_replaced() {
     let until = Instant::now() + TIMEOUT;
     // Hosts learn of the closed session with the next heartbeat.
     let refused = loop {
-        match stager.set_hold(SET, 7).await {
+        match stager.set_hold(SET).await {
             Ok(()) => assert!(Instant::now() < until, "a session that was ended is still heard"),
             Err(error) => break error,
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert!(is_ended(&refused), "{refused}");
-    stager.set_hold(SET, 8).await.unwrap();
+    stager.set_hold(SET).await.unwrap();
     let named = world.connect("none", "other").await;
     assert!(matches!(named, Err(ClientError::Cluster(_))), "a wrong name is refused");
 }

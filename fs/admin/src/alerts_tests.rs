@@ -61,6 +61,7 @@ fn each_fault_raises_its_own_alert() {
     only("filesystem-full", Critical, |s| s.filesystems = filled(120));
     only("tier-unreachable", Critical, |s| s.tiers[0].error = Some("refused".into()));
     only("stager-away", Critical, |s| s.stager.as_mut().unwrap().error = Some("refused".into()));
+    only("slurm-unreadable", Critical, |s| s.stager.as_mut().unwrap().slurm_error = Some("refused".into()));
     only("outputs-parked", Warning, |s| s.stager.as_mut().unwrap().parked_jobs = 2);
     let cause = only("capacity-nearly-full", Warning, |s| s.capacity = Some(space(95, Some(600))));
     assert!(cause.ends_with("it is full in 30 min"), "{cause}");

@@ -23,7 +23,7 @@ pub enum Command {
         /// The source, as in s3://bucket/prefix/ or file:///dir/.
         url: String,
         /// How long it is kept in preference to other data, as in 12h or 3d.
-        #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = crate::job::duration)]
         keep: u64,
         /// Stage only files that match one of these patterns.
         #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
@@ -69,12 +69,8 @@ pub struct Wait {
     #[arg(long)]
     wait: bool,
     /// With --wait: exit with code 7 after this many seconds. The work goes on.
-    #[arg(long, value_name = "SECONDS", requires = "wait")]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::job::seconds, requires = "wait")]
     timeout: Option<u64>,
-}
-
-fn duration(text: &str) -> Result<u64, String> {
-    forebay_directive::parse_duration_s(text).map_err(|error| error.to_string())
 }
 
 pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {

@@ -1,14 +1,17 @@
 //! `forebay job`: inspects and controls the staging of jobs, through the stager.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use forebay_stager::client::{JobId, Printed, print};
-use forebay_wire::stager::{Amendment, StagerReply, StagerRequest, WaitFor};
+use forebay_stager::client::{ClientError, JobId, Printed, StagerClient, print};
+use forebay_wire::stager::{Amendment, OutRequest, StagerReply, StagerRequest, WaitFor};
 
 use crate::connect::Connection;
 use crate::output::Output;
+
+/// How long `job gate --wait` waits, and how often it asks. Slurm runs it again.
+const GATE_WAIT: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(1));
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -24,14 +27,42 @@ pub enum Command {
     },
     /// Wait until a job's inputs are ready, or its outputs are delivered.
     Wait {
-        /// Slurm's job id, or a task as in 1234_7.
+        /// Slurm's job id, or a task as in 1234_7. An array's id waits for all its tasks.
         job: JobId,
         /// What to wait for.
         #[arg(long = "for", value_enum, default_value_t = Until::Ready)]
         until: Until,
         /// Longest wait, in seconds.
-        #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+        #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value_t = 3600)]
         timeout: u64,
+    },
+    /// Deliver files of a running job as they are now. They may be changed as soon as the command has returned.
+    Out {
+        /// A file or directory in the job's scratch, or as in an `out` directive: work:checkpoint/.
+        path: String,
+        /// The destination, as in an `out` directive.
+        destination: String,
+        /// Return once the files are taken, without waiting for their delivery.
+        #[arg(long = "async")]
+        is_async: bool,
+        /// Also replace objects that this job has not written.
+        #[arg(long)]
+        overwrite: bool,
+        /// Slurm's job id.
+        #[arg(long, env = "SLURM_JOB_ID")]
+        job: JobId,
+    },
+    /// Exit with 0 if Slurm may end a job's stage-in or stage-out, and otherwise with 7. burst_buffer.lua runs this.
+    #[command(hide = true)]
+    Gate {
+        /// The stage.
+        #[arg(value_enum)]
+        until: Until,
+        /// Slurm's job id.
+        job: u32,
+        /// Wait for some minutes.
+        #[arg(long)]
+        wait: bool,
     },
     /// Retry failed staging or a parked output after you have fixed the cause.
     Retry {
@@ -87,7 +118,43 @@ pub enum Until {
     Out,
 }
 
-fn duration(text: &str) -> Result<u64, String> {
+impl From<Until> for WaitFor {
+    fn from(until: Until) -> Self {
+        match until {
+            Until::Ready => Self::Ready,
+            Until::Out => Self::Out,
+        }
+    }
+}
+
+/// Returns an existing path as an absolute one, and anything else as it is.
+fn in_scratch(path: String) -> String {
+    let is_named = path.split('/').next().is_some_and(|first| first.contains(':'));
+    let found = std::fs::canonicalize(&path).or_else(|_| std::path::absolute(&path));
+    found
+        .ok()
+        .filter(|_| !is_named || std::fs::exists(&path).unwrap_or(false))
+        .map_or(path, |it| it.display().to_string())
+}
+
+fn gate(stager: &StagerClient, job: u32, until: WaitFor, wait: bool) -> Result<StagerReply, ClientError> {
+    let began = Instant::now();
+    loop {
+        let reply = stager.call(StagerRequest::Gate { job, until })?;
+        if reply != (StagerReply::Gate { is_open: false }) || !wait || began.elapsed() >= GATE_WAIT.0 {
+            return Ok(reply);
+        }
+        // Polling leaves the stager's connections to its users, however many jobs are staged.
+        std::thread::sleep(GATE_WAIT.1);
+    }
+}
+
+/// Parses a number of seconds, or a duration with a unit.
+pub fn seconds(text: &str) -> Result<u64, String> {
+    text.parse().or_else(|_| duration(text))
+}
+
+pub fn duration(text: &str) -> Result<u64, String> {
     forebay_directive::parse_duration_s(text).map_err(|error| error.to_string())
 }
 
@@ -99,13 +166,14 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
         Command::Check { script } => stager.check(&script),
         Command::Status { job: None } => stager.status(None),
         Command::Status { job: Some(job) } => stager.status_of(job),
-        Command::Wait { job, until, timeout } => {
-            let until = match until {
-                Until::Ready => WaitFor::Ready,
-                Until::Out => WaitFor::Out,
-            };
-            stager.wait_for(job, until, Duration::from_secs(timeout))
+        Command::Wait { job, until, timeout } => stager.wait_for(job, until.into(), Duration::from_secs(timeout)),
+        Command::Out { path, destination, is_async, overwrite, job } => {
+            let (path, wait) = (in_scratch(path), !is_async);
+            stager
+                .call_for(job, |job| StagerRequest::Out(OutRequest { job, path, destination, overwrite, wait }))
+                .map(printed)
         }
+        Command::Gate { until, job, wait } => gate(&stager, job, until.into(), wait).map(printed),
         Command::Retry { job } => stager.call_for(job, |job| StagerRequest::Retry { job }).map(printed),
         Command::Cancel { job } => stager.call_for(job, |job| StagerRequest::Cancel { job }).map(printed),
         Command::Report { job } => {

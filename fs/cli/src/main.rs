@@ -38,6 +38,7 @@ mod tier;
 mod top;
 mod upgrade;
 mod uploads;
+mod workspace;
 
 use std::process::ExitCode;
 
@@ -111,6 +112,9 @@ enum Command {
     /// Stage data ahead of jobs, and list, pin and evict datasets.
     #[command(subcommand)]
     Dataset(dataset::Command),
+    /// Create, extend, share and delete directories that outlive jobs.
+    #[command(subcommand)]
+    Workspace(workspace::Command),
     /// Inspect or unmount this node's mount.
     #[command(subcommand)]
     Local(local::Command),
@@ -146,6 +150,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
     match command {
         Command::Job(command) => job::run(&connection, command, output),
         Command::Dataset(command) => dataset::run(&connection, command, output),
+        Command::Workspace(command) => workspace::run(&connection, command, output),
         Command::Local(command) => local::run(&connection, command, output),
         other => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -171,7 +176,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
                     Command::Admin(command) => admin::run(&connection, command, output).await,
                     Command::Dev(arguments) => dev::run(arguments, output).await,
-                    Command::Job(_) | Command::Dataset(_) | Command::Local(_) => {
+                    Command::Job(_) | Command::Dataset(_) | Command::Workspace(_) | Command::Local(_) => {
                         unreachable!("handled without a runtime")
                     }
                 }?;

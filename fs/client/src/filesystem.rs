@@ -39,6 +39,7 @@ pub struct Filesystem {
     pub(crate) read_around: Arc<ReadAroundCache>,
     pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
     pub(crate) cached_space: Arc<CachedSpace>,
+    pub(crate) unreserved: Arc<crate::reserved::Unreserved>,
     name: Arc<str>,
     background: Arc<Background>,
 }
@@ -93,6 +94,7 @@ impl Filesystem {
             read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
             read_cache: Arc::default(),
             cached_space: Arc::default(),
+            unreserved: Arc::default(),
             name: name.into(),
             background,
         };

@@ -57,6 +57,7 @@ mod read_cache;
 mod redirect;
 mod reopen;
 mod repair;
+mod reserved;
 mod route;
 mod session;
 mod shape;

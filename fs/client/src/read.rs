@@ -6,8 +6,9 @@ use bytes::{Bytes, BytesMut};
 use forebay_cache::WriteBuffer;
 use forebay_erasure::compress;
 use forebay_types::{ByteRange, Cred, Errno, Extent, FrameRef, InodeId, Location, StripeRef};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, ReadOp};
-use forebay_wire::tier::TaskSpec;
+use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError};
 use futures::StreamExt;
 
 use crate::ClientError;
@@ -82,9 +83,9 @@ impl Filesystem {
             return Ok(vec![whole.freeze()]);
         }
         let (mut found, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
-        let (mut stale, mut recalls, mut retry_budget) = (0, 0, None);
+        let (mut stale, mut recalls, mut retry_budget, mut reads_through) = (0, 0, None, false);
         loop {
-            match self.read_stored(&file, rest).await? {
+            match self.read_stored(&file, rest, reads_through).await? {
                 Stored::Read { pieces, next } => {
                     found.extend(pieces);
                     let Some(next) = next else { return Ok(found) };
@@ -100,7 +101,7 @@ impl Filesystem {
                         self.pause_reading(&mut retry_budget).await?;
                         range
                     };
-                    Box::pin(self.recall_for_read(&file, range, fetched)).await?;
+                    reads_through = !Box::pin(self.recall_for_read(&file, range, fetched)).await?;
                 }
                 Stored::Old => {
                     file.lock().known.clear();
@@ -142,8 +143,13 @@ impl Filesystem {
         }
     }
 
-    /// Makes one attempt to read a range.
-    async fn read_stored(&self, file: &Arc<File>, range: ByteRange) -> Result<Stored, ClientError> {
+    /// Makes one attempt to read a range. With `reads_through`, cold data comes straight from its tier.
+    async fn read_stored(
+        &self,
+        file: &Arc<File>,
+        range: ByteRange,
+        reads_through: bool,
+    ) -> Result<Stored, ClientError> {
         let offset = range.offset;
         let View { unstored, known, meanwhile, size } = self.view(file, range).await?;
         let all = ByteRange::between(offset, size.min(range.end()));
@@ -158,7 +164,13 @@ impl Filesystem {
             return Ok(Stored::Read { pieces: Vec::new(), next });
         }
         let mut parts: Vec<Extent> = known.parts(wanted).collect();
-        if let Some(at) = parts.iter().position(|part| matches!(part.location, Location::Object(_))) {
+        let first_cold = parts.iter().position(|part| matches!(part.location, Location::Object(_)));
+        if first_cold.is_some() && reads_through {
+            match Box::pin(self.read_through(file, parts, &known)).await? {
+                Some(read) => parts = read,
+                None => return Ok(Stored::Old),
+            }
+        } else if let Some(at) = first_cold {
             let cold = parts[at].range;
             if cold.offset <= offset {
                 return Ok(Stored::Cold { range: cold, size: known.attr.size });
@@ -304,20 +316,71 @@ impl Filesystem {
         }
     }
 
-    /// Recalls `fetched`, which includes the cold range that a reader is waiting for.
-    async fn recall_for_read(&self, file: &Arc<File>, cold: ByteRange, fetched: ByteRange) -> Result<(), ClientError> {
+    /// Replaces the cold extents among `parts` with their data. Returns `None` if that fails and the file has changed,
+    /// because the collector may then have deleted the object.
+    async fn read_through(
+        &self,
+        file: &File,
+        parts: Vec<Extent>,
+        known: &KnownExtents,
+    ) -> Result<Option<Vec<Extent>>, ClientError> {
+        let (mut read, mut attempts) = (Vec::new(), RetryBudget::new(self.shards.cluster.options().timeout));
+        for Extent { range, mut location } in parts {
+            if let Location::Object(object) = &location {
+                location = match self.fetch_cold(object, range.len, &mut attempts).await {
+                    Ok(pieces) => Location::Inline(joined(pieces)),
+                    Err(_) if self.fetch_extents(file.ino, range).await?.attr != known.attr => return Ok(None),
+                    Err(error) => return Err(error),
+                };
+            }
+            read.push(Extent { range, location });
+        }
+        Ok(Some(read))
+    }
+
+    /// Recalls `fetched`, which includes the cold range that a reader is waiting for. Returns false if the hot tier has
+    /// no room for it.
+    async fn recall_for_read(
+        &self,
+        file: &Arc<File>,
+        cold: ByteRange,
+        fetched: ByteRange,
+    ) -> Result<bool, ClientError> {
         let _one_at_a_time = file.recall_lock.lock().await;
         file.lock().known.clear();
         let still = self.extents(file, cold).await?;
         let is_cold = |extent: &Extent| matches!(extent.location, Location::Object(_)) && extent.clip(cold).is_some();
         if !still.extents.iter().any(is_cold) {
-            return Ok(());
+            return Ok(true);
+        }
+        let can_read_through = self.shards.cluster.level() >= Level::TWO;
+        if can_read_through && !self.has_room_to_recall(fetched.len).await? {
+            return Ok(false);
         }
         let spec = TaskSpec::Recall { fs: self.id(), root: file.ino, range: Some(fetched) };
         tracing::debug!(ino = %file.ino, ?fetched, "recalling for a read");
-        self.run_task(crate::task::random_id()?, spec, |_| {}).await?;
+        let (task, is_full) = (crate::task::random_id()?, tokio::sync::Notify::new());
+        let watch = |progress: &Progress| {
+            if let TaskState::Retrying(error) | TaskState::Failed(error) = &progress.state
+                && matches!(error, TierError::Filesystem { errno: Errno::NoSpace, .. })
+                && can_read_through
+            {
+                is_full.notify_one();
+            }
+        };
+        let has_recalled = tokio::select! {
+            ended = self.run_task(task, spec, watch) => match ended {
+                Err(ClientError::Tier(TierError::Filesystem { errno: Errno::NoSpace, .. })) if can_read_through => false,
+                ended => ended.map(|_| true)?,
+            },
+            () = is_full.notified() => {
+                // A task that goes on only makes later reads faster.
+                let _ = self.cluster().cancel_task(task).await;
+                false
+            }
+        };
         file.lock().known.clear();
-        Ok(())
+        Ok(has_recalled)
     }
 }
 

@@ -122,14 +122,25 @@ impl Filesystem {
         (to, to_offset): (InodeId, u64),
         drop_privileges: bool,
     ) -> Result<u64, ClientError> {
-        let is_apart = from.shard() != to.shard();
-        if is_apart || self.shards.leases.delegations.has_file(to) {
+        if from.shard() != to.shard() || self.shards.leases.delegations.has_file(to) {
             match range.len.min(self.getattr(from).await?.size.saturating_sub(range.offset)) {
                 0 => return Ok(0),
                 1..SHARED_FROM_BYTES => return Err(Errno::CrossDevice.into()),
                 _ => {}
             }
         }
+        self.share_range(from, range, (to, to_offset), drop_privileges).await
+    }
+
+    /// [`Self::copy_range`] that also shares a small range.
+    pub async fn share_range(
+        &self,
+        from: InodeId,
+        range: ByteRange,
+        (to, to_offset): (InodeId, u64),
+        drop_privileges: bool,
+    ) -> Result<u64, ClientError> {
+        let is_apart = from.shard() != to.shard();
         // Lock in inode order, so that two copies in opposite directions cannot deadlock.
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
         tokio::join!(first.until_merged(), second.until_merged());

@@ -44,7 +44,7 @@ impl Filesystem {
     }
 
     /// [`Self::statfs`], from the cache if a recent result exists.
-    async fn latest_space(&self) -> Result<Statfs, ClientError> {
+    pub(crate) async fn latest_space(&self) -> Result<Statfs, ClientError> {
         // Concurrent callers share one query.
         let mut known = self.cached_space.statfs.lock().await;
         if let Some((at, space)) = *known

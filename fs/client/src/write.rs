@@ -76,6 +76,7 @@ impl Filesystem {
         }
         let locks_lost = file.times_lock_lost();
         check_end(offset, data.len())?;
+        self.admit_write(ino, data.len()).await?;
         file.until_merged().await;
         let range = ByteRange::new(offset, data.len() as u64);
         for asks in [false, true] {
@@ -102,6 +103,7 @@ impl Filesystem {
     pub async fn append(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
         let file = self.files.get(ino);
         let locks_lost = file.times_lock_lost();
+        self.admit_write(ino, data.len()).await?;
         file.until_merged().await;
         let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
@@ -273,6 +275,16 @@ impl Filesystem {
     /// [`Self::sync_all`] on behalf of a caller that is not the writer. The error of a file that is still open is
     /// reported, and is also kept for the writer's own `fsync` or `close`.
     pub async fn sync_for_others(&self) -> Result<(), ClientError> {
+        self.sync_keeping_errors(true).await
+    }
+
+    /// [`Self::sync_for_others`] that succeeds once nothing is left to store. Data beyond a quota or the capacity is
+    /// discarded, which only its writer learns.
+    pub async fn sync_within_limits(&self) -> Result<(), ClientError> {
+        self.sync_keeping_errors(false).await
+    }
+
+    async fn sync_keeping_errors(&self, reports_limits: bool) -> Result<(), ClientError> {
         let flushed = futures::stream::iter(self.files.all()).map(|file| async move {
             file.until_merged().await;
             let result = self.flush_file(&file).await;
@@ -281,7 +293,7 @@ impl Filesystem {
             if state.opens > 0 {
                 state.error.clone_from(&error);
             }
-            error.map_or(Ok(()), Err)
+            error.filter(|error| reports_limits || !state.is_over_limit(error)).map_or(Ok(()), Err)
         });
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
         first.and(self.sync_names().await)

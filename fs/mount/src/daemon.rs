@@ -185,6 +185,7 @@ async fn serve(
     let fs = Filesystem::mount(&cluster, &request.source.filesystem, &name).await.map_err(cluster_error)?;
     let prepared = async {
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;
+        fs.respect_reservations();
         enter_subdirectory(&fs, &request.source).await?;
         cache_reads(&fs, &request.options)
     };
@@ -362,7 +363,7 @@ impl Mount {
             infra("E-MOUNT-BUSY", format!("{} is in use{by}; end them, or use --force", entry.mountpoint.display()))
         };
         // The dataset mount is only inspected here: it must stay mounted if the main mount turns out to be busy.
-        if let Some(entry) = self.datasets.as_ref().map(|datasets| datasets.entry()) {
+        for entry in self.datasets.iter().flat_map(|datasets| datasets.entries()) {
             let holders = holders(entry).await;
             if !holders.is_empty() {
                 return Err(busy(entry, holders));

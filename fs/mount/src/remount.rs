@@ -28,17 +28,22 @@ pub fn run(mountpoint: &Path, list: &str, sloppy: bool, fake: bool) -> Result<()
     if fake {
         return Ok(());
     }
-    apply(&entry, &options)?;
+    apply(&entry, mount_flags(&options))?;
     let Ok(dir) = options.dataset_directory(&entry.mountpoint) else { return Ok(()) };
     let is_datasets = |found: &MountEntry| {
         found.source == entry.source && found.fstype.strip_prefix("fuse.") == Some(mounts::DATASETS_SUBTYPE)
     };
-    let datasets = mounts::at(&real_path(&dir)).map_err(failed)?.filter(is_datasets);
-    datasets.map_or(Ok(()), |datasets| apply(&datasets, &options))
+    let dir = real_path(&dir);
+    for (dir, more) in [(dir.join(crate::datasets::READ_ONLY), MsFlags::MS_RDONLY), (dir, MsFlags::empty())] {
+        if let Some(datasets) = mounts::at(&dir).map_err(failed)?.filter(is_datasets) {
+            apply(&datasets, mount_flags(&options) | more)?;
+        }
+    }
+    Ok(())
 }
 
-fn apply(entry: &MountEntry, options: &MountOptions) -> Result<(), MountError> {
-    let flags = mount_flags(options) | MsFlags::MS_REMOUNT;
+fn apply(entry: &MountEntry, flags: MsFlags) -> Result<(), MountError> {
+    let flags = flags | MsFlags::MS_REMOUNT;
     mount(None::<&str>, &entry.mountpoint, None::<&str>, flags, None::<&str>).map_err(|errno| {
         let remedy = match errno {
             nix::errno::Errno::EBUSY => "; close the files that are open for writing",

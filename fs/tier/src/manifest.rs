@@ -126,11 +126,11 @@ pub struct Author {
 }
 
 impl Author {
-    /// Whether this export, or an interrupted run of it, wrote `text`. If `text` has no id, only the label is compared.
+    /// Whether this export wrote `text`, in any run and any attempt of its job. If `text` has no id, the label decides.
     #[must_use]
     pub fn wrote(&self, text: &[u8]) -> bool {
         serde_json::from_slice::<Self>(text)
-            .is_ok_and(|other| other.label == self.label && (other.id.is_empty() || other.id == self.id))
+            .is_ok_and(|other| if other.id.is_empty() { other.label == self.label } else { other.id == self.id })
     }
 
     /// The text that reserves a version until its manifest replaces it. It does not decode as a manifest.

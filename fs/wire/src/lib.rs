@@ -37,6 +37,8 @@ pub mod stats;
 pub mod store;
 pub mod stored;
 pub mod tier;
+pub mod view_path;
+pub mod workspace;
 pub mod xattr;
 
 /// The newest version of the network protocol. A connection to an older program has an older one: see [`compat`].

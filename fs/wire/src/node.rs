@@ -336,6 +336,9 @@ pub struct PathReport {
     pub bytes: PathBytes,
     /// Why a path is not in use, by its name: `dataset_mount`, `channel` or `rdma`.
     pub unused: BTreeMap<String, String>,
+    /// Why the job's data could not be stored when it closed a file, if that has happened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub close_error: Option<String>,
 }
 
 impl PathReport {

@@ -65,6 +65,9 @@ pub enum StagerRequest {
         until: WaitFor,
         /// Longest wait, in milliseconds.
         timeout_ms: u64,
+        /// Whether the id of an array stands for all its tasks. The reply is then about the task that fared worst.
+        #[serde(default)]
+        whole_array: bool,
     },
     /// Retry staging that is waiting for the user (`WAIT_USER`) or is parked.
     Retry {
@@ -108,6 +111,32 @@ pub enum StagerRequest {
     Dataset(crate::dataset::DatasetRequest),
     /// A node asks whether it may be drained; root only.
     NodeFault(crate::node::FaultReport),
+    /// Deliver files of a running job as they are now.
+    Out(OutRequest),
+    /// Whether Slurm's burst buffer plugin may end a job's stage-in or stage-out. Any user may ask.
+    Gate {
+        /// Slurm's job id.
+        job: u32,
+        /// The stage.
+        until: WaitFor,
+    },
+    /// A request about workspaces.
+    Workspace(crate::workspace::WorkspaceRequest),
+}
+
+/// The arguments of `forebay job out`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct OutRequest {
+    /// Slurm's job id.
+    pub job: u32,
+    /// What to copy: an absolute path in the job's view, or `scratch:path`.
+    pub path: String,
+    /// The destination. It may contain `%` substitutions.
+    pub destination: String,
+    /// Whether objects that others have written are replaced.
+    pub overwrite: bool,
+    /// Whether the reply waits for the delivery. Otherwise it comes as soon as the files may be changed again.
+    pub wait: bool,
 }
 
 /// A user's decision about a job's results.
@@ -181,6 +210,9 @@ pub enum StagerReply {
     Pong {
         /// Version of the daemon.
         version: String,
+        /// Why it cannot read Slurm's job list, if that has lasted longer than a restart of the controller does.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        slurm_error: Option<String>,
     },
     /// The request was refused.
     Refused(Refusal),
@@ -194,6 +226,15 @@ pub enum StagerReply {
     Verdict(crate::node::Verdict),
     /// Reply to [`StagerRequest::Report`] for a job that has done I/O but has no staging record.
     Io(Box<JobIo>),
+    /// Reply to [`StagerRequest::Out`].
+    Output(OutputStatus),
+    /// Reply to [`StagerRequest::Gate`].
+    Gate {
+        /// Whether the stage is over.
+        is_open: bool,
+    },
+    /// Reply to [`StagerRequest::Workspace`].
+    Workspaces(Vec<crate::workspace::WorkspaceStatus>),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.
@@ -323,6 +364,9 @@ pub struct JobStatus {
     /// Seconds until the scratch is removed or parked outputs are given up, once that is decided.
     #[serde(default)]
     pub expires_in_s: Option<u64>,
+    /// What the user should know although the job goes on, such as an input that may be out of date.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Problem>,
 }
 
 /// One input.
@@ -346,6 +390,9 @@ pub struct InputStatus {
     /// The snapshot that it is in, for a `snapshot://` source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<InputSnapshot>,
+    /// Why the job goes without it, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<Problem>,
 }
 
 /// The snapshot that an input is in.

@@ -12,6 +12,11 @@ pub const ORIGIN: &str = "trusted.forebay.origin";
 pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
 /// On a root directory: the number of the last restore or clone into the filesystem, in decimal.
 pub const RESTORED: &str = "trusted.forebay.restored";
+/// On `/job`: the bytes that are reserved for scratch directories and not yet written, a space, and the time until
+/// which that holds, in seconds since 1970-01-01 UTC.
+pub const RESERVED_BYTES: &str = "trusted.forebay.reserved-bytes";
+/// On a scratch directory whose quota is reserved for it. Its value is `1`.
+pub const RESERVATION: &str = "trusted.forebay.reservation";
 
 /// Whether an attribute holds Forebay's own state.
 #[must_use]

@@ -23,7 +23,7 @@ pub fn apptainer(config: &SiteConfig) -> String {
 pub fn enroot(config: &SiteConfig) -> String {
     let mounts = [
         (Some(config.node.mount.clone()), "x-create=dir,bind,rw"),
-        (config.dataset_mount(), "x-create=dir,bind,ro"),
+        (config.dataset_mount(), "x-create=dir,rbind,ro"),
         (Some(config.bypass.library.clone()), "x-create=file,bind,ro"),
     ];
     let line = |(path, options): (Option<std::path::PathBuf>, &str)| {

@@ -13,6 +13,7 @@ const WORDS: &str = include_str!("job_submit/words.lua");
 const VALUES: &str = include_str!("job_submit/values.lua");
 const STATEMENTS: &str = include_str!("job_submit/statements.lua");
 const WARNINGS: &str = include_str!("job_submit/warnings.lua");
+const HOLDS: &str = include_str!("job_submit/holds.lua");
 const SUBMIT: &str = include_str!("job_submit/submit.lua");
 
 const SCRIPT_START: &str = "\
@@ -26,7 +27,7 @@ function slurm_job_submit(job_desc, part_list, submit_uid)
 end
 
 function slurm_job_modify(job_desc, job_rec, part_list, modify_uid)
-   return slurm.SUCCESS
+   return job_modify(job_desc, job_rec, part_list, modify_uid)
 end
 
 return slurm.SUCCESS
@@ -40,11 +41,14 @@ const MODULE_START: &str = "\
 --       -- the site's own rules
 --       return forebay.job_submit(job_desc, part_list, submit_uid)
 --    end
+--    function slurm_job_modify(job_desc, job_rec, part_list, modify_uid)
+--       return forebay.job_modify(job_desc, job_rec, part_list, modify_uid)
+--    end
 --
 -- slurmctld loads this file again only when job_submit.lua has changed, so touch that after replacing this one.
 --
 ";
-const MODULE_END: &str = "return { job_submit = job_submit }\n";
+const MODULE_END: &str = "return { job_submit = job_submit, job_modify = job_modify }\n";
 
 /// Returns the complete `job_submit.lua`.
 #[must_use]
@@ -58,9 +62,16 @@ pub fn job_submit_module() -> String {
     [MODULE_START, &body(), MODULE_END].concat()
 }
 
+/// Returns `burst_buffer.lua`, for jobs with `gate=bb`.
+#[must_use]
+pub fn burst_buffer(config: &crate::SiteConfig) -> String {
+    let gate = format!("'{}' job gate", config.paths.bin.join("forebay").display());
+    include_str!("burst_buffer.lua").replacen("@GATE@", &quoted(&gate), 1)
+}
+
 fn body() -> String {
     let words = WORDS.replacen("@TABLES@\n", &tables(), 1);
-    [words.as_str(), VALUES, STATEMENTS, WARNINGS, SUBMIT, ""].join("\n")
+    [words.as_str(), VALUES, STATEMENTS, WARNINGS, HOLDS, SUBMIT, ""].join("\n")
 }
 
 fn tables() -> String {
@@ -71,8 +82,15 @@ fn tables() -> String {
         ("COMMENT_WAITING", mark::COMMENT_WAITING),
         ("COMMENT_USER_HOLD", mark::COMMENT_USER_HOLD),
         ("COMMENT_REQUEST", mark::COMMENT_REQUEST),
+        ("COMMENT_AFTER", mark::COMMENT_AFTER),
+        ("COMMENT_AFTER_HELD", mark::COMMENT_AFTER_HELD),
+        ("COMMENT_READY", mark::COMMENT_READY),
+        ("USER_HELD", mark::USER_HELD),
+        ("USER_RELEASED", mark::USER_RELEASED),
+        ("BURST_BUFFER", mark::BURST_BUFFER),
         ("COMMENT_SEPARATOR", mark::COMMENT_SEPARATOR),
         ("MARKER_VARIABLE", mark::ENVIRONMENT_MARK),
+        ("OUTER_WORK_VARIABLE", mark::OUTER_WORK_VARIABLE),
         ("OPTION_VARIABLE", &format!("{}=", mark::OPTION_VARIABLE)),
     ] {
         line(&mut out, name, &quoted(text));

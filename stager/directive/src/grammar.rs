@@ -1,6 +1,6 @@
 //! The table of verbs and keys, shared by the parser and the generator of `job_submit.lua`.
 
-use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
+use crate::choice::{Commit, Conflict, Notify, OnError, Ready, Version, When};
 
 /// Magic word at the start of a directive line.
 pub const MAGIC: &str = "#FOREBAY";
@@ -147,7 +147,7 @@ pub const VERBS: &[Verb] = &[
             key("on_missing", KeyKind::Unsupported),
             key("on_change", KeyKind::Unsupported),
             key("links", KeyKind::Unsupported),
-            key("mode", KeyKind::Unsupported),
+            key("mode", choice(&["ro", "cow"])),
         ],
         example: "in s3://bucket/dataset/ as=dataset",
     },
@@ -162,6 +162,7 @@ pub const VERBS: &[Verb] = &[
             key("marker", KeyKind::Name),
             key("include", KeyKind::Patterns),
             key("exclude", KeyKind::Patterns),
+            key("every", KeyKind::Duration),
             key("verify", KeyKind::Unsupported),
             key("pack", KeyKind::Unsupported),
             key("after", KeyKind::Unsupported),
@@ -173,18 +174,30 @@ pub const VERBS: &[Verb] = &[
         supported: true,
         arguments: &[],
         keys: &[
-            key("gate", KeyKind::Choice { now: Gate::WORDS, later: Later::Words(&["bb"]) }),
+            key("gate", choice(&["auto", "hold", "lazy", "bb"])),
             key("on_error", choice(OnError::WORDS)),
             key("wait", KeyKind::Duration),
             key("notify", choice_of_more(Notify::WORDS)),
+            key("tmpdir", choice(&["yes", "no"])),
+            key("chdir", choice(&["yes", "no"])),
             key("priority", KeyKind::Unsupported),
             key("report", KeyKind::Unsupported),
             key("view", KeyKind::Unsupported),
-            key("tmpdir", KeyKind::Unsupported),
         ],
         example: "opt gate=hold wait=12h",
     },
-    Verb { name: "use", supported: false, arguments: &[], keys: &[], example: "" },
+    Verb {
+        name: "use",
+        supported: true,
+        arguments: &[],
+        keys: &[
+            key("workspace", KeyKind::Name),
+            key("owner", KeyKind::Name),
+            key("mode", choice(&["rw", "ro"])),
+            key("dataset", KeyKind::Unsupported),
+        ],
+        example: "use workspace=checkpoints",
+    },
 ];
 
 /// Looks up a verb by name.

@@ -1,6 +1,6 @@
 //! The parser for `#FOREBAY` lines in job scripts and for the text of `--forebay=`.
 //!
-//! Parsing yields [`Directives`], or one [`DirectiveError`] with the line, the column, the nearest known word and a
+//! Parsing yields a [`StagingRequest`], or a [`DirectiveError`] with the line, the column, the nearest known word and a
 //! remedy. [`warnings`] names valid text that is probably a mistake. The crate also prints directives and expands `%`
 //! substitutions. It performs no I/O.
 //!
@@ -27,6 +27,7 @@ mod parse;
 mod pattern;
 mod pattern_list;
 mod print;
+mod request;
 mod scan;
 mod statement;
 mod target;
@@ -39,6 +40,7 @@ pub use option::{join_options, option_in_script};
 pub use parse::has_statements;
 pub use pattern::matches as pattern_matches;
 pub use pattern_list::parse as pattern_list;
+pub use request::{StagingRequest, WorkspaceUse};
 pub use statement::{Directives, Input, Options, Output, Scratch};
 pub use target::{Place, ScratchPath, Substitutions, Uri, expand, split_snapshot};
 pub use value::{

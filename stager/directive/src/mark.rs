@@ -8,8 +8,33 @@ pub const COMMENT_WAITING: &str = "forebay: waiting for data";
 pub const COMMENT_USER_HOLD: &str = "forebay: waiting for data (held by its user)";
 /// Start of the admin comment of a job without a script (`srun`, `salloc`); its option text follows.
 pub const COMMENT_REQUEST: &str = "forebay:req ";
+/// Start of a part of the admin comment that lists the Forebay jobs whose success the job depends on. Slurm drops a
+/// dependency as soon as it is fulfilled. A job without directives has only this part.
+pub const COMMENT_AFTER: &str = "forebay:after ";
+/// The end of [`COMMENT_AFTER`]'s part if the user has held the job.
+pub const COMMENT_AFTER_HELD: &str = " (held by its user)";
+/// Start of the admin comment of a job that may start. From then on, Slurm alone handles its user's holds.
+pub const COMMENT_READY: &str = "forebay: data ready";
+/// End of the job's own comment after its user has held it while the stager held it too.
+pub const USER_HELD: &str = "[forebay:held]";
+/// End of the job's own comment after its user has released it while the stager held it.
+pub const USER_RELEASED: &str = "[forebay:released]";
+/// The line of a script that makes Slurm's burst buffer plugin handle the job.
+pub const BURST_BUFFER: &str = "#FOREBAY_BB";
 /// Variable of a batch job's environment: `1` where the job has directives.
 pub const ENVIRONMENT_MARK: &str = "FOREBAY_DIRECTIVES";
+/// Variable of a job that is submitted from within another: that job's scratch.
+pub const OUTER_WORK_VARIABLE: &str = "FOREBAY_OUTER_WORK";
+/// Variable of a job with `tmpdir=yes`.
+pub const TMPDIR_VARIABLE: &str = "FOREBAY_OPT_TMPDIR";
+/// Variable of a job with `chdir=yes`.
+pub const CHDIR_VARIABLE: &str = "FOREBAY_OPT_CHDIR";
+/// Variable that lists, separated by spaces, the variables of the workspaces that a job only reads.
+pub const READ_ONLY_VARIABLE: &str = "FOREBAY_READ_ONLY";
+/// Variable with the warnings that the job prints when it starts, one on each line.
+pub const WARNINGS_VARIABLE: &str = "FOREBAY_WARNINGS";
+/// The directory of `$FOREBAY_WORK` that holds each node's `TMPDIR`.
+pub const TMPDIR_NAME: &str = "tmp";
 /// Variable in which Slurm passes on the text of `--forebay=`.
 pub const OPTION_VARIABLE: &str = "_SLURM_SPANK_OPTION_forebay_forebay";
 /// Start of Forebay's part of an admin comment.

@@ -1,8 +1,9 @@
-//! Builds [`Directives`] from scanned words, after checking them against the table in [`crate::grammar`].
+//! Builds a [`StagingRequest`] from scanned words, after checking them against the table in [`crate::grammar`].
 
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 use crate::error::{Code, DirectiveError, ValueError};
 use crate::grammar::{self, ArgumentKind, INPUT_VARIABLES, KeyKind, Later, VERBS, Verb};
+use crate::request::{StagingRequest, WorkspaceUse};
 use crate::scan::{Scanned, Statement, Word};
 use crate::statement::{Directives, Input, Output, Scratch};
 use crate::target::{ScratchPath, Uri};
@@ -22,18 +23,33 @@ impl Directives {
         Self::from_script_and_option("", text)
     }
 
-    /// Reads both: the lines of the script, then the option text.
+    /// Reads both: the lines of the script, then the option text. What only a [`StagingRequest`] can hold is refused.
     pub fn from_script_and_option(script: &str, option: &str) -> Result<Self, DirectiveError> {
-        read(script, option).map_err(|error| lookalike::explain(error, script, option))
+        read(script, option, Words::OfDirectives).map(|request| request.directives)
     }
 }
 
-fn read(script: &str, option: &str) -> Result<Directives, DirectiveError> {
-    let mut reader = Reader::default();
-    for statement in &Scanned::of(script, option)?.statements {
-        reader.statement(statement)?;
-    }
-    reader.finish()
+/// The vocabulary that a caller can use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Words {
+    All,
+    OfDirectives,
+}
+
+pub(crate) fn read(script: &str, option: &str, words: Words) -> Result<StagingRequest, DirectiveError> {
+    let read = || {
+        let mut reader = Reader::default();
+        for statement in &Scanned::of(script, option)?.statements {
+            let checked = check(statement)?;
+            reader.statement(&checked)?;
+            if words == Words::OfDirectives && !reader.request.is_empty() {
+                let text = format!("this '{}' directive is not available to this program", checked.verb.name);
+                return Err(checked.fail(Code::Unsupported, text, "use forebay job check"));
+            }
+        }
+        reader.finish()
+    };
+    read().map_err(|error| lookalike::explain(error, script, option))
 }
 
 /// Whether a job has any directive. Such a job is held at submission even if [`Directives::is_empty`], as with
@@ -84,6 +100,8 @@ impl Checked<'_> {
 #[derive(Default)]
 struct Reader {
     directives: Directives,
+    /// What [`Directives`] cannot hold.
+    request: StagingRequest,
     /// Line and column of each output's path.
     output_places: Vec<(u32, u32)>,
     /// Keys of `opt` seen so far.
@@ -91,14 +109,27 @@ struct Reader {
 }
 
 impl Reader {
-    fn statement(&mut self, statement: &Statement) -> Result<(), DirectiveError> {
-        let checked = check(statement)?;
-        match checked.verb.name {
-            "scratch" => self.scratch(&checked),
-            "in" => self.input(&checked),
-            "out" => self.output(&checked),
-            _ => self.options(&checked),
+    fn statement(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
+        match said.verb.name {
+            "scratch" => self.scratch(said),
+            "in" => self.input(said),
+            "out" => self.output(said),
+            "use" => self.workspace(said),
+            _ => self.options(said),
         }
+    }
+
+    fn workspace(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
+        let Some(name) = said.text("workspace").map(str::to_owned) else {
+            let remedy = format!("write it as in '{}'", said.verb.example);
+            return Err(said.fail(Code::Argument, "'use' has no workspace=".into(), remedy));
+        };
+        if let Some(other) = self.request.workspaces.iter().find(|other| env_name(&other.name) == env_name(&name)) {
+            return Err(duplicate(said, "workspace", &name, &other.name, "workspace="));
+        }
+        let (owner, read_only) = (said.text("owner").map(str::to_owned), said.text("mode") == Some("ro"));
+        self.request.workspaces.push(WorkspaceUse { name, owner, read_only });
+        Ok(())
     }
 
     fn scratch(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
@@ -115,7 +146,7 @@ impl Reader {
     fn input(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
         let source = Uri::parse_source(&said.arguments[0].value)
             .map_err(|found| found.at(said.line, said.arguments[0].value_column))?;
-        for key in ["include", "exclude", "ready"] {
+        for key in ["include", "exclude", "ready", "mode"] {
             if let Some(word) = said.word(key).filter(|_| source.is_snapshot()) {
                 let text = format!("'{key}=' does not apply to a snapshot, which is read in place");
                 let found = ValueError::new(Code::Key, text, "remove it; a longer path selects a part of the snapshot");
@@ -131,6 +162,9 @@ impl Reader {
             if variables_meet(&env_name(&name), &env_name(&other.name)) {
                 return Err(duplicate(said, "input", &name, &other.name, "as="));
             }
+        }
+        if said.text("mode") == Some("cow") {
+            self.request.writable_inputs.insert(self.directives.inputs.len());
         }
         self.directives.inputs.push(Input {
             source,
@@ -162,6 +196,9 @@ impl Reader {
             let text = format!("two outputs go to '{}'", output.destination);
             return Err(said.fail(Code::Duplicate, text, "give each its own destination"));
         }
+        if let Some(seconds) = said.read("every", parse_interval_s)? {
+            self.request.intervals_s.insert(self.directives.outputs.len(), seconds);
+        }
         self.directives.outputs.push(output);
         Ok(())
     }
@@ -175,7 +212,12 @@ impl Reader {
             }
             self.options_said.push(key);
         }
-        let options = &mut self.directives.options;
+        let (options, request) = (&mut self.directives.options, &mut self.request);
+        if said.text("gate") == Some("bb") {
+            (request.burst_buffer, options.gate) = (true, Gate::Hold);
+        }
+        request.tmpdir |= said.text("tmpdir") == Some("yes");
+        request.chdir |= said.text("chdir") == Some("yes");
         options.gate = said.text("gate").and_then(Gate::from_word).unwrap_or(options.gate);
         options.on_error = said.text("on_error").and_then(OnError::from_word).unwrap_or(options.on_error);
         options.notify = said.text("notify").and_then(Notify::from_word).unwrap_or(options.notify);
@@ -184,8 +226,11 @@ impl Reader {
     }
 
     /// Runs the checks that span several statements.
-    fn finish(self) -> Result<Directives, DirectiveError> {
-        let directives = self.directives;
+    fn finish(self) -> Result<StagingRequest, DirectiveError> {
+        let mut directives = self.directives;
+        if (self.request.tmpdir || self.request.chdir) && directives.scratch.is_empty() {
+            directives.scratch.push(Scratch { name: Scratch::DEFAULT_NAME.into(), capacity_bytes: None, keep_s: None });
+        }
         for (output, (line, column)) in directives.outputs.iter().zip(self.output_places) {
             let scratch = output.path.scratch();
             let is_drop_box = scratch == Output::DROP_BOX && output.path.path().is_empty();
@@ -195,7 +240,14 @@ impl Reader {
                 return Err(ValueError::new(Code::Name, text, remedy).at(line, column));
             }
         }
-        Ok(directives)
+        Ok(StagingRequest { directives, ..self.request })
+    }
+}
+
+fn parse_interval_s(text: &str) -> Result<u64, ValueError> {
+    match parse_duration_s(text)? {
+        0 => Err(ValueError::new(Code::Value, format!("interval '{text}' is zero"), "write at least 1s")),
+        seconds => Ok(seconds),
     }
 }
 

@@ -91,7 +91,7 @@ fn refusals_name_line_column_and_remedy() {
         ("#FOREBAY  # x", Code::Syntax, 1, "empty"),
         ("#FOREBAY scrath", Code::Verb, 10, "nearest is 'scratch'"),
         ("#FOREBAY in=x", Code::Verb, 10, "unknown verb"),
-        ("#FOREBAY use dataset=laion@v7", Code::Unsupported, 10, "'use' is not available in this release"),
+        ("#FOREBAY use dataset=laion@v7", Code::Unsupported, 14, "'dataset=' of 'use' is not available"),
         ("#FOREBAY scratch capcity=1G", Code::Key, 18, "nearest is 'capacity='"),
         ("#FOREBAY scratch layout=striped", Code::Unsupported, 18, "'layout=' of 'scratch'"),
         ("#FOREBAY scratch capacity=1.5GiB", Code::Value, 27, "integer"),
@@ -119,7 +119,7 @@ fn refusals_name_line_column_and_remedy() {
         ("#FOREBAY out work:x", Code::Argument, 10, "no destination"),
         ("#FOREBAY out work:x s3://b/", Code::Name, 14, "add '#FOREBAY scratch name=work'"),
         ("#FOREBAY out work:../x s3://b/", Code::Value, 14, "'..'"),
-        ("#FOREBAY opt gate=bb", Code::Unsupported, 19, "gate=bb"),
+        ("#FOREBAY opt gate=bb", Code::Unsupported, 10, "not available to this program"),
         ("#FOREBAY opt gate=held", Code::Value, 19, "auto, hold, lazy"),
     ] {
         let refused = refusal(line);

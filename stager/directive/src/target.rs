@@ -59,7 +59,7 @@ pub fn expand(template: &str, with: &Substitutions) -> Result<String, ExpandErro
                 .to_string(),
             Some('u') => component('u', &with.user)?,
             Some('x') => component('x', &with.job_name)?,
-            Some('d') => with.work_dir.trim_end_matches('/').to_owned(),
+            Some('d') => plain_directory(&with.work_dir),
             _ => {
                 let reason = unknown_substitution(letter);
                 return Err(ExpandError::Template { template: template.to_owned(), reason });
@@ -67,6 +67,20 @@ pub fn expand(template: &str, with: &Substitutions) -> Result<String, ExpandErro
         });
     }
     Ok(out)
+}
+
+/// Removes `.`, `..` and repeated or final slashes, which Slurm keeps after `sbatch --chdir`.
+fn plain_directory(path: &str) -> String {
+    let mut names = Vec::new();
+    for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
+        if name == ".." {
+            names.pop();
+        } else {
+            names.push(name);
+        }
+    }
+    let root = if path.starts_with('/') && !names.is_empty() { "/" } else { "" };
+    format!("{root}{}", names.join("/"))
 }
 
 fn unknown_substitution(letter: Option<char>) -> ValueError {

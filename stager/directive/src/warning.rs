@@ -40,10 +40,24 @@ pub fn warnings(script: &str, option: &str) -> Vec<Warning> {
     if let Ok(scanned) = Scanned::of(script, option) {
         for statement in &scanned.statements {
             found.extend(statement.words.iter().filter_map(|word| odd_character(statement, word)));
+            found.extend(hash_in_destination(statement));
         }
     }
     found.truncate(MAX_WARNINGS);
     found
+}
+
+/// A `#` directly after a destination is part of it, although it looks like the start of a comment.
+fn hash_in_destination(statement: &Statement) -> Option<Warning> {
+    let arguments = statement.words.iter().filter(|word| word.key.is_none());
+    let [verb, _, destination] = arguments.take(3).collect::<Vec<_>>()[..] else { return None };
+    (verb.value == "out" && !destination.quoted && destination.value.contains('#')).then(|| Warning {
+        code: CHARACTER,
+        line: statement.line,
+        column: destination.value_column,
+        text: "this destination contains '#'".into(),
+        remedy: "put a space before a comment, or put the value in double quotes to keep it".into(),
+    })
 }
 
 fn odd_character(statement: &Statement, word: &Word) -> Option<Warning> {

@@ -2,7 +2,7 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -21,13 +21,16 @@ use forebay_stager::remote::Munge;
 use forebay_stager::server::Server;
 use forebay_stager::settings::{Settings, utc_offset_s};
 use forebay_stager::slurm::SlurmCommands;
+use forebay_stager::workspaces::Workspaces;
 use forebay_storage::kv::RocksKv;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Stages Slurm jobs' data between the cold tiers and Forebay.
 ///
-/// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 not started, the journal cannot be written, or the filesystem was
-/// restored; 2 wrong usage.
+/// Of several stagers for one Slurm cluster, one is active and the others stand by.
+///
+/// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 not started, the journal cannot be written, the filesystem was
+/// restored, or another stager has taken over; 2 wrong usage.
 #[derive(Parser)]
 #[command(name = "forebay-stagerd", version = forebay_program::version())]
 struct Arguments {
@@ -44,24 +47,26 @@ async fn connect(config: &SiteConfig) -> anyhow::Result<Arc<ForebayFs>> {
     let key = ClusterKey::watch(&config.storage.key_file)?;
     let hosts = config.storage.hosts.iter().map(ToString::to_string).collect();
     let name = &config.storage.filesystem;
-    let client = format!("stagerd@{}", config.cluster.name);
+    let client = format!("stagerd@{}/{}", config.cluster.name, nix::unistd::gethostname()?.display());
     ForebayFs::connect(hosts, key, name, &client).await.with_context(|| format!("filesystem '{name}'"))
 }
 
-async fn terminated() -> anyhow::Result<()> {
+/// Installs the signal handlers. The result completes at the first signal.
+fn termination() -> anyhow::Result<impl Future<Output = ()>> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    tokio::select! {
-        _ = term.recv() => tracing::info!("SIGTERM: stopping"),
-        _ = int.recv() => tracing::info!("SIGINT: stopping"),
-    }
-    Ok(())
+    Ok(async move {
+        tokio::select! {
+            _ = term.recv() => tracing::info!("SIGTERM: stopping"),
+            _ = int.recv() => tracing::info!("SIGINT: stopping"),
+        }
+    })
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let config = SiteConfig::load(&arguments.config)?;
+    let limits = forebay_site_config::Workspaces::load(&arguments.config)?;
     let socket = arguments.socket.unwrap_or_else(|| config.socket.stagerd.clone());
-    let mut settings = Settings::of(&config);
-    settings.policy.utc_offset_s = utc_offset_s().await;
+    Server::check_free(&socket)?;
     let path = &config.store.journal;
     // The journal lists every user's jobs, sources and destinations, so only its owner may read it.
     std::fs::create_dir_all(path)
@@ -69,20 +74,47 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         .with_context(|| format!("[store] journal {}", path.display()))?;
     let kv = RocksKv::open(path).context("the journal ([store] journal in site.toml)")?;
     let fs = connect(&config).await?;
+    let active = async {
+        fs.take_lease(&config.cluster.name, forebay_program::service::notify_ready).await;
+        serve(&config, limits, &socket, Journal::new(Arc::new(kv)), &fs).await
+    };
+    let ended = tokio::select! {
+        ended = active => ended,
+        () = termination().context("cannot install signal handlers")? => Ok(()),
+        reason = fs.until_ousted() => Err(anyhow::anyhow!("{reason}: start the stager again")),
+    };
+    let _ = std::fs::remove_file(&socket);
+    fs.close().await;
+    ended
+}
+
+/// Does the work of the active stager, until it fails.
+async fn serve(
+    config: &SiteConfig,
+    limits: forebay_site_config::Workspaces,
+    socket: &Path,
+    journal: Journal,
+    fs: &Arc<ForebayFs>,
+) -> anyhow::Result<()> {
+    let mut settings = Settings::of(config);
+    settings.policy.utc_offset_s = utc_offset_s().await;
     let slurm = Arc::new(
         SlurmCommands::new(config.slurm.squeue.clone(), config.slurm.scontrol.clone(), config.slurm.conf.clone())
-            .recording_beside(path)
+            .recording_beside(&config.store.journal)
             .context("the directory of job endings, beside [store] journal")?,
     );
     let node_faults = NodeFaults::new(config.breaker.clone(), slurm.clone(), fs.clone());
-    if let Some(rules) = PathRules::new(&config, slurm.clone(), fs.clone()).context("path-rules.json in the journal")? {
+    journal.replicate(fs.clone()).await?;
+    let rules = PathRules::new(config, slurm.clone(), fs.clone(), journal.clone()).context("the path rules' jobs")?;
+    let failures = rules.as_ref().map(PathRules::failures).unwrap_or_default();
+    if let Some(rules) = rules {
         tokio::spawn(rules.run());
     }
-    let journal = Journal::new(Arc::new(kv));
     if journal.follow(fs.identity())? {
         tracing::warn!("the filesystem was restored or replaced: every dataset is checked again before its next use");
     }
-    let (daemon, handle) = Daemon::new(settings, journal, slurm, fs.clone())?;
+    let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone())?;
+    let workspaces = Workspaces::start(config, limits, fs.clone(), slurm, handle.clone());
     let daemon = daemon.with_audit(Audit::start(fs.clone()));
     if let Some(address) = config.metrics.at(config.metrics.stager_port) {
         match MetricsListener::bind(address).await {
@@ -92,8 +124,11 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
             Err(error) => tracing::error!("[metrics] stager_port: {error}"),
         }
     }
-    let server =
-        Server::bind(&socket, handle, daemon.performer())?.with_inspector(fs.clone()).with_node_faults(node_faults);
+    let server = Server::bind(socket, handle, daemon.performer())?
+        .with_inspector(fs.clone())
+        .with_node_faults(node_faults)
+        .with_workspaces(workspaces)
+        .with_path_rules(failures);
     if config.remote.enabled {
         let port = config.remote.port;
         match server.on_network(port, Munge::new(config.remote.munge.clone())).await {
@@ -103,21 +138,9 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
     }
     tracing::info!(socket = %socket.display(), cluster = config.cluster.name, "serving");
-    let serving = tokio::spawn(server.run());
+    tokio::spawn(server.run());
     forebay_program::service::notify_ready();
-    let stopped = async {
-        if let Err(error) = terminated().await {
-            tracing::error!("cannot install signal handlers: {error:#}");
-        }
-    };
-    let ended = tokio::select! {
-        ended = daemon.run(stopped) => ended.context("the journal cannot be written: nothing is staged until it can"),
-        () = fs.until_replaced() => Err(anyhow::anyhow!("the filesystem was restored or replaced: start the stager again")),
-    };
-    serving.abort();
-    fs.close().await;
-    let _ = std::fs::remove_file(&socket);
-    ended
+    daemon.run(std::future::pending()).await.context("the journal cannot be written: nothing is staged until it can")
 }
 
 fn main() -> std::process::ExitCode {

@@ -97,7 +97,12 @@ impl StagerClient {
         let began = Instant::now();
         loop {
             let timeout_ms = u64::try_from(timeout.saturating_sub(began.elapsed()).as_millis()).unwrap_or(u64::MAX);
-            let reply = self.call_for(id, |job| StagerRequest::Wait { job, until, timeout_ms })?;
+            let reply = self.call_for(id, |job| StagerRequest::Wait {
+                job,
+                until,
+                timeout_ms,
+                whole_array: id.task.is_none(),
+            })?;
             if !is_unknown(&reply) || began.elapsed() >= timeout.min(DISCOVERY) {
                 return Ok(print(&reply, Some(until)));
             }

@@ -3,7 +3,7 @@
 use forebay_directive::{Conflict, Output};
 
 use crate::core::comment;
-use crate::core::effect::{Action, ControlFile, JobRef, Slot, Work};
+use crate::core::effect::{Action, CloneSource, ControlFile, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
@@ -43,7 +43,26 @@ pub(crate) fn action_of(
         }
         Slot::View => Action::CreateView(record.view_spec()),
         Slot::Aside => Action::MoveView { job, to: record.name_aside() },
-        Slot::Export(_) | Slot::Remove => run(record, slot, policy)?,
+        Slot::Export(_) | Slot::Remove | Slot::RemoveClone(_) | Slot::Evict => run(record, slot, policy)?,
+        Slot::Workspace(index) => {
+            Action::FindWorkspace { workspace: record.options.workspaces.get(index as usize)?.clone(), uid, gid }
+        }
+        Slot::CloneInput(index) => {
+            let input = record.inputs.get(index as usize)?;
+            let source = CloneSource::Input { name: input.name.clone(), dataset: input.dataset? };
+            Action::Clone { view: record.view_name(), uid, gid, source }
+        }
+        Slot::Clone(index) => {
+            let output = record.outputs.get(index as usize)?;
+            let (serial, path, view_path) = (output.copy.as_ref()?.serial, path_of(output), view_path(record, policy));
+            Action::Clone {
+                view: record.view_name(),
+                uid,
+                gid,
+                source: CloneSource::Output { serial, path, view_path },
+            }
+        }
+        Slot::UserComment => Action::UserComment { job: reference, text: record.seen.comment_without_note() },
         Slot::Control(ControlFile::Attach) => {
             Action::Control { job, file: ControlFile::Attach, json: attach::document(record, policy) }
         }
@@ -55,6 +74,7 @@ pub(crate) fn action_of(
             Action::Control { job, file, json: json.ok()? }
         }
         Slot::Release => Action::Release(reference),
+        Slot::Hold if record.hold_relabelled => Action::ReclaimHold(reference),
         Slot::Hold => Action::Hold(reference),
         Slot::CancelJob => Action::CancelJob(reference),
         Slot::Comment => Action::Comment {
@@ -74,11 +94,16 @@ pub(crate) fn action_of(
 }
 
 fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
+    let copy = slot.output().and_then(|index| record.outputs.get(index as usize)?.copy.as_ref());
     let (kind, index, work) = match slot {
         Slot::Export(index) => (TaskKind::Export, index, export(record, index, policy)?),
+        Slot::RemoveClone(_) => (TaskKind::Remove, 0, Work::RemoveClone(copy?.serial)),
+        Slot::Evict => (TaskKind::Evict, 0, Work::Evict),
         _ => (TaskKind::Remove, 0, Work::RemoveView),
     };
-    let task = task_id(&record.key, record.attempt, kind, index, record.round);
+    // A copy outlives its attempt, and a later one may get its index.
+    let (attempt, index) = copy.map_or((record.attempt, index), |copy| (u32::MAX, copy.serial));
+    let task = task_id(&record.key, attempt, kind, index, record.round);
     Some(Action::Run { task, view: record.view_name(), uid: record.seen.uid, gid: record.seen.gid, work })
 }
 
@@ -93,26 +118,39 @@ pub fn export_prefix(prefix: &str, conflict: Conflict, attempt: u32) -> String {
     format!("{}.attempt-{attempt}{slash}", prefix.trim_end_matches('/'))
 }
 
+fn path_of(output: &OutputRecord) -> String {
+    match output.path.trim_end_matches('/') {
+        "" => output.scratch.clone(),
+        below => format!("{}/{below}", output.scratch),
+    }
+}
+
+/// The path that the job itself used: its symlinks do not change when the view is moved aside.
+fn view_path(record: &Record, policy: &Policy) -> String {
+    format!("{}/job/{}", policy.mount.trim_end_matches('/'), record.key.job)
+}
+
 fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
     let output = record.outputs.get(index as usize)?;
     if output.is_drop_box_check() {
         return Some(Work::CheckDropBox { shown: format!("{}/{}", record.view_path(&policy.mount), Output::DROP_BOX) });
     }
-    let path = match output.path.trim_end_matches('/') {
-        "" => output.scratch.clone(),
-        below => format!("{}/{below}", output.scratch),
-    };
     let job = record.key.job;
+    // An export may replace the objects of an earlier one with its id.
+    let id = match output.copy.as_ref().map(|copy| copy.line) {
+        Some(None) => format!("{} copy {}", record.key, output.uri),
+        line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
+    };
     Some(Work::Export {
-        path,
-        // The path that the job itself used: its symlinks do not change when the view is moved aside.
-        view_path: format!("{}/job/{job}", policy.mount.trim_end_matches('/')),
+        path: path_of(output),
+        clone: output.copy.as_ref().map(|copy| copy.serial),
+        view_path: view_path(record, policy),
         uri: output.uri.clone(),
         conflict: output.conflict,
         attempt: record.attempt,
         marker: output.marker.clone(),
         label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
-        id: format!("{} out {index}", record.key),
+        id,
         job,
         include: output.include.clone(),
         exclude: output.exclude.clone(),

@@ -24,7 +24,7 @@ impl Record {
     fn is_undelivered(&self, index: usize) -> bool {
         let output = &self.outputs[index];
         matches!(output.state, OutputState::Selected | OutputState::Parked | OutputState::Dropped)
-            || (self.stage == Stage::Done && self.skipped_for_unknown_ending(output))
+            || (self.stage == Stage::Done && self.skipped_for_ending(output))
     }
 
     /// Returns the index of the output to redirect, and its new destination.
@@ -32,7 +32,7 @@ impl Record {
         let job = self.key.job;
         let path = |index: usize| format!("{}:{}", self.outputs[index].scratch, self.outputs[index].path);
         let is_open = |index: &usize| match self.before_ready() {
-            true => output.is_some() || self.outputs[*index].probed.is_none(),
+            true => self.outputs[*index].copy.is_none() && (output.is_some() || self.outputs[*index].probed.is_none()),
             false => self.is_undelivered(*index),
         };
         let open: Vec<usize> = (0..self.outputs.len()).filter(is_open).collect();
@@ -52,7 +52,12 @@ impl Record {
         let invalid = |reason: String| refusal("E-DIR-VALUE", format!("destination {destination:?}: {reason}"));
         let uri = Uri::parse(destination).map_err(|error| invalid(error.to_string()))?;
         let uri = uri.resolve(&substitutions(&self.seen)).map_err(|error| invalid(error.to_string()))?.to_string();
-        if self.outputs.iter().enumerate().any(|(other, output)| other != index && output.uri == uri) {
+        if self
+            .outputs
+            .iter()
+            .enumerate()
+            .any(|(other, output)| other != index && output.copy.is_none() && output.uri == uri)
+        {
             return Err(invalid("another output of the job goes there; choose a place of its own".into()));
         }
         Ok((index, uri))
@@ -129,8 +134,13 @@ impl Reconciler<'_> {
         if before_ready {
             output.probed = None;
         }
+        let named = output.redirected_from.take().unwrap_or_else(|| output.uri.clone());
+        output.redirected_from = (!named.is_empty() && named != uri).then_some(named);
         output.uri = uri;
-        self.try_again();
+        if let Some(copy) = &mut output.copy {
+            copy.line = None;
+        }
+        self.try_again_with(Some(index));
     }
 
     fn discard(&mut self) {

@@ -7,7 +7,7 @@ use crate::core::effect::{Answer, ControlFile, Effect, EffectId, Failure, Slot};
 use crate::core::ids::Millis;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Release};
-use crate::core::{Core, attach};
+use crate::core::{CloneState, Core, Eviction, attach};
 
 impl Core {
     pub(super) fn take_answer(
@@ -27,6 +27,10 @@ impl Core {
         self.live.in_flight.remove(&known);
         self.catalog.dirty |= self.live.transfers.remove(&known).is_some();
         self.live.progress.remove(&known);
+        if id.slot == Slot::Evict {
+            let freed = if let Ok(Answer::Finished(progress)) = &answer { progress.bytes } else { 0 };
+            self.catalog.note_evicted(now, freed);
+        }
         let siblings = self.note_input_answer(now, &id, answer.as_ref().ok());
         self.touch(now, &id.key, effects, |reconciler| reconciler.answered(&id, answer));
         for key in siblings {
@@ -64,6 +68,8 @@ impl Reconciler<'_> {
                 self.record.retries.retain(|retry| retry.slot != id.slot);
                 self.done(id.slot, answer);
             }
+            // Jobs wait for the outcome of an eviction, so it is not retried at once.
+            Err(_) if id.slot == Slot::Evict => self.record.eviction = Eviction::Failed(self.now),
             Err(problem) => {
                 if id.slot == Slot::Comment {
                     self.record.comment.0.clear();
@@ -100,6 +106,20 @@ impl Reconciler<'_> {
                 }
             }
             (Slot::View, _) => self.record.view = true,
+            (Slot::Workspace(index), Answer::Workspace(path)) => {
+                if let Some(workspace) = self.record.options.workspaces.get_mut(index as usize) {
+                    workspace.path = Some(path);
+                }
+            }
+            (Slot::CloneInput(index), _) => {
+                if let Some(input) = self.record.inputs.get_mut(index as usize) {
+                    input.cloned = true;
+                }
+            }
+            (Slot::Clone(index), _) => self.set_clone(index, CloneState::Made),
+            (Slot::RemoveClone(index), _) => self.set_clone(index, CloneState::Removed),
+            (Slot::Evict, _) => self.record.eviction = Eviction::Done,
+            (Slot::UserComment, _) => self.record.seen.comment.clear(),
             (Slot::Export(index), Answer::Finished(progress)) => {
                 if let Some(output) = self.record.outputs.get_mut(index as usize) {
                     output.state = OutputState::Committed;
@@ -107,6 +127,7 @@ impl Reconciler<'_> {
                     output.saved_bytes = progress.saved_bytes;
                     output.problem = None;
                 }
+                self.record.supersede_copies(index as usize);
             }
             (Slot::Export(index), Answer::Delivered(progress, left_out)) => {
                 if let Some(output) = self.record.outputs.get_mut(index as usize) {
@@ -121,6 +142,7 @@ impl Reconciler<'_> {
                 self.record.attach = self.live.attach_asked.remove(&self.record.key).unwrap_or_default();
             }
             (Slot::Release, _) => (self.record.held, self.record.release) = (false, Release::Unseen),
+            (Slot::Hold, _) => self.record.hold_relabelled = false,
             (Slot::CancelJob, _) => self.record.on_error = OnError::Hold,
             (Slot::Nodes, Answer::Nodes(marks, paths)) => self.nodes_read(marks, paths),
             (Slot::DropHold(index), _) => {

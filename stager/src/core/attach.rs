@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_directive::{Scratch, env_name};
+use forebay_directive::{Scratch, env_name, mark};
 use forebay_wire::stager::JobPhase;
 use serde::{Deserialize, Serialize};
 
@@ -10,10 +10,14 @@ use crate::core::effect::{ControlFile, Slot};
 use crate::core::ids::Millis;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
-use crate::core::record::{Record, Stage};
+use crate::core::record::{InputRecord, OutputRecord, Record, Stage};
+use crate::core::status::printable;
+use crate::fs::CLONED_INPUTS;
 
 /// A phase that no job is waiting to see reaches the control files only after it has lasted this long.
 const PASSING_MS: Millis = 1_000;
+/// An input of this many files is read through the read-only dataset mount, where an open needs no request.
+const READ_ONLY_FROM_FILES: u64 = 256;
 
 /// Content of `/job/<job>/.forebay/attach.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -32,6 +36,30 @@ pub struct AttachDocument {
     pub view: String,
     /// Subdirectory of `nodes` (next to this document) in which nodes create their attach and detach marks.
     pub marks: String,
+    /// The names of the inputs that are directories.
+    #[serde(default)]
+    pub directories: Vec<String>,
+    /// The names of the inputs that are best read through the read-only dataset mount.
+    #[serde(default)]
+    pub read_only: Vec<String>,
+}
+
+impl Record {
+    /// Returns the directory of `$FOREBAY_WORK`.
+    fn work(&self) -> Option<&str> {
+        let work = self.scratch.iter().find(|scratch| scratch.name == Scratch::DEFAULT_NAME).or(self.scratch.first());
+        work.map(|work| work.name.as_str())
+    }
+
+    /// Returns the patterns that keep the nodes' `TMPDIR` out of an output.
+    pub(super) fn tmpdir_patterns(&self, output: &OutputRecord) -> Vec<String> {
+        let has_tmpdir = self.options.tmpdir && output.path.is_empty() && self.work() == Some(&output.scratch);
+        Vec::from_iter(has_tmpdir.then(|| format!("{}/", mark::TMPDIR_NAME)))
+    }
+
+    fn input_names(&self, wanted: impl Fn(&InputRecord) -> bool) -> Vec<String> {
+        self.inputs.iter().filter(|input| wanted(input)).map(|input| input.name.clone()).collect()
+    }
 }
 
 /// Returns the `FOREBAY_*` environment variables of a job.
@@ -47,9 +75,28 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
     for scratch in &record.scratch {
         set(format!("FOREBAY_SCRATCH_{}", env_name(&scratch.name)), format!("{view}/{}", scratch.name));
     }
-    let work = record.scratch.iter().find(|scratch| scratch.name == Scratch::DEFAULT_NAME).or(record.scratch.first());
-    if let Some(work) = work {
-        set("FOREBAY_WORK".into(), format!("{view}/{}", work.name));
+    if let Some(work) = record.work() {
+        set("FOREBAY_WORK".into(), format!("{view}/{work}"));
+    }
+    let mut read_only = Vec::new();
+    for workspace in &record.options.workspaces {
+        let (name, path) = (format!("FOREBAY_WS_{}", env_name(&workspace.name)), workspace.path.as_deref());
+        read_only.extend(workspace.read_only.then(|| name.clone()));
+        set(name, format!("{}{}", policy.mount.trim_end_matches('/'), path.unwrap_or_default()));
+    }
+    let warnings = record.warnings.iter().chain(record.inputs.iter().filter_map(|input| input.skipped.as_ref()));
+    let warnings: Vec<String> =
+        warnings.map(|it| printable(&format!("{}; {} ({})", it.text, it.remedy, it.code))).collect();
+    let flag = |is_set: bool| if is_set { "1" } else { "" }.to_owned();
+    for (name, value) in [
+        (mark::READ_ONLY_VARIABLE, read_only.join(" ")),
+        (mark::WARNINGS_VARIABLE, warnings.join("\n")),
+        (mark::TMPDIR_VARIABLE, flag(record.options.tmpdir)),
+        (mark::CHDIR_VARIABLE, flag(record.options.chdir)),
+    ] {
+        if !value.is_empty() {
+            set(name.into(), value);
+        }
     }
     for input in record.inputs.iter().filter(|input| input.skipped.is_none()) {
         let name = format!("FOREBAY_IN_{}", env_name(&input.name));
@@ -61,7 +108,11 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
         set(format!("{name}_FILES"), files.to_string());
         set(format!("{name}_BYTES"), bytes.to_string());
         set(format!("{name}_READY"), if is_hot { "1" } else { "0" }.into());
-        set(name, format!("{view}/in/{}", input.name));
+        let file = input.probed.as_ref().and_then(|probed| probed.file.as_ref()).map(|file| format!("/{file}"));
+        match input.cow {
+            true => set(name, format!("{view}/{CLONED_INPUTS}/{}{}", input.name, file.unwrap_or_default())),
+            false => set(name, format!("{view}/in/{}", input.name)),
+        };
     }
     if record.resumed {
         set("FOREBAY_RESUMED".into(), "1".into());
@@ -84,6 +135,10 @@ pub fn document(record: &Record, policy: &Policy) -> String {
         env: environment(record, policy),
         view: record.view_path(&policy.mount),
         marks: record.marks(),
+        directories: record.input_names(|input| input.probed.as_ref().is_some_and(|probed| probed.file.is_none())),
+        read_only: record.input_names(|input| {
+            !record.options.may_chmod && input.imported.is_some_and(|(files, _)| files >= READ_ONLY_FROM_FILES)
+        }),
     };
     serde_json::to_string(&document).unwrap_or_default()
 }
@@ -91,7 +146,7 @@ pub fn document(record: &Record, policy: &Policy) -> String {
 impl Reconciler<'_> {
     /// Whether the `attach.json` that nodes see is up to date.
     pub(super) fn attach_is_written(&self) -> bool {
-        self.record.attach == document(self.record, self.policy)
+        self.record.options.is_plain || self.record.attach == document(self.record, self.policy)
     }
 
     /// Rewrites the control files that have changed, unless the view is missing or is being moved or removed.

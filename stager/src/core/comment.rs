@@ -11,6 +11,7 @@ use crate::core::plan::MARK;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Record, Stage};
+use crate::core::relief::Pushback;
 use crate::core::status::totals;
 
 /// Maximum length of Forebay's part of the comment, in characters.
@@ -99,9 +100,15 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         .map_or(0, |(first, _)| record.entered(JobPhase::Ready).map_or(0, |ready| ready.saturating_sub(*first) / 1000));
     let stage_out = seconds(record, JobPhase::Outgoing, JobPhase::Done);
     let lost = record.outputs.iter().find(|output| output.state == OutputState::Dropped);
-    let verdict = lost
-        .and_then(|output| output.problem.as_ref())
-        .map_or("ok".to_owned(), |problem| format!("OUT=FAILED {} {}", problem.code, problem.text));
+    let skipped = record.outputs.iter().find_map(|output| crate::core::status::not_copied(record, output));
+    let missed = record.inputs.iter().find_map(|input| input.skipped.as_ref());
+    let verdict = match (lost.and_then(|output| output.problem.as_ref()), skipped, missed) {
+        (Some(problem), ..) => format!("OUT=FAILED {} {}", problem.code, problem.text),
+        (_, Some(problem), _) => format!("OUT=SKIPPED {} {}", problem.code, problem.text),
+        (.., Some(problem)) => format!("IN=SKIPPED {} {}", problem.code, problem.text),
+        _ if record.entered(JobPhase::Cancelling).is_some() && record.ending.is_none() => "never started".to_owned(),
+        _ => "ok".to_owned(),
+    };
     format!("forebay:v1 in={}/{stage_in}s out={}/{stage_out}s {verdict}", short_size(bytes_in), short_size(out))
 }
 
@@ -136,7 +143,14 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
             })
         }
         JobPhase::Ready if record.seen.held_by_admin() => "data ready, but an administrator holds the job".to_owned(),
+        JobPhase::Ready if record.pushback == Pushback::Holding => "giving its space to another job".to_owned(),
+        JobPhase::Ready if record.inputs.iter().any(|input| input.skipped.is_some()) => {
+            format!("data ready, except for a skipped input; see: forebay job status {job}")
+        }
         JobPhase::Ready => "data ready".to_owned(),
+        JobPhase::Bound | JobPhase::Running if record.has_failed_copy() => {
+            format!("running, but a copy has failed; see: forebay job status {job}")
+        }
         JobPhase::Bound | JobPhase::Running => "running".to_owned(),
         JobPhase::Flushing => "waiting for the nodes to write their data".to_owned(),
         JobPhase::Sealed | JobPhase::Outgoing => outgoing(record, live, policy),

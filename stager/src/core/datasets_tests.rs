@@ -9,24 +9,24 @@ use super::*;
 
 const ALICE: (u32, u32) = (1000, 1000);
 
-fn uri(name: &str) -> String {
+pub(super) fn uri(name: &str) -> String {
     format!("s3://b/{name}/")
 }
 
 /// Returns a world whose hot tier holds this many datasets below the high watermark.
-fn with_room_for(datasets: u64) -> World {
+pub(super) fn with_room_for(datasets: u64) -> World {
     let mut world = World::with(Policy { high_percent: 95, low_percent: 90, pinned_percent_per_user: 50, ..policy() });
     world.tier.total_bytes = datasets * 1_200;
     world
 }
 
 impl World {
-    fn submit_reader(&mut self, job: u32, name: &str, more: &str) {
+    pub(super) fn submit_reader(&mut self, job: u32, name: &str, more: &str) {
         self.sources.insert(uri(name));
         self.submit(job, &format!("#FOREBAY in {} as=d {more}\n", uri(name)));
     }
 
-    fn complete(&mut self, job: u32) {
+    pub(super) fn complete(&mut self, job: u32) {
         self.settle();
         assert_eq!(self.phase(job), JobPhase::Ready, "{}", self.comment(job));
         self.start(job);
@@ -309,4 +309,22 @@ fn dependent_job_is_held_if_its_input_was_not_delivered() {
     world.nothing_written = true;
     world.settle();
     assert!(world.comment(4).contains("E-IN-UPSTREAM job 2 did not deliver s3://b/a/r/"), "{}", world.comment(4));
+}
+
+#[test]
+fn a_slow_pass_delays_the_next_and_every_job_of_a_long_queue_becomes_ready() {
+    let mut world = World::new();
+    let jobs = 2 * live::JOBS_AT_ONCE + 1;
+    (0..jobs).for_each(|job| world.submit_reader(2 * job as u32 + 2, "a", ""));
+    world.list();
+    world.core.note_step_time(world.now, world.now + 500);
+    while !world.pending.is_empty() {
+        world.perform(world.pending.len() - 1, AfterEffect::Answered);
+    }
+    assert_eq!((world.tier.probes, world.core.catalog.next_wake()), (0, Some(world.now + 2_500)));
+    for _ in 0..20 {
+        world.round();
+    }
+    let waiting = world.core.records().find(|record| record.stage != Stage::Ready);
+    assert_eq!((world.released.len(), waiting), (jobs, None));
 }

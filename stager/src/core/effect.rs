@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::core::datasets::DatasetEffect;
 use crate::core::ids::JobKey;
 use crate::core::notice::{Channel, Notice};
+use crate::core::options::WorkspaceRecord;
 use crate::core::record::Record;
 use crate::core::slurm_job::SlurmJob;
-use crate::fs::{DATASETS_FROM_INPUT, SNAPSHOTS_FROM_INPUT};
+use crate::fs::{CLONED_INPUTS, DATASETS_FROM_INPUT, SNAPSHOTS_FROM_INPUT};
 
 /// Identifies one effect of one job. A job has at most one effect in flight per slot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -68,9 +69,42 @@ pub enum Slot {
     Aside,
     /// Tell the user about a problem.
     Notice(Channel),
+    /// Find a workspace.
+    Workspace(u32),
+    /// Make the writable clone of an input.
+    CloneInput(u32),
+    /// Clone the files of a copy.
+    Clone(u32),
+    /// Remove that clone.
+    RemoveClone(u32),
+    /// Move a finished job's scratch to a cold tier.
+    Evict,
+    /// Remove the note of a hold or a release from the job's own comment.
+    UserComment,
 }
 
 impl Slot {
+    /// Returns the index of the output that the effect works on.
+    #[must_use]
+    pub fn output(self) -> Option<u32> {
+        if let Self::Export(index) | Self::Clone(index) | Self::RemoveClone(index) = self { Some(index) } else { None }
+    }
+
+    /// Whether the effect needs the view to stay where it is.
+    #[must_use]
+    pub fn uses_view(self) -> bool {
+        self.output().is_some()
+            || matches!(self, Self::View | Self::Control(_) | Self::Nodes | Self::CloneInput(_) | Self::Evict)
+    }
+
+    /// Whether the effect must wait until the cluster has the journal's records. The others change nothing that a
+    /// stager with an older journal would have to know of.
+    #[must_use]
+    pub fn needs_journal(self) -> bool {
+        (self.uses_view() && self != Self::Nodes)
+            || matches!(self, Self::Dataset(_) | Self::DropHold(_) | Self::Release | Self::Remove | Self::Aside)
+    }
+
     /// Whether the effect counts against the limit on concurrent transfers.
     #[must_use]
     pub fn is_transfer(self) -> bool {
@@ -86,6 +120,8 @@ impl Slot {
                 | Self::ProbeOut(_)
                 | Self::Dataset(_)
                 | Self::View
+                | Self::Workspace(_)
+                | Self::CloneInput(_)
                 | Self::Import(_)
                 | Self::Recall(_)
                 | Self::Control(ControlFile::Attach)
@@ -95,13 +131,13 @@ impl Slot {
     /// Whether the effect changes the job in Slurm.
     #[must_use]
     pub fn is_for_slurm(self) -> bool {
-        matches!(self, Self::Release | Self::Hold | Self::CancelJob | Self::Comment)
+        matches!(self, Self::Release | Self::Hold | Self::CancelJob | Self::Comment | Self::UserComment)
     }
 
     /// Whether the effect is a task on a storage host, which the stager polls until it ends.
     #[must_use]
     pub fn is_task(self) -> bool {
-        matches!(self, Self::Export(_) | Self::Remove)
+        matches!(self, Self::Export(_) | Self::Remove | Self::Evict)
     }
 }
 
@@ -154,6 +190,12 @@ impl InputLink {
         Self { name: name.into(), target: format!("{DATASETS_FROM_INPUT}/{dataset}{below}") }
     }
 
+    /// Returns a link to an input's writable clone.
+    #[must_use]
+    pub fn to_clone(name: &str) -> Self {
+        Self { name: name.into(), target: format!("../{CLONED_INPUTS}/{name}") }
+    }
+
     /// Returns a link to a path in a snapshot.
     #[must_use]
     pub fn to_snapshot(name: &str, snapshot: &str, path: &str) -> Self {
@@ -188,6 +230,8 @@ pub enum Work {
     Export {
         /// Path below the view.
         path: String,
+        /// The number of the clone that is exported in place of that path.
+        clone: Option<u32>,
         /// Absolute path at which the job saw its view.
         view_path: String,
         /// The destination. Its tier is looked up on each run, because it may have been reattached since submission.
@@ -216,6 +260,31 @@ pub enum Work {
     },
     /// Remove the view and everything below it.
     RemoveView,
+    /// Remove the clone with this number.
+    RemoveClone(u32),
+    /// Move the view's data to a cold tier.
+    Evict,
+}
+
+/// What is cloned.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CloneSource {
+    /// A dataset, to be a writable input.
+    Input {
+        /// The input's name.
+        name: String,
+        /// The dataset.
+        dataset: Uuid,
+    },
+    /// Files of the view, to be exported.
+    Output {
+        /// The clone's number.
+        serial: u32,
+        /// Path below the view.
+        path: String,
+        /// Absolute path at which the job sees its view.
+        view_path: String,
+    },
 }
 
 /// A request from the core to the daemon. A step's journal effects come first and must be durable before its other
@@ -290,6 +359,33 @@ pub enum Action {
         /// Whether the hold begins.
         held: bool,
     },
+    /// Find a workspace, and check that the user may use it.
+    FindWorkspace {
+        /// The workspace.
+        workspace: WorkspaceRecord,
+        /// User.
+        uid: u32,
+        /// Group.
+        gid: u32,
+    },
+    /// Clone files within a view, with the user's permissions.
+    Clone {
+        /// Name of the job's view below `/job`.
+        view: String,
+        /// User.
+        uid: u32,
+        /// Group.
+        gid: u32,
+        /// What to clone.
+        source: CloneSource,
+    },
+    /// `scontrol update comment=`.
+    UserComment {
+        /// The job.
+        job: JobRef,
+        /// The comment.
+        text: String,
+    },
     /// Create the view.
     CreateView(ViewSpec),
     /// Move the view `/job/<job>` to `/job/<to>`.
@@ -325,6 +421,8 @@ pub enum Action {
     Release(JobRef),
     /// `scontrol uhold`.
     Hold(JobRef),
+    /// `scontrol uhold`, whatever kind of hold the job has.
+    ReclaimHold(JobRef),
     /// `scancel`.
     CancelJob(JobRef),
     /// `scontrol update admincomment=`.
@@ -386,6 +484,8 @@ pub enum Answer {
     Script(Option<String>),
     /// Reply to [`Action::Notify`]: the topic that was delivered.
     Notified(String),
+    /// Reply to [`Action::FindWorkspace`]: its path.
+    Workspace(String),
     /// Reply to [`Action::Probe`].
     Probed(Probed),
     /// Reply to [`Action::Dataset`]: the dataset's directory. A new hold on a snapshot gets the snapshot's root.

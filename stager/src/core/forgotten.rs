@@ -28,7 +28,7 @@ impl Record {
     /// Tracks whether a release took effect. One job list may be stale, so it takes two that show the job held to
     /// repeat it.
     pub(super) fn note_release(&mut self, job: &SlurmJob) {
-        let is_held = job.state == SlurmState::Pending && job.held;
+        let is_held = job.state == SlurmState::Pending && job.held && !job.held_by_user();
         match self.release {
             Release::Unseen | Release::Doubted if !is_held => self.release = Release::Seen,
             Release::Unseen => self.release = Release::Doubted,
@@ -52,6 +52,7 @@ impl Reconciler<'_> {
     pub(super) fn is_being_released(&self) -> bool {
         self.record.stage == Stage::Ready
             && !self.record.seen.held_by_admin()
+            && !self.record.seen.held_by_user()
             && (self.record.held || matches!(self.record.release, Release::Unseen | Release::Doubted))
     }
 

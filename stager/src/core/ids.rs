@@ -1,5 +1,6 @@
 //! Deterministic ids, so that a job gets the same task ids and dataset ids after any restart of the stager.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use forebay_types::{TaskId, Uuid};
@@ -10,7 +11,7 @@ pub type Millis = u64;
 
 /// Identifies a job's staging record. Slurm reuses job ids and changes the submit time on a requeue, so the key holds
 /// the submit time with which the job was first seen.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct JobKey {
     /// Slurm's cluster name.
     pub cluster: String,
@@ -18,6 +19,19 @@ pub struct JobKey {
     pub job: u32,
     /// Submit time when first seen, in seconds since 1970-01-01 UTC.
     pub submit_s: u64,
+}
+
+/// The cluster's name comes last, because it is the slowest to compare and nearly always equal.
+impl Ord for JobKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (self.job, self.submit_s, &self.cluster).cmp(&(other.job, other.submit_s, &other.cluster))
+    }
+}
+
+impl PartialOrd for JobKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl fmt::Display for JobKey {

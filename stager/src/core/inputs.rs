@@ -104,7 +104,14 @@ impl Reconciler<'_> {
         if is_staged || dataset.problem.is_none() || refusal.is_some() {
             self.record.retries.retain(|retry| retry.slot != Slot::Import(slot) && retry.slot != Slot::Recall(slot));
         }
-        let Some(problem) = refusal else { return is_staged && is_held };
+        let Some(problem) = refusal else {
+            let input = &self.record.inputs[index];
+            let needs_clone = input.cow && !input.cloned;
+            if needs_clone && is_staged && is_held && self.record.reserved {
+                self.want(Slot::CloneInput(slot));
+            }
+            return is_staged && is_held && !needs_clone;
+        };
         self.input_refused(Slot::Import(slot), problem);
         self.record.inputs[index].skipped.is_some()
     }

@@ -6,38 +6,13 @@ use crate::core::Core;
 use crate::core::comment::shows;
 use crate::core::effect::{Action, Answer, Effect, EffectId, Failure, Slot};
 use crate::core::ids::{JobKey, Millis};
-use crate::core::plan::{is_marked, new_record, option_text, read_directives};
-use crate::core::record::{Record, Release, Stage};
+use crate::core::plan::{is_marked, is_plain_dependant, new_record, option_text, read_directives};
+use crate::core::record::{Record, Stage};
 use crate::core::slurm_job::{SlurmJob, SlurmState};
-
-/// Marks the `afterok` and `afterany` dependencies that the list shows to be fulfilled. Slurm itself checks those of a
-/// held job only once a minute.
-fn fulfil_dependencies(jobs: &mut [SlurmJob]) {
-    let parents: BTreeSet<u32> = jobs.iter().flat_map(SlurmJob::parents).collect();
-    // For each parent: whether it has ended, and whether it has succeeded. For an array, that means all its tasks.
-    let mut outcomes = BTreeMap::new();
-    for job in jobs.iter() {
-        let id = job.array_job.unwrap_or(job.job);
-        if parents.contains(&id) {
-            let (ended, succeeded) = outcomes.entry(id).or_insert((true, true));
-            *ended &= job.state.ending().is_some();
-            *succeeded &= job.state == SlurmState::Completed;
-        }
-    }
-    let fulfilled = |term: &str| {
-        let (kind, parent) = term.strip_suffix("(unfulfilled)")?.split_once(':')?;
-        let (ended, succeeded) = *outcomes.get(&parent.trim_end_matches("_*").parse().ok()?)?;
-        ((kind == "afterany" && ended) || (kind == "afterok" && succeeded)).then(|| format!("{kind}:{parent}"))
-    };
-    for job in jobs.iter_mut().filter(|job| job.awaits_dependency()) {
-        let terms = job.dependency.split(',').map(|term| fulfilled(term).unwrap_or_else(|| term.to_owned()));
-        job.dependency = terms.collect::<Vec<_>>().join(",");
-    }
-}
 
 impl Core {
     pub(super) fn take_job_list(&mut self, now: Millis, mut jobs: Vec<SlurmJob>, effects: &mut Vec<Effect>) {
-        fulfil_dependencies(&mut jobs);
+        super::dependencies::settle(&mut jobs);
         let mut listed = BTreeSet::new();
         let mut ids = BTreeSet::new();
         let mut unknown = Vec::new();
@@ -70,20 +45,31 @@ impl Core {
         self.live.array_scripts.retain(|array, _| arrays.contains(array));
         self.live.array_probes.retain(|(array, _), _| arrays.contains(array));
         self.catalog.dirty = true;
+        self.live.unsplit.clear();
+        let mut open = BTreeMap::new();
+        for array in self.records.values().filter(|record| record.stage <= Stage::Ready).map(|it| it.seen.array_job) {
+            *open.entry(array).or_insert(0) += 1;
+        }
         for job in unknown {
-            self.consider(now, job, effects);
+            if job.array_pending.is_empty() {
+                self.consider(now, job, effects);
+            } else if self.is_unseen(&job) && job.held {
+                let open = open.get(&job.array_job).copied().unwrap_or(0);
+                self.live.unsplit.insert(job.job, (job.uid, open));
+                self.split_array(&job, open, effects);
+            }
         }
         self.fetch_scripts(effects);
     }
 
-    /// Whether the job is only waiting for nodes, unchanged since the last poll. Most jobs in a long queue are, and
-    /// need no work.
+    /// Whether the job is unchanged since the last poll, and needs no work. That is true of most jobs in a long queue.
     fn waits_unchanged(&self, key: &JobKey, job: &SlurmJob) -> bool {
         self.records.get(key).is_some_and(|record| {
-            let released = record.stage == Stage::Ready && record.release == Release::Seen;
-            let commented = !record.comments || shows(&job.admin_comment, &record.comment.0);
+            let has_ended = job.state.ending().is_some();
+            let commented = !record.comments || has_ended || shows(&job.admin_comment, &record.comment.0);
             let listed = record.missing_since_ms.is_none() && record.seen == *job;
-            released && commented && listed && !self.live.untold.contains_key(key)
+            let is_settled = !record.release_is_unconfirmed() && (job.held || !record.before_ready());
+            is_settled && commented && listed && (has_ended || !self.live.untold.contains_key(key))
         })
     }
 
@@ -97,18 +83,19 @@ impl Core {
         (same && job.uid == record.seen.uid).then(|| key.clone())
     }
 
-    /// Decides whether a job without a record is ignored, admitted, split, or needs its script fetched.
+    /// Whether an entry without a record is that of a Forebay job which has yet to be examined.
+    fn is_unseen(&self, job: &SlurmJob) -> bool {
+        let is_ignored = self.live.ignored.get(&job.job) == Some(&job.submit_s);
+        !job.leaves_its_nodes() && is_marked(job) && job.het_leader.is_none() && !is_ignored
+    }
+
+    /// Decides whether a job without a record is ignored, admitted, or needs its script fetched.
     fn consider(&mut self, now: Millis, job: SlurmJob, effects: &mut Vec<Effect>) {
-        let over = job.state.ending().is_some() || job.state == SlurmState::Completing;
-        if over
-            || !is_marked(&job)
-            || job.het_leader.is_some()
-            || self.live.ignored.get(&job.job) == Some(&job.submit_s)
-        {
+        if !self.is_unseen(&job) {
             return;
         }
-        if !job.array_pending.is_empty() {
-            return self.split_array(&job, effects);
+        if is_plain_dependant(&job) {
+            return self.admit(now, job, "", effects);
         }
         if !job.batch {
             if option_text(&job).is_empty() {
@@ -127,17 +114,18 @@ impl Core {
     /// Creates a job's record from its directives, if it has any.
     fn admit(&mut self, now: Millis, mut job: SlurmJob, script: &str, effects: &mut Vec<Effect>) {
         let read = match read_directives(script, option_text(&job)) {
+            Ok(None) if is_plain_dependant(&job) => Ok(Default::default()),
             Ok(None) => {
                 self.live.ignored.insert(job.job, job.submit_s);
                 return;
             }
-            Ok(Some(directives)) => Ok(directives),
+            Ok(Some(request)) => Ok(request),
             Err(problem) => Err(problem),
         };
         let key = JobKey { cluster: self.policy.cluster.clone(), job: job.job, submit_s: job.submit_s };
         self.live.expected_start_s.extend(job.start_s.take().map(|at| (key.clone(), at)));
         let seen = job.clone();
-        let mut record = new_record(key.clone(), job, read, now, &self.policy);
+        let mut record = new_record(key.clone(), job, (script, read), now, &self.policy);
         record.observe(&seen);
         effects.push(Effect::Journal(Box::new(record.clone())));
         let older = self.by_job.insert(key.job, key.clone());
@@ -188,7 +176,8 @@ impl Core {
             self.admit(now, job, script.as_deref().unwrap_or_default(), effects);
             if let (Some(array), Some(script)) = (array, script) {
                 self.live.array_scripts.insert(array, script);
-                for sibling in std::mem::take(&mut self.live.candidates).into_values() {
+                let siblings = self.live.candidates.extract_if(.., |_, job| job.array_key() == Some(array));
+                for (_, sibling) in siblings.collect::<Vec<_>>() {
                     self.consider(now, sibling, effects);
                 }
             }
@@ -211,12 +200,10 @@ impl Core {
 
     /// Splits tasks off a held job array, one window at a time. The array is a single entry in Slurm, and a task needs
     /// its own entry so that its view can be created before it starts.
-    fn split_array(&mut self, job: &SlurmJob, effects: &mut Vec<Effect>) {
-        if !job.held || self.live.fetching.contains(&(job.job, Slot::Split)) {
+    fn split_array(&mut self, job: &SlurmJob, open: usize, effects: &mut Vec<Effect>) {
+        if self.live.fetching.contains(&(job.job, Slot::Split)) {
             return;
         }
-        let of_array = |record: &&Record| record.seen.array_job == job.array_job && record.stage <= Stage::Ready;
-        let open = self.records.values().filter(of_array).count();
         let free = self.policy.array_window.saturating_sub(open);
         let mut tasks = pending_tasks(&job.array_pending, free.saturating_add(1));
         // Slurm splits nothing off if all tasks are named. Leave one out: the last task is its own entry anyway.

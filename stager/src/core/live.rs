@@ -12,6 +12,9 @@ use crate::core::slurm_job::SlurmJob;
 /// Places in the transfer queue are counted up to here; exact ones would cost a scan of the queue for every job in it.
 const QUEUE_PLACE_MAX: usize = 100;
 
+/// The most jobs that one step drives for a common cause. Users' requests wait for a step.
+pub(crate) const JOBS_AT_ONCE: usize = 512;
+
 /// An array's id and submit time.
 pub(crate) type ArrayKey = (u32, u64);
 
@@ -45,6 +48,8 @@ pub(crate) struct VolatileState {
     wakes: BTreeMap<JobKey, Millis>,
     /// Jobs whose script has not been read yet.
     pub candidates: BTreeMap<u32, SlurmJob>,
+    /// Arrays whose tasks do not all have their own entry yet, with their user and their tasks that have not started.
+    pub unsplit: BTreeMap<u32, (u32, usize)>,
     /// Jobs without directives, with their submit times.
     pub ignored: BTreeMap<u32, u64>,
     /// Jobs whose id Slurm has reused for a newer job.
@@ -82,9 +87,9 @@ impl VolatileState {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Returns the jobs whose deadline has passed.
+    /// Returns the first jobs whose deadline has passed.
     pub fn due(&self, now: Millis) -> Vec<JobKey> {
-        self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, key)| key.clone()).collect()
+        self.deadlines.iter().take_while(|(at, _)| *at <= now).take(JOBS_AT_ONCE).map(|(_, key)| key.clone()).collect()
     }
 
     /// Whether an effect is in flight.

@@ -16,20 +16,25 @@ mod amend;
 mod answers;
 mod attach;
 mod comment;
+mod copies;
 pub mod datasets;
+mod dependencies;
 mod effect;
 mod forgotten;
+mod holds;
 mod ids;
 mod inputs;
 mod job_list;
 mod live;
 mod notice;
+mod options;
 mod paths;
 mod plan;
 mod policy;
 mod reconciler;
 mod record;
 mod release;
+mod relief;
 mod requests;
 mod reused;
 mod run;
@@ -40,29 +45,35 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_wire::stager::{Amendment, JobReport, JobStatus};
+use forebay_wire::stager::{Amendment, JobReport, JobStatus, OutRequest};
 use forebay_wire::tier::Progress;
 
 pub use actions::{MANIFEST, export_prefix};
 pub use attach::{AttachDocument, environment};
 pub use comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_duration, short_size};
+pub use copies::{CloneState, CopyRecord, CopyStatus};
 pub use effect::{
-    Action, Answer, ControlFile, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed, ScratchDir, Slot,
-    ViewSpec, Work,
+    Action, Answer, CloneSource, ControlFile, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed,
+    ScratchDir, Slot, ViewSpec, Work,
 };
 pub use ids::{JobKey, Millis, TaskKind, dataset_id, task_id};
 pub use notice::{Channel, Notice, UserRecord};
+pub use options::{JobOptions, WorkspaceRecord};
 pub use paths::add_report;
 pub use plan::{MARK, read_directives, substitutions, user_problem};
 pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
+pub use relief::{Eviction, Pushback};
 pub use slurm_job::{Ending, SlurmJob, SlurmState};
-pub use stage_out::selects;
+pub use stage_out::{NO_PATH, selects};
 pub use status::printable;
 
 use datasets::{Catalog, DatasetInput, Entry};
 use live::VolatileState;
 use reconciler::Reconciler;
+
+/// The invariants are checked after each step only up to this many records, because the check reads them all.
+const CHECKED_RECORDS_MAX: usize = 200;
 
 /// An event that drives the state machine.
 #[derive(Clone, PartialEq, Debug)]
@@ -81,6 +92,8 @@ pub enum Input {
     Cancel(JobKey),
     /// A user ran `forebay job redirect`, `discard` or `keep`; see [`Core::may_amend`].
     Amend(JobKey, Amendment),
+    /// A job ran `forebay job out`; see [`Core::may_copy`].
+    Copy(JobKey, OutRequest),
     /// A dataset effect ended or reported progress.
     Dataset(DatasetInput),
     /// Time has passed.
@@ -145,6 +158,7 @@ impl Core {
             Input::Retry(key) => self.retry(now, &key, &mut out),
             Input::Cancel(key) => self.cancel(now, &key, &mut out),
             Input::Amend(key, amendment) => self.amend(now, &key, amendment, &mut out),
+            Input::Copy(key, request) => self.copy(now, &key, &request, &mut out),
             Input::Dataset(input) => self.take_dataset_input(now, input, &mut out),
             Input::Tick => {}
         }
@@ -160,8 +174,9 @@ impl Core {
             out.into_iter().partition(|effect| matches!(effect, Effect::Journal(_) | Effect::Forget(_)));
         effects.extend(journal);
         effects.extend(rest);
-        #[cfg(debug_assertions)]
-        self.check_invariants();
+        if cfg!(debug_assertions) && self.records.len() <= CHECKED_RECORDS_MAX {
+            self.check_invariants();
+        }
     }
 
     /// Returns the latest time at which the caller must send [`Input::Tick`].
@@ -246,10 +261,18 @@ impl Core {
         self.by_job.get(&job).and_then(|key| self.records.get(key))
     }
 
-    /// The last known entries of the jobs that have left Slurm's list before their ending was seen.
+    /// The last known entries of the jobs that have left Slurm's list before their ending was seen, or whose ending
+    /// it hides while they stage out.
     pub fn missing_without_ending(&self) -> impl Iterator<Item = &SlurmJob> {
-        let missing = self.records.values().filter(|record| record.missing_since_ms.is_some());
+        let missing =
+            self.records.values().filter(|record| record.missing_since_ms.is_some() || record.seen.stages_out);
         missing.filter(|record| record.awaits_ending()).map(|record| &record.seen)
+    }
+
+    /// Whether an array has tasks that have no record yet.
+    #[must_use]
+    pub fn has_more_tasks(&self, array: u32) -> bool {
+        self.live.unsplit.contains_key(&array) || self.live.candidates.values().any(|job| job.array_job == Some(array))
     }
 
     /// Iterates over all records.

@@ -35,7 +35,7 @@ pub struct Notice {
     pub channel: Channel,
     /// The job, as Slurm's commands name it.
     pub job: JobRef,
-    /// The job's plain id.
+    /// The job's plain id; 0 for a notice about no job.
     pub id: u32,
     /// The job's array, whose tasks share one mail per topic.
     pub array: Option<u32>,

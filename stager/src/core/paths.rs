@@ -10,6 +10,7 @@ use crate::core::status::printable;
 /// Adds a report to a sum. If reports give different reasons why a path was unused, the first is kept.
 pub fn add_report(sum: &mut PathReport, report: &PathReport) {
     sum.bytes = sum.bytes.plus(report.bytes);
+    sum.close_error = sum.close_error.take().or_else(|| report.close_error.clone());
     for (path, reason) in &report.unused {
         sum.unused.entry(path.clone()).or_insert_with(|| reason.clone());
     }
@@ -26,6 +27,6 @@ pub(super) fn total(record: &Record) -> JobPaths {
 
 /// The lines of the text report.
 pub(super) fn lines(paths: &JobPaths) -> Vec<String> {
-    let report = PathReport { bytes: paths.bytes, unused: paths.unused.clone() };
+    let report = PathReport { bytes: paths.bytes, unused: paths.unused.clone(), close_error: None };
     report.lines(short_size).iter().map(|line| format!(" {}", printable(line))).collect()
 }

@@ -1,13 +1,16 @@
 //! Builds a new record from a script's directives.
 
-use forebay_directive::{Directives, Gate, Notify, Ready, Scratch, Substitutions, mark};
+use std::collections::BTreeSet;
+
+use forebay_directive::{Gate, Notify, Ready, Scratch, StagingRequest, Substitutions, mark};
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 
 use crate::core::effect::ScratchDir;
 use crate::core::ids::{JobKey, Millis};
+use crate::core::options::JobOptions;
 use crate::core::policy::Policy;
-use crate::core::record::{InputRecord, OutputRecord, OutputState, Record, Release, Stage};
+use crate::core::record::{InputRecord, OutputRecord, Record, Release, Stage};
 use crate::core::slurm_job::SlurmJob;
 
 /// The start of Forebay's part of an admin comment, which marks a job as a Forebay job.
@@ -30,6 +33,17 @@ pub fn is_marked(job: &SlurmJob) -> bool {
     !own_comment(job).is_empty()
 }
 
+/// Whether the job has no directives, and was marked only because it depends on a job that has.
+pub(super) fn is_plain_dependant(job: &SlurmJob) -> bool {
+    own_comment(job).starts_with(mark::COMMENT_AFTER)
+}
+
+/// Returns the part of the job's admin comment that lists its parents.
+fn after_comment(job: &SlurmJob) -> &str {
+    let mut parts = job.admin_comment.split(mark::COMMENT_SEPARATOR);
+    parts.find_map(|part| Some(part.split_once(mark::COMMENT_AFTER)?.1)).unwrap_or_default()
+}
+
 /// Creates a problem that the user has to fix.
 #[must_use]
 pub fn user_problem(code: &str, text: impl Into<String>, remedy: impl Into<String>) -> Problem {
@@ -38,10 +52,10 @@ pub fn user_problem(code: &str, text: impl Into<String>, remedy: impl Into<Strin
 }
 
 /// Parses the job's directives; `None` if it has none.
-pub fn read_directives(script: &str, option: &str) -> Result<Option<Directives>, Problem> {
-    match Directives::from_script_and_option(script, option) {
+pub fn read_directives(script: &str, option: &str) -> Result<Option<StagingRequest>, Problem> {
+    match StagingRequest::parse(script, option) {
         Ok(_) if !forebay_directive::has_statements(script, option) => Ok(None),
-        Ok(directives) => Ok(Some(directives)),
+        Ok(request) => Ok(Some(request)),
         Err(error) => Err(Problem {
             code: error.code.to_string(),
             class: FaultClass::User,
@@ -66,8 +80,8 @@ pub fn substitutions(job: &SlurmJob) -> Substitutions {
     }
 }
 
-fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<Vec<InputRecord>, Problem> {
-    let one = |input: &forebay_directive::Input| {
+fn inputs(request: &StagingRequest, with: &Substitutions, lazy: bool) -> Result<Vec<InputRecord>, Problem> {
+    let one = |(index, input): (usize, &forebay_directive::Input)| {
         let place = input.source.resolve(with).map_err(expand_problem)?;
         Ok(InputRecord {
             name: input.name.clone(),
@@ -86,32 +100,29 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
             recalled_bytes: 0,
             dropped: false,
             skipped: None,
+            cow: request.writable_inputs.contains(&index),
+            cloned: false,
         })
     };
-    directives.inputs.iter().map(one).collect()
+    request.directives.inputs.iter().enumerate().map(one).collect()
 }
 
-fn outputs(directives: &Directives, with: &Substitutions) -> Result<Vec<OutputRecord>, Problem> {
-    let one = |output: &forebay_directive::Output| {
+fn outputs(request: &StagingRequest, with: &Substitutions) -> Result<Vec<OutputRecord>, Problem> {
+    let one = |(index, output): (usize, &forebay_directive::Output)| {
+        let path = output.path.resolve(with).map_err(expand_problem)?;
+        let uri = output.destination.resolve(with).map_err(expand_problem)?.to_string();
         Ok(OutputRecord {
-            scratch: Scratch::directory(output.path.scratch()),
-            path: output.path.resolve(with).map_err(expand_problem)?,
-            uri: output.destination.resolve(with).map_err(expand_problem)?.to_string(),
-            when: output.when,
             conflict: output.conflict,
             required: output.required == forebay_directive::Commit::Required,
             marker: output.marker.clone(),
             include: output.path.include().to_vec(),
             exclude: output.path.exclude().to_vec(),
-            left_out: Vec::new(),
-            probed: None,
-            state: OutputState::Waiting,
-            committed: None,
-            saved_bytes: 0,
-            problem: None,
+            redirected_from: None,
+            every_ms: request.intervals_s.get(&index).map(|seconds| seconds.saturating_mul(1000)),
+            ..OutputRecord::new(Scratch::directory(output.path.scratch()), path, uri, output.when)
         })
     };
-    directives.outputs.iter().map(one).collect()
+    request.directives.outputs.iter().enumerate().map(one).collect()
 }
 
 fn expand_problem(error: forebay_directive::ExpandError) -> Problem {
@@ -123,21 +134,27 @@ fn expand_problem(error: forebay_directive::ExpandError) -> Problem {
 pub fn new_record(
     key: JobKey,
     job: SlurmJob,
-    read: Result<Directives, Problem>,
+    (script, read): (&str, Result<StagingRequest, Problem>),
     now: Millis,
     policy: &Policy,
 ) -> Record {
-    let (directives, mut blocked) = match read {
-        Ok(directives) => (directives, None),
-        Err(problem) => (Directives::default(), Some(problem)),
+    let (request, mut blocked) = match read {
+        Ok(request) => (request, None),
+        Err(problem) => (StagingRequest::default(), Some(problem)),
     };
+    let (directives, mut options) = (&request.directives, JobOptions::of(&request, &job, script));
+    options.burst_buffer &= policy.burst_buffer;
+    let remedy = "it needs sbatch, and a site that has set up Slurm's burst buffer plugin for Forebay";
+    let no_gate = || user_problem("W-GATE-BB", "gate=bb is not available, so the job was held instead", remedy);
+    let warnings = Vec::from_iter((request.burst_buffer && !options.burst_buffer).then(no_gate));
+    let ok_parents = after_comment(&job).split(' ').map_while(|id| id.parse().ok()).collect::<BTreeSet<u32>>();
     let gate = match directives.options.gate {
         Gate::Auto if policy.lazy_by_default => Gate::Lazy,
         Gate::Auto => Gate::Hold,
         gate => gate,
     };
     let with = substitutions(&job);
-    let both = inputs(&directives, &with, gate == Gate::Lazy).and_then(|i| Ok((i, outputs(&directives, &with)?)));
+    let both = inputs(&request, &with, gate == Gate::Lazy).and_then(|i| Ok((i, outputs(&request, &with)?)));
     let (inputs, outputs) = both.unwrap_or_else(|problem| {
         blocked = Some(problem);
         (Vec::new(), Vec::new())
@@ -145,7 +162,9 @@ pub fn new_record(
     let kept = directives.scratch.iter().filter_map(|scratch| scratch.keep_s).max();
     let stage = if blocked.is_some() { Stage::New } else { Stage::Resolving };
     // A hold that the user placed is left for the user to release.
-    let held = job.held && is_marked(&job) && own_comment(&job) != mark::COMMENT_USER_HOLD;
+    let is_users =
+        own_comment(&job) == mark::COMMENT_USER_HOLD || after_comment(&job).contains(mark::COMMENT_AFTER_HELD);
+    let held = job.held && is_marked(&job) && !is_users;
     let mut record = Record {
         key,
         generation: 1,
@@ -173,7 +192,9 @@ pub fn new_record(
         keep_claimed: kept.is_some(),
         inputs,
         outputs,
-        parents: Default::default(),
+        parents: ok_parents.clone(),
+        ok_parents,
+        ignores_upstream: false,
         follows_task: false,
         upstream_done: false,
         reserved: false,
@@ -203,8 +224,18 @@ pub fn new_record(
         comment: (job.admin_comment.clone(), 0),
         attach: String::new(),
         user: Default::default(),
+        options,
+        warnings,
+        copies: 0,
+        hold_relabelled: false,
+        pushback: Default::default(),
+        eviction: Default::default(),
         seen: job,
     };
+    for index in 0..record.outputs.len() {
+        let patterns = record.tmpdir_patterns(&record.outputs[index]);
+        record.outputs[index].exclude.extend(patterns);
+    }
     record.history.push((now, record.phase()));
     record
 }

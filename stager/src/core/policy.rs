@@ -12,6 +12,8 @@ pub struct Policy {
     pub mount: String,
     /// Whether `gate=auto` means `lazy`.
     pub lazy_by_default: bool,
+    /// Whether Slurm runs Forebay's `burst_buffer.lua`.
+    pub burst_buffer: bool,
     /// Maximum number of concurrent recalls and exports.
     pub max_transfers: usize,
     /// Maximum number of concurrent script fetches.
@@ -79,6 +81,7 @@ impl Default for Policy {
             cluster: "cluster".into(),
             mount: "/mnt/forebay".into(),
             lazy_by_default: false,
+            burst_buffer: false,
             max_transfers: 256,
             max_script_fetches: 8,
             array_window: 256,

@@ -35,6 +35,7 @@ impl Reconciler<'_> {
         loop {
             let before = (self.record.stage, self.record.attempt);
             self.follow_slurm();
+            self.copies();
             match self.record.stage {
                 Stage::New => {}
                 Stage::Resolving => self.resolving(),
@@ -48,6 +49,7 @@ impl Reconciler<'_> {
                 Stage::Done | Stage::Cancelling => self.releasing(),
                 Stage::Closed => self.closed(),
             }
+            self.relieve();
             self.note_phase();
             if before == (self.record.stage, self.record.attempt) {
                 break;
@@ -59,6 +61,8 @@ impl Reconciler<'_> {
         }
         self.control_files();
         self.comment();
+        self.reclaim_hold();
+        self.remove_note();
         self.notify();
         self.note_phase();
         self.live.set_wake(&self.record.key, self.wake);
@@ -138,7 +142,7 @@ impl Reconciler<'_> {
         let old = old.map(|at| self.record.retries.remove(at));
         let tries = old.as_ref().map_or(0, |retry| retry.tries).saturating_add(1);
         let since_ms = old.map_or(self.now, |retry| retry.since_ms);
-        let is_output = matches!(slot, Slot::Export(_));
+        let is_output = matches!(slot, Slot::Export(_) | Slot::Clone(_));
         let (first, longest) = if is_output { self.policy.out_backoff_ms } else { self.policy.backoff_ms };
         let pause = first.saturating_mul(1 << (tries - 1).min(20)).min(longest).max(1);
         let waited = self.now.saturating_sub(since_ms);
@@ -157,11 +161,14 @@ impl Reconciler<'_> {
     fn refused(&mut self, slot: Slot, problem: Problem) {
         match slot {
             Slot::Export(index) => self.output_refused(index, problem),
+            Slot::Clone(index) => self.clone_refused(index, problem),
             slot if slot.stages_in() && self.record.before_ready() => self.input_refused(slot, problem),
             // The user cannot fix the rest. Effects that would be requested again at once are retried after the maximum
             // backoff; failures of status files and the like are ignored.
             Slot::Control(ControlFile::Attach)
             | Slot::Comment
+            | Slot::UserComment
+            | Slot::RemoveClone(_)
             | Slot::Remove
             | Slot::Aside
             | Slot::Dataset(_)

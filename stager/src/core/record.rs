@@ -12,8 +12,11 @@ use forebay_wire::stager::{InputSnapshot, JobPhase, Problem};
 use forebay_wire::tier::LeftOut;
 use serde::{Deserialize, Serialize};
 
+use crate::core::copies::CopyRecord;
 use crate::core::effect::{InputLink, Probed, ScratchDir, Slot, ViewSpec};
 use crate::core::ids::{JobKey, Millis};
+use crate::core::options::JobOptions;
+use crate::core::relief::{Eviction, Pushback};
 use crate::core::slurm_job::{Ending, SlurmJob};
 
 /// Version of the record's format in the journal.
@@ -91,6 +94,12 @@ pub struct InputRecord {
     pub dropped: bool,
     /// The reason why the job starts without this input, if it does.
     pub skipped: Option<Problem>,
+    /// Whether the job gets a writable clone instead of the dataset itself.
+    #[serde(default)]
+    pub cow: bool,
+    /// Whether that clone exists.
+    #[serde(default)]
+    pub cloned: bool,
 }
 
 impl InputRecord {
@@ -161,6 +170,15 @@ pub struct OutputRecord {
     pub saved_bytes: u64,
     /// What is wrong, if anything.
     pub problem: Option<Problem>,
+    /// The interval at which it is also delivered while the job runs.
+    #[serde(default)]
+    pub every_ms: Option<Millis>,
+    /// The destination that the job named, if its user has redirected it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirected_from: Option<String>,
+    /// Set if this is no `out` line, but a copy that was taken while the job ran.
+    #[serde(default)]
+    pub copy: Option<CopyRecord>,
 }
 
 /// A failed effect that is retried automatically.
@@ -241,6 +259,12 @@ pub struct Record {
     /// Whether the job has depended on a single task of an array, so that its sources may differ from its siblings'.
     #[serde(default)]
     pub follows_task: bool,
+    /// The parents whose success it depends on, and so the delivery of all their outputs.
+    #[serde(default)]
+    pub ok_parents: BTreeSet<u32>,
+    /// Whether its user has chosen not to wait for other jobs' outputs.
+    #[serde(default)]
+    pub ignores_upstream: bool,
     /// Whether the jobs before it have delivered their outputs, so that it may resolve its inputs.
     #[serde(default)]
     pub upstream_done: bool,
@@ -307,6 +331,24 @@ pub struct Record {
     /// What the job's user has been told, and has decided.
     #[serde(default)]
     pub user: crate::core::UserRecord,
+    /// The options that only shape the job's environment and its gate.
+    #[serde(default)]
+    pub options: JobOptions,
+    /// What the user should know although the job goes on.
+    #[serde(default)]
+    pub warnings: Vec<Problem>,
+    /// How many copies have been taken while the job ran.
+    #[serde(default)]
+    pub copies: u32,
+    /// Whether a dependency failed while the stager held it. Slurm then calls that hold an administrator's.
+    #[serde(default)]
+    pub hold_relabelled: bool,
+    /// Whether it was ready, and had to give its space to another job.
+    #[serde(default)]
+    pub pushback: Pushback,
+    /// Whether its kept scratch has been moved to a cold tier.
+    #[serde(default)]
+    pub eviction: Eviction,
 }
 
 /// A node that attached an attempt.
@@ -386,6 +428,7 @@ impl Record {
             let probed = input.probed.as_ref()?;
             Some(match &probed.snapshot {
                 Some(snapshot) => InputLink::to_snapshot(&input.name, &snapshot.name, &probed.prefix),
+                None if input.cow => InputLink::to_clone(&input.name),
                 None => InputLink::to_dataset(&input.name, input.dataset?, probed.file.as_deref()),
             })
         };

@@ -31,8 +31,7 @@ impl Reconciler<'_> {
             return self.enter(Stage::Closed);
         }
         // A release in flight could still start the job, which would then need its view.
-        let needs =
-            |slot: &Slot| matches!(slot, Slot::View | Slot::Control(_) | Slot::Nodes | Slot::Export(_) | Slot::Release);
+        let needs = |slot: &Slot| slot.uses_view() || *slot == Slot::Release;
         if !self.live.running(&self.record.key).iter().any(|(slot, _)| needs(slot)) {
             self.want(Slot::Remove);
         }

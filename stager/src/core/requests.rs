@@ -3,6 +3,7 @@
 use forebay_wire::stager::Refusal;
 
 use crate::core::Core;
+use crate::core::datasets::UPSTREAM;
 use crate::core::effect::Effect;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::plan::user_problem;
@@ -30,8 +31,9 @@ impl Core {
             && record
                 .outputs
                 .iter()
-                .any(|output| output.state == OutputState::Dropped || record.skipped_for_unknown_ending(output));
-        if stuck_in || stuck_out || lost {
+                .any(|output| output.state == OutputState::Dropped || record.skipped_for_ending(output));
+        let waits = record.waits_for_delivery() && self.live.delays.contains_key(&record.key);
+        if stuck_in || stuck_out || lost || waits || (record.attachable() && record.has_failed_copy()) {
             return Ok(());
         }
         Err(refusal(2, "E-RETRY-NOTHING", format!("job {job} has nothing to retry (it is {:?})", record.stage)))
@@ -62,27 +64,43 @@ impl Core {
 }
 
 impl Reconciler<'_> {
-    pub(super) fn try_again(&mut self) {
+    fn try_again(&mut self) {
+        self.record.ignores_upstream |= self.record.waits_for_delivery();
+        self.try_again_with(None);
+    }
+
+    /// Tries again what has failed. Of the outputs that were skipped, it delivers `only` this one, or else all.
+    pub(super) fn try_again_with(&mut self, only: Option<usize>) {
         self.abandon();
         self.record.round += 1;
         if self.record.before_ready() {
-            self.record.blocked = None;
+            // Other jobs may have begun to write its sources meanwhile, unless its user has just accepted them.
+            let blocked = self.record.blocked.take();
+            self.record.upstream_done &= blocked.is_some_and(|problem| problem.code == UPSTREAM);
             self.record.withdrawn = false;
             self.record.wait_since_ms = self.now;
             self.record.restage = true;
             return self.enter(Stage::Resolving);
         }
-        // Outputs skipped for an unknown ending are selected only in `Done`, once all others are settled. Retrying a
-        // parked log must not also publish results that may be bad.
+        // Skipped outputs are selected only in `Done`, once all others are settled. Retrying a parked or missing log
+        // must not also publish results that may be bad.
+        let has_failure = self.record.outputs.iter().any(|output| output.state == OutputState::Dropped);
         for index in 0..self.record.outputs.len() {
-            if self.record.stage == Stage::Done && self.record.skipped_for_unknown_ending(&self.record.outputs[index]) {
+            let output = &self.record.outputs[index];
+            let is_meant =
+                only.map_or(!has_failure || self.record.skipped_for_unknown_ending(output), |it| it == index);
+            if self.record.stage == Stage::Done && is_meant && self.record.skipped_for_ending(output) {
                 self.record.outputs[index].state = OutputState::Selected;
             }
         }
         let stuck = |state| matches!(state, OutputState::Parked | OutputState::Dropped);
-        for output in self.record.outputs.iter_mut().filter(|output| stuck(output.state)) {
+        for output in self.record.outputs.iter_mut().filter(|output| stuck(output.state) && !output.is_periodic_copy())
+        {
             output.state = OutputState::Selected;
             output.problem = None;
+        }
+        if self.record.stage < Stage::Outgoing {
+            return;
         }
         self.record.parked_ms = None;
         self.record.remove_at_ms = None;

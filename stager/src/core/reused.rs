@@ -71,12 +71,7 @@ impl Reconciler<'_> {
         for index in 0..self.record.inputs.len() as u32 {
             self.want_drop(index);
         }
-        let uses = |slot: &Slot| {
-            matches!(
-                slot,
-                Slot::View | Slot::Control(_) | Slot::Nodes | Slot::Export(_) | Slot::Remove | Slot::DropHold(_)
-            )
-        };
+        let uses = |slot: &Slot| slot.uses_view() || matches!(slot, Slot::Remove | Slot::DropHold(_));
         if !self.live.running(&self.record.key).iter().any(|(slot, _)| uses(slot)) {
             self.want(Slot::Aside);
         }

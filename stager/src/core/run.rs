@@ -24,23 +24,16 @@ impl Record {
             self.next_attempt = Some(job.restart);
         }
         self.parents.extend(job.parents());
+        self.ok_parents.extend(job.ok_parents());
         self.follows_task |= job.dependency.contains("aftercorr");
         self.note_lost_start(&job);
         self.note_release(&job);
-        self.note_admin_release(&job);
+        self.note_hold(&job);
         if job.restart == self.attempt {
             let has_nodes = job.state.on_nodes() || (job.state.ending().is_some() && !job.nodes.is_empty());
             self.started |= has_nodes;
         }
         self.seen = job;
-    }
-
-    /// Slurm has one hold per job, so an administrator who lifts their own hold also lifts the stager's.
-    fn note_admin_release(&mut self, job: &SlurmJob) {
-        if self.seen.held_by_admin() && !job.held {
-            self.hold_wanted |= self.before_ready() && job.state == SlurmState::Pending;
-            self.held = false;
-        }
     }
 
     /// Whether the stager still has to learn how this attempt ends.
@@ -52,6 +45,13 @@ impl Record {
     pub(super) fn skipped_for_unknown_ending(&self, output: &OutputRecord) -> bool {
         let exportable = output.probed.is_some() && output.when != When::Requeue;
         self.ending == Some(Ending::Unknown) && output.state == OutputState::Skipped && exportable
+    }
+
+    /// Whether the job has asked for an output, and it was skipped because the job did not succeed.
+    pub(super) fn skipped_for_ending(&self, output: &OutputRecord) -> bool {
+        let has_failed = self.ending.is_some_and(|ending| !matches!(ending, Ending::Success | Ending::Requeue));
+        let is_result = output.when == When::Success && output.probed.is_some();
+        (has_failed && is_result && output.state == OutputState::Skipped) || self.skipped_for_unknown_ending(output)
     }
 
     fn wants_requeue_outputs(&self) -> bool {
@@ -193,7 +193,8 @@ impl Reconciler<'_> {
         record.parked_ms = None;
         record.remove_at_ms = None;
         record.outputs.retain(|output| !output.is_drop_box_check());
-        for output in &mut record.outputs {
+        record.eviction = Default::default();
+        for output in record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
             output.state = OutputState::Waiting;
             output.committed = None;
             output.problem = None;
@@ -210,8 +211,9 @@ impl Reconciler<'_> {
         let scratch_left = self.record.stage == Stage::Done && self.record.view;
         self.reset_attempt(next);
         self.record.resumed &= scratch_left;
+        self.record.outputs.retain(|output| output.copy.is_none());
         self.record.round += 1;
-        self.record.restage = true;
+        (self.record.restage, self.record.upstream_done) = (true, false);
         self.record.withdrawn = false;
         self.record.hold_wanted = self.record.seen.state == SlurmState::Pending && !self.record.seen.held;
         self.record.wait_since_ms = self.now;
@@ -221,12 +223,13 @@ impl Reconciler<'_> {
     /// Clears the state of the inputs, so that they are probed and held again.
     pub(super) fn reset_inputs(&mut self) {
         (self.record.view, self.record.reserved, self.record.yielded) = (false, false, false);
+        self.record.options.workspaces.iter_mut().for_each(|workspace| workspace.path = None);
         for input in &mut self.record.inputs {
             input.probed = None;
             (input.dataset, input.snapshot) = (None, None);
             input.inode = None;
             input.imported = None;
-            (input.hot, input.streamed) = (false, false);
+            (input.hot, input.streamed, input.cloned) = (false, false, false);
             input.dropped = false;
             input.skipped = None;
         }
@@ -263,7 +266,7 @@ impl Reconciler<'_> {
             return self.enter(Stage::Cancelling);
         }
         // Export nothing until the user retries, but keep the scratch as after any unknown ending.
-        for output in &mut self.record.outputs {
+        for output in self.record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
             output.state = OutputState::Skipped;
         }
         self.enter(Stage::Outgoing);

@@ -36,6 +36,12 @@ pub struct SlurmJob {
     pub work_dir: String,
     /// Admin comment.
     pub admin_comment: String,
+    /// The job's own comment, if it ends with a note of its user's hold or release.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub comment: String,
+    /// Whether Slurm shows `STAGE_OUT`, which hides how the job ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stages_out: bool,
     /// Whether the job has a batch script.
     pub batch: bool,
     /// Whether the job is held, that is, its priority is zero.
@@ -55,7 +61,15 @@ pub struct SlurmJob {
     pub start_s: Option<u64>,
 }
 
+/// Returns the job ids in one term of a dependency, such as `afterok:7_*(unfulfilled)`.
+fn ids_of(term: &str) -> impl Iterator<Item = u32> {
+    term.split(':').skip(1).filter_map(|text| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok())
+}
+
 impl SlurmJob {
+    /// The state that Slurm shows while its burst buffer plugin stages out.
+    pub const STAGE_OUT: &str = "STAGE_OUT";
+
     /// Whether a dependency keeps it from starting.
     #[must_use]
     pub fn awaits_dependency(&self) -> bool {
@@ -64,8 +78,13 @@ impl SlurmJob {
 
     /// Returns the ids of the jobs and arrays that it depends on.
     pub fn parents(&self) -> impl Iterator<Item = u32> {
-        let id = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
-        self.dependency.split([',', '?']).flat_map(|term| term.split(':').skip(1)).filter_map(id)
+        self.dependency.split([',', '?']).flat_map(ids_of)
+    }
+
+    /// Returns those of [`Self::parents`] that must succeed.
+    pub fn ok_parents(&self) -> impl Iterator<Item = u32> {
+        let needs_success = |term: &&str| term.starts_with("afterok:") || term.starts_with("aftercorr:");
+        self.dependency.split([',', '?']).filter(needs_success).flat_map(ids_of)
     }
 
     /// Returns the id and submit time of its array.
@@ -77,8 +96,10 @@ impl SlurmJob {
     /// Slurm's own after too many requeues. The stager's holds are all `JobHeldUser`.
     #[must_use]
     pub fn held_by_admin(&self) -> bool {
-        let reasons = ["JobHeldAdmin", "JobHoldMaxRequeue", "job requeued in", "job_requeued_in"];
-        self.held && reasons.iter().any(|reason| self.reason.starts_with(reason))
+        let has_reason = |reasons: [&str; 2]| reasons.iter().any(|reason| self.reason.starts_with(reason));
+        // Slurm lets the job's user lift the hold of `scontrol requeuehold`.
+        let is_requeued = has_reason(["job requeued in", "job_requeued_in"]) && !self.released_by_user();
+        self.held && (is_requeued || has_reason(["JobHeldAdmin", "JobHoldMaxRequeue"]))
     }
 
     /// Whether the attempt is completing or has ended.

@@ -90,12 +90,14 @@ fn retry_exports_what_an_unknown_ending_skipped() {
 }
 
 #[test]
-fn retry_does_not_export_what_a_known_failure_skipped() {
+fn what_a_failure_skipped_is_reported_and_exported_only_by_a_retry() {
     let mut world = ready_world(SCRIPT);
     world.start(7);
     world.end(7, SlurmState::Failed);
     world.settle();
-    assert!(world.core.may_retry(world.core.find(7).unwrap()).is_err());
+    assert!(world.exported.is_empty() && world.comment(7).contains("E-OUT-SKIPPED"), "{}", world.comment(7));
+    retry(&mut world);
+    assert_eq!(world.exported.len(), 1);
 }
 
 #[test]
@@ -118,6 +120,7 @@ fn a_job_that_ran_entirely_unobserved_keeps_its_scratch() {
 fn path_totals_span_attempts_and_restarts() {
     let mut world = ready_world(SCRIPT);
     let report = |fuse_bytes, unused: &[(&str, &str)]| PathReport {
+        close_error: None,
         bytes: PathBytes { fuse_bytes, rdma_bytes: 1, ..PathBytes::default() },
         unused: unused.iter().map(|(path, why)| ((*path).to_owned(), (*why).to_owned())).collect(),
     };

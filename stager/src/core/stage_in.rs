@@ -9,6 +9,7 @@ use crate::core::ids::dataset_id;
 use crate::core::plan::user_problem;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{InputRecord, Stage};
+use crate::core::relief::Pushback;
 
 impl Reconciler<'_> {
     /// Whether staging is paused, because it waits for the user, for other jobs or for old holds to be dropped. Also enforces the
@@ -63,6 +64,7 @@ impl Reconciler<'_> {
         }
         let index = match slot {
             Slot::Probe(index) | Slot::Dataset(index) | Slot::Import(index) | Slot::Recall(index) => Some(index),
+            Slot::CloneInput(index) => Some(index),
             _ => None,
         };
         match index.and_then(|index| self.record.inputs.get_mut(index as usize)) {
@@ -82,6 +84,15 @@ impl Reconciler<'_> {
         if self.is_paused() {
             return;
         }
+        if self.record.options.is_plain {
+            self.settle_hold();
+            return self.enter(Stage::Ready);
+        }
+        for index in 0..self.record.options.workspaces.len() {
+            if self.record.options.workspaces[index].path.is_none() {
+                self.want(Slot::Workspace(index as u32));
+            }
+        }
         for index in 0..self.record.inputs.len() {
             let input = &self.record.inputs[index];
             if input.probed.is_none() && input.skipped.is_none() {
@@ -95,7 +106,12 @@ impl Reconciler<'_> {
         }
         let inputs_known = self.record.inputs.iter().all(|i| i.probed.is_some() || i.skipped.is_some());
         let waits_for_id = self.live.waits_for_id.contains(&self.record.key);
-        if inputs_known && !waits_for_id && self.record.outputs.iter().all(|output| output.probed.is_some()) {
+        let workspaces_known = self.record.options.workspaces.iter().all(|workspace| workspace.path.is_some());
+        if inputs_known
+            && workspaces_known
+            && !waits_for_id
+            && self.record.outputs.iter().all(|output| output.probed.is_some())
+        {
             let uid = self.record.seen.uid;
             for input in &mut self.record.inputs {
                 input.snapshot = input.probed_snapshot().map(|snapshot| FsId(FsId::FIRST_SNAPSHOT.0 | snapshot.id));
@@ -129,15 +145,15 @@ impl Reconciler<'_> {
         let staged = (0..self.record.inputs.len()).filter(|index| self.take_dataset_state(*index)).count();
         if staged == self.record.inputs.len() && self.record.reserved && self.record.blocked.is_none() {
             self.settle_hold();
-            self.enter(Stage::Ready);
+            return self.enter(Stage::Ready);
         }
+        self.release_to_burst_buffer();
     }
 
     /// Releases the job in Slurm, but only after `attach.json` allows nodes to attach.
     pub(super) fn ready(&mut self) {
-        let holding = self.live.runs(&self.record.key, Slot::Hold);
-        if self.record.held && !holding && !self.record.seen.held_by_admin() && self.attach_is_written() {
-            self.want(Slot::Release);
+        if self.record.held && self.record.pushback != Pushback::Holding && self.attach_is_written() {
+            self.want_release();
         }
     }
 

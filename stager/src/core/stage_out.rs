@@ -7,14 +7,13 @@
 use forebay_directive::{Conflict, Output, When};
 use forebay_wire::stager::Problem;
 
-use crate::core::effect::Slot;
 use crate::core::plan::user_problem;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputRecord, OutputState, Stage};
 use crate::core::slurm_job::Ending;
 
 /// Error code for an output whose path does not exist.
-const NO_PATH: &str = "E-OUT-NOPATH";
+pub const NO_PATH: &str = "E-OUT-NOPATH";
 
 /// Whether an output with this `when` is exported after this ending.
 #[must_use]
@@ -36,22 +35,31 @@ impl OutputRecord {
     }
 
     fn drop_box_check() -> Self {
+        let check = Self::new(Output::DROP_BOX.into(), String::new(), String::new(), When::Always);
+        Self { marker: String::new(), state: OutputState::Selected, ..check }
+    }
+
+    /// Returns an output with the defaults of an `out` line.
+    pub(super) fn new(scratch: String, path: String, uri: String, when: When) -> Self {
         Self {
-            scratch: Output::DROP_BOX.into(),
-            path: String::new(),
-            uri: String::new(),
-            when: When::Always,
+            scratch,
+            path,
+            uri,
+            when,
             conflict: Conflict::Fail,
             required: true,
-            marker: String::new(),
+            marker: Output::DEFAULT_MARKER.into(),
             include: Vec::new(),
             exclude: Vec::new(),
             left_out: Vec::new(),
             probed: None,
-            state: OutputState::Selected,
+            state: OutputState::Waiting,
             committed: None,
             saved_bytes: 0,
             problem: None,
+            every_ms: None,
+            redirected_from: None,
+            copy: None,
         }
     }
 }
@@ -63,9 +71,18 @@ impl Reconciler<'_> {
         let has_view = self.record.view;
         self.record.drop_box_checked = false;
         self.record.user.discarded = None;
-        for output in &mut self.record.outputs {
+        let close_error = self.record.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
+        let incomplete = close_error.filter(|_| ending == Ending::Success).map(|error| {
+            let text = format!("a file may be cut short, because a close failed in the job: {error}");
+            user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
+        });
+        for output in self.record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
             let chosen = has_view && output.probed.is_some() && selects(output.when, ending);
             output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
+            if chosen && incomplete.is_some() {
+                output.state = if output.required { OutputState::Parked } else { OutputState::Dropped };
+                output.problem.clone_from(&incomplete);
+            }
         }
         self.enter(Stage::Outgoing);
     }
@@ -81,7 +98,7 @@ impl Reconciler<'_> {
         }
         for index in 0..self.record.outputs.len() {
             if self.record.outputs[index].state == OutputState::Selected {
-                self.want(Slot::Export(index as u32));
+                self.want_export(index);
             }
         }
         if self.record.outputs.iter().any(|output| output.state == OutputState::Selected) {
@@ -114,7 +131,7 @@ impl Reconciler<'_> {
             return record.outputs.retain(|output| !output.is_drop_box_check());
         }
         let is_scratch = record.scratch.iter().any(|scratch| scratch.name == Output::DROP_BOX);
-        let is_listed = record.outputs.iter().any(|output| output.scratch == Output::DROP_BOX);
+        let is_listed = record.outputs.iter().any(|output| output.scratch == Output::DROP_BOX && output.copy.is_none());
         if record.view && !record.drop_box_checked && !is_scratch && !is_listed {
             record.outputs.push(OutputRecord::drop_box_check());
         }
@@ -123,10 +140,12 @@ impl Reconciler<'_> {
     /// Enters `Done` once all outputs are settled, and decides how long the scratch is kept.
     fn finish(&mut self) {
         let record = &self.record;
-        let committed = record.outputs.iter().all(|output| output.state == OutputState::Committed);
+        let is_obsolete = |output: &OutputRecord| output.copy.is_some() && output.state == OutputState::Skipped;
+        let committed =
+            record.outputs.iter().all(|output| output.state == OutputState::Committed || is_obsolete(output));
         // A node that missed its flush budget may still write files that the exports do not contain.
         let flushed = record.nodes.iter().all(|node| node.detached);
-        let all_out = !record.outputs.is_empty() && committed && flushed;
+        let all_out = record.outputs.iter().any(|output| output.copy.is_none()) && committed && flushed;
         let keep_ms = if record.is_discarded() {
             0
         } else if record.ending == Some(Ending::Unknown) {
@@ -142,12 +161,17 @@ impl Reconciler<'_> {
     }
 
     /// Handles an output that cannot be delivered until its user or the operator fixes something.
-    pub(super) fn output_refused(&mut self, index: u32, problem: Problem) {
+    pub(super) fn output_refused(&mut self, index: u32, mut problem: Problem) {
         if problem.code == NO_PATH {
             return self.output_nothing(index);
         }
         if let Some(output) = self.record.outputs.get_mut(index as usize) {
-            output.state = if output.required { OutputState::Parked } else { OutputState::Dropped };
+            let is_requested = output.copy.is_some() && !output.is_periodic_copy();
+            let parks = output.required || (is_requested && problem.code == "E-STAGE-GIVEUP");
+            output.state = if parks { OutputState::Parked } else { OutputState::Dropped };
+            if is_requested && problem.code == "E-OUT-EXISTS" {
+                problem.remedy = "remove it, or add --overwrite".into();
+            }
             output.problem = Some(problem);
         }
     }

@@ -11,7 +11,8 @@ use crate::core::live::VolatileState;
 use crate::core::paths;
 use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
-use crate::core::record::{OutputState, Record, Stage};
+use crate::core::record::{OutputRecord, OutputState, Record, Stage};
+use crate::core::slurm_job::Ending;
 use crate::fs::{StagingDirection, problem_of};
 use crate::snapshot_input::describe;
 
@@ -49,10 +50,20 @@ fn input_status(record: &Record, live: &VolatileState, index: usize) -> InputSta
     };
     let left_out = input.probed.as_ref().map(|probed| probed.left_out.clone()).unwrap_or_default();
     let (name, uri, snapshot) = (input.name.clone(), input.uri.clone(), input.probed_snapshot().cloned());
-    InputStatus { name, uri, files, bytes, ready_files, ready_bytes, left_out, snapshot }
+    InputStatus {
+        name,
+        uri,
+        files,
+        bytes,
+        ready_files,
+        ready_bytes,
+        left_out,
+        snapshot,
+        problem: input.skipped.clone(),
+    }
 }
 
-fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputStatus {
+pub(super) fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputStatus {
     let output = &record.outputs[index];
     let progress = live.progress.get(&(record.key.clone(), Slot::Export(index as u32)));
     let found = progress.map_or((0, 0), |p| (p.files, p.bytes));
@@ -71,7 +82,7 @@ fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputS
         problem: output
             .problem
             .clone()
-            .or_else(|| record.skipped_for_unknown_ending(output).then(|| unknown(record)))
+            .or_else(|| not_copied(record, output))
             .or_else(|| delay(record, live, index).map(|(_, problem)| problem)),
     }
 }
@@ -97,18 +108,38 @@ fn expiry(record: &Record, policy: &Policy) -> Option<Millis> {
     parked.or(record.remove_at_ms).filter(|_| record.view)
 }
 
-fn unknown(record: &Record) -> Problem {
+/// Returns why an output that the job asked for was skipped.
+pub(super) fn not_copied(record: &Record, output: &OutputRecord) -> Option<Problem> {
+    if !record.skipped_for_ending(output) {
+        return None;
+    }
     let remedy = match record.view {
         true => format!("check the results in the job's scratch; forebay job retry {} copies them", record.key.job),
         false => "the scratch has expired; run the job again".to_owned(),
     };
-    user_problem("E-OUT-UNKNOWN", "not copied, because Slurm no longer knows how the job ended", remedy)
+    let (code, cause) = match record.ending {
+        Some(Ending::Unknown) => ("E-OUT-UNKNOWN", "Slurm no longer knows how the job ended"),
+        Some(Ending::Cancelled) => ("E-OUT-SKIPPED", "the job was cancelled and the output has when=success"),
+        Some(Ending::Timeout) => ("E-OUT-SKIPPED", "the job ran out of time and the output has when=success"),
+        _ => ("E-OUT-SKIPPED", "the job failed and the output has when=success"),
+    };
+    Some(user_problem(code, format!("not copied, because {cause}"), remedy))
+}
+
+/// Iterates over the outputs with their indices, except copies that had nothing to copy or have become obsolete.
+fn shown_outputs(record: &Record) -> impl Iterator<Item = (usize, &OutputRecord)> {
+    record
+        .outputs
+        .iter()
+        .enumerate()
+        .filter(|(_, output)| output.copy.is_none() || output.state != OutputState::Skipped)
 }
 
 /// Returns the job's status, as `forebay job status` shows it.
 pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> JobStatus {
     let waiting = || record.retries.iter().find(|retry| retry.slot.stages_in()).map(|retry| retry.problem.clone());
-    let outputs: Vec<_> = (0..record.outputs.len()).map(|index| output_status(record, live, index)).collect();
+    let outputs: Vec<_> = shown_outputs(record).map(|(index, _)| output_status(record, live, index)).collect();
+    let skipped = || record.inputs.iter().find_map(|input| input.skipped.clone());
     let lost = || outputs.iter().find_map(|output| output.problem.clone()).filter(|_| record.stage >= Stage::Outgoing);
     JobStatus {
         job: record.key.job,
@@ -118,7 +149,7 @@ pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy,
         phase: record.phase(),
         slurm_state: record.seen.state.word().to_owned(),
         comment: comment::of(record, live, policy, now),
-        problem: record.blocked.clone().or_else(waiting).or_else(lost),
+        problem: record.blocked.clone().or_else(waiting).or_else(lost).or_else(skipped),
         inputs: (0..record.inputs.len()).map(|index| input_status(record, live, index)).collect(),
         outputs,
         view: if record.view { record.view_path(&policy.mount) } else { String::new() },
@@ -126,6 +157,7 @@ pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy,
         array_job: record.seen.array_job,
         array_task: record.seen.array_task,
         expires_in_s: expiry(record, policy).map(|at| at.saturating_sub(now) / 1000),
+        warnings: record.warnings.clone(),
     }
 }
 
@@ -198,6 +230,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             short_size(input.ready_bytes),
             short_size(input.bytes)
         ));
+        lines.extend(input.problem.iter().map(|problem| format!("      SKIPPED {} {}", problem.code, problem.text)));
         lines.extend(input.snapshot.iter().map(|snapshot| format!("      {}", describe(snapshot))));
         lines.extend(input.left_out.iter().map(|entries| format!("      {entries}")));
     }
@@ -206,12 +239,12 @@ fn text(record: &Record, report: &JobReport) -> String {
         let rate = per_second(report.recalled_bytes, staging);
         lines.push(format!(" recalled {} in {staging:.1}s {rate}", short_size(report.recalled_bytes)));
     }
-    for (output, kept) in status.outputs.iter().zip(&record.outputs) {
+    for (output, kept) in status.outputs.iter().zip(shown_outputs(record).map(|(_, kept)| kept)) {
         let word = match kept.state {
             OutputState::Waiting => "waiting",
             OutputState::Selected => "copying",
             OutputState::Committed => "COMMITTED",
-            OutputState::Skipped if record.skipped_for_unknown_ending(kept) => "NOT COPIED",
+            OutputState::Skipped if record.skipped_for_ending(kept) => "NOT COPIED",
             OutputState::Skipped => "not asked for",
             OutputState::Nothing => "nothing there",
             OutputState::Dropped => "FAILED",
@@ -227,6 +260,7 @@ fn text(record: &Record, report: &JobReport) -> String {
         ));
         lines.extend(output.left_out.iter().map(|entries| format!("      {entries}")));
     }
+    lines.extend(status.warnings.iter().map(|warning| format!(" warning {} {}", warning.code, warning.text)));
     if report.saved_bytes > 0 {
         let (bytes, saved) = compressed(record);
         lines.push(format!(" compression saved {} of {}", short_size(saved), short_size(bytes)));

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{InodeId, Uuid};
+use forebay_types::{InodeId, Owner, Uuid};
 
 use super::datasets::{Dataset, DatasetAction, DatasetAnswer, DatasetEffect, DatasetInput, Entry, Space, Step, Target};
 use super::world::{AfterEffect, World, finished, infra};
@@ -13,6 +13,12 @@ pub struct TierModel {
     pub total_bytes: u64,
     /// Bytes of files that are no datasets.
     pub other_bytes: u64,
+    /// The part of them that is in views, which an eviction frees.
+    pub scratch_bytes: BTreeMap<String, u64>,
+    /// Limits on all used bytes.
+    pub quotas: BTreeMap<Owner, u64>,
+    /// What the clients were told to leave free.
+    pub reserved_bytes: u64,
     /// If set, dataset effects stay pending until the test performs them.
     pub manual: bool,
     pub pending: Vec<(Target, DatasetAction)>,
@@ -35,6 +41,9 @@ impl Default for TierModel {
         Self {
             total_bytes,
             other_bytes: 0,
+            scratch_bytes: BTreeMap::new(),
+            quotas: BTreeMap::new(),
+            reserved_bytes: 0,
             manual: false,
             pending,
             pin,
@@ -90,10 +99,14 @@ impl World {
     pub fn perform_for_dataset(&mut self, index: usize, then: AfterEffect) {
         let (target, action) = self.tier.pending[index].clone();
         let answer = match action {
-            DatasetAction::Measure(_) => {
+            DatasetAction::Measure { reserved_bytes, .. } => {
+                self.tier.reserved_bytes = reserved_bytes;
                 let total_bytes = self.tier.total_bytes;
                 let space = Space { total_bytes, free_bytes: total_bytes - self.tier.used_bytes() };
-                Ok(DatasetAnswer::Space(space, BTreeMap::new()))
+                let within = |(owner, limit): (&Owner, &u64)| {
+                    (*owner, Space { total_bytes: *limit, free_bytes: limit.saturating_sub(self.tier.used_bytes()) })
+                };
+                Ok(DatasetAnswer::Space(space, BTreeMap::new(), self.tier.quotas.iter().map(within).collect()))
             }
             DatasetAction::Inventory => Ok(DatasetAnswer::Inventory(self.tier.directories.keys().copied().collect())),
             DatasetAction::Probe(source) => self.probe(&source.uri, false).map(|answer| match answer {

@@ -48,6 +48,10 @@ pub struct World {
     pub snapshot: Option<u32>,
     pub snapshot_holds: BTreeSet<(FsId, u32)>,
     pub exported: Vec<(u32, String)>,
+    /// The clones that exist, by view and number.
+    pub clones: BTreeSet<(String, u32)>,
+    /// The clones that were exported, by number.
+    pub copied: Vec<u32>,
     pub released: Vec<u32>,
     pub comments: Vec<(u32, String)>,
     /// Views that a job has written to, each with the outputs that are due but not yet exported.
@@ -111,6 +115,8 @@ impl World {
             snapshot: None,
             snapshot_holds: BTreeSet::new(),
             exported: vec![],
+            clones: BTreeSet::new(),
+            copied: vec![],
             released: vec![],
             comments: vec![],
             owed: BTreeMap::new(),
@@ -197,17 +203,20 @@ impl World {
 
     /// Polls Slurm and performs all effects for 500 simulated seconds.
     pub fn settle(&mut self) {
-        for _ in 0..500 {
-            self.list();
-            while !self.pending.is_empty() {
-                self.perform(0, AfterEffect::Answered);
-            }
-            while !self.tier.pending.is_empty() {
-                self.perform_for_dataset(0, AfterEffect::Answered);
-            }
-            self.now += 1_000;
-            self.input(Input::Tick);
+        (0..500).for_each(|_| self.round());
+    }
+
+    /// Does that for one second.
+    pub fn round(&mut self) {
+        self.list();
+        while !self.pending.is_empty() {
+            self.perform(0, AfterEffect::Answered);
         }
+        while !self.tier.pending.is_empty() {
+            self.perform_for_dataset(0, AfterEffect::Answered);
+        }
+        self.now += 1_000;
+        self.input(Input::Tick);
     }
 
     fn changed(&mut self) {
@@ -249,7 +258,7 @@ impl World {
         let ran = self.owed.contains_key(&job.to_string());
         let ending = state.ending().unwrap();
         if let Some(record) = self.core.find(job).filter(|_| ran) {
-            let due = record.outputs.iter().filter(|output| selects(output.when, ending));
+            let due = record.outputs.iter().filter(|output| output.copy.is_none() && selects(output.when, ending));
             self.owed.insert(job.to_string(), due.map(|output| output.path.clone()).collect());
         }
         self.detach(job);
@@ -378,8 +387,11 @@ impl World {
             Action::Notify(notice) => Ok(Answer::Notified(notice.topic)),
             Action::Release(job) => {
                 let id: u32 = job.0.parse().unwrap();
-                let document = self.attach.get(&id).expect("released without a view");
-                assert!(document.view.ends_with(&format!("/job/{id}")));
+                let options = self.core.find(id).map(|record| record.options.clone()).unwrap_or_default();
+                if !options.is_plain && !options.burst_buffer {
+                    let document = self.attach.get(&id).expect("released without a view");
+                    assert!(document.view.ends_with(&format!("/job/{id}")));
+                }
                 self.released.push(id);
                 // Like root's `scontrol release`, this lifts any kind of hold.
                 if self.entry(&job).is_some() {
@@ -387,7 +399,7 @@ impl World {
                 }
                 Ok(Answer::Done)
             }
-            Action::Hold(job) => {
+            Action::Hold(job) | Action::ReclaimHold(job) => {
                 if let Some(entry) = self.entry(&job).filter(|entry| entry.state == SlurmState::Pending) {
                     (entry.held, entry.reason) = (true, "JobHeldUser".into());
                 }
@@ -419,7 +431,22 @@ impl World {
                 self.holds.remove(&(dataset, job));
                 Ok(Answer::Done)
             }
-            Action::SplitArray { .. } => Ok(Answer::Done),
+            Action::SplitArray { .. } | Action::Clone { source: CloneSource::Input { .. }, .. } => Ok(Answer::Done),
+            Action::Clone { .. } if self.nothing_written => Err(user_problem(NO_PATH, "no such path", "write it")),
+            Action::Clone { view, source: CloneSource::Output { serial, .. }, .. } => {
+                assert!(self.views.contains(&view), "clone in {view} after its removal");
+                self.clones.insert((view, serial));
+                Ok(Answer::Done)
+            }
+            Action::FindWorkspace { workspace, .. } => {
+                Ok(Answer::Workspace(format!("/workspace/u/{}", workspace.name)))
+            }
+            Action::UserComment { job, text } => {
+                if let Some(entry) = self.entry(&job) {
+                    entry.comment = SlurmJob::noted(text);
+                }
+                Ok(Answer::Done)
+            }
         }
     }
 
@@ -450,10 +477,24 @@ impl World {
     }
 
     fn run(&mut self, id: &EffectId, view: &str, work: Work) -> Result<Answer, Failure> {
-        if self.store_down && !matches!(work, Work::RemoveView | Work::CheckDropBox { .. }) {
+        if self.store_down && !matches!(work, Work::RemoveView | Work::RemoveClone(_) | Work::CheckDropBox { .. }) {
             return Err(infra());
         }
         match work {
+            Work::Export { clone: Some(serial), .. } => {
+                assert!(self.clones.contains(&(view.into(), serial)), "export of a clone that does not exist");
+                self.copied.push(serial);
+                Ok(Answer::Finished(finished(3, 30)))
+            }
+            Work::RemoveClone(serial) => {
+                self.clones.remove(&(view.into(), serial));
+                Ok(Answer::Done)
+            }
+            Work::Evict => {
+                let bytes = self.tier.scratch_bytes.remove(view).unwrap_or(0);
+                self.tier.other_bytes -= bytes;
+                Ok(Answer::Finished(finished(1, bytes)))
+            }
             Work::Export { path, .. } => {
                 assert!(self.views.contains(view), "export of {view} after its removal");
                 if self.nothing_written {

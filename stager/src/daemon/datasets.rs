@@ -4,11 +4,10 @@ use forebay_wire::dataset::DatasetRequest;
 use forebay_wire::stager::{Refusal, StagerReply};
 use tokio::sync::{oneshot, watch};
 
-use super::{Daemon, Event, Handle};
+use super::{Daemon, Event, Handle, replicated};
 use crate::audit::Change;
 use crate::core::Input;
 use crate::core::datasets::{DatasetAction, DatasetEffect, DatasetInput};
-use crate::journal::JournalError;
 
 /// A request of `forebay dataset`, with its caller's user and group.
 pub(super) struct Call {
@@ -22,7 +21,7 @@ impl Handle {
     pub async fn datasets(&self, uid: u32, gid: u32, request: DatasetRequest) -> StagerReply {
         let (reply, replied) = oneshot::channel();
         // If the loop has ended, the call is dropped with its sender.
-        let _ = self.events.send(Event::Datasets(Call { caller: (uid, gid), request, reply })).await;
+        let _ = self.requests.send(Event::Datasets(Call { caller: (uid, gid), request, reply })).await;
         replied.await.unwrap_or_else(|_| {
             let text = "the stager is stopping; try again".into();
             StagerReply::Refused(Refusal { exit_code: 8, code: "E-STOPPING".into(), text })
@@ -31,17 +30,21 @@ impl Handle {
 }
 
 impl Daemon {
-    pub(super) fn answer_datasets(&mut self, Call { caller, request, reply }: Call) -> Result<(), JournalError> {
+    pub(super) fn answer_datasets(&mut self, Call { caller, request, reply }: Call) {
         let change = Change::of_dataset(&request);
         let applied = self.core.request_datasets(self.clock.now(), caller, request);
-        // The step makes the request durable before it is acknowledged.
-        self.step(Input::Tick)?;
-        self.record_change(caller.0, change.filter(|_| applied.is_ok()));
-        let _ = reply.send(match applied {
+        self.step(Input::Tick);
+        let has_changed = change.is_some() && applied.is_ok();
+        self.record_change(caller.0, change.filter(|_| has_changed));
+        let told = match applied {
             Ok(target) => StagerReply::Dataset(self.core.list_datasets(self.clock.now(), caller.0, target.as_deref())),
             Err(refusal) => StagerReply::Refused(refusal),
-        });
-        Ok(())
+        };
+        if has_changed {
+            self.acknowledgements.push(Box::new(|| drop(reply.send(told))))
+        } else {
+            drop(reply.send(told))
+        }
     }
 
     pub(super) fn perform_for_dataset(&mut self, effect: DatasetEffect) {
@@ -61,13 +64,17 @@ impl Daemon {
         let (stop, stopped) = watch::channel(false);
         self.dataset_stops.insert(target, stop);
         let (performer, events) = (self.performer.clone(), self.events.clone());
+        let barrier = matches!(action, DatasetAction::Run { .. }).then(|| self.journal.barrier());
         tokio::spawn(async move {
             let event = |input| Event::Input(Input::Dataset(input));
             // Drop the progress report if the queue is full; a newer one will follow.
             let report = |progress| {
                 let _ = events.try_send(event(DatasetInput::Progress(target, progress)));
             };
-            let answer = performer.perform_for_dataset(action, stopped, report).await;
+            let answer = match replicated(barrier).await {
+                Ok(()) => performer.perform_for_dataset(action, stopped, report).await,
+                Err(problem) => Err(problem),
+            };
             if let Err(problem) = &answer {
                 tracing::info!(?target, code = problem.code, "{}", problem.text);
             }

@@ -4,16 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, wall_clock};
-use forebay_directive::Output;
 use forebay_types::limits::INLINE_MAX;
-use forebay_types::{
-    Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass, Limits, Location, Owner, Quota, Uuid,
-};
+use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass, Location, Uuid};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{NewContent, NewNode, RenameHow, XattrWhen};
 
-use crate::core::{NodeMark, ViewSpec};
-use crate::fs::{CONTROL, DATASETS, JOBS, SUBMITTED_XATTR, hold_attribute};
+use crate::core::NodeMark;
+use crate::fs::{CONTROL, DATASETS, Holder, JOBS};
 
 const ROOT: Cred = Cred::ROOT;
 /// Maximum number of directories that are searched for a file.
@@ -49,16 +46,16 @@ impl Calls {
         }
     }
 
-    /// Sets a job's hold on a dataset, which protects it from eviction.
-    pub async fn set_hold(&self, dataset: Uuid, job: u32) -> Result<(), ClientError> {
+    /// Sets the hold of all jobs on a dataset, which protects it from eviction.
+    pub async fn set_hold(&self, dataset: Uuid) -> Result<(), ClientError> {
         let dir = self.fs.resolve(&ROOT, &dataset_path(dataset)).await?.ino;
-        self.fs.setxattr(&ROOT, dir, hold_attribute(job).as_bytes(), b"1", XattrWhen::Always).await
+        self.fs.setxattr(&ROOT, dir, Holder::Jobs.attribute().as_bytes(), b"1", XattrWhen::Always).await
     }
 
-    /// Removes a job's hold on a dataset, if it has one.
-    pub async fn drop_hold(&self, dataset: Uuid, job: u32) -> Result<(), ClientError> {
+    /// Removes a hold on a dataset, if it exists.
+    pub async fn drop_hold(&self, dataset: Uuid, holder: Holder) -> Result<(), ClientError> {
         let Some(dir) = self.find(&dataset_path(dataset)).await? else { return Ok(()) };
-        match self.fs.removexattr(&ROOT, dir.ino, hold_attribute(job).as_bytes()).await {
+        match self.fs.removexattr(&ROOT, dir.ino, holder.attribute().as_bytes()).await {
             Ok(()) | Err(ClientError::Posix(Errno::NoData | Errno::NoEntry)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -100,102 +97,37 @@ impl Calls {
         Ok(true)
     }
 
-    async fn link(&self, dir: InodeId, name: &str, target: &str) -> Result<(), ClientError> {
-        if let Some(found) = self.lookup(dir, name).await? {
-            if found.kind == FileKind::Symlink && self.fs.readlink(&ROOT, found.ino).await? == target.as_bytes() {
-                return Ok(());
-            }
-            self.fs.unlink(&ROOT, dir, name.as_bytes()).await?;
-        }
-        let node = NewNode::Symlink(Bytes::copy_from_slice(target.as_bytes()));
-        self.fs.create(&ROOT, dir, name.as_bytes(), node, 0o777, true).await.map(drop)
-    }
-
-    /// Whether an existing view is not this job's. A restored, cloned or downloaded filesystem has views that the
-    /// journal does not know.
-    async fn is_of_another_job(&self, found: &Attr, view: &ViewSpec) -> Result<bool, ClientError> {
-        if found.uid != view.uid {
-            // An interrupted call leaves an empty directory that is still root's.
-            return Ok(found.uid != 0 || self.lookup(found.ino, CONTROL).await?.is_some());
-        }
-        // A requeue changes the submit time, so a stager that lost its journal would not recognize the job's own view.
-        if view.restart > 0 {
-            return Ok(false);
-        }
-        match self.fs.getxattr(&ROOT, found.ino, SUBMITTED_XATTR.as_bytes()).await {
-            Ok(submitted) => Ok(submitted != view.submit_s.to_string().as_bytes()),
-            Err(ClientError::Posix(Errno::NoData)) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    pub async fn make_view(&self, view: &ViewSpec) -> Result<(), ClientError> {
-        let owner = (view.uid, view.gid);
-        let jobs = self.ensure_own(JOBS).await?;
-        let (name, submitted) = (view.job.to_string(), view.submit_s.to_string());
-        if let Some(found) = self.lookup(jobs, &name).await?
-            && self.is_of_another_job(&found, view).await?
-        {
-            let aside = format!("{name}.before-{submitted}");
-            tracing::info!(job = view.job, "moving the view of an unknown earlier job to {JOBS}/{aside}");
-            self.move_view(view.job, &aside).await?;
-        }
-        let top = self.directory(jobs, &name, owner, 0o700, None).await?.ino;
-        self.fs.setxattr(&ROOT, top, SUBMITTED_XATTR.as_bytes(), submitted.as_bytes(), XattrWhen::Always).await?;
-        for scratch in &view.scratch {
-            let made = self.directory(top, &scratch.name, owner, 0o700, Some(LifetimeClass::Job)).await?;
-            if let Some(bytes) = scratch.capacity_bytes {
-                self.limit(made.ino, bytes).await?;
-            }
-        }
-        self.directory(top, Output::DROP_BOX, owner, 0o700, Some(LifetimeClass::Job)).await?;
-        self.directory(top, CONTROL, (0, 0), 0o755, None).await?;
-        let inputs = self.directory(top, "in", (0, 0), 0o755, None).await?.ino;
-        for input in &view.inputs {
-            self.link(inputs, &input.name, &input.target).await?;
-        }
-        Ok(())
-    }
-
-    pub async fn move_view(&self, job: u32, to: &str) -> Result<(), ClientError> {
-        let jobs = self.ensure_own(JOBS).await?;
-        let (from, to) = (job.to_string(), to.as_bytes());
-        match self.fs.rename(&ROOT, (jobs, from.as_bytes()), (jobs, to), RenameHow::NoReplace).await {
-            Ok(()) | Err(ClientError::Posix(Errno::NoEntry)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Sets a hard quota of `bytes` on a scratch directory, unless it already has one. The quota is removed with the
-    /// directory.
-    async fn limit(&self, dir: InodeId, bytes: u64) -> Result<(), ClientError> {
-        let usage = self.fs.quota().usage_in_shard(dir.shard(), &[Owner::Directory(dir)]).await?;
-        if usage.iter().any(|usage| usage.budget.is_some()) {
-            return Ok(());
-        }
-        let hard = Limits { bytes: Some(bytes), inodes: None };
-        self.fs.quota().set_directory(dir, Quota { hard, ..Quota::default() }).await.map(drop)
-    }
-
     /// Replaces a control file atomically: writes a temporary file and renames it over the old one.
     pub async fn replace(&self, job: u32, name: &str, content: &[u8]) -> Result<(), ClientError> {
         let control = self.fs.resolve(&ROOT, &format!("{JOBS}/{job}/{CONTROL}")).await?.ino;
+        let (bytes, is_inline) = (Bytes::copy_from_slice(content), (1..=INLINE_MAX).contains(&content.len()));
+        if is_inline
+            && self.lookup(control, name).await?.is_none()
+            && self.create_small(control, name, 0o644, bytes.clone()).await?
+        {
+            return Ok(());
+        }
         let fresh = format!(".{name}.new");
         if self.lookup(control, &fresh).await?.is_some() {
             self.fs.unlink(&ROOT, control, fresh.as_bytes()).await?;
         }
-        let (bytes, size) = (Bytes::copy_from_slice(content), content.len() as u64);
-        if (1..=INLINE_MAX).contains(&content.len()) {
-            // One commit creates the file with its data.
-            let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(bytes) }];
-            let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
-            self.fs.mover().import(control, fresh.as_bytes(), 0o644, content).await?;
+        if is_inline {
+            self.create_small(control, &fresh, 0o644, bytes).await?;
         } else {
             let file = self.fs.create(&ROOT, control, fresh.as_bytes(), NewNode::File, 0o644, true).await?.attr.ino;
             self.fs.write(file, 0, bytes).await?;
             self.fs.fsync(file).await?;
         }
         self.fs.rename(&ROOT, (control, fresh.as_bytes()), (control, name.as_bytes()), RenameHow::Replace).await
+    }
+
+    /// Creates root's file of 1 to [`INLINE_MAX`] bytes with one commit, which a full filesystem accepts too. Returns
+    /// false if the name is taken.
+    pub async fn create_small(&self, dir: InodeId, name: &str, mode: u16, bytes: Bytes) -> Result<bool, ClientError> {
+        let size = bytes.len() as u64;
+        let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(bytes) }];
+        let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
+        Ok(self.fs.mover().import(dir, name.as_bytes(), mode, content).await?.created)
     }
 
     pub async fn node_marks(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, ClientError> {

@@ -1,12 +1,15 @@
 //! The filesystem calls that measure space and manage dataset directories.
 
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use forebay_client::ClientError;
+use forebay_client::{ClientError, wall_clock};
 use forebay_types::{Errno, InodeId, Owner, TierId, Uuid};
 use forebay_wire::dataset::{DONORS_XATTR, Donor};
-use forebay_wire::meta::XattrWhen;
+use forebay_wire::meta::{QuotaState, XattrWhen};
+use forebay_wire::xattr;
 
 use super::calls::{Calls, dataset_path};
 use super::{ForebayFs, ROOT};
@@ -16,6 +19,8 @@ use crate::inspect::Inspect;
 
 /// Maximum number of the operator's imports that a recall looks into.
 const IMPORTS_MAX: usize = 4;
+/// How long clients respect the reserved bytes that a stager has published, if none publishes them again.
+const RESERVED_FOR: Duration = Duration::from_secs(1800);
 
 impl ForebayFs {
     async fn find_datasets(&self) -> Result<Option<InodeId>, FsError> {
@@ -58,8 +63,29 @@ impl DatasetFs for ForebayFs {
         Ok(Some((parent, dir.ino, holder.map(|holder| String::from_utf8_lossy(holder).into_owned()))))
     }
 
-    async fn first_tier(&self) -> Result<Option<TierId>, FsError> {
-        Ok(self.tiers().await?.iter().map(|tier| tier.id).min().map(TierId))
+    async fn quota_space(&self, owners: &[Owner]) -> Result<BTreeMap<Owner, Space>, FsError> {
+        self.with("/", |calls| async move { quota_space(&calls, owners).await }).await
+    }
+
+    async fn publish_reserved(&self, bytes: u64) -> Result<(), FsError> {
+        let published = || self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        if published().is_some_and(|(old, at)| old == bytes && (bytes == 0 || at.elapsed() < RESERVED_FOR / 4)) {
+            return Ok(());
+        }
+        let publish = |calls: Calls| async move {
+            let Some(jobs) = calls.find_own(JOBS).await? else { return Ok(()) };
+            let value = format!("{bytes} {}", wall_clock().secs.saturating_add_unsigned(RESERVED_FOR.as_secs()));
+            calls.fs.setxattr(&ROOT, jobs, xattr::RESERVED_BYTES.as_bytes(), value.as_bytes(), XattrWhen::Always).await
+        };
+        self.with(JOBS, publish).await?;
+        *published() = Some((bytes, Instant::now()));
+        Ok(())
+    }
+
+    async fn tier_ids(&self) -> Result<Vec<TierId>, FsError> {
+        let mut ids: Vec<TierId> = self.tiers().await?.iter().map(|tier| TierId(tier.id)).collect();
+        ids.sort();
+        Ok(ids)
     }
 
     async fn set_donors(&self, dir: InodeId, source: &Located, donors: Vec<Donor>) -> Result<(), FsError> {
@@ -82,6 +108,19 @@ async fn scratch_bytes(calls: &Calls, scratch: &[(u32, String)]) -> Result<BTree
         *sums.entry(job).or_default() += used.bytes;
     }
     Ok(sums)
+}
+
+async fn quota_space(calls: &Calls, owners: &[Owner]) -> Result<BTreeMap<Owner, Space>, ClientError> {
+    let usage = owners.iter().zip(calls.fs.quota().usage(owners).await?);
+    let used: BTreeMap<Owner, u64> =
+        usage.filter(|(_, (_, limited))| *limited).map(|(it, (used, _))| (*it, used.bytes)).collect();
+    let states = if used.is_empty() { Vec::new() } else { calls.fs.quota().list().await? };
+    let space = |state: &QuotaState| {
+        let quota = state.quota?;
+        let total_bytes = quota.soft.bytes.or(quota.hard.bytes)?;
+        Some((state.owner, Space { total_bytes, free_bytes: total_bytes.saturating_sub(*used.get(&state.owner)?) }))
+    };
+    Ok(states.iter().filter_map(space).collect())
 }
 
 async fn set_donors(calls: &Calls, dir: InodeId, source: &Located, mut donors: Vec<Donor>) -> Result<(), ClientError> {

@@ -70,7 +70,8 @@ pub(super) async fn probe(fs: &Filesystem, name: &str, path: &str, user: TierUse
     }
     let (id, cold_bytes) = (entry.id.snapshot_number(), count.cold_bytes);
     let snapshot = InputSnapshot { id, name: entry.name, time_s: entry.time_s, cold_bytes, partly_counted };
-    Ok(snapshot_input::probed(snapshot, path, count.files, count.bytes))
+    let file = path.rsplit('/').next().filter(|_| top.kind != FileKind::Directory).map(str::to_owned);
+    Ok(Probed { file, ..snapshot_input::probed(snapshot, path, count.files, count.bytes) })
 }
 
 /// Fails unless the user may read a file or directory. A snapshot has no `open`, but the shard applies the same mode

@@ -1,4 +1,4 @@
-//! The jobs whose path rules have yet to be applied. It is pure, and stored as JSON.
+//! The jobs whose path rules have yet to be applied. It is pure, and stored in the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +22,12 @@ enum State {
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-struct Entry {
+pub struct Entry {
     job: SlurmJob,
     state: State,
+    /// Why the last try failed.
+    #[serde(default)]
+    failures: Vec<String>,
 }
 
 /// Every job that has had nodes, until its rules are applied and Slurm has forgotten it.
@@ -33,7 +36,25 @@ pub struct Ledger {
     jobs: BTreeMap<u32, Entry>,
 }
 
+impl FromIterator<Entry> for Ledger {
+    fn from_iter<T: IntoIterator<Item = Entry>>(entries: T) -> Self {
+        Self { jobs: entries.into_iter().map(|entry| (entry.job.job, entry)).collect() }
+    }
+}
+
 impl Ledger {
+    /// The entries that differ from those in `old`; `None` for one that is gone.
+    pub fn changes_since(&self, old: &Self) -> Vec<(u32, Option<&Entry>)> {
+        let changed = self.jobs.iter().filter(|(id, entry)| old.jobs.get(id) != Some(entry));
+        let gone = old.jobs.keys().filter(|id| !self.jobs.contains_key(id)).map(|id| (*id, None));
+        changed.map(|(id, entry)| (*id, Some(entry))).chain(gone).collect()
+    }
+
+    /// The jobs whose last try failed, with the reasons.
+    pub fn failures(&self) -> impl Iterator<Item = (&SlurmJob, &[String])> {
+        self.jobs.values().filter(|entry| !entry.failures.is_empty()).map(|entry| (&entry.job, &entry.failures[..]))
+    }
+
     /// Compares the ledger with Slurm's complete job list. `unreadable` are jobs that exist in an unknown state.
     pub fn observe(&mut self, jobs: Vec<SlurmJob>, unreadable: &[u32]) {
         const DUE: State = State::Ended { tries: 0, due_ms: 0 };
@@ -49,7 +70,7 @@ impl Ledger {
                 (None | Some(State::OnNodes), None) if known.is_some() => State::Requeued,
                 _ => continue,
             };
-            self.jobs.insert(job.job, Entry { job, state });
+            self.jobs.insert(job.job, Entry { job, state, failures: Vec::new() });
         }
         self.jobs.retain(|id, entry| listed.contains(id) || entry.state != State::Done);
         for (_, entry) in self.jobs.iter_mut().filter(|(id, _)| !listed.contains(id)) {
@@ -73,11 +94,12 @@ impl Ledger {
     }
 
     /// Records the result of a try. It is ignored if the job has been requeued meanwhile.
-    pub fn finish(&mut self, now: Millis, job: &SlurmJob, succeeded: bool) {
+    pub fn finish(&mut self, now: Millis, job: &SlurmJob, failures: Vec<String>) {
         let Some(entry) = self.jobs.get_mut(&job.job).filter(|entry| entry.job == *job) else { return };
         let State::Ended { tries, .. } = entry.state else { return };
         let delay_ms = (BACKOFF_MS.0 << tries.min(16)).min(BACKOFF_MS.1);
-        let over = succeeded || tries + 1 >= TRIES_MAX;
+        let over = failures.is_empty() || tries + 1 >= TRIES_MAX;
+        entry.failures = failures;
         entry.state = if over { State::Done } else { State::Ended { tries: tries + 1, due_ms: now + delay_ms } };
     }
 }

@@ -19,7 +19,7 @@ fn rules_are_applied_once_after_the_last_attempt() {
     }
     ledger.observe(vec![job(Completed, 1)], &[]);
     assert_eq!(due(&ledger, 0), [0]);
-    ledger.finish(0, &job(Completed, 1), true);
+    ledger.finish(0, &job(Completed, 1), Vec::new());
     ledger.observe(vec![job(Completed, 1)], &[]);
     assert!(due(&ledger, 0).is_empty());
     ledger.observe(Vec::new(), &[]);
@@ -43,6 +43,6 @@ fn a_job_that_slurm_forgot_during_a_restart_is_due_and_failures_back_off() {
     assert!(due(&ledger, 0).is_empty(), "an unreadable entry is no ending");
     ledger.observe(Vec::new(), &[]);
     assert_eq!(due(&ledger, 0), [0]);
-    ledger.finish(0, &job(Running, 0), false);
+    ledger.finish(0, &job(Running, 0), vec!["the tier is down".into()]);
     assert_eq!((due(&ledger, 4_999), due(&ledger, 5_000)), (vec![], vec![1]));
 }

@@ -22,10 +22,16 @@ impl Performer {
         report: impl Fn(Progress) + Send,
     ) -> Result<DatasetAnswer, Problem> {
         match action {
-            DatasetAction::Measure(scratch) => {
+            DatasetAction::Measure { scratch, owners, reserved_bytes } => {
+                self.call(StagingDirection::In, self.fs.publish_reserved(reserved_bytes)).await?;
                 // Scratch first: bytes written between the two calls then count twice, and never not at all.
                 let used = self.call(StagingDirection::In, self.fs.scratch_bytes(&scratch)).await?;
-                Ok(DatasetAnswer::Space(self.call(StagingDirection::In, self.fs.space()).await?, used))
+                let space = self.call(StagingDirection::In, self.fs.space()).await?;
+                Ok(DatasetAnswer::Space(
+                    space,
+                    used,
+                    self.call(StagingDirection::In, self.fs.quota_space(&owners)).await?,
+                ))
             }
             DatasetAction::Inventory => {
                 self.call(StagingDirection::In, self.fs.dataset_ids()).await.map(DatasetAnswer::Inventory)
@@ -74,10 +80,11 @@ impl Performer {
             }
             (Step::Remove, None) => TaskSpec::Remove { fs, parent, name: dataset.id.to_string() },
             (Step::Evict, _) if is_unknown => {
-                let tier = self.call(StagingDirection::In, self.fs.first_tier()).await?.ok_or_else(|| {
-                    let text = format!("no tier is attached that could take the data of dataset {}", dataset.id);
-                    user_problem("E-IN-TIER", text, "attach one, or run: forebay dataset evict --remove")
-                })?;
+                let tier =
+                    self.call(StagingDirection::In, self.fs.tier_ids()).await?.into_iter().next().ok_or_else(|| {
+                        let text = format!("no tier is attached that could take the data of dataset {}", dataset.id);
+                        user_problem("E-IN-TIER", text, "attach one, or run: forebay dataset evict --remove")
+                    })?;
                 TaskSpec::Evict { fs, root, range: None, tier }
             }
             (Step::Evict, _) => {

@@ -38,6 +38,7 @@ pub struct SlurmCommands {
     conf: PathBuf,
     ending_files: Option<EndingFiles>,
     config_read: AtomicBool,
+    has_burst_buffer: AtomicBool,
     uses_json: AtomicBool,
     mailed: notify::Mailed,
 }
@@ -114,6 +115,7 @@ impl SlurmCommands {
             conf,
             ending_files: None,
             config_read: false.into(),
+            has_burst_buffer: false.into(),
             uses_json: false.into(),
             mailed: Default::default(),
         }
@@ -184,15 +186,16 @@ impl SlurmCommands {
         parser.finish().map_err(|reason| malformed(&self.squeue, reason))
     }
 
-    /// Whether an administrator holds the job, or a component of it, at this moment; the last poll may be seconds old.
-    /// For a list of tasks such as `7_[1,2]`, every task of the array counts.
-    async fn admin_holds(&self, job: &JobRef) -> Result<bool, SlurmError> {
+    /// Whether an administrator or the user holds the job, or a component of it, at this moment; the last poll may be
+    /// seconds old. For a list of tasks such as `7_[1,2]`, every task of the array counts.
+    async fn others_hold(&self, job: &JobRef) -> Result<bool, SlurmError> {
+        let is_held = |entry: &SlurmJob| entry.held_by_admin() || entry.held_by_user();
         if let Some((array, _)) = job.0.split_once("_[") {
-            return Ok(self.list(Some(&JobRef(array.into()))).await?.jobs.iter().any(SlurmJob::held_by_admin));
+            return Ok(self.list(Some(&JobRef(array.into()))).await?.jobs.iter().any(is_held));
         }
         let named =
             |entry: &SlurmJob| JobRef::of(entry) == *job || entry.het_leader.is_some_and(|id| id.to_string() == job.0);
-        Ok(self.list(Some(job)).await?.jobs.iter().any(|entry| entry.held_by_admin() && named(entry)))
+        Ok(self.list(Some(job)).await?.jobs.iter().any(|entry| is_held(entry) && named(entry)))
     }
 
     /// Runs once: gives `SlurmUser` access to the endings directory, and warns if nothing records endings.
@@ -202,7 +205,9 @@ impl SlurmCommands {
         };
         let Ok(output) = self.run(&self.scontrol, &["show", "config"], TEXT_MAX_BYTES).await else { return };
         self.config_read.store(output.ok, Ordering::Relaxed);
-        let Some(recording) = Recording::parse(&String::from_utf8_lossy(&output.stdout)) else { return };
+        let config = String::from_utf8_lossy(&output.stdout);
+        self.has_burst_buffer.store(self.runs_burst_buffer_gate(&config), Ordering::Relaxed);
+        let Some(recording) = Recording::parse(&config) else { return };
         if let Err(error) = files.chown_to(recording.slurm_uid) {
             tracing::warn!(%error, ?files, "cannot give the directory of job endings to SlurmUser");
         }
@@ -212,6 +217,16 @@ impl SlurmCommands {
                  ending of a job is lost if the stager does not see it within MinJobAge"
             );
         }
+    }
+
+    /// A job that is released to any other burst buffer script would start without its data.
+    fn runs_burst_buffer_gate(&self, config: &str) -> bool {
+        let has = |name: &str, text: &str| {
+            std::fs::read_to_string(self.conf.with_file_name(name)).is_ok_and(|it| it.contains(text))
+        };
+        notify::setting(config, "BurstBufferType").contains("lua")
+            && has("burst_buffer.lua", "job gate")
+            && has("burst_buffer.conf", forebay_directive::mark::BURST_BUFFER.trim_start_matches('#'))
     }
 
     /// Returns the jobs' accounting records; empty if the site has no slurmdbd or it does not respond.
@@ -319,7 +334,7 @@ impl Slurm for SlurmCommands {
 
     async fn release(&self, job: &JobRef) -> Result<(), SlurmError> {
         // Root's release lifts every kind of hold.
-        if self.admin_holds(job).await? {
+        if self.others_hold(job).await? {
             return Err(SlurmError::AdminHold { job: job.0.clone() });
         }
         self.control(&job.0, &["release", &job.0]).await
@@ -327,9 +342,13 @@ impl Slurm for SlurmCommands {
 
     async fn hold(&self, job: &JobRef) -> Result<(), SlurmError> {
         // `uhold` keeps the stager's holds apart from an administrator's, but would turn one of those into a user hold.
-        if self.admin_holds(job).await? {
+        if self.others_hold(job).await? {
             return Ok(());
         }
+        self.reclaim_hold(job).await
+    }
+
+    async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError> {
         self.control(&job.0, &["uhold", &job.0]).await
     }
 
@@ -343,6 +362,14 @@ impl Slurm for SlurmCommands {
     async fn set_admin_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError> {
         let (job_id, comment) = (format!("jobid={}", job.0), format!("admincomment={text}"));
         self.control(&job.0, &["update", &job_id, &comment]).await
+    }
+
+    async fn set_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError> {
+        self.control(&job.0, &["update", &format!("jobid={}", job.0), &format!("comment={text}")]).await
+    }
+
+    fn has_burst_buffer(&self) -> bool {
+        self.has_burst_buffer.load(Ordering::Relaxed)
     }
 
     async fn notify(&self, notice: &Notice) -> Result<(), SlurmError> {

@@ -7,7 +7,7 @@ use crate::core::{SlurmJob, SlurmState};
 use crate::slurm::Listing;
 
 /// The fields of an entry, by their names for `squeue --Format`.
-const FIELDS: [&str; 21] = [
+const FIELDS: [&str; 22] = [
     "JobID",
     "SubmitTime",
     "RestartCnt",
@@ -29,6 +29,7 @@ const FIELDS: [&str; 21] = [
     "Dependency",
     "Nice",
     "StartTime",
+    "Comment",
 ];
 /// Limit beyond which an oversized field is truncated. Slurm's own limits are far lower.
 const FIELD_MAX_BYTES: usize = 1 << 20;
@@ -144,9 +145,12 @@ impl Parser {
 fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
     let fields: [String; FIELDS.len()] = fields.try_into().ok()?;
     let [_, submit, restart, array, task, het, offset, state, uid, gid, batch, priority, texts @ ..] = fields;
-    let [nodes, reason, user, name, work_dir, admin_comment, dependency, nice, start] = texts;
+    let [nodes, reason, user, name, work_dir, admin_comment, dependency, nice, start, comment] = texts;
     let unless_null = |text: String| if text == "(null)" { String::new() } else { text };
     let array_task: Option<u32> = task.parse().ok();
+    let nodes = unless_null(nodes);
+    // A job that was requeued stages out too, and has given its nodes back.
+    let is_requeued = state == SlurmJob::STAGE_OUT && nodes.is_empty();
     Some(SlurmJob {
         job,
         submit_s: submit.parse().ok()?,
@@ -155,7 +159,9 @@ fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
         array_task,
         array_pending: String::new(),
         het_leader: het.parse().ok().filter(|_| offset != "0"),
-        state: SlurmState::from_word(&state)?,
+        state: if is_requeued { SlurmState::Pending } else { SlurmState::from_word(&state)? },
+        stages_out: state == SlurmJob::STAGE_OUT && !is_requeued,
+        comment: SlurmJob::noted(comment),
         ends_as: None,
         uid: uid.parse().ok()?,
         gid: gid.parse().ok()?,
@@ -165,7 +171,7 @@ fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
         admin_comment: unless_null(admin_comment),
         batch: batch != "0",
         held: priority == "0",
-        nodes: unless_null(nodes),
+        nodes,
         reason,
         dependency: unless_null(dependency),
         nice: nice.parse().unwrap_or(0),

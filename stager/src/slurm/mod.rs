@@ -40,8 +40,8 @@ pub enum SlurmError {
         /// Slurm's message.
         reason: String,
     },
-    /// An administrator holds the job, so the stager did not release it.
-    #[error("job {job} is held by an administrator, who has to release it")]
+    /// An administrator or the job's user holds the job, so the stager did not release it.
+    #[error("job {job} is held by an administrator or by its user, who has to release it")]
     AdminHold {
         /// The job, as named in the command.
         job: String,
@@ -85,14 +85,20 @@ pub trait Slurm: Send + Sync {
     async fn endings(&self, missing: &[SlurmJob]) -> Vec<SlurmJob>;
     /// Returns a job's batch script; `None` if it has none.
     async fn script(&self, job: u32) -> Result<Option<String>, SlurmError>;
-    /// Lets a held job start, unless an administrator holds it.
+    /// Lets a held job start, unless an administrator or its user holds it.
     async fn release(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Keeps a pending job from starting, with a user hold; an administrator's hold stays as it is.
     async fn hold(&self, job: &JobRef) -> Result<(), SlurmError>;
+    /// Turns any hold into a user hold.
+    async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Cancels a job.
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Sets a job's admin comment.
     async fn set_admin_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError>;
+    /// Sets the comment that a job's user has given it.
+    async fn set_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError>;
+    /// Whether the controller runs Forebay's `burst_buffer.lua`, as far as the last job list has shown.
+    fn has_burst_buffer(&self) -> bool;
     /// Sends a notice to a job's user. Succeeds if the site lacks the notice's channel.
     async fn notify(&self, notice: &Notice) -> Result<(), SlurmError>;
     /// Gives tasks of a pending job array their own entries, by setting their admin comment to its current value.

@@ -125,6 +125,8 @@ fn job(value: &Value) -> Option<SlurmJob> {
         name: text(value.get("name")),
         work_dir: text(value.get("current_working_directory")),
         admin_comment: text(value.get("admin_comment")),
+        comment: SlurmJob::noted(text(value.get("comment"))),
+        stages_out: value.get("job_state").is_some_and(|state| state.to_string().contains(SlurmJob::STAGE_OUT)),
         batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() > Some(0)),
         held: number(value.get("priority")) == Some(0),
         dependency: text(value.get("dependency")),

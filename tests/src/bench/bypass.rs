@@ -19,7 +19,7 @@ use super::workload::{self, Outcome};
 use crate::cluster::MOUNT;
 use crate::demo::dataset::Numbers;
 use crate::error::{Context, LabError};
-use crate::mounted::staged::DATASET_MOUNT;
+use crate::mounted::staged::READ_ONLY_MOUNT;
 use crate::node::{NodeCommand, User, own_program};
 use crate::paths;
 use crate::posix::preload;
@@ -132,7 +132,7 @@ impl Bench<'_> {
     /// Open, fstat, read and close from the page cache.
     fn cached(&self) -> Result<Vec<Measured>, LabError> {
         self.remount("")?;
-        let dirs = [input(MOUNT, "packed"), input(DATASET_MOUNT, "packed"), IN_MEMORY.to_owned()];
+        let dirs = [input(MOUNT, "packed"), input(READ_ONLY_MOUNT, "packed"), IN_MEMORY.to_owned()];
         for dir in &dirs {
             self.read(dir, 2, false)?;
         }
@@ -154,7 +154,7 @@ impl Bench<'_> {
             self.remount(",read_around=0")?;
             self.read(&dir, 1, false)
         };
-        let [main, datasets] = alternate([&|| run(input(MOUNT, "single")), &|| run(input(DATASET_MOUNT, "packed"))])?;
+        let [main, datasets] = alternate([&|| run(input(MOUNT, "single")), &|| run(input(READ_ONLY_MOUNT, "packed"))])?;
         let files = f64::from(self.files);
         let mut found = vec![speedup("staged_cold_speedup", ALL_CPU, &main, &datasets)];
         for (path, used) in [("main_mount", main), ("dataset_mount", datasets)] {
@@ -171,7 +171,7 @@ impl Bench<'_> {
     fn preloaded_reads(&self) -> Result<Vec<Measured>, LabError> {
         let cache_mib = (u64::from(self.files) * FILE_BYTES * 2).div_ceil(1 << 20).max(64);
         self.remount(&format!(",cache=/dev/shm,cache_size={cache_mib}MiB"))?;
-        let dir = input(DATASET_MOUNT, "packed");
+        let dir = input(READ_ONLY_MOUNT, "packed");
         self.read(&dir, 1, false)?;
         let run = |preload| {
             self.workload(&["evict", &dir, LIST], false)?.run()?;

@@ -10,6 +10,8 @@ use crate::paths::COLD;
 
 /// Where the dataset mount is on every node.
 pub const DATASET_MOUNT: &str = "/mnt/forebay-datasets";
+/// Its read-only part, which jobs get for inputs with many files.
+pub const READ_ONLY_MOUNT: &str = "/mnt/forebay-datasets/ro";
 
 /// Sends the request on standard input to the node's client daemon, and prints the reply.
 const NODE_CALL: &str = "import socket, sys
@@ -49,7 +51,10 @@ impl Mounted {
             |name: &&str| (format!("FOREBAY_IN_{}", name.to_uppercase()), json!(format!("{view}/in/{name}")));
         let env: serde_json::Map<String, Value> = datasets.iter().map(variable).collect();
         let uid = User::alice().uid;
-        let document = json!({ "restart": 0, "uid": uid, "ready": true, "view": view, "marks": "0", "env": env });
+        let document = json!({
+            "restart": 0, "uid": uid, "ready": true, "view": view, "marks": "0", "env": env,
+            "directories": datasets,
+        });
         let script = format!(
             "mkdir -p {view}/{{in,work,.forebay}}; cd {view}; cat >.forebay/attach.json
             for name in {}; do ln -s ../../../.forebay/datasets/$name in/$name; done

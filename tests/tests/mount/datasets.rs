@@ -10,6 +10,7 @@ use serde_json::Value;
 const SOON: Duration = Duration::from_secs(60);
 const RECIPE: Recipe = Recipe { seed: 4, small_files: 300, large_mib: 12 };
 const SET: &str = "/mnt/forebay-datasets/job/7/in/set";
+const READ_ONLY_SET: &str = "/mnt/forebay-datasets/ro/job/7/in/set";
 const OLD_PATH: &str = "/mnt/forebay/job/7/in/set";
 const CHECK: &str = "sha256sum -c --quiet /run/lab/shared/sums";
 
@@ -18,7 +19,7 @@ const EPOCH: &str = r#"
 import os, time
 start = time.monotonic()
 for line in open("/run/lab/shared/sums"):
-    with open("/mnt/forebay-datasets/job/7/in/set/" + line.split(None, 1)[1].strip(), "rb") as file:
+    with open("/mnt/forebay-datasets/ro/job/7/in/set/" + line.split(None, 1)[1].strip(), "rb") as file:
         assert len(file.read()) == os.fstat(file.fileno()).st_size
 print(int(time.monotonic() - start) + 1)
 "#;
@@ -65,7 +66,7 @@ fn a_job_reads_a_frozen_dataset_without_requests_and_cannot_change_it() {
     let at = start();
     at.recall_dataset("set").unwrap();
     let env = at.attach_job(1, 7).unwrap();
-    assert_eq!([&env["FOREBAY_IN_SET"], &env["FOREBAY_IN_OLD"]], [SET, "/mnt/forebay/job/7/in/old"]);
+    assert_eq!([&env["FOREBAY_IN_SET"], &env["FOREBAY_IN_OLD"]], [SET, "/mnt/forebay/job/7/in/old/"]);
     a_cold_pass_is_batched_and_a_cached_pass_sends_no_requests(&at);
     both_paths_show_the_same_tree(&at);
     the_owner_runs_programs_and_changes_nothing(&at);
@@ -83,12 +84,10 @@ fn a_job_reads_a_frozen_dataset_without_requests_and_cannot_change_it() {
 
 fn a_cold_pass_is_batched_and_a_cached_pass_sends_no_requests(at: &Mounted) {
     let before = metadata_requests(at);
-    alice(at, &format!("cd {SET}; {CHECK}"));
+    alice(at, &format!("cd {READ_ONLY_SET}; {CHECK}"));
     let cold = metadata_requests(at) - before;
     assert!(cold < u64::from(RECIPE.small_files) / 4, "{cold} metadata requests");
-    // After a read from the daemon, the kernel refreshes a file's access time once.
     let epoch = || alice(at, &format!("python3 -c '{EPOCH}'")).trim().parse::<u64>().unwrap();
-    epoch();
     let before = requests(at);
     let seconds = epoch();
     // Only the seven ordinary inodes on the way to the dataset are revalidated, once a second.
@@ -98,7 +97,11 @@ fn a_cold_pass_is_batched_and_a_cached_pass_sends_no_requests(at: &Mounted) {
 
 fn both_paths_show_the_same_tree(at: &Mounted) {
     let tree = |path| alice(at, &format!("cd {path}; {CHECK}; find . -printf '%y %m %u %i %p\\n' | sort"));
-    assert_eq!(tree(SET), tree(OLD_PATH));
+    let writable = tree(OLD_PATH).replace(" 5", " 7").replace(" 4", " 6");
+    let modes = |tree: &str| -> Vec<String> { tree.lines().map(|line| line[..6].to_owned()).collect() };
+    let rest = |tree: &str| -> Vec<String> { tree.lines().map(|line| line[6..].to_owned()).collect() };
+    assert_eq!((modes(&tree(SET)), rest(&tree(SET))), (modes(&writable), rest(&tree(OLD_PATH))));
+    assert_eq!(tree(SET), tree(READ_ONLY_SET));
     let mapped = "import fcntl, mmap, sys; f = open(sys.argv[1]); fcntl.flock(f, fcntl.LOCK_EX)
 print(mmap.mmap(f.fileno(), 0, prot=mmap.PROT_READ)[99_995:].decode())";
     assert_eq!(alice(at, &format!("python3 -c '{mapped}' {SET}/medium.bin")), "56789\n");
@@ -108,24 +111,26 @@ print(mmap.mmap(f.fileno(), 0, prot=mmap.PROT_READ)[99_995:].decode())";
 fn the_owner_runs_programs_and_changes_nothing(at: &Mounted) {
     let tree = || at.client(0).shell(&User::alice(), &format!("cd {OLD_PATH}; find . -printf '%m %T@ %C@ %p\\n'"));
     let before = tree().unwrap();
-    for path in [SET, OLD_PATH] {
+    for (path, cause) in [(SET, "Read-only file system"), (OLD_PATH, "Permission denied")] {
         let output =
             alice(at, &format!("cd {path}; chmod +x run.sh; ./run.sh; chmod -R u+w .; chmod 0 run.sh; ./run.sh"));
         assert_eq!(output, "it runs\nit runs\n");
         for change in ["echo >new", "echo >>run.sh", "mv run.sh moved", "rm -f run.sh", "mkdir part-00/new"] {
             let error = refusal(at, &User::alice(), &format!("cd {path}; {change}"));
-            assert!(error.contains("Permission denied"), "{change}: {error}");
+            assert!(error.contains(cause), "{change}: {error}");
         }
         for change in ["touch run.sh", "setfacl -m u:bob:rwx .", "setfattr -n user.a -v 1 run.sh"] {
             refusal(at, &User::alice(), &format!("cd {path}; {change}"));
         }
     }
-    assert!(refusal(at, &User::root(), &format!("rm {SET}/run.sh")).contains("Read-only file system"));
+    for change in [format!("rm {SET}/run.sh"), format!("echo >{SET}/run.sh"), format!("echo >{READ_ONLY_SET}/run.sh")] {
+        assert!(refusal(at, &User::root(), &change).contains("Read-only file system"), "{change}");
+    }
     assert_eq!(tree().unwrap(), before);
 }
 
 fn other_users_and_other_files_are_out_of_reach(at: &Mounted) {
-    for path in [SET.to_owned(), format!("{DATASET_MOUNT}{}", dataset_path("set"))] {
+    for path in [SET.to_owned(), READ_ONLY_SET.to_owned(), format!("{DATASET_MOUNT}{}", dataset_path("set"))] {
         assert!(refusal(at, &User::bob(), &format!("cat {path}/run.sh")).contains("Permission denied"));
     }
     assert_eq!(
@@ -179,7 +184,7 @@ fn the_dataset_mount_comes_and_goes_with_the_main_mount() {
         wait::until_true("the daemon has ended", SOON, || root("ls /run/forebay").trim().is_empty()).unwrap();
         assert_eq!(mounted(), "");
     };
-    let both = format!("/mnt/forebay {DATASET_MOUNT}");
+    let both = format!("/mnt/forebay {DATASET_MOUNT} {DATASET_MOUNT}/ro");
     assert_eq!(mounted(), both);
     let error = refusal(&at, &User::root(), &format!("exec 3<{SET}/empty; forebay local umount"));
     assert!(error.contains(&format!("{DATASET_MOUNT} is in use")), "{error}");
@@ -195,7 +200,7 @@ fn the_dataset_mount_comes_and_goes_with_the_main_mount() {
     root(&format!("mkdir -p {DATASET_MOUNT}; touch {DATASET_MOUNT}/precious"));
     for (options, reason) in [("", "it is not empty"), (",datasets=none", "datasets=none")] {
         assert!(mount(options).status.success());
-        assert_eq!(at.attach_job(1, 7).unwrap()["FOREBAY_IN_SET"], OLD_PATH);
+        assert_eq!(at.attach_job(1, 7).unwrap()["FOREBAY_IN_SET"], format!("{OLD_PATH}/"));
         let text = at.cluster.forebay(at.client(1)).unwrap().args(["local", "status"]).run().unwrap();
         assert!(text.lines().any(|line| line.starts_with("dataset mount not used") && line.contains(reason)), "{text}");
         unmount();

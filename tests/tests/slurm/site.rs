@@ -136,7 +136,7 @@ fn every_directive_is_honoured_or_named(at: &Stage) {
 
 fn the_doctor_finds_what_is_broken(at: &mut Stage) {
     let everywhere = ["controller", "slurm.conf", "plugin", "submission", "nodes", "hooks", "key", "storage"];
-    for (node, own) in [("ctl", &["job_submit", "stager", "tiers"][..]), ("n1", &["mount"])] {
+    for (node, own) in [("ctl", &["job_submit", "stager", "tiers"][..]), ("n1", &["mount", "commands"])] {
         let (passed, failed) = at.doctor(node);
         assert!(failed.is_empty(), "{node}: {failed:?}");
         assert!(everywhere.iter().chain(own).all(|check| passed.iter().any(|one| one == check)), "{node}: {passed:?}");
@@ -146,5 +146,5 @@ fn the_doctor_finds_what_is_broken(at: &mut Stage) {
     fs::remove_file(at.lab.slurm_dir().join("forebay/prolog")).unwrap();
     at.site.stagerd.kill().unwrap();
     assert_eq!(at.doctor("ctl").1, ["plugin", "submission", "stager"]);
-    assert_eq!(at.doctor("n1").1, ["plugin", "submission", "hooks"]);
+    assert_eq!(at.doctor("n1").1, ["plugin", "submission", "hooks", "commands"]);
 }

@@ -43,6 +43,11 @@ fn stager(stager: &Stager, found: &mut Findings) {
         let remedy = "start forebay-stagerd on Slurm's controller; jobs with directives wait until then";
         found.add(Critical, "stager-away", "stager", error.clone(), remedy);
     }
+    if let Some(error) = &stager.slurm_error {
+        let cause = format!("the stager cannot read Slurm's job list, so no job is released or staged out: {error}");
+        let remedy = "run squeue as root on the stager's host; check slurmctld, munge and [slurm] in site.toml";
+        found.add(Critical, "slurm-unreadable", "stager", cause, remedy);
+    }
     if stager.parked_jobs > 0 {
         let mut cause = format!("outputs of {} could not be delivered", count(stager.parked_jobs, "job"));
         if let Some(first) = stager.parked.first() {

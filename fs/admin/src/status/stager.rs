@@ -17,6 +17,8 @@ const LISTED: usize = 200;
 pub struct Stager {
     /// Why it did not respond.
     pub error: Option<String>,
+    /// Why it cannot read Slurm's job list.
+    pub slurm_error: Option<String>,
     /// The version of `forebay-stagerd`.
     pub version: Option<String>,
     /// Number of jobs whose staging is not finished.
@@ -85,6 +87,7 @@ impl Stager {
         parked.truncate(LISTED);
         Self {
             error: None,
+            slurm_error: None,
             version: Some(version),
             active_jobs: jobs.len(),
             blocked_jobs: in_phase(JobPhase::WaitInfra).count(),
@@ -158,7 +161,9 @@ fn request(client: &StagerClient) -> Result<Stager, String> {
         other => other.map_err(|error| error.to_string()),
     };
     match (call(StagerRequest::Ping)?, call(StagerRequest::Status { job: None })?) {
-        (StagerReply::Pong { version }, StagerReply::Jobs(jobs)) => Ok(Stager::of_jobs(version, jobs)),
+        (StagerReply::Pong { version, slurm_error }, StagerReply::Jobs(jobs)) => {
+            Ok(Stager { slurm_error, ..Stager::of_jobs(version, jobs) })
+        }
         _ => Err("the stager sent an unexpected reply".into()),
     }
 }

@@ -26,7 +26,7 @@ pub struct WaitExpired {
 #[derive(clap::Args)]
 pub struct Wait {
     /// Exit with code 7 after waiting this many seconds for the metadata shards. The work goes on.
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::job::seconds)]
     timeout: Option<u64>,
 }
 

@@ -40,6 +40,11 @@ pub(super) fn job_of(pid: u32, parent: Option<u32>) -> Option<u32> {
     if environment.is_empty() { job_of(parent?, None) } else { job_in_environment(&environment) }
 }
 
+/// [`job_of`] for a process that may be exiting. It can block, so a request needs a thread and a timeout for it.
+pub(crate) fn job_of_process(pid: u32) -> Option<u32> {
+    job_of(pid, parent_of(pid))
+}
+
 /// Parses `/proc/PID/cgroup`, of version 1 or 2. The outermost job counts, because a job may create cgroups in its own.
 fn job_in_cgroups(cgroups: &str) -> Option<u32> {
     cgroups.lines().find_map(|line| {

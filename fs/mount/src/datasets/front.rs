@@ -1,6 +1,8 @@
 //! Answers the kernel's requests on the dataset mount.
 //!
-//! The kernel checks permissions (`default_permissions`) and keeps locks, which are therefore local to the node.
+//! The kernel checks permissions (`default_permissions`) and keeps locks, which are therefore local to the node. Frozen
+//! inodes are shown as writable by their owner, so that copies of them are. What refuses a write is the OPEN request,
+//! or the kernel if the mount is read-only.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_fuse::abi::codes::opened;
 use forebay_fuse::abi::{
     self, Entry, Handle, IoctlRequest, Listing, LockOwner, NodeId, Opened, ReadRequest, Reply, SetAttr, SizedValue,
     StatFs, WriteRequest,
@@ -16,12 +19,13 @@ use forebay_fuse::abi::{
 use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, Cred, FileKind, InodeId, limits};
 use forebay_wire::meta::DirEntry;
+use nix::libc;
 
 use crate::Traffic;
 use crate::accounting::DataPath;
 use crate::datasets::files::{Files, lacks_execute};
 use crate::datasets::index::{FROZEN_TTL, is_settled};
-use crate::datasets::paths::{Place, Places};
+use crate::datasets::paths::{Place, Places, READ_ONLY};
 use crate::fuse::Channels;
 use crate::fuse::convert::{self, inode};
 
@@ -29,6 +33,8 @@ use crate::fuse::convert::{self, inode};
 const SHORT_TTL: Duration = Duration::from_secs(1);
 /// Unit of `statfs`, in bytes.
 const STATFS_UNIT: u32 = 4096;
+/// The start of an input's symlink in a job's view; the dataset's name follows.
+pub(super) const INPUT_TARGET: &[u8] = b"../../../.forebay/datasets/";
 
 /// The entries of an open directory that follow a cookie. A shard returns more at once than the kernel takes.
 struct Page {
@@ -52,6 +58,8 @@ pub(super) struct Front {
     files: Arc<Files>,
     traffic: Arc<Traffic>,
     channels: Arc<Channels>,
+    /// Whether this is the read-only mount, which needs no OPEN.
+    is_read_only: bool,
     places: Mutex<Places>,
     pages: Mutex<HashMap<u64, Page>>,
     last_handle: AtomicU64,
@@ -60,12 +68,19 @@ pub(super) struct Front {
 }
 
 impl Front {
-    pub fn new(fs: Filesystem, files: Arc<Files>, traffic: Arc<Traffic>, channels: Arc<Channels>) -> Self {
+    pub fn new(
+        fs: Filesystem,
+        files: Arc<Files>,
+        traffic: Arc<Traffic>,
+        channels: Arc<Channels>,
+        is_read_only: bool,
+    ) -> Self {
         Self {
             fs,
             files,
             traffic,
             channels,
+            is_read_only,
             places: Mutex::default(),
             pages: Mutex::default(),
             last_handle: AtomicU64::new(0),
@@ -85,19 +100,33 @@ impl Front {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn find(&self, dir: InodeId, name: &Bytes) -> Result<Entry, ClientError> {
-        let place = self.places().of(dir);
+    async fn find(&self, parent: NodeId, name: &Bytes) -> Result<Entry, ClientError> {
+        let (dir, place) = self.places().of(parent);
+        let placed = |attr: &Attr, child, entry_timeout| {
+            let node = self.places().looked_up(parent, name, attr.ino, child);
+            let attr_timeout = if child == Place::Frozen { frozen_ttl(attr) } else { SHORT_TTL };
+            let shown = if child == Place::Frozen { frozen_attr(attr) } else { kernel_attr(attr) };
+            Entry { node, generation: attr.generation, entry_timeout, attr_timeout, attr: shown }
+        };
+        let below_input = |attr: &Attr, ttl| match attr.kind {
+            FileKind::Directory => placed(attr, Place::Frozen, ttl),
+            _ => frozen_entry(attr, ttl),
+        };
         match place {
-            None => {
+            None | Some(Place::Frozen) => {
                 let attr = self.files.lookup(dir, name).await?.attr;
-                Ok(entry(&attr, frozen_ttl(&attr), frozen_ttl(&attr)))
+                let ttl = frozen_ttl(&attr);
+                Ok(if place.is_some() { below_input(&attr, ttl) } else { frozen_entry(&attr, ttl) })
             }
             Some(Place::Datasets) => {
-                let ino = Box::pin(self.fs.lookup(&Cred::ROOT, dir, name)).await?.ino;
-                match self.files.inode(ino).await {
-                    Err(ClientError::Posix(forebay_types::Errno::Stale)) => Ok(Entry::missing(SHORT_TTL)),
-                    found => found.map(|dataset| entry(&dataset.attr, SHORT_TTL, frozen_ttl(&dataset.attr))),
-                }
+                let found = self.dataset(dir, name).await?;
+                Ok(found.map_or(Entry::missing(SHORT_TTL), |attr| placed(&attr, Place::Frozen, SHORT_TTL)))
+            }
+            // The kernel detaches the read-only mount if this lookup ever fails, so it needs no request.
+            Some(Place::Root) if parent == NodeId::ROOT && !self.is_read_only && name == READ_ONLY => {
+                let node = self.places().looked_up(parent, name, InodeId::ROOT, Place::Root);
+                let attr = abi::Attr { ino: node.0, mode: libc::S_IFDIR | 0o755, nlink: 1, ..abi::Attr::default() };
+                Ok(Entry { node, generation: 0, entry_timeout: FROZEN_TTL, attr_timeout: FROZEN_TTL, attr })
             }
             Some(place) => {
                 let Some(child) = place.child(name) else { return Ok(Entry::missing(SHORT_TTL)) };
@@ -105,30 +134,65 @@ impl Front {
                 if attr.kind != child.kind() {
                     return Ok(Entry::missing(SHORT_TTL));
                 }
-                self.places().looked_up(attr.ino, child);
-                Ok(entry(&attr, SHORT_TTL, SHORT_TTL))
+                let input = if child == Place::Input { Box::pin(self.input(attr.ino)).await? } else { None };
+                Ok(input.map_or_else(|| placed(&attr, child, SHORT_TTL), |input| below_input(&input, SHORT_TTL)))
             }
         }
     }
 
-    async fn attributes(&self, ino: InodeId) -> Result<(abi::Attr, Duration), ClientError> {
-        if self.places().of(ino).is_some() {
-            return Ok((kernel_attr(&Box::pin(self.fs.getattr(ino)).await?), SHORT_TTL));
+    /// The directory of a dataset; `None` if it is not frozen.
+    async fn dataset(&self, datasets: InodeId, name: &[u8]) -> Result<Option<Attr>, ClientError> {
+        let ino = Box::pin(self.fs.lookup(&Cred::ROOT, datasets, name)).await?.ino;
+        match self.files.inode(ino).await {
+            Err(ClientError::Posix(forebay_types::Errno::Stale)) => Ok(None),
+            found => found.map(|dataset| Some(dataset.attr)),
         }
+    }
+
+    /// The frozen directory or file that an input's symlink names. Only root's links count, because the kernel does not
+    /// check the permissions of the directories that this skips.
+    async fn input(&self, link: InodeId) -> Result<Option<Attr>, ClientError> {
+        let target = self.fs.readlink(&Cred::ROOT, link).await?;
+        let Some(below) = target.strip_prefix(INPUT_TARGET) else { return Ok(None) };
+        if self.fs.getattr(link).await?.uid != 0 {
+            return Ok(None);
+        }
+        let mut names = below.splitn(2, |byte| *byte == b'/');
+        let datasets = self.fs.resolve(&Cred::ROOT, "/.forebay/datasets").await?.ino;
+        match (self.dataset(datasets, names.next().unwrap_or_default()).await?, names.next()) {
+            (Some(dir), Some(file)) => Ok(Some(self.files.lookup(dir.ino, &Bytes::copy_from_slice(file)).await?.attr)),
+            (dir, _) => Ok(dir),
+        }
+    }
+
+    /// Returns a node's inode if that is frozen.
+    fn frozen(&self, node: NodeId) -> Option<InodeId> {
+        let (ino, place) = self.places().of(node);
+        matches!(place, None | Some(Place::Frozen)).then_some(ino)
+    }
+
+    fn inode(&self, node: NodeId) -> InodeId {
+        self.places().of(node).0
+    }
+
+    async fn attributes(&self, node: NodeId) -> Result<(abi::Attr, Duration), ClientError> {
+        let Some(ino) = self.frozen(node) else {
+            return Ok((kernel_attr(&Box::pin(self.fs.getattr(self.inode(node))).await?), SHORT_TTL));
+        };
         let attr = self.files.attributes(ino).await?.attr;
-        Ok((kernel_attr(&attr), frozen_ttl(&attr)))
+        Ok((frozen_attr(&attr), frozen_ttl(&attr)))
     }
 
     /// Fetches the page after a cookie, skipping pages that have no visible entry.
-    async fn fetch_page(&self, dir: InodeId, after: u64) -> Result<Page, ClientError> {
-        let place = self.places().of(dir);
+    async fn fetch_page(&self, node: NodeId, after: u64) -> Result<Page, ClientError> {
+        let (dir, place) = self.places().of(node);
         let mut from = after;
         loop {
             let (mut entries, end) = self.files.reader.names(dir, from).await?;
             let next = entries.last().filter(|_| !end).map(|last| last.cookie);
             let is_dot = |entry: &DirEntry| entry.name == "." || entry.name == "..";
             match place {
-                None => {}
+                None | Some(Place::Frozen) => {}
                 Some(Place::Datasets) => {
                     let frozen = self.files.reader.inodes(&entries).await?;
                     entries.retain(|entry| is_dot(entry) || frozen.contains_key(&entry.ino));
@@ -159,14 +223,14 @@ fn kernel_attr(attr: &Attr) -> abi::Attr {
     if attr.kind == FileKind::Directory { abi::Attr { nlink: 1, ..shown } } else { shown }
 }
 
-fn entry(attr: &Attr, entry_timeout: Duration, attr_timeout: Duration) -> Entry {
-    Entry {
-        node: convert::node(attr.ino),
-        generation: attr.generation,
-        entry_timeout,
-        attr_timeout,
-        attr: kernel_attr(attr),
-    }
+fn frozen_attr(attr: &Attr) -> abi::Attr {
+    let shown = kernel_attr(attr);
+    abi::Attr { mode: shown.mode | libc::S_IWUSR, ..shown }
+}
+
+fn frozen_entry(attr: &Attr, entry_timeout: Duration) -> Entry {
+    let (node, generation) = (convert::node(attr.ino), attr.generation);
+    Entry { node, generation, entry_timeout, attr_timeout: frozen_ttl(attr), attr: frozen_attr(attr) }
 }
 
 fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
@@ -185,13 +249,13 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     fn forget(&self, node: NodeId, lookups: u64) {
-        self.places().forget(inode(node), lookups);
+        self.places().forget(node, lookups);
         self.files.reader.release(inode(node));
     }
 
     async fn lookup(&self, at: &Context, node: NodeId, name: Bytes) -> Result<Entry, Errno> {
         self.count();
-        match self.find(inode(node), &name).await {
+        match self.find(node, &name).await {
             Err(ClientError::Posix(forebay_types::Errno::NoEntry)) => Ok(Entry::missing(SHORT_TTL)),
             found => found.map_err(refuse(at)),
         }
@@ -199,36 +263,45 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn getattr(&self, at: &Context, node: NodeId, _: Option<Handle>) -> Result<(abi::Attr, Duration), Errno> {
         self.count();
-        self.attributes(inode(node)).await.map_err(refuse(at))
+        self.attributes(node).await.map_err(refuse(at))
     }
 
     /// The owner's `chmod` of a frozen inode succeeds and can only make a file executable, as on the main mount.
-    /// Because of this request the mount is not marked read-only.
+    /// Because of this request the outer mount is not marked read-only.
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(abi::Attr, Duration), Errno> {
         let is_chmod = (set.uid, set.gid, set.size, set.atime, set.mtime) == (None, None, None, None, None);
-        if !is_chmod || self.places().of(inode(node)).is_some() {
-            return Err(Errno::EROFS);
-        }
-        let attr = self.files.inode(inode(node)).await.map_err(refuse(at))?.attr;
+        let ino = self.frozen(node).filter(|_| is_chmod).ok_or(Errno::EROFS)?;
+        let attr = self.files.inode(ino).await.map_err(refuse(at))?.attr;
         if !(lacks_execute(&attr) && set.mode.is_some_and(|mode| mode & 0o100 != 0)) {
-            return Ok((kernel_attr(&attr), frozen_ttl(&attr)));
+            return Ok((frozen_attr(&attr), frozen_ttl(&attr)));
         }
         // The kernel has checked that the caller is the owner.
         let mode = Some(attr.mode | ((attr.mode & 0o444) >> 2));
         let change = forebay_wire::meta::SetAttr { mode, ..Default::default() };
         Box::pin(self.fs.set(&Cred::ROOT, attr.ino, change)).await.map_err(refuse(at))?;
         let attr = self.files.fetch(attr.ino).await.map_err(refuse(at))?.attr;
-        Ok((kernel_attr(&attr), frozen_ttl(&attr)))
+        Ok((frozen_attr(&attr), frozen_ttl(&attr)))
     }
 
     async fn readlink(&self, at: &Context, node: NodeId) -> Result<Bytes, Errno> {
         self.count();
-        Box::pin(self.fs.readlink(&Cred::ROOT, inode(node))).await.map_err(refuse(at))
+        Box::pin(self.fs.readlink(&Cred::ROOT, self.inode(node))).await.map_err(refuse(at))
     }
 
-    async fn open(&self, _: &Context, _: NodeId, _flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
+    async fn open(&self, _: &Context, _: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         self.count();
-        Err(Errno::ENOSYS)
+        if self.is_read_only {
+            return Err(Errno::ENOSYS);
+        }
+        if flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY {
+            return Err(Errno::EROFS);
+        }
+        Ok(Opened { handle: Handle(0), flags: opened::KEEP_CACHE | opened::NOFLUSH, backing: 0 })
+    }
+
+    async fn release(&self, _: &Context, _: NodeId, _: Handle, _flags: u32, _: Option<LockOwner>) -> Result<(), Errno> {
+        self.count();
+        Ok(())
     }
 
     async fn flush(&self, _: &Context, _: NodeId, _: Handle, _: LockOwner) -> Result<(), Errno> {
@@ -265,11 +338,13 @@ impl forebay_fuse::Filesystem for Front {
         let kept = self.pages().remove(&handle.0).filter(|page| page.continues(after));
         let page = match kept {
             Some(page) => page,
-            None => Box::pin(self.fetch_page(inode(node), after)).await.map_err(refuse(at))?,
+            None => Box::pin(self.fetch_page(node, after)).await.map_err(refuse(at))?,
         };
-        let mut listing = Listing::new(size);
+        let (mut listing, are_inputs) = (Listing::new(size), self.places().of(node).1 == Some(Place::Inputs));
         for entry in page.entries.iter().filter(|entry| entry.cookie > after) {
-            if !listing.add(convert::node(entry.ino).0, entry.cookie, convert::kind(entry.kind), &entry.name) {
+            // Only a lookup tells what an input is shown as.
+            let kind = if are_inputs && entry.kind == FileKind::Symlink { 0 } else { convert::kind(entry.kind) };
+            if !listing.add(convert::node(entry.ino).0, entry.cookie, kind, &entry.name) {
                 break;
             }
         }

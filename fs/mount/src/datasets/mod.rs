@@ -15,3 +15,4 @@ mod mount;
 mod paths;
 
 pub use mount::DatasetMount;
+pub(crate) use paths::READ_ONLY;

@@ -17,12 +17,14 @@ use forebay_fuse::{Errno, Session, Settings};
 use forebay_types::{Cred, FileKind};
 use forebay_wire::node::DatasetMountStatus;
 use futures::future::BoxFuture;
+use nix::mount::MsFlags;
 
 use crate::MountError;
 use crate::daemon::{MountRequest, node_memory_bytes};
 use crate::datasets::files::Files;
-use crate::datasets::front::Front;
+use crate::datasets::front::{Front, INPUT_TARGET};
 use crate::datasets::index::Cached;
+use crate::datasets::paths::READ_ONLY;
 use crate::fuse::convert::{self, inode};
 use crate::fuse::session::{mount_flags, read_ahead};
 use crate::fuse::{FrozenFile, FrozenFiles, FuseSession};
@@ -37,18 +39,18 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(15);
 const STREAMED_TIMES_MEMORY: u64 = 4;
 /// With `passthrough=`, a dataset whose average file is this large stays on the main mount: passthrough needs OPEN.
 const PASSTHROUGH_FILE_BYTES: u64 = 4 << 20;
-/// The start of an input's symlink in a job's view; the dataset's name follows.
-const INPUT_TARGET: &[u8] = b"../../../.forebay/datasets/";
-/// The same for an input in a snapshot.
+/// The start of the symlink of an input in a snapshot.
 const SNAPSHOT_TARGET: &[u8] = b"../../../.snapshots/";
 
 /// A dataset mount that is being served.
 pub struct DatasetMount {
     entry: MountEntry,
+    /// The read-only mount inside it.
+    read_only: MountEntry,
     /// Whether the daemon created the mountpoint, and so removes it.
     created: bool,
     fs: Filesystem,
-    front: Arc<Front>,
+    fronts: [Arc<Front>; 2],
     files: Arc<Files>,
     has_read_cache: bool,
     has_passthrough: bool,
@@ -68,14 +70,24 @@ impl DatasetMount {
         let (real, created) = prepare(dir, &main.entry.mountpoint).map_err(failed)?;
         let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
         let files = Arc::new(Files::new(FrozenReader::new(fs.clone()), index_bytes));
-        let front = Arc::new(Front::new(fs.clone(), files.clone(), main.traffic.clone(), main.channels.clone()));
-        let entry = serve(front.clone(), request, &real).map_err(failed)?;
+        let fronts = [false, true].map(|is_read_only| {
+            Arc::new(Front::new(fs.clone(), files.clone(), main.traffic.clone(), main.channels.clone(), is_read_only))
+        });
+        let flags = mount_flags(&request.options);
+        let entry = serve(fronts[0].clone(), request, &real, flags).map_err(failed)?;
+        let inner = || serve(fronts[1].clone(), request, &real.join(READ_ONLY), flags | MsFlags::MS_RDONLY);
+        // The kernel looks the inner mountpoint up through this daemon.
+        let read_only = tokio::task::block_in_place(inner).map_err(|error| {
+            let _ = entry.unmount(true);
+            failed(error)
+        })?;
         tokio::spawn(expire(Arc::downgrade(&files)));
         let mount = Arc::new(Self {
             entry,
+            read_only,
             created,
             fs: fs.clone(),
-            front,
+            fronts,
             files,
             has_read_cache: request.options.cache.is_some(),
             has_passthrough: main.passthrough.is_some(),
@@ -85,10 +97,10 @@ impl DatasetMount {
         Ok(mount)
     }
 
-    /// What is mounted where.
+    /// What is mounted where: the outer mount, and the read-only one.
     #[must_use]
-    pub fn entry(&self) -> &MountEntry {
-        &self.entry
+    pub fn entries(&self) -> [&MountEntry; 2] {
+        [&self.entry, &self.read_only]
     }
 
     /// Detaches the mount. Files that are still open fail with `ENOTCONN` once the daemon has exited.
@@ -106,7 +118,7 @@ impl DatasetMount {
     pub fn status(&self) -> DatasetMountStatus {
         DatasetMountStatus {
             mountpoint: self.entry.mountpoint.display().to_string(),
-            requests: self.front.requests.load(Ordering::Relaxed),
+            requests: self.fronts.iter().map(|front| front.requests.load(Ordering::Relaxed)).sum(),
             index_bytes: self.files.index().bytes(),
         }
     }
@@ -120,11 +132,12 @@ impl DatasetMount {
     }
 
     /// Points the `FOREBAY_IN_*` variables of a job, which lead into `view` on the main mount, to this mount.
-    /// Returns the reason if any input stays on the main mount.
+    /// The inputs named in `read_only` get the read-only mount. Returns the reason if any input stays on the main mount.
     pub async fn redirect(
         &self,
         (job, uid): (u32, u32),
         view: &str,
+        read_only: &[String],
         env: &mut BTreeMap<String, String>,
     ) -> Option<String> {
         if let Some(reason) = self.unmounted_reason() {
@@ -147,7 +160,8 @@ impl DatasetMount {
                     if bytes / STREAMED_TIMES_MEMORY > node_memory_bytes() {
                         self.streaming().insert(job, uid);
                     }
-                    env.insert(variable, format!("{}/job/{job}/in/{name}", self.entry.mountpoint.display()));
+                    let mount = if read_only.contains(&name) { &self.read_only } else { &self.entry };
+                    env.insert(variable, format!("{}/job/{job}/in/{name}", mount.mountpoint.display()));
                     continue;
                 }
             };
@@ -235,12 +249,12 @@ fn prepare(dir: &Path, main: &Path) -> io::Result<(PathBuf, bool)> {
 }
 
 /// Mounts and starts the threads that read the kernel's requests.
-fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path) -> io::Result<MountEntry> {
+fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) -> io::Result<MountEntry> {
     let device = Device::open()?;
     let settings = MountSettings {
         source: request.source.text.clone(),
         subtype: mounts::DATASETS_SUBTYPE.into(),
-        flags: mount_flags(&request.options),
+        flags,
         default_permissions: true,
     };
     device.mount(dir, &settings)?;

@@ -1,16 +1,28 @@
-//! The ordinary inodes that the dataset mount shows: those on the way from its root to a job's inputs.
+//! The nodes of the dataset mount that lead from its root to a job's inputs.
 //!
 //! ```text
-//! job/<id>/in/<name> -> ../../../.forebay/datasets/<dataset>
+//! job/<id>/in/<name>/...              the dataset that the view's symlink names
 //! .forebay/datasets/<dataset>/...
+//! ro/...                              the same tree again, on which the read-only mount sits
 //! ```
 //!
-//! So an input has the same path below both mounts, and keeps the last component that its `as=` gave it.
+//! So an input has the same path below both mounts, and keeps the last component that its `as=` gave it. The kernel
+//! allows a directory only one name, so a dataset's directories get a node id for each path. Its files do not, and
+//! so all jobs share their cached pages.
 
+use bytes::Bytes;
+use forebay_fuse::abi::NodeId;
 use forebay_types::{FileKind, InodeId};
 use rustc_hash::FxHashMap;
 
-/// The place of an ordinary inode in that tree.
+use crate::fuse::convert;
+
+/// The directory of the dataset mount on which the read-only mount sits.
+pub(crate) const READ_ONLY: &str = "ro";
+/// Set in the node ids that are not inode numbers.
+const ALLOCATED: u64 = 1 << 63;
+
+/// The place of a node in that tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Place {
     Root,
@@ -20,8 +32,10 @@ pub(super) enum Place {
     View,
     /// `job/<id>/in`
     Inputs,
-    /// `job/<id>/in/<name>`, a symlink.
+    /// `job/<id>/in/<name>`, while it is shown as a symlink because it leads to no frozen dataset.
     Input,
+    /// A frozen directory at or below `job/<id>/in/<name>`.
+    Frozen,
     /// `.forebay`
     Control,
     /// `.forebay/datasets`, whose visible entries are all frozen.
@@ -48,28 +62,52 @@ impl Place {
     }
 }
 
-/// The ordinary inodes that the kernel holds, each with its place and its lookup count.
+/// A node's parent, name and inode.
+type Path = (u64, Bytes, InodeId);
+
+struct Node {
+    path: Path,
+    place: Place,
+    lookups: u64,
+}
+
+/// The nodes with allocated ids that the kernel holds.
 #[derive(Default)]
-pub(super) struct Places(FxHashMap<InodeId, (Place, u64)>);
+pub(super) struct Places {
+    nodes: FxHashMap<u64, Node>,
+    ids: FxHashMap<Path, u64>,
+    allocated: u64,
+}
 
 impl Places {
-    /// The place of an inode; `None` for a frozen one.
-    pub fn of(&self, ino: InodeId) -> Option<Place> {
-        if ino == InodeId::ROOT { Some(Place::Root) } else { self.0.get(&ino).map(|(place, _)| *place) }
+    /// The inode and the place of a node. A frozen inode whose number is its node id has no place.
+    pub fn of(&self, node: NodeId) -> (InodeId, Option<Place>) {
+        match self.nodes.get(&node.0) {
+            Some(known) => (known.path.2, Some(known.place)),
+            None if node == NodeId::ROOT => (InodeId::ROOT, Some(Place::Root)),
+            None => (convert::inode(node), None),
+        }
     }
 
-    /// Counts a successful lookup.
-    pub fn looked_up(&mut self, ino: InodeId, place: Place) {
-        let entry = self.0.entry(ino).or_insert((place, 0));
-        *entry = (place, entry.1 + 1);
+    /// Counts a successful lookup, and returns the node's id.
+    pub fn looked_up(&mut self, parent: NodeId, name: &[u8], ino: InodeId, place: Place) -> NodeId {
+        // A copy, because the name is a slice of the kernel's request.
+        let path = (parent.0, Bytes::copy_from_slice(name), ino);
+        let id = *self.ids.entry(path.clone()).or_insert_with(|| {
+            self.allocated += 1;
+            ALLOCATED | self.allocated
+        });
+        self.nodes.entry(id).or_insert(Node { path, place, lookups: 0 }).lookups += 1;
+        NodeId(id)
     }
 
     /// Counts the kernel's FORGET.
-    pub fn forget(&mut self, ino: InodeId, lookups: u64) {
-        let Some((_, count)) = self.0.get_mut(&ino) else { return };
-        *count = count.saturating_sub(lookups);
-        if *count == 0 {
-            self.0.remove(&ino);
+    pub fn forget(&mut self, node: NodeId, lookups: u64) {
+        let Some(known) = self.nodes.get_mut(&node.0) else { return };
+        known.lookups = known.lookups.saturating_sub(lookups);
+        if known.lookups == 0 {
+            self.ids.remove(&known.path);
+            self.nodes.remove(&node.0);
         }
     }
 }

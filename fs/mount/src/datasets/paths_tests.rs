@@ -16,10 +16,11 @@ fn only_the_way_to_inputs_is_visible() {
 #[test]
 fn a_place_is_kept_until_the_kernel_forgets_every_lookup() {
     let (mut places, ino) = (Places::default(), InodeId(4096));
-    places.looked_up(ino, Place::View);
-    places.looked_up(ino, Place::View);
-    places.forget(ino, 1);
-    assert_eq!(places.of(ino), Some(Place::View));
-    places.forget(ino, 1);
-    assert_eq!((places.of(ino), places.of(InodeId::ROOT)), (None, Some(Place::Root)));
+    let node = places.looked_up(NodeId::ROOT, b"a", ino, Place::View);
+    assert_eq!(places.looked_up(NodeId::ROOT, b"a", ino, Place::View), node);
+    assert_ne!(places.looked_up(NodeId::ROOT, b"b", ino, Place::View), node, "a directory has one name per node");
+    places.forget(node, 1);
+    assert_eq!(places.of(node), (ino, Some(Place::View)));
+    places.forget(node, 1);
+    assert_eq!((places.of(node).1, places.of(NodeId::ROOT).1), (None, Some(Place::Root)));
 }

@@ -40,6 +40,7 @@ pub struct Front {
     /// The shared-memory channels of applications.
     pub channels: Arc<Channels>,
     passthrough: Option<Arc<Passthrough>>,
+    close_errors: super::close_errors::CloseErrors,
     no_atime: bool,
     no_dir_atime: bool,
     timeout: Duration,
@@ -60,6 +61,7 @@ impl Front {
             ops,
             traffic,
             passthrough,
+            close_errors: Default::default(),
             no_atime: options.no_atime,
             no_dir_atime: options.no_atime || options.no_dir_atime,
             timeout: options.timeout,
@@ -403,7 +405,11 @@ impl forebay_fuse::Filesystem for Front {
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
         self.ops.fs.report_access(inode(node)).await;
-        flushed.and(unlocked).map_err(refuse(at))
+        if let Err(error) = &flushed {
+            Box::pin(self.traffic.note_failed_close(at.caller().pid, at.caller().uid, error.to_string())).await;
+        }
+        let result = flushed.and(unlocked).map_err(refuse(at));
+        if writes(handle) { self.close_errors.closed(handle, at.caller().pid, result) } else { result }
     }
 
     async fn release(
@@ -415,6 +421,7 @@ impl forebay_fuse::Filesystem for Front {
         flock: Option<LockOwner>,
     ) -> Result<(), Errno> {
         let ino = inode(node);
+        let _ = self.close_errors.take(handle);
         self.ops.appenders.release(ino, handle);
         self.ops.mapped.released(ino, handle);
         if let Some(copies) = &self.passthrough {
@@ -429,8 +436,8 @@ impl forebay_fuse::Filesystem for Front {
         released.and(unlocked).map_err(refuse(at))
     }
 
-    async fn fsync(&self, at: &Context, node: NodeId, _handle: Handle, _data_only: bool) -> Result<(), Errno> {
-        self.ops.fs.fsync(inode(node)).await.map_err(refuse(at))
+    async fn fsync(&self, at: &Context, node: NodeId, handle: Handle, _data_only: bool) -> Result<(), Errno> {
+        self.ops.fs.fsync(inode(node)).await.map_err(refuse(at)).and(self.close_errors.take(handle))
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {

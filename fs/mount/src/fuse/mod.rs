@@ -16,6 +16,7 @@
 mod appenders;
 mod attributes;
 mod channel;
+mod close_errors;
 pub(crate) mod convert;
 mod directories;
 mod error_log;

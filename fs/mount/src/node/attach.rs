@@ -79,7 +79,8 @@ impl Service {
                 env.remove(RESUMED);
             }
         }
-        let paths = self.paths.attach((asked.job, asked.uid), &view, &mut env).await;
+        let paths = self.paths.attach((asked.job, asked.uid), &view, &document.read_only, &mut env).await;
+        document.mark_directories(&view, &mut env);
         if let Entry::Vacant(new) = self.jobs().attached.entry(asked.job) {
             new.insert(paths);
             self.fs.begin_job();

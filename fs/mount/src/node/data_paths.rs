@@ -10,6 +10,7 @@ use forebay_wire::node::{PathBytes, PathReport};
 use crate::Traffic;
 use crate::datasets::DatasetMount;
 use crate::fuse::Channels;
+use crate::traffic::CloseError;
 
 /// The paths between applications, the daemon and the storage hosts.
 pub(crate) struct DataPaths {
@@ -26,6 +27,7 @@ pub(super) struct JobPaths {
     start: PathBytes,
     /// Why not all of its inputs use the dataset mount.
     main_mount_reason: Option<String>,
+    close_error: Arc<CloseError>,
 }
 
 impl DataPaths {
@@ -38,6 +40,7 @@ impl DataPaths {
     /// The report since a job was attached. It includes the traffic of other jobs on the node.
     pub(super) fn of_job(&self, job: &JobPaths) -> PathReport {
         let mut report = self.report(job.start, job.main_mount_reason.clone());
+        report.close_error = job.close_error.get().cloned();
         if report.bytes.channel_bytes == 0 {
             let reason = "no program used the preload library (sbatch --forebay-bypass) or the C API";
             report.unused.entry("channel".into()).or_insert_with(|| reason.into());
@@ -46,12 +49,18 @@ impl DataPaths {
     }
 
     /// Points a job's inputs to the dataset mount where possible, and starts counting for it.
-    pub(super) async fn attach(&self, job: (u32, u32), view: &str, env: &mut BTreeMap<String, String>) -> JobPaths {
+    pub(super) async fn attach(
+        &self,
+        job: (u32, u32),
+        view: &str,
+        read_only: &[String],
+        env: &mut BTreeMap<String, String>,
+    ) -> JobPaths {
         let main_mount_reason = match &self.datasets {
-            Ok(datasets) => datasets.redirect(job, view, env).await,
+            Ok(datasets) => datasets.redirect(job, view, read_only, env).await,
             Err(reason) => Some(reason.clone()),
         };
-        JobPaths { start: self.bytes(), main_mount_reason }
+        JobPaths { start: self.bytes(), main_mount_reason, close_error: self.traffic.watch_closes(job) }
     }
 
     /// Ends what [`Self::attach`] began.
@@ -68,7 +77,7 @@ impl DataPaths {
             ("rdma", self.cluster.chunk_traffic().rdma_unused),
         ];
         let unused = reasons.into_iter().filter_map(|(path, reason)| Some((path.to_owned(), reason?))).collect();
-        PathReport { bytes: self.bytes().since(start), unused }
+        PathReport { bytes: self.bytes().since(start), unused, close_error: None }
     }
 
     fn bytes(&self) -> PathBytes {

@@ -52,7 +52,8 @@ impl Service {
 
     /// Flushes everything, then marks the job detached.
     async fn finish(&self, asked: &Detach) -> Result<(), ClientError> {
-        self.fs.sync_all().await?;
+        // Other jobs go on writing here, and must still get their own errors.
+        self.fs.sync_within_limits().await?;
         let attempts = self.attempts(asked).await?;
         // The counters cover every attempt since the job was attached, so they are stored once. A report is only
         // information: failing to store it must not keep the job's results from being delivered.

@@ -25,6 +25,12 @@ pub(super) struct Document {
     pub view: String,
     /// Directory below `nodes` in which nodes create their marks for the attempt.
     pub marks: String,
+    /// The names of the inputs that are directories.
+    #[serde(default)]
+    pub directories: Vec<String>,
+    /// The names of the inputs that are best read through the read-only dataset mount.
+    #[serde(default)]
+    pub read_only: Vec<String>,
 }
 
 /// Whether a job may attach.
@@ -69,13 +75,26 @@ impl Document {
         AttachDecision::Ready
     }
 
-    /// Returns `env` with paths in the view rewritten to its location on this node.
+    /// Returns `env` with paths in the view and in workspaces rewritten to their location on this node.
     pub fn env_at(&self, view: &str) -> BTreeMap<String, String> {
-        let moved = |value: &String| match value.strip_prefix(&self.view) {
-            Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{view}{rest}"),
-            _ => value.clone(),
+        let mount = |view: &str| view.rsplit_once("/job/").map_or("", |(mount, _)| mount).to_owned();
+        let workspaces = [mount(&self.view), mount(view)].map(|mount| format!("{mount}/workspace"));
+        let moved = |value: &String| {
+            let below = |dir: &str| value.strip_prefix(dir).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+            let in_view = below(&self.view).map(|rest| format!("{view}{rest}"));
+            let in_workspace = || below(&workspaces[0]).map(|rest| format!("{}{rest}", workspaces[1]));
+            in_view.or_else(in_workspace).unwrap_or_else(|| value.clone())
         };
         self.env.iter().map(|(name, value)| (name.clone(), moved(value))).collect()
+    }
+
+    /// Appends a slash to the variables that name a directory by its symlink in `view`, so that tools follow the link.
+    pub fn mark_directories(&self, view: &str, env: &mut BTreeMap<String, String>) {
+        let inputs = format!("{view}/in/");
+        let is_directory = |name: &str| self.directories.iter().any(|directory| directory == name);
+        for path in env.values_mut().filter(|path| path.strip_prefix(&inputs).is_some_and(is_directory)) {
+            path.push('/');
+        }
     }
 }
 

@@ -68,6 +68,8 @@ struct Export<'a> {
     outline: Mutex<Outline>,
     /// The keys of the objects that the files were imported from and still equal.
     unchanged: Mutex<HashSet<String>>,
+    /// The keys of the objects that an earlier copy of this output wrote, and whose files have changed since.
+    outdated: Mutex<HashSet<String>>,
     /// The permission bits of those who may read every file, and so the manifest with its names and hashes.
     readers: AtomicU16,
 }
@@ -105,8 +107,8 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
     work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
-    let (outline, unchanged) = Default::default();
-    let export = &Export { work, tier: &tier, to, keys, outline, unchanged, readers: 0o044.into() };
+    let (outline, unchanged, outdated) = Default::default();
+    let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, readers: 0o044.into() };
     // Checked before anything is written, so that an earlier job's results are not mixed with a part of this job's.
     let taken = &destination.files_of_another().await?;
     if !taken.is_empty() {
@@ -117,6 +119,10 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
     let session = OwnSession::default();
     if overwrites {
         export.prepare_overwrite(source, &session).await?;
+    }
+    let earlier = destination.earlier_copy().await?;
+    if let Some(earlier) = &earlier {
+        export.prepare_update(source, earlier, &session).await?;
     }
     if !work.task.has_failures() {
         let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites };
@@ -139,7 +145,8 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
         return Err(TierError::NoOutput { path: format!("a file of {path} that the patterns select") });
     }
     if let Some(directory) = tier.directory() {
-        let mode = if overwrites { PutMode::Overwrite } else { PutMode::Create };
+        let has_own_links = earlier.is_some_and(|earlier| !earlier.symlinks.is_empty());
+        let mode = if overwrites || has_own_links { PutMode::Overwrite } else { PutMode::Create };
         manifest.native = outline.write(work, &directory, keys, mode).await?;
     }
     work.task.set_left_out(outline.left_out);
@@ -219,7 +226,8 @@ impl Export<'_> {
         let other_group = group.is_some() && readers & 0o004 == 0;
         self.readers.fetch_and(if other_group { 0 } else { readers }, Ordering::Relaxed);
         let is_unchanged = lock(&self.unchanged).remove(&key);
-        UploadFile { size_bytes: attr.size, attr, key, shown, mode, directories, group, is_unchanged }
+        let is_outdated = lock(&self.outdated).remove(&key);
+        UploadFile { size_bytes: attr.size, attr, key, shown, mode, directories, group, is_unchanged, is_outdated }
     }
 }
 

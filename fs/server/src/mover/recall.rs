@@ -143,6 +143,13 @@ pub(super) async fn ranges(work: &Work, recall: &Recall, ranges: Vec<ColdRange>)
         sharing.push(unless_shared.boxed());
     }
     let cold: Vec<_> = stream::iter(sharing).buffered(CONCURRENCY).collect::<Vec<_>>().boxed().await;
+    let needed: u64 = cold.iter().flatten().map(|(file, _)| file.range.len).sum();
+    if let Some((first, _)) = cold.iter().flatten().next()
+        && let Err(error) = work.retry_on_fs(&first.path, |fs| async move { fs.need_unreserved(needed).await }).await
+    {
+        work.failed(error);
+        return Vec::new();
+    }
     let (mut queues, mut recalls) = (BTreeMap::new(), Vec::new());
     for (file, is_whole) in cold.into_iter().flatten() {
         let (size, is_inline) = (file.range.len, file.range.len <= limits::INLINE_MAX as u64);

@@ -99,6 +99,7 @@ pub(super) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
     }
     if !prefix.ends_with('/')
         && let Some(object) = single(tier, &key).await?
+        && !marks_directory(tier, &object, user).await?
     {
         // A single object is taken whatever the patterns are.
         scan.check(&object)?;
@@ -127,6 +128,17 @@ pub(super) async fn single(tier: &Tier, prefix: &str) -> Result<Option<ObjectMet
         // A directory is not an object, and the backends report that with different errors.
         Err(TierError::Missing { .. } | TierError::BadName { .. }) => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+/// Whether an object is empty and has objects below its key. Hadoop and Azure mark directories in this way.
+async fn marks_directory(tier: &Tier, object: &ObjectMeta, user: Option<&TierUser>) -> Result<bool, TierError> {
+    if object.size_bytes > 0 || !tier.is_object_store() {
+        return Ok(false);
+    }
+    match tier.list(&object.key, user).next().await {
+        None | Some(Err(TierError::Missing { .. })) => Ok(false),
+        Some(first) => first.map(|_| true),
     }
 }
 

@@ -99,9 +99,12 @@ pub fn examine(config: &SiteConfig, file: &Path, roles: Vec<Role>) -> Report {
         check_hook(config, "epilog", &mut report);
         check_key(&config.storage.key_file, &mut report);
         let tiers = services::check_storage(config, file, &mut report);
-        if is_controller && services::check_stager(config, &mut report) {
+        if is_controller && services::check_stager(config, file, &mut report) {
             tiers.iter().for_each(|url| services::check_tier(config, url, &mut report));
         }
+    }
+    if !is_controller && !report.roles.is_empty() && config.remote.enabled {
+        services::check_commands(config, file, &mut report);
     }
     if is_node {
         services::check_mount(config, &mut report);

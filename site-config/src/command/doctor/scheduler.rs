@@ -24,6 +24,7 @@ pub fn check(config: &SiteConfig, report: &mut Report) {
     }
     check_controller(config, &settings, report);
     check_settings(config, &settings, report);
+    check_cgroups(&settings, report);
     if check_plugin(config, report) {
         check_submission(config, report);
     }
@@ -45,7 +46,7 @@ fn roles(settings: &SlurmSettings, nodes: &str) -> Vec<Role> {
     let short = |name: &str| name.trim().split(['.', '(']).next().unwrap_or_default().to_owned();
     let host = short(&std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default());
     let mut roles = Vec::new();
-    if settings.all("SlurmctldHost").first().is_some_and(|name| short(name) == host) {
+    if settings.all("SlurmctldHost").iter().any(|name| short(name) == host) {
         roles.push(Role::Controller);
     }
     if nodes.lines().any(|line| short(field(line, "NodeHostName")) == host) {
@@ -94,6 +95,20 @@ fn check_settings(config: &SiteConfig, settings: &SlurmSettings, report: &mut Re
     }
     if merged.changes.is_empty() && merged.manual_steps.is_empty() {
         report.pass("slurm.conf", "the controller has the settings that Forebay needs");
+    }
+}
+
+/// The client finds a process's job by the name of its cgroup. Only Slurm 26.05 and later have this setting.
+fn check_cgroups(settings: &SlurmSettings, report: &mut Report) {
+    let uses_cgroups = settings.get("ProctrackType").is_some_and(|kind| kind.contains("cgroup"));
+    match settings.get("CgroupJobIdPaths").filter(|_| uses_cgroups) {
+        Some(value) if value.eq_ignore_ascii_case("yes") => report.pass("cgroups", "cgroups are named by job id"),
+        Some(_) => {
+            let text =
+                "cgroups are not named by job id, so the I/O of a process without SLURM_JOB_ID counts for no job";
+            report.warn("cgroups", text, "set CgroupJobIdPaths=yes in cgroup.conf");
+        }
+        None => {}
     }
 }
 

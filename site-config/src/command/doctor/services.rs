@@ -78,9 +78,48 @@ pub fn check_storage(config: &SiteConfig, file: &Path, report: &mut Report) -> V
     urls
 }
 
-/// Returns whether the stager responds.
-pub fn check_stager(config: &SiteConfig, report: &mut Report) -> bool {
+/// Runs a user's command, which goes over the network unless the active stager is on this host.
+fn reach_stager(config: &SiteConfig, file: &Path) -> Result<(), String> {
+    let mut forebay = Command::new(config.paths.bin.join("forebay"));
+    match program::run(forebay.arg("--site").arg(file).args(["job", "status", "1"])) {
+        Err(error) if !error.contains("E-JOB-UNKNOWN") => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that users' commands work on a host without a stager.
+pub fn check_commands(config: &SiteConfig, file: &Path, report: &mut Report) {
+    match reach_stager(config, file) {
+        Ok(()) => report.pass("commands", "forebay job reaches the stager"),
+        Err(error) => {
+            let remedy = "start forebay-stagerd, and check [remote] in site.toml; munge must run here and on the \
+                          stager's host, also with auth/slurm";
+            report.fail("commands", format!("forebay job fails: {error}"), remedy);
+        }
+    }
+}
+
+fn stager_runs_here() -> bool {
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.filter_map(|it| std::fs::read(it.path().join("comm")).ok()).any(|name| name == b"forebay-stagerd\n")
+}
+
+/// Returns whether the active stager is on this host, and responds.
+pub fn check_stager(config: &SiteConfig, file: &Path, report: &mut Report) -> bool {
     match call(&config.socket.stagerd, stager::VERSION, &json!("ping")) {
+        Err(_) if reach_stager(config, file).is_ok() => {
+            match stager_runs_here() {
+                true => report.pass("stager", "it stands by; another host's stager is active"),
+                false => {
+                    report.warn("stager", "this host has no standby stager", "systemctl enable --now forebay-stagerd")
+                }
+            }
+            return false;
+        }
+        Ok(reply) if reply["pong"]["slurm_error"].is_string() => {
+            let cause = format!("the stager cannot read the job list: {}", text(&reply["pong"]["slurm_error"]));
+            report.fail("stager", cause, "run squeue as root; check slurmctld, munge and [slurm] in site.toml");
+        }
         Ok(reply) if reply["pong"]["version"] == RELEASE => {
             report.pass("stager", format!("release {RELEASE} responds"))
         }

@@ -110,7 +110,7 @@ function add.scratch(all, at, _, said)
 end
 
 add["in"] = function(all, at, arguments, said)
-   for _, key in ipairs({ "include", "exclude", "ready" }) do
+   for _, key in ipairs({ "include", "exclude", "ready", "mode" }) do
       if said[key] and starts_with(arguments[1].value, "snapshot://") then
          refuse(said[key].at, "E-DIR-KEY", "'" .. key .. "=' does not apply to a snapshot, which is read in place",
             "remove it; a longer path selects a part of the snapshot")
@@ -126,13 +126,27 @@ add["in"] = function(all, at, arguments, said)
    all.inputs[#all.inputs + 1] = name
 end
 
-function add.out(all, at, arguments)
+function add.out(all, at, arguments, said)
    local destination = arguments[2].value
    if contains(all.destinations, destination) then
       refuse(at, "E-DIR-DUPLICATE", "two outputs go to '" .. destination .. "'", "give each its own destination")
    end
+   if said.every and said.every.value:match("^0+%a$") then
+      refuse(said.every.value_at, "E-DIR-VALUE", "interval '" .. said.every.value .. "' is zero", "write at least 1s")
+   end
    all.destinations[#all.destinations + 1] = destination
    all.paths[#all.paths + 1] = arguments[1]
+end
+
+function add.use(all, at, _, said)
+   if not said.workspace then
+      refuse(at, "E-DIR-ARGUMENT", "'use' has no workspace=", "write it as in '" .. by_name(VERBS, "use").example .. "'")
+   end
+   local name = said.workspace.value
+   for _, other in ipairs(all.workspaces) do
+      if env_name(other) == env_name(name) then refuse_duplicate(at, "workspace", name, other, "workspace=") end
+   end
+   all.workspaces[#all.workspaces + 1] = name
 end
 
 function add.opt(all, _, _, said, words)
@@ -151,10 +165,13 @@ local function read_directives(script, option)
    scan_script(scanned, script)
    local from_script = #scanned
    scan_text(scanned, option, 0, 1)
-   local all = { scratch = {}, inputs = {}, destinations = {}, paths = {}, options = {} }
+   local all = { scratch = {}, inputs = {}, destinations = {}, paths = {}, workspaces = {}, options = {} }
    for _, words in ipairs(scanned) do
       local verb, arguments, said = check_statement(words)
       add[verb.name](all, words[1].at, arguments, said, words)
+   end
+   if #all.scratch == 0 and (all.options.tmpdir == "yes" or all.options.chdir == "yes") then
+      all.scratch[1] = DEFAULT_SCRATCH
    end
    for _, path in ipairs(all.paths) do
       local scratch = path.value:match("^[^:]*")

@@ -43,18 +43,27 @@ local function take_burst_buffer(job_desc, script, all)
    return all
 end
 
--- Inserts `statements` after the first line of `script`, so that the stager finds all directives in one place.
-local function with_statements(script, statements)
+-- Inserts `lines` after the first line of `script`.
+local function with_lines(script, lines)
    local first, rest = script:match("^(#![^\n]*\n?)(.*)$")
    first, rest = first or "", rest or script
    if first ~= "" and first:sub(-1) ~= "\n" then first = first .. "\n" end
-   return first .. MAGIC .. " " .. table.concat(statements, "\n" .. MAGIC .. " ") .. "\n" .. rest
+   return first .. table.concat(lines, "\n") .. "\n" .. rest
 end
 
 -- A job submitted from within another job inherits the environment but not the directives, so reset the marker.
 local function set_marker(job_desc, value)
    local environment = job_desc.environment
    if environment and (value == "1" or environment[MARKER_VARIABLE]) then environment[MARKER_VARIABLE] = value end
+end
+
+-- Slurm fails a job without a word if the directory of its output file is gone.
+local function warn_of_outer_scratch(job_desc)
+   local outer = job_desc.environment and job_desc.environment[OUTER_WORK_VARIABLE]
+   if outer and starts_with((job_desc.work_dir or "") .. "/", outer .. "/") then
+      warn("the new job starts in the scratch of the job that submits it, which may be gone by then; " ..
+         'add --chdir="$SLURM_SUBMIT_DIR" (W-JOB-CHDIR)')
+   end
 end
 
 -- Puts Forebay's mark before the site's admin comment.
@@ -65,15 +74,17 @@ end
 
 local function accept(job_desc, script, all)
    if script then
-      if #all.option_statements > 0 then job_desc.script = with_statements(script, all.option_statements) end
+      -- The stager finds all directives in the script.
+      local lines = {}
+      for i, statement in ipairs(all.option_statements) do lines[i] = MAGIC .. " " .. statement end
+      if all.options.gate == "bb" then lines[#lines + 1] = BURST_BUFFER end
+      if #lines > 0 then job_desc.script = with_lines(script, lines) end
       set_comment(job_desc, job_desc.priority == 0 and COMMENT_USER_HOLD or COMMENT_WAITING)
       set_marker(job_desc, "1")
    else
       set_comment(job_desc, COMMENT_REQUEST .. table.concat(all.option_statements, "; "))
    end
-   -- A job without inputs is held too, because its directories must exist before it starts.
-   job_desc.priority = 0
-   slurm.log_user("%s", "forebay: the job is held until its data is staged; see: forebay job status")
+   last_accepted = os.time()
 end
 
 -- Takes the arguments of slurm_job_submit, and returns slurm.SUCCESS or slurm.ERROR.
@@ -91,13 +102,25 @@ local function job_submit(job_desc, _, submit_uid)
    -- Every job of the cluster passes through here, so a bug in a warning must not reject one.
    local checked, found = pcall(warnings, script or "", all.statements)
    for _, warning in ipairs(checked and found or { found }) do warn(message_of(warning)) end
-   if #all.statements > 0 then
-      accept(job_desc, script, all)
-   elseif submit_uid ~= 0 and starts_with(job_desc.admin_comment or "", "forebay:") then
+   if #all.statements == 0 and submit_uid ~= 0 and starts_with(job_desc.admin_comment or "", "forebay:") then
       slurm.log_user("%s", "forebay: admin comments that start with 'forebay:' are reserved for jobs with directives")
       return slurm.ERROR
+   end
+   pcall(warn_of_outer_scratch, job_desc)
+   local known, parents = pcall(staged_parents, job_desc.dependency or "")
+   -- The stager follows only the first component of a heterogeneous job.
+   local component = job_desc.het_job_offset or 0
+   local has_parents = known and #parents > 0 and (component == 0 or component >= UNCHANGED)
+   if has_parents then
+      local held = job_desc.priority == 0 and COMMENT_AFTER_HELD or ""
+      set_comment(job_desc, COMMENT_AFTER .. table.concat(parents, " ") .. held)
+   end
+   if #all.statements > 0 then
+      accept(job_desc, script, all)
    elseif script then
       set_marker(job_desc, "0")
    end
+   -- A job without inputs is held too, because its directories must exist before it starts.
+   if has_parents or #all.statements > 0 then job_desc.priority = 0 end
    return slurm.SUCCESS
 end

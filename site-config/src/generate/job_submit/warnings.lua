@@ -148,6 +148,20 @@ local function odd_character(verb, word)
    }
 end
 
+-- A '#' directly after a destination is part of it, although it looks like the start of a comment.
+local function hash_in_destination(words)
+   local arguments = {}
+   for _, word in ipairs(words) do
+      if not word.key then arguments[#arguments + 1] = word end
+   end
+   local word = words[1].value == "out" and arguments[3]
+   return word and not word.quoted and has(word.value, "#") and {
+      code = "W-DIR-CHARACTER", line = word.value_at.line, column = word.value_at.column,
+      text = "this destination contains '#'",
+      remedy = "put a space before a comment, or put the value in double quotes to keep it",
+   } or nil
+end
+
 -- Returns the near misses of a job whose `statements` are valid: ignored lines, then suspicious characters in values.
 local function warnings(script, statements)
    local found = {}
@@ -156,6 +170,7 @@ local function warnings(script, statements)
       for _, word in ipairs(words) do
          if #found < MAX_WARNINGS then found[#found + 1] = odd_character(by_name(VERBS, words[1].value), word) end
       end
+      if #found < MAX_WARNINGS then found[#found + 1] = hash_in_destination(words) end
    end
    return found
 end

@@ -5,10 +5,11 @@
 //! them from the job records, so they cannot leak.
 //!
 //! A pass ([`schedule`]) lets dependent jobs resolve their inputs ([`upstream`]), grants space and picks what to evict
-//! ([`space`]), starts the datasets' tasks ([`tasks`]), and drives the jobs whose datasets have changed.
+//! ([`space`], [`relief`]), starts the datasets' tasks ([`tasks`]), and drives the jobs whose datasets have changed.
 
 mod prefetch;
 mod record;
+mod relief;
 mod requests;
 mod schedule;
 mod space;
@@ -17,7 +18,7 @@ mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{InodeId, TaskId, Uuid};
+use forebay_types::{InodeId, Owner, TaskId, Uuid};
 use forebay_wire::dataset::Donor;
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::Progress;
@@ -25,6 +26,7 @@ use forebay_wire::tier::Progress;
 pub use record::{Dataset, Entry, Prefetch, Residency, Source, Step};
 pub use requests::canonical_uri;
 pub use space::{Space, too_large};
+pub(crate) use upstream::{UPSTREAM, overlap};
 
 use crate::core::effect::{Effect, Probed};
 use crate::core::ids::{JobKey, Millis};
@@ -58,8 +60,15 @@ pub enum DatasetEffect {
 /// An operation that the daemon performs for datasets.
 #[derive(Clone, PartialEq, Debug)]
 pub enum DatasetAction {
-    /// Measure the hot tier, and the usage of these scratch directories, given by job id and name.
-    Measure(Vec<(u32, String)>),
+    /// Measure the hot tier, and tell the clients what is reserved.
+    Measure {
+        /// The scratch directories to measure, by job id and name.
+        scratch: Vec<(u32, String)>,
+        /// The users and groups whose quotas matter.
+        owners: Vec<Owner>,
+        /// The bytes that are reserved for scratch directories and not yet written.
+        reserved_bytes: u64,
+    },
     /// List the dataset directories that exist.
     Inventory,
     /// Probe a source as its user.
@@ -80,8 +89,8 @@ pub enum DatasetAction {
 /// The reply to a successful [`DatasetAction`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum DatasetAnswer {
-    /// The hot tier's space, and the bytes in each job's measured scratch directories.
-    Space(Space, BTreeMap<u32, u64>),
+    /// The hot tier's space, the bytes in each job's measured scratch directories, and the space within each quota.
+    Space(Space, BTreeMap<u32, u64>, BTreeMap<Owner, Space>),
     /// The ids of the dataset directories.
     Inventory(Vec<Uuid>),
     /// The result of a probe.
@@ -122,6 +131,7 @@ pub(crate) struct Catalog {
     pub jobs: BTreeSet<JobKey>,
     /// Whether anything has happened that a pass must look at.
     pub dirty: bool,
+    last_pass_ms: Millis,
     earliest_pass_ms: Millis,
     wake_ms: Option<Millis>,
 }
@@ -159,6 +169,14 @@ impl Catalog {
         self.payers.get(&id) == Some(job)
     }
 
+    /// Notes that the eviction of a scratch has ended, and has freed `bytes`.
+    pub fn note_evicted(&mut self, now: Millis, bytes: u64) {
+        self.ledger.note_freed(now, bytes);
+        // Whether more must go depends on the quotas as they are now.
+        self.ledger.quotas.clear();
+        self.dirty = true;
+    }
+
     /// Returns the number of recalls in flight.
     pub fn recalls(&self) -> usize {
         let is_recall = |target: &&Target| match target {
@@ -170,7 +188,7 @@ impl Catalog {
 
     /// Returns the time of the next pass.
     pub fn next_wake(&self) -> Option<Millis> {
-        if self.dirty { Some(self.earliest_pass_ms) } else { self.wake_ms }
+        if self.dirty { Some(self.earliest_pass_ms) } else { self.wake_ms.map(|at| at.max(self.earliest_pass_ms)) }
     }
 
     fn wake_at(&mut self, at: Millis) {

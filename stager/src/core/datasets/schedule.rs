@@ -8,11 +8,15 @@ use super::{Dataset, Residency, Source, Target};
 use crate::core::Core;
 use crate::core::effect::Effect;
 use crate::core::ids::{JobKey, Millis};
+use crate::core::live::JOBS_AT_ONCE;
 use crate::core::record::{InputRecord, Record, Stage};
 use crate::core::slurm_job::SlurmState;
 
 /// A pass reads every active job and dataset. For this many of them, the next pass waits one millisecond longer.
-const ENTRIES_PER_MS: usize = 50;
+const ENTRIES_PER_MS: usize = 20;
+/// The pause after a pass, as a multiple of its time, and at most.
+const PAUSE_PER_PASS: Millis = 4;
+const PAUSE_MAX_MS: Millis = 5_000;
 /// A dataset that is used again after this long is checked in the background, because root may have evicted it.
 const VERIFY_AFTER_MS: Millis = 3_600_000;
 
@@ -108,6 +112,7 @@ impl super::Catalog {
     ) {
         self.register(now, record, input);
         let Some(id) = input.dataset else { return };
+        let had_news = self.news.contains(&id);
         self.edit(id, |dataset| {
             if dataset.inode.is_some_and(|known| known != inode) {
                 dataset.lose_directory();
@@ -116,8 +121,8 @@ impl super::Catalog {
             dataset.has_data = true;
             dataset.begin_use(now, input.probed.as_ref());
         });
-        // The other jobs of a hot dataset have nothing to learn.
-        if self.get(id).is_some_and(|dataset| dataset.residency == Residency::Hot) {
+        // The other jobs of a hot dataset have nothing to learn from this.
+        if !had_news && self.get(id).is_some_and(|dataset| dataset.residency == Residency::Hot) {
             self.news.remove(&id);
         }
     }
@@ -136,7 +141,7 @@ impl Core {
     pub(crate) fn schedule(&mut self, now: Millis, effects: &mut Vec<Effect>) {
         while self.catalog.next_wake().is_some_and(|at| at <= now) {
             let catalog = &mut self.catalog;
-            (catalog.dirty, catalog.wake_ms) = (false, None);
+            (catalog.dirty, catalog.wake_ms, catalog.last_pass_ms) = (false, None, now);
             catalog.earliest_pass_ms = now + ((catalog.jobs.len() + catalog.datasets.len()) / ENTRIES_PER_MS) as Millis;
             self.check_upstream(now, effects);
             self.catalog.drive_prefetches(now, &self.policy, effects);
@@ -147,10 +152,24 @@ impl Core {
             let slots = self.policy.max_transfers.saturating_sub(self.live.transfers.len());
             self.catalog.drive_datasets(now, &demands, slots, &self.policy, effects);
             for id in std::mem::take(&mut self.catalog.news) {
-                for key in demands.get(&id).map_or(&[][..], |demand| &demand.jobs) {
-                    self.touch(now, key, effects, |_| {});
-                }
+                // A job that has all its data has nothing to learn.
+                let is_served =
+                    |record: &Record| record.stage > Stage::Staging && record.inputs.iter().all(|it| it.hot);
+                let jobs = demands.get(&id).into_iter().flat_map(|demand| &demand.jobs);
+                let jobs: Vec<_> = jobs.filter(|key| !self.records.get(key).is_some_and(is_served)).collect();
+                let (first, later) = jobs.split_at(jobs.len().min(JOBS_AT_ONCE));
+                first.iter().for_each(|key| self.touch(now, key, effects, |_| {}));
+                later.iter().for_each(|key| self.live.set_wake(key, Some(now)));
             }
+        }
+    }
+
+    /// Tells the core how long the step at `began` took. If that had a slow pass, the next one waits, so that on a slow
+    /// or busy machine the passes do not crowd out the jobs' own work.
+    pub fn note_step_time(&mut self, began: Millis, ended: Millis) {
+        if self.catalog.last_pass_ms == began {
+            let pause_ms = ((ended - began) * PAUSE_PER_PASS).min(PAUSE_MAX_MS);
+            self.catalog.earliest_pass_ms = self.catalog.earliest_pass_ms.max(ended + pause_ms);
         }
     }
 
@@ -164,7 +183,7 @@ impl Core {
         let job = &record.seen;
         let start_ms = self.live.expected_start_s.get(&record.key).map_or(now, |at| at.saturating_mul(1000).max(now));
         let is_ours = record.held || record.hold_wanted || record.release_is_unconfirmed();
-        let held_by_others = job.held_by_admin() || (job.held && !is_ours);
+        let held_by_others = job.held_by_admin() || job.held_by_user() || (job.held && !is_ours);
         let is_late = start_ms > now.saturating_add(self.policy.pin_horizon_ms);
         let deferred = job.state == SlurmState::Pending && (held_by_others || is_late);
         Rank { deferred, start_ms, nice: job.nice, submit_s: record.key.submit_s, job: record.key.job }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_types::Uuid;
+use forebay_types::{Owner, Uuid};
 use forebay_wire::stager::Problem;
 
 use super::schedule::{Demands, Rank};
@@ -15,8 +15,10 @@ use crate::core::Core;
 use crate::core::comment::short_size;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
+use crate::core::live::JOBS_AT_ONCE;
 use crate::core::plan::user_problem;
 use crate::core::record::{Record, Stage};
+use crate::core::relief::Pushback;
 
 /// Interval between measurements while jobs are active, and otherwise.
 const MEASURE_MS: (Millis, Millis) = (2_000, 10_000);
@@ -65,10 +67,15 @@ pub(super) struct Ledger {
     freed: VecDeque<(Millis, u64)>,
     /// Promised and unwritten bytes, as of the last pass.
     pub reserved_bytes: u64,
+    /// The part of them that is for scratch directories, and what the clients were last told of it.
+    scratch_reserved: (u64, u64),
+    /// The limit and the free bytes of the users and groups that have a quota.
+    pub quotas: BTreeMap<Owner, Space>,
 }
 
 impl Ledger {
-    pub fn measured(&mut self, space: Space, scratch_used: BTreeMap<u32, u64>) {
+    pub fn measured(&mut self, space: Space, scratch_used: BTreeMap<u32, u64>, quotas: BTreeMap<Owner, Space>) {
+        self.quotas = quotas;
         let mut fallen = self.space.map_or(0, Space::used_bytes).saturating_sub(space.used_bytes());
         for (_, bytes) in &mut self.freed {
             let seen = fallen.min(*bytes);
@@ -84,7 +91,7 @@ impl Ledger {
 
 /// The order in which datasets are evicted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Worth {
+pub(super) enum Worth {
     /// No new job can get it: its source has a newer version, or is unknown.
     Outdated,
     Unused,
@@ -105,7 +112,7 @@ struct Claim {
 }
 
 impl Record {
-    fn scratch_capacity(&self) -> u64 {
+    pub(super) fn scratch_capacity(&self) -> u64 {
         self.scratch.iter().filter_map(|scratch| scratch.capacity_bytes).fold(0, u64::saturating_add)
     }
 }
@@ -147,7 +154,7 @@ impl Catalog {
     }
 
     /// Returns the datasets that may be evicted, least valuable first.
-    fn victims(&self, now: Millis, demands: &Demands) -> Vec<(Worth, Millis, Uuid)> {
+    pub(super) fn victims(&self, now: Millis, demands: &Demands) -> Vec<(Worth, Millis, Uuid)> {
         let (mut newest, mut waiting, mut filling) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         for dataset in self.datasets.values() {
             let latest = newest.entry(dataset.family).or_insert((dataset.listed_ms, dataset.content));
@@ -197,25 +204,32 @@ impl Core {
         let space = self.catalog.ledger.space;
         let high = space.map_or(0, |space| space.percent(self.policy.high_percent));
         let mut covered = self.catalog.covered();
-        let (mut first_waiting, mut is_blocked) = (None, false);
+        let (mut first_waiting, mut is_blocked, mut granted) = (None, false, 0);
         let (mut backlog, mut in_backlog) = (0u64, BTreeSet::new());
+        let (over_quota, mut lacks_space) = (self.relieve_quotas(now, demands, effects), false);
         for claim in self.claims(now, demands) {
             let (total, need) = self.catalog.size_of(&claim, &covered);
-            if let Some(problem) =
+            if let Some((_, key)) = claim.job.as_ref().filter(|_| over_quota.contains(&claim.uid)) {
+                self.show_delay(now, key, Some("making room within its user's quota".into()), effects);
+            } else if let Some(problem) =
                 space.and_then(|space| too_large(total, space, self.policy.high_percent)).filter(|_| need > 0)
             {
                 self.refuse(now, &claim, problem, effects);
             } else if need == 0 || (!is_blocked && committed.saturating_add(need) <= high) {
                 committed += need;
                 covered.extend(self.catalog.contents(&claim));
-                self.grant(now, &claim, effects);
+                granted += 1;
+                if granted <= JOBS_AT_ONCE { self.grant(now, &claim, effects) } else { self.catalog.dirty = true }
             } else if space.is_some() {
                 if let Some((_, key)) = &claim.job {
-                    let reason = format!("waiting for {} of free space in the hot tier", short_size(need));
+                    let order = if is_blocked { ", behind other jobs" } else { "" };
+                    let reason = format!("waiting for {} of free space in the hot tier{order}", short_size(need));
                     self.show_delay(now, key, Some(reason), effects);
                 }
                 // Later claims must not starve a large one, unless other files leave too little space for it anyway.
-                if !is_blocked && self.can_ever_fit(need, high) {
+                let can_fit = !is_blocked && self.can_ever_fit(need, high);
+                lacks_space |= !is_blocked && !can_fit && claim.displaces == Worth::Queued;
+                if can_fit {
                     in_backlog.clone_from(&covered);
                     in_backlog.extend(self.catalog.contents(&claim));
                     (is_blocked, first_waiting) = (true, Some((claim, need)));
@@ -228,6 +242,9 @@ impl Core {
         if let Some(space) = space {
             self.make_room(now, space, (committed, backlog), first_waiting, effects);
         }
+        if lacks_space {
+            self.evict_scratch(now, |_| true, effects);
+        }
         let is_tight = is_blocked || space.is_some_and(|space| committed > space.percent(self.policy.low_percent));
         self.measure(now, is_tight, effects);
     }
@@ -238,9 +255,10 @@ impl Core {
             record.scratch_capacity().saturating_sub(ledger.scratch_used.get(&record.key.job).copied().unwrap_or(0))
         };
         let scratch = self.scheduled().filter(|record| record.has_space()).map(unwritten);
-        let reserved = scratch.fold(self.catalog.unrecalled_bytes(), u64::saturating_add);
+        let scratch = scratch.fold(0, u64::saturating_add);
+        let reserved = scratch.saturating_add(self.catalog.unrecalled_bytes());
         let used = ledger.space.map_or(0, Space::used_bytes) + ledger.recalled.iter().sum::<u64>();
-        self.catalog.ledger.reserved_bytes = reserved;
+        (self.catalog.ledger.reserved_bytes, self.catalog.ledger.scratch_reserved.0) = (reserved, scratch);
         used.saturating_add(reserved)
     }
 
@@ -283,9 +301,14 @@ impl Core {
         }
         jobs.sort_by(|a, b| a.job.cmp(&b.job));
         let mut claims = Vec::new();
-        for claim in jobs {
+        for mut claim in jobs {
             let turn = turns.entry(claim.uid).or_default();
             *turn += 1;
+            // Otherwise two jobs could take the space from each other for ever.
+            let record = claim.job.as_ref().and_then(|(_, key)| self.records.get(key));
+            if *turn > 1 && record.is_some_and(|record| record.pushback == Pushback::Done) {
+                claim.displaces = Worth::Unused;
+            }
             claims.push(((if claim.displaces == Worth::Queued { 0 } else { 3 }, *turn), claim));
         }
         for (id, demand) in demands.iter().filter(|(_, demand)| demand.wants_data()) {
@@ -361,39 +384,10 @@ impl Core {
             }
         }
         if let Some((_, key)) = claim.and_then(|claim| claim.job).filter(|_| level > high && displaces == Worth::Queued)
+            && !self.evict_scratch(now, |_| true, effects)
         {
             self.yield_one(now, &key, effects);
         }
-    }
-
-    /// Makes the job that needs its data last give up its holds and its space, in favour of the job `first`.
-    fn yield_one(&mut self, now: Millis, first: &JobKey, effects: &mut Vec<Effect>) {
-        if self.scheduled().any(|record| record.yielded && record.holds_datasets()) {
-            return;
-        }
-        let has_data = |id| self.catalog.get(id).is_some_and(|dataset| dataset.hot_bytes > 0);
-        let can_yield = |record: &&Record| {
-            let idle = match record.stage {
-                Stage::Staging if !record.has_space() => true,
-                Stage::Staging => self.rank(record, now).deferred,
-                Stage::Ready => self.cannot_start(record, now),
-                _ => record.parked_ms.is_some(),
-            };
-            let scratch = record.has_space() && record.scratch_capacity() > 0;
-            idle && !record.yielded
-                && record.key != *first
-                && (scratch || record.used_inputs().any(|(_, id)| has_data(id)))
-        };
-        let last = self.scheduled().filter(can_yield).max_by_key(|r| (!r.is_staging(), self.rank(r, now)));
-        if let Some(key) = last.map(|record| record.key.clone()) {
-            self.touch(now, &key, effects, |reconciler| reconciler.give_way());
-        }
-    }
-
-    /// Whether a hold or a distant begin time keeps a ready job from starting. The scheduler's estimate does not: it
-    /// assumes that running jobs use up their time limits, and is a year away behind a job without one.
-    fn cannot_start(&self, record: &Record, now: Millis) -> bool {
-        self.rank(record, now).deferred && (record.seen.held || record.seen.reason == "BeginTime")
     }
 
     /// Gives the holds back to ready jobs that had yielded and can now start. Their data streams in behind them.
@@ -413,7 +407,9 @@ impl Core {
         if self.catalog.in_flight.contains(&Target::Space) {
             return;
         }
-        let interval = if self.catalog.jobs.is_empty() { MEASURE_MS.1 } else { MEASURE_MS.0 };
+        let (reserved_bytes, published) = self.catalog.ledger.scratch_reserved;
+        let is_idle = self.catalog.jobs.is_empty() && reserved_bytes == published;
+        let interval = if is_idle { MEASURE_MS.1 } else { MEASURE_MS.0 };
         let due = self.catalog.ledger.measure_at_ms + interval;
         if now < due {
             return self.catalog.wake_at(due);
@@ -423,7 +419,10 @@ impl Core {
             let limited = record.scratch.iter().filter(|dir| dir.capacity_bytes.is_some());
             scratch.extend(limited.map(|dir| (record.key.job, dir.name.clone())));
         }
-        self.catalog.perform(Target::Space, DatasetAction::Measure(scratch), effects);
+        let (measure, ledger) =
+            (DatasetAction::Measure { scratch, owners: self.owners(), reserved_bytes }, &mut self.catalog.ledger);
+        ledger.scratch_reserved.1 = reserved_bytes;
+        self.catalog.perform(Target::Space, measure, effects);
         if !self.catalog.inventoried && !self.catalog.in_flight.contains(&Target::Inventory) {
             self.catalog.perform(Target::Inventory, DatasetAction::Inventory, effects);
         }

@@ -222,7 +222,7 @@ impl Core {
             (Target::Dataset(id), answer) => self.task_ended(now, id, answer, effects),
             (Target::Prefetch(id), Ok(DatasetAnswer::Probed(probed))) => catalog.listed(now, id, Ok(probed)),
             (Target::Prefetch(id), Err(problem)) => catalog.listed(now, id, Err(problem)),
-            (_, Ok(DatasetAnswer::Space(space, scratch))) => catalog.ledger.measured(space, scratch),
+            (_, Ok(DatasetAnswer::Space(space, scratch, quotas))) => catalog.ledger.measured(space, scratch, quotas),
             (_, Ok(DatasetAnswer::Inventory(found))) => catalog.adopt(now, found),
             _ => {}
         }

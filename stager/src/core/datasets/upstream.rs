@@ -1,96 +1,302 @@
 //! Pipelines: a job resolves its inputs only after the jobs before it have delivered their outputs.
 //!
 //! Slurm fulfils a dependency when the parent ends, which is before its stage-out, and then stops showing it. The
-//! record therefore remembers the parents. A dependency that was fulfilled before the first poll is never seen, so a
-//! job also waits for any output of its user that is on its way to one of its sources.
+//! record therefore remembers the parents. Whether or not a dependency links them, a job also waits for an output that
+//! is due at one of its sources. Where that wait could be endless, or would make a set of equal jobs run one by one,
+//! the job gets a warning instead.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
+use forebay_directive::When;
+use forebay_wire::stager::Problem;
 
 use crate::core::Core;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::Millis;
+use crate::core::live::JOBS_AT_ONCE;
 use crate::core::plan::user_problem;
-use crate::core::record::{OutputRecord, OutputState, Record, Stage};
+use crate::core::record::{InputRecord, OutputRecord, OutputState, Record, Stage};
 use crate::core::slurm_job::SlurmState;
 
+/// The error code of a job whose parent has not delivered.
+pub(crate) const UPSTREAM: &str = "E-IN-UPSTREAM";
+const STALE: &str = "W-IN-STALE";
+
 /// Whether one URI is the other or lies below it.
-pub(super) fn overlap(a: &str, b: &str) -> bool {
+pub(crate) fn overlap(a: &str, b: &str) -> bool {
     let (a, b) = (a.trim_end_matches('/'), b.trim_end_matches('/'));
     let below =
         |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|r| r.is_empty() || r.starts_with('/'));
     !a.is_empty() && !b.is_empty() && (below(a, b) || below(b, a))
 }
 
-impl Record {
-    fn is_child_of(&self, other: &Self) -> bool {
-        self.parents.contains(&other.key.job) || other.seen.array_job.is_some_and(|id| self.parents.contains(&id))
-    }
+/// What keeps a job from reading its sources as they are.
+enum Obstacle {
+    /// It waits, and shows this.
+    Wait(String),
+    /// It goes on, and is told this.
+    Warn(String),
+}
 
-    fn reads(&self, output: &OutputRecord) -> Option<usize> {
-        self.inputs.iter().position(|input| overlap(&input.uri, &output.uri))
-    }
+/// The jobs that have ended and not delivered, by their id and by their array's, and all undelivered outputs.
+#[derive(Default)]
+struct Undelivered<'a> {
+    jobs: BTreeMap<u32, Vec<&'a Record>>,
+    outputs: BTreeMap<&'a str, Vec<(&'a Record, &'a OutputRecord)>>,
+}
 
-    /// Returns why this job must wait for `other`, which has left its nodes.
-    fn waits_for(&self, other: &Self) -> Option<String> {
-        let (job, is_child) = (other.key.job, self.is_child_of(other));
-        let feeds = |states: &[OutputState]| {
-            other.outputs.iter().any(|output| states.contains(&output.state) && self.reads(output).is_some())
-        };
-        if other.parked_ms.is_some() {
-            let text = || format!("waiting for the parked outputs of job {job}; see: forebay job status {job}");
-            return (is_child && feeds(&[OutputState::Parked])).then(text);
+impl<'a> Undelivered<'a> {
+    fn of(records: impl Iterator<Item = &'a Record>) -> Self {
+        let mut all = Self::default();
+        // A record is closed at once if its user has discarded or redirected what it could not deliver.
+        let has_given_up =
+            |output: &OutputRecord| output.state == OutputState::Dropped || output.redirected_from.is_some();
+        for record in records.filter(|record| record.stage <= Stage::Done || record.outputs.iter().any(has_given_up)) {
+            let is_due = |output: &&OutputRecord| match output.state {
+                OutputState::Waiting => record.stage < Stage::Outgoing && output.when != When::Requeue,
+                OutputState::Selected | OutputState::Parked => true,
+                _ => record.has_lost(output),
+            };
+            for output in record.outputs.iter().filter(is_due) {
+                all.outputs.entry(output.uri.trim_end_matches('/')).or_default().push((record, output));
+            }
+            for (named, output) in record.outputs.iter().filter_map(|it| Some((it.redirected_from.as_ref()?, it))) {
+                all.outputs.entry(named.trim_end_matches('/')).or_default().push((record, output));
+            }
+            let is_missing = |output: &OutputRecord| record.has_lost(output) || output.redirected_from.is_some();
+            if record.is_delivering() || record.outputs.iter().any(is_missing) {
+                for id in [Some(record.key.job), record.seen.array_job.filter(|id| *id != record.key.job)] {
+                    id.into_iter().for_each(|id| all.jobs.entry(id).or_default().push(record));
+                }
+            }
         }
-        let is_own = other.seen.uid == self.seen.uid && feeds(&[OutputState::Waiting, OutputState::Selected]);
-        (is_child || is_own).then(|| format!("waiting for the outputs of job {job}"))
+        all
     }
+
+    /// Iterates over the outputs that go to a source, above it or below it.
+    fn at(&self, uri: &str) -> impl Iterator<Item = (&'a Record, &'a OutputRecord)> {
+        let uri = uri.trim_end_matches('/');
+        let above = uri.match_indices('/').map(|(at, _)| &uri[..at]).chain([uri]).filter_map(|it| self.outputs.get(it));
+        let (from, to) = (format!("{uri}/"), format!("{uri}0"));
+        let bounds = (std::ops::Bound::Included(from.as_str()), std::ops::Bound::Excluded(to.as_str()));
+        let below: Vec<_> = self.outputs.range::<str, _>(bounds).map(|(_, outputs)| outputs).collect();
+        above.chain(below).flatten().copied()
+    }
+
+    fn parents_of(&self, child: &Record) -> impl Iterator<Item = &'a Record> {
+        let is_meant = |parent: &&Record| !child.follows_task || parent.seen.array_task == child.seen.array_task;
+        child.parents.iter().filter_map(|id| self.jobs.get(id)).flatten().copied().filter(is_meant)
+    }
+}
+
+impl Record {
+    /// Whether only other jobs' outputs can keep this job from resolving its inputs.
+    pub(crate) fn waits_for_delivery(&self) -> bool {
+        self.stage == Stage::Resolving
+            && !self.upstream_done
+            && self.blocked.is_none()
+            && !self.seen.awaits_dependency()
+    }
+
+    /// Whether the job has left its nodes, and its outputs are not settled.
+    fn is_delivering(&self) -> bool {
+        let is_missing = self.missing_since_ms.is_some() && (Stage::Ready..=Stage::Running).contains(&self.stage);
+        !self.options.is_plain && (is_missing || (Stage::Flushing..=Stage::Outgoing).contains(&self.stage))
+    }
+
+    fn has_lost(&self, output: &OutputRecord) -> bool {
+        (output.state == OutputState::Dropped && !output.is_periodic_copy()) || self.skipped_for_ending(output)
+    }
+
+    fn is_among(&self, ids: &std::collections::BTreeSet<u32>) -> bool {
+        ids.contains(&self.key.job) || self.seen.array_job.is_some_and(|id| ids.contains(&id))
+    }
+
+    fn reads(&self, uri: &str) -> Option<usize> {
+        self.inputs.iter().position(|input| overlap(&input.uri, uri))
+    }
+
+    /// The order of submission. The tasks of an array get their own ids later.
+    fn submitted(&self) -> (u64, u32) {
+        (self.key.submit_s, self.seen.array_job.unwrap_or(self.key.job))
+    }
+
+    /// Returns why this job must wait for a parent.
+    fn waits_for_parent(&self, parent: &Self) -> Option<String> {
+        let job = parent.key.job;
+        match parent.parked_ms {
+            _ if !parent.is_delivering() => None,
+            None => Some(format!("waiting for the outputs of job {job}")),
+            Some(_) => parent.is_among(&self.ok_parents).then(|| parked(job)),
+        }
+    }
+}
+
+fn parked(job: u32) -> String {
+    format!("waiting for the parked outputs of job {job}; see: forebay job status {job}")
 }
 
 impl Core {
     /// Lets the jobs resolve their inputs that no longer wait for other jobs.
     pub(super) fn check_upstream(&mut self, now: Millis, effects: &mut Vec<Effect>) {
-        let has_ended = |record: &&Record| {
-            let is_missing =
-                record.missing_since_ms.is_some() && (Stage::Ready..=Stage::Running).contains(&record.stage);
-            is_missing || (Stage::Flushing..=Stage::Outgoing).contains(&record.stage)
-        };
-        let ended: Vec<&Record> = self.scheduled().filter(has_ended).collect();
+        let undelivered = LazyCell::new(|| Undelivered::of(self.records.values()));
+        // The first job of each user whose outputs are not known yet.
+        let unread = LazyCell::new(|| {
+            let arrays = self.live.unsplit.iter().filter(|(_, (_, open))| *open == 0).map(|(id, (uid, _))| (*uid, *id));
+            let jobs = self.live.candidates.values().map(|job| (job.uid, job.array_job.unwrap_or(job.job)));
+            let mut first = BTreeMap::new();
+            for (uid, id) in arrays.chain(jobs) {
+                first.entry(uid).and_modify(|first| *first = id.min(*first)).or_insert(id);
+            }
+            first
+        });
         let mut verdicts = Vec::new();
         for record in self.scheduled().filter(|record| record.stage == Stage::Resolving && !record.upstream_done) {
-            let reason = match record.seen.state {
-                SlurmState::Pending if record.seen.awaits_dependency() => {
-                    Some(format!("waiting for its dependency {}", record.seen.dependency))
-                }
-                SlurmState::Pending => ended.iter().find_map(|other| record.waits_for(other)),
-                _ => None,
+            let is_pending = record.seen.state == SlurmState::Pending;
+            let follows_unread = || unread.get(&record.seen.uid).is_some_and(|first| *first < record.submitted().1);
+            let verdict = if is_pending && record.seen.awaits_dependency() {
+                Err(format!("waiting for its dependency {}", record.seen.dependency))
+            } else if record.inputs.is_empty() && record.parents.is_empty() {
+                Ok((Vec::new(), None))
+            } else if is_pending && follows_unread() {
+                continue;
+            } else {
+                let can_wait = is_pending && !record.ignores_upstream;
+                self.warnings_of(record, can_wait, &undelivered, now).map(|found| (found, lost(record, &undelivered)))
             };
-            verdicts.push((record.key.clone(), reason));
+            verdicts.push((record.key.clone(), verdict));
         }
-        for (key, reason) in verdicts {
-            if reason.is_some() {
-                self.show_delay(now, &key, reason, effects);
+        let mut started = 0;
+        for (key, verdict) in verdicts {
+            let (warnings, lost) = match verdict {
+                Ok(found) => found,
+                Err(reason) => {
+                    self.show_delay(now, &key, Some(reason), effects);
+                    continue;
+                }
+            };
+            // Each job that starts changes its record, and so brings the next pass.
+            started += 1;
+            if started > JOBS_AT_ONCE {
                 continue;
             }
             self.live.delays.remove(&key);
-            let lost = self.records.get(&key).and_then(|record| self.lost_output(record));
             self.touch(now, &key, effects, |reconciler| {
-                (reconciler.record.upstream_done, reconciler.record.wait_since_ms) = (true, now);
-                if let Some((index, text)) = lost {
+                let record = &mut *reconciler.record;
+                (record.upstream_done, record.ignores_upstream, record.wait_since_ms) = (true, false, now);
+                record.warnings.retain(|warning| warning.code != STALE);
+                record.warnings.extend(warnings);
+                if let Some((slot, text)) = lost {
                     let remedy = "deliver that output, or accept the source as it is";
-                    reconciler.input_refused(Slot::Probe(index as u32), user_problem("E-IN-UPSTREAM", text, remedy));
+                    reconciler.input_refused(slot, user_problem(UPSTREAM, text, remedy));
                 }
             });
         }
     }
 
-    /// Finds an input that a parent should have written and did not.
-    fn lost_output(&self, record: &Record) -> Option<(usize, String)> {
-        if record.parents.is_empty() {
+    /// Returns a warning for each input that may be out of date, or else the reason why the job waits.
+    fn warnings_of(
+        &self,
+        record: &Record,
+        can_wait: bool,
+        undelivered: &Undelivered<'_>,
+        now: Millis,
+    ) -> Result<Vec<Problem>, String> {
+        let for_parent = undelivered.parents_of(record).find_map(|parent| record.waits_for_parent(parent));
+        if let Some(reason) = for_parent.filter(|_| can_wait) {
+            return Err(reason);
+        }
+        let mut warnings = Vec::new();
+        for input in &record.inputs {
+            let mut cause = None;
+            for (writer, output) in undelivered.at(&input.uri) {
+                match self.obstacle(record, input, writer, output, now) {
+                    Some(Obstacle::Wait(reason)) if can_wait => return Err(reason),
+                    Some(Obstacle::Wait(_)) => cause = Some("it was not waited for".to_owned()),
+                    Some(Obstacle::Warn(text)) => cause = cause.or(Some(text)),
+                    None => {}
+                }
+            }
+            warnings.extend(cause.map(|cause| {
+                let text = format!("{} may lack an earlier job's output: {cause}", input.uri);
+                user_problem(STALE, text, "if this job needs it, submit it again with --dependency=afterok")
+            }));
+        }
+        Ok(warnings)
+    }
+
+    fn obstacle(
+        &self,
+        reader: &Record,
+        input: &InputRecord,
+        writer: &Record,
+        output: &OutputRecord,
+        now: Millis,
+    ) -> Option<Obstacle> {
+        let is_sibling = writer.seen.array_job.is_some() && writer.seen.array_job == reader.seen.array_job;
+        let is_later = writer.submitted() > reader.submitted() && output.state == OutputState::Waiting;
+        if writer.key == reader.key || is_sibling || is_later || reader.is_among(&writer.parents) {
             return None;
         }
-        self.records.values().filter(|other| record.is_child_of(other)).find_map(|parent| {
-            let is_lost = |output: &&OutputRecord| {
-                output.state == OutputState::Dropped || parent.skipped_for_unknown_ending(output)
-            };
-            let text = |output: &OutputRecord| format!("job {} did not deliver {}", parent.key.job, output.uri);
-            parent.outputs.iter().filter(is_lost).find_map(|output| Some((record.reads(output)?, text(output))))
-        })
+        let (job, is_own) = (writer.key.job, writer.seen.uid == reader.seen.uid);
+        let is_parent = writer.is_among(&reader.parents);
+        let who = if is_own || is_parent { format!("job {job}") } else { "another user's job".to_owned() };
+        let warn = |state: &str| Some(Obstacle::Warn(format!("{who} {state}")));
+        let wait = || Some(Obstacle::Wait(format!("waiting for the outputs of {who}")));
+        if let Some(named) = output.redirected_from.as_ref().filter(|_| !overlap(&output.uri, &input.uri)) {
+            return warn("has redirected it").filter(|_| !self.was_delivered_since(writer, named));
+        }
+        match output.state {
+            OutputState::Committed => None,
+            OutputState::Parked if is_own || is_parent => Some(Obstacle::Wait(parked(job))),
+            OutputState::Parked => warn("has parked it"),
+            OutputState::Selected if output.is_periodic_copy() => None,
+            OutputState::Selected => wait(),
+            OutputState::Waiting if writer.is_delivering() => wait(),
+            OutputState::Waiting => {
+                // Each job of a parameter sweep reads one source, and writes to a place of its own in it.
+                let is_below = |it: &OutputRecord| {
+                    overlap(&it.uri, &input.uri)
+                        && it.uri.trim_end_matches('/').len() > input.uri.trim_end_matches('/').len()
+                };
+                let has_own_place = reader.outputs.iter().any(is_below)
+                    && reader.outputs.iter().all(|own| !overlap(&own.uri, &output.uri));
+                let is_peer = is_below(output) && has_own_place && writer.inputs.iter().any(|it| it.uri == input.uri);
+                // A parent that has not ended was named by `after:`, so the two are meant to run together.
+                let runs_beside = is_parent
+                    || output.every_ms.is_some()
+                    || output.when != When::Success && output.when != When::Always;
+                let is_stuck = writer.blocked.is_some() || self.rank(writer, now).deferred && writer.seen.held;
+                if is_own && !(is_peer || runs_beside || is_stuck) { wait() } else { warn("has not delivered it yet") }
+            }
+            _ if self.was_delivered_since(writer, &output.uri) => None,
+            _ => warn("did not deliver it"),
+        }
+    }
+
+    fn was_delivered_since(&self, writer: &Record, uri: &str) -> bool {
+        let delivers = |output: &OutputRecord| output.state == OutputState::Committed && output.uri == uri;
+        self.records.values().any(|other| other.ended_ms >= writer.ended_ms && other.outputs.iter().any(delivers))
     }
 }
+
+/// Finds an output that a parent should have delivered and did not: one that the job reads, or that its success needs.
+fn lost(record: &Record, undelivered: &Undelivered<'_>) -> Option<(Slot, String)> {
+    undelivered.parents_of(record).find_map(|parent| {
+        parent.outputs.iter().filter(|output| !output.is_drop_box_check()).find_map(|output| {
+            let is_dropped = output.state == OutputState::Dropped && parent.has_lost(output);
+            let is_lost = is_dropped || parent.skipped_for_unknown_ending(output);
+            // A job that reads the new place was written for the redirection.
+            let named = output.redirected_from.as_ref().filter(|_| record.reads(&output.uri).is_none());
+            let uri = named.or(is_lost.then_some(&output.uri))?;
+            let is_needed = output.required && parent.is_among(&record.ok_parents);
+            let slot = record.reads(uri).map(|index| Slot::Probe(index as u32)).or(is_needed.then_some(Slot::View))?;
+            Some((slot, format!("job {} did not deliver {uri}", parent.key.job)))
+        })
+    })
+}
+
+#[cfg(test)]
+#[path = "upstream_tests.rs"]
+mod tests;

@@ -38,7 +38,7 @@ impl Mailed {
 }
 
 /// Returns a value of `scontrol show config`; empty if it is unset.
-fn setting<'a>(config: &'a str, key: &str) -> &'a str {
+pub(super) fn setting<'a>(config: &'a str, key: &str) -> &'a str {
     let mut pairs = config.lines().filter_map(|line| line.split_once('='));
     let value = pairs.find(|(name, _)| name.trim() == key).map_or("", |(_, value)| value.trim());
     if value == "(null)" { "" } else { value }
@@ -91,7 +91,10 @@ impl SlurmCommands {
 
     /// Returns the job's `--mail-user` while Slurm still knows it, and otherwise its user.
     async fn recipient(&self, config: &str, notice: &Notice) -> String {
-        let shown = self.run(&self.scontrol, &["show", "job", &notice.job.0], TEXT_MAX_BYTES).await;
+        let shown = match notice.id {
+            0 => None,
+            _ => self.run(&self.scontrol, &["show", "job", &notice.job.0], TEXT_MAX_BYTES).await.ok(),
+        };
         let shown = shown.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
         let is_theirs = shown.contains(&format!("UserId={}(", notice.user));
         let given = shown.lines().rev().find_map(|line| line.trim().strip_prefix("MailUser=")?.split(' ').next());

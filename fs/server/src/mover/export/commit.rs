@@ -107,6 +107,23 @@ impl<'a> Destination<'a> {
         Ok(Manifest::decode(&text).unwrap_or_default().files.into_iter().map(|file| file.path).collect())
     }
 
+    /// The manifest that an earlier copy of the same output has left here, such as the last attempt's checkpoint.
+    pub async fn earlier_copy(&self) -> Result<Option<Manifest>, TierError> {
+        if self.to.conflict == Conflict::Overwrite || self.to.id.is_empty() || self.manifest.is_empty() {
+            return Ok(None);
+        }
+        for suffix in suffixes(&self.to.tag).into_iter().take(2) {
+            let name = with_suffix(&self.manifest, &suffix);
+            match self.work.retry(|| self.read(&name)).await {
+                Ok(None) => break,
+                Ok(Some(text)) if self.to.author().wrote(&text) => return Ok(Manifest::decode(&text)),
+                Ok(Some(_)) | Err(TierError::Forbidden { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
     /// Writes the manifest with the permission bits `bits`, then the marker.
     pub async fn commit(&self, mut manifest: Manifest, bits: u16) -> Result<(), TierError> {
         let (overwrites, untagged) = (self.to.conflict == Conflict::Overwrite, self.to.tag.is_empty());

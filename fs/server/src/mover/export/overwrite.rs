@@ -3,10 +3,12 @@
 //! An object is left alone if its file was imported from it and still equals it. Any other is [saved](replaced) first,
 //! if a file needs it.
 
+use std::collections::HashMap;
 use std::sync::Mutex;
 
 use forebay_object::file::is_same_file;
 use forebay_object::{ObjectMeta, same_etag};
+use forebay_tier::manifest::Manifest;
 use forebay_types::{Attr, ByteRange};
 use forebay_wire::tier::TierError;
 
@@ -35,6 +37,37 @@ impl Export<'_> {
             }
         }
         let doomed = std::mem::take(&mut *lock(doomed));
+        if self.work.task.has_failures() {
+            return Ok(());
+        }
+        replaced::save_needed(self.work, session, self.to.tier, &doomed).await
+    }
+
+    /// Prepares to replace the objects of an `earlier` copy of this output, except those that others have written since.
+    pub(super) async fn prepare_update(
+        &self,
+        source: &Source<'_>,
+        earlier: &Manifest,
+        session: &OwnSession,
+    ) -> Result<(), TierError> {
+        let written = &earlier.files.iter().map(|file| (file.path.as_str(), file)).collect::<HashMap<_, _>>();
+        let visit = |path: String, item: Item| async move {
+            let path = self.to.place(&path);
+            let (Item::File(attr, _), Some(old)) = (item, written.get(self.keys.shown(&path))) else { return Ok(()) };
+            // The upload compares the contents of such a file with the object.
+            if (attr.size, attr.mtime) == (old.size, old.mtime) {
+                return Ok(());
+            }
+            let key = self.keys.file(&path);
+            match self.work.retry(|| self.tier.head(&key)).await {
+                Ok(object) if same_etag(&object.etag, &old.etag) => drop(lock(&self.outdated).insert(key)),
+                Ok(_) | Err(TierError::Missing { .. }) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        };
+        source.each(&|path, item| Box::pin(visit(path, item))).await?;
+        let doomed: Vec<String> = lock(&self.outdated).iter().cloned().collect();
         if self.work.task.has_failures() {
             return Ok(());
         }

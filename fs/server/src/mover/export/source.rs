@@ -14,10 +14,10 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_tier::import::Selection;
-use forebay_tier::link::{Entry, Resolver, Step, Target, Trail};
 use forebay_tier::name;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::tier::TierError;
+use forebay_wire::view_path::{Entry, Resolver, Step, Target, Trail};
 use futures::future::BoxFuture;
 
 use crate::mover::lock;

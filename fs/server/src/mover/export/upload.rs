@@ -45,6 +45,9 @@ pub(in crate::mover) struct UploadFile {
     /// Whether the object is the file's source and equals it. Files may be pinned to it, so it is not written again.
     #[serde(default)]
     pub is_unchanged: bool,
+    /// Whether the object is an earlier copy of the same output, and so is replaced.
+    #[serde(default)]
+    pub is_outdated: bool,
 }
 
 /// A copied file's entry in the manifest.
@@ -108,7 +111,7 @@ impl Copying<'_> {
             .boxed();
         let options = PutOptions {
             size_hint: Some(attr.size),
-            mode: if self.how.overwrites { PutMode::Overwrite } else { PutMode::Create },
+            mode: if self.how.overwrites || self.file.is_outdated { PutMode::Overwrite } else { PutMode::Create },
             owner: self.how.as_user.clone(),
             modes: Modes { file: *mode, directories: directories.clone(), group: *group, mtime: Some(attr.mtime) },
             metadata: metadata::encode(*mode, attr.mtime),

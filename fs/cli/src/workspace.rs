@@ -1,0 +1,157 @@
+//! `forebay workspace`: directories with a size and a lifetime, through the stager.
+
+use clap::{Args, Subcommand};
+use forebay_stager::core::{printable, short_duration};
+use forebay_wire::stager::{StagerReply, StagerRequest};
+use forebay_wire::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
+
+use crate::connect::Connection;
+use crate::output::{Output, bytes, table};
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Create a workspace, and print its path.
+    Create {
+        #[command(flatten)]
+        target: Target,
+        /// The most that it may hold, as in 500GiB.
+        #[arg(long, value_parser = size)]
+        size: u64,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// List your workspaces and those that are shared with you; root sees all.
+    List,
+    /// Let a workspace expire later, or change its size.
+    Extend {
+        #[command(flatten)]
+        target: Target,
+        /// The most that it may hold from now on.
+        #[arg(long, value_parser = size)]
+        size: Option<u64>,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Let another user or a group read a workspace, or write it too.
+    Share {
+        #[command(flatten)]
+        target: Target,
+        /// The user who gets access.
+        #[arg(long, required_unless_present = "group", conflicts_with = "group")]
+        user: Option<String>,
+        /// The group that gets access.
+        #[arg(long)]
+        group: Option<String>,
+        /// Allow writing.
+        #[arg(long, conflicts_with = "remove")]
+        write: bool,
+        /// End the access instead.
+        #[arg(long)]
+        remove: bool,
+    },
+    /// Let a workspace expire now. It can be restored during the site's grace period.
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        /// Remove its files at once. This cannot be undone.
+        #[arg(long)]
+        purge: bool,
+    },
+    /// Bring back a workspace that has expired or was deleted.
+    Restore {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+}
+
+#[derive(Args)]
+pub struct Target {
+    /// The workspace's name.
+    name: String,
+    /// Its owner, if that is not you. Only for root.
+    #[arg(long, value_name = "USER")]
+    owner: Option<String>,
+}
+
+#[derive(Args)]
+pub struct Lifetime {
+    /// How long from now it lasts, as in 12h or 30d [default: the site's].
+    #[arg(long = "lifetime", value_name = "DURATION", value_parser = crate::job::duration)]
+    seconds: Option<u64>,
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    forebay_directive::parse_size_bytes(text).map_err(|error| error.to_string())
+}
+
+fn request(command: Command) -> WorkspaceRequest {
+    let (Target { name, owner }, change) = match command {
+        Command::List => return WorkspaceRequest::List,
+        Command::Create { target, size, lifetime } => {
+            (target, WorkspaceChange::Create { size_bytes: size, lifetime_s: lifetime.seconds })
+        }
+        Command::Extend { target, size, lifetime } => {
+            (target, WorkspaceChange::Extend { size_bytes: size, lifetime_s: lifetime.seconds })
+        }
+        Command::Share { target, user, group, write, remove } => {
+            let access = match (remove, write) {
+                (true, _) => ShareAccess::None,
+                (false, false) => ShareAccess::Read,
+                (false, true) => ShareAccess::Write,
+            };
+            let is_group = group.is_some();
+            (target, WorkspaceChange::Share(Share { name: user.or(group).unwrap_or_default(), is_group, access }))
+        }
+        Command::Delete { target, purge } => (target, WorkspaceChange::Delete { purge }),
+        Command::Restore { target, lifetime } => (target, WorkspaceChange::Restore { lifetime_s: lifetime.seconds }),
+    };
+    WorkspaceRequest::Change { owner, name, change }
+}
+
+pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
+    let (creates, purges) =
+        (matches!(command, Command::Create { .. }), matches!(command, Command::Delete { purge: true, .. }));
+    let workspaces = match connection.stager()?.call(StagerRequest::Workspace(request(command)))? {
+        StagerReply::Workspaces(workspaces) => workspaces,
+        other => {
+            let printed = forebay_stager::client::print(&other, None);
+            forebay_program::message!("forebay: {}", printed.text.trim_end());
+            if output.is_json() {
+                output.print_json(&printed.json);
+            }
+            return Ok(printed.exit_code);
+        }
+    };
+    output.print(&serde_json::to_value(&workspaces)?, || match &workspaces[..] {
+        [created] if creates => printable(&created.path),
+        [] if purges => "the workspace is being removed".to_owned(),
+        [] => "no workspaces".to_owned(),
+        all => {
+            let heading = ["NAME", "OWNER", "USED", "SIZE", "STATE", "SHARED", "PATH"].map(str::to_owned).to_vec();
+            table(&std::iter::once(heading).chain(all.iter().map(row)).collect::<Vec<_>>())
+        }
+    });
+    Ok(0)
+}
+
+fn row(workspace: &WorkspaceStatus) -> Vec<String> {
+    let share = |share: &Share| {
+        let (kind, mode) =
+            (if share.is_group { "@" } else { "" }, if share.access == ShareAccess::Write { "rw" } else { "ro" });
+        format!("{kind}{}:{mode}", share.name)
+    };
+    let shares = workspace.shares.iter().map(share).collect::<Vec<_>>().join(",");
+    let verb = if workspace.expired { "expired, removed" } else { "expires" };
+    let cells = [
+        workspace.name.clone(),
+        workspace.owner.clone(),
+        bytes(workspace.used_bytes),
+        bytes(workspace.size_bytes),
+        format!("{verb} in {}", short_duration(workspace.remaining_s)),
+        if shares.is_empty() { "-".to_owned() } else { shares },
+        if workspace.expired { "-".to_owned() } else { workspace.path.clone() },
+    ];
+    cells.iter().map(|cell| printable(cell)).collect()
+}

@@ -1,0 +1,83 @@
+//! `[workspace]`: the limits of users' workspaces.
+//!
+//! [`SiteConfig`] is released and cannot grow, so this section is read beside it.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::SiteError;
+use crate::schema::SiteConfig;
+use crate::value::Seconds;
+
+const DAY_S: u64 = 86_400;
+
+/// A size in bytes, written as in `"20TiB"`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Size(pub u64);
+
+impl TryFrom<String> for Size {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        forebay_directive::parse_size_bytes(&text)
+            .map(Self)
+            .map_err(|error| format!("{}; {}", error.text, error.remedy))
+    }
+}
+
+impl From<Size> for String {
+    fn from(size: Size) -> Self {
+        forebay_directive::print_size(size.0)
+    }
+}
+
+/// `[workspace]`: the limits of users' workspaces.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Workspaces {
+    /// The most workspaces of one user, expired ones included. With 0, users cannot create any.
+    pub per_user: u32,
+    /// The largest size of a workspace.
+    pub max_size: Size,
+    /// The lifetime of a workspace whose user names none.
+    pub lifetime: Seconds,
+    /// The longest lifetime, counted from the creation or the last extension.
+    pub max_lifetime: Seconds,
+    /// How long before the expiry the owner is reminded.
+    pub remind: Seconds,
+    /// How long an expired workspace can be restored.
+    pub grace: Seconds,
+}
+
+impl Default for Workspaces {
+    fn default() -> Self {
+        let [lifetime, max_lifetime, remind, grace] = [30, 90, 7, 14].map(|days| Seconds(days * DAY_S));
+        Self { per_user: 16, max_size: Size(100 << 40), lifetime, max_lifetime, remind, grace }
+    }
+}
+
+impl Workspaces {
+    pub(crate) const SECTION: &'static str = "workspace";
+
+    /// Reads and checks the `site.toml` at `path`, and returns this section.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
+        let path = path.as_ref();
+        let bytes = forebay_program::input::read_limited(path, SiteConfig::MAX_MIB);
+        let bytes = bytes.map_err(|error| SiteError::of_read(path, error))?;
+        crate::check::parse_all(crate::check::decode(&bytes, path)?, path).map(|(_, workspaces)| workspaces)
+    }
+
+    /// The first key that cannot work, with the cause and the remedy.
+    pub(crate) fn impossible(&self) -> Option<(&'static str, &'static str, &'static str)> {
+        match self.lifetime.0 {
+            0 => Some(("lifetime", "the duration is zero", "write at least \"1s\"")),
+            seconds if seconds > self.max_lifetime.0 => {
+                Some(("lifetime", "it is longer than max_lifetime", "lower it, or raise max_lifetime"))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Applies a job's options to a task that is about to start: read-only workspaces, `TMPDIR`, the working directory,
+//! and the stager's warnings.
+
+use std::io;
+
+use forebay_directive::mark::{CHDIR_VARIABLE, READ_ONLY_VARIABLE, TMPDIR_NAME, TMPDIR_VARIABLE, WARNINGS_VARIABLE};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use crate::dispatch::Refused;
+use crate::host::Host;
+
+/// Set once the job has started. Its steps inherit it, and so keep their own working directory.
+const STARTED: &str = "FOREBAY_STARTED";
+/// The path of the job's scratch.
+pub const WORK: &str = "FOREBAY_WORK";
+
+/// Gives the task a mount namespace in which these workspaces are read-only. Needs root.
+///
+/// `env` looks up the variables that the node's client gave the job. The task's own are the user's to choose.
+pub fn protect_workspaces<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Result<(), String> {
+    let Some(variables) = env(READ_ONLY_VARIABLE) else { return Ok(()) };
+    let none = None::<&str>;
+    let protect = |path: &str| {
+        // A remount would otherwise clear these flags.
+        let (has, mut flags) = (statvfs(path)?.flags(), MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY);
+        flags.set(MsFlags::MS_NOSUID, has.contains(FsFlags::ST_NOSUID));
+        flags.set(MsFlags::MS_NODEV, has.contains(FsFlags::ST_NODEV));
+        flags.set(MsFlags::MS_NOEXEC, has.contains(FsFlags::ST_NOEXEC));
+        mount(Some(path), path, none, MsFlags::MS_BIND, none)?;
+        mount(none, path, none, flags, none)
+    };
+    unshare(CloneFlags::CLONE_NEWNS)
+        .and_then(|()| mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none))
+        .and_then(|()| variables.split(' ').filter_map(&env).try_for_each(|path| protect(path)))
+        .map_err(|errno| {
+            format!("forebay: E-JOB-ENV: a workspace cannot be mounted read-only: {errno}. Tell your site.")
+        })
+}
+
+/// Runs as the job's user.
+pub fn prepare(host: &mut dyn Host) -> Result<(), Refused> {
+    let (is_first, warnings) = (host.getenv(STARTED).is_none(), host.getenv(WARNINGS_VARIABLE));
+    if is_first && host.local_task().unwrap_or(0) == 0 {
+        for line in warnings.iter().flat_map(|lines| lines.lines()) {
+            host.print_to_user(&format!("forebay: warning: {line}"));
+        }
+    }
+    let (wants_tmpdir, wants_chdir) = (host.getenv(TMPDIR_VARIABLE).is_some(), host.getenv(CHDIR_VARIABLE).is_some());
+    if let Some(work) = host.getenv(WORK) {
+        let tmpdir = format!("{work}/{TMPDIR_NAME}/{}", host.machine());
+        // A step may have been given a directory of its own.
+        let is_ours = |dir: String| dir.starts_with(&format!("{work}/{TMPDIR_NAME}/"));
+        if wants_tmpdir && (is_first || host.getenv("TMPDIR").is_none_or(is_ours)) {
+            use_directory(host, "TMPDIR", &tmpdir, std::fs::create_dir_all(&tmpdir))?;
+        }
+        if wants_chdir && is_first {
+            use_directory(host, "PWD", &work, std::env::set_current_dir(&work))?;
+        }
+    }
+    if wants_tmpdir || wants_chdir || warnings.is_some() {
+        // If this fails, the next step only starts as this one did.
+        let _ = host.setenv(STARTED, "1");
+    }
+    Ok(())
+}
+
+fn use_directory(host: &mut dyn Host, variable: &str, path: &str, made: io::Result<()>) -> Result<(), Refused> {
+    let set = made.map_err(|error| error.to_string());
+    let set = set.and_then(|()| host.setenv(variable, path).map_err(|code| format!("Slurm's error {code}")));
+    set.map_err(|cause| {
+        host.print_to_user(&format!(
+            "forebay: E-JOB-ENV: {path} cannot be used as {variable}: {cause}. Check your quota."
+        ));
+        Refused
+    })
+}

@@ -1,0 +1,93 @@
+use forebay_wire::stager::JobPhase;
+
+use super::*;
+use crate::core::world::{AfterEffect, SCRIPT, World};
+use crate::core::{Input, SlurmState, user_problem};
+
+const JOB: u32 = 7;
+
+fn running(script: &str) -> World {
+    let mut world = World::new();
+    world.submit(JOB, script);
+    world.settle();
+    world.start(JOB);
+    world
+}
+
+fn copy(world: &mut World, path: &str) -> Result<u32, String> {
+    let destination = "s3://b/ckpt/%j/".into();
+    let request = OutRequest { job: JOB, path: path.into(), destination, overwrite: false, wait: true };
+    let record = world.core.find(JOB).unwrap();
+    let (key, allowed) = (record.key.clone(), world.core.may_copy(record, &request));
+    world.input(Input::Copy(key, request));
+    allowed.map_err(|refusal| refusal.code)
+}
+
+#[test]
+fn copies_are_cloned_at_once_and_delivered_in_order_across_a_restart() {
+    let mut world = running(SCRIPT);
+    world.store_down = true;
+    assert_eq!([copy(&mut world, "work:ckpt/"), copy(&mut world, "/mnt/forebay/job/7/work/ckpt")], [Ok(1), Ok(2)]);
+    world.settle();
+    let second = world.core.copy_status(world.core.find(JOB).unwrap(), 2).unwrap();
+    assert_eq!((second.is_cloned, second.is_over, world.clones.len()), (true, false, 2));
+    world.end(JOB, SlurmState::Completed);
+    world.restart();
+    world.store_down = false;
+    world.settle();
+    assert_eq!((&world.copied[..], world.exported.len(), world.clones.len()), (&[1, 2][..], 1, 0));
+}
+
+#[test]
+fn only_a_running_jobs_scratch_can_be_copied() {
+    let mut world = running(SCRIPT);
+    for path in ["/etc/passwd", "/mnt/forebay/job/8/work/f", "/mnt/forebay/job/7/.forebay", "other:f", "work:../x"] {
+        assert_eq!(copy(&mut world, path), Err("E-DIR-VALUE".into()), "{path}");
+    }
+    world.end(JOB, SlurmState::Completed);
+    world.settle();
+    assert_eq!(copy(&mut world, "work:f"), Err("E-JOB-IDLE".into()));
+}
+
+#[test]
+fn undelivered_copies_are_limited_and_delivered_ones_make_room() {
+    let mut world = running(SCRIPT);
+    for _ in 0..COPIES_MAX {
+        copy(&mut world, "work:f").unwrap();
+    }
+    assert_eq!(copy(&mut world, "work:f"), Err("E-OUT-BUSY".into()));
+    world.settle();
+    let outputs = world.core.find(JOB).unwrap().outputs.len();
+    copy(&mut world, "work:f").unwrap();
+    world.settle();
+    assert_eq!((world.copied.len(), world.core.find(JOB).unwrap().outputs.len()), (COPIES_MAX + 1, outputs));
+}
+
+#[test]
+fn every_repeats_a_copy_once_there_are_files_and_ends_with_the_job() {
+    let mut world = running("#FOREBAY scratch\n#FOREBAY out work:ckpt/ s3://b/ckpt/ every=2m\n");
+    world.nothing_written = true;
+    world.settle();
+    assert_eq!((world.copied.len(), world.comment(JOB).as_str()), (0, "forebay: running"));
+    world.nothing_written = false;
+    world.settle();
+    assert_eq!(world.copied.len(), 4);
+    world.end(JOB, SlurmState::Completed);
+    world.settle();
+    assert_eq!((world.copied.len(), world.exported.len(), world.clones.len()), (4, 1, 0));
+    assert!(matches!(world.phase(JOB), JobPhase::Done | JobPhase::Closed));
+}
+
+#[test]
+fn a_mistake_that_the_caller_was_told_does_not_park_the_job() {
+    let mut world = running(SCRIPT);
+    copy(&mut world, "work:f").unwrap();
+    while !matches!(world.pending[0].0.slot, Slot::Export(_)) {
+        world.perform(0, AfterEffect::Answered);
+    }
+    let (id, _) = world.pending.remove(0);
+    world.input(Input::Failed(id, user_problem("E-OUT-TIER", "no such tier", "correct it")));
+    world.end(JOB, SlurmState::Completed);
+    world.settle();
+    assert!(world.phase(JOB) == JobPhase::Done && world.comment(JOB).contains("E-OUT-TIER"), "{}", world.comment(JOB));
+}

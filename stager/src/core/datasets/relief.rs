@@ -1,0 +1,170 @@
+//! Takes space from what can do without it: jobs that cannot start soon, finished scratch, and a user's idle inputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_types::Owner;
+
+use super::Dataset;
+use super::schedule::Demands;
+use super::space::Worth;
+use crate::core::Core;
+use crate::core::effect::Effect;
+use crate::core::ids::{JobKey, Millis};
+use crate::core::record::{Record, Release, Stage};
+use crate::core::relief::{Eviction, Pushback};
+use crate::core::slurm_job::SlurmState;
+
+/// Maximum number of scratch directories that are evicted at once.
+const SCRATCH_AT_ONCE: usize = 4;
+/// While an owner has jobs, the free part of the owner's quota is kept at this many times the idle inputs.
+const FREE_PER_IDLE: u64 = 3;
+/// Finished scratch is evicted when less than this share of a quota would stay free.
+const FREE_PERCENT: u8 = 25;
+
+fn is_charged_to(owner: Owner, uid: u32, gid: u32) -> bool {
+    owner == Owner::User(uid) || owner == Owner::Group(gid)
+}
+
+/// Whether a limit or a dependency keeps a job from starting, however many nodes are idle.
+fn is_limited(record: &Record) -> bool {
+    let reason = record.seen.reason.as_str();
+    ["JobArrayTaskLimit", "QOS", "Assoc", "Max", "Dependency", "Partition"]
+        .iter()
+        .any(|start| reason.starts_with(start))
+}
+
+impl Core {
+    /// Makes the job that needs its data last give up its holds and its space, in favour of the job `first`.
+    pub(super) fn yield_one(&mut self, now: Millis, first: &JobKey, effects: &mut Vec<Effect>) {
+        let is_yielding =
+            |record: &Record| (record.yielded && record.holds_datasets()) || record.pushback == Pushback::Holding;
+        let Some(first) = self.records.get(first).filter(|_| !self.scheduled().any(is_yielding)) else { return };
+        let mut with_space = BTreeMap::<u32, usize>::new();
+        for record in self.scheduled().filter(|record| record.has_space()) {
+            *with_space.entry(record.seen.uid).or_default() += 1;
+        }
+        let count = |record: &Record| with_space.get(&record.seen.uid).copied().unwrap_or(0);
+        let can_push_back = |record: &Record| {
+            let is_released = record.seen.state == SlurmState::Pending && record.release == Release::Seen;
+            let is_sibling = record.seen.array_job.is_some() && record.seen.array_job == first.seen.array_job;
+            let is_idle = is_limited(record) && !is_sibling && first.pushback == Pushback::Never;
+            // Slurm's burst buffer plugin would not wait for a second stage-in.
+            is_released
+                && !record.seen.held
+                && !record.options.burst_buffer
+                && (is_idle || count(record) > count(first) + 1)
+        };
+        let has_data = |id| self.catalog.get(id).is_some_and(|dataset| dataset.hot_bytes > 0);
+        let can_yield = |record: &&Record| {
+            let idle = match record.stage {
+                Stage::Staging if !record.has_space() => true,
+                Stage::Staging => self.rank(record, now).deferred,
+                Stage::Ready => self.cannot_start(record, now) || can_push_back(record),
+                _ => record.parked_ms.is_some(),
+            };
+            let scratch = record.has_space() && record.scratch_capacity() > 0;
+            idle && !record.yielded
+                && record.key != first.key
+                && (scratch || record.used_inputs().any(|(_, id)| has_data(id)))
+        };
+        let needs_hold = |record: &Record| record.stage == Stage::Ready && !self.cannot_start(record, now);
+        let order =
+            |record: &&Record| (!needs_hold(record), !record.is_staging(), is_limited(record), self.rank(record, now));
+        let last = self.scheduled().filter(can_yield).max_by_key(order);
+        if let Some((key, needs_hold)) = last.map(|record| (record.key.clone(), needs_hold(record))) {
+            self.touch(now, &key, effects, |job| if needs_hold { job.push_back() } else { job.give_way() });
+        }
+    }
+
+    /// Whether a hold or a distant begin time keeps a ready job from starting. The scheduler's estimate does not: it
+    /// assumes that running jobs use up their time limits, and is a year away behind a job without one.
+    pub(super) fn cannot_start(&self, record: &Record, now: Millis) -> bool {
+        self.rank(record, now).deferred && (record.seen.held || record.seen.reason == "BeginTime")
+    }
+
+    /// Evicts the oldest scratch of the `chosen` jobs that have ended. Returns whether any is being evicted.
+    pub(super) fn evict_scratch(
+        &mut self,
+        now: Millis,
+        chosen: impl Fn(&Record) -> bool,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let finished = || self.records.values().filter(|record| record.keeps_scratch(now) && chosen(record));
+        if finished().any(|record| record.eviction == Eviction::Wanted) {
+            return true;
+        }
+        let mut oldest: Vec<_> =
+            finished().filter(|record| record.can_evict_scratch(now)).map(|it| (it.ended_ms, it.key.clone())).collect();
+        oldest.sort_unstable();
+        for (_, key) in oldest.iter().take(SCRATCH_AT_ONCE) {
+            self.touch(now, key, effects, |reconciler| reconciler.record.eviction = Eviction::Wanted);
+        }
+        !oldest.is_empty()
+    }
+
+    /// Returns the users and groups that have jobs or hot inputs.
+    pub(super) fn owners(&self) -> Vec<Owner> {
+        let jobs = self.scheduled().map(|record| (record.seen.uid, record.seen.gid));
+        let inputs = self.catalog.datasets.values().filter(|it| it.has_data).map(|it| (it.source.uid, it.source.gid));
+        let owners = jobs.chain(inputs).flat_map(|(uid, gid)| [Owner::User(uid), Owner::Group(gid)]);
+        owners.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Evicts idle inputs and finished scratch that would let jobs run into a quota. Returns the users whose jobs must
+    /// wait for that.
+    pub(super) fn relieve_quotas(
+        &mut self,
+        now: Millis,
+        demands: &Demands,
+        effects: &mut Vec<Effect>,
+    ) -> BTreeSet<u32> {
+        let mut waiting = BTreeSet::new();
+        if self.catalog.ledger.quotas.is_empty() {
+            return waiting;
+        }
+        // For each owner: the most that one of its jobs has yet to write, and the jobs' users.
+        let mut needs = BTreeMap::<Owner, (u64, BTreeSet<u32>)>::new();
+        for record in self.scheduled().filter(|record| record.is_staging() || record.has_space()) {
+            let datasets = record.used_inputs().filter_map(|(_, id)| self.catalog.get(id));
+            let missing = datasets.map(|dataset| dataset.bytes().saturating_sub(dataset.hot_bytes));
+            let need = missing.fold(if record.started { 0 } else { record.scratch_capacity() }, u64::saturating_add);
+            for owner in [Owner::User(record.seen.uid), Owner::Group(record.seen.gid)] {
+                if self.catalog.ledger.quotas.contains_key(&owner) {
+                    let (most, users) = needs.entry(owner).or_default();
+                    *most = need.max(*most);
+                    users.insert(record.seen.uid);
+                }
+            }
+        }
+        let victims = self.catalog.victims(now, demands);
+        for (owner, (need, users)) in needs {
+            let is_charged = |dataset: &&Dataset| is_charged_to(owner, dataset.source.uid, dataset.source.gid);
+            let idle = victims.iter().filter(|(worth, ..)| *worth <= Worth::Donor);
+            let idle =
+                idle.filter_map(|(.., id)| self.catalog.get(*id)).filter(is_charged).filter(|it| !it.is_leaving());
+            // What was read on demand has not been counted.
+            let idle: Vec<_> =
+                idle.map(|it| (it.id, if it.hot_bytes > 0 { it.hot_bytes } else { it.bytes() })).collect();
+            let (mut quota, mut idle_bytes) =
+                (self.catalog.ledger.quotas[&owner], idle.iter().map(|it| it.1).sum::<u64>());
+            for (id, bytes) in idle {
+                if quota.free_bytes < need.saturating_add(idle_bytes.saturating_mul(FREE_PER_IDLE)) {
+                    self.catalog.displace(id, false);
+                    (quota.free_bytes, idle_bytes) = (quota.free_bytes + bytes, idle_bytes - bytes);
+                }
+            }
+            self.catalog.ledger.quotas.insert(owner, quota);
+            let is_leaving = self.catalog.datasets.values().filter(is_charged).any(Dataset::is_leaving);
+            let is_tight = quota.free_bytes < need.saturating_add(quota.percent(FREE_PERCENT));
+            let is_owners = |record: &Record| is_charged_to(owner, record.seen.uid, record.seen.gid);
+            if is_leaving || (is_tight && self.evict_scratch(now, is_owners, effects)) {
+                waiting.extend(users);
+            }
+        }
+        waiting
+    }
+}
+
+#[cfg(test)]
+#[path = "relief_tests.rs"]
+mod tests;

@@ -1,0 +1,222 @@
+//! Runs a job's tasks on the storage hosts: exports, evictions and removals.
+
+use std::time::{Duration, Instant};
+
+use forebay_directive::{Conflict, Output};
+use forebay_types::TaskId;
+use forebay_wire::stager::Problem;
+use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierError};
+
+use super::{FS_TIMEOUT, Performer, Stop, infra, tier_user};
+use crate::access::Use;
+use crate::core::{Answer, MANIFEST, Work, export_prefix, user_problem};
+use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CONTROL, FsError, Located, StagingDirection, problem_of};
+use crate::stall_detector::StallDetector;
+
+/// Maximum time for which a host holds a task poll open, in milliseconds.
+const POLL_MS: u32 = 2_000;
+/// Pause between polls of a running task, whose progress changes with every file.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Performer {
+    /// Fails if the job has left files in `$FOREBAY_OUT`.
+    async fn check_drop_box(&self, view: &str, shown: &str) -> Result<(), Problem> {
+        if !self.call(StagingDirection::Out, self.fs.holds_files(view, Output::DROP_BOX)).await? {
+            return Ok(());
+        }
+        let text = format!("no 'out out:' line names the files in $FOREBAY_OUT ({shown})");
+        Err(user_problem("E-OUT-UNCLAIMED", text, "move them elsewhere"))
+    }
+
+    /// Builds the task specification for the movers; `None` if there is nothing to work on.
+    async fn spec(&self, view: &str, (uid, gid): (u32, u32), work: Work) -> Result<Option<TaskSpec>, Problem> {
+        let fs = self.fs.fs_id();
+        Ok(Some(match work {
+            Work::Export {
+                path,
+                clone,
+                view_path,
+                uri,
+                conflict,
+                attempt,
+                marker,
+                label,
+                id,
+                job,
+                include,
+                exclude,
+            } => {
+                let root = clone.map(|serial| format!("{CONTROL}/{CLONED_OUTPUTS}/{serial}/{CLONE_ROOT}"));
+                let found = self.fs.resolve(view, root.as_deref().unwrap_or_default());
+                let Some(view) = self.call(StagingDirection::Out, found).await? else { return Ok(None) };
+                // Without the view's path, the mover exports the inode itself and follows no link.
+                let view_path = if clone.is_some() { String::new() } else { view_path };
+                let Located { tier, prefix } = self.admit(&uri, (uid, gid), Use::Write(conflict)).await?;
+                TaskSpec::Deliver(Box::new(Delivery {
+                    fs,
+                    view,
+                    view_path,
+                    path,
+                    tier,
+                    prefix: export_prefix(&prefix, conflict, attempt),
+                    as_user: tier_user(uid, gid).await?,
+                    conflict: match conflict {
+                        Conflict::Fail => tier::Conflict::Fail,
+                        Conflict::Overwrite => tier::Conflict::Overwrite,
+                        Conflict::Version => tier::Conflict::Version,
+                    },
+                    manifest: MANIFEST.into(),
+                    marker,
+                    label,
+                    id,
+                    tag: format!("job-{job}"),
+                    include,
+                    exclude,
+                }))
+            }
+            Work::CheckDropBox { shown } => return self.check_drop_box(view, &shown).await.map(|()| None),
+            Work::RemoveView => {
+                let parent = self.call(StagingDirection::Out, self.fs.jobs_directory()).await?;
+                TaskSpec::Remove { fs, parent, name: view.into() }
+            }
+            Work::RemoveClone(serial) => {
+                let clones = format!("{CONTROL}/{CLONED_OUTPUTS}");
+                let parent = self.call(StagingDirection::Out, self.fs.resolve(view, &clones)).await?;
+                return Ok(parent.map(|parent| TaskSpec::Remove { fs, parent, name: serial.to_string() }));
+            }
+            Work::Evict => return Ok(None),
+        }))
+    }
+
+    /// Starts or joins a task and polls it until it ends.
+    pub(super) async fn run_task(
+        &self,
+        task: TaskId,
+        view: &str,
+        owner: (u32, u32),
+        work: Work,
+        stop: Stop,
+        report: impl Fn(Progress) + Send,
+    ) -> Result<Answer, Problem> {
+        let removing = matches!(work, Work::RemoveView | Work::RemoveClone(_));
+        // Cancelling an array ends thousands of jobs at once, and a host accepts only so many tasks.
+        let _slot = if removing { Some(self.removal_slots.acquire().await) } else { None };
+        match work {
+            Work::Evict => Box::pin(self.evict(task, view, stop)).await,
+            work => Box::pin(self.export_or_remove(task, view, owner, work, stop, report)).await,
+        }
+    }
+
+    /// Moves a view's data to the oldest tier that takes it.
+    async fn evict(&self, mut task: TaskId, view: &str, stop: Stop) -> Result<Answer, Problem> {
+        let (fs, doing) = (self.fs.fs_id(), StagingDirection::Out);
+        let Some(root) = self.call(doing, self.fs.resolve(view, "")).await? else { return Ok(Answer::NothingThere) };
+        let mut problem = user_problem("E-OUT-TIER", "no tier is attached that could take the scratch", "attach one");
+        for tier in self.call(doing, self.fs.tier_ids()).await? {
+            let spec = TaskSpec::Evict { fs, root, range: None, tier };
+            match self.follow_task(task, spec, doing, stop.clone(), |_| {}).await? {
+                Ok(progress) => return Ok(Answer::Finished(progress)),
+                Err(error) => problem = problem_of(&error, doing),
+            }
+            task.0[0] = task.0[0].wrapping_add(1);
+        }
+        Err(problem)
+    }
+
+    async fn export_or_remove(
+        &self,
+        task: TaskId,
+        view: &str,
+        owner: (u32, u32),
+        work: Work,
+        stop: Stop,
+        report: impl Fn(Progress) + Send,
+    ) -> Result<Answer, Problem> {
+        let (removing, doing) = (matches!(work, Work::RemoveView | Work::RemoveClone(_)), StagingDirection::Out);
+        let Some(spec) = self.spec(view, owner, work).await? else { return Ok(Answer::NothingThere) };
+        let ended = self.follow_task(task, spec, doing, stop, report).await?;
+        match ended {
+            // The view to remove does not exist, which counts as success.
+            Err(FsError::Namespace { errno: forebay_types::Errno::NoEntry, .. })
+            | Err(FsError::Tier(TierError::Filesystem { errno: forebay_types::Errno::NoEntry, .. }))
+                if removing =>
+            {
+                Ok(Answer::Done)
+            }
+            Err(error) => Err(problem_of(&error, doing)),
+            Ok(progress) if removing => Ok(Answer::Finished(progress)),
+            Ok(progress) => Ok(Answer::Delivered(progress, self.call(doing, self.fs.left_out(task)).await?)),
+        }
+    }
+
+    /// Watches a task until it ends, or cancels it on `stop`, which is the outer error.
+    pub(super) async fn follow_task(
+        &self,
+        task: TaskId,
+        spec: TaskSpec,
+        doing: StagingDirection,
+        mut stop: Stop,
+        report: impl Fn(Progress) + Send,
+    ) -> Result<Result<Progress, FsError>, Problem> {
+        let watched = self.watch_task(task, spec, doing, report);
+        let stopped = async {
+            // A dropped sender is not a request to stop.
+            if stop.wait_for(|stopped| *stopped).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            ended = watched => Ok(ended),
+            () = stopped => {
+                self.call(doing, self.fs.cancel_task(task)).await?;
+                Err(infra("E-INFRA-STOPPED", "it was stopped".into()))
+            }
+        }
+    }
+
+    async fn watch_task(
+        &self,
+        task: TaskId,
+        spec: TaskSpec,
+        doing: StagingDirection,
+        report: impl Fn(Progress) + Send,
+    ) -> Result<Progress, FsError> {
+        let late =
+            || FsError::Unreachable { reason: format!("no answer within {} s ({doing:?})", FS_TIMEOUT.as_secs()) };
+        let mut started = false;
+        let mut version = 0;
+        let mut stall_detector = StallDetector::default();
+        loop {
+            if !started {
+                let start = self.fs.start_task(task, spec.clone());
+                tokio::time::timeout(FS_TIMEOUT, start).await.map_err(|_| late())??;
+                (started, version) = (true, 0);
+            }
+            let poll = self.fs.poll_task(task, version, POLL_MS);
+            let progress = match tokio::time::timeout(FS_TIMEOUT, poll).await.map_err(|_| late())? {
+                Err(FsError::Tier(TierError::NoTask)) => {
+                    started = false;
+                    continue;
+                }
+                other => other?,
+            };
+            version = progress.version;
+            if let TaskState::Retrying(error) = &progress.state
+                && stall_detector.is_reached(Instant::now(), &progress)
+            {
+                let stop = self.fs.cancel_task(task);
+                tokio::time::timeout(FS_TIMEOUT, stop).await.map_err(|_| late())??;
+                return Err(error.clone().into());
+            }
+            match &progress.state {
+                TaskState::Running | TaskState::Retrying(_) => {
+                    report(progress);
+                    tokio::time::sleep(REPORT_INTERVAL).await;
+                }
+                TaskState::Done => return Ok(progress),
+                TaskState::Failed(error) => return Err(error.clone().into()),
+                TaskState::Cancelled => return Err(FsError::Unreachable { reason: "the task was cancelled".into() }),
+            }
+        }
+    }
+}
