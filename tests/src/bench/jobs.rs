@@ -38,13 +38,16 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
         staged.push(run(&input, 1)?);
     }
     let (plain_array, staged_array) = (run("", ARRAY_TASKS)?, run(&input, ARRAY_TASKS)?);
-    Ok(vec![
+    drop((site, cold, cluster, lab));
+    let mut measured = vec![
         Measured::time("job_start_plain", "s", median(plain)),
         Measured::time("job_start_cached_input", "s", median(staged)),
         Measured::time("array_plain", "s", plain_array),
         Measured::time("array_cached_input", "s", staged_array),
         Measured::time("array_cached_input_slowdown", "x", staged_array / plain_array),
-    ])
+    ];
+    measured.extend(super::queue::measure()?);
+    Ok(measured)
 }
 
 /// Submits a job or an array to an idle cluster, and returns the time until all its tasks have started.

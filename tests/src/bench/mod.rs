@@ -29,6 +29,7 @@ pub mod ours;
 pub mod packing;
 pub mod peers;
 pub mod place;
+pub mod queue;
 pub mod quiet;
 pub mod quorum;
 pub mod report;
