@@ -28,6 +28,7 @@ pub mod paths;
 pub mod pjdfstest;
 pub mod posix;
 pub mod process;
+pub mod script;
 pub mod site;
 pub mod slurm;
 pub mod slurm_config;

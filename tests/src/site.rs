@@ -32,6 +32,8 @@ pub struct SiteSettings {
     pub slurm_conf: String,
     /// More lines of site.toml: keys of `[bypass]`, which is the lab's last section, and then other sections.
     pub site_toml: String,
+    /// Whether Slurm runs the burst buffer plugin, for `gate=bb`.
+    pub burst_buffer: bool,
 }
 
 /// A running site.
@@ -64,20 +66,29 @@ impl Site {
         nodes.iter().try_for_each(|node| cluster.mount(node))?;
         let generated =
             |what: &str| own_program(&controller, "forebay-site")?.args(["gen", what, "--file", SITE_FILE]).run();
-        let settings = SlurmSettings {
+        let mut settings = SlurmSettings {
             fragment: merged(&generated("slurm.conf")?) + &more.slurm_conf,
             plugstack: generated("plugstack")?,
             job_submit_lua: Some(generated("job_submit")?),
             files: Vec::new(),
         };
+        if more.burst_buffer {
+            settings.fragment += "BurstBufferType=burst_buffer/lua\n";
+            settings.files.push(("burst_buffer.lua".into(), generated("burst_buffer")?));
+            settings.files.push(("burst_buffer.conf".into(), generated("burst_buffer.conf")?));
+        }
         let slurm = Slurm::start(lab, &settings)?;
-        let recipe = |node: &Node| {
-            let stagerd = own_program(node, "forebay-stagerd")?.args(["--config", SITE_FILE]);
-            Ok(stagerd.env("FOREBAY_LOG", "info"))
-        };
-        let site = Site { slurm, stagerd: Daemon::start(&controller, "forebay-stagerd", recipe)?, controller };
+        let site = Site { slurm, stagerd: Self::start_stagerd(&controller)?, controller };
         site.stagerd_ready()?;
         Ok(site)
+    }
+
+    /// Starts a stager on a node. It stands by while another one is active.
+    pub fn start_stagerd(node: &Node) -> Result<Daemon, LabError> {
+        Daemon::start(node, "forebay-stagerd", |node: &Node| {
+            let stagerd = own_program(node, "forebay-stagerd")?.args(["--config", SITE_FILE]);
+            Ok(stagerd.env("FOREBAY_LOG", "info"))
+        })
     }
 
     /// Waits until the stager responds.

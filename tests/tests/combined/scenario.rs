@@ -2,53 +2,15 @@
 
 use std::time::Duration;
 
-use forebay_tests::cluster::{KEY, MOUNT};
-use forebay_tests::paths::{COLD, LOG, SHARED};
-use forebay_tests::{Cluster, ClusterSettings, LabError, Mounted, Node};
+use forebay_tests::{Cluster, ClusterSettings, Mounted, Node, script};
 
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// The start of every script. `$M` is the mount, `$COLD` the tier's directory, and `$T` is for reference files.
-const PRELUDE: &str = r#"
-fail() { echo "$*" >&2; exit 1; }
-trap 'echo "failed: ${BASH_COMMAND:0:200}" >&2' ERR
-fb() { forebay --hosts "$HOSTS" --key "$KEY" "$@"; }
-# field PYTHON-EXPRESSION COMMAND...: evaluates the expression on the command's JSON, which is called j.
-field() { fb --json "${@:2}" | python3 -c "import json, sys; j = json.load(sys.stdin); print($1)"; }
-# refused TEXT COMMAND...: the command must fail and say TEXT.
-refused() {
-    local said
-    if said=$("${@:2}" 2>&1 </dev/null); then fail "not refused: ${*:2}: $said"; fi
-    grep -qE -- "$1" <<<"$said" || fail "${*:2}: no '$1' in: $said"
-}
-says() { local said; said=$("${@:2}" 2>&1) || true; grep -qE -- "$1" <<<"$said"; }
-# within SECONDS COMMAND...
-within() {
-    local end=$((SECONDS + $1))
-    until "${@:2}"; do ((SECONDS < end)) || fail "not within $1 s: ${*:2}"; sleep 0.5; done
-}
-# noise FILE SIZE
-noise() { mkdir -p "$(dirname "$1")"; head -c "$2" /dev/urandom | dd of="$1" bs=1M iflag=fullblock conv=fsync status=none; }
-# mount_fs FILESYSTEM DIRECTORY
-mount_fs() {
-    mkdir -p "$2"
-    mount -t forebay "$HOSTS/$1" "$2" -o "key=$KEY,log=$LOG/more-forebay-client.log,node_socket=none,name=${2##*/}"
-}
-remount() { umount "$M"; mount_fs demo "$M"; }
-attach() { fb fs tier attach "${1:-demo}" cold "file://$COLD" 2>/dev/null; }
-as_user() { setpriv --reuid "$1" --regid "$1" --init-groups "${@:2}"; }
-"#;
-
 /// Runs a script as root on an equipped node, and returns its standard output.
 #[track_caller]
-pub fn run_on(cluster: &Cluster, node: &Node, script: &str) -> String {
-    let command = node.command("/bin/bash").args(["-Eeuo", "pipefail", "-c", &format!("{PRELUDE}{script}")]);
-    let variables = [("M", MOUNT), ("COLD", COLD), ("T", SHARED), ("KEY", KEY), ("LOG", LOG)];
-    let command = variables.into_iter().fold(command, |command, (name, value)| command.env(name, value));
-    match command.env("HOSTS", cluster.addresses().join(",")).deadline(DEADLINE).run() {
+pub fn run_on(cluster: &Cluster, node: &Node, text: &str) -> String {
+    match script::run(cluster, node, text, DEADLINE) {
         Ok(said) => said,
-        // The command line would bury the error.
-        Err(LabError::CommandFailed { status, output, .. }) => panic!("{status}: {output}"),
         Err(error) => panic!("{error}"),
     }
 }

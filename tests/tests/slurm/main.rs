@@ -13,3 +13,4 @@ mod site;
 mod stage_out;
 mod staging_soak;
 mod users;
+mod workflows;

@@ -38,7 +38,7 @@ impl Stage {
         s3.attach(&cluster).unwrap();
         cold_folder(&lab.cold(), "dir").unwrap();
         cluster.ask(&["fs", "tier", "attach", "demo", "dir", DIR]).unwrap();
-        let more = SiteSettings { slurm_conf: String::new(), site_toml: RULES.into() };
+        let more = SiteSettings { site_toml: RULES.into(), ..Default::default() };
         Self { site: Site::start_with(&lab, &cluster, &more).unwrap(), _s3: s3, cluster, lab }
     }
 

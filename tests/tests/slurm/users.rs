@@ -32,7 +32,11 @@ impl Stage {
         let mailer = lab.shared().join("mailer");
         fs::write(&mailer, MAIL_PROGRAM).unwrap();
         fs::set_permissions(&mailer, fs::Permissions::from_mode(0o755)).unwrap();
-        let more = SiteSettings { slurm_conf: "MailProg=/run/lab/shared/mailer\n".into(), site_toml: RULES.into() };
+        let more = SiteSettings {
+            slurm_conf: "MailProg=/run/lab/shared/mailer\n".into(),
+            site_toml: RULES.into(),
+            ..Default::default()
+        };
         Self { site: Site::start_with(&lab, &cluster, &more).unwrap(), cold, cluster, lab }
     }
 

@@ -17,11 +17,18 @@ impl Run {
         let target = if self.below(2) == 0 { source.clone() } else { self.new_name("source") };
         self.shell(0, &format!("chmod 777 $COLD/{source}"));
         println!("job from {source} to {target}");
+        // A job with a writable input changes it, and delivers it once before its end.
+        let (mode, early) = match self.below(2) {
+            0 => ("ro", String::new()),
+            _ => {
+                ("cow", format!("truncate -s 1 [a-z]*; forebay job out . file://{COLD}/{target}/ --async --overwrite"))
+            }
+        };
         let script = format!(
-            "#!/bin/bash -e\n#SBATCH -o /dev/null\n#FOREBAY in file://{COLD}/{source}/ as=data\n\
+            "#!/bin/bash -e\n#SBATCH -o /dev/null\n#FOREBAY in file://{COLD}/{source}/ as=data mode={mode}\n\
              #FOREBAY scratch keep=0s\n#FOREBAY out work:result/ file://{COLD}/{target}/ conflict=overwrite\n\
              mkdir $FOREBAY_WORK/result\ncd $FOREBAY_IN_DATA/\n\
-             for name in [a-z]*; do {{ cat $name; echo $SLURM_JOB_ID; }} >$FOREBAY_WORK/result/$name; done\n"
+             for name in [a-z]*; do {{ cat $name; echo $SLURM_JOB_ID; }} >$FOREBAY_WORK/result/$name; done\n{early}\n"
         );
         let id = self.site.slurm.submit(&User::alice(), &script, &[]).unwrap();
         assert_eq!(self.site.slurm.wait_job_end(id, SOON).unwrap().state(), "COMPLETED");

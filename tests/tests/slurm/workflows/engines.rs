@@ -1,0 +1,59 @@
+//! The manual's recipes, with the real programs. `tests/workflow-engines` installs them.
+
+use forebay_tests::SiteSettings;
+
+use super::Workflows;
+
+const MANUAL: &str = include_str!("../../../../docs/jobs/workflows.md");
+
+const PREPARE: &str = r#"
+export PATH=/run/lab/bin/workflow-engines/bin:$PATH HOME=$D
+test -e /run/lab/bin/workflow-engines/installed || fail "run tests/workflow-engines first"
+mkdir data; seq 3 >data/a.txt; seq 5 >data/b.txt
+"#;
+
+/// Returns the code blocks below a heading of the manual, with the case's directory as the tier.
+fn recipe(heading: &str, case: &str) -> Vec<String> {
+    let section = MANUAL.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
+    blocks.map(|block| block.replace("/srv/cold", &format!("/run/lab/cold/{case}"))).collect()
+}
+
+fn run(case: &str, file: (&str, &str), command: &str, check: &str) {
+    let (name, text) = file;
+    let script = format!("{PREPARE}cat >{name} <<'END'\n{text}END\nas_user alice {command}\n{check}");
+    Workflows::start(&SiteSettings::default()).run(case, &script);
+}
+
+#[test]
+fn long_snakemake_runs_a_pipeline() {
+    let blocks = recipe("Snakemake", "snakemake");
+    run("snakemake", ("Snakefile", &blocks[0]), &blocks[1], r#"same "$(xargs <results/total)" '3 5'"#);
+}
+
+#[test]
+fn long_submitit_runs_an_array() {
+    let check = r#"same "$(cat results/0/a results/1/b | xargs)" '3 5'"#;
+    run("submitit", ("run.py", &recipe("submitit", "submitit")[0]), "python3 run.py", check);
+}
+
+#[test]
+fn long_dask_delivers_its_workers_results() {
+    let check = r#"same "$(cat results/*/a results/*/b | xargs)" '3 5'; test -z "$(find results -name tmp)""#;
+    run("dask", ("run.py", &recipe("Dask", "dask")[0]), "python3 run.py", check);
+}
+
+#[test]
+fn long_lmdb_opens_a_staged_database() {
+    let job = r#"#!/bin/bash -e
+#FOREBAY in file://%d/db/ as=frozen
+#FOREBAY in file://%d/db/ as=own mode=cow
+python3 -c '
+import lmdb, os
+with lmdb.open(os.environ["FOREBAY_IN_OWN"]).begin(write=True) as own: own.put(b"key", b"changed")
+print(lmdb.open(os.environ["FOREBAY_IN_FROZEN"], readonly=True).begin().get(b"key").decode())'
+"#;
+    let fill = r#"python3 -c 'import lmdb
+with lmdb.open("db").begin(write=True) as db: db.put(b"key", b"value")'"#;
+    run("lmdb", ("job.sh", job), fill, r#"j=$(submit alice <job.sh); completes $j; same "$(<$j.log)" value"#);
+}

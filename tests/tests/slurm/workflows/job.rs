@@ -1,0 +1,116 @@
+//! What a running job can do with its inputs and its scratch.
+
+use forebay_tests::SiteSettings;
+
+use super::{Workflows, workspaces};
+
+/// LMDB opens its lock file for writing, and goes on without it only after `EROFS`.
+const INPUTS_BEHAVE_LIKE_DIRECTORIES: &str = r#"
+for set in few many; do mkdir -p $set/run; echo a=1 >$set/run/settings; done
+touch few/{1..3}.jpg many/{1..300}.jpg; echo one >single
+j=$(submit alice <<END
+#FOREBAY in $U/few/
+#FOREBAY in $U/many/
+#FOREBAY in $U/single
+#FOREBAY scratch
+for set in "\$FOREBAY_IN_FEW" "\$FOREBAY_IN_MANY"; do
+    find "\$set" -name '*.jpg' | wc -l
+    for file in 1.jpg lock.mdb; do (: <>"\$set/\$file") 2>&1 | grep -q 'Read-only file system'; done
+    cd \$FOREBAY_WORK; cp -r "\$set" copy; echo b=2 >>copy/run/settings; touch copy/run/log; rm -r copy
+done
+find "\$FOREBAY_IN_SINGLE" -type f -exec cat {} +
+END
+)
+completes $j; same "$(xargs <$j.log)" '3 300 one'
+"#;
+
+const COW_INPUT_IS_PRIVATE_AND_WRITABLE: &str = r#"
+noise ref/genome 20M; noise ref/sub/small 10K; ln -s genome ref/link
+j=$(submit alice <<END
+#FOREBAY in $U/ref/ as=own mode=cow
+#FOREBAY in $U/ref/ as=frozen
+#FOREBAY in $U/ref/genome as=file mode=cow
+diff -r $D/ref \$FOREBAY_IN_OWN; cmp \$FOREBAY_IN_FILE $D/ref/genome
+cd \$FOREBAY_IN_OWN; echo index >genome.fai; echo index >\$FOREBAY_IN_FILE.fai; rm sub/small
+printf edit | dd of=genome bs=1 seek=5000000 conv=notrunc,fsync status=none
+test "\$(cmp -l genome $D/ref/genome | wc -l)" -le 4; ! cmp -s genome $D/ref/genome || false
+diff -r $D/ref \$FOREBAY_IN_FROZEN
+END
+)
+completes $j
+"#;
+
+const TMPDIR_AND_CHDIR: &str = r#"
+j=$(submit alice -N2 <<END
+#FOREBAY scratch
+#FOREBAY opt tmpdir=yes chdir=yes
+#FOREBAY out work: $U/out/
+test \$PWD = \$FOREBAY_WORK; echo result >result; test \$(TMPDIR=/var/tmp srun -N1 printenv TMPDIR) = /var/tmp
+sbatch --test-only --wrap true 2>&1 | grep -q W-JOB-CHDIR
+test -z "\$(sbatch --test-only --chdir="\$SLURM_SUBMIT_DIR" --wrap true 2>&1 | grep W-JOB-CHDIR)"
+srun sh -c 'mktemp; pwd -P' | sed "s,\$FOREBAY_WORK,WORK,; s,/tmp\.[^/]*\$,," | sort
+END
+)
+delivers $j; same "$(xargs <$j.log)" 'WORK WORK WORK/tmp/n1 WORK/tmp/n2'; same "$(ls out | grep -v ^_)" result
+"#;
+
+const JOB_OUT_DELIVERS_THE_FILES_AS_THEY_WERE: &str = r#"
+noise first 20M; as_user alice sh -c 'mkdir taken; echo theirs >taken/model'
+j=$(submit alice <<END
+#FOREBAY scratch
+cd \$FOREBAY_WORK; mkdir ckpt; cp $D/first ckpt/model; echo 1 >ckpt/step
+forebay job out ckpt $U/one/ --async
+echo second | dd of=ckpt/model conv=notrunc status=none; echo 2 >ckpt/step
+forebay job out ckpt $U/latest/; test \$(<$D/latest/step) = 2
+echo 3 >ckpt/step
+forebay job out work:ckpt/ $U/latest/; test \$(<$D/latest/step) = 3; cmp ckpt/model $D/latest/model
+forebay job out ckpt $U/taken/ 2>&1 | grep E-OUT-EXISTS
+forebay job out ckpt $U/taken/ --overwrite
+forebay job out /etc/hostname $U/outside 2>&1 | grep 'not in the job'
+END
+)
+delivers $j; cmp first one/model; same "$(cat one/step taken/step | xargs)" '1 3'
+refused 'job' as_user bob forebay job out work: $U/stolen/ --job $j
+"#;
+
+const EVERY_REPEATS_THE_DELIVERY: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch
+#FOREBAY out work:ckpt/ $U/ckpt/ every=2s
+mkdir \$FOREBAY_WORK/ckpt
+for step in 1 2; do
+    echo \$step >\$FOREBAY_WORK/ckpt/step
+    timeout 150 sh -c "until grep -qs \$step $D/ckpt/step; do sleep 1; done"
+done
+echo last >\$FOREBAY_WORK/ckpt/step
+END
+)
+delivers $j; same "$(<ckpt/step)" last; same "$(ls ckpt | wc -l)" 3
+"#;
+
+/// The shell does not notice that its `close` fails.
+const TRUNCATED_RESULT_IS_PARKED: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch capacity=2M
+#FOREBAY out work: $U/out/
+printf '%3000000s' '' >\$FOREBAY_WORK/result || true
+END
+)
+completes $j; refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e out/_FOREBAY_SUCCESS
+as_user alice forebay job retry $j; delivers $j
+"#;
+
+#[test]
+fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
+    let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n".into();
+    Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() }).run_all(&[
+        ("inputs", INPUTS_BEHAVE_LIKE_DIRECTORIES),
+        ("cow", COW_INPUT_IS_PRIVATE_AND_WRITABLE),
+        ("tmpdir", TMPDIR_AND_CHDIR),
+        ("out", JOB_OUT_DELIVERS_THE_FILES_AS_THEY_WERE),
+        ("every", EVERY_REPEATS_THE_DELIVERY),
+        ("truncated", TRUNCATED_RESULT_IS_PARKED),
+        ("shared", workspaces::SHARED_BETWEEN_JOBS_AND_USERS),
+        ("expiry", workspaces::EXPIRES_AND_IS_RESTORED),
+    ]);
+}

@@ -1,0 +1,39 @@
+//! The cases of `forebay workspace`.
+
+pub const SHARED_BETWEEN_JOBS_AND_USERS: &str = r#"
+alice() { as_user alice forebay workspace "$@"; }
+early=$(printf '#FOREBAY use workspace=run-1\necho kept >$FOREBAY_WS_RUN_1/f\n' | submit alice); shows $early E-WS-404
+w=$(alice create run-1 --size 8MiB); same $w $M/workspace/alice/run-1
+refused E-WS-EXISTS alice create run-1 --size 1G; refused E-WS-NAME alice create ../up --size 1G
+refused E-WS-LIMIT alice create long --size 1G --lifetime 91d
+as_user alice forebay job retry $early; completes $early
+refused 'quota' as_user alice dd if=/dev/urandom of=$w/large bs=1M count=100 conv=fsync; rm $w/large
+# Neither a child process nor the end of another job on the node may take the writer's error.
+refused 'quota' as_user alice python3 -c "import os, subprocess
+file = os.open('$w/open', os.O_WRONLY | os.O_CREAT); os.write(file, os.urandom(9 << 20))
+job = subprocess.getoutput('sbatch --parsable -w n1 -o /dev/null --forebay=scratch --wrap true')
+subprocess.run(['forebay', 'job', 'wait', job, '--for', 'out'], check=True); os.fsync(file)"
+rm $w/open
+refused denied as_user bob cat $w/f; refused E-WS-403 as_user bob forebay workspace delete run-1 --owner alice
+as_user alice install -m 600 $w/f $w/secret
+alice share run-1 --user bob; refused denied as_user bob cat $w/secret; says run-1 as_user bob forebay workspace list
+writer=$(printf '#FOREBAY use workspace=run-1 owner=alice\ntouch $FOREBAY_WS_RUN_1/bobs\n' | submit bob)
+reader=$(printf '#FOREBAY use workspace=run-1 owner=alice mode=ro\ncat $FOREBAY_WS_RUN_1/f\n' | submit bob)
+completes $reader; same "$(<$reader.log)" kept; shows $writer E-WS-403
+alice share run-1 --user bob --write; as_user bob forebay job retry $writer; completes $writer
+as_user alice sh -c "echo too >>$w/bobs"
+alice share run-1 --user bob --remove; within 10 says denied as_user bob ls $w
+alice create second --size 1M; refused E-WS-LIMIT alice create third --size 1M
+within 60 alice delete run-1 --purge; alice create third --size 1M; test ! -e $w
+"#;
+
+pub const EXPIRES_AND_IS_RESTORED: &str = r#"
+bob() { as_user bob forebay workspace "$@"; }
+w=$(bob create short --size 1G); as_user bob sh -c "echo kept >$w/f"
+bob delete short; within 10 test ! -e $w; refused E-WS-EXPIRED bob create short --size 1G
+bob restore short --lifetime 10s
+within 60 says 'short of bob has expired' fb events; says 'short of bob expires in' fb events
+within 10 test ! -e $w; says expired bob list
+bob restore short --lifetime 1h; bob extend short --lifetime 2d; bob extend short --size 2G
+says '2.00 GiB +expires in (2 days|47 h)' bob list; same "$(as_user bob cat $w/f)" kept
+"#;
