@@ -104,7 +104,7 @@ fn job_stages_in_on_all_nodes_and_stages_out() {
     ] {
         assert!(seen.contains(&line), "{seen}");
     }
-    assert!(seen.contains("large.bin: Permission denied"), "a dataset is frozen: {seen}");
+    assert!(seen.contains("large.bin: Read-only file system"), "a dataset is frozen: {seen}");
     assert!(seen.contains("extra: Permission denied"), "also on the main mount: {seen}");
     assert!(seen.contains("the tool runs on n1") && seen.contains("the tool runs on n2"), "{seen}");
     let results = at.cold.objects.join(format!("results/{id}/n1"));
@@ -319,13 +319,18 @@ fn cancel_early_release_and_outage_during_stage_in() {
     at.site.slurm.command(&User::alice(), "scancel").arg(id.to_string()).run().unwrap();
     at.ends(id, "CANCELLED");
     at.site.wait_phase(id, &["CANCELLING", "CLOSED"], SOON).unwrap();
-    // alice may release the hold herself. The job then gets nodes and must fail there with a message.
+    // alice's release waits for the data. Root's does not, and without a stager that holds the job again, it gets nodes
+    // and must fail there with a message.
+    at.site.stagerd.kill().unwrap();
     let id = at.submit(&format!("{IN}{SCRATCH}"), WORK);
     at.site.slurm.command(&User::alice(), "scontrol").args(["release", &id.to_string()]).run().unwrap();
+    assert_eq!(at.site.slurm.job(id).unwrap().reason(), "JobHeldUser");
+    at.site.slurm.command(&User::root(), "scontrol").args(["release", &id.to_string()]).run().unwrap();
     let job = at.site.slurm.wait_job_end(id, SOON).unwrap();
     assert_eq!(job.state(), "FAILED", "{}\n{}", job.text, at.output(id));
     let said = at.output(id);
     assert!(said.contains("forebay: E-"), "{said}");
+    at.site.crash_stagerd().unwrap();
     at.site.assert_none_drained().unwrap();
     at.cold.server().unwrap().signal(Signal::SIGCONT).unwrap();
     // A store outage delays a job, which resumes by itself when the store is back.

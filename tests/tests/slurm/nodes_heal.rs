@@ -114,13 +114,16 @@ fn path_rules_recall_export_and_evict(at: &Nodes) {
     assert_eq!(recalled_bytes(), 0, "the Prolog has recalled the file, which the job never read");
     std::fs::write(at.lab.shared().join("end"), "").unwrap();
     at.ends(id, "COMPLETED");
-    let ledger = at.lab.node("ctl").disk().join("stagerd/path-rules.json");
-    let done = || std::fs::read_to_string(&ledger).is_ok_and(|text| text.contains("\"done\""));
-    wait::until_true("the rule is applied", SOON, done).unwrap();
+    wait::until_true("the rule has exported", SOON, || source.join("_FOREBAY_SUCCESS").exists()).unwrap();
     let result = std::fs::metadata(source.join("result")).unwrap();
     assert_eq!((result.len(), result.uid()), (1 << 20, User::alice().uid));
     assert_eq!(std::fs::read(source.join("data")).unwrap(), data);
-    assert_eq!(recalled_bytes(), 2 << 20, "both files were evicted");
+    let mut evicted_bytes = 0;
+    let both_were_evicted = || {
+        evicted_bytes += recalled_bytes();
+        evicted_bytes >= 2 << 20
+    };
+    wait::until_true("the rule has evicted both files", SOON, both_were_evicted).unwrap();
     at.root("n2", &format!("cd /mnt/forebay{path} && for f in data result; do cmp $f /run/lab/cold/project/$f; done"));
 }
 

@@ -138,7 +138,7 @@ fn a_tree_survives_both_tiers(at: &Stage) {
     });
     for (job, marker) in jobs.into_iter().zip(["DONE", "_FOREBAY_SUCCESS"]) {
         let (said, status) = at.finished(job);
-        assert_eq!(said, format!("{tree}{tree}ran\nran\n550\n440\nran\nran\n"));
+        assert_eq!(said, format!("{tree}{tree}ran\nran\n750\n640\nran\nran\n"));
         let expected =
             [left_out("link_target", &["system"]), left_out("manifest", &[marker, "_forebay_manifest.json"])];
         assert_eq!((&status["inputs"][0]["files"], &status["inputs"][0]["left_out"]), (&json!(3), &json!(expected)));

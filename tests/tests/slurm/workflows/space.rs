@@ -45,7 +45,7 @@ touch filled; completes $b
 
 fn with_100_mib() -> Workflows {
     let at = Workflows::start(&SiteSettings::default());
-    at.run("start", "fb fs update demo --capacity 100MiB");
+    at.run("start", "fb fs update demo --capacity 100MiB; within 60 says 'of 100.00 MiB' forebay dataset list");
     at
 }
 
