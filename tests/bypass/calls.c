@@ -52,7 +52,11 @@ static void writes_and_reads(void) {
     struct stat status;
     assert(fstat(in, &status) == 0 && status.st_size == 3 * MIB);
 
-    /* While a handle can write, a mapping may have dirty pages: reads use the kernel, and raise the mark. */
+    assert(transfer(FOREBAY_READ, reader, 0, buffer, MIB) == MIB && is_filled(buffer, 'a', MIB));
+    took(MIB, 0);
+
+    /* A small read uses the kernel, which raises the mark. Below it a mapping may have dirty pages while a handle can write. */
+    assert(pread(in, buffer, 1, 0) == 1);
     assert(transfer(FOREBAY_READ, reader, 0, buffer, MIB) == MIB && is_filled(buffer, 'a', MIB));
     took(0, MIB);
     memset(buffer, 'b', MIB);

@@ -1,11 +1,10 @@
 """Reads through the preload library, in a frozen dataset on a node that fetches small files whole.
 
-The argument is a folder with the same files: `small/0` to `small/7` of 100 KiB, and `large` of several MiB.
+The argument is a folder with the same files: `small/0` to `small/7` of 100 KiB.
 """
 
 import ctypes
 import errno
-import mmap
 import os
 import resource
 import signal
@@ -26,7 +25,6 @@ from harness import (
 )
 
 SMALL = [content(f"{sys.argv[1]}/small/{number}") for number in range(8)]
-LARGE = content(f"{sys.argv[1]}/large")
 
 
 def small(number: int) -> int:
@@ -57,16 +55,6 @@ def an_overflow_is_still_detected() -> None:
         libc["__read_chk"](fd, ctypes.create_string_buffer(16), 9, 8)
         os._exit(0)
     assert os.WTERMSIG(os.wait()[1]) == signal.SIGABRT
-
-
-def a_large_file_bypasses_only_under_o_direct() -> None:
-    with through_kernel(len(LARGE)):
-        assert os.read(os.open("large", os.O_RDONLY), 64 * MIB) == LARGE
-    fd, buffer = os.open("large", os.O_RDONLY | os.O_DIRECT), mmap.mmap(-1, 16 * MIB)
-    os.lseek(fd, 4 * KIB, os.SEEK_SET)
-    with through_kernel(0):
-        count = os.readv(fd, [buffer])
-    assert buffer[:count] == LARGE[4 * KIB :] and os.lseek(fd, 0, os.SEEK_CUR) == len(LARGE)
 
 
 def a_reused_descriptor_reads_its_new_file() -> None:
@@ -119,7 +107,6 @@ def a_file_size_limit_below_a_channel_kills_nobody() -> None:
 run(
     every_form_of_read_bypasses_for_a_small_file,
     an_overflow_is_still_detected,
-    a_large_file_bypasses_only_under_o_direct,
     a_reused_descriptor_reads_its_new_file,
     a_descriptor_that_was_not_ours_is_checked_again,
     alternating_files_are_not_fetched_again_and_again,

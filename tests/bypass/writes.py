@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 
 from harness import (
     KIB,
@@ -93,7 +94,41 @@ def the_mark_outlasts_a_close() -> None:
     assert content("reopened") == A
 
 
-def an_existing_file_bypasses_only_once_it_is_emptied() -> None:
+def an_existing_file_bypasses_and_leaves_no_old_page() -> None:
+    assert content("existing") == b"old\n"
+    # The kernel releases the reader's handle after `close` has returned.
+    time.sleep(0.5)
+    fd = os.open("existing", os.O_WRONLY)
+    with through_kernel(0):
+        os.write(fd, A + C)
+    assert content("existing") == A + C
+
+
+def a_reader_sees_a_mapped_store_that_is_not_written_back() -> None:
+    fd = create("stored")
+    os.write(fd, A + B)
+    mapping, reader = mmap.mmap(fd, 2 * MIB), os.open("stored", os.O_RDONLY | os.O_DIRECT)
+    mapping[MIB : MIB + 3] = b"new"
+    buffer = mmap.mmap(-1, 2 * MIB)
+    assert os.preadv(reader, [buffer], 0) == 2 * MIB and buffer[:] == A + b"new" + B[3:]
+
+
+def large_writes_of_stdio_bypass_and_keep_their_order() -> None:
+    libc.fopen.restype, libc.ftell.restype = ctypes.c_void_p, ctypes.c_long
+    stream = ctypes.c_void_p(libc.fopen(b"stdio", b"w+"))
+    assert libc.fwrite(b"header", 1, 6, stream) == 6
+    with through_kernel(PAGE):
+        assert libc.fwrite(A, 8, MIB // 8, stream) == MIB // 8 and libc.fwrite_unlocked(B, MIB, 1, stream) == 1
+    assert libc.ftell(stream) == 6 + 2 * MIB and libc.fwrite(b"end", 3, 1, stream) == 1
+    assert libc.fseek(stream, 0, os.SEEK_SET) == 0 and libc.fgetc(stream) == ord("h")
+    assert libc.fseek(stream, 0, os.SEEK_END) == 0 and libc.fwrite(C, 1, MIB, stream) == MIB
+    assert libc.fclose(stream) == 0 and content("stdio") == b"header" + A + B + b"end" + C
+    reader = ctypes.c_void_p(libc.fdopen(os.open("stdio", os.O_RDWR), b"r"))
+    assert libc.fwrite(B, 1, MIB, reader) == 0 and libc.ferror(reader) and content("stdio")[:6] == b"header"
+
+
+def a_file_that_a_reader_had_open_bypasses_only_once_it_is_emptied() -> None:
+    os.open("existing", os.O_RDONLY)
     fd = os.open("existing", os.O_RDWR)
     with through_kernel(2 * MIB):
         os.write(fd, A + C)
@@ -241,7 +276,10 @@ run(
     an_overwrite_changes_the_modification_time,
     cached_pages_are_written_through_the_kernel,
     the_mark_outlasts_a_close,
-    an_existing_file_bypasses_only_once_it_is_emptied,
+    an_existing_file_bypasses_and_leaves_no_old_page,
+    a_reader_sees_a_mapped_store_that_is_not_written_back,
+    large_writes_of_stdio_bypass_and_keep_their_order,
+    a_file_that_a_reader_had_open_bypasses_only_once_it_is_emptied,
     a_write_is_ordered_after_a_truncation_by_another_thread,
     a_mapping_and_bypassed_writes_see_each_other,
     a_mapping_past_the_old_end_has_the_new_bytes,

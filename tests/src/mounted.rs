@@ -1,5 +1,6 @@
 //! The standard fixture for filesystem tests: storage hosts (six by default) and mounted clients, without Slurm.
 
+pub mod counters;
 pub mod staged;
 
 use std::path::{Path, PathBuf};

@@ -54,7 +54,7 @@ fn access_mode(flags: u32) -> Option<u32> {
 
 /// Whether reads of a descriptor with these flags may bypass the kernel.
 pub fn allows_reads(flags: u32) -> bool {
-    access_mode(flags) == Some(sys::O_RDONLY)
+    matches!(access_mode(flags), Some(sys::O_RDONLY | sys::O_RDWR))
 }
 
 /// Whether writes to a descriptor with these flags may bypass the kernel. Appending, synchronous writes (`O_SYNC`

@@ -27,11 +27,22 @@ pub fn next_definition(name: &CStr) -> *mut c_void {
     unsafe { dlsym(RTLD_NEXT, name.as_ptr()) }
 }
 
+/// This thread's `errno`.
+pub fn errno() -> Errno {
+    // SAFETY: glibc returns the address of this thread's `errno`.
+    unsafe { __errno_location().read() }
+}
+
+/// Sets this thread's `errno`.
+pub fn set_errno(errno: Errno) {
+    // SAFETY: as in `errno`.
+    unsafe { __errno_location().write(errno) };
+}
+
 /// Converts a result to libc's convention: the count, or -1 and `errno`.
 pub fn with_errno(result: Result<usize, Errno>) -> isize {
     result.map(usize::cast_signed).unwrap_or_else(|errno| {
-        // SAFETY: glibc returns the address of this thread's `errno`.
-        unsafe { __errno_location().write(errno) };
+        set_errno(errno);
         -1
     })
 }

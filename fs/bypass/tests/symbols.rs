@@ -21,7 +21,8 @@ fn symbols(which: &str) -> Vec<String> {
 #[test]
 fn exports_the_replaced_functions_and_those_of_the_header() {
     let replaced = "close read readv pread pread64 preadv preadv64 preadv2 preadv64v2 __read_chk __pread_chk \
-        __pread64_chk write writev pwrite pwrite64 pwritev pwritev64 pwritev2 pwritev64v2 __asan_default_options";
+        __pread64_chk write writev pwrite pwrite64 pwritev pwritev64 pwritev2 pwritev64v2 __asan_default_options \
+        fwrite fwrite_unlocked";
     let declared = include_str!("../include/forebay.h").split([' ', '*']).filter_map(|word| word.split_once('('));
     let declared = declared.map(|(name, _)| name).filter(|name| name.starts_with("forebay_"));
     let mut expected: Vec<&str> = replaced.split_whitespace().chain(declared).collect();

@@ -22,6 +22,7 @@
 //!
 //! * [`HedgePolicy`] decides when to hedge a slow read.
 //! * [`ReadAround`] widens small reads and caches the result, and [`StrideDetector`] prefetches for strided reads.
+//! * [`SequentialStream`] decides how far to read ahead.
 //! * [`ReadCacheIndex`] indexes the node's read cache, and [`PassthroughCache`] its whole-file copies for FUSE passthrough.
 #![forbid(unsafe_code)]
 
@@ -45,6 +46,7 @@ pub use leases::parts::{PartitionMap, merge_attrs};
 pub use prefetch::list::{ListPrefetcher, ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
 pub use prefetch::names::NamePrefetcher;
 pub use prefetch::open::{OpenPrefetchRequest, OpenPrefetcher};
+pub use prefetch::sequential::{STREAM_BEHIND_BYTES, SequentialStream};
 pub use prefetch::stat::{MissAction, StatPrefetcher};
 pub use prefetch::strides::StrideDetector;
 pub use writeback::buffer::WriteBuffer;

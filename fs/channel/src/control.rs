@@ -80,8 +80,8 @@ impl ChannelId {
     /// Sends [`Control::Bind`] for the open file `fd`.
     pub fn bind(self, fd: i32) -> Result<Binding, Errno> {
         let [_, flags, handle, write_from, kernel_first_bytes, _] = Control::Bind(self).send(fd)?;
-        let [attached, dataset, fetch_whole] = [1, 2, 4].map(|bit| flags & bit != 0);
-        Ok(Binding { attached, dataset, fetch_whole, handle, write_from, kernel_first_bytes })
+        let [attached, dataset, fetch_whole, large_reads, fill_cache] = [1, 2, 4, 8, 16].map(|bit| flags & bit != 0);
+        Ok(Binding { attached, dataset, fetch_whole, large_reads, fill_cache, handle, write_from, kernel_first_bytes })
     }
 }
 
@@ -94,6 +94,10 @@ pub struct Binding {
     pub dataset: bool,
     /// Whether the daemon would accept [`FetchFrozen`](crate::entry::Operation::FetchFrozen) for the file.
     pub fetch_whole: bool,
+    /// Whether large reads of data that the kernel has not cached should use the channel.
+    pub large_reads: bool,
+    /// Whether the application should [have the kernel cache](crate::entry::THEN_CACHED) what they have read.
+    pub fill_cache: bool,
     /// The handle to name in requests.
     pub handle: u64,
     /// Writes below this offset must use the kernel, which may cache those pages; `u64::MAX` if all writes must.
@@ -109,6 +113,8 @@ impl Binding {
         attached: false,
         dataset: false,
         fetch_whole: false,
+        large_reads: false,
+        fill_cache: false,
         handle: 0,
         write_from: u64::MAX,
         kernel_first_bytes: 0,
@@ -117,7 +123,8 @@ impl Binding {
     /// The reply to [`Control::Bind`].
     #[must_use]
     pub fn reply(&self) -> Message {
-        let flags = u64::from(self.attached) | u64::from(self.dataset) << 1 | u64::from(self.fetch_whole) << 2;
+        let bits = [self.attached, self.dataset, self.fetch_whole, self.large_reads, self.fill_cache];
+        let flags = bits.into_iter().rev().fold(0, |flags, bit| flags << 1 | u64::from(bit));
         [REPLY_MAGIC, flags, self.handle, self.write_from, self.kernel_first_bytes, 0]
     }
 

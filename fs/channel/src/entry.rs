@@ -17,6 +17,8 @@ pub const CHAINED: u32 = 1;
 pub const MORE: u32 = 2;
 /// Flag of a read: leave the access time alone.
 pub const NO_ACCESS_TIME: u32 = 4;
+/// Flag of a read: the application will have the kernel read the same bytes into its page cache right afterwards.
+pub const THEN_CACHED: u32 = 8;
 
 /// What a request does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +38,7 @@ pub enum Operation {
 pub struct Request {
     /// What to do.
     pub operation: Operation,
-    /// [`CHAINED`], [`MORE`] and [`NO_ACCESS_TIME`].
+    /// [`CHAINED`], [`MORE`], [`NO_ACCESS_TIME`] and [`THEN_CACHED`].
     pub flags: u32,
     /// The file's inode number.
     pub inode: u64,
@@ -78,9 +80,9 @@ impl Request {
         let [_tag, kind, inode, handle, offset, place] = words;
         let (flags, len, buffer) = ((kind >> 32) as u32, place as u32, (place >> 32) as u32);
         let (operation, known_flags) = match kind as u32 {
-            1 => (Operation::Read, NO_ACCESS_TIME),
+            1 => (Operation::Read, NO_ACCESS_TIME | THEN_CACHED),
             2 => (Operation::Write, CHAINED | MORE),
-            3 => (Operation::ReadFrozen, 0),
+            3 => (Operation::ReadFrozen, THEN_CACHED),
             4 => (Operation::FetchFrozen, 0),
             _ => return Err(Malformed::Operation),
         };

@@ -66,6 +66,7 @@ constants! {
     S_IFREG: u16 = 0o100000;
     S_IFDIR: u16 = 0o40000;
     SEEK_CUR: usize = 1;
+    POSIX_FADV_WILLNEED: usize = 3;
     LOCK_SH: usize = 1;
     RLIMIT_FSIZE: usize = 1;
     FUTEX_WAKE: usize = 1;
@@ -82,11 +83,13 @@ constants! {
     SYS_pwrite64: usize = 18, 68;
     SYS_readv: usize = 19, 65;
     SYS_writev: usize = 20, 66;
+    SYS_mincore: usize = 27, 232;
     SYS_madvise: usize = 28, 233;
     SYS_fcntl: usize = 72, 25;
     SYS_flock: usize = 73, 32;
     SYS_ftruncate: usize = 77, 46;
     SYS_futex: usize = 202, 98;
+    SYS_fadvise64: usize = 221, 223;
     SYS_preadv: usize = 295, 69;
     SYS_pwritev: usize = 296, 70;
     SYS_prlimit64: usize = 302, 261;
@@ -155,10 +158,19 @@ pub struct Status {
 impl Status {
     /// Returns what the kernel has cached about an open file. This sends no request to any filesystem.
     pub fn of(fd: i32) -> Result<Self, Errno> {
+        Self::with_flags(fd, AT_STATX_DONT_SYNC)
+    }
+
+    /// Returns what `fstat` would.
+    pub fn current(fd: i32) -> Result<Self, Errno> {
+        Self::with_flags(fd, 0)
+    }
+
+    fn with_flags(fd: i32, flags: usize) -> Result<Self, Errno> {
         let mut status = Self::default();
         let (path, into) = (c"".as_ptr() as usize, &raw mut status as usize);
         // SAFETY: the path is a C string, and `Status` has the size and layout of `struct statx`.
-        unsafe { call(SYS_statx, [fd as usize, path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, into]) }?;
+        unsafe { call(SYS_statx, [fd as usize, path, AT_EMPTY_PATH | flags, STATX_BASIC_STATS, into]) }?;
         Ok(status)
     }
 

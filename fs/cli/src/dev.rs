@@ -92,6 +92,7 @@ async fn start(dir: &Path, key: &ClusterKey, drive_mib: u64, port: u16) -> anyho
             key: key.clone(),
             drives: vec![drive],
             most_leases: DEFAULT_MAX_LEASES,
+            metadata_threads: 1,
             split_above: limits::NAMES_PER_DIRECTORY_PART,
         };
         hosts.push(Host::start(config).await?);

@@ -1,7 +1,7 @@
 //! The client's view of the cluster: the cluster map, the connections, and RPCs to the cluster group.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use crate::ClientError;
 use crate::redirect::Redirects;
 
-/// Connections to a host: one for metadata, two for chunks.
-const LANES: usize = 3;
+/// The default number of connections to a host for chunks. One more carries all other requests.
+const CHUNK_CONNECTIONS: usize = 2;
 /// Timeout of one RPC before it is retried, possibly on another host.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one RPC to a shard leader before another replica is tried. Shorter than it takes an election to detect
@@ -76,6 +76,7 @@ struct Shared {
     redirects: Redirects,
     leaders: Mutex<HashMap<ShardId, HostId>>,
     options: ClientOptions,
+    chunk_connections: AtomicUsize,
     answers: AtomicU64,
     /// The highest level that the cluster is known to have.
     level: AtomicU32,
@@ -148,11 +149,17 @@ impl Cluster {
             redirects: Redirects::default(),
             leaders,
             options,
+            chunk_connections: AtomicUsize::new(CHUNK_CONNECTIONS),
             answers: AtomicU64::new(0),
             level: AtomicU32::new(forebay_wire::level::Level::ONE.0),
             suspected: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Sets the number of connections for chunks, to each host that has not been contacted yet. The default is 2.
+    pub fn set_chunk_connections(&self, connections: usize) {
+        self.shared.chunk_connections.store(connections.max(1), Ordering::Relaxed);
     }
 
     /// The settings.
@@ -207,7 +214,8 @@ impl Cluster {
         let redirected = self.shared.redirects.get(address, holder);
         let address = redirected.as_deref().unwrap_or(address);
         let mut peers = self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        peers.entry(address.to_string()).or_insert_with(|| self.shared.connector.peer(address, LANES)).clone()
+        let lanes = 1 + self.shared.chunk_connections.load(Ordering::Relaxed);
+        peers.entry(address.to_string()).or_insert_with(|| self.shared.connector.peer(address, lanes)).clone()
     }
 
     /// For the next minute, calls `hosts` at these addresses instead of those in `map`.

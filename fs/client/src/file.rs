@@ -10,6 +10,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
+use crate::extent_budget::ExtentBudget;
 use crate::extent_cache::ExtentCache;
 use crate::write::{CloseQueue, MergeQueue, Prewritten, RangeWrites};
 
@@ -49,6 +50,8 @@ pub(crate) struct FileState {
     pub is_at_capacity: bool,
     /// Cached extents.
     pub known: ExtentCache,
+    /// The last read of cold data came straight from its tier, because the hot tier had no room.
+    pub reads_through: bool,
     /// Truncations sent to the shard. `cuts_over` counts those that `dirty` is known to reflect.
     pub cuts_begun: u64,
     pub cuts_over: u64,
@@ -230,9 +233,15 @@ pub(crate) struct Files {
     failed_behind: Mutex<Option<Instant>>,
     /// Closed files that are queued for write-back.
     pub close_queue: CloseQueue,
+    pub extent_budget: ExtentBudget,
 }
 
 impl Files {
+    /// An empty table, whose files may cache this many bytes of extents together.
+    pub fn new(extent_bytes: usize) -> Self {
+        Self { extent_budget: ExtentBudget::new(extent_bytes), ..Self::default() }
+    }
+
     /// Returns an inode's file state, creating it if needed.
     pub fn get(&self, ino: InodeId) -> Arc<File> {
         let new = || {

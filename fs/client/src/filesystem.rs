@@ -9,12 +9,14 @@ use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterS
 use forebay_wire::meta::MutateOp;
 use forebay_wire::node::ReadCacheStatus;
 
+use crate::busy_directories::BusyDirectories;
 use crate::file::Files;
 use crate::leases::Leases;
 use crate::list_prefetch::ListPrefetchState;
 use crate::name_prefetch::NamePrefetchState;
 use crate::open_prefetch::Ahead;
 use crate::pool::StripePool;
+use crate::read_ahead::{Blocks, ReadAhead};
 use crate::read_around::ReadAroundCache;
 use crate::read_cache::ReadCache;
 use crate::session::Session;
@@ -23,6 +25,9 @@ use crate::space::CachedSpace;
 use crate::stat_prefetch::StatPrefetchState;
 use crate::stripe::Stripes;
 use crate::{ClientError, Cluster};
+
+/// Cached extents may take a quarter as much memory as dirty data, and at least this much.
+const MIN_EXTENT_BYTES: u64 = 64 << 20;
 
 /// A filesystem. Cheap to clone; clones share the session and everything cached. End it with [`Self::unmount`] or
 /// [`Self::abandon`]: until then its session is kept alive.
@@ -36,6 +41,9 @@ pub struct Filesystem {
     pub(crate) listings: Arc<ListPrefetchState>,
     pub(crate) names: Arc<NamePrefetchState>,
     pub(crate) stats: Arc<StatPrefetchState>,
+    pub(crate) busy: Arc<BusyDirectories>,
+    pub(crate) read_ahead: Arc<ReadAhead>,
+    pub(crate) blocks: Arc<Blocks>,
     pub(crate) read_around: Arc<ReadAroundCache>,
     pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
     pub(crate) cached_space: Arc<CachedSpace>,
@@ -70,7 +78,7 @@ impl Filesystem {
             cluster.current_map().await?;
             id = Self::find(cluster, name).await?;
         }
-        let files: Arc<Files> = Arc::default();
+        let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
         let background = Arc::new(Background { tasks: std::sync::Mutex::default() });
         let this = Self {
             shards: Shards {
@@ -91,6 +99,9 @@ impl Filesystem {
             listings: Arc::default(),
             names: Arc::default(),
             stats: Arc::default(),
+            busy: Arc::default(),
+            read_ahead: Arc::default(),
+            blocks: Arc::default(),
             read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
             read_cache: Arc::default(),
             cached_space: Arc::default(),
@@ -105,7 +116,9 @@ impl Filesystem {
         this.spawn(this.clone().run_access_sender());
         this.spawn(this.clone().end_kept_accesses());
         this.spawn(this.clone().flush_expired_closes());
+        this.spawn(this.clone().flush_close_batches());
         this.spawn(this.clone().trim_read_around());
+        this.spawn(this.clone().trim_read_ahead());
         Ok(this)
     }
 
@@ -141,6 +154,7 @@ impl Filesystem {
             listings: Arc::default(),
             names: Arc::default(),
             stats: Arc::default(),
+            busy: Arc::default(),
             ..self.clone()
         }
     }

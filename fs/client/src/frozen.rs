@@ -13,6 +13,7 @@ use forebay_wire::meta::{DirEntry, MetaReply, ReadOp};
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::namespace::is_plain;
+use crate::read_ahead::{Keep, Prefetched};
 use crate::stripe::ReadError;
 
 /// Reads the frozen inodes of a filesystem as the superuser. The caller checks permissions.
@@ -91,6 +92,25 @@ impl FrozenReader {
             Err(ReadError::Gone) => Ok(None),
             Err(ReadError::Failed(error)) => Err(error),
         }
+    }
+
+    /// [`Filesystem::read_ahead_of`] for a file of `size` bytes. Pass its extent map if that is complete.
+    pub async fn read_ahead_of(
+        &self,
+        (ino, size): (InodeId, u64),
+        extents: Option<&[Extent]>,
+        read: ByteRange,
+        is_read_twice: bool,
+    ) -> Prefetched {
+        let Some(extents) = extents else { return self.fs.read_ahead_of(ino, read, is_read_twice).await };
+        let parts = async |wanted| Some(extents.iter().filter_map(|extent| extent.clip(wanted)).collect());
+        self.fs.prefetch((ino, size), read, Keep::of(is_read_twice), parts).await
+    }
+
+    /// Starts fetching the hot data of several files' extents, with one request for all that share a stripe. Reads find
+    /// the data while the result exists.
+    pub fn prefetch<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
+        self.fs.prefetch_stripes(extents)
     }
 
     /// Reads a file whose map is long or has cold extents, which are recalled. Call [`Self::release`] afterwards.

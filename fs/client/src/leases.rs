@@ -18,7 +18,7 @@ use bytes::Bytes;
 use forebay_cache::{EntrySource, LeaseCache, LookupHints, Target, Ticket};
 use forebay_net::call_lease;
 use forebay_types::{Attr, HostId, InodeId, LeaseMode, ShardId, limits};
-use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, leased_inode};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp};
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
@@ -268,7 +268,9 @@ impl Leases {
 
     /// Invalidates an inode in the cache above ([`InvalidationListener::forget`]). That cache knows directories but not partitions.
     pub fn forget(&self, ino: InodeId) -> impl Future<Output = ()> {
-        OptionFuture::from(self.listener.get().map(|listener| listener.forget(self.parts.home(ino)))).map(drop)
+        // It caches nothing under a permissions lease.
+        let listener = self.listener.get().filter(|_| leased_inode(ino) == ino);
+        OptionFuture::from(listener.map(|listener| listener.forget(self.parts.home(ino)))).map(drop)
     }
 
     /// Marks an entry as being changed by this client, until the guard receives the result or is dropped.

@@ -2,9 +2,10 @@
 //! another shard.
 
 use bytes::Bytes;
-use forebay_cache::{CloseOutcome, EntrySource, MAX_PREFETCH_ENTRIES};
+use forebay_cache::{EntrySource, MAX_PREFETCH_ENTRIES};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, NewMode};
 use forebay_wire::meta::{DirEntry, MetaAnswer, MetaError, MetaReply, MutateOp, NewNode, ReadOp, RenameHow};
+use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
@@ -102,7 +103,7 @@ impl Filesystem {
     }
 
     /// Whether cached entries can be served without checking the caller's search permission on the shard.
-    fn may_skip_search_check(&self, cred: &Cred) -> bool {
+    pub(crate) fn may_skip_search_check(&self, cred: &Cred) -> bool {
         cred.uid == 0 || self.shards.leases.others_check()
     }
 
@@ -165,6 +166,9 @@ impl Filesystem {
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, ClientError> {
         if let Some(attr) = self.cached_with_local_changes(ino) {
             return self.whole(attr).await;
+        }
+        if let Some(attr) = self.attr_in_burst(ino).await {
+            return self.whole(self.with_access(attr?)).await;
         }
         if let Some(attr) = self.stat_in_batch(ino).await {
             return self.whole(self.with_local_changes(attr)).await;
@@ -244,9 +248,23 @@ impl Filesystem {
 
     /// Creates an entry in the given partition of its directory.
     async fn make_in(&self, cred: &Cred, parent: InodeId, name: &[u8], op: MutateOp) -> Result<NewEntry, ClientError> {
-        let change = self.shards.leases.change(parent, name);
+        self.make_in_burst(cred, parent, name, op).await.map(|(entry, _)| entry)
+    }
+
+    /// [`Self::make_in`] that also returns whether the entry continues a [burst](crate::busy_directories) of new files.
+    async fn make_in_burst(
+        &self,
+        cred: &Cred,
+        parent: InodeId,
+        name: &[u8],
+        op: MutateOp,
+    ) -> Result<(NewEntry, bool), ClientError> {
+        let (change, began) = (self.shards.leases.change(parent, name), Instant::now());
         let reply = self.shards.mutate(parent.shard(), cred, op).await?;
-        self.entry_now(change, reply).await
+        let entry = self.entry_now(change, reply).await?;
+        let is_file = entry.created && entry.attr.kind != FileKind::Directory;
+        let continues = is_file && self.note_change(parent, began, Some(&entry.attr));
+        Ok((entry, continues))
     }
 
     /// Creates a file and opens it for reading and writing, whatever its mode. An existing file is returned unopened,
@@ -273,9 +291,12 @@ impl Filesystem {
         let (name_bytes, node) = (Bytes::copy_from_slice(name), NewNode::File);
         let op = MutateOp::Create { parent, name: name_bytes, node, mode, exclusive, open: true, content: None };
         let known = self.shards.opens.registrations(parent.shard());
-        let entry = self.make_in(cred, parent, name, op).await?;
+        let (entry, is_in_burst) = self.make_in_burst(cred, parent, name, op).await?;
         if entry.created {
             self.made_open(entry.attr.ino, known).await?;
+        }
+        if is_in_burst {
+            self.shards.opens.lock().close_in_batch(entry.attr.ino);
         }
         Ok(entry)
     }
@@ -312,7 +333,7 @@ impl Filesystem {
         Ok(())
     }
 
-    fn opened(&self, ino: InodeId) {
+    pub(crate) fn opened(&self, ino: InodeId) {
         let file = self.files.get(ino);
         file.lock().opens += 1;
     }
@@ -339,9 +360,10 @@ impl Filesystem {
     }
 
     async fn unlink_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<(), ClientError> {
-        let change = self.shards.leases.change(parent, name);
+        let (change, began) = (self.shards.leases.change(parent, name), Instant::now());
         let op = MutateOp::Unlink { parent, name: Bytes::copy_from_slice(name) };
         expect_done(self.shards.mutate(parent.shard(), cred, op).await?)?;
+        self.note_change(parent, began, None);
         change.becomes(None);
         Ok(())
     }
@@ -417,69 +439,5 @@ impl Filesystem {
         let op = MutateOp::Link { ino, parent, name: Bytes::copy_from_slice(name) };
         expect_done(self.shards.mutate(parent.shard(), cred, op).await?)?;
         self.getattr(ino).await
-    }
-
-    /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
-    pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
-        let opens = &self.shards.opens;
-        let _turn = opens.turn(ino).await;
-        let is_known = opens.lock().open(ino, write);
-        if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {
-            self.opened(ino);
-            let sequel = self.ahead.lock().used(ino);
-            if let Some(sequel) = sequel {
-                self.open_next(sequel);
-            }
-            return Ok(());
-        }
-        let op = ReadOp::Open { ino, read, write, turn: self.shards.leases.next_attempt() };
-        let reply = match self.shards.read(ino.shard(), cred, op).await {
-            Ok(reply) => reply,
-            Err(error) => {
-                let closed = opens.lock().close(ino, None);
-                if let CloseOutcome::Ends { told } = closed {
-                    // The open may have been applied anyway, or been reported to a new leader.
-                    let _ = self.shards.close(ino, told).await;
-                }
-                return Err(error);
-            }
-        };
-        self.opened(ino);
-        self.learn_extents(ino, 0, reply);
-        // Opening a delegated file needs no RPC, so it triggers no prefetch.
-        let next = if read && !write && self.may_defer_close(ino) { self.ahead.lock().opened(ino, cred) } else { None };
-        if let Some(next) = next {
-            self.open_next(next);
-        }
-        Ok(())
-    }
-
-    /// Ends one [`Self::open`]. Dirty data is flushed first, or queued for write-back after close. Flush errors are
-    /// meant to be reported by [`Self::close`], which the caller has called before.
-    pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
-        self.until_merged(ino).await;
-        let follows = self.may_write_after_close(ino);
-        let flushed = if follows { Ok(()) } else { self.flush(ino).await };
-        self.report_access(ino).await;
-        if let Some(file) = self.files.find(ino) {
-            file.lock().closed();
-            if follows {
-                self.queue_after_close(file);
-            }
-        }
-        let _turn = self.shards.opens.turn(ino).await;
-        let rest_from = self.may_defer_close(ino).then(|| self.shards.leases.now());
-        let closed = self.shards.opens.lock().close(ino, rest_from);
-        match closed {
-            CloseOutcome::StaysOpen => flushed,
-            CloseOutcome::Deferred => {
-                self.note_deferred_close();
-                flushed
-            }
-            CloseOutcome::Ends { told } => {
-                self.files.forget(ino);
-                flushed.and(self.shards.close(ino, told).await)
-            }
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Tracks this session's open files ([`forebay_cache::Opens`]) and reports them to the shards.
+//! Opens and closes files, tracks them ([`forebay_cache::Opens`]) and reports them to the shards.
 //!
 //! `Open` and `Close` of one inode never overtake each other.
 
@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_cache::CloseOutcome;
 use forebay_types::{Cred, FileKind, InodeId, ShardId, limits};
 use forebay_wire::meta::{MetaCall, MutateOp, ReadOp};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
@@ -18,6 +20,8 @@ use crate::shard::Shards;
 const LANES: usize = 64;
 /// Interval between scans for expired deferred closes.
 const DEFERRED_CLOSE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the close of a file that was created in a burst waits for others.
+const CLOSE_BATCH_WAIT: Duration = Duration::from_millis(250);
 /// Longest wait for shards to acknowledge closes. After a timeout, they just free removed files a little later.
 const CLOSE_ACK_WAIT: Duration = Duration::from_millis(500);
 
@@ -28,12 +32,20 @@ pub(crate) struct Opens {
     lanes: Vec<tokio::sync::Mutex<()>>,
     /// Signals that there are too many deferred closes.
     crowded: Notify,
+    /// Signals that a batch of closes has begun.
+    batched: Notify,
 }
 
 impl Default for Opens {
     fn default() -> Self {
         let lanes = (0..LANES).map(|_| tokio::sync::Mutex::default()).collect();
-        Self { core: Mutex::default(), registrations: Mutex::default(), lanes, crowded: Notify::new() }
+        Self {
+            core: Mutex::default(),
+            registrations: Mutex::default(),
+            lanes,
+            crowded: Notify::new(),
+            batched: Notify::new(),
+        }
     }
 }
 
@@ -134,6 +146,73 @@ impl Shards {
 }
 
 impl Filesystem {
+    /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
+    pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
+        let opens = &self.shards.opens;
+        let _turn = opens.turn(ino).await;
+        let is_known = opens.lock().open(ino, write);
+        if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {
+            self.opened(ino);
+            let sequel = self.ahead.lock().used(ino);
+            if let Some(sequel) = sequel {
+                self.open_next(sequel);
+            }
+            return Ok(());
+        }
+        let op = ReadOp::Open { ino, read, write, turn: self.shards.leases.next_attempt() };
+        let reply = match self.shards.read(ino.shard(), cred, op).await {
+            Ok(reply) => reply,
+            Err(error) => {
+                let closed = opens.lock().close(ino, None);
+                if let CloseOutcome::Ends { told } = closed {
+                    // The open may have been applied anyway, or been reported to a new leader.
+                    let _ = self.shards.close(ino, told).await;
+                }
+                return Err(error);
+            }
+        };
+        self.opened(ino);
+        self.learn_extents(ino, 0, reply);
+        // Opening a delegated file needs no RPC, so it triggers no prefetch.
+        let next = if read && !write && self.may_defer_close(ino) { self.ahead.lock().opened(ino, cred) } else { None };
+        if let Some(next) = next {
+            self.open_next(next);
+        }
+        Ok(())
+    }
+
+    /// Ends one [`Self::open`]. Dirty data is flushed first, or queued for write-back after close. Flush errors are
+    /// meant to be reported by [`Self::close`], which the caller has called before.
+    pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
+        self.until_merged(ino).await;
+        let follows = self.may_write_after_close(ino);
+        let flushed = if follows { Ok(()) } else { self.flush(ino).await };
+        self.report_access(ino).await;
+        if let Some(file) = self.files.find(ino) {
+            file.lock().closed();
+            if follows {
+                self.queue_after_close(file);
+            }
+        }
+        let _turn = self.shards.opens.turn(ino).await;
+        let rest_from = self.may_defer_close(ino).then(|| self.shards.leases.now());
+        let closed = self.shards.opens.lock().close(ino, rest_from);
+        if closed != CloseOutcome::StaysOpen {
+            self.end_read_ahead(ino);
+        }
+        match closed {
+            CloseOutcome::StaysOpen => flushed,
+            CloseOutcome::Deferred => {
+                self.note_deferred_close();
+                flushed
+            }
+            CloseOutcome::Ends { told } => {
+                self.files.forget(ino);
+                flushed.and(self.shards.close(ino, told).await)
+            }
+        }
+    }
+
     /// Whether a file's close may be deferred, so that read-only opens and closes need no RPC. The file must be cached
     /// and have a link, so that removing it revokes this client's lease.
     pub(crate) fn may_defer_close(&self, ino: InodeId) -> bool {
@@ -142,10 +221,23 @@ impl Filesystem {
         !leases.delegations.has_file(ino) && is_named()
     }
 
-    /// After a close was deferred, wakes the background task if there are too many.
+    /// After a close was deferred, wakes the background task that has to send it soon, if any.
     pub(crate) fn note_deferred_close(&self) {
-        if self.shards.opens.lock().is_over_limit() {
+        let opens = self.shards.opens.lock();
+        if opens.is_over_limit() {
             self.shards.opens.crowded.notify_one();
+        }
+        if opens.has_batch() {
+            self.shards.opens.batched.notify_one();
+        }
+    }
+
+    /// Background task that sends the closes of files that were created in a burst.
+    pub(crate) async fn flush_close_batches(self) {
+        loop {
+            self.shards.opens.batched.notified().await;
+            tokio::time::sleep(CLOSE_BATCH_WAIT).await;
+            self.shards.flush_deferred_closes(forebay_cache::Opens::take_batch);
         }
     }
 

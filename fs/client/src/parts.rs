@@ -115,6 +115,7 @@ impl Filesystem {
 
     /// Merges a directory's attributes with those of its other partitions.
     pub(crate) async fn whole(&self, first: Attr) -> Result<Attr, ClientError> {
+        self.note_shown(&first);
         // Boxed to keep this future small, because split directories are rare.
         if first.parts == 0 { Ok(first) } else { Box::pin(self.with_others(first)).await }
     }
@@ -132,7 +133,11 @@ impl Filesystem {
         if let Some(attr) = self.shards.leases.attr(ino) {
             return Ok(Some(attr));
         }
-        match self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await.and_then(expect_attr) {
+        let fetched = match self.attr_in_burst(ino).await {
+            Some(found) => found,
+            None => self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await.and_then(expect_attr),
+        };
+        match fetched {
             Ok(attr) => Ok(Some(attr)),
             // The partition was removed with its directory.
             Err(ClientError::Posix(Errno::NoEntry)) => Ok(None),

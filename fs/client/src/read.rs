@@ -18,12 +18,14 @@ use crate::file::File;
 use crate::filesystem::Filesystem;
 use crate::stripe::ReadError;
 
-/// Extent requests start at a multiple of this. Even with 4 KiB extents, such a window takes few replies.
+/// Requests for extents that may not stay cached start at a multiple of this. Even with 4 KiB extents, such a window takes few replies.
 const WINDOW_BYTES: u64 = 4 << 20;
-/// Extent requests cover at least this many bytes.
+/// They cover at least this many bytes.
 const LOOK_AHEAD_BYTES: u64 = 64 << 20;
 /// A read of a cold range recalls it rounded out to this size, so that a stream of small reads needs few tasks.
 const RECALL_BYTES: u64 = 16 << 20;
+/// Planned windows that one read fetches, before it asks for the extents from its own offset on.
+const PLANNED_FETCHES: usize = 3;
 /// Number of extents that one read fetches concurrently.
 const PARTS_AT_ONCE: usize = 16;
 /// How often in a row a stale extent map is refetched without a pause.
@@ -102,6 +104,7 @@ impl Filesystem {
                         range
                     };
                     reads_through = !Box::pin(self.recall_for_read(&file, range, fetched)).await?;
+                    file.lock().reads_through = reads_through;
                 }
                 Stored::Old => {
                     file.lock().known.clear();
@@ -262,7 +265,7 @@ impl Filesystem {
         let mut state = file.lock();
         if state.flushing.is_none() {
             let range = ByteRange::between(from, covered_to);
-            state.known.add(KnownExtents { range, attr, class, extents: Arc::new(extents) });
+            state.known.add(KnownExtents { range, attr, class, extents: Arc::new(extents) }, &self.files.extent_budget);
         }
     }
 
@@ -271,17 +274,57 @@ impl Filesystem {
         if let Some(known) = self.cached_extents(file, range) {
             return Ok(known);
         }
+        if let Some(known) = Box::pin(self.fetch_planned(file, range)).await? {
+            return Ok(known);
+        }
         let begin = window(range);
         let mut known = self.fetch_extents(file.ino, ahead(begin, range)).await?;
         if !known.cover(range) {
             known = self.fetch_extents(file.ino, ahead(range.offset, range)).await?;
         }
-        let mut state = file.lock();
-        // Extents of a file that is being flushed are stale on arrival, so use them for this read only.
-        if state.flushing.is_none() {
-            state.known.add(known.clone());
-        }
+        self.keep_extents(file, &known);
         Ok(known)
+    }
+
+    /// Fetches the windows that the cache lacks for a range. `None` if they would not stay cached, or do not cover it.
+    async fn fetch_planned(&self, file: &File, range: ByteRange) -> Result<Option<KnownExtents>, ClientError> {
+        for _ in 0..PLANNED_FETCHES {
+            let Some(attr) = self.shards.leases.attr(file.ino).filter(|attr| range.offset < attr.size) else { break };
+            let (window, lock) = {
+                let mut state = file.lock();
+                let window = state.known.plan(attr.version, range);
+                if state.flushing.is_some() {
+                    break;
+                }
+                (window, state.known.fetch_lock(window))
+            };
+            let _one_at_a_time = lock.lock().await;
+            if let Some(known) = self.cached_extents(file, range) {
+                return Ok(Some(known));
+            }
+            let known = self.fetch_extents(file.ino, window).await?;
+            self.keep_extents(file, &known);
+            if let Some(known) =
+                Some(known).filter(|known| known.cover(range)).or_else(|| self.cached_extents(file, range))
+            {
+                return Ok(Some(known));
+            }
+        }
+        Ok(None)
+    }
+
+    fn keep_extents(&self, file: &File, known: &KnownExtents) {
+        let mut state = file.lock();
+        // Extents of a file that is being flushed are stale on arrival, so they serve one read only.
+        if state.flushing.is_none() {
+            state.known.add(known.clone(), &self.files.extent_budget);
+        }
+    }
+
+    /// Bytes of memory that large files' cached extents take.
+    #[must_use]
+    pub fn extent_cache_usage(&self) -> u64 {
+        self.files.extent_budget.used_bytes() as u64
     }
 
     /// Requests a lease, even on a contended file, because the caller is about to read and cache a range. Waits for any
@@ -299,7 +342,7 @@ impl Filesystem {
     fn cached_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
         let version = self.shards.leases.attr(file.ino)?.version;
         let state = file.lock();
-        state.known.find(version, range).cloned()
+        state.known.find(version, range)
     }
 
     /// Asks the file's shard for extents and attributes.

@@ -1,4 +1,4 @@
-//! Reads stripe data from the nearest source: the read-around and prefetch cache, the node's read cache, or the drives.
+//! Reads stripe data from the nearest source: the read-around cache, read-ahead, the node's read cache, or the drives.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
-use crate::stripe::ReadError;
+use crate::read_ahead::Source;
+use crate::stripe::{ReadError, Stripes};
 
 /// Unused read-around data is evicted after one to two times this interval.
 const KEPT_FOR: Duration = Duration::from_secs(30);
@@ -80,6 +81,18 @@ impl ReadAroundCache {
     }
 }
 
+/// The bytes of a stripe that hold an extent's data, compressed or not.
+pub(crate) fn stored_range(extent: &Extent) -> Option<(StripeRef, u32)> {
+    match &extent.location {
+        Location::Stripe(at) => Some((*at, extent.range.len as u32)),
+        Location::Compressed(frame) => {
+            let stored = frame.window(extent.range.len as u32).stored;
+            Some((StripeRef { offset: stored.start, ..frame.at }, stored.len() as u32))
+        }
+        Location::Hole | Location::Inline(_) | Location::Object(_) => None,
+    }
+}
+
 impl Filesystem {
     /// Reads `len` bytes of a stripe, as consecutive pieces.
     pub(crate) async fn fetch_stored(
@@ -92,9 +105,11 @@ impl Filesystem {
         if let Some(pieces) = self.read_around.find(at.stripe, &wanted).await {
             return Ok(pieces);
         }
-        if let Some(cache) = self.read_cache.get()
-            && let Some(kept) = cache.read(at.stripe, wanted.clone()).await
+        if let Some(pieces) = self.blocks.find(&Source::Stripe(at.stripe), wanted.start.into()..wanted.end.into()).await
         {
+            return Ok(pieces);
+        }
+        if let Some(kept) = self.fetch_from_read_cache(at, len).await {
             return Ok(vec![kept]);
         }
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
@@ -102,7 +117,7 @@ impl Filesystem {
         if range != wanted {
             // No retries: the wanted range may be readable even if the whole region is not.
             let (once, all) = (&mut RetryBudget::new(Duration::ZERO), StripeRef { offset: range.start, ..at });
-            let read = self.fetch_from_drives(all, range.end - range.start, once);
+            let read = self.fetch_from_drives(&self.stripes, all, range.end - range.start, once);
             if let Ok(Ok(pieces)) = timeout(TIMEOUT, read).await {
                 let from = (wanted.start - range.start) as usize;
                 let found = part(&pieces, from..from + len as usize)
@@ -111,7 +126,26 @@ impl Filesystem {
                 return Ok(vec![found]);
             }
         }
-        self.fetch_from_drives(at, len, attempts).await
+        self.fetch_from_drives(&self.stripes, at, len, attempts).await
+    }
+
+    async fn fetch_from_read_cache(&self, at: StripeRef, len: u32) -> Option<Bytes> {
+        self.read_cache.get()?.read(at.stripe, at.offset..at.offset + len).await
+    }
+
+    /// Makes one attempt to read stripe data ahead of a reader.
+    pub(crate) async fn fetch_ahead(&self, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
+        let cached = self.read_around.lock().find(at.stripe, &(at.offset..at.offset + len));
+        if cached.is_some() {
+            return cached;
+        }
+        match self.fetch_from_read_cache(at, len).await {
+            Some(kept) => Some(vec![kept]),
+            None => {
+                let once = &mut RetryBudget::new(Duration::ZERO);
+                self.fetch_from_drives(&self.stripes.reading_ahead(), at, len, once).await.ok()
+            }
+        }
     }
 
     /// Records a read through `handle`, and starts prefetches if the reads are strided.
@@ -121,7 +155,7 @@ impl Filesystem {
         }
         let next = self.read_around.strides.lock().unwrap_or_else(PoisonError::into_inner).reads(handle, wanted);
         for range in next {
-            tokio::spawn(self.clone().read_ahead(ino, range));
+            tokio::spawn(self.clone().prefetch_record(ino, range));
         }
     }
 
@@ -131,7 +165,7 @@ impl Filesystem {
         self.read_around.lock().bytes()
     }
 
-    async fn read_ahead(self, ino: InodeId, range: ByteRange) {
+    async fn prefetch_record(self, ino: InodeId, range: ByteRange) {
         // A file that is being read is in the table.
         let Some(file) = self.files.find(ino) else { return };
         let known = match self.extents(&file, range).await {
@@ -139,14 +173,7 @@ impl Filesystem {
             Err(error) => return tracing::debug!(%ino, ?range, %error, "read prefetch failed"),
         };
         for part in known.parts(range) {
-            let (at, len) = match &part.location {
-                Location::Stripe(at) => (*at, part.range.len as u32),
-                Location::Compressed(frame) => {
-                    let stored = frame.window(part.range.len as u32).stored;
-                    (StripeRef { offset: stored.start, ..frame.at }, stored.len() as u32)
-                }
-                Location::Hole | Location::Inline(_) | Location::Object(_) => continue,
-            };
+            let Some((at, len)) = stored_range(&part) else { continue };
             if self.read_around.lock().expect(at.stripe, at.offset) {
                 self.run_prefetch(at, len).await;
             }
@@ -156,7 +183,7 @@ impl Filesystem {
     /// Runs an announced prefetch.
     async fn run_prefetch(&self, at: StripeRef, len: u32) {
         let attempts = &mut RetryBudget::new(Duration::ZERO);
-        match timeout(TIMEOUT, self.fetch_from_drives(at, len, attempts)).await {
+        match timeout(TIMEOUT, self.fetch_from_drives(&self.stripes, at, len, attempts)).await {
             Ok(Ok(pieces)) => self.read_around.keep(at.stripe, at.offset, pieces),
             // A reader that needs the data fetches it itself and reports the error.
             _ => self.read_around.lock().abort_prefetch(at.stripe, at.offset),
@@ -167,11 +194,12 @@ impl Filesystem {
     /// Reads stripe data from the drives, as consecutive pieces, and offers it to the node's read cache.
     async fn fetch_from_drives(
         &self,
+        stripes: &Stripes,
         at: StripeRef,
         len: u32,
         attempts: &mut RetryBudget,
     ) -> Result<Vec<Bytes>, ReadError> {
-        let pieces = self.stripes.read(at, len, attempts).await?;
+        let pieces = stripes.read(at, len, attempts).await?;
         if let Some(cache) = self.read_cache.get() {
             let mut start = at.offset;
             for piece in &pieces {

@@ -29,6 +29,8 @@ use crate::{ClientError, Cluster};
 /// [`MIN_BATCHES`].
 const DIRTY_BYTES_PER_BATCH: u64 = 16 << 20;
 const MIN_BATCHES: u64 = 8;
+/// Read-ahead is not hedged sooner than this. Its requests come in bursts and wait for each other, but no caller does.
+const READ_AHEAD_PATIENCE_NANOS: u64 = 50_000_000;
 
 /// Reads and writes stripes.
 #[derive(Clone)]
@@ -36,6 +38,7 @@ pub(crate) struct Stripes {
     pub cluster: Cluster,
     codec: Arc<ReedSolomonCodec>,
     hedge_policy: Arc<Mutex<HedgePolicy>>,
+    read_ahead_hedge_policy: Arc<Mutex<HedgePolicy>>,
     stragglers: Arc<Mutex<Stragglers>>,
     /// Limits the batches in flight of all files, so that many writers do not make the drives' replies time out.
     pub batch_slots: Arc<Semaphore>,
@@ -76,7 +79,13 @@ impl Stripes {
         let (codec, hedge_policy, stragglers) = (Arc::new(ReedSolomonCodec::new()), Arc::default(), Arc::default());
         let batches = (cluster.options().dirty_limit_bytes / DIRTY_BYTES_PER_BATCH).max(MIN_BATCHES);
         let batch_slots = Arc::new(Semaphore::new(batches as usize));
-        Self { cluster, codec, hedge_policy, stragglers, batch_slots, uses_spare: false }
+        let read_ahead_hedge_policy = Arc::new(Mutex::new(HedgePolicy::with_patience(READ_AHEAD_PATIENCE_NANOS)));
+        Self { cluster, codec, hedge_policy, read_ahead_hedge_policy, stragglers, batch_slots, uses_spare: false }
+    }
+
+    /// For reads that no caller waits for yet.
+    pub fn reading_ahead(&self) -> Self {
+        Self { hedge_policy: self.read_ahead_hedge_policy.clone(), ..self.clone() }
     }
 
     /// Lets writes use the spare space that is reserved for rebuilds.

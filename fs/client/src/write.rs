@@ -498,8 +498,8 @@ impl Filesystem {
     }
 
     async fn class_of(&self, file: &Arc<File>) -> Result<LifetimeClass, ClientError> {
-        if let Some(known) = file.lock().known.any() {
-            return Ok(known.class);
+        if let Some((_, class)) = file.lock().known.file() {
+            return Ok(*class);
         }
         self.class_for_flush(file.ino).await
     }

@@ -1,11 +1,15 @@
 //! The pool's memory: one anonymous mapping, handed out in page-aligned ranges.
 //!
 //! Allocation is first fit from the lowest address, so the kernel backs only as much of the mapping as was ever in use
-//! at one time. Invariant: each byte belongs either to the free list or to exactly one [`Allocation`].
+//! at one time. A freed range first goes to a small cache of the thread that allocated it, where the next request for
+//! the same length finds it without the shared lock. Threads that free others' buffers thus keep no memory.
+//!
+//! Invariant: each byte belongs to the free list, to one cache or to exactly one [`Allocation`].
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_types::limits::BLOCK_BYTES;
@@ -13,12 +17,33 @@ use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap_anonymous, m
 
 /// Trimming works in multiples of this, which every page size divides.
 const TRIM_UNIT_BYTES: usize = 2 << 20;
+/// Number of caches. Further threads share them.
+const CACHES: usize = 32;
+/// A cache holds at most this much, and all together at most half of the arena.
+const CACHE_BYTES: usize = 8 << 20;
+
+/// Free ranges that are kept for one thread.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Cache {
+    /// Offsets by length.
+    ranges: BTreeMap<usize, Vec<usize>>,
+    bytes: usize,
+}
+
+fn cache_of_this_thread() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local!(static CACHE: usize = THREADS.fetch_add(1, Relaxed) % CACHES);
+    CACHE.with(|cache| *cache)
+}
 
 #[derive(Debug)]
 pub(crate) struct Arena {
     base: NonNull<u8>,
     len: usize,
     ranges: Mutex<Ranges>,
+    /// Lock order: one of these, then `ranges`.
+    caches: [Mutex<Cache>; CACHES],
     /// Length of the prefix that a device may have pinned. Locked for the whole of a trim.
     pinned: Mutex<usize>,
 }
@@ -27,7 +52,10 @@ pub(crate) struct Arena {
 struct Ranges {
     /// Length of each free range by its offset. No two are adjacent.
     free: BTreeMap<usize, usize>,
+    /// Includes the caches.
     used_bytes: usize,
+    /// The allocations that no cache has served.
+    allocations: u64,
     /// End of the highest range allocated since the last trim.
     touched_end: usize,
 }
@@ -43,7 +71,8 @@ impl Arena {
         let wanted = NonZeroUsize::new(bytes / BLOCK_BYTES * BLOCK_BYTES);
         let (base, len) = wanted.and_then(|len| Some((map(len)?, len.get()))).unwrap_or((NonNull::dangling(), 0));
         let free = (len > 0).then_some((0, len)).into_iter().collect();
-        Self { base, len, ranges: Mutex::new(Ranges { free, ..Ranges::default() }), pinned: Mutex::new(0) }
+        let ranges = Mutex::new(Ranges { free, ..Ranges::default() });
+        Self { base, len, ranges, caches: Default::default(), pinned: Mutex::new(0) }
     }
 
     pub fn base(&self) -> *mut u8 {
@@ -55,17 +84,55 @@ impl Arena {
     }
 
     pub fn used_bytes(&self) -> usize {
-        self.ranges().used_bytes
+        let cached: usize = (0..CACHES).map(|cache| self.cache(cache).bytes).sum();
+        self.ranges().used_bytes.saturating_sub(cached)
+    }
+
+    pub fn shared_allocations(&self) -> u64 {
+        self.ranges().allocations
+    }
+
+    fn cache(&self, index: usize) -> MutexGuard<'_, Cache> {
+        self.caches[index].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Moves a cache's ranges to the free list.
+    fn drain(&self, cache: &mut Cache) {
+        if cache.bytes == 0 {
+            return;
+        }
+        let (Cache { ranges: cached, bytes }, mut ranges) = (std::mem::take(cache), self.ranges());
+        ranges.used_bytes -= bytes;
+        for (len, offsets) in cached {
+            offsets.into_iter().for_each(|offset| ranges.release(offset, len));
+        }
+    }
+
+    fn drain_all(&self) {
+        (0..CACHES).for_each(|cache| self.drain(&mut self.cache(cache)));
     }
 
     fn ranges(&self) -> MutexGuard<'_, Ranges> {
         self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Allocates the lowest free range of at least `bytes`, if there is one.
+    /// Allocates a range of at least `bytes`, if there is one.
     pub fn allocate(self: &Arc<Self>, bytes: usize) -> Option<Allocation> {
-        let len = bytes.max(1).checked_next_multiple_of(BLOCK_BYTES)?;
+        let (len, home) = (bytes.max(1).checked_next_multiple_of(BLOCK_BYTES)?, cache_of_this_thread());
+        let cached = {
+            let mut cache = self.cache(home);
+            cache.ranges.get_mut(&len).and_then(Vec::pop).inspect(|_| cache.bytes -= len)
+        };
+        let offset = cached.or_else(|| self.allocate_lowest(len)).or_else(|| {
+            self.drain_all();
+            self.allocate_lowest(len)
+        })?;
+        Some(Allocation { arena: Arc::clone(self), offset, len, home })
+    }
+
+    fn allocate_lowest(&self, len: usize) -> Option<usize> {
         let mut ranges = self.ranges();
+        ranges.allocations += 1;
         let (&offset, &room) = ranges.free.iter().find(|(_, room)| **room >= len)?;
         ranges.free.remove(&offset);
         if room > len {
@@ -73,7 +140,7 @@ impl Arena {
         }
         ranges.used_bytes += len;
         ranges.touched_end = ranges.touched_end.max(offset + len);
-        Some(Allocation { arena: Arc::clone(self), offset, len })
+        Some(offset)
     }
 
     /// Permanently exempts the first `bytes` from trimming.
@@ -90,6 +157,7 @@ impl Arena {
         let from = keep_bytes.max(*pinned).min(self.len);
         // Take the ranges off the free list instead of holding its lock, so allocations do not wait for the system
         // calls.
+        self.drain_all();
         let idle = self.ranges().take_idle(from);
         for &(offset, len) in &idle {
             // SAFETY: the range lies in the mapping, and is in no allocation and not in the free list. Failure only
@@ -156,6 +224,8 @@ pub(crate) struct Allocation {
     arena: Arc<Arena>,
     offset: usize,
     len: usize,
+    /// The cache of the thread that allocated it.
+    home: usize,
 }
 
 impl Allocation {
@@ -173,8 +243,12 @@ impl Allocation {
 
 impl Drop for Allocation {
     fn drop(&mut self) {
-        let mut ranges = self.arena.ranges();
-        ranges.used_bytes -= self.len;
-        ranges.release(self.offset, self.len);
+        let mut cache = self.arena.cache(self.home);
+        cache.ranges.entry(self.len).or_default().push(self.offset);
+        cache.bytes += self.len;
+        // All of it goes, or lengths that are no longer asked for would stay.
+        if cache.bytes > CACHE_BYTES.min(self.arena.len / (2 * CACHES)) {
+            self.arena.drain(&mut cache);
+        }
     }
 }

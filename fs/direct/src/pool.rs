@@ -122,6 +122,12 @@ impl BufferPool {
         self.arena.trim(KEPT_BYTES)
     }
 
+    /// The number of buffers for which the pool took the lock that all threads share.
+    #[must_use]
+    pub fn shared_allocations(&self) -> u64 {
+        self.arena.shared_allocations()
+    }
+
     /// Current size and use.
     #[must_use]
     pub fn stats(&self) -> PoolStats {

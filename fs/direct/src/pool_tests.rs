@@ -16,7 +16,7 @@ fn a_buffer_is_aligned_and_returns_with_its_last_slice() {
     assert_ne!(pool.copy_in(b"other").as_ptr(), address);
     drop(part);
     assert_eq!(pool.stats().used_bytes, 0);
-    assert_eq!(pool.copy_in(b"next").as_ptr(), address, "the lowest address is used first");
+    assert_eq!(pool.copy_in(&[8; 6000]).as_ptr(), address, "the range is used again");
 }
 
 #[test]
@@ -91,4 +91,21 @@ fn trimming_spares_buffers_in_use_and_pinned_memory() {
     assert_eq!(pool.pin(60 * MIB).1, 60 * MIB);
     assert_eq!(pool.trim(), 4 * MIB);
     assert_eq!(pool.trim(), 0);
+}
+
+#[test]
+fn few_buffers_take_the_shared_lock_even_if_another_thread_frees_them() {
+    let pool = BufferPool::new(512 * MIB);
+    let (to_free, taken) = std::sync::mpsc::sync_channel::<PoolBuffer>(32);
+    std::thread::scope(|scope| {
+        scope.spawn(move || taken.into_iter().for_each(drop));
+        for _ in 0..4 {
+            let (pool, to_free) = (&pool, to_free.clone());
+            let sizes = [4096, 8192, 4096, 256 << 10, 100 << 10].into_iter().cycle().take(5000);
+            scope.spawn(move || sizes.for_each(|size| to_free.send(pool.take(size)).unwrap()));
+        }
+        drop(to_free);
+    });
+    assert!(pool.shared_allocations() < 20_000 / 20, "{}", pool.shared_allocations());
+    assert_eq!(pool.stats().used_bytes, 0);
 }

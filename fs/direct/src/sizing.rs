@@ -1,4 +1,4 @@
-//! How many threads and how much memory a process uses for file data, given the machine.
+//! How many threads and how much memory a process uses, given the machine.
 
 use std::path::Path;
 
@@ -17,6 +17,20 @@ pub struct Sizing {
     pub dirty_limit_bytes: u64,
     /// Size of the buffer pool: 1/32 of memory, 32 MiB to 4 GiB.
     pub pool_bytes: u64,
+    /// FUSE background requests in flight, such as read-ahead and asynchronous direct I/O: 32 per core, 512 to 4,096.
+    pub background_requests: u16,
+    /// How far a client reads ahead of a sequential reader: 1 MiB per two cores, 8 to 64 MiB.
+    pub read_ahead_bytes: u64,
+    /// A client's connections to each host for chunks: one per 16 cores, 2 to 8.
+    pub chunk_connections: usize,
+    /// A host's threads for metadata shards: one per four cores, 1 to 16.
+    pub metadata_threads: usize,
+    /// Leases that a shard leader grants: one per 16 KiB of memory, 2^19 to 2^24. Each takes about 400 bytes.
+    pub leases_per_shard: usize,
+    /// Block cache of a host's store: 1/64 of memory, but only 16 MiB per core, and at least 64 MiB.
+    pub block_cache_bytes: u64,
+    /// Threads that flush and compact a host's store: one per eight cores, 2 to 12.
+    pub store_jobs: usize,
 }
 
 impl Sizing {
@@ -28,6 +42,13 @@ impl Sizing {
             workers: (cores / 2).max(1),
             dirty_limit_bytes: (memory_bytes / 64).clamp(256 * MIB, 2048 * MIB).min(memory_bytes / 8),
             pool_bytes: (memory_bytes / 32).clamp(32 * MIB, 4096 * MIB) / MIB * MIB,
+            background_requests: (cores * 32).clamp(512, 4096) as u16,
+            read_ahead_bytes: (cores as u64 / 2).clamp(8, 64) * MIB,
+            chunk_connections: (cores / 16).clamp(2, 8),
+            metadata_threads: (cores / 4).clamp(1, 16),
+            leases_per_shard: (memory_bytes >> 14).clamp(1 << 19, 1 << 24) as usize,
+            block_cache_bytes: (memory_bytes / 64).min(cores as u64 * 16 * MIB).max(64 * MIB),
+            store_jobs: (cores / 8).clamp(2, 12),
         }
     }
 

@@ -41,3 +41,13 @@ fn the_lowest_cgroup_limit_counts() {
     assert_eq!(memory_with(&unlimited), 16 * GIB);
     assert_eq!(memory_bytes(|_| None), UNKNOWN_MEMORY_BYTES);
 }
+
+#[test]
+fn a_large_machine_gets_higher_ceilings() {
+    let [small, large] = [Sizing::new(2, 4 * GIB), Sizing::new(96, 512 * GIB)].map(|it| {
+        let client = (it.background_requests, it.read_ahead_bytes / MIB, it.chunk_connections);
+        (client, (it.metadata_threads, it.leases_per_shard, it.block_cache_bytes / MIB, it.store_jobs))
+    });
+    assert_eq!(small, ((512, 8, 2), (1, 1 << 19, 64, 2)));
+    assert_eq!(large, ((3072, 48, 6), (16, 1 << 24, 1536, 12)));
+}

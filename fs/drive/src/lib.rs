@@ -60,6 +60,7 @@ pub use crate::core::{
 pub use clean::CleanPlan;
 pub use index::ChunkKey;
 pub use layout::{Layout, LayoutError, SUPERBLOCK_OFFSETS};
+pub use reads::ChunkPlace;
 pub use record::{
     BLOCK, Chunk, FormatError, Record, RecordKind, SEGMENT_HEAD_BYTES, SegmentHeader, SegmentUse, Stream,
     TOMBSTONES_MAX, Tombstone,

@@ -3,7 +3,27 @@
 use crate::core::{ChunkInfo, DriveCore, Effect, OpNumber, Purpose, ReadNumber, ReadOutcome, Refusal};
 use crate::index::{ChunkKey, Entry};
 
+/// Where a chunk's record is. A drive never uses a sequence number again, so an equal place has the same bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChunkPlace {
+    /// The record's sequence number.
+    pub sequence: u64,
+    /// The device offset of its header block, which the chunk's blocks follow.
+    pub device_offset: u64,
+    /// The chunk's metadata.
+    pub info: ChunkInfo,
+}
+
 impl DriveCore {
+    /// Finds an intact chunk without keeping its segment from reuse. What the caller reads there is valid only if this
+    /// returns the same place afterwards.
+    #[must_use]
+    pub fn locate(&self, key: ChunkKey) -> Option<ChunkPlace> {
+        let entry = self.index.live.get(&key).filter(|entry| !entry.corrupt)?;
+        let device_offset = self.layout().segment_offset(entry.segment) + u64::from(entry.offset);
+        Some(ChunkPlace { sequence: entry.sequence, device_offset, info: info(entry) })
+    }
+
     pub(crate) fn get(&mut self, op: OpNumber, key: ChunkKey, effects: &mut Vec<Effect>) {
         match self.index.live.get(&key).copied() {
             None => effects.push(Effect::Done(op, Err(Refusal::NotFound))),

@@ -75,6 +75,11 @@ pub trait Kv: Send + Sync {
 
     /// Writes a batch.
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError>;
+
+    /// Makes all earlier writes durable. Other threads may write meanwhile.
+    fn flush_log(&self) -> Result<(), KvError> {
+        self.write(Batch::default(), Durability::Flushed)
+    }
 }
 
 /// Receives a key and its value, and returns whether to continue.
@@ -96,6 +101,9 @@ impl<T: Kv + ?Sized> Kv for &T {
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError> {
         (**self).write(batch, durability)
     }
+    fn flush_log(&self) -> Result<(), KvError> {
+        (**self).flush_log()
+    }
 }
 
 impl<T: Kv + ?Sized> Kv for Arc<T> {
@@ -113,6 +121,9 @@ impl<T: Kv + ?Sized> Kv for Arc<T> {
     }
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError> {
         (**self).write(batch, durability)
+    }
+    fn flush_log(&self) -> Result<(), KvError> {
+        (**self).flush_log()
     }
 }
 

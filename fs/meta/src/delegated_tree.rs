@@ -378,6 +378,7 @@ impl DelegatedTree {
             ReadOp::ReadLink { ino } | ReadOp::Exclusive { ino, .. } => self.is_file(*ino),
             ReadOp::WriteLease { ino, .. } => self.is_file(*ino),
             ReadOp::Class { ino } => self.has_full_file(*ino),
+            ReadOp::Permissions { dir } => self.knows(*dir),
             ReadOp::GetXattr { ino, .. } | ReadOp::ListXattr { ino } | ReadOp::Extents { ino, .. } => {
                 self.has_full_file(*ino)
             }

@@ -95,7 +95,7 @@ pub use leader::garbage::{ErasurePlan, GarbageSweep};
 pub use leader::grants::{MutationContext, PendingFlushes, Requester, can_propose, try_read};
 pub use leader::held_replies::{HeldReply, LeaderLeases};
 pub use leader::host_mutations::host_mutation;
-pub use leader::lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable, RangeGrant};
+pub use leader::lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable, News, RangeGrant};
 pub use leader::lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
 pub use leader::open::OpenTable;
 pub use leader::txn_driver::{Progress, TxnDriver};

@@ -60,7 +60,7 @@ impl Reader<'_> {
     pub fn read(&self, op: &ReadOp, opens: &mut OpenTable) -> Result<MetaReply, Fault> {
         match op {
             ReadOp::Lookup { parent, name } => self.lookup(*parent, name),
-            ReadOp::GetAttr { ino } => Ok(MetaReply::Attr(self.inode(*ino)?.attr)),
+            ReadOp::GetAttr { ino } | ReadOp::Permissions { dir: ino } => Ok(MetaReply::Attr(self.inode(*ino)?.attr)),
             ReadOp::ReadDir { dir, after, limit, with_attrs } => {
                 let held = opens.holds(self.fs, self.session, *dir);
                 self.readdir(*dir, (*after, u64::MAX), *limit, *with_attrs, held, false)

@@ -119,7 +119,7 @@ fn cluster_error(source: ClientError) -> MountError {
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
     let MountOptions { timeout: operation, sync, read_around, .. } = request.options;
     let read_around_bytes = read_around.unwrap_or_else(default_read_around);
-    let dirty_limit_bytes = Sizing::of_this_machine().dirty_limit_bytes;
+    let sizing @ Sizing { dirty_limit_bytes, .. } = Sizing::of_this_machine();
     let options = ClientOptions {
         timeout: operation,
         delegate: !sync,
@@ -130,6 +130,7 @@ async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cl
     let wait_limit = request.options.timeout.min(CLUSTER_WAIT);
     let until = Instant::now() + wait_limit;
     let cluster = Cluster::new(request.source.seeds.clone(), key, Role::Client, name, options);
+    cluster.set_chunk_connections(request.options.chunk_connections.unwrap_or(sizing.chunk_connections));
     loop {
         let error = match timeout(wait_limit, cluster.refresh()).await {
             Ok(Ok(_)) => return Ok(cluster),
@@ -186,6 +187,10 @@ async fn serve(
     let prepared = async {
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;
         fs.respect_reservations();
+        fs.set_read_ahead(request.options.read_ahead.unwrap_or(Sizing::of_this_machine().read_ahead_bytes));
+        if request.options.lazy_directory_times {
+            fs.allow_lazy_directory_times();
+        }
         enter_subdirectory(&fs, &request.source).await?;
         cache_reads(&fs, &request.options)
     };

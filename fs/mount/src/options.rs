@@ -142,6 +142,14 @@ pub struct MountOptions {
     /// `read_around=SIZE`: memory for the read-around cache, which serves small scattered reads; 0 disables it.
     /// Defaults to a fraction of the node's memory.
     pub read_around: Option<u64>,
+    /// `read_ahead=SIZE`: how far the client reads ahead of a sequential reader. The default depends on the node.
+    pub read_ahead: Option<u64>,
+    /// `max_background=COUNT`: the kernel's background requests in flight. The default depends on the node.
+    pub max_background: Option<u16>,
+    /// `nconnect=COUNT`: connections to each host for chunks. The default depends on the node.
+    pub chunk_connections: Option<usize>,
+    /// `dir_times=exact|lazy`: whether a contended directory's times and size may lag on a node that is changing it.
+    pub lazy_directory_times: bool,
     /// `name=NAME`: this client's display name. Defaults to the hostname.
     pub name: Option<String>,
     /// `datasets=DIRECTORY|none`.
@@ -173,6 +181,10 @@ impl Default for MountOptions {
             cache: None,
             passthrough: None,
             read_around: None,
+            read_ahead: None,
+            max_background: None,
+            chunk_connections: None,
+            lazy_directory_times: false,
             name: None,
             datasets: Datasets::default(),
             rdma: RdmaMode::default(),
@@ -269,6 +281,20 @@ impl MountOptions {
             "node_socket" if value == "none" => (self.node_socket, self.is_socket_named) = (None, false),
             "node_socket" => (self.node_socket, self.is_socket_named) = (Some(path()?), true),
             "read_around" => self.read_around = Some(parse_size(value).map_err(|reason| wrong(&reason))?),
+            "read_ahead" => {
+                let bytes = Some(parse_size(value).map_err(|reason| wrong(&reason))?).filter(|bytes| *bytes <= 1 << 30);
+                self.read_ahead = Some(bytes.ok_or_else(|| wrong("must be 1 GiB at most"))?);
+            }
+            "max_background" => {
+                let count = value.parse().ok().filter(|count| *count >= 16);
+                self.max_background = Some(count.ok_or_else(|| wrong("must be a number from 16 to 65535"))?);
+            }
+            "nconnect" => {
+                let count = value.parse().ok().filter(|count| (1..=16).contains(count));
+                self.chunk_connections = Some(count.ok_or_else(|| wrong("must be a number from 1 to 16"))?);
+            }
+            "dir_times" if value == "exact" || value == "lazy" => self.lazy_directory_times = value == "lazy",
+            "dir_times" => return Err(wrong("must be exact or lazy")),
             "name" if value.is_empty() => return Err(wrong("must not be empty")),
             "name" => self.name = Some(value.into()),
             "datasets" if value == "none" => self.datasets = Datasets::Off,
@@ -301,12 +327,15 @@ fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
 }
 
 fn unknown(option: &str) -> MountError {
-    let reason =
-        "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
+    let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
-              read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
-              metrics=IP:PORT, blkdev, and name=NAME"
-            .into();
+              read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, \
+              datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
+              metrics=IP:PORT, blkdev, and name=NAME";
+    let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
+        Some(form) => format!("needs a value, as in {form}"),
+        None => format!("is not known; there are {known}"),
+    };
     MountError::Option { option: option.into(), reason }
 }
 

@@ -33,7 +33,8 @@ fn invalid_sources_show_the_syntax() {
 #[test]
 fn parses_own_and_generic_options() {
     let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
-         cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0";
+         cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0,read_ahead=32MiB,max_background=64,nconnect=4,\
+         dir_times=lazy";
     let options = MountOptions::parse(options, false).unwrap();
     let expected = MountOptions {
         no_atime: true,
@@ -46,6 +47,10 @@ fn parses_own_and_generic_options() {
         cache: Some(("/nvme".into(), 2 << 30)),
         passthrough: Some(("/nvme".into(), 3 << 30)),
         read_around: Some(0),
+        read_ahead: Some(32 << 20),
+        max_background: Some(64),
+        chunk_connections: Some(4),
+        lazy_directory_times: true,
         ..MountOptions::default()
     };
     assert_eq!(options, expected);
@@ -76,6 +81,11 @@ fn invalid_options_are_explained() {
         ("cache=/nvme,cache_size=much", "is not a size"),
         ("cache=/nvme,cache_size=1MiB", "64 MiB at least"),
         ("read_around=much", "is not a size"),
+        ("read_ahead=2GiB", "1 GiB at most"),
+        ("max_background=1", "from 16 to 65535"),
+        ("nconnect=0", "from 1 to 16"),
+        ("dir_times", "needs a value, as in dir_times=exact|lazy"),
+        ("dir_times=never", "exact or lazy"),
         ("datasets=relative", "absolute path"),
         ("rdma=yes", "auto, off or require"),
     ] {

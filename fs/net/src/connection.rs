@@ -29,6 +29,8 @@ use crate::socket;
 
 /// Maximum number of requests in flight on a connection.
 const IN_FLIGHT: usize = 256;
+/// With this many in flight, further chunk reads are probably about to follow, and one write can carry them all.
+const BATCHED_FROM: usize = 4;
 /// How long a connection is kept if the host refused the current key and accepted another.
 const FALLBACK_KEY_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -286,9 +288,15 @@ impl Connection {
         };
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let left = until.saturating_duration_since(Instant::now());
+        let is_busy = IN_FLIGHT - self.permits.available_permits() >= BATCHED_FROM;
+        let put = if is_busy && service == Service::Chunk && payload.is_empty() {
+            SendQueue::put_batched
+        } else {
+            SendQueue::put
+        };
         let frame = Frame::new(self.version, service, kind, id, left, body, payload).map_err(refuse)?;
         let mut waiter = self.shared.register(id)?;
-        if !self.send_queue.put(Queued { id: Some(id), frame, shared: self.shared.clone() }) {
+        if !put(&self.send_queue, Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");
         }
         match timeout_at(until, &mut waiter.answer).await {

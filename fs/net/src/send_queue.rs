@@ -81,6 +81,19 @@ impl<T: OutgoingFrame> SendQueue<T> {
         true
     }
 
+    /// [`Self::put`] that always leaves the write to the connection's task. That runs after the tasks that are ready
+    /// now, so it writes their items together.
+    pub fn put_batched(&self, item: T) -> bool {
+        let mut state = self.lock();
+        if !state.closed {
+            state.waiting.push_back(item);
+            if !std::mem::replace(&mut state.busy, true) {
+                self.work.notify_one();
+            }
+        }
+        !state.closed
+    }
+
     /// Number of queued items.
     pub fn backlog(&self) -> usize {
         self.lock().waiting.len()

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use forebay_drive::{ChunkKey, ChunkPut};
 use forebay_env::{Key, Kv, Prefixed};
 use forebay_meta::ReceiptKey;
-use forebay_storage::drive::{self, Drive, DriveError, IoEngine, OpenDrive, OpenError};
+use forebay_storage::drive::{self, Drive, DriveError, IoEngine, OpenDrive, OpenError, ReadRings};
 use forebay_types::{DriveId, Epoch, Uuid, limits};
 use forebay_wire::chunk::{
     CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, DriveStats, GetChunk, PutChunk, Receipt,
@@ -88,14 +88,23 @@ pub(crate) struct Drives {
     pub damage: Damage,
     /// Set when a drive turns out on opening to have lost durable data.
     has_lost: AtomicBool,
+    /// `None` if the kernel refuses io_uring.
+    rings: Option<ReadRings>,
+    inline_reads: AtomicU64,
 }
 
 impl Drives {
     /// `store` is the host's store. The drives use one key prefix of it.
     pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>) -> Self {
         let index = Arc::new(Prefixed::new(store, Key::from_slice(INDEX_PREFIX)));
-        let (slots, damage, has_lost) = Default::default();
-        Self { slots, receipt_key, map, index, damage, has_lost }
+        let (slots, damage, has_lost, inline_reads) = Default::default();
+        let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
+        Self { slots, receipt_key, map, index, damage, has_lost, rings: rings.ok(), inline_reads }
+    }
+
+    /// The number of reads that did not need a drive's thread.
+    pub fn inline_reads(&self) -> u64 {
+        self.inline_reads.load(Ordering::Relaxed)
     }
 
     /// Whether a drive opened since the last call had lost durable data. Which chunks it lost is unknown.
@@ -312,6 +321,12 @@ impl Drives {
             return Err(ChunkError::NotFound { drive, stripe, index });
         }
         let (working, blocks) = (self.working(drive)?, first_block..end);
+        if let Some(rings) = self.rings.as_ref().filter(|_| !checked)
+            && let Some(read) = working.fetch_inline(rings, key, blocks.clone()).await
+        {
+            self.inline_reads.fetch_add(1, Ordering::Relaxed);
+            return Ok((read.crcs, read.payload));
+        }
         let read = if checked { working.get(key, blocks).await } else { working.fetch(key, blocks).await };
         match read {
             Ok(read) => Ok((read.crcs, read.payload)),

@@ -53,8 +53,10 @@ pub struct HostConfig {
     /// The host's drives. Missing files are created. Drives are identified by superblock, so their paths may change
     /// between starts.
     pub drives: Vec<DriveSpec>,
-    /// Maximum number of leases that a shard leader grants, which bounds its memory. Normally [`DEFAULT_MAX_LEASES`].
+    /// Maximum number of leases that a shard leader grants, which bounds its memory.
     pub most_leases: usize,
+    /// Number of threads that drive the metadata shards.
+    pub metadata_threads: usize,
     /// A directory with more entries than this is split across metadata shards.
     pub split_above: u64,
 }
@@ -198,6 +200,11 @@ impl Host {
         self.server.local_addr()
     }
 
+    /// Runs `work` while this host cannot apply a shard's log, for tests. Returns `None` if it has no replica of the shard.
+    pub fn with_shard_blocked<T>(&self, shard: ShardId, work: impl FnOnce() -> T) -> Option<T> {
+        self.inner.member()?.metadata.read_applied(shard, |_| work())
+    }
+
     /// Steps this host's wall clock by `secs`, for tests. The machine's clock is not changed.
     pub fn step_clock(&self, secs: i64) {
         self.inner.clock.step_wall(secs);
@@ -236,6 +243,11 @@ impl Inner {
         };
         let mut stats = self.counters.tell(&self.config.name, self.kv.stats(), &drives);
         stats.counts.extend(counters::by_transport(self.rdma.served()));
+        if let Some(member) = self.member() {
+            let inline_reads = (forebay_wire::stats::INLINE_CHUNK_READS, member.drives.inline_reads());
+            let counts = member.metadata.lease_counts().into_iter().chain([inline_reads]);
+            stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
+        }
         stats
     }
 
@@ -324,10 +336,11 @@ impl Inner {
             client: client.clone(),
             receipt_key: receipt_key.clone(),
             most_leases: self.config.most_leases,
+            threads: self.config.metadata_threads,
             // One message per election won, handled at once. Sending fails only during shutdown.
-            took_over: Box::new(move |shard| took_over.send(shard).unwrap_or_default()),
+            took_over: Arc::new(move |shard| took_over.send(shard).unwrap_or_default()),
             // Called for every entry created in an oversized directory, until its split begins.
-            crowded: Box::new(move |shard, fs, dir| crowded.send((shard, fs, dir)).unwrap_or_default()),
+            crowded: Arc::new(move |shard, fs, dir| crowded.send((shard, fs, dir)).unwrap_or_default()),
             split_above: self.config.split_above,
             seed: u64::from_le_bytes(seed),
         };

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
+use forebay_direct::Sizing;
 use forebay_net::metrics::MetricsListener;
 use forebay_net::{ClusterKey, RdmaMode};
 use forebay_program::processor::{self, Library};
-use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
+use forebay_server::{DriveSpec, Host, HostConfig};
 use forebay_types::limits;
 use tracing_subscriber::EnvFilter;
 
@@ -41,6 +42,12 @@ struct Arguments {
     /// Split directories with more entries than this across metadata shards, or never. Each shard goes by its leader's value.
     #[arg(long, value_name = "NAMES", default_value_t = limits::NAMES_PER_DIRECTORY_PART, value_parser = names_or_never)]
     split_above: u64,
+    /// Leases that each metadata shard grants before it revokes the oldest [default: one per 16 KiB of memory].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1000..))]
+    max_leases: Option<u32>,
+    /// Threads that log and apply metadata changes [default: one per four cores].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
+    metadata_threads: Option<u16>,
     /// Move chunks over RDMA: auto (where it works, else TCP), off, or require (do not start without it).
     #[arg(long, value_name = "MODE", default_value_t = RdmaMode::Auto)]
     rdma: RdmaMode,
@@ -78,13 +85,15 @@ fn start_and_serve() -> anyhow::Result<()> {
         Some(name) => name,
         None => host_name().context("the machine's host name cannot be read: give --name")?,
     };
+    let sizing = Sizing::of_this_machine();
     let config = HostConfig {
         dir: arguments.dir,
         name,
         listen: arguments.listen,
         key: ClusterKey::watch(&arguments.key)?,
         drives: arguments.drives,
-        most_leases: DEFAULT_MAX_LEASES,
+        most_leases: arguments.max_leases.map_or(sizing.leases_per_shard, |count| count as usize),
+        metadata_threads: arguments.metadata_threads.map_or(sizing.metadata_threads, usize::from),
         split_above: arguments.split_above,
     };
     // Use half of the cores, because metadata and each drive have their own threads. Idle workers are woken to look for

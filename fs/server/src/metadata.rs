@@ -1,6 +1,6 @@
-//! A host's metadata shards: replicas of Raft groups, all driven by one thread ([`driver`]).
+//! A host's metadata shards: replicas of Raft groups, each driven by one of a few threads ([`drivers`]).
 //!
-//! Mutations are queued for that thread and answered once they are committed and applied. Reads bypass it and are
+//! Mutations are queued for their shard's thread and answered once they are committed and applied. Reads bypass it and are
 //! served from applied state, by the shard leader only ([`lead`]). Neither is answered while another session may still
 //! cache conflicting state ([`leases`]). [`calls`] orders these steps, and [`locks`] keeps applications' file locks.
 
@@ -9,22 +9,24 @@ mod backup_rounds;
 mod calls;
 mod digest;
 mod driver;
+mod drivers;
 mod evicted_objects;
 mod fsck;
 mod lead;
 mod leases;
 mod locks;
+mod log_flush;
 mod outbox;
 mod pulse;
 mod replica;
 mod stripes;
 mod transfer;
 mod transport;
+mod waiters;
 mod wants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use forebay_consensus::{FIRST, Group, encode_members};
@@ -36,21 +38,24 @@ use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use forebay_wire::raft::{DigestState, Members, RaftReply, RaftRequest};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::peers::SharedMap;
 use crate::placement::MapPlacement;
 use driver::{Driver, Work};
+use drivers::{Assignment, Drivers};
+use leases::LeaseAccount;
+use log_flush::LogFlush;
 pub(crate) use outbox::call_until_answered;
 use pulse::LatencyStats;
 pub(crate) use replica::ReplicaHandle;
 
 /// Interval between Raft ticks, for all groups.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
-/// Capacity of the driver's queue. Senders wait while it is full.
-const QUEUE: usize = 4096;
+/// A contended directory is split at this fraction of the usual size.
+const CONTENDED_SPLIT_DIVISOR: u64 = 16;
 /// How long a new leader keeps all orphans, so that clients can register their open files. Longer than a client's
 /// session renewal interval.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(45);
@@ -59,9 +64,9 @@ const SWEEP: Duration = Duration::from_secs(600);
 
 pub(crate) type AnyShard = Shard<Arc<dyn Kv>>;
 /// Called when this host becomes the leader of a shard.
-pub(crate) type OnLeadership = Box<dyn Fn(ShardId) + Send>;
+pub(crate) type OnLeadership = Arc<dyn Fn(ShardId) + Send + Sync>;
 /// Called, repeatedly, for a directory that has too many entries for one shard.
-pub(crate) type Crowded = Box<dyn Fn(ShardId, FsId, InodeId) + Send>;
+pub(crate) type Crowded = Arc<dyn Fn(ShardId, FsId, InodeId) + Send + Sync>;
 
 /// The host's replicas by shard. Grows as shards move to this host.
 #[derive(Clone, Default)]
@@ -88,17 +93,16 @@ impl Table {
     fn remove(&self, shard: ShardId) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&shard);
     }
-
-    fn clear(&self) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).clear();
-    }
 }
 
-/// The metadata service: a handle to the host's replicas and their driver thread.
+/// The metadata service: a handle to the host's replicas and their driver threads.
 pub(crate) struct Metadata {
     table: Table,
     sessions: Mutex<BTreeSet<SessionId>>,
-    queue: mpsc::Sender<Work>,
+    drivers: Drivers,
+    lease_account: Arc<LeaseAccount>,
+    crowded: Crowded,
+    split_above: u64,
     clock: Arc<Clock>,
     map: SharedMap,
     client: forebay_client::Cluster,
@@ -111,7 +115,6 @@ pub(crate) struct Metadata {
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
     pulse: Arc<LatencyStats>,
-    driver: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// What the replicas need from their host.
@@ -125,6 +128,8 @@ pub(crate) struct Setup {
     pub took_over: OnLeadership,
     /// Maximum number of leases per shard.
     pub most_leases: usize,
+    /// Number of driver threads.
+    pub threads: usize,
     pub crowded: Crowded,
     /// A directory with more entries than this is split.
     pub split_above: u64,
@@ -149,11 +154,12 @@ pub(crate) fn first_batch(map: &ClusterMap, me: HostId, level: Level) -> Batch {
 }
 
 impl Metadata {
-    /// Opens the replicas in the store and those that the map assigns to this host, and starts the driver thread. The
-    /// thread stops when the last handle is dropped.
+    /// Opens the replicas in the store and those that the map assigns to this host, and starts the driver threads. They
+    /// stop when the last handle is dropped.
     pub fn start(setup: Setup) -> Result<Arc<Self>, ShardError> {
         let map = setup.map.get();
         let (table, mut replicas) = (Table::default(), BTreeMap::new());
+        let lease_account = LeaseAccount::new(setup.most_leases);
         for shard in &map.shards {
             if !Group::exists(&setup.kv, shard.id).map_err(|e| ShardError::Store(KvError { reason: e.to_string() }))? {
                 // Remove the rows that an interrupted erasure left behind.
@@ -168,54 +174,58 @@ impl Metadata {
             let config =
                 ShardConfig { shard: shard.id, shard_count, receipt_key, split_above, split_window: SPLIT_WINDOW };
             let preferred = shard.replicas.first() == Some(&setup.me);
-            let replica = replica::Replica::open(setup.kv.clone(), config, (setup.me, preferred), setup.most_leases)?;
+            let replica =
+                replica::Replica::open(setup.kv.clone(), config, (setup.me, preferred), lease_account.clone())?;
             table.add(replica.served.clone());
             replicas.insert(shard.id, replica);
         }
-        let (queue, inbox) = mpsc::channel(QUEUE);
         let (pulse, failure) = (Arc::new(LatencyStats::new()), Arc::new(OnceLock::new()));
         let runtime = tokio::runtime::Handle::current();
-        let driver = Driver {
+        let threads = setup.threads.clamp(1, map.shards.len().max(1));
+        let log = Arc::new(LogFlush::new(setup.kv.clone(), pulse.clone(), threads));
+        let driver = |assignment: Assignment, queue: tokio::sync::mpsc::WeakSender<Work>| Driver {
             me: setup.me,
+            assignment,
             table: table.clone(),
-            replicas,
-            kv: setup.kv,
+            replicas: replicas.extract_if(.., |shard, _| assignment.has(*shard)).collect(),
+            touched: BTreeSet::new(),
+            kv: setup.kv.clone(),
+            log: log.clone(),
             clock: setup.clock.clone(),
             map: setup.map.clone(),
-            receipt_key: setup.receipt_key,
+            receipt_key: setup.receipt_key.clone(),
             placement: MapPlacement::new(setup.map.clone()),
             client: setup.client.clone(),
-            outbox: outbox::Outbox::new(queue.downgrade(), setup.client.clone(), setup.clock.clone(), runtime.clone()),
+            outbox: outbox::Outbox::new(queue.clone(), setup.client.clone(), setup.clock.clone(), runtime.clone()),
             transport: transport::Transport::new(transport::Sender {
                 map: setup.map.clone(),
                 client: setup.client.clone(),
-                back: queue.downgrade(),
+                back: queue.clone(),
                 pulse: pulse.clone(),
                 runtime: runtime.clone(),
             }),
-            pulse: pulse.clone(),
-            most_leases: setup.most_leases,
+            lease_account: lease_account.clone(),
             erasing: BTreeSet::new(),
             is_suspended: false,
             failure: failure.clone(),
-            took_over: setup.took_over,
-            crowded: setup.crowded,
+            took_over: setup.took_over.clone(),
+            crowded: setup.crowded.clone(),
             split_above: setup.split_above,
             runtime: runtime.clone(),
-            queue: queue.downgrade(),
+            queue,
             ticks: 0,
             last_tick_ns: 0,
-            dice: setup.seed | 1,
+            dice: setup.seed.rotate_left(assignment.index as u32) | 1,
         };
-        runtime.spawn(tick(queue.downgrade()));
-        let thread = std::thread::Builder::new()
-            .name("metadata".into())
-            .spawn(move || driver.run(inbox))
+        let drivers = Drivers::start(threads, driver)
             .map_err(|e| ShardError::Store(KvError { reason: format!("cannot start a thread: {e}") }))?;
         Ok(Arc::new(Self {
             table,
             sessions: Mutex::default(),
-            queue,
+            drivers,
+            lease_account,
+            crowded: setup.crowded,
+            split_above: setup.split_above,
             clock: setup.clock,
             map: setup.map,
             client: setup.client.clone(),
@@ -227,7 +237,6 @@ impl Metadata {
             backup_rounds: backup_rounds::BackupRounds::new(setup.client),
             splitting: Mutex::default(),
             pulse,
-            driver: Mutex::new(Some(thread)),
         }))
     }
 
@@ -238,10 +247,12 @@ impl Metadata {
 
     /// Stops all replicas, or starts them again from the store.
     pub async fn suspend(&self, suspend: bool) {
-        let (done, ended) = oneshot::channel();
-        // Both fail only if the driver has ended, and then no replica runs.
-        let _ = self.queue.send(Work::Suspend { suspend, done }).await;
-        let _ = ended.await;
+        for queue in self.drivers.queues() {
+            let (done, ended) = oneshot::channel();
+            // Both fail only if the driver has ended, and then none of its replicas runs.
+            let _ = queue.send(Work::Suspend { suspend, done }).await;
+            let _ = ended.await;
+        }
     }
 
     /// Returns the status of each replica.
@@ -257,7 +268,7 @@ impl Metadata {
     /// Handles the cluster group's notice that a local replica has been removed from its Raft group.
     pub async fn unwanted(&self, replica: UnwantedReplica) {
         // Fails only during shutdown. Every heartbeat reply repeats the notice.
-        let _ = self.queue.send(Work::Unwanted(replica)).await;
+        let _ = self.drivers.of(replica.shard).send(Work::Unwanted(replica)).await;
     }
 
     /// The term in which this host leads the shard, if it does.
@@ -324,7 +335,7 @@ impl Metadata {
             Vec::new()
         });
         for input in inputs {
-            let queue = self.queue.clone();
+            let queue = self.drivers.of(shard).clone();
             tokio::spawn(async move {
                 // The client that closed the file does not wait for this, so no reply is needed.
                 let _ = queue.send(Work::Input { shard, term: None, input: Box::new(input), waiter: None }).await;
@@ -334,7 +345,7 @@ impl Metadata {
 
     /// Proposes an input in `term` without waiting for the result.
     fn put_into_log(&self, shard: ShardId, term: u64, input: Input) {
-        let queue = self.queue.clone();
+        let queue = self.drivers.of(shard).clone();
         tokio::spawn(async move {
             let input = Box::new(input);
             // If the term has ended, the input is obsolete.
@@ -347,7 +358,8 @@ impl Metadata {
         let (reply, answer) = oneshot::channel();
         let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is no longer served".into() });
         if self
-            .queue
+            .drivers
+            .of(shard)
             .send(Work::Input { shard, term: None, input: Box::new(input), waiter: Some(reply) })
             .await
             .is_err()
@@ -369,7 +381,8 @@ impl Metadata {
         let (reply, answer) = oneshot::channel();
         let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is no longer served".into() });
         if self
-            .queue
+            .drivers
+            .of(shard)
             .send(Work::Input { shard, term: Some(term), input: Box::new(input), waiter: Some(reply) })
             .await
             .is_err()
@@ -387,7 +400,7 @@ impl Metadata {
     /// Handles Raft messages and snapshot transfer requests from another host.
     pub async fn raft(&self, from: &str, request: RaftRequest) -> RaftReply {
         match request {
-            RaftRequest::Messages(messages) => match self.queue.send(Work::Messages(messages)).await {
+            RaftRequest::Messages(messages) => match self.drivers.deliver(messages).await {
                 Ok(()) => RaftReply::Taken,
                 Err(_) => RaftReply::Refused { reason: "this host no longer serves metadata".into() },
             },
@@ -407,7 +420,7 @@ impl Metadata {
                     return RaftReply::Refused { reason: format!("there is no replica of {shard} here") };
                 };
                 served.digest.set(DigestState::Replacing);
-                match self.queue.send(Work::Replace { shard, from }).await {
+                match self.drivers.of(shard).send(Work::Replace { shard, from }).await {
                     Ok(()) => RaftReply::Taken,
                     Err(_) => RaftReply::Refused { reason: "this host no longer serves metadata".into() },
                 }
@@ -416,7 +429,7 @@ impl Metadata {
                 let by = self.map.get().hosts.iter().find(|host| host.name == from).map(|host| host.id);
                 if let (Some(by), Some(shard)) = (by, self.transfers.shard(transfer)) {
                     // If the queue is full, the request for the next page reports the progress instead.
-                    let _ = self.queue.try_send(Work::FetchGoesOn { shard, by });
+                    let _ = self.drivers.of(shard).try_send(Work::FetchGoesOn { shard, by });
                 }
                 self.transfers.page(transfer, page).await
             }
@@ -499,37 +512,6 @@ impl Metadata {
             this.sessions.lock().unwrap_or_else(PoisonError::into_inner).remove(&session);
             tracing::info!(%session, "session ended");
         });
-    }
-}
-
-/// Sends ticks to the driver until it stops.
-async fn tick(queue: mpsc::WeakSender<Work>) {
-    let mut timer = tokio::time::interval(TICK);
-    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        timer.tick().await;
-        let Some(queue) = queue.upgrade() else { return };
-        if queue.send(Work::Tick).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Stops and joins the driver thread, which first finishes its current iteration. The driver holds a handle to the
-/// store, and the store must be closed, by dropping its last handle, before the process exits.
-impl Drop for Metadata {
-    fn drop(&mut self) {
-        let driver = self.driver.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(thread) = driver else { return };
-        let mut stop = Work::Stop;
-        // The driver drains the queue continuously, so there will soon be space, unless it has exited.
-        while let Err(mpsc::error::TrySendError::Full(back)) = self.queue.try_send(stop) {
-            stop = back;
-            std::thread::yield_now();
-        }
-        if thread.join().is_err() {
-            tracing::error!("the metadata driver panicked");
-        }
     }
 }
 

@@ -41,6 +41,10 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
         page.add_latencies(names::HOST_LATENCY_SECONDS, &[("operation", kind.word())], &counts.latencies(kind));
     }
     page.add(names::HOST_MEMORY_BYTES, &[], counts.get(stats::MEMORY_BYTES));
+    let fill = counts.get(stats::LEASES_OF_FULLEST_SHARD) as f64 / counts.get(stats::LEASE_LIMIT).max(1) as f64;
+    page.add(names::HOST_LEASES, &[], counts.get(stats::LEASES));
+    page.add(names::HOST_LEASE_TABLE_RATIO, &[], fill);
+    page.add(names::HOST_LEASES_EVICTED, &[], counts.get(stats::LEASES_EVICTED));
     page.add(names::HOST_TIME_SECONDS, &[], counts.get(stats::WALL_CLOCK_MS) as f64 / 1000.0);
     let Some(member) = host.member() else { return page };
     let capacities = member.capacities.borrow().clone();

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use forebay_direct::Sizing;
 use forebay_env::{Batch, Durability, Kv, KvError, Pair, Visitor};
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
@@ -21,11 +22,9 @@ const BLOOM_BITS: f64 = 10.0;
 const TABLE_FORMAT: i32 = 7;
 /// Size of a memtable's Bloom filter, as a fraction of the write buffer.
 const MEMTABLE_BLOOM: f64 = 0.05;
-/// Size of the cache for the tables' data blocks, indexes and filters.
-const BLOCK_CACHE_BYTES: usize = 64 << 20;
-/// Log2 of the number of cache shards. A block must fit into one shard and may hold a log entry of up to 4 MiB, which
-/// RocksDB's default of 64 shards could never cache. Few shards suffice, because one thread does nearly all reads.
-const BLOCK_CACHE_SHARD_BITS: i32 = 2;
+/// Minimum size of a shard of the block cache. A block must fit into one shard and may hold a log entry of up to 4 MiB,
+/// which RocksDB's default of 64 shards could never cache on a small host.
+const BLOCK_CACHE_SHARD_BYTES: u64 = 16 << 20;
 
 /// Number of obsolete WAL files kept for reuse. Syncing a reused file takes half as long as syncing a growing one,
 /// because it writes no filesystem metadata.
@@ -79,12 +78,12 @@ pub struct RocksKv {
 
 impl RocksKv {
     fn options() -> Options {
-        let mut options = Options::default();
+        let (mut options, sizing) = (Options::default(), Sizing::of_this_machine());
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(16 << 20);
         options.set_max_write_buffer_number(3);
         options.set_max_total_wal_size(128 << 20);
-        options.set_max_background_jobs(2);
+        options.set_max_background_jobs(sizing.store_jobs as i32);
         options.set_keep_log_file_num(2);
         options.set_bytes_per_sync(1 << 20);
         let mut tables = BlockBasedOptions::default();
@@ -92,8 +91,8 @@ impl RocksKv {
         // Many lookups are for absent keys: directory entries and inodes that are about to be created.
         tables.set_bloom_filter(BLOOM_BITS, false);
         let mut cache = LruCacheOptions::default();
-        cache.set_capacity(BLOCK_CACHE_BYTES);
-        cache.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
+        cache.set_capacity(sizing.block_cache_bytes as usize);
+        cache.set_num_shard_bits((sizing.block_cache_bytes / BLOCK_CACHE_SHARD_BYTES).ilog2() as i32);
         tables.set_block_cache(&Cache::new_lru_cache_opts(&cache));
         // Unpartitioned indexes would evict each other from the cache and be reread for each key.
         tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -149,6 +148,14 @@ impl RocksKv {
             compaction_bytes: count(Ticker::CompactWriteBytes),
             log_flushes: count(Ticker::WalFileSynced),
         }
+    }
+
+    fn write_failed(&self, error: rocksdb::Error) -> KvError {
+        let error = failed(error);
+        if ["No space left", "quota exceeded"].iter().any(|cause| error.reason.contains(cause)) {
+            self.is_out_of_space.store(true, Ordering::Relaxed);
+        }
+        error
     }
 
     /// Returns an iterator over a snapshot of the keys in `start..end`.
@@ -221,13 +228,13 @@ impl Kv for RocksKv {
         }
         let mut options = WriteOptions::default();
         options.set_sync(durability == Durability::Flushed);
-        self.db.write_opt(writes, &options).map_err(failed).inspect_err(|error| {
-            if ["No space left", "quota exceeded"].iter().any(|cause| error.reason.contains(cause)) {
-                self.is_out_of_space.store(true, Ordering::Relaxed);
-            }
-        })?;
+        self.db.write_opt(writes, &options).map_err(|error| self.write_failed(error))?;
         self.put_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn flush_log(&self) -> Result<(), KvError> {
+        self.db.flush_wal(true).map_err(|error| self.write_failed(error))
     }
 }
 

@@ -162,6 +162,7 @@ impl Request for ReadOp {
             | Self::Movable { .. } => V18,
             Self::WriteLease { .. } | Self::Class { .. } => V19,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
+            Self::Permissions { .. } => V20,
         }
     }
 }

@@ -10,6 +10,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::meta::MetaRequest;
 
+/// No inode number has this bit.
+const PERMISSIONS_BIT: u64 = 1 << 63;
+
+/// The key of the *permissions lease* of a directory, which covers its owner, mode, ACLs and link count. Creating and
+/// removing files does not revoke it. It is granted, revoked and released like a shared lease on an inode of this number.
+#[must_use]
+pub fn permissions_of(dir: InodeId) -> InodeId {
+    InodeId(dir.0 | PERMISSIONS_BIT)
+}
+
+/// The inode that the key of a lease refers to.
+#[must_use]
+pub fn leased_inode(key: InodeId) -> InodeId {
+    InodeId(key.0 & !PERMISSIONS_BIT)
+}
+
 /// A request to the lease service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LeaseRequest {

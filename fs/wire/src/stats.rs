@@ -1,6 +1,6 @@
 //! Per-host counters and all their names.
 //!
-//! Counters start at 0 when the host starts and only increase; memory, pool sizes and the clock are current values.
+//! Counters start at 0 when the host starts and only increase; memory, pool sizes, leases and the clock are current values.
 //! Updates are not synchronized, so the counters in one report may be from slightly different moments.
 
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,20 @@ pub const CHUNK_READS: &str = "chunk_reads";
 pub const CHUNK_WRITES: &str = "chunk_writes";
 /// Metadata requests.
 pub const META_OPERATIONS: &str = "meta_operations";
+/// Leases that the host's shard leaders have granted and that are held now.
+pub const LEASES: &str = "leases";
+/// Those of the shard that has the most.
+pub const LEASES_OF_FULLEST_SHARD: &str = "leases_of_fullest_shard";
+/// The limit on the leases of one shard.
+pub const LEASE_LIMIT: &str = "lease_limit";
+/// Entries that range leases take now.
+pub const RANGE_LEASE_ENTRIES: &str = "range_lease_entries";
+/// Leases that were revoked because a table was nearly full.
+pub const LEASES_EVICTED: &str = "leases_evicted";
+/// Times that a client's long poll was woken before its timeout.
+pub const LEASE_POLL_WAKEUPS: &str = "lease_poll_wakeups";
+/// Chunk reads that a network thread did without the drive's thread.
+pub const INLINE_CHUNK_READS: &str = "inline_chunk_reads";
 /// The host's wall clock, in milliseconds since 1970.
 pub const WALL_CLOCK_MS: &str = "wall_clock_ms";
 

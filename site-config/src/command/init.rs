@@ -53,10 +53,11 @@ fn starting_file(arguments: &Arguments) -> String {
         false => format!("{host}:{DEFAULT_PORT}"),
     };
     let hosts: Vec<String> = arguments.hosts.iter().map(with_port).collect();
-    let values: [(&str, toml::Value); 3] = [
+    let values: [(&str, toml::Value); 4] = [
         ("name = ", arguments.cluster.as_str().into()),
         ("hosts = ", hosts.into()),
         ("filesystem = ", arguments.filesystem.as_str().into()),
+        ("# options = ", "dir_times=lazy".into()),
     ];
     let (mut text, mut in_sample) = (String::new(), false);
     for line in EXAMPLE.lines() {
@@ -66,8 +67,8 @@ fn starting_file(arguments: &Arguments) -> String {
         text += &match values.iter().find(|(key, _)| line.starts_with(key)) {
             _ if in_sample && !line.is_empty() && !line.starts_with('#') => format!("#   {line}\n"),
             Some((key, value)) => {
-                let comment = line.split_once('#').map_or("", |(_, comment)| comment);
-                format!("{:<43} #{comment}\n", format!("{key}{value}"))
+                let comment = line[key.len()..].split_once('#').map_or("", |(_, comment)| comment);
+                format!("{:<43} #{comment}\n", format!("{}{value}", key.trim_start_matches("# ")))
             }
             None => format!("{line}\n"),
         };

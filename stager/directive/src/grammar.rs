@@ -180,6 +180,7 @@ pub const VERBS: &[Verb] = &[
             key("notify", choice_of_more(Notify::WORDS)),
             key("tmpdir", choice(&["yes", "no"])),
             key("chdir", choice(&["yes", "no"])),
+            key("warm", choice(&["yes", "no"])),
             key("priority", KeyKind::Unsupported),
             key("report", KeyKind::Unsupported),
             key("view", KeyKind::Unsupported),

@@ -29,6 +29,8 @@ pub const OUTER_WORK_VARIABLE: &str = "FOREBAY_OUTER_WORK";
 pub const TMPDIR_VARIABLE: &str = "FOREBAY_OPT_TMPDIR";
 /// Variable of a job with `chdir=yes`.
 pub const CHDIR_VARIABLE: &str = "FOREBAY_OPT_CHDIR";
+/// Variable that tells a node of `warm=yes`. The node removes it from the job's environment.
+pub const WARM_VARIABLE: &str = "FOREBAY_OPT_WARM";
 /// Variable that lists, separated by spaces, the variables of the workspaces that a job only reads.
 pub const READ_ONLY_VARIABLE: &str = "FOREBAY_READ_ONLY";
 /// Variable with the warnings that the job prints when it starts, one on each line.

@@ -23,6 +23,8 @@ pub struct StagingRequest {
     pub tmpdir: bool,
     /// `chdir=yes`: the job starts in its scratch.
     pub chdir: bool,
+    /// `warm=yes`: each node reads the job's inputs into its caches.
+    pub warm: bool,
 }
 
 /// A workspace that a job uses.

@@ -2,13 +2,13 @@ use super::*;
 use crate::{Code, Gate};
 
 const ALL: &str = "in s3://b/a/; in s3://b/c/ mode=cow; out work:x s3://b/x/ every=30m; opt gate=bb tmpdir=yes chdir=yes; \
-                   use workspace=own; use workspace=ref owner=bob mode=ro";
+                   opt warm=yes; use workspace=own; use workspace=ref owner=bob mode=ro";
 
 #[test]
 fn every_word_reaches_the_request() {
     let request = StagingRequest::parse("", ALL).unwrap();
     assert_eq!((request.writable_inputs, request.intervals_s), ([1].into(), [(0, 1800)].into()));
-    assert_eq!((request.burst_buffer, request.tmpdir, request.chdir), (true, true, true));
+    assert_eq!((request.burst_buffer, request.tmpdir, request.chdir, request.warm), (true, true, true, true));
     assert_eq!(request.directives.options.gate, Gate::Hold);
     assert_eq!(request.directives.scratch[0].name, "work", "tmpdir= implies a scratch");
     let used: Vec<_> = request.workspaces.iter().map(|it| (&*it.name, it.owner.as_deref(), it.read_only)).collect();
@@ -17,8 +17,14 @@ fn every_word_reaches_the_request() {
 
 #[test]
 fn directives_refuse_what_they_cannot_hold() {
-    let texts =
-        ["in s3://b/c/ mode=cow", "out out: s3://b/x/ every=1h", "opt gate=bb", "opt chdir=yes", "use workspace=a"];
+    let texts = [
+        "in s3://b/c/ mode=cow",
+        "out out: s3://b/x/ every=1h",
+        "opt gate=bb",
+        "opt chdir=yes",
+        "opt warm=yes",
+        "use workspace=a",
+    ];
     for text in texts {
         assert!(StagingRequest::parse("", text).is_ok(), "{text}");
         assert_eq!(Directives::from_option(text).unwrap_err().code, Code::Unsupported, "{text}");

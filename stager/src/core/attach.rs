@@ -93,6 +93,7 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
         (mark::WARNINGS_VARIABLE, warnings.join("\n")),
         (mark::TMPDIR_VARIABLE, flag(record.options.tmpdir)),
         (mark::CHDIR_VARIABLE, flag(record.options.chdir)),
+        (mark::WARM_VARIABLE, flag(record.options.warm)),
     ] {
         if !value.is_empty() {
             set(name.into(), value);

@@ -17,6 +17,8 @@ pub struct JobOptions {
     pub tmpdir: bool,
     /// `chdir=yes`.
     pub chdir: bool,
+    /// `warm=yes`.
+    pub warm: bool,
     /// Whether its script mentions `chmod`, which the read-only dataset mount would refuse.
     pub may_chmod: bool,
     /// The workspaces that it uses.
@@ -57,6 +59,7 @@ impl JobOptions {
             burst_buffer: request.burst_buffer && script.lines().any(|line| line == mark::BURST_BUFFER),
             tmpdir: request.tmpdir,
             chdir: request.chdir,
+            warm: request.warm,
             may_chmod: script.contains("chmod"),
             workspaces: WorkspaceRecord::all_of(request),
         }

@@ -50,6 +50,8 @@ pub struct Plan {
     pub drive_bytes: u64,
     /// Maximum leases per shard.
     pub most_leases: usize,
+    /// Threads that drive the shards of each host.
+    pub metadata_threads: usize,
     /// A directory with more names is split.
     pub split_above: u64,
 }
@@ -62,12 +64,14 @@ impl Plan {
         shards: 4,
         drive_bytes: 256 << 20,
         most_leases: DEFAULT_MAX_LEASES,
+        metadata_threads: 2,
         split_above: limits::NAMES_PER_DIRECTORY_PART,
     };
     /// Six hosts with 4+2, as in the demo.
-    pub const SIX: Self = Self { hosts: 6, geometry: Geometry { data: 4, parity: 2 }, shards: 8, ..Self::THREE };
+    pub const SIX: Self =
+        Self { hosts: 6, geometry: Geometry { data: 4, parity: 2 }, shards: 8, metadata_threads: 1, ..Self::THREE };
     /// Two hosts more than stripes are wide.
-    pub const EIGHT: Self = Self { hosts: 8, ..Self::SIX };
+    pub const EIGHT: Self = Self { hosts: 8, metadata_threads: 2, ..Self::SIX };
 }
 
 /// A running cluster with the filesystem [`FILESYSTEM`].
@@ -150,8 +154,8 @@ impl Testbed {
         let names = std::iter::once("drive".to_owned()).chain(more);
         let drives = names.map(|name| DriveSpec { path: dir.join(name), size_bytes }).collect();
         let listen = listen.parse().expect("an address");
-        let (most_leases, split_above) = (self.plan.most_leases, self.plan.split_above);
-        HostConfig { dir, name, listen, key: self.key.clone(), drives, most_leases, split_above }
+        let Plan { most_leases, metadata_threads, split_above, .. } = self.plan;
+        HostConfig { dir, name, listen, key: self.key.clone(), drives, most_leases, metadata_threads, split_above }
     }
 
     async fn call(&self, address: &str, request: ClusterRequest) -> ClusterReply {
@@ -321,6 +325,16 @@ impl Testbed {
     /// Steps a running host's wall clock by `secs`, until the host restarts.
     pub fn step_clock(&self, n: usize, secs: i64) {
         self.hosts[n].as_ref().expect("a running host").step_clock(secs);
+    }
+
+    /// Runs `work` while no running host can apply a shard's log.
+    pub fn with_shard_blocked<T>(&self, shard: forebay_types::ShardId, work: impl FnOnce() -> T) -> T {
+        let block = |inner: Box<dyn FnOnce() -> T + '_>, host: &Host| host.with_shard_blocked(shard, inner);
+        let mut nested: Box<dyn FnOnce() -> T + '_> = Box::new(work);
+        for host in self.hosts.iter().flatten() {
+            nested = Box::new(move || block(nested, host).expect("every host has a replica"));
+        }
+        nested()
     }
 
     /// Stops a host as a crash would.

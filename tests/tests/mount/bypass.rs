@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use forebay_tests::cluster::MOUNT;
 use forebay_tests::demo::dataset::Numbers;
+use forebay_tests::mounted::counters::growth;
 use forebay_tests::mounted::staged::DATASET_MOUNT;
 use forebay_tests::node::NodeCommand;
 use forebay_tests::posix::preload::{LIBRARY, compile};
@@ -17,7 +18,7 @@ const PLAIN: usize = 0;
 const CACHING: usize = 1;
 const SMALL_BYTES: u64 = 100 << 10;
 const LARGE_BYTES: u64 = (5 << 20) + 4321;
-const DATASET_BYTES: u64 = 8 * SMALL_BYTES + LARGE_BYTES;
+const DATASET_BYTES: u64 = 8 * SMALL_BYTES + 2 * LARGE_BYTES;
 
 fn settings() -> ClusterSettings {
     ClusterSettings { hosts: 3, code: "2+1".into(), shards: 2, ..ClusterSettings::default() }
@@ -35,7 +36,7 @@ fn start() -> Mounted {
     let (folder, mut numbers) = (at.cold_folder("set").unwrap(), Numbers(34));
     std::fs::create_dir(folder.join("small")).unwrap();
     (0..8).for_each(|number| numbers.fill(&folder.join(format!("small/{number}")), SMALL_BYTES).unwrap());
-    numbers.fill(&folder.join("large"), LARGE_BYTES).unwrap();
+    ["large", "other"].iter().for_each(|name| numbers.fill(&folder.join(name), LARGE_BYTES).unwrap());
     at.attach_cold().unwrap();
     at.import_dataset("set", "set", true).unwrap();
     at.recall_dataset("set").unwrap();
@@ -85,9 +86,62 @@ fn a_checkpoint_bypasses_and_another_node_reads_it(at: &Mounted) {
     let (sum, bytes) = measure(at, PLAIN, write);
     assert_eq!((bytes, unused_reason(at, PLAIN).as_str()), ([48 << 20, 0], ""));
     assert_eq!(at.run(CACHING, "sha256sum <checkpoint").unwrap(), sum);
-    let (_, bytes) = measure(at, CACHING, "dd if=/dev/zero of=checkpoint bs=1M count=1 conv=notrunc status=none");
+    let overwrite = "exec 3<checkpoint; dd if=/dev/zero of=checkpoint bs=1M count=1 conv=notrunc status=none";
+    let (_, bytes) = measure(at, CACHING, overwrite);
     assert_eq!(bytes, [0, 1 << 20]);
-    assert!(unused_reason(at, CACHING).contains("not created or emptied on this node"));
+    assert!(unused_reason(at, CACHING).contains("was open on this node before its writer"));
+}
+
+/// Writes every second block of 4 MiB of a file, each filled with its number.
+const EVERY_SECOND_BLOCK: &str = "
+import os, sys
+fd = os.open('parallel', os.O_RDWR)
+for block in range(int(sys.argv[1]), 24, 2): os.pwrite(fd, bytes([block]) * (4 << 20), block << 22)
+os.fsync(fd)
+";
+
+fn every_node_of_a_shared_file_bypasses(at: &Mounted) {
+    at.run(PLAIN, "touch parallel; sync parallel").unwrap();
+    std::thread::scope(|scope| {
+        for place in [PLAIN, CACHING] {
+            let write = format!("python3 -c \"{EVERY_SECOND_BLOCK}\" {place}");
+            scope.spawn(move || assert_eq!(measure(at, place, &write).1, [48 << 20, 0]));
+        }
+    });
+    let check = "assert open('parallel', 'rb').read() == b''.join(bytes([block]) * (4 << 20) for block in range(24))";
+    [PLAIN, CACHING]
+        .into_iter()
+        .for_each(|place| drop(run(at, place, &User::alice(), &format!("python3 -c \"{check}\""))));
+}
+
+fn large_reads_follow_the_rules_on_both_mounts(at: &Mounted) {
+    let source = format!("{}/set", paths::COLD);
+    at.run(CACHING, &format!("mkdir copies; cp {source}/{{large,other}} copies; sync -f .")).unwrap();
+    for folder in ["copies".to_owned(), dataset()] {
+        run(at, PLAIN, &User::alice(), &format!("cd {folder}; python3 /run/lab/shared/large_reads.py {source}"));
+    }
+}
+
+/// The page cache is filled from the client's memory, and those bytes do not count a second time.
+fn a_second_epoch_needs_no_host(at: &Mounted) {
+    at.run(CACHING, "head -c 40M /dev/urandom >epochs; sync epochs").unwrap();
+    let epoch = || {
+        let read = || Ok(measure(at, PLAIN, "dd if=epochs of=/dev/null bs=128k status=none; sleep 1").1);
+        growth(|| at.host_counts(["chunk_read_bytes"]), read).unwrap()
+    };
+    let (bytes, [fetched]) = epoch();
+    // On a busy machine, some reads are hedged.
+    assert!(bytes[0] >= 39 << 20 && bytes[1] <= 1 << 20 && fetched < 70 << 20, "{bytes:?}, {fetched}");
+    assert_eq!(epoch(), ([0, 0], [0]));
+}
+
+fn threads_that_follow_a_growing_file_read_each_byte_once(at: &Mounted) {
+    at.run(CACHING, "mkdir follow; touch follow/growing").unwrap();
+    let script = |role: &str| format!("cd follow; timeout 60 python3 /run/lab/shared/growing.py {role}");
+    std::thread::scope(|scope| {
+        scope.spawn(|| at.run(CACHING, &script("append")).unwrap());
+        run(at, PLAIN, &User::alice(), &script("read"));
+    });
 }
 
 fn writes_follow_the_rules(at: &Mounted) {
@@ -125,11 +179,11 @@ fn the_examples_work(at: &Mounted) {
         |channel: u64, kernel: u64| format!("{channel} bytes through the channel, {kernel} through the kernel\n");
     assert_eq!(at.run(PLAIN, &copies).unwrap(), line(2 * LARGE_BYTES, 0) + &line(0, 2 * LARGE_BYTES));
 
-    let digest = "sha256sum large small/* | cut -c-64 | tr -d '\\n' | sha256sum | cut -c-64";
+    let digest = "sha256sum large other small/* | cut -c-64 | tr -d '\\n' | sha256sum | cut -c-64";
     let digest = at.run(PLAIN, &format!("cd {}/set; {digest}", paths::COLD)).unwrap();
     let loader = format!("LD_PRELOAD= LD_LIBRARY_PATH={} python3 /run/lab/shared/loader.py {set}", paths::BIN);
     let (output, bytes) = measure(at, PLAIN, &loader);
-    assert_eq!(output, format!("epoch 0: 9 samples, digest {digest}epoch 1: 9 samples, digest {digest}"));
+    assert_eq!(output, format!("epoch 0: 10 samples, digest {digest}epoch 1: 10 samples, digest {digest}"));
     assert_eq!(bytes[0], 2 * DATASET_BYTES);
 }
 
@@ -173,7 +227,11 @@ fn the_library_the_api_and_the_daemon_follow_their_rules() {
     }
     let checks = named![
         a_checkpoint_bypasses_and_another_node_reads_it,
+        every_node_of_a_shared_file_bypasses,
         writes_follow_the_rules,
+        large_reads_follow_the_rules_on_both_mounts,
+        a_second_epoch_needs_no_host,
+        threads_that_follow_a_growing_file_read_each_byte_once,
         reads_follow_the_rules,
         bad_input_and_other_users_are_refused,
         the_c_api_follows_its_header,

@@ -5,10 +5,13 @@
 
 mod buffers;
 mod hints;
+mod large_read;
 mod next;
+mod page_cache;
 mod position;
 mod read;
 mod slots;
+mod stdio;
 mod write;
 
 use core::ffi::{c_char, c_void};
@@ -19,6 +22,7 @@ use crate::glibc;
 use buffers::Buffers;
 pub use buffers::IoVector;
 use position::At;
+pub use stdio::{fwrite, fwrite_unlocked};
 
 /// The result of a call that the library carried out itself, or `None` if it did nothing.
 type Attempt = Option<Result<usize, Errno>>;
@@ -38,11 +42,13 @@ macro_rules! interpose {
         #[derive(Clone, Copy)]
         enum Symbol {
             $($($name,)+)*
+            fwrite,
+            fwrite_unlocked,
             pthread_testcancel,
         }
 
         /// The names of the symbols, each ending in NUL.
-        const NAMES: &[&str] = &[$($(concat!(stringify!($name), "\0"),)+)* "pthread_testcancel\0"];
+        const NAMES: &[&str] = &[$($(concat!(stringify!($name), "\0"),)+)* "fwrite\0", "fwrite_unlocked\0", "pthread_testcancel\0"];
 
         $($(interpose!(@one $name $arguments -> $result { $attempt, else $call $raw });)+)*
     };

@@ -13,6 +13,7 @@ use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicUsize};
 use forebay_channel::control::{Binding, ChannelId};
 use forebay_channel::sys::{Errno, Mapping, Status};
 
+use super::large_read::BoundFile;
 use crate::connection::Connection;
 use crate::glibc;
 
@@ -43,6 +44,10 @@ pub struct State {
     pub fetched: Option<FileIdentity>,
     /// Reads that the daemon has refused in a row.
     pub refusals: u32,
+    /// The file of the last large or direct read.
+    pub bound: Option<BoundFile>,
+    /// Large reads in a row whose data the kernel had cached.
+    pub cached_reads: u32,
 }
 
 impl State {

@@ -13,7 +13,7 @@ use crate::connection::{Connection, allows_writes};
 use crate::glibc;
 
 /// Smaller writes gain less than the checks and the round trips cost.
-const MIN_WRITE_BYTES: usize = 256 << 10;
+pub const MIN_WRITE_BYTES: usize = 256 << 10;
 
 /// Devices that are not Forebay, or that refused a channel.
 static DEVICES: Backoff<64> = Backoff::new();
@@ -29,17 +29,29 @@ pub unsafe fn attempt(fd: i32, buffers: Buffers, at: At) -> Attempt {
         return None;
     }
     next::cancellation_point();
+    // SAFETY: the caller vouches for the buffers.
+    unsafe { carry_out(fd, &qualifying_file(fd)?, &memory, at) }
+}
+
+/// The status of an open file, if its writes may be able to bypass the kernel.
+pub fn qualifying_file(fd: i32) -> Option<Status> {
     let status = Status::of(fd).ok().filter(|status| status.is_regular() && status.may_be_fuse())?;
+    (!DEVICES.skips(status.device[1]) && allows_writes(sys::open_flags(fd).ok()?)).then_some(status)
+}
+
+/// Carries out a write to a [qualifying file](qualifying_file). This is no cancellation point.
+///
+/// # Safety
+/// The memory must be valid for reading.
+pub unsafe fn carry_out(fd: i32, status: &Status, memory: &Memory, at: At) -> Attempt {
     let device = status.device[1];
-    if DEVICES.skips(device) || !allows_writes(sys::open_flags(fd).ok()?) {
-        return None;
-    }
     let mut slot = Claim::new(device)?;
     // Binding on every call costs little beside a large write, and names the open file that `fd` refers to now.
     let Ok(binding) = slot.bind(fd, |binding| binding.write_from != u64::MAX) else {
         DEVICES.set(device, SKIPPED_CALLS);
         return None;
     };
+    slot.fetched = None;
     let connection = slot.connection.as_mut().filter(|_| binding.attached && binding.write_from != u64::MAX)?;
     at.reserve(fd, memory.len, |start| {
         // SAFETY: the caller's function is a write.
@@ -49,7 +61,7 @@ pub unsafe fn attempt(fd: i32, buffers: Buffers, at: At) -> Attempt {
         if done < head {
             return Ok(done);
         }
-        let write = Write { fd, inode: status.inode, handle: binding.handle, start, memory: &memory };
+        let write = Write { fd, inode: status.inode, handle: binding.handle, start, memory };
         through_kernel(write.stream(connection, head)?..memory.len)
     })
 }

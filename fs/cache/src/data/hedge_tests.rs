@@ -42,9 +42,8 @@ fn hedge_delay_comes_from_other_drives_only() {
             hedge_policy.took(drive(of), 1, took);
         }
     }
-    assert_eq!(hedge_policy.begin(drive(1), 1), HedgeDelay::For(50 * MIN_HEDGE_DELAY));
-    hedge_policy.sizes[0].drives.get_mut(&drive(0)).unwrap().late = 0;
-    assert_eq!(hedge_policy.begin(drive(0), 1), HedgeDelay::For(3 * MIN_HEDGE_DELAY));
+    assert_eq!(hedge_policy.begin(drive(1), 1), HedgeDelay::For(52 * MIN_HEDGE_DELAY), "the end of the bucket");
+    assert_eq!(hedge_policy.sizes[0].hedge_delay(drive(0)), Some(3 * MIN_HEDGE_DELAY));
     assert_eq!(quick(300).begin(drive(0), 1), HedgeDelay::For(MIN_HEDGE_DELAY));
 }
 
@@ -107,6 +106,16 @@ fn uniform_slowdown_triggers_no_avoidance_and_few_hedges() {
     assert!(avoided == 0 && hedged <= 4 * DRIVES, "{avoided} avoided, {hedged} hedged");
 }
 
+#[test]
+fn no_read_is_late_within_the_patience() {
+    let patience = 50 * MIN_HEDGE_DELAY;
+    let mut hedge_policy = HedgePolicy { patience, ..quick(300) };
+    for (took, expected) in [(patience, HedgeDelay::For(patience)), (patience + 1, HedgeDelay::Avoid)] {
+        (0..LATEST).for_each(|_| hedge_policy.took(drive(3), 1, took));
+        assert_eq!(hedge_policy.begin(drive(3), 1), expected);
+    }
+}
+
 /// Two is as many as may fail at once with two parity chunks.
 #[test]
 fn two_slow_drives_of_six_are_avoided() {
@@ -132,5 +141,15 @@ proptest! {
             }
         }
         prop_assert!(hedges <= MAX_HEDGE_BURST + reads / READS_PER_HEDGE);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_bucket_ends_at_most_an_eighth_above_its_latencies(nanos in 0..60_000 * MIN_HEDGE_DELAY) {
+        match bucket_of(nanos) {
+            None => prop_assert!(nanos <= MIN_HEDGE_DELAY),
+            Some(bucket) => prop_assert!((nanos..=nanos + nanos / 8 + 1).contains(&end_of(bucket))),
+        }
     }
 }

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use forebay_types::{Attr, FileKind, InodeId, LeaseMode, ShardId};
+use forebay_wire::lease::permissions_of;
 use forebay_wire::meta::{Grant, LeaseReclaim, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -461,6 +462,7 @@ impl LeaseCache {
     /// Invalidates an inode that this client changed without receiving the new attributes. An exclusive lease, for
     /// write-back or delegation, is kept until it is revoked.
     pub fn invalidate(&mut self, ino: InodeId) {
+        self.release_lease(permissions_of(ino), None);
         match self.cached_leases.get_mut(&ino) {
             Some(cached_lease) if cached_lease.mode == LeaseMode::Exclusive => cached_lease.attr.version = UNKNOWN,
             _ => {

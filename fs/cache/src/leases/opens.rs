@@ -30,6 +30,8 @@ struct Opened {
     told: bool,
     /// Whether the shard may treat the file as open because of a prefetch, even if no open was reported.
     ahead: bool,
+    /// Whether its close may wait briefly for others, even if it was opened for writing.
+    is_batched: bool,
     /// When the close was deferred. If set, no application has the file open.
     deferred_since: Option<u64>,
 }
@@ -54,6 +56,8 @@ pub struct Opens {
     inodes: BTreeMap<InodeId, Opened>,
     /// Deferred closes, oldest first.
     deferred: BTreeSet<(u64, InodeId)>,
+    /// The deferred closes that are to be sent with the next batch.
+    batch: Vec<InodeId>,
     /// The number of prefetch RPCs in flight. `closed` lists the inodes closed while there were any.
     ahead: u32,
     closed: BTreeSet<InodeId>,
@@ -79,7 +83,8 @@ impl Opens {
             return CloseOutcome::StaysOpen;
         }
         match rest_from {
-            Some(now) if opened.told && !opened.write => {
+            Some(now) if opened.told && (!opened.write || opened.is_batched) => {
+                self.batch.extend(opened.is_batched.then_some(ino));
                 opened.deferred_since = Some(now);
                 self.deferred.insert((now, ino));
                 CloseOutcome::Deferred
@@ -90,6 +95,24 @@ impl Opens {
                 CloseOutcome::Ends { told }
             }
         }
+    }
+
+    /// Lets the close of an open file wait for the next batch.
+    pub fn close_in_batch(&mut self, ino: InodeId) {
+        if let Some(opened) = self.inodes.get_mut(&ino) {
+            opened.is_batched = true;
+        }
+    }
+
+    /// Whether closes wait for [`Self::take_batch`].
+    #[must_use]
+    pub fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// Ends the deferred closes of the batch, and returns those inodes. Files that were opened again are left out.
+    pub fn take_batch(&mut self) -> Vec<InodeId> {
+        std::mem::take(&mut self.batch).into_iter().filter(|ino| self.end_deferred_close(*ino)).collect()
     }
 
     fn forget(&mut self, ino: InodeId) {

@@ -3,5 +3,6 @@
 pub(crate) mod list;
 pub(crate) mod names;
 pub(crate) mod open;
+pub(crate) mod sequential;
 pub(crate) mod stat;
 pub(crate) mod strides;

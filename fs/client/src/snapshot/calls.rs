@@ -11,6 +11,7 @@ use forebay_wire::tier::{TierReply, TierRequest};
 use crate::ClientError;
 use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
 use crate::filesystem::Filesystem;
+use crate::read_ahead::Source;
 use crate::shard::Shards;
 
 impl Shards {
@@ -58,6 +59,19 @@ impl Filesystem {
 
     /// Reads `len` bytes of an object without recalling them, as consecutive pieces.
     pub(crate) async fn fetch_cold(
+        &self,
+        object: &ObjectRef,
+        len: u64,
+        attempts: &mut RetryBudget,
+    ) -> Result<Vec<Bytes>, ClientError> {
+        match self.blocks.find(&Source::of_object(object), object.offset..object.offset + len).await {
+            Some(pieces) => Ok(pieces),
+            None => self.fetch_from_tier(object, len, attempts).await,
+        }
+    }
+
+    /// [`Self::fetch_cold`] without a look at the data that was read ahead.
+    pub(crate) async fn fetch_from_tier(
         &self,
         object: &ObjectRef,
         len: u64,

@@ -9,52 +9,47 @@ use forebay_types::{ByteRange, Errno, Extent, InodeId, Location};
 use super::SnapshotReader;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
+use crate::extent_budget::ExtentBudget;
 use crate::extent_cache::{ExtentCache, KnownExtents};
-use crate::read::{ahead, joined, window};
+use crate::read::{ahead, joined};
+use crate::read_ahead::Keep;
 use crate::stripe::ReadError;
 
-/// Memory for one reader's cached extents. A full cache is cleared.
+/// Memory for one reader's cached extents.
 const CACHED_BYTES: usize = 32 << 20;
-/// Estimated memory of a cached window without its extents. It includes a node of the file's tree.
-const WINDOW_OVERHEAD_BYTES: usize = 2048;
+/// The most files whose extents are cached. A full table is cleared.
+const CACHED_FILES: usize = 8192;
 
 /// The cached windows of files' extent maps.
-#[derive(Default)]
 pub(super) struct ExtentMaps {
-    /// Each file's windows, and the bytes counted for them.
-    files: HashMap<InodeId, (ExtentCache, usize)>,
-    bytes: usize,
+    files: HashMap<InodeId, ExtentCache>,
+    budget: ExtentBudget,
+}
+
+impl Default for ExtentMaps {
+    fn default() -> Self {
+        Self { files: HashMap::new(), budget: ExtentBudget::new(CACHED_BYTES) }
+    }
 }
 
 impl ExtentMaps {
     fn find(&self, ino: InodeId, range: ByteRange) -> Option<KnownExtents> {
-        let (windows, _) = self.files.get(&ino)?;
-        windows.find(windows.any()?.attr.version, range).cloned()
+        let windows = self.files.get(&ino)?;
+        windows.find(windows.file()?.0.version, range)
+    }
+
+    /// The window to fetch for a range.
+    fn plan(&mut self, ino: InodeId, range: ByteRange) -> ByteRange {
+        let Some(windows) = self.files.get_mut(&ino) else { return ExtentCache::default().plan(0, range) };
+        windows.plan(0, range)
     }
 
     fn add(&mut self, ino: InodeId, known: KnownExtents) {
-        let bytes = WINDOW_OVERHEAD_BYTES + known.extents.iter().map(memory_of).sum::<usize>();
-        if self.bytes + bytes > CACHED_BYTES {
-            *self = Self::default();
+        if self.files.len() >= CACHED_FILES && !self.files.contains_key(&ino) {
+            self.files.clear();
         }
-        let (windows, counted) = self.files.entry(ino).or_default();
-        windows.add(known);
-        *counted += bytes;
-        self.bytes += bytes;
+        self.files.entry(ino).or_default().add(known, &self.budget);
     }
-
-    fn remove(&mut self, ino: InodeId) {
-        self.bytes -= self.files.remove(&ino).map_or(0, |(_, counted)| counted);
-    }
-}
-
-fn memory_of(extent: &Extent) -> usize {
-    let beside = match &extent.location {
-        Location::Inline(bytes) => bytes.len(),
-        Location::Object(object) => object.key.len() + object.etag.len(),
-        Location::Hole | Location::Stripe(_) | Location::Compressed(_) => 0,
-    };
-    size_of::<Extent>() + beside
 }
 
 fn is_data(extent: &Extent) -> bool {
@@ -74,6 +69,9 @@ impl SnapshotReader {
     /// Reads up to `len` bytes from `offset` on, as consecutive pieces; fewer only where the file ends.
     pub async fn read(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
         let (mut pieces, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
+        let extents = async |wanted| Some(self.window_at(ino, wanted).await.ok()?.parts(wanted).collect());
+        let size = self.maps().files.get(&ino).and_then(ExtentCache::file).map_or(u64::MAX, |(attr, _)| attr.size);
+        let _prefetched = self.fs.prefetch((ino, size), rest, Keep::UntilRead, extents).await;
         while !rest.is_empty() {
             let known = self.window_at(ino, rest).await?;
             let wanted = described(&known, rest)?;
@@ -132,7 +130,7 @@ impl SnapshotReader {
 
     /// Frees the extents that are cached for a file.
     pub fn release(&self, ino: InodeId) {
-        self.maps().remove(ino);
+        self.maps().files.remove(&ino);
     }
 
     fn maps(&self) -> MutexGuard<'_, ExtentMaps> {
@@ -145,10 +143,17 @@ impl SnapshotReader {
         if let Some(known) = cached {
             return Ok(known);
         }
-        let mut known = self.fs.fetch_extents(ino, ahead(window(range), range)).await?;
-        if !known.cover(range) {
-            known = self.fs.fetch_extents(ino, ahead(range.offset, range)).await?;
+        let planned = self.maps().plan(ino, range);
+        let known = self.fs.fetch_extents(ino, planned).await?;
+        let found = {
+            let mut maps = self.maps();
+            maps.add(ino, known);
+            maps.find(ino, range)
+        };
+        if let Some(known) = found {
+            return Ok(known);
         }
+        let known = self.fs.fetch_extents(ino, ahead(range.offset, range)).await?;
         self.maps().add(ino, known.clone());
         Ok(known)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use forebay_env::Kv;
 use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
+use forebay_wire::lease::{leased_inode, permissions_of};
 use forebay_wire::meta::{Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp, SnapshotRead};
 
 use crate::error::ShardError;
@@ -68,6 +69,7 @@ pub fn try_read<K: Kv>(
     if by.fs.is_snapshot() {
         return Ok(Some(shard.read(by.fs, by.session, by.cred, op, opens).into()));
     }
+    table.make_room(now);
     let here = |ino: &InodeId| ino.shard() == shard.id();
     let PendingFlushes(before) = std::mem::take(pending_flushes);
     if !pending_flushes.retain_blocked(before, |ino| table.may_read((by.fs, ino), by.session, now)) {
@@ -230,6 +232,12 @@ pub fn try_read<K: Kv>(
             let mode = grants.table.share_contended((by.fs, *ino), by.session, now);
             grants.add_as(*ino, Some(attr), mode)?;
         }
+        (MetaReply::Attr(attr), ReadOp::Permissions { dir }) if attr.kind == FileKind::Directory && here(dir) => {
+            grants.shared_as(*dir, Some(attr))?;
+            if grants.table.share_permissions((by.fs, *dir), by.session, now) {
+                grants.push(Attr { ino: permissions_of(*dir), ..*attr }, LeaseMode::Shared, None);
+            }
+        }
         (MetaReply::Attr(attr) | MetaReply::Extents { attr, .. }, _) if revealed_inode(op) == Some(attr.ino) => {
             grants.shared_as(attr.ino, Some(attr))?;
         }
@@ -358,7 +366,8 @@ impl<K: Kv> GrantBuilder<'_, K> {
 
     /// Repeats the grant of a lease that the session holds, with current attributes. Returns whether it holds one.
     fn renewed(&mut self, ino: InodeId) -> Result<bool, ShardError> {
-        let mode = self.table.has((self.fs, ino), self.to);
+        // A permissions lease is not renewed. The client drops it, and asks again if it needs one.
+        let mode = self.table.has((self.fs, ino), self.to).filter(|_| leased_inode(ino) == ino);
         self.add(ino, mode)
     }
 

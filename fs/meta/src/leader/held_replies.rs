@@ -67,6 +67,8 @@ impl LeaderLeases {
         let may = barriers.is_empty();
         if may {
             self.unsettled.remove(&told);
+        } else {
+            barriers.iter().for_each(|barrier| self.table.note_barrier(barrier));
         }
         Ok(may)
     }
@@ -85,12 +87,18 @@ impl LeaderLeases {
     /// Handles an applied entry. Revokes other sessions' leases on the changed inodes, holds the reply until they are
     /// released, and records which of the originator's cached inodes changed.
     pub fn applied(&mut self, input: &Input, applied: &Applied, now_ns: u64) {
+        self.table.make_room(now_ns);
         if rearranges_names(input) {
             self.table.end_era();
         }
         let told = HeldReply::of(input, applied.operation);
         let is_own = |inode: &&Inode| !applied.by_anyone.contains(*inode);
-        let by_originator: Vec<Inode> = applied.changed.iter().filter(is_own).copied().collect();
+        let (mut by_originator, mut by_anyone): (Vec<Inode>, _) =
+            (applied.changed.iter().filter(is_own).copied().collect(), applied.by_anyone.clone());
+        if !keeps_permissions(input) {
+            by_originator.extend(self.table.permission_leases_on(&by_originator));
+            by_anyone.extend(self.table.permission_leases_on(&by_anyone));
+        }
         if let (Some(author), Some(HeldReply::Mutation(id))) = (applied.author, told) {
             let own = by_originator.iter().filter(|inode| self.table.holds(**inode, author)).map(|(_, ino)| *ino);
             let own: Vec<InodeId> = own.chain(applied.remote_dirs.iter().copied()).collect();
@@ -121,7 +129,7 @@ impl LeaderLeases {
             }
         }
         self.change(by_originator, applied.author, told, now_ns);
-        self.change(applied.by_anyone.clone(), None, told, now_ns);
+        self.change(by_anyone, None, told, now_ns);
         if let (Some(told), Some((requester, dirs))) = (told, unchanged_directories(input, applied))
             && let Some(barrier) = self.table.looked_at(dirs, Some(requester), now_ns)
         {
@@ -165,6 +173,16 @@ fn unchanged_directories(input: &Input, applied: &Applied) -> Option<(SessionId,
         _ => return None,
     };
     Some((requester, dirs.into_iter().map(|dir| (fs, dir)).collect()))
+}
+
+/// Whether `input` is known to leave the owner, mode, ACLs and link count of every directory as they are.
+fn keeps_permissions(input: &Input) -> bool {
+    use MutateOp::{Accessed, AccessedAll, Create, Link, Tmpfile, Unlink};
+    let Input::Mutate(mutation) = input else { return false };
+    matches!(
+        mutation.op,
+        Create { .. } | Link { .. } | Unlink { .. } | Tmpfile { .. } | Accessed { .. } | AccessedAll { .. }
+    )
 }
 
 /// Whether `input` may insert entries between existing cookies or recount a directory's entries, as splits and repairs

@@ -19,15 +19,23 @@
 //! unable to invalidate its cache until it has that reply. The change is not complete at that point.
 //!
 //! Contended directories are not leased, but may be cached for a [short TTL](short_ttl). The writers of
-//! a file that several sessions write get [range leases](ranges).
+//! a file that several sessions write get [range leases](ranges), and the sessions that create files in one directory
+//! a lease on its [permissions]. A table that is nearly full [evicts](eviction) its oldest leases. The table reports
+//! its changes as [news], so that the shell wakes only the requests that they concern.
 //!
 //! Invariants: an exclusive lease excludes all other sessions' leases on the inode. No session sees a change while
 //! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
+mod eviction;
 mod flush;
+mod holders;
+mod news;
+mod permissions;
 mod ranges;
+mod registration;
 mod revocation;
 mod short_ttl;
+mod taken;
 mod time_slices;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,6 +44,8 @@ use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
 use forebay_wire::lease::Revoke;
 
 use flush::Flush;
+use holders::{Census, Holder};
+pub use news::News;
 pub use ranges::RangeGrant;
 use ranges::SharedFiles;
 pub use revocation::Barrier;
@@ -53,7 +63,7 @@ const LEASE_NS: Nanos = limits::LEASE_MS * 1_000_000;
 const CONTENTION_NS: Nanos = 5_000_000_000;
 /// How long a contended inode is not leased at first. The time doubles with each further contention, up to five times.
 const COOL_DOWN_NS: Nanos = 1_000_000_000;
-/// The default limit on leases per shard.
+/// The limit on leases per shard, unless [another one](LeaseTable::with_limit) is set.
 pub const DEFAULT_MAX_LEASES: usize = 1 << 20;
 
 /// The result of requesting an exclusive lease.
@@ -99,11 +109,11 @@ pub struct LeaseTable {
     changes: u64,
     /// See [`Self::era`].
     era: u64,
-    /// The total number of leases.
-    held: usize,
-    /// The limit on `held`, if not the default.
+    census: Census,
+    /// The limit on the number of leases, if not the default.
     most: Option<usize>,
-    revocations: u64,
+    /// Changes since they were last taken; `None` unless the shell collects them.
+    news: Option<News>,
     /// When idle inodes were last dropped from the table.
     tidied_at: Nanos,
     /// Inodes that changed while a short TTL was outstanding, and when that TTL expires.
@@ -128,7 +138,12 @@ struct Member {
 
 #[derive(Default, Debug)]
 struct Leases {
+    /// Changed only by [`LeaseTable::set_holder`], which also keeps the two counts.
     holders: BTreeMap<SessionId, Holder>,
+    /// The holders of an exclusive lease. There are several only while sessions register with a new leader.
+    writers: u32,
+    /// The holders that readers must [wait for](Holder::is_awaited).
+    awaited: u32,
     /// In-flight mutations, during which no session gets a new exclusive lease.
     claims: u32,
     /// When a lease on the inode was last revoked.
@@ -140,13 +155,8 @@ struct Leases {
     changed_at: Nanos,
     /// When the last outstanding short TTL expires.
     ttl_until: Nanos,
-}
-
-#[derive(Debug)]
-struct Holder {
-    mode: LeaseMode,
-    /// The pending revocation, if any.
-    revocation: Option<PendingRevocation>,
+    /// When a split of the directory was last [proposed](LeaseTable::proposes_split).
+    split_proposed_at: Option<Nanos>,
 }
 
 impl Leases {
@@ -185,153 +195,13 @@ impl LeaseTable {
         self.term
     }
 
-    fn is_full(&self) -> bool {
-        self.held >= self.most.unwrap_or(DEFAULT_MAX_LEASES)
-    }
-
-    /// Whether some session may hold leases that this leader does not know of. Nothing may be read or changed while
-    /// that is so.
-    #[must_use]
-    pub fn awaits(&self, now: Nanos) -> bool {
-        !self.awaited.is_empty() && now < self.awaited_until
-    }
-
-    /// Whether a session other than `session` may hold leases that this leader does not know of.
-    #[must_use]
-    pub fn awaits_others(&self, session: SessionId, now: Nanos) -> bool {
-        self.awaits(now) && self.awaited.iter().any(|other| *other != session)
-    }
-
-    /// Whether a session may still hold valid leases from an earlier leader. It keeps those even if the inodes have
-    /// changed.
-    #[must_use]
-    pub fn trusts(&self, session: SessionId, now: Nanos) -> bool {
-        self.awaits(now) && self.awaited.contains(&session)
-    }
-
-    /// Whether the leader has not heard from a session for longer than the lease time, or never has.
-    #[must_use]
-    pub fn is_silent(&self, session: SessionId, now: Nanos) -> bool {
-        self.members.get(&session).is_none_or(|member| member.until <= now)
-    }
-
-    /// Registers a session, which reclaims the exclusive leases in `exclusive`. Returns its new registration number and
-    /// the leases it keeps; it loses all others. It keeps:
-    ///
-    /// * leases it already holds here, including those being revoked. Their revocations are queued again, because the
-    ///   session may never receive this reply and keep using its cache;
-    /// * leases from an earlier leader that are still valid;
-    /// * leases on files that have not changed since.
-    ///
-    /// Returns `None` if it reclaims an expired lease that a session not yet registered may hold (retry later), or if
-    /// the request is stale because the session has since registered with a later `attempt`.
-    ///
-    /// After a failover this request may have been delayed, and the session may have acquired other leases since it was
-    /// sent. The leader therefore keeps waiting for the session until it [uses](Self::confirm_registration) its new number.
-    pub fn introduce(
-        &mut self,
-        session: SessionId,
-        attempt: u64,
-        exclusive: &[Claim],
-        now: Nanos,
-    ) -> Option<(u64, Vec<Inode>)> {
-        if self.members.get(&session).is_some_and(|member| member.attempt >= attempt) {
-            return None;
-        }
-        let early = self.trusts(session, now);
-        if self.awaits_others(session, now) && exclusive.iter().any(|claim| !claim.good) {
-            return None;
-        }
-        // The claim of another session that is still awaited may be stale, so it does not count.
-        let counts = |holder: &SessionId| !early || *holder == session || !self.awaited.contains(holder);
-        let kept = exclusive.iter().filter(|claim| match self.inodes.get(&claim.inode) {
-            _ if claim.ranges => self.holds_ranges(claim.inode, session) || early && claim.good,
-            Some(leases) if leases.holders.keys().any(counts) => self.writes_behind(claim.inode, session),
-            _ if self.has_ranges(claim.inode) => early && claim.good,
-            leases => claim.unchanged && leases.is_none_or(|leases| leases.claims == 0) || early && claim.good,
-        });
-        let (ranges, kept): (Vec<&Claim>, Vec<&Claim>) = kept.partition(|claim| claim.ranges);
-        let [ranges, kept] = [ranges, kept].map(|all| all.iter().map(|claim| claim.inode).collect::<Vec<Inode>>());
-        let asked: Vec<(Inode, PendingRevocation)> =
-            kept.iter().filter_map(|inode| Some((*inode, self.revocation(*inode, session)?))).collect();
-        self.drop_member(session);
-        self.introductions += 1;
-        let member = Member {
-            number: self.introductions,
-            attempt,
-            until: now + LEASE_NS,
-            takes_leases: true,
-            told: 0,
-            revokes: VecDeque::new(),
-            inodes: BTreeSet::new(),
-        };
-        self.members.insert(session, member);
-        kept.iter().for_each(|inode| self.hold(session, *inode, LeaseMode::Exclusive));
-        asked.into_iter().for_each(|(inode, revocation)| self.requeue_revocation(inode, session, revocation));
-        self.reclaim_ranges(session, &ranges, now);
-        Some((self.introductions, [kept, ranges].concat()))
-    }
-
-    /// [`Self::introduce`] for a session that wants no leases; it is granted none from now on.
-    pub fn register_without_leases(&mut self, session: SessionId, attempt: u64, now: Nanos) -> Option<u64> {
-        let (number, _) = self.introduce(session, attempt, &[], now)?;
-        if let Some(member) = self.members.get_mut(&session) {
-            member.takes_leases = false;
-        }
-        Some(number)
-    }
-
-    /// Whether `number` is the session's current registration number.
-    #[must_use]
-    pub fn knows(&self, session: SessionId, number: u64) -> bool {
-        self.members.get(&session).is_some_and(|member| member.number == number)
-    }
-
-    /// [`Self::knows`] for an incoming request. A match proves that the session received the reply to its registration
-    /// and that the registration was not stale, so the leader stops waiting for it.
-    pub fn confirm_registration(&mut self, session: SessionId, number: u64) -> bool {
-        let knows = self.knows(session, number);
-        if knows {
-            self.awaited.remove(&session);
-        }
-        knows
-    }
-
-    /// Removes a session that has ended or need not be waited for.
-    pub fn end_session(&mut self, session: SessionId) {
-        self.drop_member(session);
-        self.shared.remove_session(session);
-        self.awaited.remove(&session);
-    }
-
-    /// Renews a session's leases and drops its queued revocations up to number `seen`. Returns false if the session
-    /// must register again.
-    pub fn renew(&mut self, session: SessionId, number: u64, seen: u64, now: Nanos) -> bool {
-        if !self.confirm_registration(session, number) {
-            return false;
-        }
-        let Some(member) = self.members.get_mut(&session) else { return false };
-        member.until = now + LEASE_NS;
-        let first = member.told + 1 - member.revokes.len() as u64;
-        let done = (seen + 1).saturating_sub(first).min(member.revokes.len() as u64);
-        member.revokes.drain(..done as usize);
-        true
-    }
-
-    /// Returns the number of the session's last revocation and its queued revocations, oldest first. Returns `None` if
-    /// the session must register again.
-    #[must_use]
-    pub fn revokes(&self, session: SessionId, number: u64) -> Option<(u64, Vec<Revoke>)> {
-        let member = self.members.get(&session).filter(|member| member.number == number)?;
-        Some((member.told, member.revokes.iter().copied().collect()))
-    }
-
     /// Drops the leases of sessions that have been silent for too long, and returns those sessions.
     pub fn expire(&mut self, now: Nanos) -> Vec<SessionId> {
         let late = self.members.iter().filter(|(_, member)| member.until <= now && !member.inodes.is_empty());
         let mut late: Vec<SessionId> = late.map(|(session, _)| *session).collect();
         late.iter().for_each(|session| self.drop_member(*session));
         late.extend(self.expire_ranges(now));
+        self.make_room(now);
         self.outlived.retain(|_, until| now < *until);
         if now >= self.tidied_at + LEASE_NS {
             self.tidied_at = now;
@@ -353,7 +223,11 @@ impl LeaseTable {
         if let Some(writer) = self.other_writer(inode, session) {
             self.revoke(inode, writer, Some(LeaseMode::Shared), now);
         }
-        self.is_current(inode, session, now)
+        let may = self.is_current(inode, session, now);
+        if !may {
+            self.note_obstacle(inode);
+        }
+        may
     }
 
     /// [`Self::may_read`] without revoking anything.
@@ -362,9 +236,17 @@ impl LeaseTable {
         if self.has_stale_ttl(inode, now) || self.has_ranges(inode) {
             return false;
         }
-        let Some(leases) = self.inodes.get(&inode) else { return true };
-        let mut others = leases.holders.iter().filter(|(holder, _)| **holder != session);
-        others.all(|(_, holder)| holder.mode == LeaseMode::Shared && holder.revocation.is_none())
+        self.others_are_current(inode, session) && self.permissions_are_current(inode, session)
+    }
+
+    /// Whether no other session writes the inode, or has yet to drop an older state of it.
+    fn others_are_current(&self, inode: Inode, session: SessionId) -> bool {
+        let Some(leases) = self.inodes.get(&inode).filter(|leases| leases.writers + leases.awaited > 0) else {
+            return true;
+        };
+        let own = leases.holders.get(&session);
+        leases.writers == u32::from(own.is_some_and(Holder::writes))
+            && leases.awaited == u32::from(own.is_some_and(Holder::is_awaited))
     }
 
     /// Whether the inode's stored state is complete enough to return to `session`: like `is_current`, but the session
@@ -376,7 +258,7 @@ impl LeaseTable {
 
     /// The holder of an exclusive lease other than `session`, if any.
     fn other_writer(&self, inode: Inode, session: SessionId) -> Option<SessionId> {
-        let mut holders = self.inodes.get(&inode)?.holders.iter();
+        let mut holders = self.inodes.get(&inode).filter(|leases| leases.writers > 0)?.holders.iter();
         holders
             .find(|(holder, state)| **holder != session && state.mode == LeaseMode::Exclusive)
             .map(|(holder, _)| *holder)
@@ -423,11 +305,11 @@ impl LeaseTable {
                 return holder.revocation.is_none().then_some(holder.mode);
             }
             let cool = now < leases.cool_until && priority != LeasePriority::Required;
-            if cool || leases.holders.values().any(|holder| holder.revocation.is_some()) {
+            if cool || leases.awaited > 0 {
                 return None;
             }
         }
-        if self.is_full() {
+        if priority != LeasePriority::Required && self.is_full_for(LeaseMode::Shared) {
             return None;
         }
         self.hold(session, inode, LeaseMode::Shared);
@@ -451,7 +333,14 @@ impl LeaseTable {
     /// Requests an exclusive lease. `priority` says whether other leases may be revoked for it, and whether it is granted
     /// on a contended file.
     pub fn exclusive(&mut self, inode: Inode, session: SessionId, priority: LeasePriority, now: Nanos) -> Exclusive {
-        if self.is_full() { Exclusive::Refused } else { self.exclusive_over_limit(inode, session, priority, now) }
+        if priority != LeasePriority::Required && self.is_full_for(LeaseMode::Exclusive) {
+            return Exclusive::Refused;
+        }
+        let outcome = self.exclusive_over_limit(inode, session, priority, now);
+        if outcome == Exclusive::Wait {
+            self.note_obstacle(inode);
+        }
+        outcome
     }
 
     /// Grants the exclusive lease on an inode that the session created under a delegation. The session may have further
@@ -461,7 +350,7 @@ impl LeaseTable {
     /// Returns false if it is not granted: the session was silent, its lease is being revoked, or another session has
     /// accessed the inode since.
     pub fn made(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
-        let is_full = self.is_full();
+        let is_full = self.is_full_for(LeaseMode::Exclusive);
         let has = self.exclusive_over_limit(inode, session, LeasePriority::IfFree, now) == Exclusive::Granted;
         if has && is_full {
             self.revoke(inode, session, None, now);
@@ -496,24 +385,34 @@ impl LeaseTable {
         if cool {
             return Exclusive::Refused;
         }
-        let others: Vec<SessionId> = leases.holders.keys().copied().filter(|holder| *holder != session).collect();
-        if others.is_empty() && leases.claims == 0 {
+        let is_claimed = leases.claims > 0;
+        // The holder of a delegation changes the directory's permissions without telling the shard.
+        let mut others = self.other_holders(inode, session);
+        if self.census.permission_leases > 0 {
+            others.extend(self.other_holders(permissions::key(inode), session));
+        }
+        if others.is_empty() && !is_claimed {
             self.hold(session, inode, LeaseMode::Exclusive);
             return Exclusive::Granted;
         }
         if priority == LeasePriority::IfFree {
             return Exclusive::Refused;
         }
-        if let Some(leases) = self.inodes.get_mut(&inode)
-            && leases.holders.iter().any(|(holder, state)| *holder != session && state.revocation.is_none())
+        if others.iter().any(|(key, other)| !self.is_being_revoked(*key, *other))
+            && let Some(leases) = self.inodes.get_mut(&inode)
         {
             if priority == LeasePriority::TimeSliced {
                 leases.time_slices.wants(session);
             }
             leases.note_revocation(now);
         }
-        others.into_iter().for_each(|other| self.revoke(inode, other, None, now));
+        others.into_iter().for_each(|(key, other)| self.revoke(key, other, None, now));
         Exclusive::Wait
+    }
+
+    fn other_holders(&self, inode: Inode, session: SessionId) -> Vec<(Inode, SessionId)> {
+        let holders = self.inodes.get(&inode).into_iter().flat_map(|leases| leases.holders.keys());
+        holders.filter(|holder| **holder != session).map(|holder| (inode, *holder)).collect()
     }
 
     /// Admits a mutation that names the inode, if no other session holds it exclusively; otherwise revokes that lease
@@ -521,7 +420,11 @@ impl LeaseTable {
     /// Range leases are revoked and waited for too.
     pub fn claim(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         self.end_sharing(inode, now);
-        !self.has_ranges(inode) && self.claim_for_commit(inode, session, now)
+        if self.has_ranges(inode) {
+            self.note_obstacle(inode);
+            return false;
+        }
+        self.claim_for_commit(inode, session, now)
     }
 
     /// [`Self::claim`] for a commit of written data, which does not wait for range leases.
@@ -532,7 +435,7 @@ impl LeaseTable {
     /// [`Self::claim`] on a directory for a transaction step. The directory must not be delegated to any session,
     /// including the step's originator, which may not know of the step. Shared leases are kept.
     pub fn claim_undelegated(&mut self, inode: Inode, now: Nanos) -> bool {
-        let holders = self.inodes.get(&inode).map(|leases| &leases.holders);
+        let holders = self.inodes.get(&inode).filter(|leases| leases.writers > 0).map(|leases| &leases.holders);
         let writer = holders.and_then(|all| all.iter().find(|(_, holder)| holder.mode == LeaseMode::Exclusive));
         self.claim_from(inode, writer.map(|(session, _)| *session), Some(LeaseMode::Shared), now)
     }
@@ -549,6 +452,7 @@ impl LeaseTable {
                     leases.note_revocation(now);
                 }
                 self.revoke(inode, writer, keep, now);
+                self.note_obstacle(inode);
                 false
             }
         }
@@ -567,6 +471,7 @@ impl LeaseTable {
         if let Some(leases) = self.inodes.get_mut(&inode) {
             leases.claims = leases.claims.saturating_sub(1);
         }
+        self.note_inode(inode);
     }
 
     /// The number of the session's last revocation.
@@ -587,6 +492,7 @@ impl LeaseTable {
             *count -= 1;
             if *count == 0 {
                 self.moving.remove(&dir);
+                self.note_inode(dir);
             }
         }
     }
@@ -603,56 +509,16 @@ impl LeaseTable {
         self.members.contains_key(&session)
     }
 
-    /// The number of revocations issued.
-    #[must_use]
-    pub fn revocations(&self) -> u64 {
-        self.revocations
-    }
-
     /// The total number of leases.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.held
+        self.census.held
     }
 
     /// Whether the table holds no leases.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.held == 0
-    }
-
-    fn hold(&mut self, session: SessionId, inode: Inode, mode: LeaseMode) {
-        let Some(member) = self.members.get_mut(&session) else { return };
-        member.inodes.insert(inode);
-        let holders = &mut self.inodes.entry(inode).or_default().holders;
-        if holders.insert(session, Holder { mode, revocation: None }).is_none() {
-            self.held += 1;
-        }
-    }
-
-    fn forget(&mut self, session: SessionId, inode: Inode) {
-        if let Some(member) = self.members.get_mut(&session) {
-            member.inodes.remove(&inode);
-        }
-        if let Some(leases) = self.inodes.get_mut(&inode)
-            && leases.holders.remove(&session).is_some()
-        {
-            self.held -= 1;
-            if leases.holders.is_empty() && leases.claims == 0 && leases.revoked_at.is_none() {
-                self.inodes.remove(&inode);
-            }
-        }
-    }
-
-    fn drop_member(&mut self, session: SessionId) {
-        let Some(member) = self.members.remove(&session) else { return };
-        for inode in member.inodes {
-            if let Some(leases) = self.inodes.get_mut(&inode)
-                && leases.holders.remove(&session).is_some()
-            {
-                self.held -= 1;
-            }
-        }
+        self.census.held == 0
     }
 }
 
@@ -665,7 +531,7 @@ pub enum LeasePriority {
     UnlessContended,
     /// Like `UnlessContended`, for a directory that a few sessions may [hold in time slices](time_slices).
     TimeSliced,
-    /// Even if the file is contended, because the operation cannot work without the lease.
+    /// Even if the file is contended or the table is full, because the operation cannot work without the lease.
     Required,
 }
 

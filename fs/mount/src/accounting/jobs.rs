@@ -26,6 +26,12 @@ pub(super) fn parent_of(pid: u32) -> Option<u32> {
     status_field(pid, "PPid:")
 }
 
+/// The process group of a thread; `None` if it has exited. Unlike a read of `/proc`, this costs almost nothing.
+pub(super) fn group_of(pid: u32) -> Option<u32> {
+    let thread = nix::unistd::Pid::from_raw(i32::try_from(pid).ok().filter(|pid| *pid > 0)?);
+    nix::unistd::getpgid(Some(thread)).ok().map(|group| group.as_raw().cast_unsigned())
+}
+
 /// The process to which a thread belongs.
 pub(crate) fn process_of(pid: u32) -> u32 {
     status_field(pid, "Tgid:").unwrap_or(pid)

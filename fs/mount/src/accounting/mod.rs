@@ -1,9 +1,11 @@
 //! Counts I/O by Slurm job and user.
 //!
 //! A request only adds to the counts of its calling thread. The thread's job is found in the background ([`jobs`]), and
-//! its counts then move to the job's account ([`accounts`]), which [`Accounting::report`] sends to the hosts.
+//! its counts then move to the job's account ([`accounts`]), which [`Accounting::report`] sends to the hosts. In a storm of
+//! short processes, most take the job of their process group instead ([`groups`]).
 
 mod accounts;
+mod groups;
 mod jobs;
 
 use std::collections::hash_map::Entry;
@@ -12,14 +14,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
-use forebay_fuse::abi::{Opcode, Reply};
-use forebay_fuse::{Context, Errno};
 use forebay_wire::activity::{IoCounts, REPORT_INTERVAL_MS};
 use forebay_wire::stats::{LATENCY_BOUNDS_US, Latencies, Operation};
 use rustc_hash::FxHashMap;
 
 use self::accounts::Accounts;
 pub use self::accounts::JobCounts;
+use self::groups::{GroupKey, Groups};
 pub(crate) use self::jobs::{job_of_process, process_of};
 
 /// Parts of the table of threads, each with its own lock.
@@ -37,7 +38,7 @@ const LOOKUP_TIME: Duration = Duration::from_secs(5);
 type ThreadKey = (u32, u32);
 
 /// The way by which a request reached the daemon.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum DataPath {
     Fuse,
     DatasetMount,
@@ -59,6 +60,8 @@ struct Thread {
     job: Option<u32>,
     /// Whether the first lookup has ended.
     is_known: bool,
+    /// Whether `job` is only that of its process group.
+    is_guess: bool,
     /// When the thread was first seen, or its counts last moved.
     since: Instant,
 }
@@ -84,14 +87,15 @@ impl Shard {
     }
 }
 
-/// A thread whose job is to be found, and its parent process.
-type Lookup = (ThreadKey, Option<u32>);
+/// A thread whose job is to be found. A new one comes with its parent process and its process group.
+type Lookup = (ThreadKey, Option<u32>, Option<GroupKey>);
 
 /// The per-job counts of a mount and its dataset mount.
 #[derive(Debug)]
 pub struct Accounting {
     shards: [Mutex<Shard>; SHARDS],
     accounts: Mutex<Accounts>,
+    groups: Mutex<Groups>,
     lookups: SyncSender<Lookup>,
 }
 
@@ -104,7 +108,7 @@ impl Accounting {
     pub(crate) fn start() -> std::io::Result<Arc<Self>> {
         let (lookups, queue) = sync_channel(QUEUED_LOOKUPS);
         let shards = std::array::from_fn(|_| Mutex::default());
-        let accounting = Arc::new(Self { shards, accounts: Mutex::default(), lookups });
+        let accounting = Arc::new(Self { shards, accounts: Mutex::default(), groups: Mutex::default(), lookups });
         let weak = Arc::downgrade(&accounting);
         std::thread::Builder::new().name("job-lookup".into()).spawn(move || look_up(&weak, queue))?;
         Ok(accounting)
@@ -112,19 +116,6 @@ impl Accounting {
 
     fn shard(&self, pid: u32) -> MutexGuard<'_, Shard> {
         lock(&self.shards[pid as usize % SHARDS])
-    }
-
-    /// Counts a FUSE request whose reply has not been sent yet, so that its caller still exists.
-    pub(crate) fn count_request(&self, path: DataPath, at: &Context, answer: &Result<Reply, Errno>) {
-        let work = match (at.opcode(), answer) {
-            // The kernel sends these without a caller.
-            (Opcode::Release | Opcode::ReleaseDir, _) => return,
-            (_, Ok(Reply::Pieces(pieces))) => Work::Read(pieces.iter().map(|piece| piece.len() as u64).sum()),
-            (_, Ok(Reply::Written(bytes))) => Work::Write((*bytes).into()),
-            (_, Ok(Reply::Copied(bytes))) => Work::Write(*bytes),
-            _ => Work::Metadata,
-        };
-        self.count((at.caller().pid, at.caller().uid), path, work, at.service_time());
     }
 
     /// Counts a request of a thread.
@@ -141,11 +132,14 @@ impl Accounting {
             drop(shard);
             return lock(&self.accounts).add(None, key.1, &counts, Instant::now());
         }
-        shard.threads.insert(key, Thread { counts, job: None, is_known: key.0 == 0, since: Instant::now() });
+        let (now, group) = (Instant::now(), jobs::group_of(key.0).map(|group| (group, key.1)));
+        let guess = group.and_then(|group| lock(&self.groups).guess(group, now));
+        let (is_guess, is_known) = (guess.is_some(), guess.is_some() || key.0 == 0);
+        shard.threads.insert(key, Thread { counts, job: guess.flatten(), is_known, is_guess, since: now });
         drop(shard);
-        if key.0 != 0 {
+        if !is_known {
             // A short command may exit before its lookup, and then its parent is asked.
-            self.queue((key, jobs::parent_of(key.0)));
+            self.queue((key, jobs::parent_of(key.0), group));
         }
     }
 
@@ -163,12 +157,16 @@ impl Accounting {
                 if thread.counts.operations() == 0 {
                     return waited < IDLE_TIME;
                 }
-                if thread.is_known || waited >= LOOKUP_TIME {
+                let is_alive = || jobs::group_of(key.0).is_some();
+                if std::mem::take(&mut thread.is_guess) && is_alive() {
+                    (thread.is_known, thread.since) = (false, now);
+                    self.queue((*key, None, None));
+                } else if thread.is_known || waited >= LOOKUP_TIME {
                     accounts.add(thread.job, key.1, &std::mem::take(&mut thread.counts), now);
                     thread.since = now;
                     // Slurm opens a task's output files before the task has its environment.
-                    if thread.job.is_none() && key.0 != 0 {
-                        self.queue((*key, None));
+                    if thread.job.is_none() && is_alive() {
+                        self.queue((*key, None, None));
                     }
                 }
                 true
@@ -241,12 +239,15 @@ fn record(counts: &mut IoCounts, path: DataPath, work: Work, time_us: u64) {
 
 /// Serves the queue of lookups. No lock is held during one, because it may wait for a request on this mount.
 fn look_up(accounting: &Weak<Accounting>, queue: Receiver<Lookup>) {
-    for (key, parent) in queue {
+    for (key, parent, group) in queue {
         let job = jobs::job_of(key.0, parent);
         let Some(accounting) = accounting.upgrade() else { return };
+        if let Some(group) = group {
+            lock(&accounting.groups).learn(group, job);
+        }
         let mut shard = accounting.shard(key.0);
         if let Some(thread) = shard.threads.get_mut(&key) {
-            (thread.job, thread.is_known) = (thread.job.or(job), true);
+            (thread.job, thread.is_known) = (job.or(thread.job), true);
         }
     }
 }

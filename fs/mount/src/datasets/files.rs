@@ -89,16 +89,22 @@ impl Files {
         }
     }
 
-    /// Reads up to `len` bytes of a frozen file; fewer only where it ends.
-    pub async fn read(&self, file: Arc<Cached>, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
+    /// Reads a range of a frozen file; less only where it ends. `is_read_twice`: the kernel will ask for it again at once.
+    pub async fn read(
+        &self,
+        file: Arc<Cached>,
+        range: ByteRange,
+        is_read_twice: bool,
+    ) -> Result<Vec<Bytes>, ClientError> {
         let (ino, size) = (file.attr.ino, file.attr.size);
         if file.attr.kind != FileKind::Regular {
             return Err(Errno::Invalid.into());
         }
-        if offset >= size || len == 0 {
+        let range = ByteRange::between(range.offset, range.end().min(size));
+        if range.is_empty() {
             return Ok(Vec::new());
         }
-        let range = ByteRange::new(offset, u64::from(len).min(size - offset));
+        let _prefetched = self.reader.read_ahead_of((ino, size), file.extents(), range, is_read_twice).await;
         if file.map != ExtentMap::Long {
             if let Some(pieces) = self.read_mapped(&file, range).await? {
                 return Ok(pieces);
@@ -113,7 +119,7 @@ impl Files {
 
     /// `None` if the map is not cached, or is stale.
     async fn read_mapped(&self, file: &Cached, range: ByteRange) -> Result<Option<Vec<Bytes>>, ClientError> {
-        let ExtentMap::Complete(extents) = &file.map else { return Ok(None) };
+        let Some(extents) = file.extents() else { return Ok(None) };
         self.reader.read_mapped(extents, range).await
     }
 

@@ -17,7 +17,7 @@ use forebay_fuse::abi::{
     StatFs, WriteRequest,
 };
 use forebay_fuse::{Context, Errno};
-use forebay_types::{Attr, Cred, FileKind, InodeId, limits};
+use forebay_types::{Attr, ByteRange, Cred, FileKind, InodeId, limits};
 use forebay_wire::meta::DirEntry;
 use nix::libc;
 
@@ -243,9 +243,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
-        if let Some(accounting) = self.traffic.accounting.get() {
-            accounting.count_request(DataPath::DatasetMount, at, answer);
-        }
+        self.traffic.count_request(DataPath::DatasetMount, at, answer);
     }
 
     fn forget(&self, node: NodeId, lookups: u64) {
@@ -312,10 +310,9 @@ impl forebay_fuse::Filesystem for Front {
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         self.count();
         let file = self.files.inode(inode(node)).await.map_err(refuse(at))?;
-        let pieces = self.files.read(file, read.offset, read.size).await.map_err(refuse(at))?;
+        let pieces =
+            self.files.read(file, ByteRange::new(read.offset, read.size.into()), false).await.map_err(refuse(at))?;
         self.files.note_read(inode(node));
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.traffic.dataset_mount_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(pieces)
     }
 

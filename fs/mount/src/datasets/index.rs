@@ -52,8 +52,13 @@ impl Cached {
         Self { attr: inode.attr, map, was_read: AtomicBool::new(false) }
     }
 
+    /// Its extents, if all of them are cached.
+    pub fn extents(&self) -> Option<&[Extent]> {
+        if let ExtentMap::Complete(extents) = &self.map { Some(extents) } else { None }
+    }
+
     fn bytes(&self) -> u64 {
-        let extents = if let ExtentMap::Complete(extents) = &self.map { &extents[..] } else { &[] };
+        let extents = self.extents().unwrap_or_default();
         let heap = |extent: &Extent| match &extent.location {
             Location::Inline(data) => data.len(),
             Location::Compressed(frame) => size_of_val(&frame.blocks[..]),

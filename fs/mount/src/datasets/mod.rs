@@ -6,13 +6,15 @@
 //!
 //! [`front`] answers the kernel. [`paths`] says which ordinary directories are visible, so that an input has the same
 //! path below both mounts. [`files`] finds and reads frozen inodes through the bounded [`index`]. [`mount`] sets the
-//! mount up and decides which of a job's inputs use it.
+//! mount up and decides which of a job's inputs use it. [`warm`] reads inputs ahead of their job.
 
 mod files;
 mod front;
 mod index;
 mod mount;
 mod paths;
+mod warm;
 
 pub use mount::DatasetMount;
 pub(crate) use paths::READ_ONLY;
+pub(crate) use warm::Warming;

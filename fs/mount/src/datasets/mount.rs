@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, FrozenReader};
-use forebay_direct::Sizing;
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::transport::{Classic, Device, MountSettings};
-use forebay_fuse::{Errno, Session, Settings};
-use forebay_types::{Cred, FileKind};
+use forebay_fuse::{Errno, Session};
+use forebay_types::{ByteRange, Cred, FileKind};
 use forebay_wire::node::DatasetMountStatus;
 use futures::future::BoxFuture;
 use nix::mount::MsFlags;
@@ -25,8 +24,9 @@ use crate::datasets::files::Files;
 use crate::datasets::front::{Front, INPUT_TARGET};
 use crate::datasets::index::Cached;
 use crate::datasets::paths::READ_ONLY;
+use crate::datasets::warm::{Warmer, Warming};
 use crate::fuse::convert::{self, inode};
-use crate::fuse::session::{mount_flags, read_ahead};
+use crate::fuse::session::{mount_flags, read_ahead, session_settings};
 use crate::fuse::{FrozenFile, FrozenFiles, FuseSession};
 use crate::mounts::{self, MountEntry};
 
@@ -54,6 +54,7 @@ pub struct DatasetMount {
     files: Arc<Files>,
     has_read_cache: bool,
     has_passthrough: bool,
+    warmer: Warmer,
     /// The user of each attached job that has a dataset much larger than the node's memory.
     streaming: Mutex<BTreeMap<u32, u32>>,
 }
@@ -88,6 +89,11 @@ impl DatasetMount {
             created,
             fs: fs.clone(),
             fronts,
+            warmer: Warmer::new(
+                files.clone(),
+                main.traffic.clone(),
+                request.options.cache.as_ref().map_or(0, |cache| cache.1),
+            ),
             files,
             has_read_cache: request.options.cache.is_some(),
             has_passthrough: main.passthrough.is_some(),
@@ -170,6 +176,13 @@ impl DatasetMount {
         reason
     }
 
+    /// Starts reading those of a job's inputs that [`Self::redirect`] has pointed to this mount into the node's caches.
+    pub(crate) fn warm(&self, env: &BTreeMap<String, String>) -> Vec<Arc<Warming>> {
+        let paths =
+            env.iter().filter(|(variable, _)| variable.starts_with("FOREBAY_IN_")).map(|(_, path)| Path::new(path));
+        self.warmer.start(paths.filter(|path| path.starts_with(&self.entry.mountpoint)).map(Path::to_owned).collect())
+    }
+
     /// Ends what [`Self::redirect`] recorded for a job.
     pub fn detach(&self, job: u32) {
         self.streaming().remove(&job);
@@ -209,15 +222,24 @@ impl FrozenFiles for DatasetMount {
         Box::pin(async move {
             let size = self.owned_file(uid, node).await?.attr.size;
             // A read through a channel skips the page cache, which pays only if the page cache would miss next time.
-            let fetch_whole = self.has_read_cache || self.streaming().values().any(|user| *user == uid);
-            Ok(FrozenFile { size, fetch_whole })
+            let is_streamed = self.streaming().values().any(|user| *user == uid);
+            Ok(FrozenFile { size, fetch_whole: self.has_read_cache || is_streamed, is_streamed })
         })
     }
 
-    fn read(&self, uid: u32, node: NodeId, offset: u64, len: u32) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>> {
+    fn read(
+        &self,
+        uid: u32,
+        node: NodeId,
+        range: ByteRange,
+        is_read_twice: bool,
+    ) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>> {
         Box::pin(async move {
             let file = self.owned_file(uid, node).await?;
-            self.files.read(file, offset, len).await.map_err(|error| convert::errno("READ", inode(node), &error))
+            self.files
+                .read(file, range, is_read_twice)
+                .await
+                .map_err(|error| convert::errno("READ", inode(node), &error))
         })
     }
 }
@@ -260,8 +282,7 @@ fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) 
     device.mount(dir, &settings)?;
     let entry = mounts::at(dir)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
     let flags = init::ASYNC_READ | init::ASYNC_DIO | init::MAX_PAGES | init::PARALLEL_DIROPS | init::CACHE_SYMLINKS;
-    let readers = Sizing::of_this_machine().fuse_readers;
-    let settings = Settings { timeout: request.options.timeout, flags, readers, ..Settings::default() };
+    let settings = session_settings(&request.options, flags);
     if let Err(error) = Session::start(Classic::new(device), front, settings, tokio::runtime::Handle::current()) {
         entry.unmount(true)?;
         return Err(io::Error::other(error));

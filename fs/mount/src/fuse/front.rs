@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -129,14 +128,14 @@ impl Front {
     fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
         let mode = OpenMode::of(flags);
         let handle = self.ops.new_handle(mode.write);
-        self.ops.open_files.open((ino, handle), flags, is_new);
+        let starts_mark = self.ops.open_files.open((ino, handle), flags, is_new);
         if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
             // With passthrough, no read will reach the daemon.
             self.accessed(ino, flags);
             return Opened { handle, flags: opened::PASSTHROUGH, backing };
         }
         let direct = if self.ops.appenders.open(ino, handle, flags) { opened::DIRECT_IO } else { 0 };
-        let drops_pages = mode.read && mode.write && self.ops.mapped.opened(ino, handle);
+        let drops_pages = (mode.read && mode.write && self.ops.mapped.opened(ino, handle)) || starts_mark;
         Opened { handle, flags: if drops_pages { direct } else { self.keeps(ino) | direct }, backing: 0 }
     }
 
@@ -182,9 +181,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
-        if let Some(accounting) = self.traffic.accounting.get() {
-            accounting.count_request(DataPath::Fuse, at, answer);
-        }
+        self.traffic.count_request(DataPath::Fuse, at, answer);
     }
 
     fn forget(&self, node: NodeId, lookups: u64) {
@@ -365,10 +362,8 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.check_lock(ino, read.handle).map_err(refuse(at))?;
         self.accessed(ino, read.flags.cast_signed());
         let pieces = self.ops.read(at, ino, read).await.map_err(refuse(at))?;
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.traffic.fuse_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Some(copies) = &self.passthrough {
-            copies.read(ino, bytes);
+            copies.read(ino, pieces.iter().map(|piece| piece.len() as u64).sum());
         }
         Ok(pieces)
     }
@@ -389,7 +384,6 @@ impl forebay_fuse::Filesystem for Front {
             let change = pin!(self.ops.write(at, ino, write));
             self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at))?;
         }
-        self.traffic.fuse_bytes.fetch_add(size.into(), Ordering::Relaxed);
         self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {

@@ -19,8 +19,8 @@ use crate::mounts::{self, MountEntry};
 use crate::snapshots::Router;
 use crate::{MountError, MountOptions, MountSource, Passthrough, Traffic};
 
-/// How far the kernel reads ahead of a sequential reader, in KiB.
-const READ_AHEAD_KIB: u32 = 4096;
+/// The kernel's read-ahead, in KiB. It is also what a page fault fetches, so the client does the rest of the read-ahead.
+const READ_AHEAD_KIB: u32 = 512;
 
 /// A mount that is being served.
 pub struct FuseSession {
@@ -47,6 +47,19 @@ pub(crate) fn mount_flags(options: &MountOptions) -> MountFlags {
         | flag(options.no_atime, MountFlags::MS_NOATIME)
         | flag(options.no_dir_atime, MountFlags::MS_NODIRATIME)
         | flag(options.sync, MountFlags::MS_SYNCHRONOUS)
+}
+
+/// The settings of a FUSE session that requests these INIT flags.
+pub(crate) fn session_settings(options: &MountOptions, flags: u64) -> Settings {
+    let sizing = Sizing::of_this_machine();
+    let background_requests = options.max_background.unwrap_or(sizing.background_requests);
+    Settings {
+        readers: sizing.fuse_readers,
+        timeout: options.timeout,
+        background_requests,
+        flags,
+        ..Settings::default()
+    }
 }
 
 impl FuseSession {
@@ -83,8 +96,7 @@ impl FuseSession {
         let flags =
             made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP | init::HAS_SYNCFS;
         let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
-        let settings = Settings { readers: Sizing::of_this_machine().fuse_readers, ..Settings::default() };
-        let settings = Settings { timeout: options.timeout, flags: settings.flags | flags, ..settings };
+        let settings = session_settings(options, Settings::default().flags | flags);
         let transport = Classic::new(device);
         let mut passthrough =
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));

@@ -10,11 +10,18 @@ use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, VERSION};
 /// Longest reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 1 << 20;
 
+fn remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => "only root can use this socket",
+        _ => "is the filesystem mounted here?",
+    }
+}
+
 /// Why a call to the daemon failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeCallError {
     /// No daemon is listening on the socket.
-    #[error("no Forebay client at {}: {source}; is the filesystem mounted here?", socket.display())]
+    #[error("no Forebay client at {}: {source}; {}", socket.display(), remedy(source))]
     Away {
         /// The socket.
         socket: PathBuf,

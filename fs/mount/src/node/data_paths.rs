@@ -8,9 +8,12 @@ use forebay_client::Cluster;
 use forebay_wire::node::{PathBytes, PathReport};
 
 use crate::Traffic;
-use crate::datasets::DatasetMount;
+use crate::datasets::{DatasetMount, Warming};
 use crate::fuse::Channels;
 use crate::traffic::CloseError;
+
+/// The variable of a job with `opt warm=yes`.
+const WARM: &str = "FOREBAY_OPT_WARM";
 
 /// The paths between applications, the daemon and the storage hosts.
 pub(crate) struct DataPaths {
@@ -28,6 +31,7 @@ pub(super) struct JobPaths {
     /// Why not all of its inputs use the dataset mount.
     main_mount_reason: Option<String>,
     close_error: Arc<CloseError>,
+    _warming: Vec<Arc<Warming>>,
 }
 
 impl DataPaths {
@@ -60,7 +64,16 @@ impl DataPaths {
             Ok(datasets) => datasets.redirect(job, view, read_only, env).await,
             Err(reason) => Some(reason.clone()),
         };
-        JobPaths { start: self.bytes(), main_mount_reason, close_error: self.traffic.watch_closes(job) }
+        let wants_warm = env.remove(WARM).is_some();
+        let warming = self.datasets.as_ref().ok().filter(|_| wants_warm).map(|datasets| datasets.warm(env));
+        let main_mount_reason = match main_mount_reason {
+            Some(reason) if wants_warm => {
+                Some(format!("{reason}; warm=yes applies only to inputs on the dataset mount"))
+            }
+            reason => reason,
+        };
+        let (start, close_error) = (self.bytes(), self.traffic.watch_closes(job));
+        JobPaths { start, main_mount_reason, close_error, _warming: warming.unwrap_or_default() }
     }
 
     /// Ends what [`Self::attach`] began.

@@ -3,7 +3,6 @@
 //! No request that the live filesystem serves may get `ENOSYS` here: the kernel would stop sending it for the whole
 //! mount. The [router](super::router) answers `statfs`, `rmdir`, `ioctl` and the requests that name two nodes.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -78,10 +77,7 @@ impl forebay_fuse::Filesystem for Tree {
 
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         let Node { reader, ino, .. } = self.node(node).map_err(self.refuse(at))?;
-        let pieces = reader.read(ino, read.offset, read.size).await.map_err(self.refuse(at))?;
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.traffic.fuse_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Ok(pieces)
+        reader.read(ino, read.offset, read.size).await.map_err(self.refuse(at))
     }
 
     async fn release(&self, _: &Context, node: NodeId, _: Handle, _: u32, _: Option<LockOwner>) -> Result<(), Errno> {

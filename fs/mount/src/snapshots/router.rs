@@ -28,7 +28,7 @@ pub(crate) struct Router {
 impl Router {
     /// Adds the snapshots of `fs` to `live`, which serves `fs`.
     pub fn new(live: Front, fs: forebay_client::Filesystem) -> Self {
-        Self { snapshots: Tree::new(fs, live.traffic.clone()), live }
+        Self { snapshots: Tree::new(fs), live }
     }
 
     /// Whether a name in a live directory is the `.snapshots` that the mount adds.

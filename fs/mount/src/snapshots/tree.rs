@@ -1,6 +1,6 @@
 //! Looks up names below `.snapshots`, and reads attributes and extended attributes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +10,6 @@ use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId};
 use forebay_wire::level::Level;
 use forebay_wire::snapshot::DIRECTORY;
 
-use crate::Traffic;
 use crate::fuse::groups::GroupCache;
 use crate::fuse::{convert, xattrs};
 use crate::snapshots::catalog::{CATALOG_TTL, Catalog, Ready};
@@ -36,18 +35,16 @@ pub(super) struct Tree {
     nodes: Mutex<Nodes<Node>>,
     groups: GroupCache,
     pub listings: Listings,
-    pub traffic: Arc<Traffic>,
 }
 
 impl Tree {
-    pub fn new(fs: Filesystem, traffic: Arc<Traffic>) -> Self {
+    pub fn new(fs: Filesystem) -> Self {
         Self {
             fs,
             catalog: Catalog::default(),
             nodes: Mutex::new(Nodes::new()),
             groups: GroupCache::default(),
             listings: Listings::default(),
-            traffic,
         }
     }
 

@@ -13,12 +13,11 @@ use forebay_meta::{
 };
 use forebay_types::{Cred, Errno, FsId, InodeId, SessionId};
 use forebay_wire::meta::{
-    LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, Mutation, OpenInode, PeerStep,
-    ReadOp,
+    LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Mutation, OpenInode,
+    PeerStep, ReadOp,
 };
-use tokio::sync::watch;
 
-use super::leases::LeaderState;
+use super::leases::{LeaderState, Wakeup};
 use super::{Metadata, ReplicaHandle, read_lock};
 use claims::Claimant;
 
@@ -120,7 +119,6 @@ impl Metadata {
             introduced
         };
         let Some((number, exclusive, lost)) = introduced else { return MetaReply::Error(MetaError::Busy) };
-        served.leases.notify();
         match served.lead.confirm(permit, self.clock.nanos()).await {
             Ok(()) => {
                 let exclusive = exclusive.into_iter().map(|(_, ino)| ino).collect();
@@ -136,14 +134,12 @@ impl Metadata {
             Err(leader) => return self.not_served(served.id, leader).into(),
         };
         self.note_session(by.session);
-        let mut news = served.leases.watch();
         let mut pending_flushes = PendingFlushes::default();
         let (answer, reaps) = loop {
-            let looked_at = self.clock.nanos();
-            if let Some(found) = self.look(served, by, op, &mut pending_flushes) {
-                break found;
+            match self.look(served, by, op, &mut pending_flushes) {
+                Ok(found) => break found,
+                Err(wakeup) => wakeup.wait(&self.clock).await,
             }
-            self.wait_for_lease_change(served, &mut news, looked_at).await;
         };
         self.reap(served.id, reaps);
         match served.lead.confirm(permit, self.clock.nanos()).await {
@@ -152,17 +148,16 @@ impl Metadata {
         }
     }
 
-    /// Serves a read, and also returns the inputs that remove the orphans it has closed. Returns `None` if the read
-    /// must wait.
+    /// Serves a read, and also returns the inputs that remove the orphans it has closed. Fails if the read must wait.
     fn look(
         &self,
         served: &ReplicaHandle,
         by: &Reader<'_>,
         op: &ReadOp,
         pending_flushes: &mut PendingFlushes,
-    ) -> Option<(MetaAnswer, Result<Vec<Input>, ShardError>)> {
+    ) -> Result<(MetaAnswer, Result<Vec<Input>, ShardError>), Wakeup> {
         let mut opens = served.opens();
-        served.leases.with(|leader_state| {
+        served.leases.with_or_wait(self.clock.nanos(), |leader_state| {
             let shard = read_lock(&served.shard);
             if let Err(error) =
                 leader_state.leader_leases.table.admit(served.id, by.session, by.number, self.clock.nanos())
@@ -210,6 +205,9 @@ impl Metadata {
             Ok(false) => return MetaReply::Error(Errno::Stale.into()).into(),
             Err(error) => return unreadable(served, &error).into(),
         }
+        if let MutateOp::Create { parent, .. } = mutation.op {
+            self.split_if_contended(served, fs, parent);
+        }
         let (asked, term) = (MutationContext::of(&mutation), claims.term);
         // Keep the claims even if the caller times out: the mutation in flight still changes those inodes.
         let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below)).await;
@@ -247,29 +245,17 @@ impl Metadata {
         term: u64,
         answer: impl FnOnce(&mut LeaderState) -> T,
     ) -> Result<T, MetaError> {
-        let (mut news, mut answer) = (served.leases.watch(), Some(answer));
+        let mut answer = Some(answer);
         loop {
-            let looked_at = self.clock.nanos();
-            let answered = served.leases.with(|leader_state| {
-                let may = leader_state.leader_leases.can_reply(told, term, looked_at)?;
-                Ok::<_, MetaError>(answer.take_if(|_| may).map(|answer| answer(leader_state)))
-            })?;
-            if let Some(answered) = answered {
-                return Ok(answered);
+            let now = self.clock.nanos();
+            let answered = served.leases.with_or_wait(now, |leader_state| {
+                let may = leader_state.leader_leases.can_reply(told, term, now);
+                may.map(|may| answer.take_if(|_| may).map(|answer| answer(leader_state))).transpose()
+            });
+            match answered {
+                Ok(answered) => return answered,
+                Err(wakeup) => wakeup.wait(&self.clock).await,
             }
-            self.wait_for_lease_change(served, &mut news, looked_at).await;
-        }
-    }
-
-    /// Waits until the lease table changes, or a lease or short TTL expires. The request's deadline bounds the wait.
-    /// `looked_at` must be no later than the caller's last check of the table.
-    async fn wait_for_lease_change(&self, served: &ReplicaHandle, news: &mut watch::Receiver<()>, looked_at: u64) {
-        match served.leases.with(|leader_state| leader_state.leader_leases.table.next_end(looked_at)) {
-            Some(end) => {
-                let wait = Duration::from_nanos(end.saturating_sub(self.clock.nanos()));
-                let _ = tokio::time::timeout(wait, news.changed()).await;
-            }
-            None => drop(news.changed().await),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The thread that drives all replicas of a host. Each iteration takes the queued work, persists the writes of all
+//! A thread that drives some of a host's replicas. Each iteration takes the queued work, persists the writes of its
 //! replicas with one flush, applies committed entries and replies. The next batch accumulates during the flush.
 
 mod replace;
@@ -17,8 +17,10 @@ use forebay_wire::raft::{MembersChange, RaftBody, RaftMessage};
 use tokio::sync::{mpsc, oneshot};
 
 pub(super) use self::replace::Replacement;
+use super::drivers::Assignment;
+use super::leases::LeaseAccount;
+use super::log_flush::LogFlush;
 use super::outbox::Outbox;
-use super::pulse::LatencyStats;
 use super::replica::{FollowUp, Replica, Waiter, answer};
 use super::transport::Transport;
 use super::{Crowded, OnLeadership, Table, read_lock, transfer};
@@ -65,9 +67,13 @@ pub(crate) enum Work {
 /// The state of the driver thread.
 pub(super) struct Driver {
     pub me: HostId,
+    pub assignment: Assignment,
     pub table: Table,
     pub replicas: BTreeMap<ShardId, Replica>,
+    /// The replicas that may have something to persist, send or apply.
+    pub touched: BTreeSet<ShardId>,
     pub kv: Arc<dyn Kv>,
+    pub log: Arc<LogFlush>,
     pub clock: Arc<Clock>,
     pub map: SharedMap,
     pub receipt_key: ReceiptKey,
@@ -75,13 +81,12 @@ pub(super) struct Driver {
     pub client: forebay_client::Cluster,
     pub outbox: Outbox,
     pub transport: Transport,
-    pub pulse: Arc<LatencyStats>,
-    pub most_leases: usize,
+    pub lease_account: Arc<LeaseAccount>,
     /// Shards whose rows are being erased, or fetched for a replica that was closed. Their messages are dropped meanwhile.
     pub erasing: BTreeSet<ShardId>,
     /// Whether a recovery has stopped all replicas.
     pub is_suspended: bool,
-    /// Why the driver has ended, if the store has failed.
+    /// Why the drivers have ended, if the store has failed.
     pub failure: Arc<OnceLock<String>>,
     pub took_over: OnLeadership,
     pub crowded: Crowded,
@@ -113,6 +118,9 @@ impl Driver {
                 }
                 self.take(work);
             }
+            if self.failure.get().is_some() {
+                return self.close_all();
+            }
             if let Err(reason) = self.turn() {
                 tracing::error!(
                     reason,
@@ -127,6 +135,11 @@ impl Driver {
     }
 
     fn take(&mut self, work: Work) {
+        match &work {
+            Work::Input { shard, .. } => self.touched.extend([*shard]),
+            Work::Messages(messages) => self.touched.extend(messages.iter().map(|message| message.shard)),
+            _ => self.touched.extend(self.replicas.keys()),
+        }
         match work {
             Work::Input { shard, term, input, waiter } => self.input(shard, term, *input, waiter),
             Work::Messages(messages) => messages.into_iter().for_each(|message| self.message(message)),
@@ -155,8 +168,8 @@ impl Driver {
     }
 
     fn close_all(&mut self) {
-        self.table.clear();
         for (shard, replica) in std::mem::take(&mut self.replicas) {
+            self.table.remove(shard);
             if replica.fetching && replica.replacement.is_none_or(|replacement| replacement.is_fetching()) {
                 self.erasing.insert(shard);
             }
@@ -203,13 +216,14 @@ impl Driver {
             return true;
         }
         let map = self.map.get();
-        if usize::from(shard.0) >= map.shards.len() || self.erasing.contains(&shard) || self.is_suspended {
+        let is_own = usize::from(shard.0) < map.shards.len() && self.assignment.has(shard);
+        if !is_own || self.erasing.contains(&shard) || self.is_suspended {
             return false;
         }
         let (shard_count, receipt_key) = (map.shards.len() as u16, self.receipt_key.clone());
         let (split_above, split_window) = (self.split_above, SPLIT_WINDOW);
         let config = ShardConfig { shard, shard_count, receipt_key, split_above, split_window };
-        match Replica::open(self.kv.clone(), config, (self.me, false), self.most_leases) {
+        match Replica::open(self.kv.clone(), config, (self.me, false), self.lease_account.clone()) {
             Ok(replica) => {
                 tracing::info!(%shard, "new replica");
                 self.table.add(replica.served.clone());
@@ -369,7 +383,8 @@ impl Driver {
             let mut batch = Batch::default();
             let mut flush = false;
             let mut under_way = Vec::new();
-            for (&id, replica) in &mut self.replicas {
+            for id in std::mem::take(&mut self.touched) {
+                let Some(replica) = self.replicas.get_mut(&id) else { continue };
                 replica.truncate(&mut batch).map_err(|error| error.to_string())?;
                 if !replica.group.has_ready() {
                     continue;
@@ -378,18 +393,15 @@ impl Driver {
                 flush |= replica.collect(&mut batch, &mut out);
                 send(&mut self.transport, replica, &mut out);
                 under_way.push((id, out));
+                self.touched.insert(id);
             }
             self.transport.flush();
             if under_way.is_empty() && batch.is_empty() {
                 return Ok(());
             }
             if !batch.is_empty() {
-                let durability = if flush { Durability::Flushed } else { Durability::Buffered };
-                let since = std::time::Instant::now();
-                self.kv.write(batch, durability).map_err(|error| error.to_string())?;
-                if flush {
-                    self.pulse.flushed(since.elapsed());
-                }
+                let written = if flush { self.log.write(batch) } else { self.kv.write(batch, Durability::Buffered) };
+                written.map_err(|error| error.to_string())?;
             }
             // Send before applying: other hosts wait for these acknowledgements, whereas applying is urgent only on a
             // leader.

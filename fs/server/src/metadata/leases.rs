@@ -1,19 +1,21 @@
 //! The lease service. Wraps the shard leader's lease table and held replies ([`LeaderLeases`]) in a mutex, and wakes the
-//! requests that wait for them to change.
+//! [requests that wait](super::waiters) for them to change.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_meta::{Applied, Effect, Input, LeaderLeases, LeaseTable};
-use forebay_types::{SessionId, ShardId};
+use forebay_types::{FsId, InodeId, SessionId, ShardId};
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use tokio::sync::watch;
+use forebay_wire::stats;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::locks::ShardLocks;
+use super::waiters::{Topic, Waiters};
 use super::{Metadata, ReplicaHandle};
+use crate::clock::Clock;
 
 /// Interval between checks for expired leases.
 pub(super) const LAPSE_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,6 +26,7 @@ pub(crate) struct LeaderState {
     pub leader_leases: LeaderLeases,
     /// Applications' file locks, which end with their sessions.
     pub locks: ShardLocks,
+    waiters: Waiters,
 }
 
 impl LeaderState {
@@ -35,60 +38,105 @@ impl LeaderState {
     }
 }
 
+/// The limit on each shard's leases, and the counters of all shards of a host.
+#[derive(Default)]
+pub(crate) struct LeaseAccount {
+    limit: usize,
+    evictions: AtomicU64,
+    poll_wakeups: AtomicU64,
+}
+
+impl LeaseAccount {
+    pub fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { limit, ..Self::default() })
+    }
+}
+
 /// A shard's [`LeaderState`] behind a mutex, with change notifications.
 pub(crate) struct SharedLeaderState {
     leader_state: Mutex<LeaderState>,
-    /// Maximum number of leases.
-    most: usize,
-    news: watch::Sender<()>,
+    account: Arc<LeaseAccount>,
+}
+
+/// Tells a request when to look at the lease table again.
+pub(crate) struct Wakeup {
+    changed: Arc<Notify>,
+    /// When the next short TTL expires.
+    ttl_end_ns: Option<u64>,
+}
+
+impl Wakeup {
+    /// Waits for the change or the expiry. The request's deadline bounds the wait.
+    pub async fn wait(self, clock: &Clock) {
+        match self.ttl_end_ns {
+            Some(end) => {
+                let wait = Duration::from_nanos(end.saturating_sub(clock.nanos()));
+                let _ = tokio::time::timeout(wait, self.changed.notified()).await;
+            }
+            None => self.changed.notified().await,
+        }
+    }
 }
 
 impl SharedLeaderState {
-    pub fn new(most: usize) -> Self {
-        Self { leader_state: Mutex::default(), most, news: watch::Sender::default() }
+    pub fn new(account: Arc<LeaseAccount>) -> Self {
+        Self { leader_state: Mutex::default(), account }
     }
 
+    /// Only for changes that cause no news.
     fn lock(&self) -> MutexGuard<'_, LeaderState> {
         self.leader_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `look` on the locked state, and wakes the sessions' long polls if it queued a revocation.
+    /// Wakes the waiters that the table's news concern, and returns the obstacles that the last calls have met.
+    fn spread_news(&self, leader_state: &mut LeaderState) -> Vec<(FsId, InodeId)> {
+        let news = leader_state.leader_leases.table.take_news();
+        leader_state.waiters.tell(&news);
+        if news.evictions > 0 {
+            self.account.evictions.fetch_add(news.evictions, Relaxed);
+        }
+        news.obstacles
+    }
+
+    /// Runs `look` on the locked state, and wakes the polls and requests that its changes concern.
     pub fn with<T>(&self, look: impl FnOnce(&mut LeaderState) -> T) -> T {
         let mut leader_state = self.lock();
-        let before = leader_state.leader_leases.table.revocations();
         let found = look(&mut leader_state);
-        let asked = leader_state.leader_leases.table.revocations() > before;
-        drop(leader_state);
-        if asked {
-            self.notify();
-        }
+        self.spread_news(&mut leader_state);
         found
     }
 
-    /// Subscribes to future changes of the lease table.
-    pub fn watch(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
-    }
-
-    /// Wakes the requests that wait for the lease table to change.
-    pub fn notify(&self) {
-        self.news.send_replace(());
+    /// [`Self::with`] for a request that has to wait if `look` returns `None`. `now_ns` must be no later than any time
+    /// that `look` uses.
+    pub fn with_or_wait<T>(&self, now_ns: u64, look: impl FnOnce(&mut LeaderState) -> Option<T>) -> Result<T, Wakeup> {
+        let mut leader_state = self.lock();
+        let found = look(&mut leader_state);
+        let (changed, obstacles) = match (found, self.spread_news(&mut leader_state)) {
+            (Some(found), _) => return Ok(found),
+            (None, obstacles) => (Arc::new(Notify::new()), obstacles),
+        };
+        if obstacles.is_empty() {
+            leader_state.waiters.add(Topic::Any, &changed);
+        }
+        obstacles.into_iter().for_each(|inode| leader_state.waiters.add(Topic::Inode(inode), &changed));
+        Err(Wakeup { changed, ttl_end_ns: leader_state.leader_leases.table.next_end(now_ns) })
     }
 
     /// Wakes all waiters after leadership was gained or lost, since they may have to retry at another host.
     pub fn leadership_changed(&self) {
-        self.lock().locks.dismiss();
-        self.notify();
+        let mut leader_state = self.lock();
+        leader_state.locks.dismiss();
+        leader_state.waiters.wake_all();
     }
 
     /// Resets the state for a new leadership term.
     pub fn begin(&self, term: u64, sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>, now_ns: u64) {
         let (locks, table) = (
             ShardLocks::new(sessions.clone(), displaced),
-            LeaseTable::new(term, sessions, now_ns).with_limit(self.most),
+            LeaseTable::new(term, sessions, now_ns).with_limit(self.account.limit).with_news(),
         );
-        *self.lock() = LeaderState { leader_leases: LeaderLeases::new(table), locks };
-        self.notify();
+        let new = LeaderState { leader_leases: LeaderLeases::new(table), locks, waiters: Waiters::default() };
+        std::mem::replace(&mut *self.lock(), new).waiters.wake_all();
     }
 
     /// Applies an input while reads are locked out, and revokes other sessions' leases on the inodes that it changed.
@@ -114,11 +162,10 @@ impl SharedLeaderState {
 
     /// Drops the leases and locks of an ended session.
     pub fn end_session(&self, session: SessionId) {
-        let mut leader_state = self.lock();
-        leader_state.leader_leases.table.end_session(session);
-        leader_state.locks.end_session(session);
-        drop(leader_state);
-        self.notify();
+        self.with(|leader_state| {
+            leader_state.leader_leases.table.end_session(session);
+            leader_state.locks.end_session(session);
+        });
     }
 
     /// Expires leases, and the locks of silent sessions that others are waiting for. Returns the affected sessions, and
@@ -135,10 +182,10 @@ impl SharedLeaderState {
         }
         leader_state.leader_leases.drop_settled(now_ns);
         let first = first.map(|first| (leader_state.leader_leases.table.term(), first));
-        drop(guard);
-        if !late.is_empty() {
-            self.notify();
-        }
+        self.spread_news(leader_state);
+        // A flush for a snapshot also waits for sessions to fall silent, which is no event.
+        leader_state.waiters.wake(Topic::Any);
+        leader_state.waiters.prune();
         (late, first)
     }
 }
@@ -171,14 +218,30 @@ impl Metadata {
         // them.
         let unknown = || LeaseReply::Statuses(vec![LeaseStatus::Unknown]);
         let Some(served) = self.table.get(shard) else { return unknown() };
-        let mut leader_state = served.leases.lock();
-        if !leader_state.leader_leases.table.knows(session, number) {
-            return unknown();
-        }
-        how(&mut leader_state.leader_leases.table);
-        drop(leader_state);
-        served.leases.notify();
-        LeaseReply::Done
+        served.leases.with(|leader_state| {
+            if !leader_state.leader_leases.table.knows(session, number) {
+                return unknown();
+            }
+            how(&mut leader_state.leader_leases.table);
+            LeaseReply::Done
+        })
+    }
+
+    /// The host's counters of leases, by their names in [`stats`].
+    pub fn lease_counts(&self) -> [(&'static str, u64); 6] {
+        let sizes = |served: Arc<ReplicaHandle>| {
+            let table = &served.leases.lock().leader_leases.table;
+            (table.len() as u64, table.range_entries() as u64)
+        };
+        let (leases, ranges): (Vec<u64>, Vec<u64>) = self.table.led().into_iter().map(sizes).unzip();
+        [
+            (stats::LEASES, leases.iter().sum()),
+            (stats::LEASES_OF_FULLEST_SHARD, leases.into_iter().max().unwrap_or(0)),
+            (stats::LEASE_LIMIT, self.lease_account.limit as u64),
+            (stats::RANGE_LEASE_ENTRIES, ranges.into_iter().sum()),
+            (stats::LEASES_EVICTED, self.lease_account.evictions.load(Relaxed)),
+            (stats::LEASE_POLL_WAKEUPS, self.lease_account.poll_wakeups.load(Relaxed)),
+        ]
     }
 
     /// Renews a session's leases and records which revocations it has seen. Returns `false` if it must register again.
@@ -200,22 +263,18 @@ impl Metadata {
             })
             .collect();
         loop {
-            let mut news: FuturesUnordered<_> = FuturesUnordered::new();
-            let mut quiet = true;
-            for (known, served) in &known {
-                let Some(served) = served else {
-                    quiet = false;
-                    continue;
-                };
-                // Subscribe before checking, so that no change is missed.
-                let mut watch = served.leases.watch();
-                let standing = served.leases.lock().leader_leases.table.revokes(session, known.number);
-                quiet &= standing.is_some_and(|(told, _)| told <= known.seen) && served.lead.get().ready.is_some();
-                news.push(async move { watch.changed().await.is_ok() });
-            }
-            if !quiet || timeout_at(until, news.next()).await.is_err() {
+            let changed = Arc::new(Notify::new());
+            let is_quiet = |(known, served): &(Registration, Option<Arc<ReplicaHandle>>)| {
+                let Some(served) = served else { return false };
+                let mut leader_state = served.leases.lock();
+                leader_state.waiters.add(Topic::Session(session), &changed);
+                leader_state.leader_leases.table.is_quiet(session, known.number, known.seen)
+                    && served.lead.get().ready.is_some()
+            };
+            if !known.iter().all(is_quiet) || timeout_at(until, changed.notified()).await.is_err() {
                 break;
             }
+            self.lease_account.poll_wakeups.fetch_add(1, Relaxed);
         }
         let mut standings = Vec::with_capacity(known.len());
         for (known, served) in known {

@@ -130,10 +130,7 @@ impl Metadata {
                 let over = waits.map(|(wait, _)| leader_state.locks.listen((session, wait)));
                 (outcome, over, term)
             });
-            let LockOutcome { reply, displaced, first, then, .. } = outcome;
-            if !displaced.is_empty() {
-                served.leases.notify();
-            }
+            let LockOutcome { reply, first, then, .. } = outcome;
             if let Some(then) = then {
                 self.put_into_log(shard, term, then);
             }

@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use super::digest::Digest;
 use super::driver::Replacement;
 use super::lead::LeaderLease;
-use super::leases::SharedLeaderState;
+use super::leases::{LeaseAccount, SharedLeaderState};
 use super::wants::QuotaDemands;
-use super::{AnyShard, read_lock};
+use super::{AnyShard, CONTENDED_SPLIT_DIVISOR, read_lock};
 use crate::clock::Clock;
 use crate::placement::MapPlacement;
 
@@ -116,7 +116,7 @@ impl Replica {
         kv: Arc<dyn Kv>,
         config: ShardConfig,
         (me, preferred): (HostId, bool),
-        most_leases: usize,
+        lease_account: Arc<LeaseAccount>,
     ) -> Result<Self, ShardError> {
         let id = config.shard;
         let shard = Shard::open(kv.clone(), config.clone())?;
@@ -142,7 +142,7 @@ impl Replica {
                 id,
                 shard,
                 opens,
-                leases: SharedLeaderState::new(most_leases),
+                leases: SharedLeaderState::new(lease_account),
                 lead: LeaderLease::new(),
                 wants: QuotaDemands::default(),
                 digest: Digest::new(),
@@ -222,6 +222,10 @@ impl Replica {
         let entry = match prepared {
             // Release 0.1.0 cannot read an entry with extensions.
             Ok(entry) if level == Level::ONE => Entry { split_above: None, ..entry },
+            // This host proposes a split only above the threshold, or for a smaller directory that is contended.
+            Ok(entry) if level >= Level::THREE => {
+                Entry { split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR), ..entry }
+            }
             Ok(entry) => entry,
             Err(error) => return answer(waiter, MetaReply::Error(error)),
         };

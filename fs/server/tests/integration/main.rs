@@ -21,6 +21,7 @@ mod eviction;
 mod fsck;
 mod full;
 mod large_directory;
+mod large_jobs;
 mod locks;
 mod mover;
 mod packing;

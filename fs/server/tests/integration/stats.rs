@@ -11,7 +11,7 @@ use forebay_wire::frame::Service;
 use forebay_wire::meta::NewNode;
 use forebay_wire::stats::{self, HostStats};
 
-async fn told(world: &Testbed) -> Vec<HostStats> {
+pub async fn told(world: &Testbed) -> Vec<HostStats> {
     let cluster = world.cluster("asker");
     let mut all = Vec::new();
     for address in world.addresses() {
@@ -23,7 +23,7 @@ async fn told(world: &Testbed) -> Vec<HostStats> {
     all
 }
 
-fn sum(all: &[HostStats], name: &str) -> u64 {
+pub fn sum(all: &[HostStats], name: &str) -> u64 {
     all.iter().map(|told| told.get(name)).sum()
 }
 

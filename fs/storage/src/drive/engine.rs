@@ -4,14 +4,15 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_direct::{AlignedBuffer, BufferPool};
 use forebay_drive::{
-    BLOCK, BlockSelection, ChunkInfo, ChunkKey, ChunkPut, DriveCore, Effect, Input, OpNumber, Purpose, ReadNumber,
-    ReadOutcome, Recovered, RecoveryReport, Refusal,
+    BLOCK, BlockSelection, ChunkInfo, ChunkKey, ChunkPut, Effect, Input, OpNumber, Purpose, ReadNumber, ReadOutcome,
+    Recovered, RecoveryReport, Refusal,
 };
 use forebay_types::DeviceTimes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -19,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::checksums::ChecksumCache;
 use super::device::{Completion, Device, Io};
 use super::error::DriveError;
+use super::inline::DriveView;
 use super::rows::RowWriter;
 use super::{ChunkRead, DriveFigures, IO_DEADLINE};
 
@@ -94,12 +96,12 @@ enum State {
 
 pub(super) struct Engine {
     path: PathBuf,
-    core: DriveCore,
+    /// The core and the checksums, which inline reads look at too.
+    shared: Arc<DriveView>,
     device: Box<dyn Device>,
     inbox: Receiver<Request>,
     waiting: BTreeMap<OpNumber, PendingRequest>,
     readings: HashMap<ReadNumber, InFlightRead>,
-    checksums: ChecksumCache,
     /// Device operations in flight with their start times, oldest first.
     io_purposes: BTreeMap<u64, (Instant, IoPurpose)>,
     last_op: OpNumber,
@@ -124,12 +126,11 @@ impl Engine {
         let (core, report) = recovered.start(starts, &mut effects);
         let mut engine = Self {
             path,
-            core,
+            shared: Arc::new(DriveView::new(core)),
             device,
             inbox,
             waiting: BTreeMap::new(),
             readings: HashMap::new(),
-            checksums: ChecksumCache::default(),
             io_purposes: BTreeMap::new(),
             last_op: 0,
             last_io_id: 0,
@@ -141,6 +142,10 @@ impl Engine {
         };
         engine.perform(effects);
         (engine, report)
+    }
+
+    pub(super) fn view(&self) -> Arc<DriveView> {
+        self.shared.clone()
     }
 
     /// Runs until the drive is closed and idle, or the device stops responding.
@@ -176,7 +181,7 @@ impl Engine {
     /// thread.
     fn keep_row(&mut self) {
         if let Some(rows) = self.rows.as_ref().filter(|rows| rows.has_time())
-            && let Some(row) = self.core.next_row()
+            && let Some(row) = self.shared.core_mut().next_row()
         {
             rows.write(row);
         }
@@ -202,16 +207,16 @@ impl Engine {
         self.last_op += 1;
         let op = self.last_op;
         match request {
-            Request::List(after, limit, intact, reply) => reply.send(self.core.list(after, limit, intact)),
-            Request::Info(key, reply) => reply.send(self.core.info(key)),
+            Request::List(after, limit, intact, reply) => reply.send(self.shared.core().list(after, limit, intact)),
+            Request::Info(key, reply) => reply.send(self.shared.core().info(key)),
             Request::Stats(reply) => {
-                let figures = DriveFigures {
-                    core: self.core.stats(),
+                let (core, times) = (self.shared.core(), self.shared.with_inline_reads(self.times));
+                reply.send(DriveFigures {
+                    core: core.stats(),
                     failure: self.failure.clone(),
-                    groups: self.core.groups(),
-                    times: self.times,
-                };
-                reply.send(figures);
+                    groups: core.groups(),
+                    times,
+                });
             }
             Request::Shutdown(reply) => {
                 self.closers.push(reply);
@@ -260,7 +265,7 @@ impl Engine {
 
     fn step(&mut self, input: Input) {
         let mut effects = Vec::new();
-        self.core.step(input, &mut effects);
+        self.shared.core_mut().step(input, &mut effects);
         self.perform(effects);
     }
 
@@ -270,17 +275,17 @@ impl Engine {
         while let Some(effect) = todo.pop_front() {
             match effect {
                 Effect::Write { number, segment, offset, head, payload } => {
-                    let at = self.core.layout().segment_offset(segment) + u64::from(offset);
+                    let at = self.shared.core().layout().segment_offset(segment) + u64::from(offset);
                     self.begin(IoPurpose::Write(number), write_record(at, &head, payload));
                 }
                 Effect::Flush => self.begin(IoPurpose::Flush, Io::Flush),
                 Effect::Read { read, purpose, key, sequence, segment, offset, info } => {
-                    let at = self.core.layout().segment_offset(segment) + u64::from(offset);
+                    let at = self.shared.core().layout().segment_offset(segment) + u64::from(offset);
                     if let Some(wanted) = self.wanted(purpose, info) {
                         self.begin_read(read, InFlightRead::new(purpose, (key, sequence, info), wanted), at);
                     } else {
                         let mut more = Vec::new();
-                        self.core.step(Input::ReadDone { read, outcome: ReadOutcome::GivenUp }, &mut more);
+                        self.shared.core_mut().step(Input::ReadDone { read, outcome: ReadOutcome::GivenUp }, &mut more);
                         todo.extend(more);
                     }
                 }
@@ -322,7 +327,7 @@ impl Engine {
         } else {
             reading.missing = 1;
             if reading.uses_cache() {
-                reading.cached_crcs = self.checksums.find(reading.sequence, &blocks);
+                reading.cached_crcs = self.shared.checksums().find(reading.sequence, &blocks);
             }
             if reading.cached_crcs.is_none() {
                 reading.missing += 1;
@@ -392,7 +397,7 @@ impl Engine {
             .map(|error| DriveError::Failed { path: self.path.clone(), reason: format!("cannot read: {error}") });
         let result = match failed {
             Some(failed) => Err(failed),
-            None => reading.check(&mut self.checksums).map_err(|block| DriveError::Corrupt {
+            None => reading.check(&mut self.shared.checksums()).map_err(|block| DriveError::Corrupt {
                 stripe: key.0,
                 index: key.1,
                 block,
@@ -403,8 +408,8 @@ impl Engine {
                 ReadOutcome::Good((purpose == Purpose::Move).then(|| (payload.clone(), crcs.clone())))
             }
             Err(error) => {
-                self.checksums.forget(reading.sequence);
-                if !self.core.is_damaged(key) {
+                self.shared.checksums().forget(reading.sequence);
+                if !self.shared.core().is_damaged(key) {
                     tracing::warn!(drive = %self.path.display(), %error, "a chunk is damaged");
                 }
                 ReadOutcome::Corrupt

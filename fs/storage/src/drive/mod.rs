@@ -6,21 +6,23 @@
 //!
 //! [`create`] formats a drive, [`adopt`] assigns it to a cluster, and [`Drive::open`] scans it and starts its thread. A
 //! put or delete returns when it is durable. Those that arrive during a flush share the next one, and reads continue
-//! meanwhile.
+//! meanwhile. A tokio runtime can also [read by itself](inline), without waking the drive's thread.
 //!
 //! Invariants:
 //!
 //! * At most [`REQUESTS_MAX`] requests are in flight; further callers wait.
 //! * Every request gets a reply. If the device does not respond within [`IO_DEADLINE`], the drive fails its requests.
 //! * The file is locked while it is open.
-//! * Data is verified against its CRCs before it is stored and, except by [`Drive::fetch`], before it is returned.
+//! * Data is verified against its CRCs before it is stored and, except by the two kinds of fetch, before it is returned.
 
 mod checksums;
 mod device;
 mod engine;
 mod error;
 mod file;
+mod inline;
 mod polled;
+mod read_rings;
 mod recover;
 mod ring;
 mod rows;
@@ -32,7 +34,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -47,10 +49,12 @@ pub use device::IoEngine;
 pub use error::{DriveError, OpenError};
 pub use file::{NewDrive, adopt, check_unclaimed, create, inspect};
 pub use forebay_drive::{ChunkInfo, ChunkKey, ChunkPut, CoreStats, RecoveryReport, Superblock};
+pub use read_rings::ReadRings;
 pub use rows::forget_rows;
 
 use device::Device;
 use engine::{Engine, Reply, Request};
+use inline::DriveView;
 use rows::{RowWriter, Rows};
 
 /// Maximum number of requests in flight on one drive. Further callers wait.
@@ -104,6 +108,9 @@ pub struct Drive {
 struct Shared {
     path: PathBuf,
     superblock: Superblock,
+    /// For [inline reads](inline). Both end with the drive's thread.
+    view: Weak<DriveView>,
+    file: Weak<File>,
     /// One permit per slot of the request channel, so sending never blocks.
     turns: Arc<Semaphore>,
     requests: Mutex<Option<SyncSender<Request>>>,
@@ -143,8 +150,10 @@ impl Drive {
         let kind = path.clone();
         // Create the device on the thread that uses it, because an io_uring belongs to one thread.
         let (started, ready) = sync_channel(1);
+        let file = Arc::new(file);
+        let weak_file = Arc::downgrade(&file);
         let set_up = move || -> io::Result<_> {
-            let device = start(Arc::new(file))?;
+            let device = start(file)?;
             let writer = rows.map(|rows| RowWriter::start(rows, device.waker())).transpose()?;
             Ok((device, writer))
         };
@@ -153,14 +162,14 @@ impl Drive {
             Ok((device, writer)) => {
                 let waker = device.waker();
                 let (mut engine, report) = Engine::new(kind, device, inbox, writer, (recovered, superblock.starts));
-                if started.send(Ok((waker, report))).is_ok() {
+                if started.send(Ok((waker, Arc::downgrade(&engine.view()), report))).is_ok() {
                     engine.run();
                 }
             }
         };
         let name = format!("drive-{}", superblock.drive_id.0);
         let thread = thread::Builder::new().name(name).spawn(run).map_err(failed("start its thread"))?;
-        let (waker, report) = match ready.recv() {
+        let (waker, view, report) = match ready.recv() {
             Ok(Ok(started)) => started,
             Ok(Err(error)) => return Err(failed("set up its I/O")(error)),
             Err(_) => return Err(failed("start its thread")(io::Error::other("the thread exited immediately"))),
@@ -168,6 +177,8 @@ impl Drive {
         let shared = Shared {
             path,
             superblock,
+            view,
+            file: weak_file,
             turns: Arc::new(Semaphore::new(REQUESTS_MAX)),
             requests: Mutex::new(Some(requests)),
             waker,

@@ -25,6 +25,21 @@ pub(super) struct Ring {
     registered: Range<usize>,
 }
 
+/// Registers the start of the buffer pool as buffer 0, and returns its addresses. Failure, such as exceeding the locked
+/// memory limit, is harmless and gives an empty range.
+pub(super) fn register_pool(uring: &IoUring) -> Range<usize> {
+    let (start, len) = BufferPool::global().pin(REGISTERED_BYTES);
+    let region = libc::iovec { iov_base: start.cast(), iov_len: len };
+    // SAFETY: the process's pool is never unmapped, and pinning keeps these pages in place.
+    match unsafe { uring.submitter().register_buffers(&[region]) } {
+        Ok(()) => start.addr()..start.addr() + len,
+        Err(error) => {
+            tracing::debug!(%error, "io_uring continues without registered buffers");
+            0..0
+        }
+    }
+}
+
 impl Ring {
     /// Creates a ring. With `polled`, completions are found by polling instead of device interrupts.
     pub(super) fn new(file: &File, polled: bool) -> io::Result<Self> {
@@ -42,15 +57,9 @@ impl Ring {
         }
     }
 
-    /// Registers the start of the buffer pool. Failure, such as exceeding the locked memory limit, is harmless.
+    /// Registers the start of the buffer pool.
     pub(super) fn register_buffers(&mut self) {
-        let (start, len) = BufferPool::global().pin(REGISTERED_BYTES);
-        let region = libc::iovec { iov_base: start.cast(), iov_len: len };
-        // SAFETY: the process's pool is never unmapped, and pinning keeps these pages in place.
-        match unsafe { self.uring.submitter().register_buffers(&[region]) } {
-            Ok(()) => self.registered = start.addr()..start.addr() + len,
-            Err(error) => tracing::debug!(%error, "io_uring continues without registered buffers"),
-        }
+        self.registered = register_pool(&self.uring);
     }
 
     /// Queues an operation. If the submission queue is full, submits it first.

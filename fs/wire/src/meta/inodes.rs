@@ -15,6 +15,7 @@ impl ReadOp {
             | Self::ReadDir { dir: ino, .. }
             | Self::ReadPart { part: ino, .. }
             | Self::Layout { dir: ino }
+            | Self::Permissions { dir: ino }
             | Self::GetAttr { ino }
             | Self::ReadLink { ino }
             | Self::GetXattr { ino, .. }

@@ -255,6 +255,12 @@ pub enum ReadOp {
     },
     /// A read about snapshots. Only for the superuser.
     Snapshot(super::SnapshotRead),
+    /// [`Self::GetAttr`] of a directory or partition that also requests a lease on its
+    /// [permissions](crate::lease::permissions_of).
+    Permissions {
+        /// The directory or partition.
+        dir: InodeId,
+    },
 }
 
 /// Describes the entries that a session still has cached from an ended delegation.

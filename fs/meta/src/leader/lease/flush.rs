@@ -63,7 +63,7 @@ impl LeaseTable {
 
     fn begin_flush(&mut self, fs: FsId, id: FsId) -> Flush {
         let mut writers: BTreeSet<SessionId> = self.shared.holders_in(fs).map(|(_, session)| session).collect();
-        for (_, leases) in self.inodes.range(inodes_of(fs)) {
+        for (_, leases) in self.inodes.range(inodes_of(fs)).filter(|(_, leases)| leases.writers > 0) {
             let exclusive = leases.holders.iter().filter(|(_, holder)| holder.mode == LeaseMode::Exclusive);
             writers.extend(exclusive.map(|(session, _)| *session));
         }
@@ -72,17 +72,16 @@ impl LeaseTable {
     }
 
     fn ask_to_flush(&mut self, fs: FsId, session: SessionId) -> Option<SessionFlush> {
-        let member = self.members.get_mut(&session)?;
-        let number = member.ask((fs, InodeId::FLUSH), LeaseMode::Exclusive, Some(LeaseMode::Shared));
-        self.revocations += 1;
-        Some(SessionFlush { registration: member.number, stage: Stage::Asked(number) })
+        let registration = self.members.get(&session)?.number;
+        let downgrade = (LeaseMode::Exclusive, Some(LeaseMode::Shared));
+        let number = self.queue_revocation(session, (fs, InodeId::FLUSH), downgrade)?;
+        Some(SessionFlush { registration, stage: Stage::Asked(number) })
     }
 
     /// Returns whether the session need not be waited for any longer.
     fn advance_flush(&mut self, fs: FsId, session: SessionId, state: &mut SessionFlush, now: Nanos) -> bool {
         if self.is_silent(session, now) {
-            // It must register again, as after any unanswered revocation. Counting this wakes those that wait for it.
-            self.revocations += u64::from(self.is_member(session));
+            // It must register again, as after any unanswered revocation.
             self.drop_member(session);
             return true;
         }

@@ -68,14 +68,14 @@ fn readers_and_writers_of_other_filesystems_are_not_asked() {
     assert!(table.share(inode(0), A, 0).is_some());
     assert_eq!(table.exclusive((FsId(2), inode(0).1), B, LeasePriority::IfFree, 0), Exclusive::Granted);
     assert!(table.flushed(FS, ID, 0));
-    assert_eq!(table.revocations(), 0);
+    assert_eq!(table.members.values().map(|member| member.told).sum::<u64>(), 0);
 }
 
 #[test]
 fn writer_is_asked_once_and_keeps_its_leases() {
     let mut table = with_exclusive(3);
     assert!(!table.flushed(FS, ID, 0) && !table.flushed(FS, ID, 0));
-    assert_eq!(table.revocations(), 1);
+    assert_eq!(table.members.values().map(|member| member.told).sum::<u64>(), 1);
     answer_flush(&mut table, FLUSHED);
     assert!(table.flushed(FS, ID, 0));
     assert!((0..3).all(|n| table.has(inode(n), A) == Some(LeaseMode::Exclusive)));

@@ -17,12 +17,15 @@ use std::collections::BTreeMap;
 use forebay_types::{ByteRange, FsId, LeaseMode, SessionId, limits};
 
 use super::flush::inodes_of;
-use super::{CONTENTION_NS, DEFAULT_MAX_LEASES, Inode, LeaseTable, Nanos};
+use super::taken::{Entries, TakenBytes, stride_of};
+use super::{CONTENTION_NS, Inode, LeaseTable, Nanos};
 
 /// A file is shared after this many commits without a read. Fewer would penalise programs that both read and write.
 const SHARED_AFTER_COMMITS: u32 = 8;
-/// A session that has this many ranges of a file must flush it and start over.
-const MAX_RANGES_PER_HOLDER: usize = 1 << 16;
+/// A session that has this many entries in a file's table must flush the file and start over.
+const MAX_ENTRIES_PER_HOLDER: usize = 1 << 16;
+/// So must one that has this many strided records, because its client stores each of them.
+const MAX_RECORDS_PER_HOLDER: usize = 1 << 20;
 
 /// The result of requesting a range lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,15 +42,14 @@ pub enum RangeGrant {
 #[derive(Default, Debug)]
 pub(super) struct SharedFiles {
     files: BTreeMap<Inode, SharedFile>,
-    /// The total number of ranges.
+    /// The total number of entries in the files' tables.
     ranges: usize,
 }
 
 #[derive(Default, Debug)]
 struct SharedFile {
     holders: BTreeMap<SessionId, RangeHolder>,
-    /// The end and the holder of each range, by its start.
-    taken: BTreeMap<u64, (u64, SessionId)>,
+    taken: TakenBytes,
     commits: Commits,
     /// All holders are being revoked, and `taken` may be incomplete.
     is_ending: bool,
@@ -64,48 +66,36 @@ struct Commits {
 
 #[derive(Default, Debug)]
 struct RangeHolder {
-    /// Its keys in [`SharedFile::taken`].
-    starts: Vec<u64>,
+    entries: Entries,
     /// The number of the pending revocation, if any.
     revocation: Option<u64>,
 }
 
 impl SharedFile {
-    /// The leased ranges that overlap `range`, in order, as start, end and holder.
-    fn overlapping(&self, range: ByteRange) -> impl Iterator<Item = (u64, u64, SessionId)> {
-        let first = self.taken.range(..=range.offset).next_back().map_or(range.offset, |(start, _)| *start);
-        let near = self.taken.range(first..range.end()).map(|(start, (end, holder))| (*start, *end, *holder));
-        near.filter(move |(_, end, _)| *end > range.offset && !range.is_empty())
-    }
-
-    /// The sessions except `session` that hold a part of `range`.
-    fn others(&self, range: ByteRange, session: SessionId) -> Vec<SessionId> {
-        let mut others: Vec<SessionId> = self.overlapping(range).map(|(.., holder)| holder).collect();
-        others.retain(|holder| *holder != session);
-        others.sort_unstable();
-        others.dedup();
-        others
-    }
-
-    /// Gives a session the part of `range` before the first byte that another one holds. Returns that part, and the
-    /// number of new entries.
-    fn take(&mut self, range: ByteRange, session: SessionId) -> (ByteRange, usize) {
-        let (mut gaps, mut at, mut limit) = (Vec::new(), range.offset, range.end());
-        for (start, end, holder) in self.overlapping(range) {
-            if holder != session {
-                limit = start;
+    /// Grants `needed`, which no other session holds, and `ahead` up to the first byte that another one holds.
+    fn grant(&mut self, session: SessionId, needed: ByteRange, ahead: &[ByteRange]) -> Vec<ByteRange> {
+        let ahead = ahead.iter().take(limits::RANGES_AHEAD).map(|range| ByteRange::new(range.offset, range.len));
+        let ahead: Vec<ByteRange> = ahead.collect();
+        let (entries, stride) = (&mut self.holders.entry(session).or_default().entries, stride_of(&ahead));
+        let mut granted = Vec::new();
+        for wanted in ahead {
+            let got = self.taken.take(wanted, stride, (session, entries));
+            granted.extend((!got.is_empty()).then_some(got));
+            if got != wanted {
                 break;
             }
-            gaps.push(ByteRange::between(at, start));
-            at = end;
         }
-        gaps.push(ByteRange::between(at, limit));
-        gaps.retain(|gap| !gap.is_empty());
-        for gap in &gaps {
-            self.taken.insert(gap.offset, (gap.end(), session));
-            self.holders.entry(session).or_default().starts.push(gap.offset);
+        // This comes last, because it is usually a part of the first record and then takes no entry.
+        let got = self.taken.take(needed, None, (session, entries));
+        granted.splice(0..0, (!got.is_empty()).then_some(got));
+        if entries.is_empty() && granted.is_empty() && !self.is_ending {
+            self.holders.remove(&session);
         }
-        (ByteRange::between(range.offset, limit), gaps.len())
+        granted
+    }
+
+    fn entries_of(&self, session: SessionId) -> usize {
+        self.holders.get(&session).map_or(0, |holder| holder.entries.len())
     }
 }
 
@@ -128,30 +118,39 @@ impl SharedFiles {
     fn remove(&mut self, inode: Inode, session: SessionId) {
         let Some(file) = self.files.get_mut(&inode) else { return };
         let Some(holder) = file.holders.remove(&session) else { return };
-        for start in &holder.starts {
-            file.taken.remove(start);
-        }
-        self.ranges -= holder.starts.len();
+        self.ranges -= holder.entries.len();
+        file.taken.remove(holder.entries);
         file.is_ending &= !file.holders.is_empty();
-    }
-
-    /// Drops all range leases of a session.
-    pub(super) fn remove_session(&mut self, session: SessionId) {
-        let held = self.files.iter().filter(|(_, file)| file.holders.contains_key(&session));
-        for inode in held.map(|(inode, _)| *inode).collect::<Vec<Inode>>() {
-            self.remove(inode, session);
-        }
-    }
-
-    /// Handles a release. Only a complete one that responds to the pending revocation ends a range lease.
-    pub(super) fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
-        if keep.is_none() && self.holder(inode, session).is_some_and(|holder| holder.revocation == Some(number)) {
-            self.remove(inode, session);
-        }
     }
 }
 
 impl LeaseTable {
+    fn remove_ranges(&mut self, inode: Inode, session: SessionId) {
+        self.shared.remove(inode, session);
+        self.note_inode(inode);
+    }
+
+    /// Drops all range leases of a session.
+    pub(super) fn remove_ranges_of(&mut self, session: SessionId) {
+        let held = self.shared.files.iter().filter(|(_, file)| file.holders.contains_key(&session));
+        for inode in held.map(|(inode, _)| *inode).collect::<Vec<Inode>>() {
+            self.remove_ranges(inode, session);
+        }
+    }
+
+    /// Handles a release. Only a complete one that responds to the pending revocation ends a range lease.
+    pub(super) fn give_ranges(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
+        if keep.is_none() && self.shared.holder(inode, session).is_some_and(|own| own.revocation == Some(number)) {
+            self.remove_ranges(inode, session);
+        }
+    }
+
+    /// The number of table entries that range leases take. Records at equal distances share one.
+    #[must_use]
+    pub fn range_entries(&self) -> usize {
+        self.shared.ranges
+    }
+
     /// Whether any session holds a range lease on a file, even one being revoked.
     #[must_use]
     pub fn has_ranges(&self, inode: Inode) -> bool {
@@ -182,35 +181,32 @@ impl LeaseTable {
         if !file.commits.by_several || file.commits.count < SHARED_AFTER_COMMITS {
             return RangeGrant::NotShared;
         }
-        for other in file.others(needed, session) {
+        for other in file.taken.others(needed, session) {
             self.revoke_ranges(inode, other, now);
         }
         // This includes the requester, whose cached attributes and pages the other writers would make stale.
         for holder in self.holders_of(inode) {
             self.revoke(inode, holder, None, now);
         }
-        let is_taken = self.shared.files.get(&inode).is_some_and(|file| !file.others(needed, session).is_empty());
+        let is_taken = self.shared.files.get(&inode).is_some_and(|file| !file.taken.others(needed, session).is_empty());
         if is_taken || !self.holders_of(inode).is_empty() {
+            self.note_obstacle(inode);
             return RangeGrant::Wait;
         }
-        let has_too_many = |own: &RangeHolder| own.starts.len() >= MAX_RANGES_PER_HOLDER;
-        let is_full = self.shared.ranges >= self.most.unwrap_or(DEFAULT_MAX_LEASES);
+        let has_too_many = |own: &RangeHolder| {
+            own.entries.len() >= MAX_ENTRIES_PER_HOLDER || own.entries.records >= MAX_RECORDS_PER_HOLDER
+        };
+        let is_full = self.shared.ranges >= self.limit();
         if is_full || self.shared.holder(inode, session).is_some_and(has_too_many) {
             self.revoke_ranges(inode, session, now);
         }
         if is_full || self.shared.holder(inode, session).is_some_and(|own| own.revocation.is_some()) {
             return RangeGrant::Granted(Vec::new());
         }
-        let (file, mut granted) = (self.shared.files.entry(inode).or_default(), Vec::new());
-        for wanted in [&needed].into_iter().chain(ahead.iter().take(limits::RANGES_AHEAD)) {
-            let wanted = ByteRange::new(wanted.offset, wanted.len);
-            let (got, added) = file.take(wanted, session);
-            self.shared.ranges += added;
-            granted.extend((!got.is_empty()).then_some(got));
-            if got != wanted {
-                break;
-            }
-        }
+        let file = self.shared.files.entry(inode).or_default();
+        let before = file.entries_of(session);
+        let granted = file.grant(session, needed, ahead);
+        self.shared.ranges += file.entries_of(session) - before;
         RangeGrant::Granted(granted)
     }
 
@@ -227,7 +223,7 @@ impl LeaseTable {
         commits.count = commits.count.saturating_add(1);
         commits.by_several |= *commits.first_by.get_or_insert(session) != session;
         let others: Vec<SessionId> =
-            bytes.flat_map(|range| file.others(ByteRange::new(range.offset, range.len), session)).collect();
+            bytes.flat_map(|range| file.taken.others(ByteRange::new(range.offset, range.len), session)).collect();
         others.into_iter().for_each(|other| self.revoke_ranges(inode, other, now));
     }
 
@@ -243,27 +239,31 @@ impl LeaseTable {
 
     /// Revokes a session's ranges of a file, if it has any. A silent session loses them at once.
     pub fn revoke_ranges(&mut self, inode: Inode, session: SessionId, now: Nanos) {
-        let Some(holder) = self.shared.files.get_mut(&inode).and_then(|file| file.holders.get_mut(&session)) else {
+        if !self.holds_ranges(inode, session) {
             return;
-        };
-        match self.members.get_mut(&session).filter(|member| now < member.until) {
-            Some(_) if holder.revocation.is_some() => return,
-            Some(member) => holder.revocation = Some(member.ask(inode, LeaseMode::Exclusive, None)),
-            None => self.drop_silent(inode, session),
         }
-        self.revocations += 1;
+        if self.is_silent(session, now) {
+            return self.drop_silent(inode, session);
+        }
+        if self.shared.is_being_revoked(inode, session) {
+            return;
+        }
+        let number = self.queue_revocation(session, inode, (LeaseMode::Exclusive, None));
+        if let Some(holder) = self.shared.files.get_mut(&inode).and_then(|file| file.holders.get_mut(&session)) {
+            holder.revocation = number;
+        }
     }
 
     /// Takes a file's ranges from a silent session, which must then register again and so learns of the loss.
     fn drop_silent(&mut self, inode: Inode, session: SessionId) {
-        self.shared.remove(inode, session);
+        self.remove_ranges(inode, session);
         self.drop_member(session);
     }
 
     /// Replaces the range leases of a session that has just registered with those on `kept`. A registration does not
     /// say which bytes they cover, so they are revoked, and until then exclude every new write.
     pub(super) fn reclaim_ranges(&mut self, session: SessionId, kept: &[Inode], now: Nanos) {
-        self.shared.remove_session(session);
+        self.remove_ranges_of(session);
         for inode in kept {
             self.shared.files.entry(*inode).or_default().holders.insert(session, RangeHolder::default());
             self.end_sharing(*inode, now);

@@ -83,7 +83,7 @@ fn prediction_revokes_nothing() {
     ask(&mut table, B, bytes(45, 50));
     let granted = table.ranges(FILE, A, (bytes(20, 25), &[bytes(20, 30), bytes(40, 50), bytes(60, 70)]), 0);
     assert_eq!(granted, RangeGrant::Granted(vec![bytes(20, 25), bytes(20, 30), bytes(40, 45)]));
-    assert_eq!(table.revocations(), 0);
+    assert_eq!(table.members.values().map(|member| member.told).sum::<u64>(), 0);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn reads_and_other_changes_wait_for_every_holder() {
 fn commit_into_another_sessions_range_revokes_it() {
     let mut table = shared();
     table.committed(FILE, A, [bytes(0, 10)].into_iter(), 0);
-    assert_eq!(table.revocations(), 0);
+    assert_eq!(table.members.values().map(|member| member.told).sum::<u64>(), 0);
     table.committed(FILE, A, [bytes(0, 11)].into_iter(), 0);
     assert_eq!((table.last_revocation(A), table.last_revocation(B)), (0, 1));
 }

@@ -29,6 +29,8 @@ pub(super) struct PendingRevocation {
     shared: u64,
     /// The session has flushed, but cannot release the rest of the lease until its own requests are answered.
     pub is_blocked: bool,
+    /// The shared lease is revoked only to free memory, and the inode has not changed since.
+    pub is_eviction: bool,
 }
 
 impl Leases {
@@ -49,7 +51,7 @@ impl Leases {
 
 impl Member {
     /// Queues a revocation for the session and returns its number.
-    pub(super) fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
+    fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
         self.told += 1;
         self.revokes.push_back(Revoke { fs, ino, mode, keep, number: self.told });
         self.told
@@ -64,30 +66,49 @@ impl LeaseTable {
     /// revealed until it has released the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
         if let (fs, InodeId::FLUSH) = inode {
+            self.note_inode(inode);
             return self.flush_answered(fs, session, keep, number);
         }
-        self.shared.give(session, inode, keep, number);
-        let Some(leases) = self.inodes.get_mut(&inode) else { return };
-        let Some(holder) = leases.holders.get_mut(&session) else { return };
+        self.give_ranges(session, inode, keep, number);
+        let Some(holder) = self.holder(inode, session) else { return };
         // A response to an earlier revocation must not affect a lease granted since.
         let asked = holder.revocation.map_or(0, |revocation| revocation.number);
-        match (keep, holder.revocation) {
-            (Some(LeaseMode::Exclusive), _) => {}
-            (None, _) if number == asked => self.forget(session, inode),
-            (Some(LeaseMode::Shared), Some(PendingRevocation { keep: Some(_), .. })) if number == asked => {
-                *holder = Holder { mode: LeaseMode::Shared, revocation: None };
-            }
+        let revocation = match (keep, holder.revocation) {
+            (None, _) if number == asked => return self.forget(session, inode),
+            (Some(LeaseMode::Shared), Some(PendingRevocation { keep: Some(_), .. })) if number == asked => None,
             // The session responds to the earlier downgrade and has not seen the full revocation yet.
             (Some(LeaseMode::Shared), Some(PendingRevocation { keep: None, shared, .. })) if number == shared => {
-                holder.mode = LeaseMode::Shared;
+                holder.revocation
             }
             (Some(LeaseMode::Shared), Some(revocation)) if number == asked => {
-                *holder = Holder {
-                    mode: LeaseMode::Shared,
-                    revocation: Some(PendingRevocation { is_blocked: true, ..revocation }),
-                };
+                Some(PendingRevocation { is_blocked: true, ..revocation })
             }
-            _ => {}
+            _ => return,
+        };
+        self.set_holder(inode, session, Some(Holder { mode: LeaseMode::Shared, revocation, ..holder }));
+    }
+
+    /// Queues a revocation for a session and returns its number; `None` if the session is not registered.
+    pub(super) fn queue_revocation(
+        &mut self,
+        session: SessionId,
+        inode: Inode,
+        (mode, keep): (LeaseMode, Option<LeaseMode>),
+    ) -> Option<u64> {
+        let number = self.members.get_mut(&session)?.ask(inode, mode, keep);
+        self.note_session(session);
+        Some(number)
+    }
+
+    /// Revokes a lease only to free memory. Other sessions need not wait for the release of a shared one.
+    pub(super) fn evict(&mut self, inode: Inode, session: SessionId, now: Nanos) {
+        let is_plain = self.has(inode, session) == Some(LeaseMode::Shared);
+        if !self.is_being_revoked(inode, session) || self.writes_behind(inode, session) {
+            self.revoke(inode, session, None, now);
+        }
+        if let Some(holder) = self.holder(inode, session).filter(|_| is_plain) {
+            let revocation = holder.revocation.map(|revocation| PendingRevocation { is_eviction: true, ..revocation });
+            self.set_holder(inode, session, Some(Holder { revocation, ..holder }));
         }
     }
 
@@ -96,10 +117,9 @@ impl LeaseTable {
     /// client drops a cached inode only on revocation.
     pub fn offered(&mut self, session: SessionId, inode: Inode, now: Nanos) {
         if self.holds(inode, session) {
-            self.revoke(inode, session, None, now);
-        } else if let Some(member) = self.members.get_mut(&session) {
-            member.ask(inode, LeaseMode::Shared, None);
-            self.revocations += 1;
+            self.evict(inode, session, now);
+        } else {
+            self.queue_revocation(session, inode, (LeaseMode::Shared, None));
         }
     }
 
@@ -146,21 +166,30 @@ impl LeaseTable {
     pub fn settled(&self, barrier: &Barrier, now: Nanos) -> bool {
         let before = |(session, holder): (&SessionId, &Holder)| {
             Some(*session) != barrier.author
+                && holder.is_awaited()
                 && holder.revocation.is_some_and(|revocation| revocation.since <= barrier.number)
         };
         let mut inodes = barrier.inodes.iter();
         now >= barrier.ttls_until
             && inodes.all(|inode| match self.inodes.get(inode) {
-                Some(leases) => !leases.holders.iter().any(before),
+                Some(leases) => leases.awaited == 0 || !leases.holders.iter().any(before),
                 None => true,
             })
+    }
+
+    /// Records that a reply waits for this barrier.
+    pub fn note_barrier(&mut self, barrier: &Barrier) {
+        barrier.inodes.iter().for_each(|inode| self.note_obstacle(*inode));
     }
 
     /// Revokes a session's lease down to `keep`, unless a pending revocation already goes that far.
     pub(super) fn revoke(&mut self, inode: Inode, session: SessionId, keep: Option<LeaseMode>, now: Nanos) {
         let changes = self.changes;
-        let Some(leases) = self.inodes.get(&inode) else { return };
-        let Some(holder) = leases.holders.get(&session) else { return };
+        let Some(holder) = self.holder(inode, session) else { return };
+        if let Some(eviction) = holder.revocation.filter(|revocation| revocation.is_eviction) {
+            let revocation = Some(PendingRevocation { since: changes, is_eviction: false, ..eviction });
+            return self.set_holder(inode, session, Some(Holder { revocation, ..holder }));
+        }
         if holder.revocation.is_some_and(|revocation| revocation.keep.is_none() || keep.is_some()) {
             return;
         }
@@ -181,12 +210,9 @@ impl LeaseTable {
 
     /// Queues a revocation of a lease that the session holds.
     fn ask(&mut self, inode: Inode, session: SessionId, keep: Option<LeaseMode>, (since, shared): (u64, u64)) {
-        let Some(holder) = self.inodes.get_mut(&inode).and_then(|leases| leases.holders.get_mut(&session)) else {
-            return;
-        };
-        let Some(member) = self.members.get_mut(&session) else { return };
-        let number = member.ask(inode, holder.mode, keep);
-        self.revocations += 1;
-        holder.revocation = Some(PendingRevocation { keep, since, number, shared, is_blocked: false });
+        let Some(holder) = self.holder(inode, session) else { return };
+        let Some(number) = self.queue_revocation(session, inode, (holder.mode, keep)) else { return };
+        let revocation = Some(PendingRevocation { keep, since, number, shared, is_blocked: false, is_eviction: false });
+        self.set_holder(inode, session, Some(Holder { revocation, ..holder }));
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use forebay_fuse::Errno;
 use forebay_fuse::abi::NodeId;
+use forebay_types::ByteRange;
 use futures::future::BoxFuture;
 
 /// A frozen regular file.
@@ -12,6 +13,8 @@ pub struct FrozenFile {
     pub size: u64,
     /// Whether a small file should be fetched through a channel, because the page cache would not keep it anyway.
     pub fetch_whole: bool,
+    /// Whether its owner has a job on this node whose dataset is much larger than the memory.
+    pub is_streamed: bool,
 }
 
 /// The frozen files of the dataset mount. `node` comes from a ring and can be any number: both methods must fail unless
@@ -20,6 +23,12 @@ pub trait FrozenFiles: Send + Sync + 'static {
     /// Describes a file.
     fn file(&self, uid: u32, node: NodeId) -> BoxFuture<'_, Result<FrozenFile, Errno>>;
 
-    /// Reads up to `len` bytes, at most 1 MiB; fewer only at the end of the file.
-    fn read(&self, uid: u32, node: NodeId, offset: u64, len: u32) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>>;
+    /// Reads a range of at most 1 MiB; less only at the end of the file. `is_read_twice`: the kernel will ask for it too.
+    fn read(
+        &self,
+        uid: u32,
+        node: NodeId,
+        range: ByteRange,
+        is_read_twice: bool,
+    ) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>>;
 }

@@ -4,6 +4,7 @@
 //! thread then serves the channel ([`serve`]) and carries out its requests ([`transfer`]). [`open_files`] decides which
 //! requests may bypass the kernel's page cache. `docs/internals/channels.md` describes the protocol.
 
+mod fill_policy;
 mod frozen;
 pub(super) mod open_files;
 mod refusal;
@@ -25,6 +26,7 @@ use tokio::runtime::Handle as Runtime;
 use crate::fuse::kernel::lock;
 use crate::fuse::{Ops, convert};
 use crate::{MountOptions, Traffic};
+use fill_policy::FillPolicy;
 pub use frozen::{FrozenFile, FrozenFiles};
 use refusal::Refusal;
 use table::Table;
@@ -40,6 +42,8 @@ pub struct Channels {
     timeout: Duration,
     is_sync_mount: bool,
     no_atime: bool,
+    has_passthrough: bool,
+    fill_policy: Mutex<FillPolicy>,
     frozen: OnceLock<Arc<dyn FrozenFiles>>,
     table: Mutex<Table>,
     last_refusal: Mutex<Option<Refusal>>,
@@ -76,6 +80,8 @@ impl Channels {
             timeout: options.timeout,
             is_sync_mount: options.sync,
             no_atime: options.no_atime,
+            has_passthrough: options.passthrough.is_some(),
+            fill_policy: Mutex::new(FillPolicy::new(crate::daemon::node_memory_bytes())),
             frozen: OnceLock::new(),
             table: Mutex::default(),
             last_refusal: Mutex::default(),
@@ -124,6 +130,12 @@ impl Channels {
                 Ok(_) => {}
                 Err(refusal) => self.note(refusal),
             }
+            // Passthrough serves immutable files from local copies, and finds out from READs which ones to copy.
+            let attr = self.ops.fs.seen(ino).filter(|attr| !(attr.sealed && self.has_passthrough));
+            if let Some(attr) = attr.filter(|_| self.ops.open_files.may_read((ino, ioctl.handle))) {
+                binding.large_reads = true;
+                binding.fill_cache = lock(&self.fill_policy).fills(at.caller().pid, (ino, ioctl.handle), attr.size);
+            }
         }
         Ok(reply(binding.reply()))
     }
@@ -135,11 +147,11 @@ impl Channels {
             Control::Bind(id) => id,
         };
         let mut binding = Binding { attached: self.serves(id, at.caller()), dataset: true, ..Binding::NOTHING };
-        // The library needs this only to decide whether a channel is worth attaching.
-        if !binding.attached
-            && let Some(files) = self.frozen.get()
+        if let Some(files) = self.frozen.get()
+            && let Ok(file) = files.file(at.caller().uid, at.node()).await
         {
-            binding.fetch_whole = files.file(at.caller().uid, at.node()).await.is_ok_and(|file| file.fetch_whole);
+            (binding.fetch_whole, binding.large_reads) = (file.fetch_whole, true);
+            binding.fill_cache = !file.is_streamed && lock(&self.fill_policy).fits(file.size);
         }
         Ok(reply(binding.reply()))
     }

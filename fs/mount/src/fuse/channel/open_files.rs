@@ -1,11 +1,13 @@
 //! The open files of the main mount, and which requests of a channel may bypass the kernel for them.
 //!
-//! The rule for writes: *a bypassed write never touches a page that the kernel may hold.* For a file that was created or
-//! emptied on this node, the *mark* is the end of the highest page that a READ or WRITE has covered since. For any other
-//! file it is infinite. A write checks the mark and enters [`InflightRanges`] under one lock, and a READ raises the mark under
-//! that lock before it waits for writes. So either the write is refused, or the READ returns its bytes.
+//! The rule for writes: *a bypassed write never touches a page that the kernel may hold.* The *mark* is the end of the
+//! highest page that a READ or WRITE has covered since the kernel last had no page of the file. That is when the file was
+//! created or emptied, or when a writer opened it as the first handle, because that open drops the pages. For any other
+//! file the mark is infinite. A write checks the mark and enters [`InflightRanges`] under one lock, and a READ raises the
+//! mark under that lock before it waits for writes. So either the write is refused, or the READ returns its bytes.
 //!
-//! The rule for reads: no handle of the node can write the file, so no dirty mapped page is missed.
+//! The rule for reads: no dirty mapped page is missed. Either no handle of the node can write the file, or the read lies
+//! above the mark.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
@@ -13,7 +15,7 @@ use std::sync::{Mutex, MutexGuard};
 use forebay_channel::control::ChannelId;
 use forebay_fuse::abi::Handle;
 use forebay_types::InodeId;
-use nix::libc::{O_ACCMODE, O_RDONLY, O_RDWR, O_WRONLY};
+use nix::libc::{O_ACCMODE, O_APPEND, O_DSYNC, O_RDONLY, O_RDWR, O_WRONLY};
 use rustc_hash::FxHashMap;
 
 use super::Refusal;
@@ -33,6 +35,8 @@ pub(in crate::fuse) type OpenId = (InodeId, Handle);
 struct OpenHandle {
     access: i32,
     channels: Vec<ChannelId>,
+    /// Whether its open has the kernel drop the file's pages.
+    drops_pages: bool,
 }
 
 /// The kernel orders its own writes against truncation with the inode's lock, which bypassed writes do not take.
@@ -48,7 +52,19 @@ struct OpenFile {
     handles: FxHashMap<u64, OpenHandle>,
     writers: usize,
     mark: u64,
+    /// Whether the kernel may still have pages from before the mark began. They are gone once an open that drops them has
+    /// returned, which any request through its handle proves.
+    has_old_pages: bool,
     resize: Resize,
+    /// The end of the farthest bypassed write since the file's size was last set.
+    bypassed_end: u64,
+}
+
+impl OpenFile {
+    /// The kernel has no page from here on.
+    fn uncached_from(&self) -> u64 {
+        if self.has_old_pages { INFINITE } else { self.mark }
+    }
 }
 
 /// Where the writes of a bound handle can bypass. See the fields of `forebay_channel::control::Binding`.
@@ -89,12 +105,22 @@ impl OpenFiles {
     }
 
     /// Records a handle with the flags of its `open`. `is_new`: the file has just been created, so it has no pages.
-    pub fn open(&self, (ino, handle): OpenId, flags: i32, is_new: bool) {
-        let (mut part, access, mark) = (self.part(ino), flags & O_ACCMODE, if is_new { 0 } else { INFINITE });
-        let first = || OpenFile { handles: FxHashMap::default(), writers: 0, mark, resize: Resize::None };
-        let file = part.files.entry(ino).or_insert_with(first);
-        file.handles.insert(handle.0, OpenHandle { access, channels: Vec::new() });
+    /// Returns whether the open must have the kernel drop the file's pages.
+    pub fn open(&self, (ino, handle): OpenId, flags: i32, is_new: bool) -> bool {
+        let (mut part, access) = (self.part(ino), flags & O_ACCMODE);
+        let may_bypass = access != O_RDONLY && flags & (O_APPEND | O_DSYNC) == 0;
+        let file = part.files.entry(ino).or_insert_with(|| OpenFile {
+            handles: FxHashMap::default(),
+            writers: 0,
+            mark: if is_new || may_bypass { 0 } else { INFINITE },
+            has_old_pages: !is_new,
+            resize: Resize::None,
+            bypassed_end: 0,
+        });
+        let drops_pages = may_bypass && file.has_old_pages && file.mark == 0;
+        file.handles.insert(handle.0, OpenHandle { access, channels: Vec::new(), drops_pages });
         file.writers += usize::from(access != O_RDONLY);
+        drops_pages
     }
 
     /// Forgets a handle. Returns whether a channel had it, whose last write may be in flight.
@@ -103,7 +129,8 @@ impl OpenFiles {
         let Some(file) = part.files.get_mut(&ino) else { return false };
         let Some(released) = file.handles.remove(&handle.0) else { return false };
         file.writers -= usize::from(released.access != O_RDONLY);
-        if file.handles.is_empty() && file.mark == INFINITE {
+        file.has_old_pages &= !released.drops_pages;
+        if file.handles.is_empty() && file.uncached_from() == INFINITE {
             part.files.remove(&ino);
         } else if file.handles.is_empty() {
             part.closes += 1;
@@ -130,9 +157,9 @@ impl OpenFiles {
         let mut may_have_writes = false;
         if let Some(file) = self.part(ino).files.get_mut(&ino) {
             may_have_writes = file.mark != INFINITE;
-            file.resize = Resize::Running;
+            (file.resize, file.bypassed_end) = (Resize::Running, 0);
             if size == 0 {
-                file.mark = 0;
+                (file.mark, file.has_old_pages) = (0, false);
             }
         }
         Resizing { files: self, ino, answered: None, may_have_writes }
@@ -154,12 +181,14 @@ impl OpenFiles {
             open.channels.retain(|channel| is_open(*channel));
             open.channels.push(channel);
         }
+        file.has_old_pages &= !open.drops_pages;
+        let access = open.access;
         if file.resize == Resize::Answered(thread) {
             file.resize = Resize::None;
         }
         let kernel_first_bytes = if file.resize == Resize::None { 0 } else { self.page_bytes };
-        match file.mark {
-            _ if open.access == O_RDONLY => Ok(None),
+        match file.uncached_from() {
+            _ if access == O_RDONLY => Ok(None),
             INFINITE => Err(Refusal::NotNew(ino)),
             write_from => Ok(Some(WriteMark { write_from, kernel_first_bytes })),
         }
@@ -173,27 +202,49 @@ impl OpenFiles {
         bytes: Range<u64>,
         writes: &InflightRanges,
     ) -> Result<InflightGuard, Refusal> {
-        let (part, ino) = (self.part(open.0), open.0);
-        let file = bound(&part, channel, open, O_WRONLY)?;
-        match file.mark {
+        let (mut part, ino) = (self.part(open.0), open.0);
+        let file = bound(&mut part, channel, open, O_WRONLY)?;
+        match file.uncached_from() {
             INFINITE => Err(Refusal::NotNew(ino)),
             mark if bytes.start < mark => Err(Refusal::BelowMark(ino)),
             _ if file.resize != Resize::None => Err(Refusal::Resizing(ino)),
-            _ => Ok(writes.begin(ino, bytes)),
+            _ => {
+                file.bypassed_end = file.bypassed_end.max(bytes.end);
+                Ok(writes.begin(ino, bytes))
+            }
         }
     }
 
-    /// Admits a read of a channel.
-    pub fn check_read(&self, channel: ChannelId, open: OpenId) -> Result<(), Refusal> {
-        let part = self.part(open.0);
-        if bound(&part, channel, open, O_RDONLY)?.writers > 0 { Err(Refusal::OpenForWriting(open.0)) } else { Ok(()) }
+    /// Whether a file is still at least as long as a bypassed write that ended at `end` has made it, as far as this
+    /// node's truncations go.
+    pub fn reaches(&self, ino: InodeId, end: u64) -> bool {
+        self.part(ino).files.get(&ino).is_some_and(|file| file.bypassed_end >= end)
+    }
+
+    /// Whether any read through a handle could be admitted now.
+    pub fn may_read(&self, (ino, handle): OpenId) -> bool {
+        let part = self.part(ino);
+        let Some(file) = part.files.get(&ino) else { return false };
+        let is_readable = file.handles.get(&handle.0).is_some_and(|open| open.access != O_WRONLY);
+        is_readable && (file.writers == 0 || file.uncached_from() != INFINITE)
+    }
+
+    /// Admits a channel's read from `offset` on.
+    pub fn check_read(&self, channel: ChannelId, open: OpenId, offset: u64) -> Result<(), Refusal> {
+        let mut part = self.part(open.0);
+        let file = bound(&mut part, channel, open, O_RDONLY)?;
+        let is_uncached = offset >= file.uncached_from() && file.resize != Resize::Running;
+        if file.writers == 0 || is_uncached { Ok(()) } else { Err(Refusal::OpenForWriting(open.0)) }
     }
 }
 
 /// Finds a file whose handle is bound to `channel` and allows `access`.
-fn bound(part: &Part, channel: ChannelId, (ino, handle): OpenId, access: i32) -> Result<&OpenFile, Refusal> {
+fn bound(part: &mut Part, channel: ChannelId, (ino, handle): OpenId, access: i32) -> Result<&mut OpenFile, Refusal> {
     let allows = |open: &OpenHandle| [access, O_RDWR].contains(&open.access) && open.channels.contains(&channel);
-    part.files.get(&ino).filter(|file| file.handles.get(&handle.0).is_some_and(allows)).ok_or(Refusal::NotBound(ino))
+    part.files
+        .get_mut(&ino)
+        .filter(|file| file.handles.get(&handle.0).is_some_and(allows))
+        .ok_or(Refusal::NotBound(ino))
 }
 
 impl Resizing<'_> {

@@ -14,6 +14,9 @@ fn bind(files: &OpenFiles, open: OpenId, thread: u32) -> Option<WriteMark> {
 
 fn with_writer(is_new: bool) -> OpenFiles {
     let files = OpenFiles::new(4096);
+    if !is_new {
+        files.open((INO, Handle(2)), O_RDONLY, false);
+    }
     files.open(WRITER, O_WRONLY, is_new);
     bind(&files, WRITER, THREAD);
     files
@@ -67,16 +70,18 @@ fn emptying_resets_the_mark_once_the_kernel_has_applied_it() {
 fn a_request_needs_a_binding_of_its_channel_with_its_access() {
     let (files, writes) = (with_writer(true), InflightRanges::default());
     files.open(READER, O_RDONLY, false);
-    assert!(matches!(files.check_read(CHANNEL, READER), Err(Refusal::NotBound(_))));
+    assert!(matches!(files.check_read(CHANNEL, READER, 0), Err(Refusal::NotBound(_))));
     bind(&files, READER, THREAD);
     for (channel, open) in [(ChannelId(12), WRITER), (CHANNEL, READER), (CHANNEL, (InodeId(86), WRITER.1))] {
         assert!(matches!(files.begin_write(channel, open, 0..1, &writes), Err(Refusal::NotBound(_))));
     }
-    assert!(matches!(files.check_read(CHANNEL, WRITER), Err(Refusal::NotBound(_))));
-    assert!(matches!(files.check_read(CHANNEL, READER), Err(Refusal::OpenForWriting(_))));
+    assert!(matches!(files.check_read(CHANNEL, WRITER, 0), Err(Refusal::NotBound(_))));
+    files.cover(INO, 1, true);
+    assert!(matches!(files.check_read(CHANNEL, READER, 4095), Err(Refusal::OpenForWriting(_))));
+    assert!(files.check_read(CHANNEL, READER, 4096).is_ok(), "the kernel has no page there");
     assert!(files.release(WRITER));
     assert!(matches!(refusal(&files, 0), Some(Refusal::NotBound(_))));
-    assert!(files.check_read(CHANNEL, READER).is_ok());
+    assert!(files.check_read(CHANNEL, READER, 0).is_ok());
 }
 
 #[test]
@@ -91,4 +96,24 @@ fn marks_of_closed_files_are_kept_within_a_bound() {
         assert!(files.part(INO).files.len() <= CLOSES_PER_SWEEP + 1);
     }
     assert_eq!(bind(&files, WRITER, THREAD).map(|mark| mark.write_from), Some(0));
+}
+
+#[test]
+fn the_first_writer_of_an_old_file_drops_its_pages_and_then_bypasses() {
+    let (files, late) = (OpenFiles::new(4096), (INO, Handle(5)));
+    assert!(files.open(WRITER, O_RDWR, false) && !files.open(READER, O_RDONLY, false));
+    files.cover(INO, 100, false);
+    assert!(!files.open(late, O_WRONLY, false));
+    assert_eq!(bind(&files, late, THREAD), None, "the first open may not have returned");
+    assert_eq!(bind(&files, WRITER, THREAD).map(|mark| mark.write_from), Some(4096));
+    assert_eq!(bind(&files, late, THREAD).map(|mark| mark.write_from), Some(4096));
+    assert!(!OpenFiles::new(4096).open(WRITER, O_WRONLY | O_APPEND, false));
+}
+
+#[test]
+fn a_truncation_voids_the_end_of_earlier_writes() {
+    let files = with_writer(true);
+    assert!(refusal(&files, 100).is_none() && files.reaches(INO, 110) && !files.reaches(INO, 111));
+    files.begin_resize(INO, 50).finish(THREAD);
+    assert!(!files.reaches(INO, 110));
 }

@@ -24,9 +24,9 @@ pub(in crate::fuse) enum Refusal {
     Overrun { uid: u32 },
     #[error("inode {0} is not bound to the channel with that access")]
     NotBound(InodeId),
-    #[error("inode {0} is open for writing on this node, so reads use the kernel")]
+    #[error("inode {0} is open for writing on this node and may have dirty pages, so reads use the kernel")]
     OpenForWriting(InodeId),
-    #[error("inode {0} was not created or emptied on this node, so writes use the kernel")]
+    #[error("inode {0} was open on this node before its writer opened it, so writes use the kernel")]
     NotNew(InodeId),
     #[error("the page cache may hold the part of inode {0} that was written")]
     BelowMark(InodeId),

@@ -42,8 +42,9 @@ struct Server {
     read_budget: Arc<Semaphore>,
     /// Whether the last write was done in full.
     is_chain_intact: bool,
-    /// A file that has been written since the kernel last heard of its size.
-    unreported: Option<InodeId>,
+    /// A file that has been written since the kernel last heard of its size, and the end of those writes if all of them
+    /// were done in full.
+    unreported: Option<(InodeId, Option<u64>)>,
 }
 
 impl Server {
@@ -87,7 +88,7 @@ impl Server {
     fn write(&mut self, tag: u64, request: Request) {
         let (channel, ino) = (self.channel.clone(), convert::inode(NodeId(request.inode)));
         channel.endpoint.notify();
-        if self.unreported != Some(ino) {
+        if self.unreported.is_some_and(|(written, _)| written != ino) {
             self.report_size();
         }
         let mut outcome = Outcome::Refused;
@@ -96,10 +97,11 @@ impl Server {
             outcome = channel.channels.runtime.block_on(channel.until_deadline(channel.write(request)));
             channel.account(Work::Write, outcome, began.elapsed());
         }
-        if outcome != Outcome::Refused {
-            self.unreported = Some(ino);
-        }
         self.is_chain_intact = outcome == Outcome::Done(request.len);
+        if outcome != Outcome::Refused {
+            let before = self.unreported.map_or(Some(0), |(_, end)| end).filter(|_| self.is_chain_intact);
+            self.unreported = Some((ino, before.map(|end| end.max(request.offset + u64::from(request.len)))));
+        }
         // The application's call returns after the last piece of its chain, or after one that breaks the chain.
         if !self.is_chain_intact || request.flags & MORE == 0 {
             self.report_size();
@@ -109,9 +111,10 @@ impl Server {
     }
 
     fn report_size(&mut self) {
-        if let Some(ino) = self.unreported.take() {
+        if let Some((ino, end)) = self.unreported.take() {
             let channels = &self.channel.channels;
-            channels.runtime.block_on(channels.ops.kernel.report_bypassed_write(ino));
+            let written_end = || end.filter(|end| channels.ops.open_files.reaches(ino, *end));
+            channels.runtime.block_on(channels.ops.kernel.report_bypassed_write(ino, written_end));
         }
     }
 

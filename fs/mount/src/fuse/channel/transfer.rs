@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request};
+use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request, THEN_CACHED};
 use forebay_client::{ClientError, Writer};
 use forebay_direct::BufferPool;
 use forebay_fuse::abi::{Handle, NodeId};
@@ -12,6 +12,7 @@ use forebay_types::ByteRange;
 
 use super::open_files::OpenId;
 use super::{Channel, Refusal};
+use crate::accounting::DataPath;
 use crate::fuse::attributes::PRIVILEGE_BITS;
 use crate::fuse::convert;
 
@@ -121,19 +122,25 @@ impl Channel {
                 break;
             }
         }
+        if request.flags & THEN_CACHED != 0 {
+            let path = if request.operation == Operation::Read { DataPath::Fuse } else { DataPath::DatasetMount };
+            self.channels.traffic.expect_fill(path, NodeId(request.inode), done.into());
+        }
         self.count(done)
     }
 
     async fn read_open(&self, piece: Request) -> Result<Vec<Bytes>, Stop> {
         let (ops, (ino, handle)) = (&self.channels.ops, open_id(&piece));
-        ops.open_files.check_read(self.id, (ino, handle))?;
+        ops.open_files.check_read(self.id, (ino, handle), piece.offset)?;
         ops.check_lock(ino, handle)?;
         if !self.channels.no_atime && piece.flags & NO_ACCESS_TIME == 0 {
             ops.fs.accessed(ino);
         }
         let range = ByteRange::new(piece.offset, piece.len.into());
         ops.writes.until_done(ino, range.offset..range.end()).await;
+        ops.fs.until_merged(ino).await;
         ops.fs.reads(handle.0, ino, range);
+        let _prefetched = ops.fs.read_ahead_of(ino, range, piece.flags & THEN_CACHED != 0).await;
         Ok(ops.fs.read_pieces(ino, piece.offset, piece.len).await?)
     }
 
@@ -147,7 +154,10 @@ impl Channel {
                 return Err(Refusal::PageCacheIsBetter);
             }
         }
-        files.read(uid, node, piece.offset, piece.len).await.map_err(|_| not_frozen())
+        files
+            .read(uid, node, ByteRange::new(piece.offset, piece.len.into()), piece.flags & THEN_CACHED != 0)
+            .await
+            .map_err(|_| not_frozen())
     }
 
     fn count(&self, bytes: u32) -> Outcome {

@@ -327,10 +327,16 @@ impl Kernel {
 
     /// Notifies the kernel of a write that bypassed it: the file may be longer, and its times have changed. The size is
     /// sent at once, because a mapping does not request it.
-    pub async fn report_bypassed_write(&self, ino: InodeId) {
+    ///
+    /// Without a lease, asking for the size would end the range leases of all nodes. The kernel then gets the end of the
+    /// write, as from a write of its own, unless `written_end` cannot vouch for that.
+    pub async fn report_bypassed_write(&self, ino: InodeId, written_end: impl FnOnce() -> Option<u64>) {
         let Some(notifier) = self.notifier.get() else { return };
         let (size, node) = (self.sizes.watch(ino), convert::node(ino));
-        if let Ok(attr) = self.fs.getattr(ino).await {
+        let notice = self.fs.seen(ino).is_none().then(|| self.sizes.begin_notice(ino));
+        if let Some((end, _notice)) = written_end().zip(notice) {
+            log_notify_error(notifier.grow(node, end).await);
+        } else if let Ok(attr) = self.fs.getattr(ino).await {
             self.sizes.record_sent(&attr);
             let notifier = notifier.clone();
             log_notify_error(size.tell(move |size| async move { notifier.grow(node, size).await }).await);

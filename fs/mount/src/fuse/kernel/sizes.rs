@@ -19,7 +19,7 @@ use forebay_fuse::Errno;
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
-use crate::fuse::inflight_ranges::InflightRanges;
+use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
 use crate::fuse::kernel::lock;
 
 /// Maximum number of files in each table. A full table is cleared.
@@ -137,6 +137,11 @@ impl Sizes {
         self.unsteady(ino, time);
     }
 
+    /// Makes truncations wait for a size notification until the guard is dropped.
+    pub fn begin_notice(&self, ino: InodeId) -> InflightGuard {
+        self.notices.begin(ino, 0..1)
+    }
+
     /// Call after a truncation. Waits for size notifications in flight, which could undo it.
     pub async fn cut(&self, attr: &Attr) {
         self.record_sent(attr);
@@ -158,7 +163,7 @@ impl Watch<'_> {
         F: Future<Output = Result<(), Errno>> + Send + 'static,
     {
         let Self(sizes, ino) = self;
-        let inflight_ranges = sizes.notices.begin(ino, 0..1);
+        let inflight_ranges = sizes.begin_notice(ino);
         let Newest { version, size, .. } = lock(&sizes.watched)[&ino];
         let notification = notification(size);
         let sent = tokio::spawn(async move {

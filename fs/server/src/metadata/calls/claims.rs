@@ -6,6 +6,7 @@ use forebay_meta::touch::moved;
 use forebay_types::{FileKind, FsId, InodeId, SessionId};
 use forebay_wire::meta::{MetaError, MutateOp};
 
+use crate::metadata::leases::LeaderState;
 use crate::metadata::{Metadata, ReplicaHandle, read_lock};
 
 impl Metadata {
@@ -18,10 +19,9 @@ impl Metadata {
         by: Claimant,
         inodes: Vec<InodeId>,
     ) -> Result<Claims, MetaError> {
-        let mut news = served.leases.watch();
         let mut claims = Claims { served: served.clone(), fs, term: 0, inodes: Vec::new(), moving: Vec::new() };
         loop {
-            let waits = served.leases.with(|leader_state| {
+            let mut waits = |leader_state: &mut LeaderState| {
                 let now = self.clock.nanos();
                 match by {
                     Claimant::Session(session, number) | Claimant::Committer(session, number) => {
@@ -50,11 +50,13 @@ impl Metadata {
                 let got: Vec<InodeId> = missing.filter(|ino| claim(ino)).copied().collect();
                 claims.inodes.extend(got);
                 Ok::<_, MetaError>(claims.inodes.len() < inodes.len())
-            })?;
-            if !waits {
-                return Ok(claims);
+            };
+            let attempt =
+                |leader_state: &mut LeaderState| waits(leader_state).map(|waits| (!waits).then_some(())).transpose();
+            match served.leases.with_or_wait(self.clock.nanos(), attempt) {
+                Ok(claimed) => return claimed.map(|()| claims),
+                Err(wakeup) => wakeup.wait(&self.clock).await,
             }
-            let _ = news.changed().await;
         }
     }
 
@@ -136,6 +138,5 @@ impl Drop for Claims {
                 self.moving.iter().for_each(|dir| table.end_moving((self.fs, *dir)));
             }
         });
-        self.served.leases.notify();
     }
 }

@@ -1,19 +1,35 @@
-//! Starts splitting directories that have grown too large for one shard.
+//! Starts splitting directories that have grown too large for one shard, or that many nodes keep creating files in.
 
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use forebay_meta::{Input, parts_of};
 use forebay_types::{FsId, InodeId, ShardId};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaError, MetaReply};
 
 use super::claims::Claimant;
-use crate::metadata::Metadata;
+use crate::metadata::{CONTENDED_SPLIT_DIVISOR, Metadata, ReplicaHandle, read_lock};
 
 /// Timeout for the release of a delegated directory. The next create in the directory starts another attempt.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Metadata {
+    /// Has a directory split before it reaches the usual size, if one shard cannot keep up with its writers.
+    pub(super) fn split_if_contended(&self, served: &ReplicaHandle, fs: FsId, dir: InodeId) {
+        let now = self.clock.nanos();
+        // Hosts of release 0.2.0 ignore the threshold in the log entry.
+        if self.client.level() < Level::THREE
+            || !served.leases.with(|leader_state| leader_state.leader_leases.table.proposes_split((fs, dir), now))
+        {
+            return;
+        }
+        let attr = read_lock(&served.shard).attr(fs, dir).ok().flatten();
+        if attr.is_some_and(|attr| attr.parts == 0 && attr.size > self.split_above / CONTENDED_SPLIT_DIVISOR) {
+            (self.crowded)(served.id, fs, dir);
+        }
+    }
+
     /// Splits a directory of a shard that this host leads, once it is no longer delegated. Further calls for the
     /// directory are ignored while this one is in progress.
     pub async fn split(&self, shard: ShardId, fs: FsId, dir: InodeId) {

@@ -1,0 +1,116 @@
+//! The memory that all files' cached extents share. Above the limit, windows that were not used lately are evicted.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use forebay_types::{Extent, Location};
+
+/// The limit of a client that sets none.
+const DEFAULT_BYTES: usize = 64 << 20;
+/// Estimated memory of a window without its extents.
+const WINDOW_OVERHEAD_BYTES: usize = 512;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The memory that an extent takes.
+pub(crate) fn memory_of(extent: &Extent) -> usize {
+    let beside = match &extent.location {
+        Location::Inline(bytes) => bytes.len(),
+        Location::Object(object) => object.key.len() + object.etag.len(),
+        Location::Hole | Location::Stripe(_) | Location::Compressed(_) => 0,
+    };
+    size_of::<Extent>() + beside
+}
+
+/// The extents of one window, until they are evicted.
+pub(crate) struct StoredExtents {
+    extents: Mutex<Option<Arc<Vec<Extent>>>>,
+    is_used: AtomicBool,
+    /// The budget's counter and what this has added to it.
+    charge: Option<(Arc<AtomicUsize>, usize)>,
+}
+
+impl StoredExtents {
+    /// Stores extents that count against no budget.
+    pub fn free_of_charge(extents: Arc<Vec<Extent>>) -> Arc<Self> {
+        Arc::new(Self { extents: Mutex::new(Some(extents)), is_used: AtomicBool::new(false), charge: None })
+    }
+
+    pub fn get(&self) -> Option<Arc<Vec<Extent>>> {
+        self.is_used.store(true, Relaxed);
+        lock(&self.extents).clone()
+    }
+
+    pub fn is_evicted(&self) -> bool {
+        lock(&self.extents).is_none()
+    }
+
+    fn evict(&self) {
+        if let (Some(_), Some((used, bytes))) = (lock(&self.extents).take(), &self.charge) {
+            used.fetch_sub(*bytes, Relaxed);
+        }
+    }
+}
+
+impl Drop for StoredExtents {
+    fn drop(&mut self) {
+        self.evict();
+    }
+}
+
+/// Approximates LRU by the clock algorithm, so that a read takes no lock that all files share.
+pub(crate) struct ExtentBudget {
+    limit_bytes: usize,
+    used_bytes: Arc<AtomicUsize>,
+    clock: Mutex<VecDeque<Weak<StoredExtents>>>,
+}
+
+impl Default for ExtentBudget {
+    fn default() -> Self {
+        Self::new(DEFAULT_BYTES)
+    }
+}
+
+impl ExtentBudget {
+    pub fn new(limit_bytes: usize) -> Self {
+        Self { limit_bytes, used_bytes: Arc::default(), clock: Mutex::default() }
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Relaxed)
+    }
+
+    /// Stores a window's extents, and evicts others to make room.
+    pub fn store(&self, extents: Arc<Vec<Extent>>) -> Arc<StoredExtents> {
+        let bytes = WINDOW_OVERHEAD_BYTES + extents.iter().map(memory_of).sum::<usize>();
+        let mut clock = lock(&self.clock);
+        self.used_bytes.fetch_add(bytes, Relaxed);
+        let mut second_chances = clock.len();
+        while self.used_bytes() > self.limit_bytes
+            && let Some(oldest) = clock.pop_front()
+        {
+            match oldest.upgrade() {
+                Some(stored) if second_chances > 0 && stored.is_used.swap(false, Relaxed) => {
+                    second_chances -= 1;
+                    clock.push_back(oldest);
+                }
+                Some(stored) => stored.evict(),
+                None => {}
+            }
+        }
+        // Windows that their files have dropped go when the queue would otherwise grow.
+        if clock.len() == clock.capacity() {
+            clock.retain(|stored| stored.strong_count() > 0);
+            let left = clock.len();
+            clock.reserve(left);
+        }
+        let charge = Some((self.used_bytes.clone(), bytes));
+        let stored =
+            Arc::new(StoredExtents { extents: Mutex::new(Some(extents)), is_used: AtomicBool::new(false), charge });
+        clock.push_back(Arc::downgrade(&stored));
+        stored
+    }
+}

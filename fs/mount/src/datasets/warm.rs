@@ -1,0 +1,261 @@
+//! `opt warm=yes`: reads a job's inputs into the node's caches while the job starts.
+//!
+//! A task walks an input in the order in which it was staged, and fetches the stripes of a batch of small files whole.
+//! Threads then read those files through the dataset mount, which leaves their names, attributes and pages in the kernel.
+//! When the page cache has had its share, files go only into the node's read cache, if there is one.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use forebay_client::ClientError;
+use forebay_direct::Sizing;
+use forebay_fuse::abi::NodeId;
+use forebay_types::{ByteRange, Errno, FileKind, InodeId};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
+
+use crate::Traffic;
+use crate::accounting::DataPath;
+use crate::datasets::files::Files;
+use crate::datasets::index::Cached;
+use crate::fuse::convert;
+
+/// A batch ends at this many bytes or files.
+const BATCH_BYTES: u64 = 8 << 20;
+const BATCH_FILES: usize = 1024;
+/// A larger file is read as a stream.
+const SMALL_BYTES: u64 = 1 << 20;
+/// An input is not warmed again for this long, because the node cannot tell which of its pages the kernel has kept.
+const WARM_FOR: Duration = Duration::from_secs(600);
+
+/// The warming of one input. It stops when the last job that holds this has ended.
+pub(crate) struct Warming;
+
+enum State {
+    Running(Weak<Warming>),
+    Done(Instant),
+}
+
+/// Warms the inputs of a node's jobs.
+#[derive(Clone)]
+pub(super) struct Warmer {
+    files: Arc<Files>,
+    traffic: Arc<Traffic>,
+    read_cache_bytes: u64,
+    /// By the input's inode and the mount that shows it.
+    inputs: Arc<Mutex<HashMap<(u64, u64), State>>>,
+    /// Limits the batches in flight on the node.
+    batches: Arc<Semaphore>,
+}
+
+/// What is left of the caches for one job's inputs.
+struct Room {
+    page_cache_bytes: AtomicU64,
+    read_cache_bytes: AtomicU64,
+}
+
+/// Takes `bytes` from a budget, if it has them.
+fn take(budget: &AtomicU64, bytes: u64) -> bool {
+    budget.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
+}
+
+/// The memory that is free or that the kernel could free.
+fn available_memory_bytes() -> u64 {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let kib = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
+    kib.and_then(|kib| kib.parse::<u64>().ok()).map_or(0, |kib| kib << 10)
+}
+
+/// Runs a system call on this daemon's own mount. A thread of the runtime would keep the daemon from exiting.
+async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (done, result) = oneshot::channel();
+    std::thread::Builder::new().name("warm".into()).spawn(move || drop(done.send(work()))).ok()?;
+    result.await.ok()
+}
+
+type Batch = Vec<(PathBuf, Arc<Cached>)>;
+
+/// One input's walk.
+struct Walk {
+    warmer: Warmer,
+    wanted: Weak<Warming>,
+    room: Arc<Room>,
+    batch: Batch,
+    batch_bytes: u64,
+    /// The batches that are being read.
+    reading: JoinSet<()>,
+}
+
+impl Warmer {
+    pub fn new(files: Arc<Files>, traffic: Arc<Traffic>, read_cache_bytes: u64) -> Self {
+        let batches = Arc::new(Semaphore::new(1 + Sizing::of_this_machine().fuse_readers));
+        Self { files, traffic, read_cache_bytes, inputs: Arc::default(), batches }
+    }
+
+    fn inputs(&self) -> MutexGuard<'_, HashMap<(u64, u64), State>> {
+        self.inputs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts warming the inputs at these paths of the dataset mount, for as long as the result exists.
+    pub fn start(&self, paths: Vec<PathBuf>) -> Vec<Arc<Warming>> {
+        let page_cache_bytes = AtomicU64::new(available_memory_bytes() / 2);
+        let room = Arc::new(Room { page_cache_bytes, read_cache_bytes: AtomicU64::new(self.read_cache_bytes) });
+        let start = |path| {
+            let warming = Arc::new(Warming);
+            let (warmer, wanted, room) = (self.clone(), Arc::downgrade(&warming), room.clone());
+            tokio::spawn(
+                Walk { warmer, wanted, room, batch: Vec::new(), batch_bytes: 0, reading: JoinSet::new() }.run(path),
+            );
+            warming
+        };
+        paths.into_iter().map(start).collect()
+    }
+
+    /// Claims an input. `None` while another job's walk has it, and false if it is warm.
+    fn claim(&self, input: (u64, u64), wanted: &Weak<Warming>) -> Option<bool> {
+        let mut inputs = self.inputs();
+        inputs.retain(|_, state| match state {
+            State::Running(wanted) => wanted.strong_count() > 0,
+            State::Done(at) => at.elapsed() < WARM_FOR,
+        });
+        match inputs.get(&input) {
+            Some(State::Running(_)) => None,
+            Some(State::Done(_)) => Some(false),
+            None => Some(inputs.insert(input, State::Running(wanted.clone())).is_none()),
+        }
+    }
+
+    /// Reads files through the kernel.
+    fn read_through_kernel(&self, batch: &Batch, wanted: &Weak<Warming>) {
+        let mut buffer = vec![0; SMALL_BYTES as usize];
+        for (path, file) in batch {
+            let (Ok(mut open), mut left) = (std::fs::File::open(path), file.attr.size) else { continue };
+            // The kernel reads ahead, so its reads are announced one step early.
+            let expect =
+                |bytes: u64| self.traffic.expect_fill(DataPath::DatasetMount, convert::node(file.attr.ino), bytes);
+            expect(left.min(SMALL_BYTES));
+            while left > 0 && wanted.strong_count() > 0 {
+                let len = left.min(SMALL_BYTES);
+                expect((left - len).min(SMALL_BYTES));
+                // The job's own read reports an error.
+                left = if open.read_exact(&mut buffer[..len as usize]).is_ok() { left - len } else { 0 };
+            }
+        }
+    }
+
+    /// Reads files without the kernel, which offers their data to the read cache.
+    async fn read_past_kernel(&self, batch: &Batch, wanted: &Weak<Warming>) {
+        for (_, file) in batch {
+            for offset in (0..file.attr.size).step_by(SMALL_BYTES as usize).take_while(|_| wanted.strong_count() > 0) {
+                if self.files.read(file.clone(), ByteRange::new(offset, SMALL_BYTES), false).await.is_err() {
+                    break;
+                }
+            }
+            self.files.reader.release(file.attr.ino);
+        }
+    }
+}
+
+impl Walk {
+    async fn run(mut self, path: PathBuf) {
+        let (began, looked_at) = (Instant::now(), path.clone());
+        let Some(Ok(root)) = on_own_thread(move || std::fs::symlink_metadata(looked_at)).await else { return };
+        let input = (root.ino(), root.dev());
+        loop {
+            match self.warmer.claim(input, &self.wanted) {
+                Some(true) => break,
+                // The other job may end first. No event says so.
+                None if self.wanted.strong_count() > 0 => tokio::time::sleep(Duration::from_secs(1)).await,
+                _ => return,
+            }
+        }
+        let walked = self.walk(convert::inode(NodeId(root.ino())), &path).await;
+        self.dispatch().await;
+        while self.reading.join_next().await.is_some() {}
+        if self.wanted.strong_count() == 0 {
+            return;
+        }
+        match walked {
+            Ok(()) => {
+                self.warmer.inputs().insert(input, State::Done(Instant::now()));
+                tracing::info!(input = %path.display(), seconds = began.elapsed().as_secs_f32(), "warmed");
+            }
+            Err(error) => {
+                self.warmer.inputs().remove(&input);
+                tracing::info!(input = %path.display(), %error, "warming has stopped");
+            }
+        }
+    }
+
+    async fn walk(&mut self, root: InodeId, path: &Path) -> Result<(), ClientError> {
+        let (files, mut dirs) = (self.warmer.files.clone(), Vec::new());
+        if !self.visit(path.to_owned(), files.inode(root).await?, &mut dirs).await {
+            return Ok(());
+        }
+        while let Some((dir, path)) = dirs.pop() {
+            let (mut after, mut is_complete) = (0, false);
+            while !is_complete {
+                let entries;
+                (entries, is_complete) = files.reader.names(dir, after).await?;
+                after = entries.last().map_or(after, |last| last.cookie);
+                for entry in entries.iter().filter(|entry| entry.name != "." && entry.name != "..") {
+                    let found = match files.lookup(dir, &entry.name).await {
+                        // A job that started early has an input that is still being staged.
+                        Err(ClientError::Posix(Errno::NoEntry)) => continue,
+                        found => found?,
+                    };
+                    if !self.visit(path.join(OsStr::from_bytes(&entry.name)), found, &mut dirs).await {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a file or a directory. Returns whether the walk goes on.
+    async fn visit(&mut self, path: PathBuf, inode: Arc<Cached>, dirs: &mut Vec<(InodeId, PathBuf)>) -> bool {
+        match inode.attr.kind {
+            FileKind::Directory => dirs.push((inode.attr.ino, path)),
+            // Reading cold data would recall it.
+            FileKind::Regular if inode.attr.cold_bytes == 0 => {
+                self.batch_bytes += inode.attr.size;
+                self.batch.push((path, inode));
+            }
+            _ => {}
+        }
+        let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= BATCH_FILES;
+        (!is_full || self.dispatch().await) && self.wanted.strong_count() > 0
+    }
+
+    /// Starts reading the batch. Returns false if no cache has room for it.
+    async fn dispatch(&mut self) -> bool {
+        let (batch, bytes) = (std::mem::take(&mut self.batch), std::mem::take(&mut self.batch_bytes));
+        let (for_kernel, for_read_cache) =
+            (take(&self.room.page_cache_bytes, bytes), take(&self.room.read_cache_bytes, bytes));
+        let Ok(permit) = self.warmer.batches.clone().acquire_owned().await else { return false };
+        if batch.is_empty() || !(for_kernel || for_read_cache) || self.wanted.strong_count() == 0 {
+            return false;
+        }
+        let (warmer, wanted) = (self.warmer.clone(), self.wanted.clone());
+        while self.reading.try_join_next().is_some() {}
+        self.reading.spawn(async move {
+            let small = batch.iter().filter(|(_, file)| file.attr.size <= SMALL_BYTES);
+            let prefetched = warmer.files.reader.prefetch(small.filter_map(|(_, file)| file.extents()).flatten());
+            if for_kernel {
+                on_own_thread(move || warmer.read_through_kernel(&batch, &wanted)).await;
+            } else {
+                warmer.read_past_kernel(&batch, &wanted).await;
+            }
+            drop((prefetched, permit));
+        });
+        true
+    }
+}
