@@ -62,7 +62,7 @@ build_and_exec() {
         shift
         site-config/packaging/compile >/dev/null
         # Apart, so that the features which these ask of dependencies do not reach the programs that ship.
-        cargo build --release --package=forebay-{tests,memory-fs} --bin={"$1",forebay-lab,forebay-memory-fs}
+        cargo build --release --package=forebay-{tests,memory-fs,nodes} --bin={"$1",forebay-{lab,memory-fs,nodes}}
     else
         cargo build --workspace
     fi

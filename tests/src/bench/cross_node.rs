@@ -53,6 +53,15 @@ fn shared_file(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     let (from_one, mut found) = write(one, [0, 0])?;
     let (from_two, costs) = on_two_mounts(place, || write(two, [0, 1]))?;
     found.extend(costs);
+    found.extend(on_other_mount(place, |other| {
+        let path = other.outside(0)?.join(two);
+        let (rate, mut costs) = cost::with(other, "shared_read", WorkUnit::Byte, || {
+            let took = read_interleaved(&path).context(|| format!("read {}", path.display()))?;
+            Ok((data.len() as f64 / f64::from(1 << 20) / took.as_secs_f64(), data.len() as f64))
+        })?;
+        costs.push(Measured::rate("shared_read", "MiB/s", rate));
+        Ok(costs)
+    })?);
     on_other_mount(place, |other| {
         let folder = other.outside(0)?;
         [one, two].into_iter().try_for_each(|name| {
@@ -78,6 +87,17 @@ fn write_interleaved(paths: &[PathBuf; 2], data: &[u8]) -> io::Result<Duration> 
     File::create_new(&paths[0])?.sync_all()?;
     let start = Instant::now();
     files::both(work)?;
+    Ok(start.elapsed())
+}
+
+/// Two threads read alternate records of the shared file.
+fn read_interleaved(path: &Path) -> io::Result<Duration> {
+    let start = Instant::now();
+    files::both(|reader: u32| {
+        let (file, mut record) = (File::open(path)?, vec![0; RECORD_BYTES]);
+        let mut numbers = (reader as usize..RECORDS).step_by(2);
+        numbers.try_for_each(|number| file.read_exact_at(&mut record, (number * RECORD_BYTES) as u64))
+    })?;
     Ok(start.elapsed())
 }
 

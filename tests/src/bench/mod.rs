@@ -5,12 +5,13 @@
 //! includes its [`cost`]. The machine may have other load, so the [`report`] focuses on ratios.
 //!
 //! * Workloads: [`fio`] (sequential and random I/O), [`files`] (create, stat, read, remove), [`small`] (a dataset of
-//!   small files), [`mounts`] (several clients) and [`cross_node`] (a shared file, `rclone`).
+//!   small files), [`mounts`] (several clients), [`cross_node`] (a shared file, `rclone`) and [`train`] (PyTorch).
 //! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
 //!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
-//!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one.
+//!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one, and
+//!   [`nodes`] a large job with a small one.
 
 pub mod accounting;
 pub mod bypass;
@@ -24,6 +25,7 @@ pub mod fio;
 pub mod fuse;
 pub mod jobs;
 pub mod mounts;
+pub mod nodes;
 pub mod options;
 pub mod ours;
 pub mod packing;
@@ -36,6 +38,7 @@ pub mod report;
 pub mod small;
 pub mod snapshots;
 pub mod staging;
+pub mod train;
 pub mod usage;
 pub mod workload;
 
@@ -45,8 +48,8 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE,
-    SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES,
+    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, NODES, PACKING, SCALE,
+    SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -136,6 +139,18 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
 
 /// Measures the groups that start a cluster of their own.
 fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
+    if options.wants(TRAIN) {
+        let ours = Ours::start(1, ClusterSettings::default().shards)?;
+        add(report, Ours::LABEL, train::paths::measure(&ours)?);
+        ours.end()?;
+    }
+    if options.wants(NODES) {
+        let mut ours = Ours::start(1, ClusterSettings::default().shards)?;
+        for step in nodes::STEPS {
+            add(report, Ours::LABEL, step(&mut ours)?);
+        }
+        ours.end()?;
+    }
     if options.wants(DIRECTORY) {
         let ours = Ours::start(directory::CLIENTS, directory::SHARDS)?;
         for step in directory::STEPS {
@@ -220,6 +235,7 @@ fn measure(group: &str, place: &dyn Place, options: &Options) -> Result<Vec<Meas
         "memory" => files::memory(place, options.entries),
         "shared" => mounts::shared(place, options.files_of_mount()),
         CROSS_NODE => cross_node::measure(place, options),
+        TRAIN => train::measure(place),
         SCALE => mounts::scale(place, options.files_of_mount()),
         _ => files::metadata(place, options.files),
     }?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 22] = [
+pub const GROUPS: [&str; 24] = [
     "seq",
     "rand",
     "sync",
@@ -15,10 +15,12 @@ pub const GROUPS: [&str; 22] = [
     "memory",
     "shared",
     CROSS_NODE,
+    TRAIN,
     SCALE,
     PACKING,
     FAILOVER,
     DEGRADED,
+    NODES,
     DIRECTORY,
     BYPASS,
     JOBS,
@@ -31,6 +33,10 @@ pub const GROUPS: [&str; 22] = [
 ];
 /// The patterns of jobs that span nodes. Runs only when selected by name, because it needs `rclone`.
 pub const CROSS_NODE: &str = "cross_node";
+/// PyTorch and DLIO on a cold client. Runs only when selected by name.
+pub const TRAIN: &str = "train";
+/// What an operation costs the hosts as the number of nodes grows. Runs only when selected by name.
+pub const NODES: &str = "nodes";
 /// File creation with several mount and shard counts. Runs only when selected by name.
 pub const SCALE: &str = "scale";
 /// Reads of a randomly written file, before and after defragmentation.
@@ -58,8 +64,8 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 9] =
-    [DIRECTORY, BYPASS, JOBS, ACCOUNTING, SNAPSHOTS, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
+pub const APART: [&str; 10] =
+    [NODES, DIRECTORY, BYPASS, JOBS, ACCOUNTING, SNAPSHOTS, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
 /// The other groups that run on Forebay only.
 pub const ALONE: [&str; 3] = [PACKING, FAILOVER, DEGRADED];
 
@@ -72,7 +78,7 @@ const OBJECTS: u32 = 1_000_000;
 pub struct Options {
     /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// The groups to run. If empty, all but [`CROSS_NODE`], [`SCALE`] and those [`APART`] run.
+    /// The groups to run. If empty, all but [`CROSS_NODE`], [`TRAIN`], [`SCALE`] and those [`APART`] run.
     pub only: Vec<String>,
     /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
@@ -129,7 +135,7 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            group != CROSS_NODE && group != SCALE && !APART.contains(&group)
+            ![CROSS_NODE, TRAIN, SCALE].contains(&group) && !APART.contains(&group)
         } else {
             self.only.iter().any(|only| only == group || (only == STAGING && group.starts_with(STAGING)))
         }

@@ -2,6 +2,7 @@
 
 mod bypass;
 mod datasets;
+mod large_jobs;
 mod mpi;
 mod never_hangs;
 mod passthrough;
@@ -11,4 +12,5 @@ mod posix_programs;
 mod quotas;
 mod races;
 mod random_operations;
+mod training;
 mod two_nodes;

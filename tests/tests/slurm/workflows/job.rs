@@ -54,6 +54,23 @@ END
 delivers $j; same "$(xargs <$j.log)" 'WORK WORK WORK/tmp/n1 WORK/tmp/n2'; same "$(ls out | grep -v ^_)" result
 "#;
 
+/// Neither job reads its input. Root looks at the page cache, which Linux hides from those who cannot write a file.
+const WARM_INPUT_IS_CACHED_WITHOUT_A_READ: &str = r#"
+for warm in yes no; do
+    mkdir $warm; head -c 2400K /dev/urandom | split -b 8K - $warm/; noise $warm/large 4M
+    submit alice -w n1 >$warm.job <<END
+#FOREBAY in $U/$warm/ as=data
+#FOREBAY opt warm=$warm
+test -z "\$FOREBAY_OPT_WARM"; echo \$FOREBAY_IN_DATA >$D/$warm.new; mv $D/$warm.{new,path}
+until test -e $D/$warm.seen; do sleep 0.5; done
+END
+    appears $warm.path
+    cached() { fincore -bno RES $(<$warm.path)/* | awk '{ sum += $1 } END { print sum / 1024 }'; }
+    if [ $warm = yes ]; then within 100 says '^6496$' cached; diff -r yes $(<yes.path); else same "$(cached)" 0; fi
+    touch $warm.seen; completes $(<$warm.job)
+done
+"#;
+
 const JOB_OUT_DELIVERS_THE_FILES_AS_THEY_WERE: &str = r#"
 noise first 20M; as_user alice sh -c 'mkdir taken; echo theirs >taken/model'
 j=$(submit alice <<END
@@ -107,6 +124,7 @@ fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
         ("inputs", INPUTS_BEHAVE_LIKE_DIRECTORIES),
         ("cow", COW_INPUT_IS_PRIVATE_AND_WRITABLE),
         ("tmpdir", TMPDIR_AND_CHDIR),
+        ("warm", WARM_INPUT_IS_CACHED_WITHOUT_A_READ),
         ("out", JOB_OUT_DELIVERS_THE_FILES_AS_THEY_WERE),
         ("every", EVERY_REPEATS_THE_DELIVERY),
         ("truncated", TRUNCATED_RESULT_IS_PARKED),
