@@ -74,6 +74,7 @@ async fn run(source: &str, key: ClusterKey, count: usize, folder: &Path) -> Resu
     let dirs = for_each(DIRECTORIES, make).await?;
     for_each(count * DIRECTORIES, async |n| Ok(nodes[n / DIRECTORIES].getattr(dirs[n % DIRECTORIES]).await?)).await?;
     std::fs::write(folder.join("ready"), "")?;
+    // The benchmark runs in other namespaces and signals with files, so poll for them.
     for phase in PHASES {
         while !folder.join(phase).exists() {
             tokio::time::sleep(Duration::from_millis(20)).await;

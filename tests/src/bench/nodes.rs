@@ -69,6 +69,7 @@ impl Used {
         Ok(Self { by_thread, seconds })
     }
 
+    /// What the hosts use in a fixed time without work.
     fn idle(ours: &Ours) -> Result<Self, LabError> {
         Self::during(ours, || {
             std::thread::sleep(IDLE_TIME);

@@ -38,6 +38,7 @@ impl Kv for Log {
     }
     fn flush_log(&self) -> Result<(), KvError> {
         let covered = self.written.load(SeqCst);
+        // A flush takes time, so that other writes arrive during it.
         std::thread::sleep(Duration::from_micros(500));
         if self.flushes.fetch_add(1, SeqCst) == self.fails_from {
             return Err(KvError { reason: "I/O error".into() });

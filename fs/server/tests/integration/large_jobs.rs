@@ -98,7 +98,7 @@ async fn a_commit_wakes_only_the_nodes_whose_leases_it_revokes() {
     for mode in 0..100 {
         writer.set(&ROOT, own, SetAttr { mode: Some(mode), ..SetAttr::default() }).await.unwrap();
     }
-    assert!(count(&world, stats::LEASE_POLL_WAKEUPS).await - before <= 1, "only the one holder is told");
+    assert!(count(&world, stats::LEASE_POLL_WAKEUPS).await - before <= 1, "only the holder's poll wakes");
     writer.set(&ROOT, shared, SetAttr { mode: Some(0o600), ..SetAttr::default() }).await.unwrap();
     assert!(idle.iter().all(|fs| !fs.has_lease(shared)));
 }
