@@ -3,6 +3,7 @@
 //! The caller reads the extents, writes their data elsewhere, and then exchanges the old extents for the new ones. The
 //! exchange fails if the file has changed meanwhile, so no write is lost.
 
+mod create_tree;
 mod exchange_all;
 mod import_all;
 mod repack;

@@ -207,7 +207,7 @@ impl Request for MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => V18,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
-            Self::Snapshot(SnapshotOp::CopyFiles { .. }) => V20,
+            Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }

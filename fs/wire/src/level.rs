@@ -188,7 +188,7 @@ impl MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => Level::ONE,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
-            Self::Snapshot(SnapshotOp::CopyFiles { .. }) => Level::THREE,
+            Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }

@@ -23,7 +23,7 @@ pub use fsck::{
 };
 pub use mutate::{
     FileBytes, FileExchange, LoggedOp, MutateOp, NewContent, NewFile, NewNode, RenameHow, SetAttr, SetTime,
-    SharedBytes, XattrWhen,
+    SharedBytes, TreeEntry, XattrWhen,
 };
 pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use forebay_client::ClientError;
 use forebay_directive::Output;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, LifetimeClass, Limits, Owner, Quota};
-use forebay_wire::meta::{NewNode, RenameHow, SetAttr, XattrWhen};
+use forebay_wire::meta::{NewNode, RenameHow, SetAttr, TreeEntry, XattrWhen};
 use forebay_wire::xattr;
-use futures::future::try_join_all;
 
 use super::ROOT;
 use super::calls::Calls;
@@ -43,9 +42,8 @@ impl Calls {
         }
     }
 
-    /// Creates a view that does not exist yet. It sends all requests that do not depend on each other at once, so that a
-    /// shard commits them together.
-    async fn make_new_view(&self, jobs: InodeId, view: &ViewSpec) -> Result<(), ClientError> {
+    /// Creates a view that does not exist yet, with one commit for all that is in it. Returns false if that was refused.
+    async fn make_new_view(&self, jobs: InodeId, view: &ViewSpec) -> Result<bool, ClientError> {
         let top = self.fs.mkdir(&ROOT, jobs, view.job.to_string().as_bytes(), 0o700).await?.ino;
         let (uid, gid, class) = (Some(view.uid), Some(view.gid), Some(LifetimeClass::Job));
         let submitted = view.submit_s.to_string();
@@ -53,29 +51,23 @@ impl Calls {
             self.fs.set(&ROOT, top, SetAttr { uid, gid, class, ..SetAttr::default() }),
             self.fs.setxattr(&ROOT, top, SUBMITTED_XATTR.as_bytes(), submitted.as_bytes(), XattrWhen::Always),
         )?;
-        let user = &Cred { uid: view.uid, gid: view.gid, groups: Vec::new() };
-        let drop_box =
-            view.scratch.iter().all(|scratch| scratch.name != Output::DROP_BOX).then_some((Output::DROP_BOX, None));
-        let own = view.scratch.iter().map(|scratch| (scratch.name.as_str(), scratch.capacity_bytes)).chain(drop_box);
-        let own = own.map(|(name, capacity_bytes)| async move {
-            let dir = self.fs.mkdir(user, top, name.as_bytes(), 0o700).await?.ino;
-            if let Some(bytes) = capacity_bytes { self.limit(dir, bytes).await } else { Ok(()) }
-        });
-        let inputs = async {
-            let dir = self.fs.mkdir(&ROOT, top, b"in", 0o755).await?.ino;
-            let links = view.inputs.iter().map(|input| {
-                let node = NewNode::Symlink(Bytes::copy_from_slice(input.target.as_bytes()));
-                self.fs.create(&ROOT, dir, input.name.as_bytes(), node, 0o777, true)
-            });
-            try_join_all(links).await
-        };
-        // Each must end before a failure is returned, or it could race with the steps that complete the view.
-        let (own, inputs, control) = futures::join!(
-            futures::future::join_all(own),
-            inputs,
-            self.fs.mkdir(&ROOT, top, CONTROL.as_bytes(), 0o755)
-        );
-        own.into_iter().collect::<Result<(), _>>().and(inputs).and(control).map(drop)
+        let mut entries = vec![TreeEntry::directory("in", 0o755), TreeEntry::directory(CONTROL, 0o755)];
+        entries.extend(view.inputs.iter().map(|input| {
+            TreeEntry::leaf(0, &input.name, 0o777, NewNode::Symlink(Bytes::copy_from_slice(input.target.as_bytes())))
+        }));
+        let user = Cred { uid: view.uid, gid: view.gid, groups: Vec::new() };
+        let scratch = view.scratch.iter().map(|scratch| scratch.name.as_str()).filter(|name| *name != Output::DROP_BOX);
+        let own = |name| TreeEntry { cred: user.clone(), ..TreeEntry::directory(name, 0o700) };
+        entries.extend(scratch.chain([Output::DROP_BOX]).map(own));
+        if !self.fs.mover().create_tree(top, entries).await? {
+            return Ok(false);
+        }
+        for (name, bytes) in view.scratch.iter().filter_map(|scratch| Some((&scratch.name, scratch.capacity_bytes?))) {
+            let is_made = |dir: &Attr| dir.kind == FileKind::Directory && dir.uid == view.uid;
+            let Some(dir) = self.lookup(top, name).await?.filter(is_made) else { return Ok(false) };
+            self.limit(dir.ino, bytes).await?;
+        }
+        Ok(true)
     }
 
     pub async fn make_view(&self, view: &ViewSpec) -> Result<(), ClientError> {
@@ -84,8 +76,8 @@ impl Calls {
         let (name, submitted) = (view.job.to_string(), view.submit_s.to_string());
         match self.make_new_view(jobs, view).await {
             // The view exists, or its user was quicker, or is over quota: root can still complete it.
-            Err(ClientError::Posix(Errno::Exists | Errno::Access | Errno::NoEntry | Errno::Quota)) => {}
-            made => return made,
+            Ok(false) | Err(ClientError::Posix(Errno::Exists | Errno::Access | Errno::NoEntry | Errno::Quota)) => {}
+            made => return made.map(drop),
         }
         if let Some(found) = self.lookup(jobs, &name).await?
             && self.is_of_another_job(&found, view).await?

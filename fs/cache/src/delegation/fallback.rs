@@ -128,6 +128,7 @@ fn changes_entries(op: &MutateOp) -> bool {
         op,
         MutateOp::Create { .. }
             | MutateOp::Mkdir { .. }
+            | MutateOp::CreateTree { .. }
             | MutateOp::Unlink { .. }
             | MutateOp::Rmdir { .. }
             | MutateOp::Rename { .. }

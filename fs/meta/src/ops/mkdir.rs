@@ -13,12 +13,20 @@ use crate::shard::shard_of_directory;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, mkdir::Mkdir};
 
+/// Which shard gets a new directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placement {
+    ByHash,
+    WithParent,
+}
+
 pub(super) fn apply(
     tx: &mut Tx<'_>,
     m: &Mutation,
     parent: InodeId,
     name: &Bytes,
     mode: NewMode,
+    placement: Placement,
 ) -> Result<Outcome, Fault> {
     let mut dir = dir::need_dir(tx, m.fs, parent, &m.cred)?;
     name::check_new(name)?;
@@ -32,8 +40,7 @@ pub(super) fn apply(
     let (uid, class, quota_dir) = (m.cred.uid, dir.class, dir.quota_dir);
     let home = dir.home();
     let shard = shard_of_directory(parent, name, dir.next_cookie, tx.shard_count);
-    // A directory created under a delegation stays in its parent's shard, because a replay cannot span shards.
-    if shard == tx.me || tx.given.is_some() {
+    if shard == tx.me || placement == Placement::WithParent {
         let ino = dir::next_ino(tx)?;
         let mut inode = dir::born(tx, NewInode { ino, kind, parent: home, uid, class, quota_dir, inherited });
         dir::insert_inode(tx, m.fs, &mut inode)?;

@@ -6,6 +6,7 @@ mod allocate;
 mod commit;
 mod copy_range;
 mod create;
+mod create_tree;
 mod end_session;
 mod exchange;
 mod fallocate;
@@ -44,7 +45,12 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
             create::apply(tx, m, &new, content.as_deref())
         }
         MutateOp::CreateAll { files } => create::apply_all(tx, m, files),
-        MutateOp::Mkdir { parent, name, mode } => return mkdir::apply(tx, m, *parent, name, *mode),
+        MutateOp::CreateTree { parent, entries } => create_tree::apply(tx, m, *parent, entries),
+        MutateOp::Mkdir { parent, name, mode } => {
+            // A replay cannot span shards, so a directory that was created under a delegation stays with its parent.
+            let placement = if tx.given.is_some() { mkdir::Placement::WithParent } else { mkdir::Placement::ByHash };
+            return mkdir::apply(tx, m, *parent, name, *mode, placement);
+        }
         MutateOp::Unlink { parent, name } => return unlink::apply(tx, m, *parent, name),
         MutateOp::Rmdir { parent, name, expected } => return rmdir::apply(tx, m, *parent, name, expected),
         MutateOp::Rename { parent, name, new_parent, new_name, how, expected } => {

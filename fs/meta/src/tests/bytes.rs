@@ -1,6 +1,7 @@
 //! Checks a file's extent map against a model that records the location of every byte.
 
 mod create_all;
+mod create_tree;
 mod exchange_all;
 
 use bytes::Bytes;

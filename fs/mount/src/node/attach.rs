@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_client::ClientError;
 use forebay_types::{Cred, InodeId};
+use forebay_wire::meta::{NewNode, TreeEntry};
 use forebay_wire::node::{Attach, CLUSTER_AWAY, FaultClass, NOT_READY, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::document::{AttachDecision, Document};
-use crate::node::{ATTACHED, DETACHED, Service, absent_is_none, fault, is_node_name};
+use crate::node::{ATTACHED, DETACHED, NODES, Service, absent_is_none, fault, is_node_name};
 
 /// Largest `attach.json` that is read, in bytes.
 const DOCUMENT_MAX_BYTES: u32 = 1 << 20;
@@ -66,13 +67,12 @@ impl Service {
             Ok(document) => document,
             Err(reply) => return Ok(reply),
         };
-        let nodes = self.fs.make_dir(&Cred::ROOT, control, b"nodes", 0o755).await?;
-        let attempt = self.fs.make_dir(&Cred::ROOT, nodes.ino, document.marks.as_bytes(), 0o755).await?;
-        self.mark(attempt.ino, &asked.node, ATTACHED).await?;
+        self.mark_attached(control, &document.marks, &asked.node).await?;
         let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
         let mut env = document.env_at(&view);
         // An attempt that was requeued before any node attached it has left nothing to resume from.
         if env.contains_key(RESUMED) {
+            let nodes = self.fs.lookup(&Cred::ROOT, control, NODES.as_bytes()).await?;
             let attempts = self.fs.list(&Cred::ROOT, nodes.ino).await?;
             let is_earlier = |name: &[u8]| !name.starts_with(b".") && name != document.marks.as_bytes();
             if !attempts.iter().any(|entry| is_earlier(&entry.name)) {
@@ -90,6 +90,20 @@ impl Service {
         }
         tracing::info!(job = asked.job, restart = document.restart, "attached");
         Ok(NodeReply::Attached { view, env })
+    }
+
+    /// Durably creates this node's mark. The first node of a job creates its directories with the same commit.
+    async fn mark_attached(&self, control: InodeId, marks: &str, node: &str) -> Result<(), ClientError> {
+        if absent_is_none(self.fs.lookup(&Cred::ROOT, control, NODES.as_bytes()).await)?.is_none() {
+            let attempt = TreeEntry { below: Some(0), ..TreeEntry::directory(marks, 0o755) };
+            let mark = TreeEntry::leaf(1, &format!("{node}.{ATTACHED}"), 0o644, NewNode::File);
+            if self.fs.mover().create_tree(control, vec![TreeEntry::directory(NODES, 0o755), attempt, mark]).await? {
+                return Ok(());
+            }
+        }
+        let nodes = self.fs.make_dir(&Cred::ROOT, control, NODES.as_bytes(), 0o755).await?;
+        let attempt = self.fs.make_dir(&Cred::ROOT, nodes.ino, marks.as_bytes(), 0o755).await?;
+        self.mark(attempt.ino, node, ATTACHED).await
     }
 
     /// Reads `attach.json`, which the stager replaces whenever its content changes.
@@ -141,7 +155,7 @@ impl Service {
             return Ok(false);
         }
         let mut at = control;
-        for name in ["nodes".to_owned(), document.marks.clone(), format!("{}.{DETACHED}", asked.node)] {
+        for name in [NODES.to_owned(), document.marks.clone(), format!("{}.{DETACHED}", asked.node)] {
             match absent_is_none(self.fs.lookup(&Cred::ROOT, at, name.as_bytes()).await)? {
                 Some(found) => at = found.ino,
                 None => return Ok(false),

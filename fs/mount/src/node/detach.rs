@@ -10,7 +10,7 @@ use forebay_wire::meta::{DirEntry, NewContent};
 use forebay_wire::node::{Detach, FaultClass, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::{ATTACHED, DETACHED, PATHS, Service, absent_is_none, fault, is_node_name};
+use crate::node::{ATTACHED, DETACHED, NODES, PATHS, Service, absent_is_none, fault, is_node_name};
 
 /// Interval between retries of a flush that did not finish during the Epilog.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -109,7 +109,7 @@ impl Service {
     /// Slurm runs a requeued job's Epilog with the number of the next attempt.
     async fn attempts(&self, asked: &Detach) -> Result<Vec<InodeId>, ClientError> {
         let Some(control) = self.control(asked.job).await? else { return Ok(Vec::new()) };
-        let Some(nodes) = absent_is_none(self.fs.lookup(&Cred::ROOT, control, b"nodes").await)? else {
+        let Some(nodes) = absent_is_none(self.fs.lookup(&Cred::ROOT, control, NODES.as_bytes()).await)? else {
             return Ok(Vec::new());
         };
         let mut attempts = Vec::new();

@@ -40,6 +40,8 @@ pub(crate) use data_paths::DataPaths;
 pub use force::{ForceError, force_unmount};
 pub use server::Listener;
 
+/// The directory of all marks, in a view's control directory.
+const NODES: &str = "nodes";
 /// Suffix of the mark that a node has attached a job.
 const ATTACHED: &str = "attached";
 /// Suffix of the mark that a node has flushed a job's writes.

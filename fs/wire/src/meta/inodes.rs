@@ -54,6 +54,7 @@ impl MutateOp {
         match self {
             Self::Create { parent, .. }
             | Self::Mkdir { parent, .. }
+            | Self::CreateTree { parent, .. }
             | Self::Unlink { parent, .. }
             | Self::Rmdir { parent, .. }
             | Self::Tmpfile { parent, .. } => vec![*parent],

@@ -285,6 +285,43 @@ pub enum MutateOp {
     },
     /// A step of taking, deleting or copying a snapshot. Only for the superuser.
     Snapshot(super::SnapshotOp),
+    /// Create a small tree in one commit, or nothing. All its directories stay in the shard of `parent`. Only for the
+    /// superuser.
+    CreateTree {
+        /// The directory that gets the tree.
+        parent: InodeId,
+        /// At most [`forebay_types::limits::FILES_PER_COMMIT`].
+        entries: Vec<TreeEntry>,
+    },
+}
+
+/// One entry of [`MutateOp::CreateTree`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TreeEntry {
+    /// The index of its directory, which is an earlier entry; `None` for the top.
+    pub below: Option<u32>,
+    /// Who creates it.
+    pub cred: Cred,
+    /// Its name.
+    pub name: Bytes,
+    /// Its permission bits.
+    pub mode: u16,
+    /// What it is; `None` for a directory.
+    pub node: Option<NewNode>,
+}
+
+impl TreeEntry {
+    /// A directory of root's at the top of the tree.
+    #[must_use]
+    pub fn directory(name: &str, mode: u16) -> Self {
+        Self { below: None, cred: Cred::ROOT, name: Bytes::copy_from_slice(name.as_bytes()), mode, node: None }
+    }
+
+    /// Another kind of inode of root's, in the directory with the index `below`.
+    #[must_use]
+    pub fn leaf(below: u32, name: &str, mode: u16, node: NewNode) -> Self {
+        Self { below: Some(below), node: Some(node), ..Self::directory(name, mode) }
+    }
 }
 
 /// One file of [`MutateOp::CreateAll`].
