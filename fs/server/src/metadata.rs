@@ -217,7 +217,7 @@ impl Metadata {
             last_tick_ns: 0,
             dice: setup.seed.rotate_left(assignment.index as u32) | 1,
         };
-        let drivers = Drivers::start(threads, driver)
+        let drivers = Drivers::start(drivers::Division { drivers: threads, shards: map.shards.len() }, driver)
             .map_err(|e| ShardError::Store(KvError { reason: format!("cannot start a thread: {e}") }))?;
         Ok(Arc::new(Self {
             table,

@@ -24,6 +24,9 @@ type Step = fn(&mut Ours) -> Result<Vec<Measured>, LabError>;
 /// The parts, in the order in which they run.
 pub const STEPS: [Step; 4] = [small_reads, hedging, growing_job, metadata_threads];
 
+/// As many as `forebay cluster create` makes.
+pub const SHARDS: u16 = 64;
+
 const PROGRAM: &str = "forebay-nodes";
 /// The phases of that program, in its order.
 const PHASES: [&str; 4] = ["commit", "create", "read", "spread"];

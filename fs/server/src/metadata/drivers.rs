@@ -16,18 +16,32 @@ const QUEUE: usize = 4096;
 #[derive(Clone, Copy)]
 pub(super) struct Assignment {
     pub index: usize,
-    count: usize,
+    division: Division,
 }
 
 impl Assignment {
     pub fn has(self, shard: ShardId) -> bool {
-        usize::from(shard.0) % self.count == self.index
+        self.division.driver_of(shard) == self.index
+    }
+}
+
+/// Gives each driver a run of consecutive shards. Hosts take turns at leading shards, so each run has its share of a
+/// host's leaders, which cost more than followers.
+#[derive(Clone, Copy)]
+pub(super) struct Division {
+    pub drivers: usize,
+    pub shards: usize,
+}
+
+impl Division {
+    fn driver_of(self, shard: ShardId) -> usize {
+        (usize::from(shard.0) * self.drivers / self.shards.max(1)).min(self.drivers - 1)
     }
 }
 
 /// The driver threads and their queues.
-#[derive(Default)]
 pub(super) struct Drivers {
+    division: Division,
     queues: Vec<mpsc::Sender<Work>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -36,15 +50,15 @@ pub(super) struct Drivers {
 pub(super) struct Ended;
 
 impl Drivers {
-    /// Starts `count` threads, each with the driver that `make` returns for its shards and its queue.
+    /// Starts the threads, each with the driver that `make` returns for its shards and its queue.
     pub fn start(
-        count: usize,
+        division: Division,
         mut make: impl FnMut(Assignment, mpsc::WeakSender<Work>) -> Driver,
     ) -> std::io::Result<Self> {
-        let mut drivers = Self::default();
-        for index in 0..count {
+        let mut drivers = Self { division, queues: Vec::new(), threads: Vec::new() };
+        for index in 0..division.drivers {
             let (queue, inbox) = mpsc::channel(QUEUE);
-            let driver = make(Assignment { index, count }, queue.downgrade());
+            let driver = make(Assignment { index, division }, queue.downgrade());
             let thread = std::thread::Builder::new().name(format!("metadata-{index}"));
             drivers.threads.push(thread.spawn(move || driver.run(inbox))?);
             tokio::spawn(tick(queue.downgrade()));
@@ -59,7 +73,7 @@ impl Drivers {
 
     /// The queue of a shard's driver.
     pub fn of(&self, shard: ShardId) -> &mpsc::Sender<Work> {
-        &self.queues[usize::from(shard.0) % self.queues.len()]
+        &self.queues[self.division.driver_of(shard)]
     }
 
     /// Passes Raft messages to their drivers.
@@ -68,7 +82,7 @@ impl Drivers {
             return only.send(Work::Messages(messages)).await.map_err(|_| Ended);
         }
         for (index, queue) in self.queues.iter().enumerate() {
-            let assignment = Assignment { index, count: self.queues.len() };
+            let assignment = Assignment { index, division: self.division };
             let own: Vec<RaftMessage> = messages.extract_if(.., |message| assignment.has(message.shard)).collect();
             // A driver that is stuck must not block the connection for the others. Raft resends what is dropped.
             if !own.is_empty() && matches!(queue.try_send(Work::Messages(own)), Err(TrySendError::Closed(_))) {

@@ -192,3 +192,29 @@ async fn a_blocked_shard_does_not_stop_the_shards_of_other_threads() {
     waiting.await.unwrap();
     assert_eq!(read(&free, blocked_dir, "late").await, "late");
 }
+
+/// The CPU time of each metadata thread, in nanoseconds. The kernel lists threads in the order of their start, so each
+/// host's are consecutive.
+fn metadata_threads_ns() -> Vec<u64> {
+    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten().map(|thread| thread.path());
+    let read = |path: std::path::PathBuf| std::fs::read_to_string(path).unwrap_or_default();
+    let drivers = threads.filter(|thread| read(thread.join("comm")).starts_with("metadata-"));
+    drivers.map(|thread| read(thread.join("schedstat")).split(' ').next().unwrap().parse().unwrap()).collect()
+}
+
+/// With as many hosts as threads, a division by remainder would put all of a host's leaders on one thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_busiest_of_four_threads_does_at_most_two_fifths_of_a_hosts_metadata_work() {
+    let world = Testbed::start(Plan { hosts: 4, shards: 64, metadata_threads: 4, ..Plan::THREE }).await;
+    let fs = world.mount("maker").await;
+    let dirs = join_all((0..64).map(|shard| directory_of(&fs, ShardId(shard)))).await;
+    let before = metadata_threads_ns();
+    for n in 0..40 {
+        join_all(dirs.iter().map(async |dir| make(&fs, *dir, &n.to_string(), Bytes::from("x")).await)).await;
+    }
+    let used: Vec<u64> = metadata_threads_ns().iter().zip(before).map(|(after, before)| after - before).collect();
+    assert_eq!(used.len(), 16);
+    for host in used.chunks(4) {
+        assert!(host.iter().max().unwrap() * 5 <= host.iter().sum::<u64>() * 2, "{used:?}");
+    }
+}
