@@ -59,6 +59,7 @@ constants! {
     MAP_POPULATE: usize = 0x8000;
     MADV_DONTFORK: usize = 10;
     MADV_WIPEONFORK: usize = 18;
+    MADV_POPULATE_WRITE: usize = 23;
     AT_EMPTY_PATH: usize = 0x1000;
     AT_STATX_DONT_SYNC: usize = 0x4000;
     STATX_BASIC_STATS: usize = 0x7ff;

@@ -8,6 +8,8 @@ use crate::MAX_TRANSFER_BYTES;
 
 /// Linux's `IOV_MAX`.
 const MAX_SEGMENTS: usize = 1024;
+/// Smaller buffers are usually reused, and so have their pages.
+const POPULATED_BYTES_MIN: usize = 512 << 10;
 
 /// C's `struct iovec`.
 #[derive(Clone, Copy)]
@@ -82,6 +84,18 @@ impl Memory {
         for (offset, part) in self.parts(range) {
             // SAFETY: the callers of `checked` and of this function vouch for both sides.
             unsafe { part.base.copy_to_nonoverlapping(target.add(offset), part.len) };
+        }
+    }
+
+    /// Has the kernel allocate the pages of a range that is about to be filled. That costs much less than a fault for
+    /// each page of a new buffer.
+    pub fn populate(&self, range: Range<usize>) {
+        const PAGE: usize = super::page_cache::PAGE_BYTES as usize;
+        for (_, part) in self.parts(range).filter(|(_, part)| part.len >= POPULATED_BYTES_MIN) {
+            let (start, end) =
+                ((part.base as usize).next_multiple_of(PAGE), (part.base as usize + part.len) / PAGE * PAGE);
+            // SAFETY: the advice changes no byte and no mapping. If it fails, as before Linux 5.14, the copy faults.
+            let _ = unsafe { sys::call(sys::SYS_madvise, [start, end - start, sys::MADV_POPULATE_WRITE]) };
         }
     }
 

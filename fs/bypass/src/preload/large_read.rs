@@ -113,12 +113,12 @@ impl Read {
                 (sent, submitted) = (sent + piece, submitted + 1);
             }
             connection.ring.notify();
-            let place = (copied % PIECES) as usize;
+            let (place, piece) = ((copied % PIECES) as usize, piece_at(done));
+            self.memory.populate(done..done + piece.min(self.bytes_at(first.offset + done as u64)));
             while outcomes[place].is_none() && connection.ring.outstanding() > 0 {
                 let Some((tag, outcome)) = connection.next_completion(self.fd, 1) else { break };
                 outcomes[tag as usize % PIECES as usize] = Some(outcome);
             }
-            let piece = piece_at(done);
             let Some(Outcome::Done(got)) = outcomes[place].take() else { break Err(done) };
             let got = piece.min(got as usize);
             // SAFETY: the daemon has filled this many bytes of the piece's part of the data area.
