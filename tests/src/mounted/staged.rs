@@ -46,15 +46,21 @@ impl Mounted {
 
     /// Makes the view of a job of alice, in which each dataset is an input of the same name. Client 0 must be mounted.
     pub fn make_view(&self, job: u32, datasets: &[&str]) -> Result<(), LabError> {
-        self.make_view_with(job, datasets, None)
+        self.make_view_with(job, datasets, None, &[])
     }
 
-    /// [`Self::make_view`] of a job with `opt warm=yes`.
-    pub fn make_warm_view(&self, job: u32, datasets: &[&str]) -> Result<(), LabError> {
-        self.make_view_with(job, datasets, Some(("FOREBAY_OPT_WARM".to_owned(), json!("1"))))
+    /// [`Self::make_view`] of a job with `opt warm=yes`. The inputs in `read_only` get the read-only mount.
+    pub fn make_warm_view(&self, job: u32, datasets: &[&str], read_only: &[&str]) -> Result<(), LabError> {
+        self.make_view_with(job, datasets, Some(("FOREBAY_OPT_WARM".to_owned(), json!("1"))), read_only)
     }
 
-    fn make_view_with(&self, job: u32, datasets: &[&str], option: Option<(String, Value)>) -> Result<(), LabError> {
+    fn make_view_with(
+        &self,
+        job: u32,
+        datasets: &[&str],
+        option: Option<(String, Value)>,
+        read_only: &[&str],
+    ) -> Result<(), LabError> {
         let view = format!("{MOUNT}/job/{job}");
         let variable =
             |name: &&str| (format!("FOREBAY_IN_{}", name.to_uppercase()), json!(format!("{view}/in/{name}")));
@@ -62,7 +68,7 @@ impl Mounted {
         let uid = User::alice().uid;
         let document = json!({
             "restart": 0, "uid": uid, "ready": true, "view": view, "marks": "0", "env": env,
-            "directories": datasets,
+            "directories": datasets, "read_only": read_only,
         });
         let script = format!(
             "mkdir -p {view}/{{in,work,.forebay}}; cd {view}; cat >.forebay/attach.json

@@ -35,7 +35,7 @@ fn a_warm_job_finds_its_inputs_in_memory_after_few_requests() {
     numbers.fill(&folder.join("large"), 12 * MIB).unwrap();
     std::os::unix::fs::symlink("/dev/zero", folder.join("link")).unwrap();
     stage(&at, "set");
-    [1, 2].into_iter().for_each(|job| at.make_warm_view(job, &["set"]).unwrap());
+    [1, 2].into_iter().for_each(|job| at.make_warm_view(job, &["set"], &[]).unwrap());
     at.remount(0).unwrap();
 
     let (fetched, total) = (|| at.host_counts(["chunk_reads", "chunk_read_bytes"]), 600 * 20_000 + 12 * MIB);

@@ -4,12 +4,13 @@
 //! Threads then read those files through the dataset mount, which leaves their names, attributes and pages in the kernel.
 //! When the page cache has had its share, files go only into the node's read cache, if there is one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::ffi::OsStr;
-use std::io::Read;
+use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use forebay_client::ClientError;
 use forebay_direct::Sizing;
 use forebay_fuse::abi::NodeId;
 use forebay_types::{ByteRange, Errno, FileKind, InodeId};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
@@ -32,6 +34,10 @@ const BATCH_BYTES: u64 = 8 << 20;
 const BATCH_FILES: usize = 1024;
 /// A larger file is read as a stream.
 const SMALL_BYTES: u64 = 1 << 20;
+/// The kernel reads at most this much for one piece of advice.
+const PIECE_BYTES: u64 = 512 << 10;
+/// The pieces of one batch that the kernel is reading. All batches together leave it room for the job's own reads.
+const PIECES_IN_FLIGHT: usize = 12;
 /// An input is not warmed again for this long, because the node cannot tell which of its pages the kernel has kept.
 const WARM_FOR: Duration = Duration::from_secs(600);
 
@@ -132,22 +138,24 @@ impl Warmer {
         }
     }
 
-    /// Reads files through the kernel.
+    /// Has the kernel read files into its page cache, several at a time.
     fn read_through_kernel(&self, batch: &Batch, wanted: &Weak<Warming>) {
-        let mut buffer = vec![0; SMALL_BYTES as usize];
+        let mut in_flight = VecDeque::new();
+        // Reading the last byte of a piece waits for it. The job's own read reports an error.
+        let wait = |(open, end): (Rc<File>, u64)| drop(open.read_at(&mut [0], end - 1));
         for (path, file) in batch {
-            let (Ok(mut open), mut left) = (std::fs::File::open(path), file.attr.size) else { continue };
-            // The kernel reads ahead, so its reads are announced one step early.
-            let expect =
-                |bytes: u64| self.traffic.expect_fill(DataPath::DatasetMount, convert::node(file.attr.ino), bytes);
-            expect(left.min(SMALL_BYTES));
-            while left > 0 && wanted.strong_count() > 0 {
-                let len = left.min(SMALL_BYTES);
-                expect((left - len).min(SMALL_BYTES));
-                // The job's own read reports an error.
-                left = if open.read_exact(&mut buffer[..len as usize]).is_ok() { left - len } else { 0 };
+            let Ok(open) = File::open(path).map(Rc::new) else { continue };
+            for offset in (0..file.attr.size).step_by(PIECE_BYTES as usize).take_while(|_| wanted.strong_count() > 0) {
+                let len = (file.attr.size - offset).min(PIECE_BYTES);
+                self.traffic.expect_fill(DataPath::DatasetMount, convert::node(file.attr.ino), len);
+                let _ = posix_fadvise(&*open, offset as i64, len as i64, PosixFadviseAdvice::POSIX_FADV_WILLNEED);
+                in_flight.push_back((open.clone(), offset + len));
+                if in_flight.len() == PIECES_IN_FLIGHT {
+                    in_flight.drain(..PIECES_IN_FLIGHT / 2).for_each(wait);
+                }
             }
         }
+        in_flight.into_iter().for_each(wait);
     }
 
     /// Reads files without the kernel, which offers their data to the read cache.

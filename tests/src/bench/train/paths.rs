@@ -13,7 +13,7 @@ use crate::bench::usage::Usage;
 use crate::cluster::MOUNT;
 use crate::error::{Context, LabError};
 use crate::mounted::counters::growth;
-use crate::mounted::staged::DATASET_MOUNT;
+use crate::mounted::staged::{DATASET_MOUNT, READ_ONLY_MOUNT};
 use crate::node::User;
 use crate::paths::{self, COLD, SHARED};
 use crate::posix::preload::LIBRARY;
@@ -46,7 +46,7 @@ pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
         at.recall_dataset(name)?;
     }
     at.make_view(1, &["unet3d", "samples"])?;
-    at.make_warm_view(WARM_JOB, &["samples"])?;
+    at.make_warm_view(WARM_JOB, &["samples"], &["samples"])?;
     run(workload(at.client(0), "save", &checkpoint)?.user(&User::alice()))?;
 
     let [plain, library] = alternate(|preload| read(ours, "load", &checkpoint, preload))?;
@@ -100,7 +100,7 @@ fn read(ours: &Ours, name: &str, path: &str, preload: bool) -> Result<Figures, L
 /// warming gets no head start.
 fn first_epoch(ours: &Ours, job: u32) -> Result<Figures, LabError> {
     ours.forget()?;
-    let (at, path) = (&ours.at, format!("{DATASET_MOUNT}/job/{job}/in/samples"));
+    let (at, path) = (&ours.at, format!("{READ_ONLY_MOUNT}/job/{job}/in/samples"));
     let [go, ready] = ["go", "go.ready"].map(|name| at.lab.shared().join(name));
     let command = workload(at.client(0), "samples", &path)?.arg(format!("{SHARED}/go")).user(&User::alice());
     let figures = std::thread::scope(|scope| {
