@@ -6,8 +6,9 @@ use super::report::Measured;
 use super::usage::Usage;
 use crate::error::LabError;
 
-/// Runs of each workload with each setting. The settings take turns, so that other load affects both alike.
-const ROUNDS: usize = 5;
+/// Runs of each workload with each setting. The settings take turns, also at going first, because a run inherits the
+/// cleaning that the one before it has left to the hosts.
+const ROUNDS: usize = 11;
 /// Small requests, where accounting costs most in proportion, and many short processes, which each need a lookup.
 const WORKLOADS: [(&str, &str); 3] = [
     ("write", "dd if=/dev/zero of=data bs=4k count=50000 conv=fsync status=none; rm data"),
@@ -20,9 +21,12 @@ pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
     let mut found = Vec::new();
     for (name, script) in WORKLOADS {
         let (mut on, mut off) = (Vec::new(), Vec::new());
-        for _ in 0..ROUNDS {
-            on.push(client_seconds(ours, "on", script)?);
-            off.push(client_seconds(ours, "off", script)?);
+        for round in 0..ROUNDS {
+            let mut turns = [("on", &mut on), ("off", &mut off)];
+            turns.rotate_left(round % 2);
+            for (setting, seconds) in turns {
+                seconds.push(client_seconds(ours, setting, script)?);
+            }
         }
         let [on, off] = [on, off].map(|mut seconds| {
             seconds.sort_by(f64::total_cmp);

@@ -145,7 +145,7 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
         ours.end()?;
     }
     if options.wants(NODES) {
-        let mut ours = Ours::start(1, ClusterSettings::default().shards)?;
+        let mut ours = Ours::start(1, nodes::SHARDS)?;
         for step in nodes::STEPS {
             add(report, Ours::LABEL, step(&mut ours)?);
         }
