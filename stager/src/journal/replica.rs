@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use forebay_env::{Batch, Durability, Key};
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
 
 use super::segment::{self, Name};
 use super::{Changes, Journal, JournalError, POSITION_KEY, Position, decode, encode};
@@ -20,6 +21,10 @@ use crate::fs::FsError;
 const CONCURRENCY: usize = 16;
 /// A generation ends when its changes have this many files more than twice its full copy.
 const CHANGES_FILES: usize = 1024;
+/// A busy stager sends at most one segment in this time, because each costs the hosts a commit.
+const SEGMENT_INTERVAL: Duration = Duration::from_millis(100);
+/// Segments that follow a quiet time without a pause. They are enough for the start of one job.
+const SEGMENT_BURST: u32 = 20;
 /// Pause after a failed write. No event signals that the cluster is back.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -77,6 +82,14 @@ impl Journal {
     /// Continues from the newer of this host's copy and the cluster's, and from then on keeps the cluster's up to date.
     /// The caller must hold the lease.
     pub async fn replicate(&self, files: Arc<dyn SegmentFiles>) -> Result<tokio::task::JoinHandle<()>, JournalError> {
+        self.replicate_every(files, SEGMENT_INTERVAL).await
+    }
+
+    async fn replicate_every(
+        &self,
+        files: Arc<dyn SegmentFiles>,
+        interval: Duration,
+    ) -> Result<tokio::task::JoinHandle<()>, JournalError> {
         let (own, mut theirs) = (self.everything()?, read_all(&*files).await?);
         let (own_position, their_position) = (position_of(&own)?, position_of(&theirs)?);
         let mut changes = Changes::new();
@@ -96,7 +109,7 @@ impl Journal {
         let writes = changes.into_iter().map(|(key, value)| (Key::from(key.as_slice()), value)).collect();
         self.kv.write(Batch { writes }, Durability::Flushed)?;
         *self.state() = super::State { position, unsent: Some(Changes::new()) };
-        Ok(tokio::spawn(self.clone().send_for_ever(files)))
+        Ok(tokio::spawn(self.clone().send_for_ever(files, interval)))
     }
 
     fn everything(&self) -> Result<Changes, JournalError> {
@@ -105,10 +118,10 @@ impl Journal {
         Ok(all)
     }
 
-    async fn send_for_ever(self, files: Arc<dyn SegmentFiles>) {
+    async fn send_for_ever(self, files: Arc<dyn SegmentFiles>, interval: Duration) {
         let mut has_failed = false;
         loop {
-            let result = self.send_generation(&files).await;
+            let result = self.send_generation(&files, interval).await;
             if let Err(error) = &result {
                 if !has_failed {
                     tracing::info!(%error, "the journal's copy in the cluster is behind; retrying");
@@ -121,7 +134,7 @@ impl Journal {
 
     /// Sends a full copy, and then changes until they outweigh it. After a failure it is unknown which files exist, so
     /// the next generation starts.
-    async fn send_generation(&self, files: &Arc<dyn SegmentFiles>) -> Result<(), JournalError> {
+    async fn send_generation(&self, files: &Arc<dyn SegmentFiles>, interval: Duration) -> Result<(), JournalError> {
         let older = names(&**files).await?;
         let generation = older.iter().map(|name| name.generation + 1).max().unwrap_or(1);
         let (batch, all) = {
@@ -137,8 +150,15 @@ impl Journal {
             let files = remover.clone();
             async move { drop(files.remove(&name.to_string()).await) }
         }));
+        // When the segments so far would have been sent at the steady rate.
+        let mut paced_until = Instant::now();
         for segment in 1.. {
+            let ahead = paced_until.saturating_duration_since(Instant::now());
+            if let Some(pause) = ahead.checked_sub(interval * SEGMENT_BURST) {
+                tokio::time::sleep(pause).await;
+            }
             let (batch, changes) = self.next_changes().await;
+            paced_until = paced_until.max(Instant::now()) + interval;
             room = room.saturating_sub(write(&**files, generation, segment, changes).await?);
             self.replicated.send_replace(batch);
             if room == 0 {

@@ -47,7 +47,7 @@ fn empty() -> Journal {
 
 /// Makes a journal the active one, applies the changes, and stops it when the cluster has them.
 async fn serve(journal: &Journal, cluster: &Arc<Directory>, changes: &[(u32, Option<String>)]) {
-    let sender = journal.replicate(cluster.clone()).await.unwrap();
+    let sender = journal.replicate_every(cluster.clone(), Duration::ZERO).await.unwrap();
     for change in changes {
         journal.write_path_rules(std::slice::from_ref(change)).unwrap();
         assert!(journal.barrier().wait(SOON).await);
@@ -97,4 +97,18 @@ async fn a_barrier_holds_while_the_cluster_is_down_and_damage_is_an_error() {
     sender.abort();
     cluster.files.lock().unwrap().values_mut().for_each(|bytes| bytes.truncate(bytes.len() - 1));
     assert!(matches!(empty().replicate(cluster).await, Err(JournalError::Replica { .. })));
+}
+
+#[tokio::test]
+async fn a_burst_of_changes_is_sent_at_once_and_the_rest_waits() {
+    let (journal, cluster) = (empty(), Arc::<Directory>::default());
+    let sender = journal.replicate_every(cluster, Duration::from_secs(3600)).await.unwrap();
+    assert!(journal.barrier().wait(SOON).await);
+    for change in 0..=SEGMENT_BURST {
+        journal.write_path_rules(&[(1, Some(change))]).unwrap();
+        assert!(journal.barrier().wait(SOON).await);
+    }
+    journal.write_path_rules(&[(2, Some(0))]).unwrap();
+    assert!(!journal.barrier().wait(Duration::from_millis(50)).await);
+    sender.abort();
 }
