@@ -119,6 +119,8 @@ impl MoverOps<'_> {
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
         let mut ready = Written::default();
         self.fs.write_parts(ino, class, pack(&buffer, full)).await?.into_iter().for_each(|part| ready.extend(part));
+        // What did not fit a narrow stripe comes last.
+        ready.extents.sort_by_key(|extent| extent.range.offset);
         Ok(ready)
     }
 

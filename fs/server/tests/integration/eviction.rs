@@ -279,3 +279,18 @@ async fn policy_spares_held_open_and_recently_used_files() {
         assert!(!world.is_cold(ino).await, "{ino}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_file_is_recalled_into_narrow_stripes_while_a_host_is_down() {
+    let mut world = World::new().await;
+    let data = noise(8 * MIB, 1);
+    let ino = world.write(InodeId::ROOT, "large", &data).await;
+    world.evict(ino).await.unwrap();
+    world.bed.kill(2);
+    let is_narrow = |status: &forebay_wire::cluster::ClusterStatus| {
+        status.map.groups.iter().any(|group| group.writable && group.geometry.data == 1)
+    };
+    world.bed.wait_status("new stripes are narrower", SOON, is_narrow).await;
+    world.recall(ino, None).await.unwrap();
+    assert!(!world.is_cold(ino).await && world.read(ino).await == data);
+}
