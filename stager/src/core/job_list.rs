@@ -51,6 +51,10 @@ impl Core {
             *open.entry(array).or_insert(0) += 1;
         }
         for job in unknown {
+            let leader = job.het_leader.and_then(|leader| self.find(leader));
+            if let Some(key) = leader.filter(|it| !it.components.contains(&job.job)).map(|it| it.key.clone()) {
+                self.touch(now, &key, effects, |reconciler| reconciler.record.components.extend([job.job]));
+            }
             if job.array_pending.is_empty() {
                 self.consider(now, job, effects);
             } else if self.is_unseen(&job) && job.held {

@@ -193,6 +193,7 @@ pub fn new_record(
         inputs,
         outputs,
         parents: ok_parents.clone(),
+        components: BTreeSet::new(),
         ok_parents,
         ignores_upstream: false,
         follows_task: false,

@@ -262,6 +262,9 @@ pub struct Record {
     /// The parents whose success it depends on, and so the delivery of all their outputs.
     #[serde(default)]
     pub ok_parents: BTreeSet<u32>,
+    /// The ids of the other components of a heterogeneous job.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub components: BTreeSet<u32>,
     /// Whether its user has chosen not to wait for other jobs' outputs.
     #[serde(default)]
     pub ignores_upstream: bool,

@@ -72,8 +72,12 @@ impl Reconciler<'_> {
         self.record.drop_box_checked = false;
         self.record.user.discarded = None;
         let close_error = self.record.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
-        let incomplete = close_error.filter(|_| ending == Ending::Success).map(|error| {
-            let text = format!("a file may be cut short, because a close failed in the job: {error}");
+        let unflushed = self.record.nodes.iter().find(|node| !node.detached);
+        let cause = close_error.map(|error| format!("a close failed in the job: {error}")).or_else(|| {
+            unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
+        });
+        let incomplete = cause.filter(|_| ending == Ending::Success).map(|cause| {
+            let text = format!("a file may be cut short, because {cause}");
             user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
         });
         for output in self.record.outputs.iter_mut().filter(|output| output.copy.is_none()) {

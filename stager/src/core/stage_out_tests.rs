@@ -110,9 +110,14 @@ fn files_in_the_drop_box_do_not_hold_up_a_requeue() {
 }
 
 #[test]
-fn a_node_that_has_not_flushed_keeps_the_scratch() {
+fn a_node_that_has_not_flushed_parks_the_outputs_and_keeps_the_scratch() {
     let mut world = running(SCRIPT);
     world.jobs.get_mut(&JOB).unwrap().state = SlurmState::Completed;
+    world.settle();
+    assert_eq!((world.phase(JOB), world.exported.len()), (JobPhase::Parked, 0));
+    let record = world.core.find(JOB).unwrap();
+    assert!(record.outputs[0].problem.as_ref().unwrap().text.contains("has not flushed"));
+    world.input(Input::Retry(record.key.clone()));
     world.settle();
     assert_eq!((world.phase(JOB), world.exported.len(), has_view(&world)), (JobPhase::Done, 1, true));
 }

@@ -39,7 +39,7 @@ enum Obstacle {
     Warn(String),
 }
 
-/// The jobs that have ended and not delivered, by their id and by their array's, and all undelivered outputs.
+/// The jobs that have ended and not delivered, by their id, their array's and their components', and all undelivered outputs.
 #[derive(Default)]
 struct Undelivered<'a> {
     jobs: BTreeMap<u32, Vec<&'a Record>>,
@@ -69,6 +69,7 @@ impl<'a> Undelivered<'a> {
                 for id in [Some(record.key.job), record.seen.array_job.filter(|id| *id != record.key.job)] {
                     id.into_iter().for_each(|id| all.jobs.entry(id).or_default().push(record));
                 }
+                record.components.iter().for_each(|id| all.jobs.entry(*id).or_default().push(record));
             }
         }
         all
@@ -110,7 +111,9 @@ impl Record {
     }
 
     fn is_among(&self, ids: &std::collections::BTreeSet<u32>) -> bool {
-        ids.contains(&self.key.job) || self.seen.array_job.is_some_and(|id| ids.contains(&id))
+        ids.contains(&self.key.job)
+            || self.seen.array_job.is_some_and(|id| ids.contains(&id))
+            || !self.components.is_disjoint(ids)
     }
 
     fn reads(&self, uri: &str) -> Option<usize> {

@@ -116,3 +116,15 @@ fn an_output_that_is_redirected_or_discarded_holds_dependants_and_warns_other_re
         assert_eq!((world.phase(2), world.phase(6), warnings(&world, 6).len()), (JobPhase::Closed, JobPhase::Ready, 1));
     }
 }
+
+#[test]
+fn a_dependant_of_a_later_component_waits_for_the_heterogeneous_job() {
+    let mut world = running(WRITER);
+    let component = crate::core::SlurmJob { job: 3, het_leader: Some(2), ..world.jobs[&2].clone() };
+    world.jobs.insert(3, component);
+    world.submit(4, "#FOREBAY scratch\n");
+    world.jobs.get_mut(&4).unwrap().dependency = "afterok:3".into();
+    park(&mut world);
+    world.settle();
+    assert!(world.jobs[&4].held && world.comment(4).contains("job 2"), "{}", world.comment(4));
+}
