@@ -162,7 +162,12 @@ impl Reconciler<'_> {
         let is_passing = self.now < lasts_at
             && matches!(
                 self.record.phase(),
-                JobPhase::Staging | JobPhase::Bound | JobPhase::Flushing | JobPhase::Sealed | JobPhase::Outgoing
+                JobPhase::Staging
+                    | JobPhase::Bound
+                    | JobPhase::Running
+                    | JobPhase::Flushing
+                    | JobPhase::Sealed
+                    | JobPhase::Outgoing
             );
         // Nodes cannot attach a job that has no attach.json yet.
         let can_wait = is_passing && self.record.stage == Stage::Staging && self.record.attach.is_empty();

@@ -97,15 +97,18 @@ impl Calls {
         Ok(true)
     }
 
-    /// Replaces a control file atomically: writes a temporary file and renames it over the old one.
+    /// Replaces a control file atomically: overwrites one of the same size, or renames a temporary file over it.
     pub async fn replace(&self, job: u32, name: &str, content: &[u8]) -> Result<(), ClientError> {
         let control = self.fs.resolve(&ROOT, &format!("{JOBS}/{job}/{CONTROL}")).await?.ino;
         let (bytes, is_inline) = (Bytes::copy_from_slice(content), (1..=INLINE_MAX).contains(&content.len()));
-        if is_inline
-            && self.lookup(control, name).await?.is_none()
-            && self.create_small(control, name, 0o644, bytes.clone()).await?
-        {
-            return Ok(());
+        match self.lookup(control, name).await? {
+            None if is_inline && self.create_small(control, name, 0o644, bytes.clone()).await? => return Ok(()),
+            // One commit instead of two. A page is the most that a reader is sure to get in one piece.
+            Some(old) if old.kind == FileKind::Regular && old.size == bytes.len() as u64 && old.size <= 4096 => {
+                self.fs.write(old.ino, 0, bytes).await?;
+                return self.fs.fsync(old.ino).await;
+            }
+            _ => {}
         }
         let fresh = format!(".{name}.new");
         if self.lookup(control, &fresh).await?.is_some() {
