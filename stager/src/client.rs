@@ -201,7 +201,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         }
         StagerReply::Output(output) => {
             let exit_code = if output.problem.is_some() && !output.committed { 6 } else { 0 };
-            Printed { exit_code, text: output_text(output), json: json(output) }
+            Printed { exit_code, text: output_text(output, JobPhase::Outgoing), json: json(output) }
         }
         StagerReply::Gate { is_open } => {
             Printed { exit_code: if *is_open { 0 } else { 7 }, text: String::new(), json: json(reply) }
@@ -340,9 +340,15 @@ fn table(jobs: &[JobStatus]) -> String {
     out
 }
 
-fn output_text(output: &OutputStatus) -> String {
+fn output_text(output: &OutputStatus, phase: JobPhase) -> String {
     if !output.committed && output.problem.is_none() {
-        return format!("out  {} is being delivered  {}\n", printable(&output.path), printable(&output.uri));
+        let state = match phase {
+            JobPhase::Done | JobPhase::Closed | JobPhase::Parked => "was not asked for after this ending",
+            JobPhase::Outgoing => "is being delivered",
+            _ if output.files > 0 => "is being delivered",
+            _ => "is not due yet",
+        };
+        return format!("out  {} {state}  {}\n", printable(&output.path), printable(&output.uri));
     }
     let state = if output.committed { "committed" } else { "not committed" };
     let (done, files) = (short_size(output.done_bytes), output.done_files);
@@ -378,7 +384,7 @@ fn one(job: &JobStatus) -> String {
         );
         write_input_notes(&mut out, input);
     }
-    out.extend(job.outputs.iter().map(output_text));
+    out.extend(job.outputs.iter().map(|output| output_text(output, job.phase)));
     for warning in &job.warnings {
         let _ = writeln!(out, "warning: {}", problem_text(warning));
     }

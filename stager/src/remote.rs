@@ -123,6 +123,13 @@ fn controllers(config: &str) -> Vec<String> {
     config.lines().filter_map(hosts).flatten().collect()
 }
 
+/// Waits for the stager's first byte. One that hangs still accepts connections, and a standby may have taken over.
+fn greeted(stream: TcpStream) -> io::Result<TcpStream> {
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+    stream.peek(&mut [0])?;
+    Ok(stream)
+}
+
 impl Route {
     /// Returns the site's route, or `None` if it has turned remote requests off.
     #[must_use]
@@ -156,7 +163,7 @@ impl Route {
                 io::ErrorKind::WouldBlock => format!("{host}:{}: no answer in time", self.port),
                 _ => format!("{host}:{}: {error}", self.port),
             };
-            match self.connect(&host) {
+            match self.connect(&host).and_then(greeted) {
                 Ok(stream) => {
                     return self.talk(stream, call, timeout, most).map_err(|error| io::Error::other(text(error)));
                 }

@@ -314,7 +314,9 @@ impl Service {
         match to_reply(self.handle.ask(caller, LoopRequest::Report(job)).await, true) {
             StagerReply::Report(mut report) => {
                 let has_run = matches!(report.status.slurm_state.as_str(), "COMPLETED" | "COMPLETING");
-                let staged_bytes = if has_run { report.recalled_bytes } else { 0 };
+                // The job's reads of warmed inputs reach no daemon, but the warming does.
+                let is_warmed = report.paths.bytes.dataset_mount_bytes >= report.recalled_bytes / 2;
+                let staged_bytes = if has_run && !is_warmed { report.recalled_bytes } else { 0 };
                 report.io = self.job_io(job, Some(report.status.uid), staged_bytes).await;
                 report.text.extend(report.io.as_deref().map(job_io::text));
                 StagerReply::Report(report)
