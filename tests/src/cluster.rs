@@ -1,7 +1,7 @@
 //! A Forebay storage cluster in a lab, with one `forebayd` on each storage host.
 //!
 //! The hosts are the lab's nodes `s1`, `s2`, …. A node that uses the cluster must be *equipped*, which installs the
-//! cluster key and creates the socket directory. Everything else is done as at a real site, with `forebay` and `mount`.
+//! cluster key or a credential, and creates the socket directory. Everything else is done as at a real site, with `forebay` and `mount`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -71,6 +71,8 @@ pub struct Cluster {
     hosts: Vec<Node>,
     daemons: BTreeMap<String, Daemon>,
     key: String,
+    /// The credentials of the nodes and of the stager, once the cluster is secured.
+    credentials: Option<[String; 2]>,
 }
 
 impl Cluster {
@@ -90,7 +92,8 @@ impl Cluster {
         own_program(first, "forebay")?.args(["cluster", "keygen"]).arg(&made).run()?;
         let outside = first.disk().join("cluster.key");
         let key = std::fs::read_to_string(&outside).context(|| format!("read {}", outside.display()))?;
-        let mut cluster = Cluster { settings: settings.clone(), hosts, daemons: BTreeMap::new(), key };
+        let mut cluster =
+            Cluster { settings: settings.clone(), hosts, daemons: BTreeMap::new(), key, credentials: None };
         for node in cluster.hosts.clone() {
             cluster.equip(&node)?;
             let (drive_mib, log) = (settings.drive_mib, settings.log.clone());
@@ -121,10 +124,38 @@ impl Cluster {
         Ok(())
     }
 
-    /// Installs the cluster key and the socket directory on a node. Call it again after the node loses power.
+    /// Creates credentials and requires TLS, as a new site does. From now on only storage hosts get the cluster key.
+    pub fn secure(&mut self) -> Result<(), LabError> {
+        self.ask(&["credential", "init", self.filesystem(), "--dir", crate::paths::DISK])?;
+        self.ask(&["cluster", "auth", "enforce"])?;
+        self.credentials = Some([self.credential_file("nodes")?, self.credential_file("stager")?]);
+        Ok(())
+    }
+
+    fn credential_file(&self, name: &str) -> Result<String, LabError> {
+        let path = self.hosts[0].disk().join(format!("{name}.key"));
+        std::fs::read_to_string(&path).context(|| format!("read {}", path.display()))
+    }
+
+    /// Creates a node credential without any rule, and installs it on a node.
+    pub fn equip_with_credential(&self, node: &Node, name: &str) -> Result<(), LabError> {
+        let file = format!("{}/{name}.key", crate::paths::DISK);
+        self.ask(&["credential", "create", name, "--role", "node", "--file", &file])?;
+        Self::install_key(node, &self.credential_file(name)?)
+    }
+
+    /// Installs the key file and the socket directory on a node. Call it again after the node loses power.
     pub fn equip(&self, node: &Node) -> Result<(), LabError> {
-        let install = "mkdir -p /etc/forebay /run/forebay && install -m 600 /dev/stdin /etc/forebay/cluster.key";
-        node.command("/bin/bash").args(["-euc", install]).input(self.key.clone()).run()?;
+        let credentials = self.credentials.as_ref().filter(|_| !is_storage(node.name()));
+        let is_controller = node.name() == crate::lab::CONTROLLER;
+        Self::install_key(node, credentials.map_or(&self.key, |both| &both[usize::from(is_controller)]))
+    }
+
+    /// Installs a key file and the socket directory on a node.
+    pub fn install_key(node: &Node, text: &str) -> Result<(), LabError> {
+        let install =
+            format!("mkdir -p /etc/forebay /run/forebay && install -m 600 /dev/stdin {KEY}.new && mv {KEY}.new {KEY}");
+        node.command("/bin/bash").args(["-euc", &install]).input(text).run()?;
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 use super::*;
 use crate::status::{Capacity, Drive, DriveCondition, Host, Redundancy, Stager, Tier, Trend};
+use forebay_wire::stats::HostStats;
 
 fn healthy() -> Status {
     let host = |id| Host {
@@ -62,6 +63,10 @@ fn each_fault_raises_its_own_alert() {
     only("tier-unreachable", Critical, |s| s.tiers[0].error = Some("refused".into()));
     only("stager-away", Critical, |s| s.stager.as_mut().unwrap().error = Some("refused".into()));
     only("slurm-unreadable", Critical, |s| s.stager.as_mut().unwrap().slurm_error = Some("refused".into()));
+    let report = forebay_wire::report::HostReport { rdma_problem: Some("no address".into()), ..Default::default() };
+    assert!(only("rdma-unused", Warning, |s| s.hosts[0].report = Some(report)).ends_with("no address"));
+    let counts = vec![(forebay_wire::stats::SHARED_CLUSTER_KEYS.to_owned(), 1)];
+    only("cluster-key-shared", Warning, |s| s.hosts[0].counters = Some(HostStats { name: "s1".into(), counts }));
     only("outputs-parked", Warning, |s| s.stager.as_mut().unwrap().parked_jobs = 2);
     let cause = only("capacity-nearly-full", Warning, |s| s.capacity = Some(space(95, Some(600))));
     assert!(cause.ends_with("it is full in 30 min"), "{cause}");

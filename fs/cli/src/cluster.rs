@@ -22,7 +22,7 @@ const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Generate a cluster key, to copy to every storage host and compute node.
+    /// Generate a cluster key, to copy to every storage host.
     Keygen {
         /// The file to write; it must not exist.
         file: PathBuf,
@@ -30,6 +30,9 @@ pub enum Command {
     /// Rotate the cluster key while everything runs.
     #[command(subcommand)]
     Key(crate::key::Command),
+    /// Require TLS on every connection, or stop requiring it.
+    #[command(subcommand)]
+    Auth(crate::access::auth::Command),
     /// Add, drain or remove storage hosts.
     #[command(subcommand)]
     Host(host::Command),
@@ -65,11 +68,13 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     match command {
         Command::Keygen { file } => {
             ClusterKey::generate()?.save(&file)?;
-            let text = || format!("wrote {}; copy it to every host and keep it readable by root only", file.display());
+            let text =
+                || format!("wrote {}; copy it to every storage host and keep it readable by root only", file.display());
             output.print_line(&json!({ "key_file": file }), text);
             Ok(())
         }
         Command::Key(command) => crate::key::run(connection, command, output).await,
+        Command::Auth(command) => crate::access::auth::run(connection, command, output).await,
         Command::Host(command) => host::run(connection, command, output).await,
         Command::Drive(command) => drive::run(connection, command, output).await,
         Command::Upgrade(command) => crate::upgrade::run(connection, command, output).await,

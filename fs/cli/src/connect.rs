@@ -21,7 +21,7 @@ pub struct Connection {
     /// Comma-separated addresses of storage hosts; one that responds is enough [env: FOREBAY_HOSTS].
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST[:PORT],...", value_parser = host)]
     pub hosts: Vec<String>,
-    /// File with the cluster's key [env: FOREBAY_KEY].
+    /// File with the cluster's key or a credential [env: FOREBAY_KEY].
     #[arg(long, global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
     /// Path of site.toml [env: FOREBAY_SITE] [default: /etc/forebay/site.toml].

@@ -64,6 +64,9 @@ pub enum Command {
         /// Its name.
         name: String,
     },
+    /// Manage the export rules, which say what credentials may use a filesystem.
+    #[command(subcommand)]
+    Access(crate::access::rules::Command),
     /// Manage snapshots and their schedules.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -153,6 +156,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Delete(arguments) => delete::run(connection, arguments, output).await,
         Command::Show { name } => show::run(connection, &name, output).await,
+        Command::Access(command) => crate::access::rules::run(connection, command, output).await,
         Command::Snapshot(command) => snapshot::run(connection, command, output).await,
         Command::Clone(arguments) => clone::run(connection, arguments, output).await,
         Command::Download(arguments) => download::run(connection, arguments, output).await,

@@ -3,6 +3,7 @@
 //! Each top-level command has its own module. A command prints text, or one JSON value with `--json`, on standard
 //! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
 
+mod access;
 mod address;
 mod admin;
 mod alerts;
@@ -99,6 +100,9 @@ enum Command {
     /// Manage filesystems, cold tiers and quotas, and move data between tiers.
     #[command(subcommand)]
     Fs(fs::Command),
+    /// Give nodes and the stager access without the cluster key.
+    #[command(subcommand)]
+    Credential(access::credential::Command),
     /// Extract, list and delete uploaded snapshots. Needs no cluster.
     #[command(subcommand)]
     Snapshot(uploads::Command),
@@ -171,6 +175,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
+                    Command::Credential(command) => access::credential::run(&connection, command, output).await,
                     Command::Snapshot(command) => uploads::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,

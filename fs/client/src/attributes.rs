@@ -90,6 +90,7 @@ impl Filesystem {
         value: &[u8],
         when: XattrWhen,
     ) -> Result<(), ClientError> {
+        self.may_change_xattr(name)?;
         if name == b"security.capability" {
             // A later commit of earlier writes would remove it again.
             self.settle(ino).await?;
@@ -103,6 +104,7 @@ impl Filesystem {
 
     /// Removes an extended attribute.
     pub async fn removexattr(&self, cred: &Cred, ino: InodeId, name: &[u8]) -> Result<(), ClientError> {
+        self.may_change_xattr(name)?;
         let op = MutateOp::RemoveXattr { ino, name: Bytes::copy_from_slice(name) };
         let removed = self.shards.mutate(ino.shard(), cred, op).await.and_then(expect_done);
         self.parts_changed(ino);

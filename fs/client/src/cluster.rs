@@ -128,10 +128,13 @@ impl RetryBudget {
         tokio::time::timeout_at(self.until, work).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Refreshes the map, at most until the deadline, because unresponsive hosts are tried one after another. Errors
-    /// are ignored: the operation's next attempt will reveal them.
-    pub async fn refresh(&self, cluster: &Cluster) {
-        let _ = tokio::time::timeout_at(self.until, cluster.refresh()).await;
+    /// Refreshes the map, at most until the deadline, because unresponsive hosts are tried one after another. If the
+    /// credential is revoked, the next attempt is the last. That attempt reveals any other error.
+    pub async fn refresh(&mut self, cluster: &Cluster) {
+        let refreshed = tokio::time::timeout_at(self.until, cluster.refresh()).await;
+        if refreshed.is_ok_and(|map| map.is_err_and(|error| error.is_revocation())) {
+            self.pause = self.timeout;
+        }
     }
 }
 
@@ -191,6 +194,12 @@ impl Cluster {
     #[must_use]
     pub fn chunk_traffic(&self) -> ChunkTraffic {
         self.shared.connector.chunk_traffic()
+    }
+
+    /// Whether this client has a credential instead of the cluster key.
+    #[must_use]
+    pub fn has_credential(&self) -> bool {
+        self.shared.connector.has_credential()
     }
 
     pub(crate) fn known_level(&self) -> &AtomicU32 {

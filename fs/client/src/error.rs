@@ -147,8 +147,15 @@ impl ClientError {
             Self::Posix(errno) => *errno,
             Self::TimedOut { .. } => Errno::TimedOut,
             Self::SessionEnded => Errno::Stale,
+            Self::Cluster(ClusterError::Denied(denial)) => denial.errno,
             Self::Tier(TierError::Filesystem { errno, .. }) => *errno,
+            _ if self.is_revocation() => Errno::Access,
             _ => Errno::Io,
         }
+    }
+
+    /// Whether a host refused this client because its credential is revoked.
+    pub(crate) fn is_revocation(&self) -> bool {
+        matches!(self, Self::Net(NetError::Auth { failure: forebay_net::AuthFailure::Revoked, .. }))
     }
 }

@@ -48,6 +48,7 @@ pub struct Filesystem {
     pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
     pub(crate) cached_space: Arc<CachedSpace>,
     pub(crate) unreserved: Arc<crate::reserved::Unreserved>,
+    pub(crate) export: Option<tokio::sync::watch::Sender<crate::ExportStatus>>,
     name: Arc<str>,
     background: Arc<Background>,
 }
@@ -71,6 +72,8 @@ impl Background {
 impl Filesystem {
     /// Opens a session on the named filesystem. `client` is this node's display name.
     pub async fn mount(cluster: &Cluster, name: &str, client: &str) -> Result<Self, ClientError> {
+        // First, because a credential's map lacks the filesystems that are not exported to it.
+        let rule = crate::export_rule::fetch(cluster, name).await?;
         let mut id = Self::find(cluster, name).await?;
         let session = Arc::new(Session::open(cluster, client, name).await?);
         if cluster.level() >= forebay_wire::level::Level::TWO {
@@ -106,6 +109,7 @@ impl Filesystem {
             read_cache: Arc::default(),
             cached_space: Arc::default(),
             unreserved: Arc::default(),
+            export: rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule))),
             name: name.into(),
             background,
         };
@@ -119,6 +123,7 @@ impl Filesystem {
         this.spawn(this.clone().flush_close_batches());
         this.spawn(this.clone().trim_read_around());
         this.spawn(this.clone().trim_read_ahead());
+        this.spawn(this.clone().follow_export_rule());
         Ok(this)
     }
 

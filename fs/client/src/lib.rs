@@ -29,6 +29,7 @@ mod cluster;
 mod delegation;
 mod deprecated;
 mod error;
+mod export_rule;
 mod extent_budget;
 mod extent_cache;
 mod file;
@@ -75,8 +76,10 @@ mod write;
 
 pub use cluster::{ClientOptions, Cluster};
 pub use error::ClientError;
+pub use export_rule::ExportStatus;
 pub use file::wall_clock;
 pub use filesystem::Filesystem;
+pub use forebay_meta::mode_permits;
 pub use frozen::{FrozenPage, FrozenReader};
 pub use fsck::{Checker, Summary};
 pub use leases::InvalidationListener;

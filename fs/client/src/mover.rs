@@ -71,7 +71,7 @@ impl MoverOps<'_> {
     /// references it any more. An extent in a cold tier is an error.
     pub async fn read_extent(self, extent: &Extent) -> Result<Bytes, ClientError> {
         let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
-        self.fs.fetch(extent, &mut attempts).await.map(joined).map_err(|error| match error {
+        self.fs.fetch_of(None, extent, &mut attempts).await.map(joined).map_err(|error| match error {
             ReadError::Gone => Errno::Again.into(),
             ReadError::Failed(error) => error,
         })
@@ -139,7 +139,7 @@ impl MoverOps<'_> {
         let reply = match self.fs.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
             // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
             Err(ClientError::NotDurable { .. }) => {
-                let attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
+                let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
                 attempts.refresh(&self.fs.shards.cluster).await;
                 return Err(Errno::Again.into());
             }

@@ -186,7 +186,7 @@ impl Filesystem {
             parts.first().filter(|only| only.range == wanted).and_then(|only| self.read_around.cached_data(only));
         let found = match cached_data {
             Some(bytes) => vec![bytes],
-            None => match self.fetch_all(parts, wanted).await {
+            None => match self.fetch_all(Some(file.ino), parts, wanted).await {
                 Ok(found) => found,
                 Err(ReadError::Gone) => return Ok(Stored::Old),
                 Err(ReadError::Failed(error)) => return Err(error),
@@ -204,18 +204,23 @@ impl Filesystem {
     }
 
     /// Fetches the data of a range, given its extents.
-    pub(crate) async fn fetch_all(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
+    pub(crate) async fn fetch_all(
+        &self,
+        ino: Option<InodeId>,
+        parts: Vec<Extent>,
+        wanted: ByteRange,
+    ) -> Result<Vec<Bytes>, ReadError> {
         let timeout = self.shards.cluster.options().timeout;
         // Most small reads lie within one extent, and need no queue.
         if let [only] = &parts[..]
             && only.range == wanted
         {
-            return Box::pin(self.fetch(only, &mut RetryBudget::new(timeout))).await;
+            return Box::pin(self.fetch_of(ino, only, &mut RetryBudget::new(timeout))).await;
         }
         let mut fetched = futures::stream::iter(parts)
             .map(|part| {
                 Box::pin(async move {
-                    let pieces = self.fetch(&part, &mut RetryBudget::new(timeout)).await;
+                    let pieces = self.fetch_of(ino, &part, &mut RetryBudget::new(timeout)).await;
                     (part.range, pieces)
                 })
             })
@@ -231,7 +236,13 @@ impl Filesystem {
         Ok(found)
     }
 
-    pub(crate) async fn fetch(&self, part: &Extent, attempts: &mut RetryBudget) -> Result<Vec<Bytes>, ReadError> {
+    /// Fetches the data of an extent of the file `ino`.
+    pub(crate) async fn fetch_of(
+        &self,
+        ino: Option<InodeId>,
+        part: &Extent,
+        attempts: &mut RetryBudget,
+    ) -> Result<Vec<Bytes>, ReadError> {
         match &part.location {
             Location::Hole => Ok(zeros(0, part.range.len).into_iter().collect()),
             Location::Inline(bytes) => Ok(vec![bytes.clone()]),
@@ -241,7 +252,8 @@ impl Filesystem {
             }
             // A recall would change the snapshot.
             Location::Object(object) if self.id().is_snapshot() => {
-                Box::pin(self.fetch_cold(object, part.range.len, attempts)).await.map_err(ReadError::Failed)
+                let place = ino.map(|ino| (ino, part.range.offset));
+                Box::pin(self.fetch_cold((object, place), part.range.len, attempts)).await.map_err(ReadError::Failed)
             }
             Location::Object(_) => Err(ReadError::Failed(Errno::Io.into())),
         }
@@ -370,11 +382,12 @@ impl Filesystem {
         let (mut read, mut attempts) = (Vec::new(), RetryBudget::new(self.shards.cluster.options().timeout));
         for Extent { range, mut location } in parts {
             if let Location::Object(object) = &location {
-                location = match self.fetch_cold(object, range.len, &mut attempts).await {
-                    Ok(pieces) => Location::Inline(joined(pieces)),
-                    Err(_) if self.fetch_extents(file.ino, range).await?.attr != known.attr => return Ok(None),
-                    Err(error) => return Err(error),
-                };
+                location =
+                    match self.fetch_cold((object, Some((file.ino, range.offset))), range.len, &mut attempts).await {
+                        Ok(pieces) => Location::Inline(joined(pieces)),
+                        Err(_) if self.fetch_extents(file.ino, range).await?.attr != known.attr => return Ok(None),
+                        Err(error) => return Err(error),
+                    };
             }
             read.push(Extent { range, location });
         }

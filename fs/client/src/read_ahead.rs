@@ -129,7 +129,7 @@ impl Filesystem {
         };
         let (mut held, reads) = (Vec::new(), if keep == Keep::UntilRead { 1 } else { 2 });
         for part in extents(wanted).await.unwrap_or_default() {
-            self.fetch_part(&part, |range, block| held.push(Held { range, unread: range.len * reads, block }));
+            self.fetch_part(ino, &part, |range, block| held.push(Held { range, unread: range.len * reads, block }));
         }
         let mut readers = self.read_ahead.readers();
         let Some(reader) = readers.with_id(file, id) else { return self.while_active(Vec::new()) };
@@ -143,7 +143,7 @@ impl Filesystem {
     }
 
     /// Starts fetching an extent, and passes each of its blocks to `hold`, with the bytes of the file that it is for.
-    fn fetch_part(&self, part: &Extent, mut hold: impl FnMut(ByteRange, Arc<Block>)) {
+    fn fetch_part(&self, ino: InodeId, part: &Extent, mut hold: impl FnMut(ByteRange, Arc<Block>)) {
         if let Some((at, len)) = stored_range(part) {
             self.stripe_blocks(at, len).into_iter().for_each(|block| hold(part.range, block));
         } else if let Location::Object(object) = &part.location {
@@ -152,7 +152,10 @@ impl Filesystem {
                     part.range.offset + done,
                     (part.range.len - done).min(limits::COLD_READ_BYTES.into()),
                 );
-                hold(range, self.object_block(ObjectRef { offset: object.offset + done, ..object.clone() }, range.len));
+                hold(
+                    range,
+                    self.object_block(ObjectRef { offset: object.offset + done, ..object.clone() }, ino, range),
+                );
             }
         }
     }
@@ -168,11 +171,12 @@ impl Filesystem {
         })
     }
 
-    fn object_block(&self, object: ObjectRef, len: u64) -> Arc<Block> {
+    fn object_block(&self, object: ObjectRef, ino: InodeId, range: ByteRange) -> Arc<Block> {
+        let (place, len) = (Some((ino, range.offset)), range.len);
         let block = self.blocks.add(Source::of_object(&object), object.offset..object.offset + len);
         let (this, fetched) = (self.clone(), block.clone());
         tokio::spawn(async move {
-            let data = this.fetch_from_tier(&object, len, &mut RetryBudget::new(Duration::ZERO)).await;
+            let data = this.fetch_from_tier((&object, place), len, &mut RetryBudget::new(Duration::ZERO)).await;
             drop(fetched.data.set(data.ok()));
         });
         block

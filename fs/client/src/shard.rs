@@ -333,6 +333,7 @@ impl Shards {
                 attempts.pause(&error).await
             }
             MetaError::Storage { reason } => Err(ClientError::MetadataStore { reason }),
+            MetaError::Denied(denial) => Err(forebay_wire::cluster::ClusterError::Denied(denial).into()),
             MetaError::NotDurable { stripe, have, need } => Err(ClientError::NotDurable { stripe, have, need }),
             MetaError::NotServed { leader, .. } => {
                 self.cluster.not_leader(map, shard, host, leader);

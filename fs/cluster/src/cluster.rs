@@ -12,6 +12,7 @@ use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState, Settings};
 use forebay_wire::stored::Extensions;
 
+use crate::access::Access;
 use crate::answers::StoredReplies;
 use crate::balance;
 use crate::drives::is_full;
@@ -48,6 +49,17 @@ pub struct Outcome {
     pub stores: Batch,
 }
 
+/// Who sends a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Caller {
+    /// A storage host.
+    Host,
+    /// Another holder of the cluster key.
+    KeyHolder,
+    /// The credential with this id. The host has authorized its request.
+    Credential(u32),
+}
+
 /// The state of the cluster group.
 pub struct Cluster {
     pub(crate) map: ClusterMap,
@@ -67,6 +79,7 @@ pub struct Cluster {
     summary: MapSummary,
     pub(crate) tiers: Tiers,
     pub(crate) snapshots: Catalog,
+    pub(crate) access: Access,
     /// The highest id that a deleted filesystem had. Ids are never reused.
     pub(crate) last_deleted_fs: u32,
     /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
@@ -113,6 +126,7 @@ impl Cluster {
             replicas: BTreeMap::new(),
             tiers: Tiers::load(kv)?,
             snapshots: Catalog::load(kv)?,
+            access: Access::load(kv)?,
             last_deleted_fs: crate::filesystems::load_last_deleted(kv)?,
             map_extensions,
             upgrade,
@@ -204,10 +218,15 @@ impl Cluster {
         balance::rebalance(&mut self.map, &stats, above_percent) > 0
     }
 
-    /// Handles a request. `is_host` says whether the caller authenticated as a storage host.
+    /// Handles a request of a holder of the cluster key. `is_host` says whether that is a storage host.
     pub fn handle(&mut self, now_ms: u64, request: ClusterRequest, is_host: bool) -> Outcome {
+        self.handle_as(now_ms, request, if is_host { Caller::Host } else { Caller::KeyHolder })
+    }
+
+    /// Handles a request.
+    pub fn handle_as(&mut self, now_ms: u64, request: ClusterRequest, caller: Caller) -> Outcome {
         let mut stores = Batch::default();
-        let reply = self.answer(now_ms, request, is_host, &mut stores).unwrap_or_else(ClusterReply::Error);
+        let reply = self.answer(now_ms, request, caller, &mut stores).unwrap_or_else(ClusterReply::Error);
         Outcome { reply, stores: self.at_level(stores) }
     }
 
@@ -215,9 +234,10 @@ impl Cluster {
         &mut self,
         now_ms: u64,
         request: ClusterRequest,
-        is_host: bool,
+        caller: Caller,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
+        let is_host = caller == Caller::Host;
         self.level().require(request.level(), "this request")?;
         match request {
             ClusterRequest::Level { sessions } => Ok(ClusterReply::Level(self.level_status(sessions))),
@@ -237,11 +257,7 @@ impl Cluster {
             ClusterRequest::StoreSettings { tier } => {
                 Ok(ClusterReply::StoreSettings(self.store_settings(tier)?.into()))
             }
-            ClusterRequest::OpenSession { client, fs } => {
-                self.admit_session(&client, &fs, is_host)?;
-                let session = self.sessions.open(now_ms, client, fs, stores);
-                Ok(self.grant_session(session, is_host, stores))
-            }
+            ClusterRequest::OpenSession { client, fs } => self.open_session(now_ms, (client, fs), caller, stores),
             ClusterRequest::RenewSession { session } => match self.sessions.renew(now_ms, session) {
                 true => Ok(self.grant_session(session, is_host, stores)),
                 false => Err(ClusterError::SessionEnded { session }),
@@ -258,6 +274,7 @@ impl Cluster {
             ClusterRequest::Events(query) => Ok(ClusterReply::Events(self.events.page(&query))),
             ClusterRequest::Snapshots { fs } => Ok(ClusterReply::Snapshots(Box::new(self.snapshots.list(fs)))),
             ClusterRequest::SnapshotNote(note) => self.note_snapshot(note, is_host, stores),
+            ClusterRequest::AccessPolicy { known } => Ok(ClusterReply::AccessPolicy(self.access_policy(known))),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
@@ -275,6 +292,8 @@ impl Cluster {
             | ClusterRequest::HostReport
             | ClusterRequest::FullScrub
             | ClusterRequest::Recover(_)
+            | ClusterRequest::ApplyAccess(_)
+            | ClusterRequest::MountRule { .. }
             | ClusterRequest::HostLevel
             | ClusterRequest::PrepareLevel(_)
             | ClusterRequest::ReportActivity(_)
@@ -313,6 +332,7 @@ impl Cluster {
             AdminRequest::UpdateFs { name, compression } => self.update_fs(&name, compression, stores),
             AdminRequest::DeleteFs { fs, finish } => self.delete_fs(fs, finish, stores),
             AdminRequest::Snapshot(request) => self.administer_snapshot(request, stores),
+            AdminRequest::Access(change) => self.change_access(change, stores),
             AdminRequest::AttachTier(tier) => self.attach_tier(tier, None, stores),
             AdminRequest::ReattachTier { id, tier } => self.attach_tier(tier, Some(id), stores),
             AdminRequest::AttachStore { fs, name, url, id, settings } => {
@@ -426,6 +446,7 @@ impl Cluster {
     ) -> Result<ClusterReply, ClusterError> {
         let fs = self.new_filesystem_id(&name)?;
         self.map.filesystems.push(FsEntry { id: fs, name, compression });
+        self.tag_filesystem(fs, None, stores);
         self.store_map(stores);
         Ok(ClusterReply::Filesystem { fs, epoch: self.map.epoch })
     }

@@ -219,7 +219,7 @@ fn errors_name_the_object_and_the_fix() {
 fn ended_of_returns_ended_and_unknown_sessions() {
     let (mut sessions, mut stores) = (Sessions::default(), Batch::default());
     let all: Vec<SessionId> =
-        (0..4).map(|n| sessions.open(0, format!("n{n}"), "scratch".into(), &mut stores)).collect();
+        (0..4).map(|n| sessions.open(0, 0, (format!("n{n}"), "scratch".into()), &mut stores)).collect();
     sessions.close(all[1], &mut stores);
     let unknown = SessionId(all[3].0 + 5);
     assert_eq!(sessions.ended_of(vec![unknown, all[3], all[1], all[0]]), [all[1], unknown]);

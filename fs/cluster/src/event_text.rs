@@ -131,6 +131,7 @@ pub(crate) fn of_request(map: &ClusterMap, catalog: &Catalog, actor: String, req
             (Filesystem, format!("{} filesystem '{name}'", if *finish { "deleted" } else { "began to delete" }))
         }
         AdminRequest::Snapshot(request) => (Filesystem, of_snapshot_request(map, catalog, request)),
+        AdminRequest::Access(change) => (EventCategory::Access, crate::access::describe(change)),
         AdminRequest::AttachTier(tier) | AdminRequest::ReattachTier { tier, .. } => attached(&tier.fs, &tier.name),
         AdminRequest::AttachStore { fs, name, .. } => attached(fs, name),
         AdminRequest::UpdateTier { fs, name, .. } => {

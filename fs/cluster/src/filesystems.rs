@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 
 use forebay_env::{Batch, Kv, KvError};
-use forebay_types::{FsId, SessionId};
+use forebay_types::{FsId, SessionId, StripeId};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Caller, Cluster};
 use crate::form::check_name;
 use crate::sessions::SESSION_TIMEOUT_MS;
 
@@ -26,6 +26,16 @@ const NAMED_CLIENTS: usize = 20;
 /// Loads the highest id that a deleted filesystem had; 0 if there was none.
 pub(crate) fn load_last_deleted(kv: &dyn Kv) -> Result<u32, KvError> {
     Ok(kv.get(DELETED_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes))
+}
+
+/// Names the first few clients, if there are any.
+pub(crate) fn some_clients<'a>(clients: impl Iterator<Item = &'a str>) -> Option<String> {
+    let clients: BTreeSet<&str> = clients.collect();
+    let mut named = clients.iter().copied().take(NAMED_CLIENTS).collect::<Vec<_>>().join(", ");
+    if clients.len() > NAMED_CLIENTS {
+        named += &format!(" and {} more", clients.len() - NAMED_CLIENTS);
+    }
+    (!clients.is_empty()).then_some(named)
 }
 
 impl Cluster {
@@ -58,11 +68,36 @@ impl Cluster {
         if self.map.filesystem(name).is_some() {
             return Err(ClusterError::Exists { what: "filesystem".into(), name: name.into() });
         }
-        Ok(FsId(self.map.filesystems.iter().map(|fs| fs.id.0).fold(self.last_deleted_fs, u32::max) + 1))
+        let last = self.map.filesystems.iter().map(|fs| fs.id.0).fold(self.last_deleted_fs, u32::max);
+        if last >= StripeId::MAX_TAG {
+            let reason = "this cluster has used all filesystem ids: move the data to a new cluster".into();
+            return Err(ClusterError::Invalid { reason });
+        }
+        Ok(FsId(last + 1))
+    }
+
+    pub(crate) fn open_session(
+        &mut self,
+        now_ms: u64,
+        (client, fs): (String, String),
+        caller: Caller,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        self.admit_session(&client, &fs, caller == Caller::Host)?;
+        let credential = match caller {
+            Caller::Host => 0,
+            Caller::KeyHolder => {
+                self.access.note_key_use(&client, stores);
+                0
+            }
+            Caller::Credential(id) => self.access.need_valid(id).map(|()| id)?,
+        };
+        let session = self.sessions.open(now_ms, credential, (client, fs), stores);
+        Ok(self.grant_session(session, caller == Caller::Host, stores))
     }
 
     /// Checks that `client` may open a session on the filesystem `name`.
-    pub(crate) fn admit_session(&self, client: &str, name: &str, is_host: bool) -> Result<(), ClusterError> {
+    fn admit_session(&self, client: &str, name: &str, is_host: bool) -> Result<(), ClusterError> {
         let deletes = client == FsEntry::DELETING_CLIENT || (is_host && client == COLLECTOR);
         let is_deleted = self.map.filesystem(name).is_some_and(FsEntry::is_being_deleted);
         if deletes && is_deleted { Ok(()) } else { self.filesystem(name).map(drop) }
@@ -109,6 +144,7 @@ impl Cluster {
                     self.remove_tier(tier, stores);
                 }
                 self.map.filesystems.remove(at);
+                self.access.remove_filesystem(fs, stores);
                 self.last_deleted_fs = self.last_deleted_fs.max(fs.0);
                 stores.put(DELETED_KEY, self.last_deleted_fs.to_be_bytes());
                 self.store_map(stores);
@@ -118,14 +154,7 @@ impl Cluster {
     }
 
     pub(crate) fn need_unused(&self, name: &str) -> Result<(), ClusterError> {
-        let clients: BTreeSet<&str> = self.sessions.clients_of(name).collect();
-        if clients.is_empty() {
-            return Ok(());
-        }
-        let mut named = clients.iter().copied().take(NAMED_CLIENTS).collect::<Vec<_>>().join(", ");
-        if clients.len() > NAMED_CLIENTS {
-            named += &format!(" and {} more", clients.len() - NAMED_CLIENTS);
-        }
+        let Some(named) = some_clients(self.sessions.clients_of(name)) else { return Ok(()) };
         let reason = format!(
             "it is in use by {named}; unmount it there, and stop the stager and the commands that use it (a client \
              that has died counts for {} s)",

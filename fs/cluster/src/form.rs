@@ -118,7 +118,7 @@ fn check(formation: &Formation) -> Result<(), ClusterError> {
 
 /// Validates a cluster, host, filesystem or tier name: 1 to 63 letters, digits, `-`, `_` and `.`, starting with a
 /// letter or digit.
-pub(crate) fn check_name(what: &str, name: &str) -> Result<(), ClusterError> {
+pub fn check_name(what: &str, name: &str) -> Result<(), ClusterError> {
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if (1..=63).contains(&name.len())
         && name.chars().all(legal)

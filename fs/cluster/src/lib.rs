@@ -9,6 +9,7 @@
 //! * `urgency` orders rebuild work by urgency, and [`Throttle`] limits its rate.
 //! * `events` keeps the event log, and `event_text` describes changes for it.
 //! * `snapshots` keeps the catalog of filesystem snapshots, and `schedules` adds to it at intervals.
+//! * `access` keeps the credentials and export rules.
 //! * `upgrade` keeps the cluster's level.
 //! * `replicas` places metadata replicas.
 //! * [`LatencyStats`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
@@ -26,6 +27,7 @@
 //! * An administrative request that is repeated with the same id takes effect once.
 #![forbid(unsafe_code)]
 
+mod access;
 mod addresses;
 mod answers;
 mod balance;
@@ -54,8 +56,8 @@ mod upgrade;
 mod urgency;
 
 pub use addresses::check_addresses;
-pub use cluster::{Cluster, HOST_TIMEOUT_MS, Outcome};
-pub use form::{form, replica_count};
+pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
+pub use form::{check_name, form, replica_count};
 pub use latency::LatencyStats;
 pub use records::{Table, form_at};
 pub use replicas::{metadata_is_fully_replicated, missing_hosts};

@@ -232,5 +232,8 @@ fn golden_bytes() {
     check(&mut golden, &HOLDS);
     check(&mut golden, &COPIES);
     check(&mut golden, &SCHEDULES);
+    check(&mut golden, &crate::access::CREDENTIALS);
+    check(&mut golden, &crate::access::EXPORTS);
+    check(&mut golden, &crate::access::STATE);
     golden.finish();
 }

@@ -60,9 +60,15 @@ impl Sessions {
         Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
     }
 
-    pub fn open(&mut self, now_ms: u64, client: String, fs: String, stores: &mut Batch) -> SessionId {
-        let id = SessionId(self.next.max(1));
-        self.next = id.0 + 1;
+    pub fn open(
+        &mut self,
+        now_ms: u64,
+        credential: u32,
+        (client, fs): (String, String),
+        stores: &mut Batch,
+    ) -> SessionId {
+        let id = SessionId::of_credential(credential, self.next.max(1));
+        self.next = id.number() + 1;
         let stored = Stored { client, fs };
         stores.put(NEXT_KEY, self.next.to_be_bytes());
         SESSIONS.put(stores, &id.0.to_be_bytes(), &stored);
@@ -107,6 +113,17 @@ impl Sessions {
         let all: Vec<SessionId> =
             self.live.iter().filter(|(_, live)| live.stored.fs == fs).map(|(id, _)| *id).collect();
         all.into_iter().for_each(|id| self.close(id, stores));
+    }
+
+    pub fn close_all_of_credential(&mut self, credential: u32, stores: &mut Batch) {
+        let all: Vec<SessionId> = self.live.keys().copied().filter(|id| id.credential() == credential).collect();
+        all.into_iter().for_each(|id| self.close(id, stores));
+    }
+
+    /// The clients that use the cluster key, except storage hosts, with their protocol versions as far as known.
+    pub fn key_clients(&self) -> impl Iterator<Item = (&str, Option<u16>)> {
+        let all = self.live.iter().filter(|(id, live)| id.credential() == 0 && !live.is_of_host);
+        all.map(|(_, live)| (live.stored.client.as_str(), live.protocol))
     }
 
     /// Ends all sessions, and never gives out the next `skipped` ids.

@@ -168,6 +168,11 @@ impl Catalog {
         }
     }
 
+    /// The id of the next snapshot or copy.
+    pub fn next_id(&self) -> FsId {
+        self.next
+    }
+
     /// Never gives out the next `count` ids.
     pub fn skip_ids(&mut self, count: u32, stores: &mut Batch) {
         self.next = FsId(self.next.0 + count);
@@ -273,6 +278,7 @@ impl Cluster {
         let id = self.snapshots.new_id(stores)?;
         let compression = self.map.compression(source);
         self.map.filesystems.push(FsEntry { id: into, name, compression });
+        self.tag_filesystem(into, Some(source), stores);
         self.begin_copy(CopyJob { id, snapshot, into }, stores);
         Ok(id)
     }

@@ -47,6 +47,9 @@ impl Cluster {
     pub fn first_batch_at(level: Level, map: &forebay_wire::map::ClusterMap) -> Batch {
         let mut batch = form_at(level, Self::first_batch(map));
         put_level(&mut batch, level);
+        if level >= Level::THREE {
+            crate::access::put_first_state(&mut batch);
+        }
         batch
     }
 

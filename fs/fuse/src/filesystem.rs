@@ -6,8 +6,8 @@ use bytes::Bytes;
 use nix::errno::Errno;
 
 use crate::abi::{
-    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, ReadRequest,
-    Reply, SetAttr, SizedValue, StatFs, WriteRequest,
+    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, Operation,
+    ReadRequest, Reply, SetAttr, SizedValue, StatFs, WriteRequest,
 };
 use crate::session::Context;
 
@@ -26,6 +26,12 @@ macro_rules! operations {
             /// their deadline.
             fn progress(&self) -> u64 {
                 0
+            }
+
+            /// Called before each method. An error is the request's reply.
+            fn admit(&self, context: &Context, operation: &Operation) -> impl Future<Output = Result<(), Errno>> + Send {
+                let _ = (context, operation);
+                async { Ok(()) }
             }
 
             /// Called with the result of each method, just before the reply is sent. Must not block.

@@ -22,16 +22,20 @@ pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 /// Whether the mode bits and the ACL grant the caller all of `want`. A frozen inode is never writable, except by the
 /// superuser. The superuser passes every check here; execute permission is checked on the node that runs the file.
 pub(crate) fn may(inode: &Inode, cred: &Cred, want: u16) -> bool {
-    let attr = &inode.attr;
-    if cred.uid == 0 {
-        return true;
-    }
-    if inode.frozen && want & WRITE != 0 {
-        return false;
-    }
+    cred.uid == 0 || (!(inode.frozen && want & WRITE != 0) && grants(&inode.attr, inode.acl.as_deref(), cred, want))
+}
+
+/// Whether an inode's mode and access ACL give a user other than root the bits `want` of `rwx`. `acl` is the value of
+/// its extended attribute, or empty.
+#[must_use]
+pub fn mode_permits(attr: &forebay_types::Attr, acl: &[u8], cred: &Cred, want: u16) -> bool {
+    crate::acl::decode(acl).is_ok_and(|acl| grants(attr, acl.as_ref(), cred, want))
+}
+
+fn grants(attr: &forebay_types::Attr, acl: Option<&forebay_types::Acl>, cred: &Cred, want: u16) -> bool {
     let bits = if cred.uid == attr.uid {
         attr.mode >> 6
-    } else if let Some(acl) = inode.acl.as_ref().filter(|_| attr.mode & GROUP_BITS != 0) {
+    } else if let Some(acl) = acl.filter(|_| attr.mode & GROUP_BITS != 0) {
         // Like Linux, ignore an ACL whose mask is empty: its named users then count as others.
         return acl.permits(cred, attr.gid, want as forebay_types::Perm);
     } else if cred.in_group(attr.gid) {

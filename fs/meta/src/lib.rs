@@ -85,6 +85,7 @@ mod tree;
 mod tx;
 mod txn;
 
+pub use access::mode_permits;
 pub use acl::plain_mode;
 pub use delegated_tree::{DelegatedTree, LocalRun};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};

@@ -186,7 +186,7 @@ impl<K: Kv> Shard<K> {
                 }
                 None
             }
-            MutateOp::AllocateStripes { count, class } => {
+            MutateOp::AllocateStripes { count, class } | MutateOp::AllocateTaggedStripes { count, class } => {
                 let count = (*count).min(forebay_types::limits::STRIPES_PER_ALLOCATION);
                 entry.placements = placement.pick(count, *class)?;
                 None

@@ -46,13 +46,13 @@ pub(crate) fn live(tx: &Tx<'_>, stripe: StripeId, cut: (Geometry, u32)) -> Resul
 pub(crate) fn allocate(
     tx: &mut Tx<'_>,
     session: SessionId,
-    class: forebay_types::LifetimeClass,
+    (class, tag): (forebay_types::LifetimeClass, forebay_types::FsId),
     placements: &[(PgId, Geometry)],
 ) -> Result<Vec<StripeId>, Fault> {
     let mut counters = tx.counters()?;
     let mut stripes = Vec::with_capacity(placements.len());
     for (pg, geometry) in placements {
-        let stripe = StripeId::new(*pg, tx.me, class, counters.stripe);
+        let stripe = StripeId::new(*pg, tx.me, class, counters.stripe).tagged(tag);
         counters.stripe += 1;
         let (geometry, state) = (*geometry, StripeState::Allocated);
         let record = StripeRecord { session, geometry, state, chunk_bytes: 0, live_bytes: 0, missing: 0, loans: 0 };

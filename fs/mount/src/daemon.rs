@@ -182,9 +182,11 @@ async fn serve(
     let listener = node_socket(request, mountpoint)?;
     let mut request = request.clone();
     request.options.node_socket.take_if(|_| listener.is_none());
-    let request = &request;
     let fs = Filesystem::mount(&cluster, &request.source.filesystem, &name).await.map_err(cluster_error)?;
+    let allowed = crate::export_rule::apply(&fs, &request.source, &mut request.options);
+    let request = &request;
     let prepared = async {
+        allowed?;
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;
         fs.respect_reservations();
         fs.set_read_ahead(request.options.read_ahead.unwrap_or(Sizing::of_this_machine().read_ahead_bytes));

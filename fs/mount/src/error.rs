@@ -51,6 +51,19 @@ pub enum MountError {
         /// The cause.
         source: Box<ClientError>,
     },
+    /// The export rule does not allow the source.
+    #[error(
+        "export rule {rule} of filesystem '{filesystem}' allows only {path} and the directories below it: mount \
+         HOSTS/{filesystem}{path}, or have an administrator change the rule with 'forebay fs access'"
+    )]
+    OutsideExport {
+        /// The filesystem.
+        filesystem: String,
+        /// The rule's number.
+        rule: u32,
+        /// The rule's path.
+        path: String,
+    },
     /// The mountpoint already has a mount.
     #[error("{} is in use: {what} ({fstype}) is mounted there; umount it first", mountpoint.display())]
     InUse {

@@ -20,6 +20,7 @@ mod cache_file;
 pub mod daemon;
 mod datasets;
 mod error;
+mod export_rule;
 pub mod fuse;
 pub mod guard;
 pub mod launch;

@@ -13,19 +13,19 @@ use bytes::Bytes;
 use forebay_wire::frame::{FrameError, Kind, Service};
 use forebay_wire::{VERSION, compat};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{AuthFailure, NetError};
 use crate::frame_io::{Frame, FrameReader, ReadError, check};
-use crate::handshake::{self, Endpoint, Role};
+use crate::handshake::{self, Connected, Endpoint, Role};
 use crate::key::ClusterKey;
 use crate::peer::Peer;
 use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
 use crate::send_queue::{OutgoingFrame, SendQueue};
-use crate::socket;
+use crate::stream::ReadHalf;
+use crate::{socket, tls};
 
 /// Maximum number of requests in flight on a connection.
 const IN_FLIGHT: usize = 256;
@@ -34,7 +34,7 @@ const BATCHED_FROM: usize = 4;
 /// How long a connection is kept if the host refused the current key and accepted another.
 const FALLBACK_KEY_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Opens connections with this process's cluster key and identity.
+/// Opens connections with this process's cluster key or credential, and its identity.
 #[derive(Clone, Debug)]
 pub struct Connector {
     key: ClusterKey,
@@ -62,7 +62,13 @@ impl Connector {
         self.transport.traffic()
     }
 
-    pub(crate) fn transport(&self) -> &Transport {
+    /// Whether it has a credential instead of the cluster key.
+    #[must_use]
+    pub fn has_credential(&self) -> bool {
+        self.key.is_credential()
+    }
+
+    pub(crate) fn transport(&self) -> &Arc<Transport> {
         &self.transport
     }
 
@@ -89,16 +95,29 @@ impl Connector {
 
     async fn connect_with(&self, address: &str, used: &UsedKey) -> Result<Connection, NetError> {
         let not_sent = |reason: String| NetError::NotSent { peer: address.to_owned(), reason };
-        let dial = |version: u16| async move {
+        let is_credential = self.key.is_credential();
+        let dial = |version: u16, uses_tls: bool| async move {
             let mut stream = TcpStream::connect(address).await.map_err(|e| not_sent(e.to_string()))?;
             socket::configure(&stream).map_err(|e| not_sent(e.to_string()))?;
+            if uses_tls {
+                let key = if is_credential { &self.key } else { &used.key };
+                return Box::pin(tls::connect(stream, key, &self.us, address, version)).await;
+            }
             let them = handshake::connect(&mut stream, &used.key, &self.us, address, version).await?;
-            Ok::<_, NetError>(Connection::start(stream, address, them, version, used.clone()))
+            Ok(Connected::plain(stream, them, version, &used.key))
         };
         let begin = async {
-            match dial(VERSION).await {
-                Err(NetError::Version { theirs, .. }) if compat::is_supported(theirs) => dial(theirs).await,
-                result => result,
+            let (mut version, mut uses_tls, mut has_learned) = (VERSION, is_credential, !is_credential);
+            loop {
+                match dial(version, uses_tls).await {
+                    Err(NetError::Version { theirs: handshake::TLS_REQUIRED, .. }) if !uses_tls => uses_tls = true,
+                    Err(NetError::Version { theirs, .. }) if theirs < version && compat::is_supported(theirs) => {
+                        version = theirs;
+                    }
+                    // The credential now knows the host's current key. The old one cannot be retired while it is in use.
+                    Ok(connected) if !connected.is_current_key && !has_learned => has_learned = true,
+                    result => return result.map(|connected| Connection::start(connected, address, used.clone())),
+                }
             }
         };
         let late = |_| not_sent(format!("no connection within {} s", handshake::DEADLINE.as_secs()));
@@ -132,6 +151,7 @@ pub struct Connection {
     them: Endpoint,
     version: u16,
     used: UsedKey,
+    link_key: ClusterKey,
     next_id: AtomicU64,
     send_queue: Arc<SendQueue<Queued>>,
     permits: Semaphore,
@@ -180,8 +200,8 @@ impl OutgoingFrame for Queued {
 }
 
 impl Connection {
-    fn start(stream: TcpStream, address: &str, them: Endpoint, version: u16, used: UsedKey) -> Self {
-        let (read, write) = stream.into_split();
+    fn start(connected: Connected, address: &str, used: UsedKey) -> Self {
+        let Connected { halves: (read, write), them, version, link_key, .. } = connected;
         let send_queue = Arc::new(SendQueue::new(write));
         let ended = watch::Sender::new(false);
         let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default(), ended });
@@ -189,7 +209,7 @@ impl Connection {
         let writer = tokio::spawn(write_requests(send_queue.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
         let (next_id, permits) = (AtomicU64::new(1), Semaphore::new(IN_FLIGHT));
-        Self { shared, them, version, used, next_id, send_queue, permits, tasks }
+        Self { shared, them, version, used, link_key, next_id, send_queue, permits, tasks }
     }
 
     /// The peer's identity.
@@ -226,9 +246,9 @@ impl Connection {
         }
     }
 
-    /// The key that the handshake proved.
-    pub(crate) fn key(&self) -> &ClusterKey {
-        &self.used.key
+    /// The secret with which both ends prove an RDMA link.
+    pub(crate) fn link_key(&self) -> &ClusterKey {
+        &self.link_key
     }
 
     /// Waits until the connection should be replaced, because its key is not the current one.
@@ -387,7 +407,7 @@ async fn write_requests(send_queue: Arc<SendQueue<Queued>>, shared: Arc<Shared>)
     shared.close(&format!("connection lost: {error}"));
 }
 
-async fn read_replies(mut from: FrameReader<OwnedReadHalf>, shared: Arc<Shared>) {
+async fn read_replies(mut from: FrameReader<ReadHalf>, shared: Arc<Shared>) {
     let reason = loop {
         match read_reply(&mut from).await {
             Ok(Some((id, answer))) => {
@@ -403,7 +423,7 @@ async fn read_replies(mut from: FrameReader<OwnedReadHalf>, shared: Arc<Shared>)
     shared.close(&reason);
 }
 
-async fn read_reply(from: &mut FrameReader<OwnedReadHalf>) -> Result<Option<(u64, Answer)>, ReadError> {
+async fn read_reply(from: &mut FrameReader<ReadHalf>) -> Result<Option<(u64, Answer)>, ReadError> {
     let Some(pending) = from.header().await? else { return Ok(None) };
     if pending.header.kind != Kind::Reply {
         return Err(FrameError::Field { field: "kind", value: pending.header.kind as u64 }.into());

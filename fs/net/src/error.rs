@@ -46,7 +46,7 @@ pub enum NetError {
         /// The oldest version that has the request.
         needs: u16,
     },
-    /// The peer has a different cluster key. Nothing was executed.
+    /// One side did not accept the key of the other. Nothing was executed.
     #[error("{peer} {failure}")]
     Auth {
         /// Address of the peer.
@@ -74,6 +74,18 @@ pub enum AuthFailure {
     /// The peer accepted our proof, and its own is wrong.
     #[error("did not prove that it has our cluster key: is the address a host of this cluster?")]
     Impostor,
+    /// The host does not know the credential.
+    #[error("does not know this credential: an administrator creates one with 'forebay credential create'")]
+    UnknownCredential,
+    /// The credential has been revoked.
+    #[error("says that this credential has been revoked: ask an administrator for a new one")]
+    Revoked,
+    /// The host has none of the keys that the credential's file lists.
+    #[error(
+        "has no key that the credential's file lists: if it is a host of the right cluster, the cluster key has been \
+         rotated; add the 'host' line from 'forebay cluster key status' to the file"
+    )]
+    UnknownHost,
 }
 
 impl NetError {

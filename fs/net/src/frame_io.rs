@@ -88,14 +88,14 @@ pub(crate) async fn write_frames<'a, W: AsyncWrite + Unpin>(
         }
     }
     let mut left = &mut slices[..used];
+    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");
     while !left.is_empty() {
-        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");
         match timeout(STALL, io.write_vectored(left)).await.map_err(stalled)?? {
             0 => return Err(io::ErrorKind::WriteZero.into()),
             n => IoSlice::advance_slices(&mut left, n),
         }
     }
-    Ok(())
+    timeout(STALL, io.flush()).await.map_err(stalled)?
 }
 
 /// Why no frame could be read.

@@ -1,4 +1,4 @@
-//! The handshake that begins every connection.
+//! The handshake that begins a connection without TLS.
 //!
 //! ```text
 //! connector → acceptor   "forebay\n"  version (2, little-endian)  nonce (32, random)
@@ -20,8 +20,9 @@
 //! it sends only the first 10 bytes, which have the same layout in every version, with its newest version, and closes.
 //! The connector then dials again with that version if it can, or reports both.
 //!
-//! The handshake authenticates the peer at the start of the connection. It does not encrypt, and later frames carry
-//! checksums, not MACs: the storage network is trusted to deliver what was sent.
+//! This handshake authenticates the peer at the start of the connection. It does not encrypt, and later frames carry
+//! checksums, not MACs. An acceptor that requires TLS answers with the version 65535, and the connector dials again
+//! with TLS. A connector that is too old for that gets the acceptor's newest version.
 
 use std::io;
 use std::sync::Arc;
@@ -29,16 +30,20 @@ use std::time::Duration;
 
 use forebay_wire::frame::FrameError;
 use forebay_wire::{VERSION, compat};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::error::{AuthFailure, NetError};
 use crate::key::ClusterKey;
+use crate::server::Rejection;
+use crate::stream::{ReadHalf, WriteHalf, split};
 
 /// Timeout for a handshake.
 pub const DEADLINE: Duration = Duration::from_secs(5);
 /// Longest name, in bytes.
 pub const NAME_MAX_BYTES: usize = 255;
+/// The version with which an acceptor demands TLS.
+pub(crate) const TLS_REQUIRED: u16 = u16::MAX;
 const CONTEXT: &str = "forebay 2026 network handshake proof";
 const MAGIC: [u8; 8] = *b"forebay\n";
 const PREFIX_BYTES: usize = MAGIC.len() + 2;
@@ -85,6 +90,41 @@ pub(crate) enum Refusal {
     /// The role or name is invalid.
     #[error("it sent an invalid identity in the handshake")]
     Endpoint,
+    /// The connector must dial again with TLS.
+    #[error("it must use TLS")]
+    NeedsTls,
+    /// The connector is too old for TLS.
+    #[error("its release has no TLS, which 'forebay cluster auth enforce' requires: upgrade it")]
+    NoTls,
+    /// The connector trusts none of this host's keys.
+    #[error("it does not know this host's key: is its key file the cluster's, and up to date?")]
+    Untrusted,
+    /// The connector's key is not that of a valid credential.
+    #[error(transparent)]
+    Credential(Rejection),
+}
+
+/// A connection whose handshake has ended, on the side that connected.
+pub(crate) struct Connected {
+    pub halves: (ReadHalf, WriteHalf),
+    pub them: Endpoint,
+    pub version: u16,
+    /// The secret with which both ends prove an RDMA link.
+    pub link_key: ClusterKey,
+    /// False if the host has proved another key than its current one to a credential.
+    pub is_current_key: bool,
+}
+
+/// The same on the side that accepted.
+pub(crate) struct Accepted {
+    pub halves: (ReadHalf, WriteHalf),
+    pub them: Endpoint,
+    pub version: u16,
+    /// The cluster key that this host has proved.
+    pub key: ClusterKey,
+    pub link_key: ClusterKey,
+    pub credential: Option<u32>,
+    pub is_encrypted: bool,
 }
 
 /// The prefix and nonce that one side opens with.
@@ -107,7 +147,7 @@ impl Hello {
     }
 }
 
-fn prefix(version: u16) -> [u8; PREFIX_BYTES] {
+pub(crate) fn prefix(version: u16) -> [u8; PREFIX_BYTES] {
     let mut out = [0; PREFIX_BYTES];
     out[..MAGIC.len()].copy_from_slice(&MAGIC);
     out[MAGIC.len()..].copy_from_slice(&version.to_le_bytes());
@@ -115,7 +155,7 @@ fn prefix(version: u16) -> [u8; PREFIX_BYTES] {
 }
 
 /// Reads the peer's prefix. Returns its version, or `None` if it uses another protocol.
-async fn read_version(stream: &mut TcpStream) -> io::Result<Option<u16>> {
+pub(crate) async fn read_version(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<u16>> {
     let mut theirs = [0; PREFIX_BYTES];
     stream.read_exact(&mut theirs).await?;
     let version = u16::from_le_bytes([theirs[MAGIC.len()], theirs[MAGIC.len() + 1]]);
@@ -128,7 +168,7 @@ async fn read_nonce(stream: &mut TcpStream) -> io::Result<[u8; NONCE_BYTES]> {
     Ok(nonce)
 }
 
-fn encode_endpoint(endpoint: &Endpoint) -> Vec<u8> {
+pub(crate) fn encode_endpoint(endpoint: &Endpoint) -> Vec<u8> {
     let mut end = endpoint.name.len().min(NAME_MAX_BYTES);
     while !endpoint.name.is_char_boundary(end) {
         end -= 1;
@@ -138,18 +178,33 @@ fn encode_endpoint(endpoint: &Endpoint) -> Vec<u8> {
     out
 }
 
-/// Reads an endpoint and its proof as raw bytes. The endpoint is parsed only after the proof has been verified.
-async fn read_endpoint(stream: &mut TcpStream) -> io::Result<(Vec<u8>, blake3::Hash)> {
+/// Fails unless the acceptor has answered with the version that was offered.
+pub(crate) fn expect_version(theirs: Option<u16>, offered: u16, peer: &str) -> Result<(), NetError> {
+    match theirs {
+        Some(theirs) if theirs == offered => Ok(()),
+        Some(theirs) => Err(NetError::Version { peer: peer.to_owned(), theirs, ours: VERSION }),
+        None => Err(foreign(peer)),
+    }
+}
+
+/// Reads an endpoint as raw bytes.
+pub(crate) async fn read_endpoint(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut raw = vec![0; 2];
     stream.read_exact(&mut raw).await?;
     raw.resize(2 + usize::from(raw[1]), 0);
     stream.read_exact(&mut raw[2..]).await?;
+    Ok(raw)
+}
+
+/// Reads an endpoint and its proof. The endpoint is parsed only after the proof has been verified.
+async fn read_proof(stream: &mut TcpStream) -> io::Result<(Vec<u8>, blake3::Hash)> {
+    let raw = read_endpoint(stream).await?;
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
     Ok((raw, blake3::Hash::from_bytes(proof)))
 }
 
-fn decode_endpoint(raw: &[u8]) -> Option<Endpoint> {
+pub(crate) fn decode_endpoint(raw: &[u8]) -> Option<Endpoint> {
     let role = match raw[0] {
         1 => Role::Host,
         2 => Role::Client,
@@ -183,11 +238,7 @@ pub(crate) async fn connect(
     };
     let hello = Hello::draw().map_err(lost)?;
     stream.write_all(&hello.encode(version)).await.map_err(lost)?;
-    match read_version(stream).await.map_err(lost)? {
-        Some(theirs) if theirs == version => {}
-        Some(theirs) => return Err(NetError::Version { peer: peer.to_owned(), theirs, ours: VERSION }),
-        None => return Err(foreign(peer)),
-    }
+    expect_version(read_version(stream).await.map_err(lost)?, version, peer)?;
     let nonce = read_nonce(stream).await.map_err(lost)?;
     let ours = encode_endpoint(us);
     let mut message = ours.clone();
@@ -199,14 +250,14 @@ pub(crate) async fn connect(
         0 => return Err(fail(AuthFailure::Refused)),
         _ => return Err(foreign(peer)),
     }
-    let (theirs, their_proof) = read_endpoint(stream).await.map_err(lost)?;
+    let (theirs, their_proof) = read_proof(stream).await.map_err(lost)?;
     if their_proof != proof(key, b'A', version, &[&hello.nonce, &nonce, &ours, &theirs]) {
         return Err(fail(AuthFailure::Impostor));
     }
     decode_endpoint(&theirs).ok_or_else(|| foreign(peer))
 }
 
-fn foreign(peer: &str) -> NetError {
+pub(crate) fn foreign(peer: &str) -> NetError {
     NetError::Frame { peer: peer.to_owned(), error: Arc::new(FrameError::Magic(*b"??")) }
 }
 
@@ -216,8 +267,14 @@ pub(crate) async fn accept(
     stream: &mut TcpStream,
     key: &ClusterKey,
     us: &Endpoint,
+    requires_tls: bool,
 ) -> Result<(Endpoint, u16, ClusterKey), Refusal> {
     let version = match read_version(stream).await? {
+        Some(theirs) if requires_tls && compat::is_supported(theirs) => {
+            let has_tls = theirs >= compat::V20;
+            stream.write_all(&prefix(if has_tls { TLS_REQUIRED } else { VERSION })).await?;
+            return Err(if has_tls { Refusal::NeedsTls } else { Refusal::NoTls });
+        }
         Some(theirs) if compat::is_supported(theirs) => theirs,
         Some(theirs) => {
             stream.write_all(&prefix(VERSION)).await?;
@@ -228,7 +285,7 @@ pub(crate) async fn accept(
     let nonce = read_nonce(stream).await?;
     let hello = Hello::draw()?;
     stream.write_all(&hello.encode(version)).await?;
-    let (theirs, their_proof) = read_endpoint(stream).await?;
+    let (theirs, their_proof) = read_proof(stream).await?;
     let is_proved = |key: &ClusterKey| their_proof == proof(key, b'C', version, &[&nonce, &hello.nonce, &theirs]);
     let Some(key) = key.each().into_iter().find(is_proved) else {
         stream.write_all(&[0]).await?;
@@ -241,6 +298,21 @@ pub(crate) async fn accept(
     message.extend_from_slice(proof(&key, b'A', version, &[&nonce, &hello.nonce, &theirs, &ours]).as_bytes());
     stream.write_all(&message).await?;
     Ok((endpoint, version, key))
+}
+
+impl Connected {
+    /// A connection on which [`connect`] has succeeded with `key`.
+    pub(crate) fn plain(stream: TcpStream, them: Endpoint, version: u16, key: &ClusterKey) -> Self {
+        Self { halves: split(stream, None), them, version, link_key: key.clone(), is_current_key: true }
+    }
+}
+
+impl Accepted {
+    /// A connection on which [`accept`] has returned this.
+    pub(crate) fn plain(stream: TcpStream, (them, version, key): (Endpoint, u16, ClusterKey)) -> Self {
+        let (halves, link_key) = (split(stream, None), key.clone());
+        Self { halves, them, version, key, link_key, credential: None, is_encrypted: false }
+    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ async fn both_sides_learn_the_peer_identity() {
     let (us, them) = (endpoint(Role::Client, "node7"), endpoint(Role::Host, &"ß".repeat(200)));
     let (key, same) = (key(1), key(1));
     let (connected, accepted) =
-        tokio::join!(connect(&mut near, &key, &us, "peer", VERSION), accept(&mut far, &same, &them));
+        tokio::join!(connect(&mut near, &key, &us, "peer", VERSION), accept(&mut far, &same, &them, false));
     let accepted = accepted.unwrap();
     assert_eq!((accepted.0, accepted.1), (us, VERSION));
     assert_eq!(connected.unwrap(), endpoint(Role::Host, &"ß".repeat(127)), "cut at 255 bytes, on a letter's boundary");
@@ -35,7 +35,7 @@ async fn another_key_is_refused_on_both_sides_with_a_remedy() {
     let us = endpoint(Role::Client, "node7");
     let (key, other) = (key(1), key(2));
     let (connected, accepted) =
-        tokio::join!(connect(&mut near, &key, &us, "peer:1", VERSION), accept(&mut far, &other, &us));
+        tokio::join!(connect(&mut near, &key, &us, "peer:1", VERSION), accept(&mut far, &other, &us, false));
     assert!(matches!(accepted.unwrap_err(), Refusal::Proof));
     let error = connected.unwrap_err();
     assert_eq!(error, NetError::Auth { peer: "peer:1".into(), failure: AuthFailure::Refused });
@@ -52,7 +52,7 @@ async fn acceptor_without_the_key_is_detected() {
         read_version(&mut far).await.unwrap();
         read_nonce(&mut far).await.unwrap();
         // Without the key, its best attempt is to echo the connector's proof.
-        let (raw, proof) = read_endpoint(&mut far).await.unwrap();
+        let (raw, proof) = read_proof(&mut far).await.unwrap();
         far.write_all(&[&[1], &raw[..], proof.as_bytes()].concat()).await.unwrap();
     };
     let (connected, ()) = tokio::join!(connect(&mut near, &key, &us, "peer", VERSION), impostor);
@@ -66,7 +66,7 @@ async fn versions_are_compared_before_anything_else() {
 
     let (mut near, mut far) = pair().await;
     near.write_all(&older).await.unwrap();
-    assert!(matches!(accept(&mut far, &key(1), &us).await, Err(Refusal::Version { theirs }) if theirs == 17));
+    assert!(matches!(accept(&mut far, &key(1), &us, false).await, Err(Refusal::Version { theirs }) if theirs == 17));
     assert_eq!(read_version(&mut near).await.unwrap(), Some(VERSION), "the older peer receives our version");
 
     let (mut near, mut far) = pair().await;
@@ -80,7 +80,7 @@ async fn other_protocols_are_rejected() {
     let us = endpoint(Role::Host, "host1");
     let (mut near, mut far) = pair().await;
     near.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    assert!(matches!(accept(&mut far, &key(1), &us).await, Err(Refusal::Foreign)));
+    assert!(matches!(accept(&mut far, &key(1), &us, false).await, Err(Refusal::Foreign)));
 
     let (mut near, mut far) = pair().await;
     far.write_all(b"SSH-2.0-OpenSSH_9.2p1\r\n").await.unwrap();

@@ -1,8 +1,9 @@
-//! The cluster key: the secret shared by all hosts and clients of a cluster.
+//! The secret with which a process proves itself to the hosts: the cluster key, or a [credential](credential).
 //!
 //! During a rotation a process holds several keys. It connects with the first, the *current* key, and accepts any of
 //! them. Keys are never printed, only their fingerprints.
 
+mod credential;
 mod file;
 
 use std::collections::BTreeMap;
@@ -10,10 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_wire::access::PublicKey;
 use forebay_wire::keys::{KeyStatus, KeyUse, PEERS_PER_KEY};
 use tokio::sync::watch;
 
-pub use file::KeyFile;
+use self::credential::Credential;
+pub use self::file::KeyFile;
 
 /// Size of a key.
 const KEY_BYTES: usize = 32;
@@ -22,16 +25,19 @@ const MAX_KEYS: usize = 4;
 /// Interval between reads of a watched key file.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 const FINGERPRINT_CONTEXT: &str = "forebay 2026 cluster key fingerprint";
+const KEY_PAIR_CONTEXT: &str = "forebay 2026 tls key pair";
 
 /// 32 random bytes known only to the hosts and clients of one cluster.
 type Secret = [u8; KEY_BYTES];
 
-/// The keys that a process holds: normally one. Clones share them.
+/// The cluster keys that a process holds, normally one, or else its credential. Clones share them.
 #[derive(Clone)]
 pub struct ClusterKey(Arc<Shared>);
 
 struct Shared {
     ring: watch::Sender<Ring>,
+    /// If set, the ring holds only the private key of this credential.
+    credential: Option<Credential>,
     /// Why the last read of the watched file failed.
     problem: Mutex<Option<String>>,
     /// Number of open incoming connections, by fingerprint and peer name.
@@ -96,12 +102,20 @@ pub enum KeyError {
         /// The cause and the remedy.
         reason: String,
     },
+    /// It holds a credential that cannot be used here.
+    #[error("credential {path} {reason}")]
+    Credential {
+        /// The file.
+        path: PathBuf,
+        /// The cause and the remedy.
+        reason: String,
+    },
 }
 
 impl ClusterKey {
-    fn of(held: Vec<Secret>) -> Self {
+    fn of(held: Vec<Secret>, credential: Option<Credential>) -> Self {
         let ring = watch::Sender::new(Ring { held, retired: Vec::new() });
-        Self(Arc::new(Shared { ring, problem: Mutex::default(), connections: Mutex::default() }))
+        Self(Arc::new(Shared { ring, credential, problem: Mutex::default(), connections: Mutex::default() }))
     }
 
     /// Generates a random key.
@@ -112,12 +126,70 @@ impl ClusterKey {
     /// Creates a key from raw bytes.
     #[must_use]
     pub fn from_bytes(key: [u8; KEY_BYTES]) -> Self {
-        Self::of(vec![key])
+        Self::of(vec![key], None)
     }
 
-    /// Reads the key file at `path` once.
+    /// Reads the file at `path` once. It has cluster keys or a credential.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        Ok(Self::of(file::read(path)?))
+        let text = file::read_text(path)?;
+        match credential::parse(path, &text)? {
+            Some(stored) => Ok(Self::of(vec![stored.private_key], Some(Credential::new(stored, Some(path))))),
+            None => Ok(Self::of(file::keys_in(path, &text)?, None)),
+        }
+    }
+
+    /// Fails if the file at `path`, which this was read from, holds a credential.
+    pub fn need_cluster_key(&self, path: &Path) -> Result<(), KeyError> {
+        if self.is_credential() { Err(credential::not_the_cluster_key(path)) } else { Ok(()) }
+    }
+
+    /// Generates a credential that trusts the hosts with these cluster keys. The cluster must then register its
+    /// [public key](Self::public_key).
+    pub fn new_credential(&self, name: &str) -> Result<Self, KeyError> {
+        let host_keys = self.each().iter().map(Self::public_key).collect();
+        let stored = credential::Stored { name: name.to_owned(), private_key: random_secret()?, host_keys };
+        Ok(Self::of(vec![stored.private_key], Some(Credential::new(stored, None))))
+    }
+
+    /// Whether this is a credential instead of the cluster key.
+    #[must_use]
+    pub fn is_credential(&self) -> bool {
+        self.0.credential.is_some()
+    }
+
+    /// The key that this process proves under TLS.
+    #[must_use]
+    pub fn public_key(&self) -> PublicKey {
+        crate::tls::public_key(&self.private_key())
+    }
+
+    /// The line of a credential's file that makes it trust the hosts with the current cluster key.
+    #[must_use]
+    pub fn host_line(&self) -> String {
+        credential::host_line(&self.public_key())
+    }
+
+    /// The fingerprints of the keys, the current one first.
+    #[must_use]
+    pub fn fingerprints(&self) -> Vec<String> {
+        self.held().iter().map(fingerprint).collect()
+    }
+
+    pub(crate) fn private_key(&self) -> Secret {
+        if self.is_credential() { self.current() } else { self.derive(KEY_PAIR_CONTEXT) }
+    }
+
+    /// The keys of which a host must prove one.
+    pub(crate) fn host_keys(&self) -> Vec<PublicKey> {
+        self.0.credential.as_ref().map_or_else(|| vec![self.public_key()], Credential::host_keys)
+    }
+
+    /// Makes a credential trust the keys that an authenticated host has listed, and no others.
+    pub(crate) fn learn_host_keys(&self, keys: Vec<PublicKey>) {
+        if self.0.credential.as_ref().is_some_and(|credential| credential.learn(keys)) {
+            let shared = self.0.clone();
+            tokio::task::spawn_blocking(move || shared.credential.as_ref().map(Credential::save_host_keys));
+        }
     }
 
     /// Reads the key file at `path`, and again every second until the last clone is dropped. While the file is missing
@@ -139,14 +211,21 @@ impl ClusterKey {
     }
 
     fn reload(&self, path: &Path) {
-        let problem = file::read(path).map(|held| self.replace(held)).err().map(|error| error.to_string());
+        let reloaded = match &self.0.credential {
+            Some(credential) => credential.reload(path),
+            None => file::read(path).map(|held| self.replace(held)).map_err(|error| match error {
+                KeyError::Credential { .. } => credential::replaced(path),
+                error => error,
+            }),
+        };
+        let problem = reloaded.err().map(|error| error.to_string());
         let before = std::mem::replace(&mut *lock(&self.0.problem), problem.clone());
         if let Some(problem) = problem.filter(|problem| before.as_ref() != Some(problem)) {
             tracing::warn!(problem, "cannot read the key file again; keeping the previous keys");
         }
     }
 
-    fn replace(&self, held: Vec<Secret>) {
+    pub(crate) fn replace(&self, held: Vec<Secret>) {
         let changed = self.0.ring.send_if_modified(|ring| {
             if ring.held == held {
                 return false;
@@ -157,14 +236,13 @@ impl ClusterKey {
             true
         });
         if changed {
-            let keys: Vec<String> = self.held().iter().map(fingerprint).collect();
-            tracing::info!(?keys, "the key file has changed; the first key is the current one");
+            tracing::info!(keys = ?self.fingerprints(), "the key file has changed; the first key is the current one");
         }
     }
 
     /// Writes the keys to a new file at `path`, readable by its owner only, and durable on return.
     pub fn save(&self, path: &Path) -> Result<(), KeyError> {
-        file::create(path, &self.held())
+        file::create(path, &self.0.credential.as_ref().map_or_else(|| file::text_of(&self.held()), Credential::text))
     }
 
     /// Derives a subkey from the current key. `context` is a constant string that names one purpose and is used for no
@@ -215,6 +293,12 @@ impl ClusterKey {
         let secret = key.current();
         // The sender lives as long as `self`.
         let _ = self.0.ring.subscribe().wait_for(|ring| ring.held[0] != secret).await;
+    }
+
+    /// Waits until the held keys are no longer those of the time of this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let (mut ring, _sender) = (self.0.ring.subscribe(), self.clone());
+        async move { drop((ring.changed().await, _sender)) }
     }
 
     /// Counts an incoming connection of `peer` that was made with `key`, and waits until that key is retired. Dropping

@@ -136,7 +136,7 @@ async fn wait_for_connections(key: &ClusterKey, counts: &[u32]) {
 
 #[tokio::test]
 async fn peer_changes_to_a_promoted_key_without_failing_a_request() {
-    let (hosts, ours) = (ClusterKey::of(keys(&[1, 2])), ClusterKey::of(keys(&[1])));
+    let (hosts, ours) = (ClusterKey::of(keys(&[1, 2]), None), ClusterKey::of(keys(&[1]), None));
     let (_server, address, gate) = serve(&hosts).await;
     let peer = Connector::new(ours.clone(), Role::Client, "node1").peer(address, 1);
     let slow = peer.call(Service::Meta, vec![1], Bytes::new(), LONG);
@@ -157,9 +157,9 @@ async fn peer_changes_to_a_promoted_key_without_failing_a_request() {
 
 #[tokio::test]
 async fn retired_key_loses_its_connections_and_is_refused() {
-    let hosts = ClusterKey::of(keys(&[2, 1]));
+    let hosts = ClusterKey::of(keys(&[2, 1]), None);
     let (_server, address, _) = serve(&hosts).await;
-    let connector = |held: &[u8]| Connector::new(ClusterKey::of(keys(held)), Role::Client, "node1");
+    let connector = |held: &[u8]| Connector::new(ClusterKey::of(keys(held), None), Role::Client, "node1");
     let old = connector(&[1]).connect(&address).await.unwrap();
     // The host refuses this one's current key, and accepts its second.
     let new = connector(&[3, 2]).connect(&address).await.unwrap();

@@ -4,14 +4,14 @@
 //! many requests in flight on one connection. Every failure says whether the request may have been executed
 //! ([`NetError`]). A caller holds a [`Peer`] for each address; a host runs one [`Server`].
 //!
-//! A connection starts with the [`handshake`], followed by frames ([`forebay_wire::frame`]) in both directions:
-//! requests from the side that connected, and replies, in any order, from the other.
+//! A connection starts with the [`handshake`] or with TLS, followed by frames ([`forebay_wire::frame`]) in both
+//! directions: requests from the side that connected, and replies, in any order, from the other.
 //!
 //! Chunk reads and writes ([`call_chunk`]) prefer an RDMA link after [`Connector::use_rdma`], and are repeated over
 //! TCP if it fails.
 //!
-//! Invariants: no request is read from or sent to a peer that has not proved that it has the cluster key. Every wait
-//! has a deadline, and every queue is bounded. Any unexpected input closes the connection. This crate knows the
+//! Invariants: no request is read from or sent to a peer that has not proved the cluster key or a credential. Every
+//! wait has a deadline, and every queue is bounded. Any unexpected input closes the connection. This crate knows the
 //! services' names but nothing of what they do.
 #![forbid(unsafe_code)]
 
@@ -29,6 +29,8 @@ mod rdma;
 mod send_queue;
 mod server;
 mod socket;
+mod stream;
+mod tls;
 
 pub use call::{call_chunk, call_cluster, call_lease, call_lock, call_meta, call_raft, call_tier, send_raft};
 pub use connection::{Answer, Connection, Connector};
@@ -37,4 +39,4 @@ pub use handshake::{Endpoint, Role};
 pub use key::{ClusterKey, KeyError, KeyFile};
 pub use peer::Peer;
 pub use rdma::{ChunkTraffic, RdmaMode, RdmaPort, RdmaRequired, ServedChunks};
-pub use server::{Handler, PeerInfo, Server, ServerLimits};
+pub use server::{Handler, PeerInfo, Rejection, Server, ServerLimits};

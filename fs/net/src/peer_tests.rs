@@ -24,7 +24,7 @@ async fn calls_fail_during_backoff_and_then_reconnect() {
     let accept = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let us = Endpoint { role: Role::Host, name: "host1".into() };
-        handshake::accept(&mut stream, &ClusterKey::from_bytes([1; 32]), &us).await.unwrap();
+        handshake::accept(&mut stream, &ClusterKey::from_bytes([1; 32]), &us, false).await.unwrap();
         stream
     };
     let (connection, _stream) = tokio::join!(peer.connection(0), accept);
@@ -40,7 +40,7 @@ async fn callers_share_one_connection_attempt() {
     let accept = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let us = Endpoint { role: Role::Host, name: "host1".into() };
-        handshake::accept(&mut stream, &ClusterKey::from_bytes([1; 32]), &us).await.unwrap();
+        handshake::accept(&mut stream, &ClusterKey::from_bytes([1; 32]), &us, false).await.unwrap();
         stream
     };
     let (first, second, _stream) = tokio::join!(peer.connection(0), peer.connection(0), accept);

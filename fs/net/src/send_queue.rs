@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::frame_io::{FRAMES_PER_WRITE, Frame, STALL};
+use crate::stream::WriteHalf;
 
 /// An item in the send queue.
 pub(crate) trait OutgoingFrame {
@@ -33,7 +33,7 @@ struct State<T> {
 
 /// The send queue and write half of a connection.
 pub(crate) struct SendQueue<T> {
-    write: OwnedWriteHalf,
+    write: WriteHalf,
     state: Mutex<State<T>>,
     /// Wakes the connection's task.
     work: Notify,
@@ -46,7 +46,7 @@ impl<T> std::fmt::Debug for SendQueue<T> {
 }
 
 impl<T: OutgoingFrame> SendQueue<T> {
-    pub fn new(write: OwnedWriteHalf) -> Self {
+    pub fn new(write: WriteHalf) -> Self {
         let state = State { begun: None, waiting: VecDeque::new(), busy: false, closed: false };
         Self { write, state: Mutex::new(state), work: Notify::new() }
     }
@@ -72,8 +72,9 @@ impl<T: OutgoingFrame> SendQueue<T> {
         let item = vec![item];
         // Ignore an error here; the task gets it again.
         let written = if item[0].leave() { self.try_write(&item, 0).unwrap_or(0) } else { item[0].frame().len() };
+        let is_unfinished = written < item[0].frame().len() || self.write.has_unsent();
         let mut state = self.lock();
-        state.begun = (written < item[0].frame().len()).then_some((item, written));
+        state.begun = is_unfinished.then_some((item, written));
         state.busy = state.begun.is_some() || !state.waiting.is_empty();
         if state.busy {
             self.work.notify_one();
@@ -137,9 +138,10 @@ impl<T: OutgoingFrame> SendQueue<T> {
 
     async fn write_all(&self, batch: &[T], mut written: usize) -> io::Result<()> {
         let all: usize = batch.iter().map(|item| item.frame().len()).sum();
-        while written < all {
-            match self.try_write(batch, written) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+        while written < all || self.write.has_unsent() {
+            let step = if written < all { self.try_write(batch, written) } else { self.write.try_flush().map(|()| 0) };
+            match step {
+                Ok(0) if written < all => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(more) => written += more,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");

@@ -1,4 +1,4 @@
-//! A host's RPC server: authenticates peers by the cluster key and passes their requests to a [`Handler`].
+//! A host's RPC server: authenticates peers and passes their requests to a [`Handler`].
 //!
 //! Each connection has a reader, which spawns a task for every request, and a writer, which sends ready replies in
 //! batches. A connection at its limit of requests or bytes in flight is not read until a reply has been written, so a
@@ -7,57 +7,33 @@
 //! A request that has been read runs to completion even if its connection closes. It is cancelled only when the grace
 //! period of [`Server::shutdown`] ends or the server is dropped.
 
+mod handler;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_wire::frame::rdma::Offer;
 use forebay_wire::frame::{FrameError, Header, Kind, Service};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub use self::handler::{Handler, PeerInfo, Rejection};
 use crate::frame_io::{FRAMES_PER_WRITE, Frame, FrameReader, ReadError, write_frames};
-use crate::handshake::{self, Endpoint, Refusal, Role};
+use crate::handshake::{self, Accepted, Endpoint, Refusal, Role};
 use crate::key::ClusterKey;
 use crate::rdma::RdmaPort;
-use crate::socket;
+use crate::stream::{ReadHalf, WriteHalf};
+use crate::{socket, tls};
 
 /// How long a closing connection waits for the peer to read the last data sent.
 const LINGER: Duration = Duration::from_secs(1);
 /// Pause after a failed accept, as when descriptors have run out. Nothing signals when one is free again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// The peer that sent a request.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PeerInfo {
-    /// The role that it claims. Only its possession of the cluster key is verified.
-    pub role: Role,
-    /// Its name.
-    pub name: String,
-    /// Its remote address.
-    pub addr: SocketAddr,
-    /// The protocol version of its connection. A reply must not hold a variant that this version lacks.
-    pub version: u16,
-}
-
-/// Handles a server's requests.
-#[async_trait::async_trait]
-pub trait Handler: Send + Sync + 'static {
-    /// Returns the encoded reply and its bulk data. The caller waits for `deadline` from now. If the handler panics or
-    /// its reply exceeds the frame limits, the connection is closed.
-    async fn handle(
-        &self,
-        peer: &PeerInfo,
-        service: Service,
-        body: Bytes,
-        payload: Bytes,
-        deadline: Duration,
-    ) -> (Vec<u8>, Bytes);
-}
 
 /// A server's resource limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,7 +100,7 @@ impl Server {
         handler: Arc<dyn Handler>,
         limits: ServerLimits,
     ) -> io::Result<Self> {
-        let rdma = Arc::new(RdmaPort::off(key.clone()));
+        let rdma = Arc::new(RdmaPort::off());
         Self::bind_with_rdma(addr, key, name, handler, limits, rdma).await
     }
 
@@ -210,33 +186,45 @@ async fn accept_one(listener: &TcpListener, shared: &Shared) -> (TcpStream, Sock
     }
 }
 
+/// Does the handshake that the peer's first byte announces.
+async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Accepted, Refusal> {
+    socket::configure(&stream)?;
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    if first == [tls::FIRST_BYTE] {
+        return Box::pin(tls::accept(stream, &shared.key, &shared.us, &*shared.handler)).await;
+    }
+    match handshake::accept(&mut stream, &shared.key, &shared.us, shared.handler.requires_tls()).await {
+        Ok(proved) => Ok(Accepted::plain(stream, proved)),
+        Err(refusal) => {
+            // Send a FIN and drain, so that the peer reads the refusal before the close.
+            let (read, write) = stream.into_split();
+            drop(write);
+            socket::drain(read, LINGER).await;
+            Err(refusal)
+        }
+    }
+}
+
 /// Does the handshake, then serves.
 async fn admit(
-    mut stream: TcpStream,
+    stream: TcpStream,
     addr: SocketAddr,
     turns: ConnectionPermits,
     shared: Arc<Shared>,
     stopping: watch::Receiver<bool>,
 ) {
-    let proved = async {
-        socket::configure(&stream)?;
-        handshake::accept(&mut stream, &shared.key, &shared.us).await
-    };
-    let late = Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out").into());
-    match timeout(shared.limits.handshake_deadline, proved).await.unwrap_or(late) {
-        Ok((them, version, key)) => {
+    let reached = stream.local_addr().map_or(IpAddr::from([0; 4]), |local| local.ip());
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out").into());
+    match timeout(shared.limits.handshake_deadline, greet(stream, &shared)).await.unwrap_or_else(late) {
+        Ok(accepted) => {
             drop(turns.handshake);
-            let peer = PeerInfo { role: them.role, name: them.name, addr, version };
-            serve(stream, Arc::new(peer), key, shared, stopping).await;
+            serve(accepted, (addr, reached), shared, stopping).await;
         }
-        Err(Refusal::Io(error)) => tracing::debug!(%addr, %error, "connection lost in the handshake"),
-        Err(refusal) => {
-            tracing::warn!(%addr, %refusal, "connection refused");
-            // Send a FIN and drain, so that the peer reads the refusal before the close.
-            let (read, write) = stream.into_split();
-            drop(write);
-            socket::drain(read, LINGER).await;
+        Err(refusal @ (Refusal::Io(_) | Refusal::NeedsTls | Refusal::Credential(Rejection::NotReady))) => {
+            tracing::debug!(%addr, %refusal, "the handshake has not ended");
         }
+        Err(refusal) => tracing::warn!(%addr, %refusal, "connection refused"),
     }
     drop(turns.connection);
 }
@@ -261,32 +249,39 @@ struct ConnectionState {
     broken: Arc<Notify>,
     /// The address of this host that the peer connected to.
     reached: IpAddr,
+    /// The secret with which both ends prove an RDMA link.
+    link_key: ClusterKey,
     /// Dropping it ends the RDMA links that were offered on this connection.
     open: watch::Sender<()>,
 }
 
-/// Serves a connection that was made with `key`.
+/// Serves a connection from `addr` to this host's address `reached`.
 async fn serve(
-    stream: TcpStream,
-    peer: Arc<PeerInfo>,
-    key: ClusterKey,
+    accepted: Accepted,
+    (addr, reached): (SocketAddr, IpAddr),
     shared: Arc<Shared>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let retired = shared.key.retired(&key, &peer.name);
-    let reached = stream.local_addr().map_or(IpAddr::from([0; 4]), |local| local.ip());
-    let (read, write) = stream.into_split();
+    let Accepted { halves: (read, write), them, version, key, link_key, credential, is_encrypted } = accepted;
+    let peer = Arc::new(PeerInfo { role: them.role, name: them.name, addr, version, credential, is_encrypted });
+    let (retired, keys_changed) = (shared.key.retired(&key, &peer.name), shared.key.changed());
     let (answers, outgoing) = mpsc::channel(shared.limits.requests_per_connection);
     let broken = Arc::new(Notify::new());
     let mut writer = JoinSet::new();
     writer.spawn(write_replies(outgoing, write, broken.clone()));
     let mut handlers = JoinSet::new();
     let mut from = FrameReader::new(read, peer.version);
-    let line = ConnectionState { peer, shared, answers, broken, reached, open: watch::Sender::new(()) };
+    let line = ConnectionState { peer, shared, answers, broken, reached, link_key, open: watch::Sender::new(()) };
     let intact = tokio::select! {
         () = stopped(&mut stopping) => true,
         () = retired => {
             tracing::warn!(addr = %line.peer.addr, name = line.peer.name, "connection closed: its key was retired");
+            true
+        }
+        // A credential learns the host's keys in the handshake.
+        () = keys_changed, if credential.is_some() => true,
+        reason = line.shared.handler.until_expelled(&line.peer) => {
+            tracing::debug!(addr = %line.peer.addr, name = line.peer.name, reason, "connection closed");
             true
         }
         () = line.broken.notified() => false,
@@ -312,7 +307,7 @@ fn tell(peer: &PeerInfo, error: &ReadError) {
 
 /// Spawns a task for each request, and handles one-way messages inline, in order. Returns when the peer closes.
 async fn read_requests(
-    from: &mut FrameReader<OwnedReadHalf>,
+    from: &mut FrameReader<ReadHalf>,
     line: &ConnectionState,
     handlers: &mut JoinSet<()>,
 ) -> Result<(), ReadError> {
@@ -363,7 +358,12 @@ async fn offer_link(
     permits: RequestPermits,
     handlers: &mut JoinSet<()>,
 ) -> Result<(), FrameError> {
-    let (offer, ticket) = line.shared.rdma.offer(line.reached);
+    let (offer, ticket) = if line.shared.handler.refuses_rdma() {
+        let reason = "RDMA is not encrypted; 'forebay cluster auth enforce --rdma-plain' allows it".to_owned();
+        (Offer::Unavailable { reason }, None)
+    } else {
+        line.shared.rdma.offer(line.reached, line.link_key.clone())
+    };
     if let Some(ticket) = ticket {
         handlers.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), line.open.subscribe()));
     }
@@ -417,7 +417,7 @@ impl Drop for ReplyGuard {
     }
 }
 
-async fn write_replies(mut outgoing: mpsc::Receiver<Outgoing>, mut write: OwnedWriteHalf, broken: Arc<Notify>) {
+async fn write_replies(mut outgoing: mpsc::Receiver<Outgoing>, mut write: WriteHalf, broken: Arc<Notify>) {
     let mut batch = Vec::with_capacity(FRAMES_PER_WRITE);
     while outgoing.recv_many(&mut batch, FRAMES_PER_WRITE).await > 0 {
         if let Err(error) = write_frames(&mut write, batch.iter().map(|answer: &Outgoing| &answer.frame)).await {

@@ -178,7 +178,7 @@ async fn corrupt_reply_fails_all_calls_as_unknown() {
     let liar = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let us = Endpoint { role: Role::Host, name: "host1".into() };
-        handshake::accept(&mut stream, &key(), &us).await.unwrap();
+        handshake::accept(&mut stream, &key(), &us, false).await.unwrap();
         let mut request = [0; HEADER_BYTES + 1];
         stream.read_exact(&mut request).await.unwrap();
         stream.write_all(&[0x55; HEADER_BYTES]).await.unwrap();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_cluster::Cluster;
+use forebay_cluster::{Caller, Cluster};
 use forebay_env::Batch;
 use forebay_meta::Input;
 use forebay_types::{FsId, ShardId};
@@ -52,14 +52,14 @@ impl ClusterGroup {
     }
 
     /// Handles a request, and replies once its changes are committed.
-    pub async fn handle(&self, request: ClusterRequest, is_host: bool) -> ClusterReply {
+    pub async fn handle(&self, request: ClusterRequest, caller: Caller) -> ClusterReply {
         let mut led = self.led.lock().await;
         if let Err(error) = self.lead(&mut led).await {
             return ClusterReply::Error(error);
         }
         let Some(LeaderCore { core, .. }) = led.as_mut() else { return ClusterReply::Error(self.not_here()) };
         core.set_wall_clock(self.clock.wall().secs);
-        let outcome = core.handle(self.clock.millis(), request, is_host);
+        let outcome = core.handle_as(self.clock.millis(), request, caller);
         if matches!(outcome.reply, ClusterReply::Snapshot { .. }) {
             // The coordinator's read waits for the lock, and so for the commit.
             self.catalog_changed.notify_one();

@@ -4,6 +4,8 @@
 //! chunks according to one epoch of the map. It skips a drive that has seen a put or a listing from a later epoch, so
 //! that a chunk that was acknowledged or listed under a newer map is never erased.
 
+mod replacement;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -232,7 +234,10 @@ impl Drives {
     }
 
     /// Handles a chunk request. Bulk data travels as the payload of the request and of the reply.
-    pub async fn handle(&self, request: ChunkRequest, payload: Bytes) -> (ChunkReply, Bytes) {
+    pub async fn handle(&self, request: ChunkRequest, payload: Bytes, may_replace: bool) -> (ChunkReply, Bytes) {
+        if !may_replace && let Err(error) = self.refuse_replacement(&request, payload.clone()).await {
+            return (ChunkReply::Error(error), Bytes::new());
+        }
         let reply = match request {
             ChunkRequest::Put(put) => self.put(put, payload, false).await.map(ChunkReply::Put),
             ChunkRequest::PutSpare(put) => self.put(put, payload, true).await.map(ChunkReply::Put),

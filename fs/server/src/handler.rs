@@ -1,13 +1,15 @@
-//! Decodes incoming requests and dispatches them to their services.
+//! Decodes incoming requests, has them authorized, and dispatches them to their services.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use forebay_cluster::Caller;
 use forebay_drive::Superblock;
-use forebay_net::{Handler, PeerInfo, Role};
+use forebay_net::{Handler, PeerInfo, Rejection, Role};
 use forebay_storage::drive;
-use forebay_types::{Epoch, HostId, Uuid};
+use forebay_types::{Epoch, Errno, HostId, Uuid};
+use forebay_wire::access::PublicKey;
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, Identity};
 use forebay_wire::frame::Service;
@@ -19,6 +21,7 @@ use forebay_wire::raft::{RaftReply, RaftRequest};
 use forebay_wire::stats::Operation;
 use forebay_wire::tier::{TierError, TierReply, TierRequest};
 
+use crate::access::{Refusal, Request};
 use crate::host::{Inner, Member};
 use crate::identity::{DriveSpec, KnownDrive};
 
@@ -36,15 +39,42 @@ impl Handler for Inner {
         // The rare services have large futures. Unboxed, they would be allocated and copied for every request.
         let (answer, payload) = match service {
             Service::Cluster => (Box::pin(self.cluster(peer, &body)).await, Bytes::new()),
-            Service::Meta => (self.meta(&body, deadline).await, Bytes::new()),
+            Service::Meta => (self.meta(peer, &body, deadline).await, Bytes::new()),
             Service::Chunk => self.chunk(peer, &body, payload).await,
             Service::Tier => (Box::pin(self.tier(peer, &body)).await, Bytes::new()),
-            Service::Lease => (self.lease(&body, deadline).await, Bytes::new()),
-            Service::Lock => (self.lock(&body, deadline).await, Bytes::new()),
+            Service::Lease => (self.lease(peer, &body, deadline).await, Bytes::new()),
+            Service::Lock => (self.lock(peer, &body, deadline).await, Bytes::new()),
             Service::Raft => (self.raft(peer, &body).await, Bytes::new()),
         };
         self.counters.answered(answer.len() + payload.len());
         (answer, payload)
+    }
+
+    async fn find_credential(&self, key: PublicKey) -> Result<u32, Rejection> {
+        self.member().ok_or(Rejection::NotReady)?.find_credential(key).await
+    }
+
+    fn requires_tls(&self) -> bool {
+        self.access.requires_tls()
+    }
+
+    fn refuses_rdma(&self) -> bool {
+        self.access.refuses_rdma()
+    }
+
+    async fn until_expelled(&self, peer: &PeerInfo) -> &'static str {
+        self.access.until_expelled(peer).await
+    }
+}
+
+impl From<Refusal> for MetaError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            // The client acts on these two.
+            Refusal::Denied(denial) if matches!(denial.errno, Errno::CrossDevice | Errno::Stale) => denial.errno.into(),
+            Refusal::Denied(denial) => Self::Denied(denial),
+            Refusal::Unsure => Self::Busy,
+        }
     }
 }
 
@@ -56,10 +86,24 @@ impl Inner {
 
     async fn cluster(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let reply = match forebay_wire::decode::<ClusterRequest>(body) {
+            Ok(request) if peer.credential.is_some() => {
+                self.answer_credential(peer, request).await.unwrap_or_else(ClusterReply::Error)
+            }
             Ok(request) => self.answer_cluster(peer, request).await,
             Err(error) => ClusterReply::Error(ClusterError::Invalid { reason: self.unsupported(&error) }),
         };
         forebay_wire::encode(&reply)
+    }
+
+    async fn answer_credential(
+        &self,
+        peer: &PeerInfo,
+        mut request: ClusterRequest,
+    ) -> Result<ClusterReply, ClusterError> {
+        let member = self.member().ok_or_else(|| ClusterError::NotFormed { name: self.config.name.clone() })?;
+        member.authorize(peer, Request::Cluster(&request)).await?;
+        member.sign_event(peer, &mut request);
+        member.visible(peer, self.answer_cluster(peer, request).await).await
     }
 
     async fn answer_cluster(&self, peer: &PeerInfo, request: ClusterRequest) -> ClusterReply {
@@ -134,11 +178,14 @@ impl Inner {
         known.iter().filter(is_offered).map(|drive| (drive.uuid, drive.size_bytes)).collect()
     }
 
-    async fn meta(&self, body: &[u8], deadline: Duration) -> Vec<u8> {
+    async fn meta(&self, peer: &PeerInfo, body: &[u8], deadline: Duration) -> Vec<u8> {
         let answer: MetaAnswer = match (forebay_wire::decode::<MetaRequest>(body), self.member()) {
             (Ok(request), Some(member)) => {
                 let started = Instant::now();
-                let answer = member.metadata.handle(request, deadline).await;
+                let answer = match member.authorize(peer, Request::Meta(&request)).await {
+                    Ok(()) => member.metadata.handle(request, deadline).await,
+                    Err(refusal) => MetaReply::Error(refusal.into()).into(),
+                };
                 self.counters.served(Operation::Metadata, 0, started.elapsed());
                 answer
             }
@@ -151,19 +198,25 @@ impl Inner {
         forebay_wire::encode(&answer)
     }
 
-    async fn lease(&self, body: &[u8], deadline: Duration) -> Vec<u8> {
+    async fn lease(&self, peer: &PeerInfo, body: &[u8], deadline: Duration) -> Vec<u8> {
         let refused = |reason: String| LeaseReply::Refused { reason };
         let reply = match (forebay_wire::decode::<LeaseRequest>(body), self.member()) {
-            (Ok(request), Some(member)) => member.metadata.lease(request, deadline).await,
+            (Ok(request), Some(member)) => match member.authorize(peer, Request::Lease(&request)).await {
+                Ok(()) => member.metadata.lease(request, deadline).await,
+                Err(refusal) => refused(refusal.to_string()),
+            },
             (Ok(_), None) => refused(format!("host {} is in no cluster yet", self.config.name)),
             (Err(error), _) => refused(self.unsupported(&error)),
         };
         forebay_wire::encode(&reply)
     }
 
-    async fn lock(&self, body: &[u8], deadline: Duration) -> Vec<u8> {
+    async fn lock(&self, peer: &PeerInfo, body: &[u8], deadline: Duration) -> Vec<u8> {
         let reply = match (forebay_wire::decode::<LockRequest>(body), self.member()) {
-            (Ok(request), Some(member)) => member.metadata.lock(request, deadline).await,
+            (Ok(request), Some(member)) => match member.authorize(peer, Request::Lock(&request)).await {
+                Ok(()) => member.metadata.lock(request, deadline).await,
+                Err(refusal) => LockReply::Error(refusal.into()),
+            },
             (Ok(request), None) => {
                 let shard = request.shard;
                 LockReply::Error(MetaError::NotServed { shard, epoch: Epoch::default(), leader: None })
@@ -176,7 +229,7 @@ impl Inner {
     async fn raft(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let refused = |reason: String| RaftReply::Refused { reason };
         let reply = match (forebay_wire::decode::<RaftRequest>(body), self.member()) {
-            (Ok(_), _) if peer.role != Role::Host => refused("only storage hosts may send this request".into()),
+            (Ok(_), _) if caller(peer) != Caller::Host => refused("only storage hosts may send this request".into()),
             (Ok(request), Some(member)) => match member.check_peer(peer) {
                 Ok(()) => member.metadata.raft(&peer.name, request).await,
                 Err(reason) => refused(reason),
@@ -193,7 +246,10 @@ impl Inner {
             (Ok(_), Some(member)) if member.is_lost(peer) => invalid(Member::lost_refusal(peer)),
             (Ok(request), Some(member)) => {
                 let (started, received) = (Instant::now(), payload.len());
-                let (reply, payload) = member.drives.handle(request, payload).await;
+                let (reply, payload) = match member.authorize(peer, Request::Chunk(&request)).await {
+                    Ok(()) => member.drives.handle(request, payload, peer.credential.is_none()).await,
+                    Err(refusal) => invalid(refusal.to_string()),
+                };
                 let served = |operation, bytes| self.counters.served(operation, bytes, started.elapsed());
                 match &reply {
                     ChunkReply::Got { .. } => served(Operation::Read, payload.len()),
@@ -215,11 +271,21 @@ impl Inner {
     async fn tier(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let invalid = |reason: String| TierReply::Error(TierError::Invalid { reason });
         let reply = match (forebay_wire::decode::<TierRequest>(body), self.member()) {
-            (Ok(request), Some(member)) => member.mover.handle(request).await.for_version(peer.version),
+            (Ok(request), Some(member)) => {
+                member.answer_tier(peer, request).await.unwrap_or_else(TierReply::Error).for_version(peer.version)
+            }
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
             (Err(error), _) => invalid(self.unsupported(&error)),
         };
         forebay_wire::encode(&reply)
+    }
+}
+
+fn caller(peer: &PeerInfo) -> Caller {
+    match (peer.credential, peer.role) {
+        (Some(id), _) => Caller::Credential(id),
+        (None, Role::Host) => Caller::Host,
+        (None, _) => Caller::KeyHolder,
     }
 }
 
@@ -233,6 +299,12 @@ impl Member {
             }
             self.client.redirect(&map, hosts);
             return ClusterReply::Done { epoch: map.epoch };
+        }
+        if let ClusterRequest::MountRule { fs } = &request {
+            return self.mount_rule(peer, fs).await.unwrap_or_else(ClusterReply::Error);
+        }
+        if let ClusterRequest::ApplyAccess(epoch) = request {
+            return self.access_at(epoch).await.map_or_else(ClusterReply::Error, |_| ClusterReply::Done { epoch });
         }
         if request == ClusterRequest::FullScrub {
             return ClusterReply::Scrub(Box::new(self.scrubs.ask_full()));
@@ -250,7 +322,7 @@ impl Member {
         if let Err(error) = self.prepare_request(&request).await {
             return ClusterReply::Error(error);
         }
-        let reply = self.group.handle(request, peer.role == Role::Host).await;
+        let reply = self.group.handle(request, caller(peer)).await;
         self.note_reply(peer, &reply).await;
         if let ClusterReply::Filesystem { fs, .. } = reply {
             // The root must exist before a client mounts. In case this host crashes here, every new leader also creates

@@ -1,10 +1,10 @@
-//! Sends the host's heartbeats to the cluster group, and acts on the replies: newer maps, ended sessions and removed
-//! replicas.
+//! Sends the host's heartbeats to the cluster group, and acts on the replies: newer maps and access policies, ended
+//! sessions and removed replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_cluster::HOST_TIMEOUT_MS;
+use forebay_cluster::{Caller, HOST_TIMEOUT_MS};
 use forebay_env::Durability;
 use forebay_net::call_cluster;
 use forebay_types::ShardId;
@@ -53,6 +53,7 @@ impl Member {
             rebuilds,
             lacking,
         };
+        let sent = tokio::time::Instant::now();
         let (epoch, ended, unwanted) = match self.call_group(ClusterRequest::Heartbeat(beat)).await? {
             ClusterReply::Heartbeat { epoch, ended, unwanted } => (epoch, ended, unwanted),
             ClusterReply::Error(error) => return Err(error.to_string()),
@@ -64,6 +65,7 @@ impl Member {
         for session in ended {
             self.metadata.end_session(session);
         }
+        self.follow_access(epoch, sent).await;
         if epoch > map.epoch {
             let request = ClusterRequest::GetMap { newer_than: map.epoch };
             if let ClusterReply::Map(Some(newer)) = self.call_group(request).await? {
@@ -76,9 +78,9 @@ impl Member {
     }
 
     /// Sends a request to the cluster group, or handles it locally if this host is the leader.
-    async fn call_group(&self, request: ClusterRequest) -> Result<ClusterReply, String> {
+    pub(crate) async fn call_group(&self, request: ClusterRequest) -> Result<ClusterReply, String> {
         if self.metadata.leads(ShardId(0)).is_some() {
-            return Ok(self.group.handle(request, true).await);
+            return Ok(self.group.handle(request, Caller::Host).await);
         }
         let map = self.map.get();
         let mut reason = String::from("the map has no shard 0");

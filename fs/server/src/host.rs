@@ -20,6 +20,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::access::Access;
 use crate::activity::ActivityTable;
 use crate::clock::Clock;
 use crate::cluster_service::ClusterGroup;
@@ -115,8 +116,9 @@ pub(crate) struct Inner {
     pub known_drives: watch::Sender<Vec<KnownDrive>>,
     pub counters: Arc<Counters>,
     pub activity: ActivityTable,
+    pub access: Arc<Access>,
     rdma_mode: RdmaMode,
-    rdma: Arc<RdmaPort>,
+    pub rdma: Arc<RdmaPort>,
     pub kv: Arc<RocksKv>,
     pub clock: Arc<Clock>,
     member: OnceLock<Arc<Member>>,
@@ -128,6 +130,7 @@ pub(crate) struct Inner {
 pub(crate) struct Member {
     pub id: HostId,
     pub map: SharedMap,
+    pub access: Arc<Access>,
     pub kv: Arc<dyn Kv>,
     pub client: Client,
     pub drives: Drives,
@@ -166,7 +169,7 @@ impl Host {
             std::fs::remove_file(&recovery).map_err(io(format!("cannot remove {}", recovery.display())))?;
         }
         let known_drives = found::drives(&*kv, &config.drives)?;
-        let rdma = Arc::new(RdmaPort::open(rdma_mode, config.listen.ip(), config.key.clone()).await?);
+        let rdma = Arc::new(RdmaPort::open(rdma_mode, config.listen.ip()).await?);
         match rdma.listening() {
             Ok(addresses) => tracing::info!(?addresses, "serving chunks over RDMA and TCP"),
             Err(reason) => tracing::info!(reason, "serving chunks over TCP, without RDMA"),
@@ -177,6 +180,7 @@ impl Host {
             known_drives: watch::Sender::new(known_drives),
             counters: Arc::new(Counters::new()),
             activity: ActivityTable::default(),
+            access: Arc::new(Access::load(&*kv)?),
             kv: kv.clone(),
             clock: Arc::new(Clock::new()),
             member: OnceLock::new(),
@@ -246,6 +250,7 @@ impl Inner {
         if let Some(member) = self.member() {
             let inline_reads = (forebay_wire::stats::INLINE_CHUNK_READS, member.drives.inline_reads());
             let counts = member.metadata.lease_counts().into_iter().chain([inline_reads]);
+            let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }
         stats
@@ -354,6 +359,7 @@ impl Inner {
         let member = Arc::new(Member {
             id,
             map: shared,
+            access: self.access.clone(),
             kv,
             client,
             drives,

@@ -12,6 +12,7 @@
 //! * A map is acted on only after it is stored.
 #![forbid(unsafe_code)]
 
+mod access;
 mod activity;
 mod clock;
 mod cluster_service;

@@ -85,12 +85,14 @@ fn start_and_serve() -> anyhow::Result<()> {
         Some(name) => name,
         None => host_name().context("the machine's host name cannot be read: give --name")?,
     };
+    let key = ClusterKey::watch(&arguments.key)?;
+    key.need_cluster_key(&arguments.key)?;
     let sizing = Sizing::of_this_machine();
     let config = HostConfig {
         dir: arguments.dir,
         name,
         listen: arguments.listen,
-        key: ClusterKey::watch(&arguments.key)?,
+        key,
         drives: arguments.drives,
         most_leases: arguments.max_leases.map_or(sizing.leases_per_shard, |count| count as usize),
         metadata_threads: arguments.metadata_threads.map_or(sizing.metadata_threads, usize::from),

@@ -112,6 +112,8 @@ pub(crate) struct Metadata {
     import_scans: evicted_objects::Scans<forebay_wire::tier::ImportInUse>,
     failure: Arc<OnceLock<String>>,
     backup_rounds: backup_rounds::BackupRounds,
+    /// The highest id of a filesystem that is known to be older than cluster level 3.
+    last_untagged_fs: std::sync::atomic::AtomicU32,
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
     pulse: Arc<LatencyStats>,
@@ -235,6 +237,7 @@ impl Metadata {
             import_scans: evicted_objects::Scans::new(),
             failure,
             backup_rounds: backup_rounds::BackupRounds::new(setup.client),
+            last_untagged_fs: 0.into(),
             splitting: Mutex::default(),
             pulse,
         }))

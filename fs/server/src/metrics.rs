@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use forebay_cluster::Caller;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_types::{FsId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
@@ -45,11 +46,13 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
     page.add(names::HOST_LEASES, &[], counts.get(stats::LEASES));
     page.add(names::HOST_LEASE_TABLE_RATIO, &[], fill);
     page.add(names::HOST_LEASES_EVICTED, &[], counts.get(stats::LEASES_EVICTED));
+    page.add(names::HOST_DENIED_REQUESTS, &[], counts.get(stats::DENIED_REQUESTS));
+    page.add(names::HOST_RDMA_LISTENING, &[], u8::from(host.rdma.listening().is_ok() && !host.access.refuses_rdma()));
     page.add(names::HOST_TIME_SECONDS, &[], counts.get(stats::WALL_CLOCK_MS) as f64 / 1000.0);
     let Some(member) = host.member() else { return page };
     let capacities = member.capacities.borrow().clone();
     // In its own task, so that a scrape that ends early cannot interrupt the cluster group.
-    let status = tokio::spawn(async move { member.group.handle(ClusterRequest::Status, true).await });
+    let status = tokio::spawn(async move { member.group.handle(ClusterRequest::Status, Caller::Host).await });
     if let Ok(Ok(ClusterReply::Status(status))) = timeout(STATUS_TIMEOUT, status).await {
         add_cluster(&mut page, &status);
         for (id, capacity_bytes, used_bytes) in capacities {

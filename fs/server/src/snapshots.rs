@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_cluster::Caller;
 use forebay_meta::{CutDriver, CutProgress, Input, host_mutation};
 use forebay_tier::evict::policy::{REPORT_XATTR, XATTR};
 use forebay_types::{Epoch, Errno, FsId, InodeId, ShardId};
@@ -86,7 +87,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             Ok((work, note)) => {
                 running.remove(&work);
                 // If this is not committed, the catalog still lists the work, or the deletion of the cut.
-                member.group.handle(ClusterRequest::SnapshotNote(note), true).await;
+                member.group.handle(ClusterRequest::SnapshotNote(note), Caller::Host).await;
             }
             Err(error) if error.is_cancelled() => {}
             Err(error) => {
@@ -100,7 +101,7 @@ pub(crate) async fn run(member: Arc<Member>) {
 
 /// Returns the catalog, or an empty one if this host does not lead the cluster group.
 async fn catalog(member: &Member) -> SnapshotCatalog {
-    match member.group.handle(ClusterRequest::Snapshots { fs: None }, true).await {
+    match member.group.handle(ClusterRequest::Snapshots { fs: None }, Caller::Host).await {
         ClusterReply::Snapshots(catalog) => *catalog,
         _ => SnapshotCatalog::default(),
     }

@@ -131,5 +131,6 @@ fn golden_bytes() {
     check::<Vec<KnownDrive>>(&mut golden, "v/h/drives");
     check::<ScrubReport>(&mut golden, "v/h/scrub");
     check::<forebay_wire::scrub::ScrubFindings>(&mut golden, "v/h/findings");
+    check::<forebay_wire::access::AuthMode>(&mut golden, "v/h/auth");
     golden.finish();
 }

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_cluster::Caller;
 use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_net::{NetError, PeerInfo, Role, call_cluster};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
@@ -133,7 +134,7 @@ impl Member {
     }
 
     async fn ask_group(&self, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {
-        match self.group.handle(request, true).await {
+        match self.group.handle(request, Caller::Host).await {
             ClusterReply::Error(error) => Err(error),
             reply => Ok(reply),
         }

@@ -61,6 +61,28 @@ id!(
     SessionId(u64), "session-"
 );
 
+impl SessionId {
+    const NUMBER_BITS: u32 = 40;
+
+    /// The session with this number that a credential has opened. Credential 0 is the cluster key.
+    #[must_use]
+    pub fn of_credential(credential: u32, number: u64) -> Self {
+        Self(u64::from(credential) << Self::NUMBER_BITS | number)
+    }
+
+    /// The id of the credential that opened the session; 0 for the cluster key.
+    #[must_use]
+    pub fn credential(self) -> u32 {
+        (self.0 >> Self::NUMBER_BITS) as u32
+    }
+
+    /// Its place in the order in which the cluster has opened sessions.
+    #[must_use]
+    pub fn number(self) -> u64 {
+        self.0 & ((1 << Self::NUMBER_BITS) - 1)
+    }
+}
+
 impl FsId {
     /// The ids above this one are those of snapshots, clones in progress and restores, drawn from one counter.
     pub const FIRST_SNAPSHOT: Self = Self(1 << 31);
@@ -228,8 +250,8 @@ impl LifetimeClass {
 
 /// Identifies a stripe. The id encodes the stripe's location, so finding it needs no lookup table.
 ///
-/// Bits 127..96 are the placement group, 95..80 the metadata shard that allocated it, 79..72 the lifetime class, 71..64
-/// zero, and 63..0 the shard's sequence number (starting at 1).
+/// Bits 127..96 are the placement group, 95..80 the metadata shard that allocated it, 79..72 the lifetime class, 71..48
+/// the [tag](Self::tag), and 47..0 the shard's sequence number (starting at 1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StripeId(pub u128);
@@ -267,7 +289,22 @@ impl StripeId {
     /// The shard's sequence number.
     #[must_use]
     pub fn sequence(self) -> u64 {
-        self.0 as u64
+        self.0 as u64 & ((1 << 48) - 1)
+    }
+
+    /// The highest tag.
+    pub const MAX_TAG: u32 = (1 << 24) - 1;
+
+    /// The id of the filesystem that the stripe was allocated for; 0 if that was before cluster level 3.
+    #[must_use]
+    pub fn tag(self) -> u32 {
+        (self.0 >> 48) as u32 & Self::MAX_TAG
+    }
+
+    /// This untagged id with the tag of a filesystem.
+    #[must_use]
+    pub fn tagged(self, fs: FsId) -> Self {
+        Self(self.0 | u128::from(fs.0 & Self::MAX_TAG) << 48)
     }
 
     /// Sixteen bytes, big-endian, so that byte order is id order.

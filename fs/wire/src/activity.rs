@@ -3,6 +3,7 @@
 //! A mount counts by Slurm job and user. Its reports are cumulative, so one that is lost or repeated does no harm. Each
 //! report goes to two hosts, and a reader asks every host and keeps the latest copy of each [`ActivityRow`].
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Interval between a mount's reports, in milliseconds. An idle mount sends none.
@@ -15,7 +16,7 @@ pub const NAME_MAX_BYTES: usize = 128;
 pub const SIZE_BOUNDS: [u64; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20];
 
 /// Reads, or writes.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default, JsonSchema)]
 pub struct Transfers {
     /// Number of requests.
     pub operations: u64,
@@ -48,7 +49,7 @@ impl Transfers {
 }
 
 /// The requests that reached a mount's daemon.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default, JsonSchema)]
 pub struct IoCounts {
     /// Reads.
     pub read: Transfers,
@@ -153,7 +154,7 @@ pub struct ActivityRows {
 }
 
 /// A job's I/O in `forebay job report`. It is sent as JSON.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default, JsonSchema)]
 pub struct JobIo {
     /// Slurm's job id.
     pub job: u32,
@@ -170,7 +171,7 @@ pub struct JobIo {
 }
 
 /// A finding about a job's I/O.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct Advice {
     /// Stable code, as in `small-reads`.
     pub code: String,

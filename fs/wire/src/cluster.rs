@@ -6,6 +6,7 @@
 use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, PgId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
+use crate::access::{AccessChange, AccessPolicy, Denial, MountRule, PolicyVersion};
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
 use crate::event::{EventBody, EventPage, EventQuery};
@@ -154,6 +155,18 @@ pub enum ClusterRequest {
     FullScrub,
     /// Take the receiving host through a step of a recovery.
     Recover(RecoveryStep),
+    /// Get the credentials and export rules. Returns [`ClusterReply::AccessPolicy`].
+    AccessPolicy {
+        /// The version that the caller has.
+        known: Option<PolicyVersion>,
+    },
+    /// Make the receiving host apply the access policy of this epoch, or a later one. Returns [`ClusterReply::Done`].
+    ApplyAccess(Epoch),
+    /// Get the export rule for the caller's credential and address. Any host serves it.
+    MountRule {
+        /// The filesystem's name.
+        fs: String,
+    },
 }
 
 /// An administrative change to the cluster.
@@ -268,6 +281,8 @@ pub enum AdminRequest {
     },
     /// Change the catalog of snapshots. Returns [`ClusterReply::Snapshot`].
     Snapshot(SnapshotAdmin),
+    /// Change the credentials, the export rules or the mode. Returns [`ClusterReply::AccessChanged`].
+    Access(AccessChange),
 }
 
 /// A host's periodic liveness and status report.
@@ -464,6 +479,17 @@ pub enum ClusterReply {
     HostReport(Box<HostReport>),
     /// Reply to [`ClusterRequest::Recover`]: the host's replicas after the step.
     Replicas(Vec<StoredReplica>),
+    /// Reply to [`ClusterRequest::AccessPolicy`]; `None` if the caller's is up to date.
+    AccessPolicy(Option<Box<AccessPolicy>>),
+    /// Reply to [`AdminRequest::Access`].
+    AccessChanged {
+        /// The credential or the rule; 0 for a change of the mode.
+        id: u32,
+        /// Map epoch after the change.
+        epoch: Epoch,
+    },
+    /// Reply to [`ClusterRequest::MountRule`].
+    MountRule(Box<MountRule>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the
@@ -630,6 +656,9 @@ pub enum ClusterError {
         /// The store's error message.
         reason: String,
     },
+    /// The caller's credential does not allow the request.
+    #[error(transparent)]
+    Denied(Denial),
 }
 
 /// The parameters from which `forebay cluster create` builds a new cluster's first map.

@@ -49,6 +49,7 @@ impl Request for ClusterRequest {
     fn min_version(&self) -> u16 {
         match self {
             Self::Admin { request, .. } => request.min_version(),
+            Self::AdminAs { request, .. } => request.min_version().max(V19),
             Self::Identify
             | Self::GetMap { .. }
             | Self::Form { .. }
@@ -65,7 +66,6 @@ impl Request for ClusterRequest {
             Self::StoreSettings { .. }
             | Self::ReportActivity(_)
             | Self::Activity(_)
-            | Self::AdminAs { .. }
             | Self::KeyStatus
             | Self::PrepareDrive { .. }
             | Self::Redirect { .. }
@@ -77,6 +77,7 @@ impl Request for ClusterRequest {
             | Self::SnapshotNote(_)
             | Self::Events(_) => V19,
             Self::HostReport | Self::FullScrub | Self::Recover(_) => V20,
+            Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => V20,
         }
     }
 }
@@ -101,6 +102,7 @@ impl Request for AdminRequest {
             | Self::AttachStore { .. }
             | Self::UpdateTier { .. } => V19,
             Self::DeleteFs { .. } | Self::Snapshot(_) => V19,
+            Self::Access(_) => V20,
         }
     }
 }
@@ -208,6 +210,7 @@ impl Request for MutateOp {
             | Self::Share(_) => V18,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
+            Self::AllocateTaggedStripes { .. } => V20,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }
@@ -278,7 +281,7 @@ impl Request for TierRequest {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
-            Self::Identity { .. } => V20,
+            Self::Identity { .. } | Self::ReadColdOf { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {
                 V19
             }

@@ -2,6 +2,7 @@
 //! [`crate::stager`].
 
 use forebay_types::InodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::stager::Problem;
@@ -47,7 +48,7 @@ pub enum DatasetRequest {
 }
 
 /// The reply to every [`DatasetRequest`].
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct DatasetReply {
     /// The datasets that the request concerned.
     pub datasets: Vec<DatasetStatus>,
@@ -60,7 +61,7 @@ pub struct DatasetReply {
 }
 
 /// Where a dataset's data is.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum DatasetState {
     /// The source is being listed or imported.
@@ -80,7 +81,7 @@ pub enum DatasetState {
 }
 
 /// One version of one selection of a source.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct DatasetStatus {
     /// The dataset's id; empty while the source is being listed.
     pub id: String,

@@ -33,7 +33,7 @@ pub enum EventCategory {
     Job,
     /// An alert that was raised or cleared.
     Alert,
-    /// Access to the API.
+    /// Credentials, export rules, and access to the API.
     Access,
 }
 

@@ -126,6 +126,7 @@ impl ClusterRequest {
             | Self::HostLevel
             | Self::PrepareLevel(_) => Level::ONE,
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
+            Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
         }
     }
 }
@@ -150,6 +151,7 @@ impl AdminRequest {
             Self::SetAddresses(_) => Level::TWO,
             Self::ReattachTier { .. } | Self::AttachStore { .. } | Self::UpdateTier { .. } => Level::TWO,
             Self::DeleteFs { .. } | Self::Snapshot(_) => Level::TWO,
+            Self::Access(_) => Level::THREE,
         }
     }
 }
@@ -189,6 +191,7 @@ impl MutateOp {
             | Self::Share(_) => Level::ONE,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
+            Self::AllocateTaggedStripes { .. } => Level::THREE,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }

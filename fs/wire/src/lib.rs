@@ -12,6 +12,7 @@
 //! [`compat`] says which protocol version each message needs. This crate does no I/O.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod activity;
 pub mod chunk;
 pub mod cluster;

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Version of this protocol. A daemon with another version replies with a [`NodeReply::Error`] that names both.
@@ -98,7 +99,7 @@ pub struct Detach {
 }
 
 /// The cause of a failure, which decides whether the job fails, the job is retried elsewhere, or the node is drained.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultClass {
     /// The job itself. Raised in SPANK `task_init`; never drains the node.
@@ -286,7 +287,7 @@ pub struct JobState {
 ///
 /// The first three count reads and writes between applications and the client daemon; reads that the kernel's page
 /// cache serves are in none of them. The last two count chunk payloads between the daemon and the storage hosts.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default, JsonSchema)]
 #[serde(default)]
 pub struct PathBytes {
     /// Through FUSE requests of the main mount.

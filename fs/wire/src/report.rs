@@ -14,6 +14,8 @@ pub struct HostReport {
     pub drives: Vec<DrivePath>,
     /// The findings of its last scrub.
     pub findings: ScrubFindings,
+    /// Why it does not listen for RDMA, although it has a device and should use it.
+    pub rdma_problem: Option<String>,
 }
 
 /// The filesystem that holds a metadata store.

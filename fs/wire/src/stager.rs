@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use forebay_types::{Owner, Space};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::activity::JobIo;
@@ -160,7 +161,7 @@ pub enum Amendment {
 }
 
 /// A cold tier, as users see it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct TierStatus {
     /// Its id.
     pub id: u32,
@@ -274,7 +275,7 @@ pub struct CheckReport {
 }
 
 /// A problem with a script or a job.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct Problem {
     /// Stable code, as in `E-IN-404`.
     pub code: String,
@@ -291,7 +292,7 @@ pub struct Problem {
 }
 
 /// The phases of a job's staging record, as shown in Slurm's admin comment.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum JobPhase {
     /// Seen, nothing done yet.
@@ -329,7 +330,7 @@ pub enum JobPhase {
 }
 
 /// A job as the stager sees it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct JobStatus {
     /// Slurm's job id.
     pub job: u32,
@@ -370,7 +371,7 @@ pub struct JobStatus {
 }
 
 /// One input.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct InputStatus {
     /// Its name in the view.
     pub name: String,
@@ -396,7 +397,7 @@ pub struct InputStatus {
 }
 
 /// The snapshot that an input is in.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct InputSnapshot {
     /// Its id, as `forebay fs snapshot list` shows it. Unlike a name, an id is never reused.
     pub id: u32,
@@ -411,7 +412,7 @@ pub struct InputSnapshot {
 }
 
 /// One output.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct OutputStatus {
     /// Path in the job's scratch.
     pub path: String,
@@ -435,7 +436,7 @@ pub struct OutputStatus {
 }
 
 /// The job's I/O report.
-#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct JobReport {
     /// The job's current status.
     pub status: JobStatus,
@@ -466,7 +467,7 @@ pub struct JobReport {
 }
 
 /// The traffic of a job's nodes while the job was attached, summed over nodes and attempts.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default, JsonSchema)]
 pub struct JobPaths {
     /// Bytes by path.
     #[serde(flatten)]

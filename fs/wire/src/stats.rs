@@ -81,6 +81,10 @@ pub const LEASES_EVICTED: &str = "leases_evicted";
 pub const LEASE_POLL_WAKEUPS: &str = "lease_poll_wakeups";
 /// Chunk reads that a network thread did without the drive's thread.
 pub const INLINE_CHUNK_READS: &str = "inline_chunk_reads";
+/// Requests of credentials that the host has refused.
+pub const DENIED_REQUESTS: &str = "denied_requests";
+/// Cluster keys that the host accepts although compute nodes have had them. It is 0 unless TLS is enforced.
+pub const SHARED_CLUSTER_KEYS: &str = "shared_cluster_keys";
 /// The host's wall clock, in milliseconds since 1970.
 pub const WALL_CLOCK_MS: &str = "wall_clock_ms";
 

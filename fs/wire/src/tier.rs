@@ -105,6 +105,19 @@ pub enum TierRequest {
         /// When to write it.
         step: IdentityStep,
     },
+    /// [`Self::ReadCold`] for a credential. The host reads the object only if the file has those bytes at that place.
+    ReadColdOf {
+        /// The filesystem or the snapshot.
+        fs: FsId,
+        /// The file.
+        ino: InodeId,
+        /// The offset of the data in the file.
+        offset: u64,
+        /// The object, and where in it the data begins.
+        object: ObjectRef,
+        /// How many bytes, at most [`forebay_types::limits::COLD_READ_BYTES`].
+        len: u32,
+    },
 }
 
 /// When to write the object that identifies a tier.
@@ -504,7 +517,7 @@ pub enum TierError {
         reason: String,
     },
     /// A key cannot be a file name, for example `..` or a name that is too long.
-    #[error("{url} cannot be imported as a file: {reason}")]
+    #[error("{url} cannot be copied as a file: {reason}")]
     BadName {
         /// Its URL.
         url: String,

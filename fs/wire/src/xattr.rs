@@ -36,3 +36,12 @@ pub fn is_read_only(name: &[u8]) -> bool {
 pub fn is_setting(name: &[u8]) -> bool {
     is_internal(name) && name != ORIGIN.as_bytes() && name != frozen::XATTR.as_bytes()
 }
+
+/// The start of the names of the stager's own records.
+pub const STAGER_PREFIX: &str = "trusted.forebay-";
+
+/// Whether an attribute is Forebay's own, which a node's credential cannot change.
+#[must_use]
+pub fn is_reserved(name: &[u8]) -> bool {
+    name.starts_with(b"trusted.forebay")
+}

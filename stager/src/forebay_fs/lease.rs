@@ -73,8 +73,11 @@ async fn take(calls: &Calls, dir: InodeId, old: Option<(u64, Holder)>, client: &
     let sessions = calls.fs.status().await?.sessions;
     let is_others = |old: &Holder| sessions.iter().any(|(id, client, ..)| *id == old.session && *client != old.client);
     if let Some((_, old)) = old.as_ref().filter(|(_, old)| old.session != session && !is_others(old)) {
-        let was_issued = old.session < session || sessions.iter().any(|(id, ..)| *id >= old.session);
-        if was_issued {
+        let number = old.session.number();
+        let was_issued = number < session.number() || sessions.iter().any(|(id, ..)| id.number() >= number);
+        // A credential cannot fence another's session, so it fails here until that session has expired.
+        let is_foreign = calls.fs.cluster().has_credential() && old.session.credential() != session.credential();
+        if was_issued && (!is_foreign || sessions.iter().any(|(id, ..)| *id == old.session)) {
             calls.fs.fence(old.session).await?;
         }
     }

@@ -136,3 +136,9 @@ fn from_hex(hex: &str) -> Vec<u8> {
 #[cfg(test)]
 #[path = "lib_tests.rs"]
 mod tests;
+
+/// Values of a type that together have every variant of every enum within it.
+#[must_use]
+pub fn samples<T: DeserializeOwned>() -> Vec<T> {
+    Sampler::default().samples().into_iter().map(|(value, _)| value).collect()
+}

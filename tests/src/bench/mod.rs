@@ -10,8 +10,8 @@
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
 //!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
-//!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one, and
-//!   [`nodes`] a large job with a small one.
+//!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one,
+//!   [`nodes`] a large job with a small one, and [`security`] connections with and without TLS.
 
 pub mod accounting;
 pub mod bypass;
@@ -35,6 +35,7 @@ pub mod queue;
 pub mod quiet;
 pub mod quorum;
 pub mod report;
+pub mod security;
 pub mod small;
 pub mod snapshots;
 pub mod staging;
@@ -49,7 +50,7 @@ use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
     ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, NODES, PACKING, SCALE,
-    SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
+    SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -172,6 +173,9 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, snapshots::measure(&ours, options.entries)?);
         ours.end()?;
+    }
+    if options.wants(SECURITY) {
+        add(report, Ours::LABEL, security::measure()?);
     }
     if options.wants(JOBS) {
         add(report, Ours::LABEL, jobs::measure()?);

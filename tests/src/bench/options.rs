@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 24] = [
+pub const GROUPS: [&str; 25] = [
     "seq",
     "rand",
     "sync",
@@ -25,6 +25,7 @@ pub const GROUPS: [&str; 24] = [
     BYPASS,
     JOBS,
     ACCOUNTING,
+    SECURITY,
     SNAPSHOTS,
     STAGING,
     STAGING_RATES,
@@ -53,6 +54,8 @@ pub const BYPASS: &str = "bypass";
 pub const JOBS: &str = "jobs";
 /// The cost of per-job accounting to the client. Runs only when selected by name.
 pub const ACCOUNTING: &str = "accounting";
+/// The cost of TLS. Runs only when selected by name.
+pub const SECURITY: &str = "security";
 /// The time that a snapshot takes. Runs only when selected by name.
 pub const SNAPSHOTS: &str = "snapshots";
 /// Staging from and to an S3 server: the next three groups together. They run only when selected by name.
@@ -64,8 +67,19 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 10] =
-    [NODES, DIRECTORY, BYPASS, JOBS, ACCOUNTING, SNAPSHOTS, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
+pub const APART: [&str; 11] = [
+    NODES,
+    DIRECTORY,
+    BYPASS,
+    JOBS,
+    ACCOUNTING,
+    SECURITY,
+    SNAPSHOTS,
+    STAGING,
+    STAGING_RATES,
+    STAGING_HOSTS,
+    STAGING_IMPORT,
+];
 /// The other groups that run on Forebay only.
 pub const ALONE: [&str; 3] = [PACKING, FAILOVER, DEGRADED];
 

@@ -3,6 +3,7 @@
 mod accounting;
 mod base;
 mod bypass;
+mod credentials;
 mod current;
 mod datasets;
 mod jobs;

@@ -24,6 +24,16 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     clocks(status, found);
     versions(status, found);
+    shared_key(status, found);
+}
+
+fn shared_key(status: &Status, found: &mut Findings) {
+    let mut counters = status.hosts.iter().filter_map(|host| host.counters.as_ref());
+    if counters.any(|counters| counters.get(forebay_wire::stats::SHARED_CLUSTER_KEYS) > 0) {
+        let cause = "the hosts still accept a cluster key that compute nodes or the stager have had".to_owned();
+        let remedy = "give those machines credentials, then rotate the key with 'forebay cluster key'";
+        found.add(Warning, "cluster-key-shared", "cluster", cause, remedy);
+    }
 }
 
 fn tier(tier: &Tier, found: &mut Findings) {

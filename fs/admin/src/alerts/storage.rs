@@ -28,6 +28,11 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         if let Some(report) = &entry.report {
             metadata_disk(&entry.name, &report.metadata_disk, found);
             scrub(&entry.name, report, found);
+            if let Some(problem) = &report.rdma_problem {
+                let cause = format!("host {} has an RDMA device but serves chunks over TCP: {problem}", entry.name);
+                let remedy = "give the device an address and see the host's log, or start forebayd with --rdma off";
+                found.add(Warning, "rdma-unused", &entry.name, cause, remedy);
+            }
         }
     }
     for entry in &status.drives {

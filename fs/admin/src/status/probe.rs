@@ -102,6 +102,9 @@ async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError>
         return Err(ClientError::UnexpectedReply { what: "Identify" });
     };
     host.version = Some(identity.version);
+    if cluster.has_credential() {
+        return Ok(());
+    }
     host.level = Some(crate::upgrade::host_level(cluster, &host.address, HOST_TIMEOUT).await?.supported.0);
     let (sent, sent_ms) = (Instant::now(), now_ms());
     let ClusterReply::HostStats(counters) = call_cluster(&peer, &ClusterRequest::HostStats, HOST_TIMEOUT).await? else {
@@ -148,11 +151,13 @@ impl Usage {
     }
 }
 
-/// Has every host that responds try a tier without writing to it, and returns the tier with the result.
+/// Has every host that responds try a tier without writing to it, and returns the tier with the result. A
+/// credential may not ask for that.
 pub async fn tier_status(cluster: &Cluster, hosts: &[Host], mut tier: Tier) -> Tier {
     let trial = StoreRequest::Try { url: tier.url.clone(), tier: Some(TierId(tier.id)), options: vec![], write: false };
     let request = TierRequest::Store(Box::new(trial));
-    let hosts: Vec<&Host> = hosts.iter().filter(|host| host.up && host.error.is_none()).collect();
+    let hosts: Vec<&Host> =
+        hosts.iter().filter(|host| host.up && host.error.is_none() && !cluster.has_credential()).collect();
     let mut trials = Vec::new();
     for host in &hosts {
         trials.push(try_tier(cluster, host, &request));

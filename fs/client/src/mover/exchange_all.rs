@@ -62,7 +62,7 @@ impl MoverOps<'_> {
         match self.fs.shards.mutate(shard, &Cred::ROOT, op).await {
             // Slots moved to other drives during the write, so the caller has to write again with a newer map.
             Err(ClientError::NotDurable { .. }) => {
-                let attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
+                let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
                 attempts.refresh(&self.fs.shards.cluster).await;
                 return Err(Errno::Again.into());
             }

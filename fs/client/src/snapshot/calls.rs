@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_net::call_meta;
-use forebay_types::{Cred, Epoch, Errno, ObjectRef, SessionId, ShardId, limits};
+use forebay_types::{Cred, Epoch, Errno, InodeId, ObjectRef, SessionId, ShardId, limits};
 use forebay_wire::meta::{
     MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp, SnapshotRead, SnapshotReply,
 };
@@ -57,23 +57,24 @@ impl Filesystem {
         }
     }
 
-    /// Reads `len` bytes of an object without recalling them, as consecutive pieces.
+    /// Reads `len` bytes of an object without recalling them, as consecutive pieces. A credential must give their
+    /// `place`: the file and the offset in it.
     pub(crate) async fn fetch_cold(
         &self,
-        object: &ObjectRef,
+        (object, place): (&ObjectRef, Option<(InodeId, u64)>),
         len: u64,
         attempts: &mut RetryBudget,
     ) -> Result<Vec<Bytes>, ClientError> {
         match self.blocks.find(&Source::of_object(object), object.offset..object.offset + len).await {
             Some(pieces) => Ok(pieces),
-            None => self.fetch_from_tier(object, len, attempts).await,
+            None => self.fetch_from_tier((object, place), len, attempts).await,
         }
     }
 
     /// [`Self::fetch_cold`] without a look at the data that was read ahead.
     pub(crate) async fn fetch_from_tier(
         &self,
-        object: &ObjectRef,
+        (object, place): (&ObjectRef, Option<(InodeId, u64)>),
         len: u64,
         attempts: &mut RetryBudget,
     ) -> Result<Vec<Bytes>, ClientError> {
@@ -81,7 +82,12 @@ impl Filesystem {
         while done < len {
             let wanted = (len - done).min(limits::COLD_READ_BYTES.into());
             let object = ObjectRef { offset: object.offset + done, ..object.clone() };
-            let request = TierRequest::ReadCold { object, len: wanted as u32 };
+            let request = match place.filter(|_| self.cluster().has_credential()) {
+                Some((ino, offset)) => {
+                    TierRequest::ReadColdOf { fs: self.id(), ino, offset: offset + done, object, len: wanted as u32 }
+                }
+                None => TierRequest::ReadCold { object, len: wanted as u32 },
+            };
             // A new id for each attempt spreads the reads over the hosts, and avoids one that cannot reach the store.
             match self.cluster().ask_mover(crate::task::random_id()?, &request).await? {
                 TierReply::Data(data) if data.len() as u64 == wanted => {

@@ -79,7 +79,7 @@ impl SnapshotReader {
                 break;
             }
             let parts = known.parts(wanted).collect();
-            pieces.extend(self.fetch(parts, wanted).await?);
+            pieces.extend(self.fetch(Some(ino), parts, wanted).await?);
             rest = ByteRange::between(wanted.end(), rest.end().min(known.attr.size));
         }
         Ok(pieces)
@@ -97,10 +97,11 @@ impl SnapshotReader {
         Ok(all)
     }
 
-    /// Reads a range, hot or cold, given its extents in order. Gaps between them read as zeros.
+    /// Reads a range, hot or cold, given its extents in order. Gaps between them read as zeros. Cold data
+    /// needs the cluster key.
     pub async fn read_extents(&self, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
         let parts = extents.iter().filter_map(|extent| extent.clip(range)).collect();
-        self.fetch(parts, range).await.map(joined)
+        self.fetch(None, parts, range).await.map(joined)
     }
 
     /// [`Filesystem::seek`](crate::Filesystem::seek) in the snapshot.
@@ -159,11 +160,16 @@ impl SnapshotReader {
     }
 
     /// Fetches the data of a range, given its clipped extents.
-    async fn fetch(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ClientError> {
+    async fn fetch(
+        &self,
+        ino: Option<InodeId>,
+        parts: Vec<Extent>,
+        wanted: ByteRange,
+    ) -> Result<Vec<Bytes>, ClientError> {
         let mut attempts = RetryBudget::new(self.fs.cluster().options().timeout);
         loop {
             // Data is freed only after the snapshot's deletion, which a read of the root then reports.
-            match Box::pin(self.fs.fetch_all(parts.clone(), wanted)).await {
+            match Box::pin(self.fs.fetch_all(ino, parts.clone(), wanted)).await {
                 Ok(pieces) => return Ok(pieces),
                 Err(ReadError::Gone) => {
                     Box::pin(self.getattr(InodeId::ROOT)).await?;

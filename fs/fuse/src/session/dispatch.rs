@@ -198,6 +198,7 @@ fn done((): ()) -> Reply {
 async fn perform<F: Filesystem>(fs: &F, at: &Context, operation: Operation) -> Result<Reply, Errno> {
     use Operation as O;
     let node = at.node();
+    fs.admit(at, &operation).await?;
     match operation {
         O::Lookup { name } => fs.lookup(at, node, name).await.map(Reply::Entry),
         O::GetAttr { handle } => fs.getattr(at, node, handle).await.map(|(attr, life)| Reply::Attr(attr, life)),

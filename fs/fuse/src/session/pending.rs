@@ -23,6 +23,8 @@ pub(super) struct Pending {
     pub moves_data: bool,
     /// When its caller received a signal.
     pub interrupted: OnceLock<Instant>,
+    /// The ids that replace the caller's.
+    acts_as: OnceLock<Caller>,
     /// Guards that are dropped after the reply is sent.
     held: Mutex<Vec<Box<dyn Send>>>,
     /// Cleanup to await before replying with `EINTR`.
@@ -45,6 +47,7 @@ impl Pending {
             waits_for_lock: operation.waits_for_a_lock(),
             moves_data: operation.moves_data(),
             interrupted: OnceLock::new(),
+            acts_as: OnceLock::new(),
             held: Mutex::default(),
             before_interruption: Mutex::default(),
             parts: AtomicBool::new(false),
@@ -131,7 +134,12 @@ impl Context {
     /// The calling thread and its ids.
     #[must_use]
     pub fn caller(&self) -> Caller {
-        self.pending.header.caller
+        self.pending.acts_as.get().copied().unwrap_or(self.pending.header.caller)
+    }
+
+    /// Makes [`Self::caller`] return other ids. Only the first call has an effect.
+    pub fn act_as(&self, uid: u32, gid: u32) {
+        self.pending.acts_as.get_or_init(|| Caller { uid, gid, ..self.pending.header.caller });
     }
 
     /// The request's opcode.

@@ -27,7 +27,7 @@ mod tmpfile;
 mod unlink;
 pub(crate) mod xattr;
 
-use forebay_types::{Geometry, PgId};
+use forebay_types::{FsId, Geometry, PgId};
 use forebay_wire::meta::{MutateOp, Mutation};
 
 use crate::error::Fault;
@@ -62,7 +62,8 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::SetAttr { ino, set } => return setattr::apply(tx, m, *ino, set),
         MutateOp::SetXattr { ino, name, value, when } => return xattr::set(tx, m, *ino, name, value, *when),
         MutateOp::RemoveXattr { ino, name } => return xattr::remove(tx, m, *ino, name),
-        MutateOp::AllocateStripes { class, .. } => allocate::apply(tx, m, *class, placements),
+        MutateOp::AllocateStripes { class, .. } => allocate::apply(tx, m, (*class, FsId(0)), placements),
+        MutateOp::AllocateTaggedStripes { class, .. } => allocate::apply(tx, m, (*class, m.fs), placements),
         MutateOp::Commit { ino, extents, receipts, size_at_least, touch, drop_privileges, .. } => {
             let (touch, drop_privileges) = (*touch, *drop_privileges);
             let new = commit::New { extents, receipts, size_at_least: *size_at_least, touch, drop_privileges };

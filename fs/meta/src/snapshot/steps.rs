@@ -29,6 +29,7 @@ pub(crate) fn refusal(tx: &Tx<'_>, m: &Mutation) -> Option<MetaError> {
         MutateOp::Snapshot(_)
             | MutateOp::EndSession { .. }
             | MutateOp::AllocateStripes { .. }
+            | MutateOp::AllocateTaggedStripes { .. }
             | MutateOp::GiveUpStripes { .. }
             | MutateOp::ReserveInodes { .. }
     );

@@ -26,6 +26,7 @@ use crate::accounting::DataPath;
 use crate::datasets::files::{Files, lacks_execute};
 use crate::datasets::index::{FROZEN_TTL, is_settled};
 use crate::datasets::paths::{Place, Places, READ_ONLY};
+use crate::export_rule::{Gate, Nodes};
 use crate::fuse::Channels;
 use crate::fuse::convert::{self, inode};
 
@@ -55,6 +56,7 @@ impl Page {
 /// The dataset mount as the kernel sees it.
 pub(super) struct Front {
     fs: Filesystem,
+    gate: Gate,
     files: Arc<Files>,
     traffic: Arc<Traffic>,
     channels: Arc<Channels>,
@@ -69,13 +71,14 @@ pub(super) struct Front {
 
 impl Front {
     pub fn new(
-        fs: Filesystem,
+        (fs, source): (Filesystem, &crate::MountSource),
         files: Arc<Files>,
         traffic: Arc<Traffic>,
         channels: Arc<Channels>,
         is_read_only: bool,
     ) -> Self {
         Self {
+            gate: Gate::new(fs.clone(), source),
             fs,
             files,
             traffic,
@@ -212,6 +215,16 @@ impl Front {
     }
 }
 
+impl Nodes for Front {
+    fn inode_of(&self, node: NodeId) -> Option<(InodeId, Option<forebay_client::SnapshotReader>)> {
+        Some((self.inode(node), None))
+    }
+
+    async fn is_cached_directory(&self, parent: NodeId, _: &[u8]) -> bool {
+        self.frozen(parent).is_none()
+    }
+}
+
 fn frozen_ttl(attr: &Attr) -> Duration {
     if is_settled(attr) { FROZEN_TTL } else { SHORT_TTL }
 }
@@ -240,6 +253,10 @@ fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
 impl forebay_fuse::Filesystem for Front {
     fn progress(&self) -> u64 {
         self.fs.cluster().answers()
+    }
+
+    fn admit(&self, at: &Context, operation: &abi::Operation) -> impl Future<Output = Result<(), Errno>> + Send {
+        self.gate.admit(self, at, operation)
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {

@@ -72,7 +72,13 @@ impl DatasetMount {
         let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
         let files = Arc::new(Files::new(FrozenReader::new(fs.clone()), index_bytes));
         let fronts = [false, true].map(|is_read_only| {
-            Arc::new(Front::new(fs.clone(), files.clone(), main.traffic.clone(), main.channels.clone(), is_read_only))
+            Arc::new(Front::new(
+                (fs.clone(), &request.source),
+                files.clone(),
+                main.traffic.clone(),
+                main.channels.clone(),
+                is_read_only,
+            ))
         });
         let flags = mount_flags(&request.options);
         let entry = serve(fronts[0].clone(), request, &real, flags).map_err(failed)?;
@@ -152,7 +158,7 @@ impl DatasetMount {
         let prefix = format!("{view}/in/");
         let input = |(variable, path): (&String, &String)| Some((variable.clone(), path.strip_prefix(&prefix)?.into()));
         let inputs: Vec<(String, String)> = env.iter().filter_map(input).collect();
-        let mut reason = inputs.is_empty().then(|| "the job has no inputs".to_owned());
+        let mut reason = inputs.is_empty().then(|| "the job has no read-only inputs".to_owned());
         for (variable, name) in inputs {
             let number = |suffix| env.get(&format!("{variable}_{suffix}")).and_then(|text| text.parse::<u64>().ok());
             let (files, bytes) = (number("FILES").unwrap_or(0), number("BYTES").unwrap_or(0));

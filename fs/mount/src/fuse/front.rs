@@ -79,6 +79,12 @@ impl Front {
         }
     }
 
+    /// Whether a name is a directory that the kernel has looked up.
+    pub(crate) async fn is_cached_directory(&self, parent: NodeId, name: &[u8]) -> bool {
+        let found = self.ops.fs.lookup(&forebay_types::Cred::ROOT, inode(parent), name).await;
+        found.is_ok_and(|attr| self.ops.kernel.has_directory(attr.ino))
+    }
+
     /// Builds an entry reply, and records which xattrs the inode lacks.
     fn entry(&self, at: &Context, dir: NodeId, name: &Bytes, attr: &forebay_types::Attr) -> Entry {
         self.ops.negative_xattr_cache.record_sent(attr);

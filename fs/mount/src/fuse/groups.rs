@@ -25,6 +25,13 @@ pub(crate) struct GroupCache {
 impl GroupCache {
     /// Returns the caller's groups without its primary group, or none if the process is not visible to the daemon.
     pub fn of(&self, caller: Caller) -> Vec<u32> {
+        let mut groups = self.with_root_group(caller);
+        groups.retain(|group| *group != 0 || !crate::export_rule::squashes_root());
+        groups
+    }
+
+    /// [`Self::of`] as the kernel sees it, even under root squash.
+    pub fn with_root_group(&self, caller: Caller) -> Vec<u32> {
         // Root needs no groups, and pid 0 means a process in another PID namespace.
         if caller.uid == 0 || caller.pid == 0 {
             return Vec::new();

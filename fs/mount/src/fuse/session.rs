@@ -115,7 +115,7 @@ impl FuseSession {
             }
             error
         };
-        let router = Arc::new(Router::new(front, fs));
+        let router = Arc::new(Router::new(front, fs, source));
         let session = Session::start(transport, router, settings, runtime.clone()).map_err(|error| {
             unserved(failed(match error {
                 SessionError::Io { source, .. } => source,

@@ -6,14 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_channel::control::Control;
 use forebay_fuse::abi::{
-    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, ReadRequest,
-    Reply, SetAttr, SizedValue, StatFs, WriteRequest,
+    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, Operation,
+    ReadRequest, Reply, SetAttr, SizedValue, StatFs, WriteRequest,
 };
 use forebay_fuse::{Context, Errno, Filesystem};
 use forebay_types::InodeId;
 use forebay_wire::snapshot::DIRECTORY;
 use futures::future::Either;
 
+use crate::MountSource;
+use crate::export_rule::{Gate, Nodes};
 use crate::fuse::convert::inode;
 use crate::fuse::front::Front;
 use crate::snapshots::nodes::{DIRECTORY_NODE, is_snapshot_node};
@@ -23,12 +25,13 @@ use crate::snapshots::tree::Tree;
 pub(crate) struct Router {
     live: Front,
     snapshots: Tree,
+    gate: Gate,
 }
 
 impl Router {
     /// Adds the snapshots of `fs` to `live`, which serves `fs`.
-    pub fn new(live: Front, fs: forebay_client::Filesystem) -> Self {
-        Self { snapshots: Tree::new(fs), live }
+    pub fn new(live: Front, fs: forebay_client::Filesystem, source: &MountSource) -> Self {
+        Self { gate: Gate::new(fs.clone(), source), snapshots: Tree::new(fs), live }
     }
 
     /// Whether a name in a live directory is the `.snapshots` that the mount adds.
@@ -37,6 +40,19 @@ impl Router {
             return Ok(false);
         }
         Box::pin(self.snapshots.is_shown()).await.map_err(self.snapshots.refuse(at))
+    }
+}
+
+impl Nodes for Router {
+    fn inode_of(&self, node: NodeId) -> Option<(InodeId, Option<forebay_client::SnapshotReader>)> {
+        match is_snapshot_node(node) {
+            true => self.snapshots.node(node).ok().map(|node| (node.ino, Some(node.reader))),
+            false => Some((inode(node), None)),
+        }
+    }
+
+    async fn is_cached_directory(&self, parent: NodeId, name: &[u8]) -> bool {
+        !is_snapshot_node(parent) && self.live.is_cached_directory(parent, name).await
     }
 }
 
@@ -61,6 +77,10 @@ macro_rules! by_node {
 impl Filesystem for Router {
     fn progress(&self) -> u64 {
         self.live.progress()
+    }
+
+    fn admit(&self, at: &Context, operation: &Operation) -> impl Future<Output = Result<(), Errno>> + Send {
+        self.gate.admit(self, at, operation)
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {

@@ -8,12 +8,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::{KEY_BYTES, KeyError, MAX_KEYS, Secret, fingerprint, hex, random_secret};
+use super::{KEY_BYTES, KeyError, MAX_KEYS, Secret, credential, fingerprint, hex, random_secret};
 
 /// Permission bits that a key file must not have: any for others, and write for the group.
 const FOREIGN_BITS: u32 = 0o027;
 /// More than the longest valid file.
-const READ_LIMIT: u64 = 1024;
+const READ_LIMIT: u64 = 4096;
 
 /// A key file that is being changed by a step of a rotation.
 pub struct KeyFile {
@@ -77,29 +77,48 @@ impl KeyFile {
 
     /// Replaces the file atomically and durably. It keeps its owner, group and mode, and a link to it stays a link.
     pub fn save(&self) -> Result<(), KeyError> {
-        let io = |source| KeyError::Io { path: self.path.clone(), source };
-        let target = self.path.canonicalize().map_err(io)?;
-        let mut draft = target.clone().into_os_string();
-        draft.push(format!(".{}.new", hex(&random_secret()?[..6])));
-        let draft = PathBuf::from(draft);
-        let replace = || {
-            create(&draft, &self.keys)?;
-            let old = target.metadata().map_err(io)?;
-            std::os::unix::fs::chown(&draft, Some(old.uid()), Some(old.gid())).map_err(io)?;
-            std::fs::set_permissions(&draft, old.permissions()).map_err(io)?;
-            File::open(&draft).and_then(|file| file.sync_all()).map_err(io)?;
-            if read(&target)? != self.before {
-                return Err(self.refusal("another program has changed it meanwhile; run the command again".into()));
-            }
-            std::fs::rename(&draft, &target).and_then(|()| sync_folder(&target)).map_err(io)
-        };
-        // The draft may not exist, and the first error is the one to report.
-        replace().inspect_err(|_| drop(std::fs::remove_file(&draft)))
+        replace(&self.path, &text_of(&self.keys), || match read(&self.path)? == self.before {
+            true => Ok(()),
+            false => Err(self.refusal("another program has changed it meanwhile; run the command again".into())),
+        })
     }
 }
 
-/// Reads the keys of a file. There is at least one.
+/// Replaces a file as [`KeyFile::save`] describes, if `check` succeeds at the last moment.
+pub(super) fn replace(path: &Path, text: &str, check: impl Fn() -> Result<(), KeyError>) -> Result<(), KeyError> {
+    let io = |source| KeyError::Io { path: path.to_owned(), source };
+    let target = path.canonicalize().map_err(io)?;
+    let mut draft = target.clone().into_os_string();
+    draft.push(format!(".{}.new", hex(&random_secret()?[..6])));
+    let draft = PathBuf::from(draft);
+    let replace = || {
+        create(&draft, text)?;
+        let old = target.metadata().map_err(io)?;
+        std::os::unix::fs::chown(&draft, Some(old.uid()), Some(old.gid())).map_err(io)?;
+        std::fs::set_permissions(&draft, old.permissions()).map_err(io)?;
+        File::open(&draft).and_then(|file| file.sync_all()).map_err(io)?;
+        check()?;
+        std::fs::rename(&draft, &target).and_then(|()| sync_folder(&target)).map_err(io)
+    };
+    // The draft may not exist, and the first error is the one to report.
+    replace().inspect_err(|_| drop(std::fs::remove_file(&draft)))
+}
+
+/// Reads the cluster keys of a file. There is at least one.
 pub(super) fn read(path: &Path) -> Result<Vec<Secret>, KeyError> {
+    let text = read_text(path)?;
+    match credential::parse(path, &text)? {
+        Some(_) => Err(credential::not_the_cluster_key(path)),
+        None => keys_in(path, &text),
+    }
+}
+
+pub(super) fn keys_in(path: &Path, text: &[u8]) -> Result<Vec<Secret>, KeyError> {
+    parse(text).ok_or_else(|| KeyError::Format { path: path.to_owned() })
+}
+
+/// Reads a file that others cannot access.
+pub(super) fn read_text(path: &Path) -> Result<Vec<u8>, KeyError> {
     let io = |source| KeyError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.mode() & 0o7777;
@@ -108,17 +127,20 @@ pub(super) fn read(path: &Path) -> Result<Vec<Secret>, KeyError> {
     }
     let mut text = Vec::new();
     file.take(READ_LIMIT).read_to_end(&mut text).map_err(io)?;
-    parse(&text).ok_or_else(|| KeyError::Format { path: path.to_owned() })
+    Ok(text)
+}
+
+pub(super) fn text_of(keys: &[Secret]) -> String {
+    keys.iter().map(|key| hex(key) + "\n").collect()
 }
 
 /// Writes a new file, readable by its owner only, and durable on return.
-pub(super) fn create(path: &Path, keys: &[Secret]) -> Result<(), KeyError> {
+pub(super) fn create(path: &Path, text: &str) -> Result<(), KeyError> {
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
         _ => KeyError::Io { path: path.to_owned(), source },
     };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(io)?;
-    let text: String = keys.iter().map(|key| hex(key) + "\n").collect();
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| sync_folder(path)).map_err(io)
 }
 
@@ -138,7 +160,7 @@ fn parse(text: &[u8]) -> Option<Vec<Secret>> {
     (1..=MAX_KEYS).contains(&keys.len()).then_some(keys)
 }
 
-fn parse_key(text: &[u8]) -> Option<Secret> {
+pub(super) fn parse_key(text: &[u8]) -> Option<Secret> {
     if text.len() != 2 * KEY_BYTES {
         return None;
     }

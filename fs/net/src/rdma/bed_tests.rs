@@ -114,7 +114,7 @@ pub struct HostSide {
 
 impl Bed {
     pub async fn start(host: HostSide, calling: Enabled) -> Self {
-        let port = Arc::new(RdmaPort::on(host.fabric, host.ip, key(), calling.timing, host.counts));
+        let port = Arc::new(RdmaPort::on(host.fabric, host.ip, calling.timing, host.counts));
         let patterns = Arc::new(Patterns::default());
         let (at, limits) = ("127.0.0.1:0".parse().unwrap(), ServerLimits::default());
         let handler = host.handler.unwrap_or(patterns.clone());

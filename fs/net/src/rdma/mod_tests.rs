@@ -222,7 +222,7 @@ async fn off_and_a_machine_without_a_device_say_why() {
     connector.use_rdma(RdmaMode::Auto, &[]).await.unwrap();
     assert_eq!(connector.chunk_traffic().rdma_unused, Some(absent.to_string()));
     assert_eq!(connector.use_rdma(RdmaMode::Require, &[]).await.unwrap_err().reason, absent.to_string());
-    assert!(RdmaPort::open(RdmaMode::Require, [127, 0, 0, 1].into(), key()).await.is_err());
+    assert!(RdmaPort::open(RdmaMode::Require, [127, 0, 0, 1].into()).await.is_err());
     assert!(!std::fs::read_to_string("/proc/self/maps").unwrap().contains("libibverbs"));
 }
 
@@ -303,4 +303,29 @@ async fn delays_failures_full_pools_and_abandoned_calls_give_no_wrong_byte() {
         check_clean(&fake, &bed).await;
     }
     assert!(repeated > 0);
+}
+
+#[tokio::test]
+async fn both_sides_use_a_fabric_that_appears_after_their_start() {
+    let (fake, present) = (Fake::new(), Arc::new(std::sync::atomic::AtomicBool::new(false)));
+    let (timing, ip) = (Timing { retry: Duration::from_millis(10), ..patient() }, [127, 0, 0, 1].into());
+    let is_present = present.clone();
+    let open = move || {
+        let fabric: Arc<dyn fabric::Fabric> = Arc::new(fake.clone());
+        std::future::ready(if is_present.load(Ordering::SeqCst) { Ok(fabric) } else { Err("no address".to_owned()) })
+    };
+    let mut port = RdmaPort::on(Err("no device".into()), ip, timing, Arc::default());
+    port.keep_opening(open.clone(), ip);
+    let (port, handler) = (Arc::new(port), Arc::new(super::bed::Patterns::default()));
+    let (at, limits) = ("127.0.0.1:0".parse().unwrap(), crate::ServerLimits::default());
+    let server = crate::Server::bind_with_rdma(at, key(), "host", handler, limits, port.clone()).await.unwrap();
+    let connector = Connector::new(key(), Role::Client, "node");
+    connector.transport().keep_opening(open, timing);
+    let peer = connector.peer(server.local_addr().to_string(), 2);
+    until("the reason is the latest", || port.listening() == Err("no address".into())).await;
+    exchange(peer.clone(), 1, 0, CHUNK).await.unwrap();
+    present.store(true, Ordering::SeqCst);
+    until("both have the fabric", || port.listening().is_ok() && connector.transport().enabled().is_some()).await;
+    exchange(peer, 2, 0, CHUNK).await.unwrap();
+    assert!(port.served().tcp_bytes > 0 && port.served().rdma_bytes > 0, "{:?}", port.served());
 }

@@ -43,19 +43,20 @@ pub struct ServedChunks {
 /// tells callers why. It stops listening when it is dropped.
 pub struct RdmaPort {
     shared: Arc<Shared>,
-    _accepting: JoinSet<()>,
+    accepting: JoinSet<()>,
+    is_wanted: bool,
 }
 
-/// A connection request whose proof is right, and the key that it proves.
-type Proved = (Box<dyn ConnectRequest>, Nonces, ClusterKey);
+/// A connection request whose proof is right.
+type Proved = (Box<dyn ConnectRequest>, Nonces);
 
 /// What a port shares with its links.
 pub(super) struct Shared {
-    key: ClusterKey,
     timing: Timing,
     /// Where it listens, or why it does not.
     addresses: Mutex<Result<Vec<SocketAddr>, String>>,
-    offers: Mutex<HashMap<Nonce, oneshot::Sender<Proved>>>,
+    /// Each with the key that its caller must prove.
+    offers: Mutex<HashMap<Nonce, (ClusterKey, oneshot::Sender<Proved>)>>,
     counts: Arc<Counts>,
     tcp_bytes: AtomicU64,
     pub rdma_bytes: AtomicU64,
@@ -65,30 +66,51 @@ pub(super) struct Shared {
 
 impl RdmaPort {
     /// Listens at `ip`, or on all devices if it is unspecified. Fails only under [`RdmaMode::Require`].
-    pub async fn open(mode: RdmaMode, ip: IpAddr, key: ClusterKey) -> Result<Self, RdmaRequired> {
+    pub async fn open(mode: RdmaMode, ip: IpAddr) -> Result<Self, RdmaRequired> {
         let counts = Arc::new(Counts::default());
-        let fabric = verbs::open(mode, Access::Private, counts.clone()).await;
-        let port = Self::on(fabric, ip, key, Timing::default(), counts);
+        let counted = counts.clone();
+        let open = move || verbs::open(mode, Access::Private, counted.clone());
+        let mut port = Self::on(open().await, ip, Timing::default(), counts);
+        if mode != RdmaMode::Off {
+            port.keep_opening(open, ip);
+        }
         match port.listening() {
             Err(reason) if mode == RdmaMode::Require => Err(RdmaRequired { reason }),
             _ => Ok(port),
         }
     }
 
-    /// A port that declines every caller.
-    pub(crate) fn off(key: ClusterKey) -> Self {
-        Self::on(Err(TURNED_OFF.to_owned()), IpAddr::from([0; 4]), key, Timing::default(), Arc::default())
+    /// Tries `open` at intervals, unless the port has a fabric.
+    pub(super) fn keep_opening<F>(&mut self, open: impl Fn() -> F + Send + 'static, ip: IpAddr)
+    where
+        F: Future<Output = Result<Arc<dyn Fabric>, String>> + Send + 'static,
+    {
+        self.is_wanted = true;
+        if self.accepting.is_empty() {
+            let shared = self.shared.clone();
+            self.accepting.spawn(async move {
+                let failed = |reason| *lock(&shared.addresses) = Err(reason);
+                let fabric = verbs::open_later(open, shared.timing.retry, failed).await;
+                let listener = shared.listen(&*fabric, ip);
+                shared.accept_all(listener, fabric, ip).await;
+            });
+        }
     }
 
-    pub(super) fn on(
-        fabric: Result<Arc<dyn Fabric>, String>,
-        ip: IpAddr,
-        key: ClusterKey,
-        timing: Timing,
-        counts: Arc<Counts>,
-    ) -> Self {
+    /// Why it does not listen, if RDMA is turned on and the machine has a device.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let has_device = || !matches!(forebay_rdma::find_device(), Err(forebay_rdma::VerbsError::NoDevice));
+        self.listening().err().filter(|_| self.is_wanted && has_device())
+    }
+
+    /// A port that declines every caller.
+    pub(crate) fn off() -> Self {
+        Self::on(Err(TURNED_OFF.to_owned()), IpAddr::from([0; 4]), Timing::default(), Arc::default())
+    }
+
+    pub(super) fn on(fabric: Result<Arc<dyn Fabric>, String>, ip: IpAddr, timing: Timing, counts: Arc<Counts>) -> Self {
         let shared = Arc::new(Shared {
-            key,
             timing,
             addresses: Mutex::new(fabric.as_ref().map(|_| Vec::new()).map_err(String::clone)),
             offers: Mutex::default(),
@@ -103,7 +125,7 @@ impl RdmaPort {
             let listener = shared.listen(&*fabric, ip);
             accepting.spawn(shared.clone().accept_all(listener, fabric, ip));
         }
-        Self { shared, _accepting: accepting }
+        Self { shared, accepting, is_wanted: false }
     }
 
     /// Where it listens now, or why it does not.
@@ -130,7 +152,7 @@ impl RdmaPort {
     }
 
     /// Makes an offer to a caller that reached this host at `reached`. The ticket serves the link if it comes about.
-    pub(crate) fn offer(&self, reached: IpAddr) -> (Offer, Option<Ticket>) {
+    pub(crate) fn offer(&self, reached: IpAddr, key: ClusterKey) -> (Offer, Option<Ticket>) {
         let (mut addresses, nonce) = match self.listening().and_then(|addresses| Ok((addresses, draw_nonce()?))) {
             Ok(offered) => offered,
             Err(reason) => return (Offer::Unavailable { reason }, None),
@@ -138,8 +160,8 @@ impl RdmaPort {
         addresses.sort_by_key(|address| address.ip() != reached.to_canonical());
         addresses.truncate(ADDRESSES_MAX);
         let (sender, request) = oneshot::channel();
-        lock(&self.shared.offers).insert(nonce, sender);
-        (Offer::Listening { addresses, nonce }, Some(Ticket { shared: self.shared.clone(), nonce, request }))
+        lock(&self.shared.offers).insert(nonce, (key.clone(), sender));
+        (Offer::Listening { addresses, nonce }, Some(Ticket { shared: self.shared.clone(), nonce, key, request }))
     }
 }
 
@@ -170,15 +192,14 @@ impl Shared {
 
     /// Hands a request to its offer, or rejects it. No queue pair exists yet.
     fn admit(&self, request: Box<dyn ConnectRequest>) {
-        let data = request.private_data();
-        let proved =
-            self.key.each().into_iter().find_map(|key| Some((Nonces::verify(&data, &key, Side::Caller)?, key)));
-        let key_proved = proved.is_some();
-        match proved.and_then(|(nonces, key)| Some((lock(&self.offers).remove(&nonces.host)?, nonces, key))) {
+        let (data, mut offers) = (request.private_data(), lock(&self.offers));
+        let offer = data.first_chunk().and_then(|host: &Nonce| offers.get(host));
+        let proved = offer.and_then(|(key, _)| Nonces::verify(&data, key, Side::Caller));
+        match proved.and_then(|nonces| Some((offers.remove(&nonces.host)?, nonces))) {
             // If the offer has expired just now, the request comes back and is dropped.
-            Some((offer, nonces, key)) => drop(offer.send((request, nonces, key))),
+            Some(((_, offer), nonces)) => drop(offer.send((request, nonces))),
             // Any user of the fabric can cause this, so it must not fill the log.
-            None => tracing::debug!(key_proved, "rejected an RDMA connection without a valid offer"),
+            None => tracing::debug!("rejected an RDMA connection without a valid offer"),
         }
     }
 }
@@ -187,19 +208,20 @@ impl Shared {
 pub(crate) struct Ticket {
     shared: Arc<Shared>,
     nonce: Nonce,
+    key: ClusterKey,
     request: oneshot::Receiver<Proved>,
 }
 
 impl Ticket {
     /// Waits for the caller to connect, then serves the link until it fails or the sender of `open` is dropped.
     pub async fn serve(mut self, handler: Arc<dyn Handler>, peer: Arc<PeerInfo>, mut open: watch::Receiver<()>) {
-        let shared = self.shared.clone();
+        let (shared, key) = (self.shared.clone(), self.key.clone());
         let proved = tokio::select! {
             proved = timeout(shared.timing.offer, &mut self.request) => proved,
             _ = open.changed() => return,
         };
         drop(self);
-        let Ok(Ok((request, nonces, key))) = proved else { return };
+        let Ok(Ok((request, nonces))) = proved else { return };
         match request.accept(&nonces.prove(&key, Side::Host)) {
             Ok(pair) => serve::run(pair, shared, handler, peer, open).await,
             Err(error) => tracing::info!(name = peer.name, %error, "cannot accept an RDMA link; the caller uses TCP"),

@@ -178,7 +178,7 @@ impl Dial {
                 return Err("the host offers no further RDMA address".to_owned().into());
             };
             let late = |_| Err("no RDMA connection in time".to_owned());
-            let connecting = self.connect(connection.key(), address, nonce);
+            let connecting = self.connect(connection.link_key(), address, nonce);
             match timeout(self.enabled.timing.offer, connecting).await.unwrap_or_else(late) {
                 Ok(pair) => return Ok(Link::new(pair, connection)),
                 Err(reason) => reasons.push(format!("{reason} (at {})", address.ip())),
@@ -208,7 +208,7 @@ impl Dial {
         let connected = self.enabled.fabric.connect(address, &nonces.prove(key, Side::Caller)).await;
         let (pair, theirs) = connected.map_err(|error| error.to_string())?;
         if Nonces::verify(&theirs, key, Side::Host) != Some(nonces) {
-            return Err("the RDMA listener did not prove that it has the cluster's key".to_owned());
+            return Err("the RDMA listener did not prove that it is the host that made the offer".to_owned());
         }
         Ok(pair)
     }

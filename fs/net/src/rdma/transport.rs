@@ -32,8 +32,11 @@ pub(super) struct Enabled {
 /// The chunk transports of one connector. It uses only TCP until [`Self::start`].
 #[derive(Default)]
 pub(crate) struct Transport {
-    /// Holds the reason if RDMA cannot be used at all.
-    rdma: OnceLock<Result<Enabled, String>>,
+    rdma: OnceLock<Enabled>,
+    /// Why the devices could not be opened the last time.
+    unavailable: Mutex<Option<String>>,
+    /// Tries to open them again.
+    opening: Mutex<tokio::task::JoinSet<()>>,
     /// Why the last link or attempt failed, by host address.
     failures: Mutex<BTreeMap<String, String>>,
     tcp_bytes: AtomicU64,
@@ -42,26 +45,49 @@ pub(crate) struct Transport {
 
 impl Transport {
     /// Opens the devices. Under [`RdmaMode::Require`], also connects `routes`: every host that answers must accept.
-    pub async fn start(&self, mode: RdmaMode, routes: Vec<Arc<Route>>) -> Result<(), RdmaRequired> {
-        if self.rdma.get().is_none() {
-            let fabric = verbs::open(mode, Access::Exposed, Arc::default()).await;
-            self.enable(fabric.map(|fabric| Enabled { fabric, timing: Timing::default() }));
+    pub async fn start(self: &Arc<Self>, mode: RdmaMode, routes: Vec<Arc<Route>>) -> Result<(), RdmaRequired> {
+        if self.rdma.get().is_none() && lock(&self.unavailable).is_none() {
+            let (open, timing) = (move || verbs::open(mode, Access::Exposed, Arc::default()), Timing::default());
+            self.enable(open().await.map(|fabric| Enabled { fabric, timing }));
+            if mode == RdmaMode::Auto && self.rdma.get().is_none() {
+                self.keep_opening(open, timing);
+            }
         }
         match self.rdma.get() {
-            Some(Ok(enabled)) if mode == RdmaMode::Require => connect_all(enabled, routes).await,
-            Some(Err(reason)) if mode == RdmaMode::Require => Err(reason.clone()),
-            _ => Ok(()),
+            _ if mode != RdmaMode::Require => Ok(()),
+            Some(enabled) => connect_all(enabled, routes).await,
+            None => Err(self.unavailable()),
         }
         .map_err(|reason| RdmaRequired { reason })
     }
 
-    /// Sets the fabric, or the reason that there is none. The first call wins.
+    /// Tries `open` at intervals.
+    pub(super) fn keep_opening<F>(self: &Arc<Self>, open: impl Fn() -> F + Send + 'static, timing: Timing)
+    where
+        F: Future<Output = Result<Arc<dyn Fabric>, String>> + Send + 'static,
+    {
+        let this = Arc::downgrade(self);
+        let enable = move |rdma| this.upgrade().into_iter().zip([rdma]).for_each(|(this, rdma)| this.enable(rdma));
+        lock(&self.opening).spawn(async move {
+            let fabric = verbs::open_later(open, timing.retry, |reason| enable(Err(reason))).await;
+            enable(Ok(Enabled { fabric, timing }));
+        });
+    }
+
+    /// Sets the fabric, or the reason that there is none. The first fabric stays.
     pub(super) fn enable(&self, rdma: Result<Enabled, String>) {
-        self.rdma.get_or_init(|| rdma);
+        match rdma {
+            Ok(enabled) => drop(self.rdma.set(enabled)),
+            Err(reason) => *lock(&self.unavailable) = Some(reason),
+        }
     }
 
     pub(super) fn enabled(&self) -> Option<&Enabled> {
-        self.rdma.get()?.as_ref().ok()
+        self.rdma.get()
+    }
+
+    fn unavailable(&self) -> String {
+        lock(&self.unavailable).clone().unwrap_or_else(|| TURNED_OFF.to_owned())
     }
 
     /// Records that the link to a host has failed, or is up. Logs only changes.
@@ -89,9 +115,8 @@ impl Transport {
 
     pub fn traffic(&self) -> ChunkTraffic {
         let rdma_unused = match self.rdma.get() {
-            None => Some(TURNED_OFF.to_owned()),
-            Some(Err(reason)) => Some(reason.clone()),
-            Some(Ok(_)) => summary(&lock(&self.failures)),
+            None => Some(self.unavailable()),
+            Some(_) => summary(&lock(&self.failures)),
         };
         let [tcp_bytes, rdma_bytes] = [&self.tcp_bytes, &self.rdma_bytes].map(|count| count.load(Ordering::Relaxed));
         ChunkTraffic { tcp_bytes, rdma_bytes, rdma_unused }

@@ -25,6 +25,25 @@ pub(super) async fn open(mode: RdmaMode, access: Access, counts: Arc<Counts>) ->
     }
 }
 
+/// Returns a fabric as soon as `open` does, which is tried at intervals: a device may get its address after the daemon
+/// has started. Passes each new reason for a failure to `failed`.
+pub(super) async fn open_later<F: Future<Output = Result<Arc<dyn Fabric>, String>>>(
+    open: impl Fn() -> F,
+    interval: std::time::Duration,
+    failed: impl Fn(String),
+) -> Arc<dyn Fabric> {
+    loop {
+        tokio::time::sleep(interval).await;
+        match open().await {
+            Ok(fabric) => {
+                tracing::info!("RDMA has become available");
+                return fabric;
+            }
+            Err(reason) => failed(reason),
+        }
+    }
+}
+
 struct Devices(Arc<Adapter>);
 
 #[async_trait::async_trait]

@@ -32,10 +32,10 @@ pub(super) struct Reader<'a> {
 impl Metadata {
     /// Handles a request, and replies no later than its deadline.
     pub async fn handle(&self, request: MetaRequest, deadline: Duration) -> MetaAnswer {
-        let MetaRequest { shard, number, call, .. } = request;
+        let MetaRequest { shard, number, mut call, .. } = request;
         let Some(served) = self.table.get(shard) else { return self.not_served(shard, None).into() };
         let answer = async {
-            if let Err(error) = self.admit(&call).await {
+            if let Err(error) = self.admit(&mut call).await {
                 return MetaAnswer::from(MetaReply::Error(error));
             }
             match call {

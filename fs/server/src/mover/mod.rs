@@ -18,6 +18,7 @@
 //! * A host's in-flight work is bounded.
 //! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
 
+mod cold_check;
 mod creates;
 mod download;
 mod error;
@@ -136,7 +137,7 @@ impl Mover {
             TierRequest::Share { share, step } => {
                 return self.share(share, step).await.unwrap_or_else(TierReply::Error);
             }
-            TierRequest::ReadCold { object, len } => {
+            TierRequest::ReadCold { object, len } | TierRequest::ReadColdOf { object, len, .. } => {
                 let read = evict::read_for_client(&self.stores, &object, len).await;
                 return read.map_or_else(TierReply::Error, TierReply::Data);
             }
@@ -236,7 +237,7 @@ impl Mover {
     }
 }
 
-fn fs_of(spec: &TaskSpec) -> FsId {
+pub(crate) fn fs_of(spec: &TaskSpec) -> FsId {
     match spec {
         TaskSpec::Import { fs, .. }
         | TaskSpec::Recall { fs, .. }

@@ -4,6 +4,7 @@
 //! Each subject is a module of this one test binary, because linking a binary with RocksDB takes longer than compiling
 //! its tests.
 
+mod access;
 mod ahead;
 mod around;
 mod balance;

@@ -78,6 +78,7 @@ impl MutateOp {
             Self::CreateAll { files } => Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.parent))),
             Self::MakeRoot
             | Self::AllocateStripes { .. }
+            | Self::AllocateTaggedStripes { .. }
             | Self::GiveUpStripes { .. }
             | Self::EndSession { .. }
             | Self::ReserveInodes { .. }

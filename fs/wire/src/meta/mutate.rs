@@ -293,6 +293,14 @@ pub enum MutateOp {
         /// At most [`forebay_types::limits::FILES_PER_COMMIT`].
         entries: Vec<TreeEntry>,
     },
+    /// [`Self::AllocateStripes`] of ids with the filesystem's [tag](StripeId::tag). From cluster level 3, a leader logs
+    /// every allocation in this form.
+    AllocateTaggedStripes {
+        /// How many.
+        count: u32,
+        /// Their lifetime class.
+        class: LifetimeClass,
+    },
 }
 
 /// One entry of [`MutateOp::CreateTree`].

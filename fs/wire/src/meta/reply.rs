@@ -279,6 +279,9 @@ pub enum MetaError {
         /// The directory.
         dir: InodeId,
     },
+    /// The caller's credential does not allow the call. It had no effect.
+    #[error(transparent)]
+    Denied(crate::access::Denial),
 }
 
 impl From<Errno> for MetaError {

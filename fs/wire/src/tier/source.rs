@@ -3,6 +3,7 @@
 use std::fmt;
 
 use forebay_types::{FsId, InodeId, TierId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::TierUser;
@@ -61,7 +62,7 @@ impl LinkScope {
 }
 
 /// Why something was not copied.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LeftOutReason {
     /// A symlink was kept, but its target is outside the source and cannot or may not be read.
@@ -75,7 +76,7 @@ pub enum LeftOutReason {
 }
 
 /// The entries that were left out for one reason.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct LeftOut {
     /// The reason.
     pub reason: LeftOutReason,

@@ -130,7 +130,11 @@ fn check_key(path: &Path, report: &mut Report) {
         Ok(found) if found.permissions().mode() & 0o077 == 0 => report.pass("key", format!("{shown} is private")),
         Ok(_) => report.fail("key", format!("other users have access to {shown}"), format!("chmod 600 {shown}")),
         Err(error) => {
-            report.fail("key", format!("{shown}: {error}"), "run as root, and copy the cluster key to this path");
+            report.fail(
+                "key",
+                format!("{shown}: {error}"),
+                "run as root, and copy this host's credential or the cluster key to this path",
+            );
         }
     }
 }

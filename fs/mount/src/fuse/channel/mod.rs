@@ -102,7 +102,10 @@ impl Channels {
         let is_unused = lock(&self.table).is_unused();
         match &*lock(&self.last_refusal) {
             Some(refusal) => Some(format!("last refusal: {refusal}")),
-            None if is_unused => Some("no program has attached a channel (sbatch --forebay-bypass)".to_owned()),
+            None if is_unused => Some(
+                "no program has attached a channel: that takes sbatch --forebay-bypass, and a large read or write"
+                    .to_owned(),
+            ),
             None => None,
         }
     }

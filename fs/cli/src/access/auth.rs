@@ -1,0 +1,76 @@
+//! `forebay cluster auth`.
+
+use clap::Subcommand;
+use forebay_wire::access::{AccessChange, AuthMode};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use serde_json::{Value, json};
+
+use crate::connect::Connection;
+use crate::output::Output;
+
+/// The sessions of hosts that are not named `WORK@HOST`.
+const HOST_CLIENTS: [&str; 3] = ["quotas", "scrub", "tiering"];
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Show whether TLS is required, and which clients still use the cluster key.
+    Status,
+    /// Require TLS on every connection. Fails while clients of a release without TLS are connected.
+    Enforce {
+        /// Keep using RDMA, which is not encrypted.
+        #[arg(long)]
+        rdma_plain: bool,
+    },
+    /// Accept the cluster key without TLS again. Credentials keep using TLS.
+    Open,
+}
+
+fn describe(mode: AuthMode) -> (Value, &'static str) {
+    let (word, rdma_plain, text) = match mode {
+        AuthMode::Open => ("open", false, "connections with the cluster key are not encrypted"),
+        AuthMode::Enforce { rdma_plain: false } => ("enforce", false, "every connection uses TLS, and RDMA is off"),
+        AuthMode::Enforce { rdma_plain: true } => ("enforce", true, "every connection uses TLS, except RDMA links"),
+    };
+    (json!({ "mode": word, "rdma_plain": rdma_plain }), text)
+}
+
+pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
+    let cluster = super::connect(connection).await?;
+    let mode = match command {
+        Command::Status => return status(&cluster, output).await,
+        Command::Enforce { rdma_plain } => AuthMode::Enforce { rdma_plain },
+        Command::Open => AuthMode::Open,
+    };
+    let keys = connection.cluster_key()?.fingerprints();
+    let changed = super::change(&cluster, AccessChange::SetMode { mode, keys: keys.clone() }).await?;
+    let (value, text) = describe(mode);
+    let is_shared =
+        mode != AuthMode::Open && super::policy(&cluster).await?.shared_keys.iter().any(|key| keys.contains(key));
+    let advice = "; nodes have had the cluster key, so rotate it with 'forebay cluster key' once they use credentials";
+    changed.print(output, value, text.to_owned() + if is_shared { advice } else { "" });
+    Ok(())
+}
+
+async fn status(cluster: &forebay_client::Cluster, output: &Output) -> anyhow::Result<()> {
+    let (mut value, text) = describe(super::policy(cluster).await?.mode);
+    let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
+        return Err(forebay_client::ClientError::UnexpectedReply { what: "Status" }.into());
+    };
+    let is_host = |client: &str| {
+        HOST_CLIENTS.contains(&client)
+            || client.split_once('@').is_some_and(|(work, name)| {
+                !work.starts_with("stagerd") && status.map.hosts.iter().any(|host| host.name == name)
+            })
+    };
+    let sessions = status.sessions.iter().filter(|(id, client, ..)| id.credential() == 0 && !is_host(client));
+    let clients: std::collections::BTreeSet<&str> = sessions.map(|(_, client, ..)| client.as_str()).collect();
+    let clients = Vec::from_iter(clients);
+    value["cluster_key_clients"] = clients.clone().into();
+    let clients = if clients.is_empty() { "none".into() } else { clients.join(", ") };
+    let lines = [
+        format!("{}: {text}", value["mode"].as_str().unwrap_or_default()),
+        format!("clients with the cluster key: {clients}"),
+    ];
+    output.print(&value, || crate::output::join_lines(&lines));
+    Ok(())
+}

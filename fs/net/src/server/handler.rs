@@ -1,0 +1,76 @@
+//! What a server needs from the program that it serves.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_wire::access::PublicKey;
+use forebay_wire::frame::Service;
+
+use crate::handshake::Role;
+
+/// The peer that sent a request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PeerInfo {
+    /// The role that a holder of the cluster key claims. A credential is always a client.
+    pub role: Role,
+    /// The name that it claims.
+    pub name: String,
+    /// Its remote address.
+    pub addr: SocketAddr,
+    /// The protocol version of its connection. A reply must not hold a variant that this version lacks.
+    pub version: u16,
+    /// The id of the credential that it has proved; `None` if it has proved the cluster key.
+    pub credential: Option<u32>,
+    /// Whether its connection uses TLS.
+    pub is_encrypted: bool,
+}
+
+/// Why a public key is not accepted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Rejection {
+    /// No credential has it.
+    #[error("its key is neither a cluster key nor that of a credential")]
+    Unknown,
+    /// Its credential has been revoked.
+    #[error("its credential has been revoked")]
+    Revoked,
+    /// The host cannot tell at present.
+    #[error("its credential cannot be checked until this host hears from the cluster group")]
+    NotReady,
+}
+
+/// Handles a server's requests. By default it admits only holders of the cluster key, with or without TLS.
+#[async_trait::async_trait]
+pub trait Handler: Send + Sync + 'static {
+    /// Returns the encoded reply and its bulk data. The caller waits for `deadline` from now. If the handler panics or
+    /// its reply exceeds the frame limits, the connection is closed.
+    async fn handle(
+        &self,
+        peer: &PeerInfo,
+        service: Service,
+        body: Bytes,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> (Vec<u8>, Bytes);
+
+    /// Returns the id of the credential with this key.
+    async fn find_credential(&self, _key: PublicKey) -> Result<u32, Rejection> {
+        Err(Rejection::Unknown)
+    }
+
+    /// Whether connections without TLS are refused.
+    fn requires_tls(&self) -> bool {
+        false
+    }
+
+    /// Whether RDMA links are refused, because they are not encrypted.
+    fn refuses_rdma(&self) -> bool {
+        false
+    }
+
+    /// Returns, with the reason, when a peer's connection and links must be closed.
+    async fn until_expelled(&self, _peer: &PeerInfo) -> &'static str {
+        std::future::pending().await
+    }
+}

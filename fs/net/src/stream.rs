@@ -1,0 +1,189 @@
+//! The two halves of a connection, with or without TLS.
+//!
+//! Under TLS both halves share one session, behind a lock that is never held while waiting. A write needs only a shared
+//! reference, so that a caller can send its frame without waking the connection's task.
+
+use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio_rustls::rustls::Connection;
+
+/// The most ciphertext that one system call reads, and that waits to be written.
+const BUFFER_BYTES: usize = 128 << 10;
+
+type Session = Arc<Mutex<Connection>>;
+
+fn lock(session: &Session) -> MutexGuard<'_, Connection> {
+    session.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Splits a connection whose handshake has ended.
+pub(crate) fn split(stream: TcpStream, mut session: Option<Connection>) -> (ReadHalf, WriteHalf) {
+    session.iter_mut().for_each(|session| session.set_buffer_limit(Some(BUFFER_BYTES)));
+    let ((read, write), session) = (stream.into_split(), session.map(|session| Arc::new(Mutex::new(session))));
+    let read = ReadHalf { socket: read, session: session.clone(), ciphertext: Vec::new(), decrypted_bytes: 0 };
+    (read, WriteHalf { socket: write, session })
+}
+
+/// The half that reads.
+pub(crate) struct ReadHalf {
+    socket: OwnedReadHalf,
+    session: Option<Session>,
+    /// It has no memory while the connection is idle.
+    ciphertext: Vec<u8>,
+    decrypted_bytes: usize,
+}
+
+/// Fills `to` as far as `ciphertext` goes, and advances that. Returns whether the peer has ended the session.
+fn decrypt(session: &mut Connection, ciphertext: &mut &[u8], to: &mut ReadBuf<'_>) -> io::Result<bool> {
+    while to.remaining() > 0 {
+        let mut reader = session.reader();
+        match reader.fill_buf() {
+            Ok([]) => return Ok(true),
+            Ok(plaintext) => {
+                let len = plaintext.len().min(to.remaining());
+                to.put_slice(&plaintext[..len]);
+                reader.consume(len);
+            }
+            Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+            Err(_) if ciphertext.is_empty() => break,
+            Err(_) => {
+                session.read_tls(ciphertext)?;
+                session.process_new_packets().map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
+            }
+        }
+    }
+    Ok(false)
+}
+
+impl AsyncRead for ReadHalf {
+    fn poll_read(self: Pin<&mut Self>, task: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, session, ciphertext, decrypted_bytes } = self.get_mut();
+        let Some(session) = session else { return Pin::new(socket).poll_read(task, to) };
+        loop {
+            let (room, mut rest) = (to.remaining(), &ciphertext[*decrypted_bytes..]);
+            let has_ended = decrypt(&mut lock(session), &mut rest, to)?;
+            *decrypted_bytes = ciphertext.len() - rest.len();
+            if has_ended || room == 0 || to.remaining() < room {
+                return Poll::Ready(Ok(()));
+            }
+            *decrypted_bytes = 0;
+            ciphertext.clear();
+            ciphertext.reserve_exact(BUFFER_BYTES);
+            let read = pin!(socket.read_buf(ciphertext)).poll(task);
+            if read.is_pending() {
+                *ciphertext = Vec::new();
+            }
+            // Frames have lengths, so the reader notices an end that TLS has not announced.
+            if ready!(read)? == 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+}
+
+/// The half that writes. Dropping it sends the peer a FIN.
+pub(crate) struct WriteHalf {
+    socket: OwnedWriteHalf,
+    session: Option<Session>,
+}
+
+/// A socket that fails instead of blocking.
+struct NonBlocking<'a>(&'a OwnedWriteHalf);
+
+impl Write for NonBlocking<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(slices)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl WriteHalf {
+    fn send(&self, session: &mut Connection) -> io::Result<()> {
+        while session.wants_write() {
+            if session.write_tls(&mut NonBlocking(&self.socket))? == 0 {
+                return Err(ErrorKind::WriteZero.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Accepts as many bytes as it can without blocking. Under TLS some may stay [unsent](Self::has_unsent).
+    pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let Some(session) = &self.session else { return self.socket.try_write_vectored(slices) };
+        let mut session = lock(session);
+        self.send(&mut session)?;
+        let accepted = session.writer().write_vectored(slices)?;
+        // What is not sent stays in the session, and the next call gets the error again.
+        let _ = self.send(&mut session);
+        Ok(accepted)
+    }
+
+    /// Whether accepted bytes are waiting for [`Self::try_flush`].
+    pub fn has_unsent(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| lock(session).wants_write())
+    }
+
+    /// Sends the accepted bytes, without blocking.
+    pub fn try_flush(&self) -> io::Result<()> {
+        self.session.as_ref().map_or(Ok(()), |session| self.send(&mut lock(session)))
+    }
+
+    /// Waits until the socket may accept more.
+    pub async fn writable(&self) -> io::Result<()> {
+        self.socket.writable().await
+    }
+
+    fn poll_attempt<T>(&self, task: &mut Context<'_>, attempt: impl Fn() -> io::Result<T>) -> Poll<io::Result<T>> {
+        loop {
+            match attempt() {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    ready!(self.socket.as_ref().poll_write_ready(task))?;
+                }
+                result => return Poll::Ready(result),
+            }
+        }
+    }
+}
+
+impl AsyncWrite for WriteHalf {
+    fn poll_write(self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(task, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.session.is_none() {
+            return Pin::new(&mut self.socket).poll_write_vectored(task, slices);
+        }
+        self.poll_attempt(task, || self.try_write_vectored(slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_attempt(task, || self.try_flush())
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.as_mut().poll_flush(task))?;
+        Pin::new(&mut self.socket).poll_shutdown(task)
+    }
+}

@@ -1,0 +1,156 @@
+//! The handshake of an encrypted connection: mutual TLS 1.3 with raw Ed25519 keys, and then a greeting.
+//!
+//! ```text
+//! connector → acceptor   "forebay\n"  version (2)  role (1)  name length (1)  name
+//! acceptor  → connector  "forebay\n"  version (2)  verdict (1)
+//!                        and if that is 1:  role (1)  name length (1)  name  count (1)  the host's public keys (32 each)
+//! ```
+//!
+//! A holder of the cluster key derives its key pair from it. A credential has a pair of its own, and lists the hosts'
+//! public keys. There is no certificate authority, no expiry and no resumption.
+//!
+//! During a rotation a host has several pairs. The connector names the public keys that it trusts in its ALPN list, and
+//! the host proves the first of its own among them. The greeting lists all, so that a credential learns the next one.
+
+mod keys;
+
+use std::io;
+
+use forebay_wire::access::PublicKey;
+use forebay_wire::{VERSION, compat};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::server::Acceptor;
+use tokio_rustls::rustls::{self, Connection};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
+
+pub(crate) use self::keys::public_key;
+use crate::error::{AuthFailure, NetError};
+use crate::handshake::{self, Accepted, Connected, Endpoint, Refusal, Role};
+use crate::key::ClusterKey;
+use crate::server::{Handler, Rejection};
+use crate::stream::split;
+
+/// The first byte of a TLS handshake.
+pub(crate) const FIRST_BYTE: u8 = 0x16;
+/// The label of the exported key with which the ends of an RDMA link prove that they are those of this connection.
+const LINK_LABEL: &[u8] = b"EXPORTER-forebay-rdma-link";
+
+const UNKNOWN: u8 = 0;
+const ACCEPTED: u8 = 1;
+const REVOKED: u8 = 2;
+const NOT_READY: u8 = 3;
+
+fn link_key(session: &Connection) -> io::Result<ClusterKey> {
+    session.export_keying_material([0; 32], LINK_LABEL, None).map(ClusterKey::from_bytes).map_err(io::Error::other)
+}
+
+async fn send(stream: &mut (impl AsyncWrite + Unpin), parts: &[&[u8]]) -> io::Result<()> {
+    stream.write_all(&parts.concat()).await?;
+    stream.flush().await
+}
+
+fn is_untrusted_key(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
+}
+
+/// Runs the connecting side in `version`, with a credential or with one cluster key. The caller must apply a timeout.
+pub(crate) async fn connect(
+    stream: TcpStream,
+    key: &ClusterKey,
+    us: &Endpoint,
+    peer: &str,
+    version: u16,
+) -> Result<Connected, NetError> {
+    let not_sent = |reason: String| NetError::NotSent { peer: peer.to_owned(), reason };
+    let lost = |error: io::Error| not_sent(format!("connection lost in the TLS handshake: {error}"));
+    let fail = |of_credential| {
+        let failure = if key.is_credential() { of_credential } else { AuthFailure::Refused };
+        NetError::Auth { peer: peer.to_owned(), failure }
+    };
+    let connector = TlsConnector::from(keys::client_config(&key.private_key(), key.host_keys()).map_err(lost)?);
+    // An address as the name makes the connector send none.
+    let name = ServerName::from(std::net::IpAddr::from([0; 4]));
+    let mut stream = connector
+        .connect(name, stream)
+        .await
+        .map_err(|error| if is_untrusted_key(&error) { fail(AuthFailure::UnknownHost) } else { lost(error) })?;
+    send(&mut stream, &[&handshake::prefix(version), &handshake::encode_endpoint(us)]).await.map_err(lost)?;
+    handshake::expect_version(handshake::read_version(&mut stream).await.map_err(lost)?, version, peer)?;
+    match stream.read_u8().await.map_err(lost)? {
+        ACCEPTED => {}
+        UNKNOWN => return Err(fail(AuthFailure::UnknownCredential)),
+        REVOKED => return Err(fail(AuthFailure::Revoked)),
+        NOT_READY => {
+            return Err(not_sent(
+                "the host cannot check credentials, because it has not heard from the cluster group".into(),
+            ));
+        }
+        _ => return Err(handshake::foreign(peer)),
+    }
+    let them = handshake::read_endpoint(&mut stream).await.map_err(lost)?;
+    let them = handshake::decode_endpoint(&them).ok_or_else(|| handshake::foreign(peer))?;
+    let mut host_keys = vec![PublicKey::default(); stream.read_u8().await.map_err(lost)?.into()];
+    stream.read_exact(host_keys.as_flattened_mut()).await.map_err(lost)?;
+    let (stream, session) = stream.into_inner();
+    let session = Connection::from(session);
+    let is_current_key = keys::of_peer(&session).as_ref() == host_keys.first();
+    key.learn_host_keys(host_keys);
+    let link_key = link_key(&session).map_err(lost)?;
+    Ok(Connected { halves: split(stream, Some(session)), them, version, link_key, is_current_key })
+}
+
+/// Runs the accepting side. The caller must apply a timeout.
+pub(crate) async fn accept(
+    stream: TcpStream,
+    held: &ClusterKey,
+    us: &Endpoint,
+    handler: &dyn Handler,
+) -> Result<Accepted, Refusal> {
+    let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    let held = held.each();
+    let public_keys: Vec<PublicKey> = held.iter().map(ClusterKey::public_key).collect();
+    let trusted = start.client_hello().alpn().and_then(|offered| {
+        let offered: Vec<&[u8]> = offered.collect();
+        public_keys.iter().position(|key| offered.contains(&key.as_slice()))
+    });
+    let key = held[trusted.unwrap_or(0)].clone();
+    let accepted = start.into_stream(keys::server_config(&key.private_key())?).await;
+    let mut stream = accepted.map_err(|error| if trusted.is_none() { Refusal::Untrusted } else { error.into() })?;
+    let version = handshake::read_version(&mut stream).await?.ok_or(Refusal::Foreign)?;
+    let them = handshake::read_endpoint(&mut stream).await?;
+    if version < compat::V20 || !compat::is_supported(version) {
+        send(&mut stream, &[&handshake::prefix(VERSION)]).await?;
+        return Err(Refusal::Version { theirs: version });
+    }
+    let mut them = handshake::decode_endpoint(&them).ok_or(Refusal::Endpoint)?;
+    let theirs = keys::of_peer(stream.get_ref().1).ok_or(Refusal::Endpoint)?;
+    let credential =
+        if theirs == key.public_key() { Ok(None) } else { handler.find_credential(theirs).await.map(Some) };
+    let credential = match credential {
+        Ok(credential) => credential,
+        Err(rejection) => {
+            let verdict = match rejection {
+                Rejection::Unknown => UNKNOWN,
+                Rejection::Revoked => REVOKED,
+                Rejection::NotReady => NOT_READY,
+            };
+            send(&mut stream, &[&handshake::prefix(version), &[verdict]]).await?;
+            return Err(Refusal::Credential(rejection));
+        }
+    };
+    if credential.is_some() {
+        them.role = Role::Client;
+    }
+    let (prefix, us, count) = (handshake::prefix(version), handshake::encode_endpoint(us), [public_keys.len() as u8]);
+    send(&mut stream, &[&prefix, &[ACCEPTED], &us, &count, public_keys.as_flattened()]).await?;
+    let (stream, session) = stream.into_inner();
+    let session = Connection::from(session);
+    let link_key = link_key(&session)?;
+    Ok(Accepted { halves: split(stream, Some(session)), them, version, key, link_key, credential, is_encrypted: true })
+}
+
+#[cfg(test)]
+#[path = "tls_tests.rs"]
+mod tests;

@@ -1,0 +1,167 @@
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use forebay_golden::samples;
+use forebay_types::{Cred, Epoch, InodeId, OpId, Quota, ShardId};
+use forebay_wire::meta::{LoggedOp, Mutation, XattrWhen};
+use serde::de::DeserializeOwned;
+
+use super::*;
+
+const FS: FsId = FsId(1);
+const ADDRESS: [u8; 4] = [10, 1, 2, 3];
+
+/// A policy under which every session, filesystem, stripe and tier of a sample is that of credential 0.
+fn policy(role: CredentialRole, rules: &[ExportRule]) -> AccessPolicy {
+    let credential = Credential { id: 0, name: "c".into(), role, public_key: [0; 32], created_s: 0, revoked_s: None };
+    let fs = |id| FsAccess {
+        id: FsId(id),
+        name: format!("s{id}"),
+        read_set: vec![id, 0],
+        tiers: (0..256).map(TierId).collect(),
+        rules: rules.to_vec(),
+    };
+    AccessPolicy { credentials: vec![credential], filesystems: (0..256).map(fs).collect(), ..AccessPolicy::default() }
+}
+
+fn rule(read_only: bool) -> ExportRule {
+    ExportRule { credential: Some(0), read_only, ..ExportRule::default() }
+}
+
+fn mutation(op: MutateOp) -> MetaCall {
+    let id = OpId { session: SessionId(1), sequence: 1 };
+    MetaCall::Mutate(Box::new(Mutation { fs: FS, id, acknowledged_below: 0, cred: Cred::ROOT, op }))
+}
+
+fn allowed_of<T: DeserializeOwned + Debug>(service: &str, decide: impl Fn(&T) -> Verdict) -> Vec<String> {
+    let name = |sample: &T| format!("{sample:?}").split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
+    samples::<T>().iter().filter(|sample| decide(sample).is_ok()).map(|it| format!("{service}:{}", name(it))).collect()
+}
+
+/// The variants of all requests of which some sample is allowed.
+fn allowed(role: CredentialRole, rules: &[ExportRule]) -> BTreeSet<String> {
+    let policy = policy(role, rules);
+    let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
+    let all = [
+        allowed_of("cluster", |request| authorize(&who, Request::Cluster(request))),
+        allowed_of("chunk", |request| authorize(&who, Request::Chunk(request))),
+        allowed_of("tier", |request| authorize(&who, Request::Tier(request))),
+        allowed_of("lease", |request| authorize(&who, Request::Lease(request))),
+        allowed_of("lock", |request| authorize(&who, Request::Lock(request))),
+        allowed_of("meta", |call| who.meta(call)),
+        allowed_of("read", |op| who.read(FS, SessionId(1), op)),
+        allowed_of("mutate", |op| who.mutate(FS, op)),
+        allowed_of("quota", |change: &QuotaChange| who.mutate(FS, &MutateOp::Quota(change.clone()))),
+        allowed_of("note", |note: &SnapshotNote| who.cluster(&ClusterRequest::SnapshotNote(note.clone()))),
+        allowed_of("task", |spec| who.task(spec)),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
+    table
+        .iter()
+        .flat_map(|(service, names)| names.split_whitespace().map(move |name| format!("{service}:{name}")))
+        .collect()
+}
+
+#[test]
+fn each_role_and_rule_allows_exactly_its_requests() {
+    let mut expected = names(&[
+        ("cluster", "Identify GetMap CurrentMap Status Level RenewSession CloseSession"),
+        ("lease", "Poll Give Offer Withdraw"),
+        ("tier", "Poll Cancel LeftOut"),
+    ]);
+    let mut check = |more: &[(&str, &str)], role, rules: &[ExportRule]| {
+        expected.extend(names(more));
+        let found = allowed(role, rules);
+        assert!(
+            found == expected,
+            "{role:?} {rules:?}: {:?}",
+            found.symmetric_difference(&expected).collect::<Vec<_>>()
+        );
+    };
+    CredentialRole::ALL.into_iter().for_each(|role| check(&[], role, &[]));
+    let reads = [
+        ("cluster", "OpenSession MountRule Snapshots ReportActivity"),
+        ("chunk", "Get GetChecked"),
+        ("lock", "LockRequest"),
+        ("meta", "Read Mutate"),
+        (
+            "read",
+            "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
+        ),
+        ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
+        ("read", "Open"),
+        ("mutate", "EndSession"),
+        ("tier", "Start ReadColdOf"),
+        ("task", "Recall"),
+    ];
+    CredentialRole::ALL.into_iter().for_each(|role| check(&reads, role, &[rule(true), rule(false)]));
+    // The samples of `PutBatch`, `Logged` and `BackupSubmit` contain what no credential may send.
+    let writes = [
+        ("chunk", "Put"),
+        ("read", "Register Exclusive WriteLease Delegate Adopt"),
+        (
+            "mutate",
+            "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
+        ),
+        ("mutate", "CopyRange Accessed AccessedAll ReserveInodes AllocateStripes AllocateTaggedStripes GiveUpStripes"),
+        ("mutate", "Commit CommitAll Share"),
+    ];
+    check(&writes, CredentialRole::Node, &[rule(false)]);
+    check(&[], CredentialRole::Gateway, &[rule(false)]);
+    // A rule for all credentials.
+    check(&[], CredentialRole::Stager, &[ExportRule::default()]);
+    let staging = [
+        ("cluster", "Activity RecordEvent SnapshotNote"),
+        ("note", "Hold Release"),
+        ("mutate", "Quota"),
+        ("quota", "Set Unset Whole Assign"),
+        ("tier", "Probe Survey"),
+        ("task", "Import Stage Evict Export Deliver Remove"),
+    ];
+    check(&staging, CredentialRole::Stager, &[rule(false)]);
+}
+
+#[test]
+fn the_first_rule_for_the_credential_and_its_address_decides() {
+    let from = |network: &str, read_only| ExportRule { network: Some(network.parse().unwrap()), ..rule(read_only) };
+    let others = ExportRule { credential: Some(7), ..rule(false) };
+    let policy = policy(CredentialRole::Node, &[others, from("10.1.2.0/24", true), from("10.0.0.0/8", false)]);
+    let errno = |address: IpAddr| Principal::of(&policy, 0, address).unwrap().writable(FS).err().map(|it| it.errno);
+    assert_eq!(errno(ADDRESS.into()), Some(Errno::ReadOnly));
+    assert_eq!(errno("::ffff:10.1.2.3".parse().unwrap()), Some(Errno::ReadOnly));
+    assert_eq!(errno([10, 9, 9, 9].into()), None);
+    assert_eq!(errno([11, 1, 2, 3].into()), Some(Errno::Access));
+}
+
+#[test]
+fn no_credential_changes_a_capacity_or_the_settings_in_attributes() {
+    let set = |name: &'static str| MutateOp::SetXattr {
+        ino: InodeId::ROOT,
+        name: name.into(),
+        value: "1".into(),
+        when: XattrWhen::Always,
+    };
+    let capacity = MutateOp::Quota(QuotaChange::Set { owner: Owner::FILESYSTEM, quota: Quota::default() });
+    for (op, is_for_stager) in [
+        (set("trusted.forebay.hold.jobs"), true),
+        (set("trusted.forebay-workspace"), true),
+        (set("trusted.forebay.policy"), false),
+        (set("trusted.forebay.origin"), false),
+        (capacity, false),
+    ] {
+        let now = forebay_types::Timestamp::default();
+        let logged =
+            mutation(MutateOp::Logged { ops: vec![LoggedOp { now, ino: None, cred: Cred::ROOT, op: op.clone() }] });
+        let parts = vec![MetaRequest { shard: ShardId(0), epoch: Epoch(0), number: 0, call: logged.clone() }];
+        let backup = LeaseRequest::BackupSubmit { round: OpId { session: SessionId(1), sequence: 1 }, parts };
+        for role in CredentialRole::ALL {
+            let policy = policy(role, &[rule(false)]);
+            let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
+            let verdicts = [who.mutate(FS, &op), who.meta(&logged), who.lease(&backup)].map(|verdict| verdict.is_ok());
+            assert_eq!(verdicts, [is_for_stager && role == CredentialRole::Stager; 3], "{role:?} {op:?}");
+        }
+    }
+}

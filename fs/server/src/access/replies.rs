@@ -1,0 +1,84 @@
+//! Serves a credential's cluster requests, and removes from the replies what belongs to other filesystems.
+
+use forebay_net::PeerInfo;
+use forebay_types::{Epoch, FsId};
+use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::map::ClusterMap;
+
+use super::{Principal, Refusal};
+use crate::host::Member;
+
+impl From<Refusal> for ClusterError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Denied(denial) => Self::Denied(denial),
+            Refusal::Unsure => Self::NotHere { leader: None },
+        }
+    }
+}
+
+fn hide_in_map(who: &Principal<'_>, map: &mut ClusterMap) {
+    map.filesystems.retain(|fs| who.readable(fs.id).is_ok());
+    map.tiers.retain(|tier| who.readable(tier.fs).is_ok());
+}
+
+fn hide(who: &Principal<'_>, reply: &mut ClusterReply) {
+    let sees = |fs: FsId| who.readable(fs).is_ok();
+    let names: Vec<&str> = who.exports().map(|export| export.fs.name.as_str()).collect();
+    match reply {
+        ClusterReply::Map(Some(map)) => hide_in_map(who, map),
+        ClusterReply::Status(status) => {
+            hide_in_map(who, &mut status.map);
+            status.sessions.retain(|(_, _, fs, _)| names.contains(&fs.as_str()));
+        }
+        ClusterReply::Level(status) => status.sessions.retain(|(id, _)| id.credential() == who.credential.id),
+        ClusterReply::Activity(activity) => {
+            let staged: Vec<&str> = who.exports().filter(|it| it.is_stager).map(|it| it.fs.name.as_str()).collect();
+            activity.rows.retain(|row| staged.contains(&row.filesystem.as_str()));
+        }
+        ClusterReply::Snapshots(catalog) => {
+            catalog.snapshots.retain(|snapshot| sees(snapshot.fs));
+            catalog.schedules.retain(|schedule| sees(schedule.fs));
+            catalog.copies.retain(|copy| sees(copy.into));
+            let ids: Vec<FsId> =
+                catalog.snapshots.iter().map(|it| it.id).chain(catalog.copies.iter().map(|it| it.id)).collect();
+            catalog.holds.retain(|(id, _)| ids.contains(id));
+            catalog.failures.retain(|(id, _)| ids.contains(id));
+        }
+        ClusterReply::Error(ClusterError::NoFilesystem { have, .. }) => *have = names.join(", "),
+        _ => {}
+    }
+}
+
+impl Member {
+    /// Makes an event name the credential that records it.
+    pub(crate) fn sign_event(&self, peer: &PeerInfo, request: &mut ClusterRequest) {
+        let policy = self.access.policy();
+        let credential = peer.credential.and_then(|id| policy.credential(id));
+        if let (Some(credential), ClusterRequest::RecordEvent { body, .. }) = (credential, request) {
+            body.actor = format!("credential {}: {}", credential.name, body.actor);
+        }
+    }
+
+    /// Returns the rule for a credential's mount, from a policy that is as new as this host's map.
+    pub(crate) async fn mount_rule(&self, peer: &PeerInfo, fs: &str) -> Result<ClusterReply, ClusterError> {
+        let no_rule = || ClusterError::Invalid { reason: "export rules do not apply to the cluster key".into() };
+        let (credential, policy) = (peer.credential.ok_or_else(no_rule)?, self.access_at(self.map.epoch()).await?);
+        let rule = Principal::of(&policy, credential, peer.addr.ip()).and_then(|who| who.mount_rule(fs));
+        Ok(ClusterReply::MountRule(Box::new(rule.map_err(ClusterError::Denied)?)))
+    }
+
+    /// Returns what the peer may see of a reply.
+    pub(crate) async fn visible(&self, peer: &PeerInfo, mut reply: ClusterReply) -> Result<ClusterReply, ClusterError> {
+        let Some(credential) = peer.credential else { return Ok(reply) };
+        // A client keeps the map of an epoch, so it must not lack a filesystem that the epoch has exported.
+        let epoch = match &reply {
+            ClusterReply::Map(Some(map)) => map.epoch,
+            ClusterReply::Status(status) => status.map.epoch,
+            _ => Epoch::default(),
+        };
+        let policy = self.access_at(epoch).await?;
+        hide(&Principal::of(&policy, credential, peer.addr.ip()).map_err(ClusterError::Denied)?, &mut reply);
+        Ok(reply)
+    }
+}

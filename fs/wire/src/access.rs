@@ -1,0 +1,239 @@
+//! Credentials and export rules: who may use which filesystem without the cluster key.
+//!
+//! The cluster group stores them. Each host keeps a copy, the [`AccessPolicy`], and checks every request of a credential
+//! against it. `docs/internals/access.md` has the design.
+
+mod network;
+
+use forebay_types::{Epoch, Errno, FsId, TierId};
+use serde::{Deserialize, Serialize};
+
+pub use self::network::Network;
+
+/// The highest id of a credential. A session id has room for 24 bits.
+pub const MAX_CREDENTIAL_ID: u32 = (1 << 24) - 1;
+/// The user and the group that root becomes under [`ExportRule::root_squash`].
+pub const NOBODY: u32 = 65534;
+
+/// An Ed25519 public key.
+pub type PublicKey = [u8; 32];
+
+/// What the holder of a credential may do in the filesystems that are exported to it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum CredentialRole {
+    /// Mount them.
+    Node,
+    /// Also set quotas and holds, record events, and move data between them and their tiers.
+    Stager,
+    /// Mount them to serve them over another protocol.
+    Gateway,
+}
+
+impl CredentialRole {
+    /// All roles.
+    pub const ALL: [Self; 3] = [Self::Node, Self::Stager, Self::Gateway];
+
+    /// Its name on the command line.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Stager => "stager",
+            Self::Gateway => "gateway",
+        }
+    }
+}
+
+/// The public half of a credential.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Credential {
+    /// From 1, and never reused.
+    pub id: u32,
+    /// Unique among the credentials that are not revoked.
+    pub name: String,
+    /// Its role.
+    pub role: CredentialRole,
+    /// The key that its holder proves in the TLS handshake.
+    pub public_key: PublicKey,
+    /// When it was created, in seconds since 1970.
+    pub created_s: i64,
+    /// When it was revoked.
+    pub revoked_s: Option<i64>,
+}
+
+/// Lets credentials use a filesystem. Hosts enforce the first three conditions, and the mount the others.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct ExportRule {
+    /// From 1, unique in the cluster, and never reused.
+    pub id: u32,
+    /// The credential that it is for; `None` for all.
+    pub credential: Option<u32>,
+    /// The addresses that it is for; `None` for all.
+    pub network: Option<Network>,
+    /// Whether changes are refused.
+    pub read_only: bool,
+    /// The absolute path of the directory at or below which the filesystem may be mounted; `None` for its root.
+    pub path: Option<String>,
+    /// The users who may use the mount. If this and `groups` are empty, all may.
+    pub users: Vec<u32>,
+    /// The groups whose members may use it.
+    pub groups: Vec<u32>,
+    /// Whether user 0 and group 0 become [`NOBODY`].
+    pub root_squash: bool,
+}
+
+impl ExportRule {
+    /// Whether the rule lets a node mount this subdirectory, or the root.
+    #[must_use]
+    pub fn allows_source(&self, subdirectory: Option<&str>) -> bool {
+        let Some(path) = &self.path else { return true };
+        fn names(path: &str) -> Vec<&str> {
+            path.split('/').filter(|name| !matches!(*name, "" | ".")).collect()
+        }
+        let source = names(subdirectory.unwrap_or_default());
+        source.starts_with(&names(path)) && !source.contains(&"..")
+    }
+}
+
+/// How the hosts treat connections that use the cluster key.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub enum AuthMode {
+    /// They need no TLS.
+    #[default]
+    Open,
+    /// Every connection uses TLS.
+    Enforce {
+        /// Whether chunks may still travel over RDMA, which is not encrypted.
+        rdma_plain: bool,
+    },
+}
+
+/// What decides the access to one filesystem.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FsAccess {
+    /// The filesystem.
+    pub id: FsId,
+    /// Its name.
+    pub name: String,
+    /// The [tags](forebay_types::StripeId::tag) that its stripes can have.
+    pub read_set: Vec<u32>,
+    /// Its tiers.
+    pub tiers: Vec<TierId>,
+    /// The first rule that matches decides.
+    pub rules: Vec<ExportRule>,
+}
+
+/// Differs for any two policies of a cluster: the map's epoch, and the id of the next snapshot.
+pub type PolicyVersion = (Epoch, FsId);
+
+/// Everything that a host needs to decide on a credential's request.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct AccessPolicy {
+    /// `None` until the host has fetched a policy.
+    pub version: Option<PolicyVersion>,
+    /// Whether TLS is required.
+    pub mode: AuthMode,
+    /// In order of id, revoked ones included.
+    pub credentials: Vec<Credential>,
+    /// In order of id.
+    pub filesystems: Vec<FsAccess>,
+    /// Each snapshot and its filesystem, in order of snapshot.
+    pub snapshots: Vec<(FsId, FsId)>,
+    /// The fingerprints of the cluster keys that compute nodes have had.
+    pub shared_keys: Vec<String>,
+}
+
+impl AccessPolicy {
+    /// The epoch of the map that it belongs to.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.version.map(|(epoch, _)| epoch).unwrap_or_default()
+    }
+
+    /// Finds a credential.
+    #[must_use]
+    pub fn credential(&self, id: u32) -> Option<&Credential> {
+        self.credentials.binary_search_by_key(&id, |known| known.id).ok().map(|at| &self.credentials[at])
+    }
+
+    /// Finds a filesystem.
+    #[must_use]
+    pub fn filesystem(&self, id: FsId) -> Option<&FsAccess> {
+        self.filesystems.binary_search_by_key(&id, |known| known.id).ok().map(|at| &self.filesystems[at])
+    }
+
+    /// The filesystem of a snapshot. Any other id is returned as it is.
+    #[must_use]
+    pub fn live_filesystem(&self, id: FsId) -> FsId {
+        self.snapshots.binary_search_by_key(&id, |(snapshot, _)| *snapshot).map_or(id, |at| self.snapshots[at].1)
+    }
+}
+
+/// What a mount must enforce.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MountRule {
+    /// The role that its credential has in this filesystem.
+    pub role: CredentialRole,
+    /// The rule that matches its credential and address.
+    pub rule: ExportRule,
+}
+
+/// Why a host refuses a credential's request.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
+#[error("{reason}")]
+pub struct Denial {
+    /// What an application sees.
+    pub errno: Errno,
+    /// The rule or role that refuses it, and who can change that.
+    pub reason: String,
+}
+
+/// An administrator's change of the policy.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum AccessChange {
+    /// Register a credential.
+    CreateCredential {
+        /// Its name.
+        name: String,
+        /// Its role.
+        role: CredentialRole,
+        /// Its public key.
+        public_key: PublicKey,
+        /// Filesystems that get a rule which gives it full access.
+        filesystems: Vec<String>,
+    },
+    /// Revoke a credential, end its sessions and remove its rules.
+    RevokeCredential {
+        /// Its name.
+        name: String,
+    },
+    /// Add a rule.
+    AddRule {
+        /// The filesystem's name.
+        fs: String,
+        /// The name of the credential that it is for.
+        credential: Option<String>,
+        /// The rule in front of which it goes; `None` appends it.
+        before: Option<u32>,
+        /// The rule. The cluster group fills in its `id` and `credential`.
+        rule: ExportRule,
+    },
+    /// Remove a rule.
+    RemoveRule {
+        /// The filesystem's name.
+        fs: String,
+        /// The rule.
+        id: u32,
+    },
+    /// Require TLS, or stop requiring it.
+    SetMode {
+        /// The new mode.
+        mode: AuthMode,
+        /// The fingerprints of the present cluster keys.
+        keys: Vec<String>,
+    },
+}
+
+#[cfg(test)]
+#[path = "access_tests.rs"]
+mod tests;
