@@ -8,6 +8,7 @@ pub mod diags;
 pub mod events;
 pub mod monitor;
 pub mod rates;
+pub mod replies;
 pub mod status;
 pub mod upgrade;
 pub mod webhook;

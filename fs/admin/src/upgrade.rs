@@ -11,6 +11,7 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::level::{HostLevel, Level, LevelStatus};
 use forebay_wire::map::{ClusterMap, HostEntry, HostState};
 use futures::future::join_all;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::stop::reasons_not_to_stop;
@@ -19,7 +20,7 @@ pub use self::stop::reasons_not_to_stop;
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of an upgrade.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Upgrade {
     /// The cluster's level.
     pub level: u32,
@@ -40,7 +41,7 @@ pub struct Upgrade {
 }
 
 /// What a host runs. The optional fields are absent if it did not reply.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 pub struct HostVersion {
     /// Its name.
     pub name: String,
@@ -59,7 +60,7 @@ pub struct HostVersion {
 }
 
 /// A session of an older program.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct OlderSession {
     /// Its id.
     pub id: u64,

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use forebay_admin::replies::cluster::HostAddress;
 use forebay_client::Cluster;
 use forebay_cluster::check_addresses;
 use forebay_net::call_cluster;
 use forebay_types::{Epoch, HostId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::map::ClusterMap;
-use serde_json::{Value, json};
 
 use crate::cluster::ask;
 use crate::connect::Connection;
@@ -39,8 +39,10 @@ pub async fn run(
     let changed = cluster.administer(AdminRequest::SetAddresses(hosts.clone())).await;
     changed.context("the addresses are not recorded; give every host that has moved in one command")?;
     let name = |id: &HostId| map.host(*id).map_or("", |host| host.name.as_str());
-    let value: Value =
-        hosts.iter().map(|(id, address)| json!({ "id": id.0, "name": name(id), "address": address })).collect();
+    let value: Vec<_> = hosts
+        .iter()
+        .map(|(id, address)| HostAddress { id: id.0, name: name(id).into(), address: address.clone() })
+        .collect();
     output.print(&value, || {
         let moved: String = hosts.iter().map(|(id, address)| format!("host {} is at {address}\n", name(id))).collect();
         moved + "Update the host lists in site.toml and in fstab"

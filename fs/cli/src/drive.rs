@@ -4,12 +4,12 @@ use std::str::FromStr;
 
 use anyhow::bail;
 use clap::Subcommand;
+use forebay_admin::replies::cluster::{AddedDrive, ChangedDrive, DriveDetails};
 use forebay_client::Cluster;
 use forebay_server::DriveSpec;
 use forebay_types::DriveId;
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostState};
-use serde_json::{Value, json};
 
 use crate::cluster::ask;
 use crate::connect::Connection;
@@ -71,21 +71,21 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 bail!("unexpected reply from the cluster to Status");
             };
             let paths = paths(&cluster, &status.map).await;
-            let all: Vec<Value> = status.map.drives.iter().map(|drive| as_json(&status, drive, &paths)).collect();
-            output.print(&json!(all), || as_text(&status, &paths));
+            let all: Vec<_> = status.map.drives.iter().map(|drive| details(&status, drive, &paths)).collect();
+            output.print(&all, || as_text(&status, &paths));
         }
         Command::Add { host, path } => {
             let added = add(&cluster, &host, path).await?;
             let value: Vec<_> =
-                added.iter().map(|drive| json!({ "id": drive.id.0, "uuid": drive.uuid.to_string() })).collect();
-            output.print(&json!(value), || {
+                added.iter().map(|drive| AddedDrive { id: drive.id.0, uuid: drive.uuid.to_string() }).collect();
+            output.print(&value, || {
                 let names: Vec<String> = added.iter().map(|drive| drive.id.to_string()).collect();
                 format!("added: {}. New data is written there once the host has opened them", names.join(", "))
             });
         }
         Command::Drain { drive: DriveArg(drive), cancel } => {
             change(&cluster, AdminRequest::DrainDrive { drive, drain: !cancel }).await?;
-            output.print(&json!({ "drive": drive.0, "draining": !cancel }), || match cancel {
+            output.print(&ChangedDrive { drive: drive.0, draining: Some(!cancel) }, || match cancel {
                 true => format!("{drive} is back in service"),
                 false => format!(
                     "{drive} is being drained: it gets no new data, and its chunks stay readable while they move to \
@@ -95,7 +95,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Remove { drive: DriveArg(drive), force } => {
             change(&cluster, AdminRequest::RemoveDrive { drive, force }).await?;
-            output.print(&json!({ "drive": drive.0 }), || {
+            output.print(&ChangedDrive { drive: drive.0, draining: None }, || {
                 format!("removed {drive}; drop its --drive option before forebayd next starts")
             });
         }
@@ -160,18 +160,25 @@ async fn paths(cluster: &Cluster, map: &ClusterMap) -> Paths {
     reports.flat_map(|report| report.drives).map(|drive| (drive.uuid, drive.path)).collect()
 }
 
-fn as_json(status: &ClusterStatus, drive: &DriveEntry, paths: &Paths) -> Value {
+fn details(status: &ClusterStatus, drive: &DriveEntry, paths: &Paths) -> DriveDetails {
     let stats = status.drives.iter().find(|stats| stats.drive == drive.id);
     let host = status.map.host(drive.host).map(|host| host.name.as_str());
-    json!({
-        "id": drive.id.0, "host": host, "uuid": drive.uuid.to_string(), "state": state(&status.map, drive),
-        "draining": drive.draining, "capacity_bytes": drive.capacity_bytes,
-        "live_bytes": stats.map(|s| s.live_bytes), "free_bytes": stats.map(|s| s.free_bytes),
-        "chunks": stats.map(|s| s.chunks), "corrupt_chunks": stats.map(|s| s.corrupt_chunks),
-        "write_us": stats.and_then(|s| s.times.write_us.checked_div(s.times.writes)),
-        "read_us": stats.and_then(|s| s.times.read_us.checked_div(s.times.reads)),
-        "failure": stats.map(|s| s.failure.as_str()), "path": paths.get(&drive.uuid),
-    })
+    DriveDetails {
+        id: drive.id.0,
+        host: host.map(Into::into),
+        uuid: drive.uuid.to_string(),
+        path: paths.get(&drive.uuid).cloned(),
+        state: state(&status.map, drive).into(),
+        draining: drive.draining,
+        capacity_bytes: drive.capacity_bytes,
+        live_bytes: stats.map(|s| s.live_bytes),
+        free_bytes: stats.map(|s| s.free_bytes),
+        chunks: stats.map(|s| s.chunks),
+        corrupt_chunks: stats.map(|s| s.corrupt_chunks),
+        write_us: stats.and_then(|s| s.times.write_us.checked_div(s.times.writes)),
+        read_us: stats.and_then(|s| s.times.read_us.checked_div(s.times.reads)),
+        failure: stats.map(|s| s.failure.clone()),
+    }
 }
 
 /// Formats the mean latency since the host started, in milliseconds.

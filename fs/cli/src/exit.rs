@@ -30,7 +30,7 @@ pub fn code(error: &anyhow::Error) -> u8 {
     error.chain().find_map(known).unwrap_or(1)
 }
 
-/// Whether an error says that a filesystem, tier, host, drive or quota of the given name does not exist.
+/// Whether an error says that an object of the given name does not exist.
 pub fn is_unknown_name(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let of_cluster = match cause.downcast_ref::<ClientError>() {
@@ -44,6 +44,8 @@ pub fn is_unknown_name(error: &anyhow::Error) -> bool {
                     UsageError::UnknownFilesystem { .. }
                         | UsageError::UnknownTier { .. }
                         | UsageError::UnknownHost { .. }
+                        | UsageError::UnknownSnapshot { .. }
+                        | UsageError::UnknownSchedule { .. }
                         | UsageError::NoJob { .. }
                         | UsageError::NoQuota { .. }
                 )

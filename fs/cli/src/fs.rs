@@ -15,13 +15,14 @@ mod upload;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use forebay_admin::replies::filesystems::ListedFilesystem;
+use forebay_admin::replies::tiers::Moved;
 use forebay_admin::status::Usage;
 use forebay_client::{Cluster, Filesystem};
 use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, TierId};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
 use forebay_wire::tier::TaskSpec;
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -213,22 +214,15 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
         fs.abandon().await;
         all.push((entry, usage?));
     }
-    let value = all.iter().map(|(entry, usage)| {
-        json!({
-            "id": entry.id.0,
-            "name": entry.name,
-            "compression": entry.compression.to_string(),
-            "used_bytes": usage.used_bytes,
-            "hot_bytes": usage.hot_bytes,
-            "cold_bytes": usage.cold_bytes,
-            "saved_bytes": usage.saved_bytes,
-            "used_files": usage.used_files,
-            "capacity_bytes": usage.capacity_bytes,
-            "deleting": entry.is_being_deleted(),
-            "restoring": entry.is_being_restored(),
-        })
+    let value = all.iter().map(|(entry, usage)| ListedFilesystem {
+        id: entry.id.0,
+        name: entry.name.clone(),
+        compression: entry.compression.to_string(),
+        usage: *usage,
+        deleting: entry.is_being_deleted(),
+        restoring: entry.is_being_restored(),
     });
-    output.print(&json!(value.collect::<Vec<_>>()), || {
+    output.print(&value.collect::<Vec<_>>(), || {
         if all.is_empty() {
             return "no filesystem yet: create one with 'forebay fs create NAME'".into();
         }
@@ -321,10 +315,12 @@ pub(crate) async fn run_task(fs: &Filesystem, spec: TaskSpec, verb: &str, output
     fs.abandon().await;
     let done = result?;
     let left_out = if reports { export::left_out(fs.cluster(), task).await? } else { Vec::new() };
-    let mut value = json!({ "files": done.done_files, "bytes": done.done_bytes, "moved_bytes": done.moved_bytes });
-    if reports {
-        value["left_out"] = json!(left_out);
-    }
+    let value = Moved {
+        files: done.done_files,
+        bytes: done.done_bytes,
+        moved_bytes: done.moved_bytes,
+        left_out: reports.then(|| left_out.clone()),
+    };
     output.print(&value, || {
         let (files, all, moved) = (done.done_files, bytes(done.done_bytes), bytes(done.moved_bytes));
         let summary = format!("{verb}: {files} files, {all} ({moved} moved)");

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal;
 
+use forebay_admin::replies::filesystems::{Fsck, FsckFinding};
 use forebay_client::{Filesystem, Summary};
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::output::Output;
@@ -61,14 +61,14 @@ async fn paths(fs: &Filesystem, summary: &Summary) -> Vec<Option<String>> {
 fn print(summary: &Summary, paths: &[Option<String>], output: &Output) {
     let path = |place: usize| paths.get(place).and_then(Option::as_deref);
     let repaired = summary.findings.iter().filter(|(_, repaired)| *repaired).count();
-    let value = json!({
-        "inodes": summary.inodes, "names": summary.names, "shards": summary.shards, "complete": summary.complete,
-        "in_use": summary.unsettled, "repaired": repaired,
-        "findings": summary.findings.iter().enumerate().map(|(place, (finding, repaired))| json!({
-            "what": finding.to_string(), "inode": finding.inode().map(|ino| ino.0), "path": path(place),
-            "repaired": repaired,
-        })).collect::<Vec<_>>(),
+    let findings = summary.findings.iter().enumerate().map(|(place, (finding, repaired))| FsckFinding {
+        what: finding.to_string(),
+        inode: finding.inode().map(|ino| ino.0),
+        path: path(place).map(Into::into),
+        repaired: *repaired,
     });
+    let &Summary { inodes, names, shards, complete, unsettled: in_use, .. } = summary;
+    let value = Fsck { inodes, names, shards, complete, in_use, repaired, findings: findings.collect() };
     output.print(&value, || {
         let mut lines: Vec<String> = Vec::new();
         for (place, (finding, repaired)) in summary.findings.iter().enumerate() {

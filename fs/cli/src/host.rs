@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use forebay_admin::replies::Named;
+use forebay_admin::replies::cluster::{HostAddress, HostDrain};
 use forebay_admin::status::{self, Host};
 use forebay_client::Cluster;
 use forebay_cluster::missing_hosts;
 use forebay_types::{HostId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, FormingHost};
 use forebay_wire::map::ClusterMap;
-use serde_json::json;
 
 use crate::cluster::ask;
 use crate::connect::Connection;
@@ -104,21 +105,17 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             if let Some(error) = &status.error {
                 tracing::warn!("the cluster does not report its state, so only direct replies count: {}", error.reason);
             }
-            output.print(&json!(status.hosts), || list(&status.hosts));
+            output.print(&status.hosts, || list(&status.hosts));
         }
         Command::OkToStop { .. } => unreachable!("it has an exit code of its own"),
         Command::Add { members } => {
             let mut added = Vec::new();
             for address in members {
                 let (id, name) = add(&cluster, &address).await.with_context(|| format!("host {address}"))?;
-                added.push((id, name, address));
+                added.push(HostAddress { id: id.0, name, address });
             }
-            let value: Vec<_> = added
-                .iter()
-                .map(|(id, name, address)| json!({ "id": id.0, "name": name, "address": address }))
-                .collect();
-            output.print(&json!(value), || {
-                let names: Vec<&str> = added.iter().map(|(_, name, _)| name.as_str()).collect();
+            output.print(&added, || {
+                let names: Vec<&str> = added.iter().map(|host| host.name.as_str()).collect();
                 format!(
                     "added: {}. New data is written there from now on, and metadata replicas move there gradually \
                      (see 'forebay status -v')",
@@ -130,7 +127,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             let request = AdminRequest::DrainHost { name: name.clone(), drain: !cancel };
             let map = changed(&cluster, request).await?;
             let writing = map.groups.iter().find(|group| group.writable).map(|group| group.geometry.to_string());
-            output.print(&json!({ "name": name, "draining": !cancel, "writable_geometry": writing }), || {
+            output.print(&HostDrain { name: name.clone(), draining: !cancel, writable_geometry: writing.clone() }, || {
                 if cancel {
                     return format!("host {name} is back in service");
                 }
@@ -149,7 +146,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Remove { name, force } => {
             changed(&cluster, AdminRequest::RemoveHost { name: name.clone(), force }).await?;
-            output.print(&json!({ "name": name }), || format!("removed host {name}; stop its forebayd"));
+            output.print(&Named { name: name.clone() }, || format!("removed host {name}; stop its forebayd"));
         }
     }
     Ok(())

@@ -1,19 +1,20 @@
 //! `forebay cluster key`: the steps of a key rotation.
 //!
 //! Each step changes this machine's key file only. The administrator copies the file, so no key crosses the storage
-//! network, which is not encrypted.
+//! network.
 
 use std::time::Duration;
 
 use clap::Subcommand;
 use forebay_admin::events::Category;
+use forebay_admin::replies::cluster as replies;
 use forebay_client::Cluster;
 use forebay_net::{KeyFile, call_cluster};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::keys::{KeyStatus, KeyUse};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::connect::Connection;
 use crate::output::{Output, table};
@@ -57,7 +58,9 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     let (done, key) = match command {
         Command::Status => {
             let (keys, hosts) = (file.fingerprints(), collect(&cluster, &*cluster.map().await?).await);
-            output.print(&as_json(&keys, &hosts), || as_text(&keys, &hosts));
+            let line = connection.cluster_key()?.host_line();
+            let text = || format!("{}\nA credential's file needs this line: {line}", as_text(&keys, &hosts));
+            output.print(&reply(&keys, &hosts, line.clone()), text);
             return Ok(());
         }
         Command::Add => {
@@ -160,23 +163,27 @@ fn some_of(names: &[impl AsRef<str>]) -> String {
     shown.join(", ") + if names.len() > SHOWN { " and others" } else { "" }
 }
 
-fn as_json(keys: &[String], hosts: &[HostKeys]) -> Value {
-    let key = |(n, key): (usize, &String)| {
-        json!({
-            "fingerprint": key, "current": n == 0,
-            "can_promote": n > 0 && promotion_obstacle(hosts, key).is_none(),
-            "can_retire": n > 0 && retirement_obstacle(hosts, &keys[0], key).is_none(),
-        })
+fn reply(keys: &[String], hosts: &[HostKeys], host_line: String) -> replies::Keys {
+    let key = |(n, key): (usize, &String)| replies::Key {
+        fingerprint: key.clone(),
+        current: n == 0,
+        can_promote: n > 0 && promotion_obstacle(hosts, key).is_none(),
+        can_retire: n > 0 && retirement_obstacle(hosts, &keys[0], key).is_none(),
     };
-    let held = |(n, key): (usize, &KeyUse)| json!({ "fingerprint": key.fingerprint, "current": n == 0, "connections": key.connections, "peers": key.peers });
-    let host = |host: &HostKeys| {
-        let (keys, error) = match &host.status {
-            Ok(status) => (status.keys.iter().enumerate().map(held).collect(), status.problem.as_ref()),
-            Err(error) => (Value::Null, Some(error)),
-        };
-        json!({ "name": host.name, "keys": keys, "error": error })
+    let held = |(n, key): (usize, &KeyUse)| {
+        let KeyUse { fingerprint, connections, peers } = key.clone();
+        replies::HeldKey { fingerprint, current: n == 0, connections, peers }
     };
-    json!({ "keys": keys.iter().enumerate().map(key).collect::<Value>(), "hosts": hosts.iter().map(host).collect::<Value>() })
+    let host = |HostKeys { name, status }: &HostKeys| replies::HostKeys {
+        name: name.clone(),
+        keys: status.as_ref().ok().map(|status| status.keys.iter().enumerate().map(held).collect()),
+        error: status.as_ref().map_or_else(Some, |status| status.problem.as_ref()).cloned(),
+    };
+    replies::Keys {
+        keys: keys.iter().enumerate().map(key).collect(),
+        hosts: hosts.iter().map(host).collect(),
+        host_line,
+    }
 }
 
 fn as_text(keys: &[String], hosts: &[HostKeys]) -> String {

@@ -38,7 +38,7 @@ fn status_gives_a_verdict_for_each_step_and_escapes_peer_names() {
     let text = as_text(&keys, &hosts);
     assert!(text.contains("promote old: safe") && text.contains("retire old: not yet"), "{text}");
     assert!(!text.contains("n\n1"), "{text}");
-    let value = as_json(&keys, &hosts);
+    let value = json!(reply(&keys, &hosts, String::new()));
     assert_eq!(
         value["keys"][1],
         json!({ "fingerprint": "old", "current": false, "can_promote": true, "can_retire": false })

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use forebay_program::console::{self, printable, printable_json, printable_lines};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use serde_json::Value;
+use serde::Serialize;
 
 /// The selected output format.
 pub struct Output {
@@ -27,16 +27,16 @@ impl Output {
     }
 
     /// Prints a result as JSON or as text.
-    pub fn print(&self, value: &Value, text: impl FnOnce() -> String) {
+    pub fn print(&self, value: &impl Serialize, text: impl FnOnce() -> String) {
         if self.json {
-            self.print_json(&value.to_string());
+            self.print_json(&serde_json::json!(value).to_string());
         } else {
             self.print_text(&text());
         }
     }
 
     /// Prints a result as JSON or as one line of text, in which line feeds are escaped too.
-    pub fn print_line(&self, value: &Value, text: impl FnOnce() -> String) {
+    pub fn print_line(&self, value: &impl Serialize, text: impl FnOnce() -> String) {
         self.print(value, || printable(&text()));
     }
 

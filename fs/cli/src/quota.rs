@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use forebay_admin::replies::filesystems::{ChangedQuota, QuotaLimits, QuotaUsage};
 use forebay_client::{ClientError, Filesystem};
 use forebay_directive::{parse_duration_s, parse_size_bytes};
 use forebay_stager::fs::JOBS;
 use forebay_types::{Cred, DEFAULT_GRACE_SECS, Errno, InodeId, Limits, Owner, Quota, Space};
 use forebay_wire::meta::{QuotaChange, QuotaState};
 use forebay_wire::stager::{QuotaStatus, StagerReply, StagerRequest};
-use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -117,7 +117,11 @@ impl OwnerArgs {
 }
 
 /// Resolves a user or group, given as a number or as a name on this machine, to its id.
-fn number(what: &'static str, given: &str, find: impl FnOnce(&str) -> nix::Result<Option<u32>>) -> anyhow::Result<u32> {
+pub(crate) fn number(
+    what: &'static str,
+    given: &str,
+    find: impl FnOnce(&str) -> nix::Result<Option<u32>>,
+) -> anyhow::Result<u32> {
     if let Ok(number) = given.parse() {
         return Ok(number);
     }
@@ -167,10 +171,13 @@ async fn set(fs: &Filesystem, whose: &OwnerArgs, quota: Quota, output: &Output) 
     wait(fs, owner, |limited| limited, "the quota has not reached every shard yet: check 'forebay fs quota list'")
         .await?;
     let name = name(fs, owner).await?;
-    output.print_line(&json!({ "owner": name, "limits": limits(&quota), "counted": counted }), || match owner {
-        Owner::Directory(_) => format!("{name} is limited; {counted} files and directories count for it"),
-        _ => format!("{name} is limited"),
-    });
+    output.print_line(
+        &ChangedQuota { owner: name.clone(), limits: Some(limits(&quota)), counted: Some(counted) },
+        || match owner {
+            Owner::Directory(_) => format!("{name} is limited; {counted} files and directories count for it"),
+            _ => format!("{name} is limited"),
+        },
+    );
     Ok(())
 }
 
@@ -185,7 +192,9 @@ async fn unset(fs: &Filesystem, whose: &OwnerArgs, output: &Output) -> anyhow::R
         _ => fs.quota().update(QuotaChange::Unset { owner }).await?,
     }
     wait(fs, owner, |limited| !limited, "the change has not reached every shard yet").await?;
-    output.print_line(&json!({ "owner": name }), || format!("removed the quota of {name}"));
+    output.print_line(&ChangedQuota { owner: name.clone(), limits: None, counted: None }, || {
+        format!("removed the quota of {name}")
+    });
     Ok(())
 }
 
@@ -253,8 +262,8 @@ async fn list(fs: &Filesystem, all: bool, output: &Output) -> anyhow::Result<()>
 }
 
 fn show(rows: &[Row], output: &Output) {
-    let value: Vec<Value> = rows.iter().map(Row::json).collect();
-    output.print(&json!(value), || {
+    let value: Vec<_> = rows.iter().map(Row::reply).collect();
+    output.print(&value, || {
         if rows.is_empty() {
             return "no limits yet: set one with 'forebay fs quota set'".into();
         }
@@ -271,12 +280,14 @@ struct Row {
     state: Option<(QuotaState, bool)>,
 }
 
-fn limits(quota: &Quota) -> Value {
-    json!({
-        "hard_bytes": quota.hard.bytes, "soft_bytes": quota.soft.bytes,
-        "hard_files": quota.hard.inodes, "soft_files": quota.soft.inodes,
-        "grace_seconds": quota.grace_secs,
-    })
+fn limits(quota: &Quota) -> QuotaLimits {
+    QuotaLimits {
+        hard_bytes: quota.hard.bytes,
+        soft_bytes: quota.soft.bytes,
+        hard_files: quota.hard.inodes,
+        soft_files: quota.soft.inodes,
+        grace_seconds: quota.grace_secs,
+    }
 }
 
 impl Row {
@@ -295,19 +306,19 @@ impl Row {
         }
     }
 
-    fn json(&self) -> Value {
+    fn reply(&self) -> QuotaUsage {
         let over = self.state.map(|(state, _)| state.over).unwrap_or_default();
-        json!({
-            "owner": self.name,
-            "used_bytes": self.used.bytes,
-            "saved_bytes": self.used.saved_bytes,
-            "used_files": self.used.inodes,
-            "limits": self.quota().as_ref().map(limits),
-            "in_force": self.state.is_some_and(|(_, limited)| limited),
-            "complete": self.state.is_some_and(|(state, _)| state.is_whole),
-            "bytes_over_soft_since": over.bytes.map(|at| at.secs),
-            "files_over_soft_since": over.inodes.map(|at| at.secs),
-        })
+        QuotaUsage {
+            owner: self.name.clone(),
+            used_bytes: self.used.bytes,
+            saved_bytes: self.used.saved_bytes,
+            used_files: self.used.inodes,
+            limits: self.quota().as_ref().map(limits),
+            in_force: self.state.is_some_and(|(_, limited)| limited),
+            complete: self.state.is_some_and(|(state, _)| state.is_whole),
+            bytes_over_soft_since: over.bytes.map(|at| at.secs),
+            files_over_soft_since: over.inodes.map(|at| at.secs),
+        }
     }
 
     fn cells(&self) -> Vec<String> {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
+use forebay_admin::replies::cluster as replies;
 use forebay_client::Cluster;
 use forebay_net::{NetError, call_cluster};
 use forebay_program::console::printable;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::scrub::{ScrubFindings, ScrubReport, ScrubStatus};
-use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
@@ -60,7 +60,7 @@ pub async fn run(connection: &Connection, wanted: Wanted, output: &Output) -> an
         hosts.push(host.await?);
     }
     let clean = wanted.no_wait || hosts.iter().all(is_clean);
-    let value = json!({ "clean": clean, "hosts": hosts.iter().map(as_json).collect::<Vec<_>>() });
+    let value = replies::Scrub { clean, hosts: hosts.iter().map(host_reply).collect() };
     output.print(&value, || as_text(&hosts));
     Ok(u8::from(!clean))
 }
@@ -137,21 +137,20 @@ fn is_clean(host: &Host) -> bool {
     host.findings.damage.is_empty() && host.said.as_ref().is_ok_and(|said| said.last.as_ref().is_none_or(clean))
 }
 
-fn report_json(report: &ScrubReport) -> Value {
-    json!({
-        "begun_s": report.begun_s, "took_ms": report.took_ms, "chunks": report.chunks, "bytes": report.bytes,
-        "damaged": report.damaged, "absent": report.absent, "left_out": report.left_out,
-    })
+fn pass_reply(report: &ScrubReport) -> replies::ScrubPass {
+    let ScrubReport { begun_s, took_ms, chunks, bytes, damaged, absent, left_out } = report.clone();
+    replies::ScrubPass { begun_s, took_ms, chunks, bytes, damaged, absent, left_out }
 }
 
-fn findings_json(findings: &ScrubFindings) -> Value {
-    let damage = findings.damage.iter().map(|damage| {
-        json!({ "code": damage.kind.code(), "count": damage.count, "examples": damage.examples, "remedy": damage.kind.remedy() })
+fn findings_reply(findings: &ScrubFindings) -> replies::ScrubFindings {
+    let ScrubFindings { shards, cold_extents, uploads, damage } = findings.clone();
+    let damage = damage.into_iter().map(|damage| replies::ScrubDamage {
+        code: damage.kind.code().into(),
+        count: damage.count,
+        examples: damage.examples,
+        remedy: damage.kind.remedy().into(),
     });
-    json!({
-        "shards": findings.shards, "cold_extents": findings.cold_extents, "uploads": findings.uploads,
-        "damage": damage.collect::<Vec<_>>(),
-    })
+    replies::ScrubFindings { shards, cold_extents, uploads, damage: damage.collect() }
 }
 
 /// Returns a line on what was checked besides the drives, and lines for the damage.
@@ -180,14 +179,15 @@ fn findings_text(hosts: &[Host]) -> Vec<String> {
     lines
 }
 
-fn as_json(host: &Host) -> Value {
-    match &host.said {
-        Ok(said) => json!({
-            "name": host.name, "address": host.address,
-            "last": said.last.as_ref().map(report_json), "current": said.current.as_ref().map(report_json),
-            "findings": findings_json(&host.findings),
-        }),
-        Err(reason) => json!({ "name": host.name, "address": host.address, "error": reason }),
+fn host_reply(host: &Host) -> replies::HostScrub {
+    let said = host.said.as_ref().ok();
+    replies::HostScrub {
+        name: host.name.clone(),
+        address: host.address.clone(),
+        last: said.map(|said| said.last.as_ref().map(pass_reply)),
+        current: said.map(|said| said.current.as_ref().map(pass_reply)),
+        findings: said.map(|_| findings_reply(&host.findings)),
+        error: host.said.as_ref().err().cloned(),
     }
 }
 

@@ -2,10 +2,10 @@
 
 use anyhow::bail;
 use clap::Args;
+use forebay_admin::replies::cluster as replies;
 use forebay_directive::{parse_duration_s, parse_size_bytes};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::map::Settings;
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes};
@@ -89,12 +89,15 @@ pub async fn run(connection: &Connection, wanted: Wanted, output: &Output) -> an
             bail!("unexpected reply from the cluster to Configure");
         };
     }
-    let value = json!({
-        "rebuild_delay_ms": settings.rebuild_delay_ms, "rebuild_bytes_per_sec": settings.rebuild_bytes_per_sec,
-        "scrub_every_ms": settings.scrub_every_ms, "scrub_bytes_per_sec": settings.scrub_bytes_per_sec,
-        "pack_bytes_per_sec": settings.pack_bytes_per_sec, "balance_above_percent": settings.balance_above_percent,
-        "spare_percent": settings.spare_percent,
-    });
+    let value = replies::Settings {
+        rebuild_delay_ms: settings.rebuild_delay_ms,
+        rebuild_bytes_per_sec: settings.rebuild_bytes_per_sec,
+        scrub_every_ms: settings.scrub_every_ms,
+        scrub_bytes_per_sec: settings.scrub_bytes_per_sec,
+        pack_bytes_per_sec: settings.pack_bytes_per_sec,
+        balance_above_percent: settings.balance_above_percent,
+        spare_percent: settings.spare_percent,
+    };
     output.print(&value, || {
         let every = match settings.scrub_every_ms {
             0 => "never".to_owned(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use forebay_admin::replies::cluster::{Counters, HostCounters};
 use forebay_client::Cluster;
 use forebay_net::call_cluster;
 use forebay_types::HostId;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::stats::{self, HostStats};
-use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
@@ -31,7 +31,7 @@ pub struct HostReply {
 
 pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> anyhow::Result<()> {
     let heard = sample(&connection.cluster()?).await?;
-    output.print(&as_json(&heard), || as_text(&heard, verbose));
+    output.print(&counters(&heard), || as_text(&heard, verbose));
     Ok(())
 }
 
@@ -105,22 +105,22 @@ fn copied_of_all(heard: &[HostReply]) -> Option<f64> {
     amplification(sum(stats::DRIVE_CLEANED_BYTES) + moved, sum(stats::DRIVE_WRITTEN_BYTES).saturating_sub(moved))
 }
 
-fn as_json(heard: &[HostReply]) -> Value {
-    let host = |HostReply { id, name, said }: &HostReply| {
-        let mut entry = json!({ "id": id.0, "name": name });
-        match said {
-            Ok(said) => {
-                entry["counts"] = json!(counts(said));
-                entry["store_write_amplification"] = json!(of_host(said));
-            }
-            Err(reason) => entry["error"] = json!(reason),
-        }
-        entry
+fn counters(heard: &[HostReply]) -> Counters {
+    let owned =
+        |counts: BTreeMap<&str, u64>| counts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let host = |HostReply { id, name, said }: &HostReply| HostCounters {
+        id: id.0,
+        name: name.clone(),
+        counts: said.as_ref().ok().map(|said| owned(counts(said))),
+        store_write_amplification: said.as_ref().ok().map(of_host),
+        error: said.as_ref().err().cloned(),
     };
-    json!({
-        "hosts": heard.iter().map(host).collect::<Vec<_>>(),
-        "total": total(heard), "store_write_amplification": of_all(heard), "drive_copied_per_written": copied_of_all(heard),
-    })
+    Counters {
+        hosts: heard.iter().map(host).collect(),
+        total: owned(total(heard)),
+        store_write_amplification: of_all(heard),
+        drive_copied_per_written: copied_of_all(heard),
+    }
 }
 
 fn as_text(heard: &[HostReply], verbose: bool) -> String {

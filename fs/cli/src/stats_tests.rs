@@ -27,7 +27,7 @@ fn heard() -> Vec<HostReply> {
 
 #[test]
 fn amplification_is_computed_from_the_totals() {
-    let value = as_json(&heard());
+    let value = serde_json::json!(counters(&heard()));
     assert_eq!(value["hosts"][0]["counts"][stats::STORE_PUT_BYTES], 100);
     assert_eq!(value["hosts"][0]["store_write_amplification"], 2.5);
     assert_eq!(value["hosts"][2]["error"], "no connection");
@@ -42,7 +42,7 @@ fn amplification_is_computed_from_the_totals() {
 
 #[test]
 fn host_without_puts_has_no_amplification() {
-    let value = as_json(&[host(1, 0, 10)]);
+    let value = serde_json::json!(counters(&[host(1, 0, 10)]));
     assert!(value["store_write_amplification"].is_null());
     assert!(as_text(&[host(1, 0, 10)], false).contains(" -  "));
 }

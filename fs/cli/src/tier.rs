@@ -10,10 +10,10 @@ mod trial;
 mod usage;
 
 use clap::Subcommand;
+use forebay_admin::replies::Named;
 use forebay_types::TierId;
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
-use serde_json::json;
 
 pub use self::attach::{NewTier, add};
 pub use self::detach::release;
@@ -117,7 +117,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 fs.abandon().await;
                 detached?;
             }
-            output.print(&json!({ "name": name }), || format!("tier '{name}' detached"));
+            output.print(&Named { name: name.clone() }, || format!("tier '{name}' detached"));
         }
         Command::List { fs } => {
             let map = cluster.current_map().await?;
@@ -134,7 +134,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 }
 
 fn show(fs: &str, tiers: &[TierStatus], output: &Output) {
-    output.print(&json!(tiers), || match tiers {
+    output.print(&tiers, || match tiers {
         [] => format!("filesystem '{fs}' has no cold tier"),
         all => table(&all.iter().map(|tier| vec![tier.name.clone(), tier.url.clone()]).collect::<Vec<_>>()),
     });

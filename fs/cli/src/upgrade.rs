@@ -1,11 +1,11 @@
 //! `forebay cluster upgrade` and `forebay cluster host ok-to-stop`.
 
 use clap::Subcommand;
+use forebay_admin::replies::cluster::{FinishedUpgrade, OkToStop};
 use forebay_admin::upgrade::{self, HostVersion, Upgrade};
 use forebay_client::Cluster;
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::level::Level;
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -27,7 +27,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     match command {
         Command::Status => {
             let status = upgrade::status(&cluster).await?;
-            output.print(&json!(status), || text(&status));
+            output.print(&status, || text(&status));
         }
         Command::Finish => {
             let changed = cluster.current_level().await? < Level::NEWEST;
@@ -35,7 +35,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 finish(&cluster).await?;
             }
             let level = cluster.current_level().await?;
-            output.print(&json!({ "level": level.0, "changed": changed }), || match changed {
+            output.print(&FinishedUpgrade { level: level.0, changed }, || match changed {
                 true => format!("the upgrade is finished: the cluster is at level {level}"),
                 false => format!("the cluster is already at level {level}"),
             });
@@ -75,7 +75,7 @@ pub async fn ok_to_stop(connection: &Connection, name: &str, output: &Output) ->
     };
     let reasons = upgrade::reasons_not_to_stop(&cluster, host.id).await?;
     let ok = reasons.is_empty();
-    output.print(&json!({ "name": name, "ok": ok, "reasons": reasons }), || match ok {
+    output.print(&OkToStop { name: name.into(), ok, reasons: reasons.clone() }, || match ok {
         true => format!("host {name} may be stopped"),
         false => join_lines(&[format!("host {name} must not be stopped now: {}", reasons.join("; "))]),
     });

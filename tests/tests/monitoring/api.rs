@@ -18,6 +18,30 @@ fn call(node: &Node, token: &str, method: &str, url: &str, body: &str) -> (u16, 
     (status.parse().unwrap(), serde_json::from_str(body).unwrap())
 }
 
+/// Whether a value has the types and exactly the fields that a schema of the document describes.
+fn fits(document: &Value, schema: &Value, value: &Value) -> bool {
+    if let Some(path) = schema["$ref"].as_str() {
+        return fits(document, document.pointer(&path[1..]).unwrap(), value);
+    }
+    if let Some(choices) = schema["anyOf"].as_array().or(schema["oneOf"].as_array()) {
+        return choices.iter().any(|choice| fits(document, choice, value));
+    }
+    let is =
+        |kind: &str| schema["type"] == kind || schema["type"].as_array().is_some_and(|all| all.contains(&kind.into()));
+    match value {
+        Value::Null => is("null"),
+        Value::Bool(_) => is("boolean"),
+        Value::Number(number) => is("number") || (is("integer") && !number.is_f64()),
+        Value::String(_) => is("string"),
+        Value::Array(items) => is("array") && items.iter().all(|item| fits(document, &schema["items"], item)),
+        Value::Object(fields) => {
+            let field = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+            schema["required"].as_array().into_iter().flatten().all(|name| fields.contains_key(name.as_str().unwrap()))
+                && fields.iter().all(|(name, value)| fits(document, field(name), value))
+        }
+    }
+}
+
 /// Waits for the daemon's line that starts with `start`, and returns the rest of it.
 fn printed(daemon: &Daemon, start: &str) -> String {
     daemon.wait_log(start, SOON).unwrap();
@@ -54,6 +78,21 @@ fn tokens_read_and_change_the_cluster_within_their_roles_and_limits() {
     let document = api("none", "GET", "openapi.json", "").1;
     assert!(document["paths"]["/api/v1/filesystems"]["post"]["requestBody"].is_object(), "{document}");
     assert!(document["components"]["schemas"]["Status"].is_object(), "{document}");
+    let snapshots = "filesystems/dev/snapshots";
+    assert_eq!(api(&admin, "POST", snapshots, r#"{"name":"first"}"#).0, 200);
+    assert_eq!(api(&admin, "PUT", "filesystems/dev/quotas", r#"{"user":"7","hard_limit":"1GiB"}"#).0, 200);
+    assert_eq!(api(&admin, "DELETE", &format!("{snapshots}/none"), "").0, 404);
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        let schema = |route: &Value| route["responses"]["200"]["content"]["application/json"]["schema"].clone();
+        let is_typed = |route| ["$ref", "items", "anyOf"].iter().any(|key| schema(route).get(key).is_some());
+        assert!(methods.as_object().unwrap().values().all(is_typed), "{path}");
+        let path = path.replace("/api/v1/", "").replace("{fs}", "dev");
+        // The other routes need a stager, or another name.
+        if methods["get"].is_object() && !path.contains('{') && !["jobs", "datasets"].contains(&path.as_str()) {
+            let (status, reply) = api(reader, "GET", &path, "");
+            assert!(status == 200 && fits(&document, &schema(&methods["get"]), &reply), "{path}: {reply}");
+        }
+    }
 
     assert_eq!(api(reader, "POST", "filesystems", r#"{"name":"second"}"#).0, 403);
     assert_eq!(api(&admin, "POST", "filesystems", r#"{"name":"second"}"#).0, 200);

@@ -5,7 +5,7 @@ use crate::api::ROUTES;
 use crate::api::route::Action;
 
 fn build(words: &'static str, operands: &[&str], body: &Value, dir: &Path) -> Result<Invocation, Problem> {
-    let route = ROUTES.iter().find(|route| route.action == Action::Command(words)).unwrap();
+    let route = ROUTES.iter().find(|route| matches!(route.action, Action::Command(its, _) if its == words)).unwrap();
     let input = Input::read(route, Vec::new(), body.to_string().as_bytes())?;
     Invocation::new(words, operands.iter().map(ToString::to_string).collect(), input, dir)
 }

@@ -125,7 +125,7 @@ async fn handle(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
     let input = Input::read(route, query, &body)?;
     let words = match route.action {
         Action::View(view) => return views::show(view, &input, &api.target.cluster, api.observed.clone()).await,
-        Action::Command(words) => words,
+        Action::Command(words, _) => words,
     };
     if api.target.stager.is_none() && (words.starts_with("job ") || words.starts_with("dataset ")) {
         return Err(Problem::unavailable("this installation has no stager, which jobs and datasets need"));

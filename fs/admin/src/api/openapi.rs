@@ -17,7 +17,7 @@ pub fn document() -> Value {
     for route in ROUTES {
         let reply = match route.action {
             Action::View(view) => views::schema(view, &mut generator).to_value(),
-            Action::Command(words) => json!({ "description": format!("The output of `forebay {words} --json`") }),
+            Action::Command(_, schema) => schema(&mut generator).to_value(),
         };
         paths[format!("{PREFIX}{}", route.path)][route.method.name().to_lowercase()] =
             operation(route, &reply, &problem);

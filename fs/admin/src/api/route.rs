@@ -1,5 +1,7 @@
 //! The description of a route, from which both its handler and its OpenAPI entry are made.
 
+use schemars::{Schema, SchemaGenerator};
+
 use super::tokens::Role;
 
 /// The start of every route's path.
@@ -84,12 +86,12 @@ pub enum View {
 }
 
 /// What a route does.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum Action {
     /// Return data of the daemon.
     View(View),
-    /// Run `forebay --json` with these words.
-    Command(&'static str),
+    /// Run `forebay --json` with these words. The function returns the schema of its output.
+    Command(&'static str, fn(&mut SchemaGenerator) -> Schema),
 }
 
 /// One method on one path.

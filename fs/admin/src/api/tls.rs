@@ -24,7 +24,7 @@ use super::tokens::write_private;
 pub fn acceptor(certificate: &Path, key: &Path) -> anyhow::Result<TlsAcceptor> {
     let read = |path: &Path, setting: &str| {
         let failed = || format!("cannot read {}, which is [admin] {setting}", path.display());
-        let bytes = std::fs::read(path).with_context(failed)?;
+        let bytes = forebay_program::input::read_limited(path, 1).with_context(failed)?;
         anyhow::Ok(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec())
     };
     let chain = CertificateDer::pem_slice_iter(&read(certificate, "certificate")?).collect::<Result<Vec<_>, _>>();

@@ -5,6 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use forebay_program::input::read_limited;
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a token's name.
@@ -84,7 +85,7 @@ impl Tokens {
     /// Returns all tokens.
     pub fn list(&self) -> anyhow::Result<Vec<Token>> {
         let path = self.path.display();
-        let text = match std::fs::read_to_string(&self.path) {
+        let text = match read_limited(&self.path, 16).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             read => read.with_context(|| format!("cannot read the tokens file {path}"))?,
         };

@@ -1,6 +1,6 @@
 //! `forebay fs clone`: creates a writable filesystem from a snapshot.
 
-use serde_json::json;
+use forebay_admin::replies::filesystems::ClonedFilesystem;
 
 use super::snapshot::{connect, with_remedy};
 use super::snapshot_wait::Wait;
@@ -40,8 +40,9 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let work = cluster.begin_clone(entry.id, &new).await?;
     let what = format!("the clone '{new}'");
     wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), output).await?;
-    output.print(&json!({ "id": work.fs.0, "name": new, "filesystem": fs, "snapshot": snapshot }), || {
-        format!("created filesystem '{new}' from snapshot '{snapshot}' of '{fs}'")
-    });
+    output.print(
+        &ClonedFilesystem { id: work.fs.0, name: new.clone(), filesystem: fs.clone(), snapshot: snapshot.clone() },
+        || format!("created filesystem '{new}' from snapshot '{snapshot}' of '{fs}'"),
+    );
     Ok(())
 }

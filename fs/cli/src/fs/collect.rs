@@ -1,7 +1,7 @@
 //! `forebay fs tier collect`: deletes unreferenced evicted objects now.
 
+use forebay_admin::replies::tiers::Collected;
 use forebay_wire::tier::TaskSpec;
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -31,13 +31,13 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     fs.cluster().require_level(spec.level(), "collecting evicted objects").await?;
     let done = crate::progress::run_quietly(fs.cluster(), spec).await?;
     let (kept, kept_bytes) = (done.files - done.done_files, done.bytes - done.done_bytes);
-    let value = json!({
-        "dry_run": dry_run,
-        "deleted_objects": done.done_files,
-        "deleted_bytes": done.done_bytes,
-        "kept_objects": kept,
-        "kept_bytes": kept_bytes,
-    });
+    let value = Collected {
+        dry_run,
+        deleted_objects: done.done_files,
+        deleted_bytes: done.done_bytes,
+        kept_objects: kept,
+        kept_bytes,
+    };
     output.print(&value, || {
         let verb = if dry_run { "would delete" } else { "deleted" };
         format!("{verb}: {} objects, {}; kept: {kept}, {}", done.done_files, bytes(done.done_bytes), bytes(kept_bytes))

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use forebay_admin::replies::filesystems::DeletedFilesystem;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_types::{FsId, TierId};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 use forebay_wire::tier::TaskSpec;
-use serde_json::json;
 
 use super::snapshot_tiers;
 use crate::connect::Connection;
@@ -55,7 +55,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let deleted_objects = finish(&cluster, entry, &arguments)
         .await
         .with_context(|| format!("filesystem '{name}' is partly deleted; run 'forebay fs delete {name}' again"))?;
-    output.print(&json!({ "id": id.0, "name": name, "deleted_objects": deleted_objects }), || {
+    output.print(&DeletedFilesystem { id: id.0, name: name.into(), deleted_objects }, || {
         format!("deleted filesystem '{name}'; the drives free its space within minutes")
     });
     Ok(())

@@ -1,13 +1,13 @@
 //! `forebay fs download`: makes a filesystem from an uploaded snapshot.
 
 use anyhow::Context;
+use forebay_admin::replies::tiers::Download;
 use forebay_client::{ClientError, Filesystem};
 use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator};
 use forebay_types::{Compression, Cred, Errno, InodeId, TierId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec};
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes};
@@ -40,14 +40,14 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     fs.abandon().await;
     let done = filled?;
     let (files, all, warning) = (done.done_files, done.done_bytes, connection.open_tier_warning(&locator.root));
-    let value = json!({
-        "id": fs.id().0,
-        "name": name,
-        "locator": locator.to_string(),
-        "files": files,
-        "bytes": all,
-        "warning": warning,
-    });
+    let value = Download {
+        id: fs.id().0,
+        name: name.clone(),
+        locator: locator.to_string(),
+        files,
+        bytes: all,
+        warning: warning.clone(),
+    };
     output
         .print_line(&value, || format!("filesystem '{name}' is ready: {files} files, {} in tier '{TIER}'", bytes(all)));
     if let Some(warning) = warning.filter(|_| !output.is_json()) {

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use forebay_admin::events::Category;
+use forebay_admin::replies::filesystems::{CreatedFilesystem, UpdatedFilesystem};
 use forebay_admin::status::Usage;
 use forebay_client::{ClientError, Filesystem};
 use forebay_types::{Compression, Owner};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::level::Level;
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -55,7 +55,12 @@ pub async fn create(
         let failed = || format!("'{name}' was created; set its capacity with 'forebay fs update {name} --capacity'");
         set_capacity(connection, &name, capacity).await.with_context(failed)?;
     }
-    let value = json!({ "id": fs.0, "name": name, "compression": compression.to_string(), "capacity_bytes": capacity });
+    let value = CreatedFilesystem {
+        id: fs.0,
+        name: name.clone(),
+        compression: compression.to_string(),
+        capacity_bytes: capacity,
+    };
     output.print(&value, || {
         let limit = capacity.map(|capacity| format!(" with a capacity of {}", bytes(capacity)));
         format!("created filesystem '{name}'{}", limit.unwrap_or_default())
@@ -69,11 +74,12 @@ pub async fn update(
     (compression, capacity): (Option<Compression>, Option<Capacity>),
     output: &Output,
 ) -> anyhow::Result<()> {
-    let (mut value, mut lines) = (json!({ "name": name }), Vec::new());
+    let (mut value, mut lines) =
+        (UpdatedFilesystem { name: name.clone(), compression: None, capacity_bytes: None }, Vec::new());
     // The capacity comes first, so that its refusal leaves everything unchanged.
     if let Some(Capacity(capacity)) = capacity {
         set_capacity(connection, &name, capacity).await?;
-        value["capacity_bytes"] = json!(capacity);
+        value.capacity_bytes = Some(capacity);
         lines.push(match capacity {
             Some(capacity) => format!("the capacity of '{name}' is {}", bytes(capacity)),
             None => format!("'{name}' is limited only by the drives"),
@@ -81,7 +87,7 @@ pub async fn update(
     }
     if let Some(compression) = compression {
         connection.cluster()?.administer(AdminRequest::UpdateFs { name: name.clone(), compression }).await?;
-        value["compression"] = json!(compression.to_string());
+        value.compression = Some(compression.to_string());
         lines.push(match compression {
             Compression::None => format!("new data in '{name}' is not compressed"),
             _ => format!("new data in '{name}' is compressed with {compression}"),

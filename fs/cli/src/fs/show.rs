@@ -1,9 +1,9 @@
 //! `forebay fs show`: one filesystem with its usage, its space and its cold tiers.
 
 use anyhow::Context;
+use forebay_admin::replies::filesystems::FilesystemDetails;
 use forebay_admin::status;
 use forebay_stager::core::printable;
-use serde_json::json;
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes};
@@ -20,14 +20,16 @@ pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow
     }
     let left = usage.capacity_bytes.map(|capacity| (capacity, capacity.saturating_sub(usage.hot_bytes)));
     let (most_total, most_free) = left.unwrap_or((u64::MAX, u64::MAX));
-    let value = json!({
-        "id": fs.id, "name": name, "compression": fs.compression, "sessions": fs.sessions,
-        "used_bytes": usage.used_bytes, "hot_bytes": usage.hot_bytes, "cold_bytes": usage.cold_bytes,
-        "saved_bytes": usage.saved_bytes, "used_files": usage.used_files,
-        "total_bytes": all.capacity.map(|space| space.total_bytes.min(most_total)),
-        "free_bytes": all.capacity.map(|space| space.free_bytes.min(most_free)), "tiers": tiers,
-        "capacity_bytes": usage.capacity_bytes,
-    });
+    let value = FilesystemDetails {
+        id: fs.id,
+        name: name.into(),
+        compression: fs.compression.clone(),
+        sessions: fs.sessions,
+        usage,
+        total_bytes: all.capacity.map(|space| space.total_bytes.min(most_total)),
+        free_bytes: all.capacity.map(|space| space.free_bytes.min(most_free)),
+        tiers: tiers.clone(),
+    };
     output.print(&value, || {
         let (used, hot, cold) = (bytes(usage.used_bytes), bytes(usage.hot_bytes), bytes(usage.cold_bytes));
         let mut lines = vec![

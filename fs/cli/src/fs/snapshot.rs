@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use clap::Subcommand;
+use forebay_admin::replies::filesystems::{ListedSnapshot, Snapshot};
 use forebay_client::{ClientError, Cluster};
 use forebay_types::{Cred, Errno, FsId, InodeId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::level::Level;
 use forebay_wire::snapshot::{DIRECTORY, SnapshotEntry, SnapshotState};
-use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::snapshot_wait::{Wait, with_notice};
@@ -128,8 +128,8 @@ fn state_word(state: SnapshotState) -> &'static str {
     }
 }
 
-fn describe(fs: &str, entry: &SnapshotEntry) -> Value {
-    json!({ "id": entry.id.snapshot_number(), "filesystem": fs, "name": entry.name, "time_s": entry.time_s })
+fn describe(fs: &str, entry: &SnapshotEntry) -> Snapshot {
+    Snapshot { id: entry.id.snapshot_number(), filesystem: fs.into(), name: entry.name.clone(), time_s: entry.time_s }
 }
 
 async fn create(connection: &Connection, Named { fs, name }: &Named, output: &Output) -> anyhow::Result<()> {
@@ -154,15 +154,14 @@ async fn list(connection: &Connection, name: &str, output: &Output) -> anyhow::R
     let jobs = |entry: &SnapshotEntry| -> Vec<u32> {
         catalog.holds.iter().filter(|(id, _)| *id == entry.id).map(|(_, job)| *job).collect()
     };
-    let value = catalog.snapshots.iter().map(|entry| {
-        let mut value = describe(name, entry);
-        value["state"] = json!(state_word(entry.state));
-        value["schedule"] = json!(entry.schedule);
-        value["exclusive_bytes"] = json!(held(entry));
-        value["jobs"] = json!(jobs(entry));
-        value
+    let value = catalog.snapshots.iter().map(|entry| ListedSnapshot {
+        snapshot: describe(name, entry),
+        state: state_word(entry.state).into(),
+        schedule: entry.schedule.clone(),
+        exclusive_bytes: held(entry),
+        jobs: jobs(entry),
     });
-    output.print(&json!(value.collect::<Vec<_>>()), || {
+    output.print(&value.collect::<Vec<_>>(), || {
         if catalog.snapshots.is_empty() {
             return format!("no snapshot yet: take one with 'forebay fs snapshot create {name} NAME'");
         }

@@ -1,8 +1,8 @@
 //! `forebay fs snapshot schedule`: takes snapshots at an interval.
 
 use clap::Subcommand;
+use forebay_admin::replies::{Named, filesystems as replies};
 use forebay_wire::snapshot::{Schedule, SnapshotAdmin};
-use serde_json::{Value, json};
 
 use super::snapshot::{connect, need_free_directory_name, with_remedy};
 use crate::connect::Connection;
@@ -48,8 +48,8 @@ fn interval(seconds: u64) -> String {
     format!("{}{unit}", seconds / size)
 }
 
-fn describe(schedule: &Schedule) -> Value {
-    json!({ "name": schedule.name, "every_s": schedule.every_s, "keep": schedule.keep })
+fn describe(schedule: &Schedule) -> replies::Schedule {
+    replies::Schedule { name: schedule.name.clone(), every_s: schedule.every_s, keep: schedule.keep }
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
@@ -66,7 +66,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::List { fs } => {
             let (cluster, id) = connect(connection, &fs).await?;
             let all = cluster.snapshots(id).await?.schedules;
-            output.print(&json!(all.iter().map(describe).collect::<Vec<_>>()), || {
+            output.print(&all.iter().map(describe).collect::<Vec<_>>(), || {
                 if all.is_empty() {
                     return "no schedule yet: add one with 'forebay fs snapshot schedule set'".into();
                 }
@@ -79,7 +79,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             let (cluster, id) = connect(connection, &fs).await?;
             let removal = SnapshotAdmin::RemoveSchedule { fs: id, name: name.clone() };
             cluster.change_snapshots(removal).await.map_err(with_remedy(&fs))?;
-            output.print(&json!({ "name": name }), || format!("removed schedule '{name}'; its snapshots stay"));
+            output.print(&Named { name: name.clone() }, || format!("removed schedule '{name}'; its snapshots stay"));
         }
     }
     Ok(())

@@ -1,12 +1,12 @@
 //! `forebay fs snapshot upload`: writes a snapshot to a cold tier.
 
 use anyhow::Context;
+use forebay_admin::replies::tiers::Upload;
 use forebay_client::{ClientError, Cluster};
 use forebay_tier::upload::{Locator, hash};
 use forebay_types::TaskId;
 use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec, TaskState};
-use serde_json::json;
 
 use super::snapshot::with_remedy;
 use crate::connect::Connection;
@@ -39,7 +39,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     if !output.is_json() {
         forebay_program::message!("uploaded: {} files, {} ({} sent)", files, bytes(all), bytes(sent));
     }
-    let value = json!({ "locator": locator, "files": files, "bytes": all, "uploaded_bytes": sent });
+    let value = Upload { locator: locator.clone(), files, bytes: all, uploaded_bytes: sent };
     output.print_line(&value, || locator.clone());
     Ok(())
 }

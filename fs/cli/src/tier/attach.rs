@@ -1,6 +1,7 @@
 //! `forebay fs tier attach`, `update`, `check` and `adopt`.
 
 use anyhow::{Context, bail};
+use forebay_admin::replies::tiers::TriedTier;
 use forebay_client::{ClientError, Cluster};
 use forebay_types::TierId;
 use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
@@ -8,7 +9,6 @@ use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::store::{StoreAuth, StoreOption, StoreReport, StoreRequest, StoreSettings};
 use forebay_wire::tier::{IdentityStep, TierError};
-use serde_json::json;
 
 use super::flags::{StoreFlags, invalid};
 use super::trial;
@@ -40,8 +40,7 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
         forebay_program::message!("forebay: warning: {}", forebay_program::console::with_causes(error.as_ref()));
     }
     let warning = connection.open_tier_warning(&url);
-    let mut value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
-    trial::add_json(&mut value, &report);
+    let value = TriedTier { warning: Some(warning.clone()), ..trial::reply(tier, &name, &url, &report) };
     output.print(&value, || trial::text(format!("tier '{name}' attached: {url}"), &report));
     if let Some(warning) = warning.filter(|_| !output.is_json()) {
         forebay_program::message!("forebay: warning: {warning}");
@@ -68,6 +67,7 @@ pub async fn adopt(cluster: &Cluster, fs: &str, name: &str, force: bool, output:
 /// Tries a store and attaches it. Returns the tier's id and the result of the trial.
 pub async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) -> anyhow::Result<(TierId, StoreReport)> {
     let NewTier { fs, name, url, id, create } = tier;
+    forebay_cluster::check_name("tier", &name)?;
     let mut options = flags.options(&url, true)?;
     if url.starts_with("file:") && !options.is_empty() {
         forebay_program::message!("forebay: warning: a directory tier has no use for the settings of an object store");
@@ -180,8 +180,7 @@ pub async fn check(cluster: &Cluster, fs: &str, name: &str, output: &Output) -> 
 }
 
 fn show(tier: &TierEntry, heading: String, report: &StoreReport, output: &Output) {
-    let mut value = json!({ "id": tier.id.0, "name": tier.name, "url": tier.url });
-    trial::add_json(&mut value, report);
+    let value = trial::reply(tier.id, &tier.name, &tier.url, report);
     output.print(&value, || trial::text(heading, report));
 }
 

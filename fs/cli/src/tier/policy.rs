@@ -2,13 +2,13 @@
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use forebay_admin::replies::tiers as replies;
 use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_directive::{parse_duration_s, parse_size_bytes, print_duration, print_size};
 use forebay_tier::evict::policy::{Policy, REPORT_XATTR, Report, STAGER_DIRECTORIES, Watermarks, XATTR};
 use forebay_types::{Cred, Errno, FileKind, limits};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
-use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::fs::choose_tier;
@@ -182,25 +182,30 @@ async fn get(fs: &Filesystem, name: &str) -> Result<Option<Vec<u8>>, ClientError
     }
 }
 
-/// Returns the stored policy as JSON and as text.
-async fn describe(fs: &Filesystem) -> anyhow::Result<(Value, String)> {
+/// Returns the stored policy as a reply and as text.
+async fn describe(fs: &Filesystem) -> anyhow::Result<(Option<replies::Policy>, String)> {
     let Some(stored) = get(fs, XATTR).await? else {
-        return Ok((Value::Null, format!("filesystem '{}' has no tiering policy", fs.name())));
+        return Ok((None, format!("filesystem '{}' has no tiering policy", fs.name())));
     };
     let unreadable = "the stored policy is unreadable and has no effect: set it again";
     let policy: Policy = serde_json::from_slice(&stored).context(unreadable)?;
     let report = get(fs, REPORT_XATTR).await?.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok());
     let map = fs.cluster().current_map().await?;
     let tier = map.tiers.iter().find(|tier| tier.id == policy.tier).map(|tier| tier.name.clone());
-    let value = json!({
-        "tier": tier,
-        "move_after_s": policy.move_after_s,
-        "min_size_bytes": policy.min_size_bytes,
-        "high_percent": policy.watermarks.map(|marks| marks.high_percent),
-        "low_percent": policy.watermarks.map(|marks| marks.low_percent),
-        "paths": policy.paths,
-        "last_pass": report,
-    });
+    let value = replies::Policy {
+        tier: tier.clone(),
+        move_after_s: policy.move_after_s,
+        min_size_bytes: policy.min_size_bytes,
+        high_percent: policy.watermarks.map(|marks| marks.high_percent),
+        low_percent: policy.watermarks.map(|marks| marks.low_percent),
+        paths: policy.paths.clone(),
+        last_pass: report.clone().map(|Report { time_s, files, bytes, error }| replies::PolicyPass {
+            time_s,
+            files,
+            bytes,
+            error,
+        }),
+    };
     let never = || "never".to_owned();
     let mut rows = vec![
         ("tier", tier.unwrap_or_else(|| "(detached, so nothing is evicted)".to_owned())),
@@ -218,7 +223,7 @@ async fn describe(fs: &Filesystem) -> anyhow::Result<(Value, String)> {
         rows.extend(error.map(|error| ("error", error.replace(char::is_control, "?"))));
     }
     let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
-    Ok((value, table(&rows)))
+    Ok((Some(value), table(&rows)))
 }
 
 #[cfg(test)]

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use forebay_admin::replies::tiers as replies;
 use forebay_client::{ClientError, Cluster};
 use forebay_net::call_tier;
 use forebay_types::TierId;
 use forebay_wire::map::HostState;
 use forebay_wire::store::{StoreOption, StoreReport, StoreRequest, Trial};
 use forebay_wire::tier::{IdentityStep, TierReply, TierRequest};
-use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
 use crate::output::table;
@@ -105,13 +105,12 @@ fn merge(known: &mut [Trial], others: &[Trial], host: &str) {
     }
 }
 
-/// Adds the report to the JSON object of a command.
-pub fn add_json(value: &mut Value, report: &StoreReport) {
-    let works = |trial: &Trial| json!({ "ok": trial.problem.is_none(), "problem": trial.problem });
-    let object =
-        |trials: &[Trial]| trials.iter().map(|trial| (trial.name.clone(), works(trial))).collect::<Map<_, _>>();
-    value["endpoints"] = object(&report.endpoints).into();
-    value["supports"] = object(&report.features).into();
+/// The reply of a command that has tried a tier.
+pub fn reply(id: TierId, name: &str, url: &str, report: &StoreReport) -> replies::TriedTier {
+    let works = |trial: &Trial| replies::Trial { ok: trial.problem.is_none(), problem: trial.problem.clone() };
+    let by_name = |trials: &[Trial]| trials.iter().map(|trial| (trial.name.clone(), works(trial))).collect();
+    let (endpoints, supports) = (by_name(&report.endpoints), by_name(&report.features));
+    replies::TriedTier { id: id.0, name: name.into(), url: url.into(), endpoints, supports, warning: None }
 }
 
 /// Returns a heading and, below it, the report as a table.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use forebay_admin::replies::tiers::TierUsage;
 use forebay_client::{ClientError, Filesystem};
 use forebay_types::{InodeId, TierId};
-use serde_json::json;
 
 use crate::output::{Output, bytes, table};
 
@@ -45,10 +45,14 @@ pub async fn show(fs: &Filesystem, output: &Output) -> anyhow::Result<()> {
     }
     let name = |id: &TierId| map.tiers.iter().find(|tier| tier.id == *id).map(|tier| tier.name.as_str());
     let key = |usage: &Usage| usage.examples.first().map(|(_, key)| key.clone());
-    let value = tiers.iter().map(|(id, usage)| {
-        json!({ "id": id.0, "name": name(id), "files": usage.files, "bytes": usage.bytes, "example_key": key(usage) })
+    let value = tiers.iter().map(|(id, usage)| TierUsage {
+        id: id.0,
+        name: name(id).map(Into::into),
+        files: usage.files,
+        bytes: usage.bytes,
+        example_key: key(usage),
     });
-    output.print(&json!(value.collect::<Vec<_>>()), || {
+    output.print(&value.collect::<Vec<_>>(), || {
         let mut rows = vec![["ID", "NAME", "FILES", "BYTES", "EXAMPLE KEY"].map(str::to_owned).to_vec()];
         for (id, usage) in &tiers {
             let (name, key) = (name(id).unwrap_or("(detached)"), key(usage).unwrap_or_default());
