@@ -6,7 +6,7 @@ use forebay_hook::{Deadline, EnvError, JobKey, Placement, Settings, StateDir, ca
 use forebay_wire::node::{Attach, Fault, FaultClass, JobState, NodeReply, NodeRequest};
 
 use crate::heal::Healer;
-use crate::recall;
+use crate::{limit, recall};
 
 /// The outcome that Prolog reports to Slurm through its exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +41,7 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
         healer.without_mount(&cause, |fault| leave_fault(settings, key.job, key.restart, fault));
         return Verdict::Go;
     }
+    limit::run(settings, &key, placement.uid, &var("SLURM_JOB_PARTITION").unwrap_or_default(), deadline.rest());
     let user = var("SLURM_JOB_USER").unwrap_or_else(|| placement.uid.to_string());
     let fault = attach(settings, &key, placement, deadline.rest());
     match &fault {

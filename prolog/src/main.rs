@@ -10,6 +10,7 @@
 
 mod attach;
 mod heal;
+mod limit;
 mod recall;
 
 use std::process::ExitCode;

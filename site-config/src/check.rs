@@ -8,12 +8,12 @@ use forebay_directive::grammar::nearest;
 use forebay_directive::lookalike::Lookalike;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use toml::de::{DeTable, DeValue, Deserializer, ValueDeserializer};
+use toml::de::{DeTable, DeValue, Deserializer};
 
+use crate::additions::Additions;
 use crate::error::{Fault, SiteError};
 use crate::schema::SiteConfig;
 use crate::value::DatasetMount;
-use crate::workspace::Workspaces;
 
 /// Planned keys and sections that this release does not support, each with a hint on what applies instead.
 const LATER: &[(&str, &str)] = &[
@@ -85,8 +85,8 @@ pub(crate) fn parse(text: &str, path: &Path) -> Result<SiteConfig, SiteError> {
     parse_all(text, path).map(|(config, _)| config)
 }
 
-/// [`parse`] that also returns the section that [`SiteConfig`] cannot hold.
-pub(crate) fn parse_all(text: &str, path: &Path) -> Result<(SiteConfig, Workspaces), SiteError> {
+/// [`parse`] that also returns the sections that [`SiteConfig`] cannot hold.
+pub(crate) fn parse_all(text: &str, path: &Path) -> Result<(SiteConfig, Additions), SiteError> {
     let refused = |faults| SiteError::Refused { path: path.to_path_buf(), faults };
     let tree = DeTable::parse(text).map_err(|found| refused(vec![syntax(text, &found)]))?;
     let mut faults = Vec::new();
@@ -95,14 +95,16 @@ pub(crate) fn parse_all(text: &str, path: &Path) -> Result<(SiteConfig, Workspac
         return Err(refused(faults));
     }
     let wrong = |found| refused(vec![wrong_value(text, &tree, &found)]);
-    let mut rest = tree.clone();
-    let section = rest.get_mut().remove(Workspaces::SECTION);
-    let workspaces = section.map(|section| Workspaces::deserialize(ValueDeserializer::from(section)));
-    let workspaces = workspaces.transpose().map_err(wrong)?.unwrap_or_default();
+    let (mut rest, mut added) = (tree.clone(), tree.clone());
+    for section in tree.get_ref().keys().map(|section| section.get_ref().as_ref()) {
+        let other = if Additions::SECTIONS.contains(&section) { &mut rest } else { &mut added };
+        other.get_mut().remove(section);
+    }
+    let additions = Additions::deserialize(Deserializer::from(added)).map_err(wrong)?;
     let config = SiteConfig::deserialize(Deserializer::from(rest)).map_err(wrong)?;
-    let faults = impossible(text, &tree, &config, &workspaces);
+    let faults = impossible(text, &tree, &config, &additions);
     match faults.is_empty() {
-        true => Ok((config, workspaces)),
+        true => Ok((config, additions)),
         false => Err(refused(faults)),
     }
 }
@@ -135,7 +137,8 @@ fn syntax(text: &str, found: &toml::de::Error) -> Fault {
 /// Returns the default configuration as a JSON tree of sections and keys.
 fn known() -> Value {
     let mut known = serde_json::to_value(SiteConfig::blank()).unwrap_or_default();
-    known[Workspaces::SECTION] = serde_json::to_value(Workspaces::default()).unwrap_or_default();
+    let additions = serde_json::to_value(Additions::default()).unwrap_or_default();
+    Additions::SECTIONS.into_iter().for_each(|section| known[section] = additions[section].clone());
     known
 }
 
@@ -218,12 +221,7 @@ fn span_of(tree: &DeTable<'_>, section: &str, key: &str) -> usize {
 }
 
 /// Finds values that are well formed but cannot work.
-fn impossible(
-    text: &str,
-    tree: &toml::Spanned<DeTable<'_>>,
-    config: &SiteConfig,
-    workspaces: &Workspaces,
-) -> Vec<Fault> {
+fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig, additions: &Additions) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut refuse = |section: &str, key: &str, what: String, remedy: &str| {
         let full = if key.is_empty() { section.to_owned() } else { format!("{section}.{key}") };
@@ -292,8 +290,8 @@ fn impossible(
     if let Some((key, what, remedy)) = impossible_bypass(config) {
         refuse("bypass", key, what.to_owned(), remedy);
     }
-    if let Some((key, what, remedy)) = workspaces.impossible() {
-        refuse(Workspaces::SECTION, key, what.to_owned(), remedy);
+    for (section, key, what, remedy) in additions.impossible() {
+        refuse(section, key, what.to_owned(), remedy);
     }
     faults
 }

@@ -7,12 +7,15 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod additions;
 mod admin;
 mod cache;
 mod check;
 mod error;
 pub mod generate;
 mod healing;
+mod io_limit;
+mod ldap;
 mod metrics;
 mod path_rule;
 mod schema;
@@ -20,11 +23,14 @@ mod value;
 mod workspace;
 
 pub use access::{AccessRule, Remote, open_tier_warning};
+pub use additions::Additions;
 pub use admin::Admin;
 pub use cache::{Cache, Limits, Percent, Prestage};
 pub use check::{Difference, differences};
 pub use error::{Fault, SiteError};
 pub use healing::{Breaker, Mount};
+pub use io_limit::IoLimit;
+pub use ldap::{Ldap, LdapRole};
 pub use metrics::Metrics;
 pub use path_rule::PathRule;
 pub use schema::{

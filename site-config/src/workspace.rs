@@ -1,13 +1,7 @@
 //! `[workspace]`: the limits of users' workspaces.
-//!
-//! [`SiteConfig`] is released and cannot grow, so this section is read beside it.
-
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::SiteError;
-use crate::schema::SiteConfig;
 use crate::value::Seconds;
 
 const DAY_S: u64 = 86_400;
@@ -60,16 +54,6 @@ impl Default for Workspaces {
 }
 
 impl Workspaces {
-    pub(crate) const SECTION: &'static str = "workspace";
-
-    /// Reads and checks the `site.toml` at `path`, and returns this section.
-    pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
-        let path = path.as_ref();
-        let bytes = forebay_program::input::read_limited(path, SiteConfig::MAX_MIB);
-        let bytes = bytes.map_err(|error| SiteError::of_read(path, error))?;
-        crate::check::parse_all(crate::check::decode(&bytes, path)?, path).map(|(_, workspaces)| workspaces)
-    }
-
     /// The first key that cannot work, with the cause and the remedy.
     pub(crate) fn impossible(&self) -> Option<(&'static str, &'static str, &'static str)> {
         match self.lifetime.0 {

@@ -120,19 +120,22 @@ impl StagerClient {
             .map_err(|error| ClientError::Malformed { socket: self.socket.clone(), reason: error.to_string() })
     }
 
-    fn exchange(&self, request: StagerRequest, wait_limit: Duration) -> std::io::Result<Vec<u8>> {
-        let mut call = serde_json::to_vec(&StagerCall { version: VERSION, request })?;
-        call.push(b'\n');
+    fn exchange(&self, mut request: StagerRequest, wait_limit: Duration) -> std::io::Result<Vec<u8>> {
+        let line_of =
+            |request| serde_json::to_string(&StagerCall { version: VERSION, request }).map(|call| call + "\n");
         let mut stream = match (UnixStream::connect(&self.socket), &self.route) {
             (Err(local), Some(route)) => {
                 let both = |error| std::io::Error::other(format!("{local}; nor over the network: {error}"));
-                return route.exchange(&call, wait_limit, REPLY_MAX_BYTES).map_err(both);
+                if let StagerRequest::SetKeys { keys: Some(keys), .. } = &mut request {
+                    keys.0 = route.munge().encrypt(&keys.0).map_err(both)?;
+                }
+                return route.exchange(line_of(request)?.as_bytes(), wait_limit, REPLY_MAX_BYTES).map_err(both);
             }
             (connected, _) => connected?,
         };
         stream.set_read_timeout(Some(wait_limit))?;
         stream.set_write_timeout(Some(Duration::from_secs(30)))?;
-        match stream.write_all(&call) {
+        match stream.write_all(line_of(request)?.as_bytes()) {
             // A busy stager replies and closes without reading.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
             written => written?,
@@ -205,6 +208,11 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         }
         StagerReply::Gate { is_open } => {
             Printed { exit_code: if *is_open { 0 } else { 7 }, text: String::new(), json: json(reply) }
+        }
+        StagerReply::Keys(urls) => {
+            let lines: String = urls.iter().map(|url| format!("your own keys apply to {}\n", printable(url))).collect();
+            let text = if urls.is_empty() { "you have no own keys, so the site's apply\n".into() } else { lines };
+            Printed { exit_code: 0, text, json: json(&serde_json::json!({ "urls": urls })) }
         }
         // Their commands format these themselves.
         StagerReply::Workspaces(_)

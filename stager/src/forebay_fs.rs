@@ -206,6 +206,19 @@ fn failed(path: String) -> impl FnOnce(ClientError) -> FsError {
     }
 }
 
+impl ForebayFs {
+    /// The tier whose root is the longest prefix of a URI.
+    fn find_tier(&self, map: &forebay_wire::map::ClusterMap, uri: &str) -> Option<Located> {
+        let below = |url: &str| {
+            let rest = uri.strip_prefix(url)?;
+            (rest.is_empty() || rest.starts_with('/')).then(|| rest.trim_start_matches('/').to_owned())
+        };
+        let tiers = map.tiers.iter().filter(|tier| tier.fs == self.id);
+        let found = tiers.filter_map(|tier| below(&tier.url).map(|prefix| (tier, prefix)));
+        found.max_by_key(|(tier, _)| tier.url.len()).map(|(tier, prefix)| Located { tier: tier.id, prefix })
+    }
+}
+
 #[async_trait]
 impl StagingFs for ForebayFs {
     fn fs_id(&self) -> FsId {
@@ -219,14 +232,14 @@ impl StagingFs for ForebayFs {
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError> {
         // Tiers may have been attached since the map was last fetched.
         let map = self.cluster.current_map().await.map_err(failed(uri.into()))?;
-        let below = |url: &str| {
-            let rest = uri.strip_prefix(url)?;
-            (rest.is_empty() || rest.starts_with('/')).then(|| rest.trim_start_matches('/').to_owned())
-        };
-        let tiers = map.tiers.iter().filter(|tier| tier.fs == self.id);
-        let found = tiers.filter_map(|tier| below(&tier.url).map(|prefix| (tier, prefix)));
-        let best = found.max_by_key(|(tier, _)| tier.url.len());
-        Ok(best.map(|(tier, prefix)| Located { tier: tier.id, prefix }))
+        Ok(self.find_tier(&map, uri))
+    }
+
+    async fn with_own_keys(&self, at: Located, uid: u32) -> Result<Located, FsError> {
+        let policy = self.cluster.access_policy().await.map_err(failed(at.prefix.clone()))?;
+        let is_in_tier = |id| forebay_wire::access::site_tier(id) == at.tier;
+        let own = policy.user_tiers.iter().filter(|it| it.uid == uid && is_in_tier(it.id) && it.covers(&at.prefix));
+        Ok(Located { tier: own.max_by_key(|it| it.prefix.len()).map_or(at.tier, |it| it.id), ..at })
     }
 
     async fn probe(&self, at: &Located, user: TierUser, write: bool) -> Result<Found, FsError> {

@@ -148,6 +148,10 @@ pub trait StagingFs: DatasetFs {
     fn has_lease(&self) -> bool;
     /// Finds the tier of a URI; `None` if no attached tier contains it.
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError>;
+    /// Returns a place in the tier that has the user's own keys for it, if there is one.
+    async fn with_own_keys(&self, at: Located, _uid: u32) -> Result<Located, FsError> {
+        Ok(at)
+    }
     /// Probes a source, or with `write` a destination, as `user`. A source that does not exist is
     /// [`TierError::Missing`]; a destination need not exist. Listing a large source is slow, so there is no timeout as
     /// long as the listing makes progress.

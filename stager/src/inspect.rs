@@ -1,6 +1,8 @@
 //! Questions about the filesystem that the stager answers for users, who have no cluster key.
 
 use async_trait::async_trait;
+use forebay_client::ClientError;
+use forebay_wire::access::UserKeys;
 use forebay_wire::activity::{ActivityQuery, ActivityRow};
 use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{LeftOut, TierUser};
@@ -20,7 +22,7 @@ pub struct Survey {
     pub left_out: Vec<LeftOut>,
 }
 
-/// Read-only queries that belong to no job.
+/// Users' requests that belong to no job.
 #[async_trait]
 pub trait Inspect: Send + Sync {
     /// Returns the filesystem's cold tiers.
@@ -31,6 +33,10 @@ pub trait Inspect: Send + Sync {
     async fn capacity(&self) -> Result<(u64, u64), FsError>;
     /// Returns the I/O counts that mounts have reported, and whether some may be missing.
     async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError>;
+    /// Whether the cluster requires TLS, as far as that is known.
+    async fn is_enforced(&self) -> bool;
+    /// Sets or removes a user's own keys for a URL, if there is a `change`. Returns the URLs that have the user's keys.
+    async fn own_keys(&self, uid: u32, change: Option<(String, Option<UserKeys>)>) -> Result<Vec<String>, ClientError>;
     /// Lists a source with its patterns, or with `write` tries a destination.
     async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError>;
 }

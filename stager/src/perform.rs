@@ -127,7 +127,8 @@ impl Performer {
     /// Finds a URI's tier, if the site's rules allow the user this use of it.
     pub async fn admit(&self, uri: &str, user: (u32, u32), wanted: Use) -> Result<Located, Problem> {
         crate::access::check(&self.access, uri, user, wanted).await?;
-        self.locate(uri, if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out }).await
+        self.locate_for(user.0, uri, if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out })
+            .await
     }
 
     /// Performs one action. For a task, `stop` cancels it and `report` receives its progress.
@@ -295,6 +296,12 @@ impl Performer {
     }
 
     /// Finds a URI's tier.
+    /// [`Self::locate`] that prefers the user's own keys.
+    async fn locate_for(&self, uid: u32, uri: &str, doing: StagingDirection) -> Result<Located, Problem> {
+        let at = self.locate(uri, doing).await?;
+        self.call(doing, self.fs.with_own_keys(at, uid)).await
+    }
+
     async fn locate(&self, uri: &str, doing: StagingDirection) -> Result<Located, Problem> {
         self.call(doing, self.fs.locate(uri)).await?.ok_or_else(|| {
             let code = if doing == StagingDirection::Out { "E-OUT-TIER" } else { "E-IN-TIER" };

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Each item is one line. A credential's payload is a digest of the two items, so it is good for one request on one
-//! connection. The caller accepts a reply only from root or from its own user. Nothing is encrypted, as in Slurm.
+//! connection. The caller accepts a reply only from root or from its own user. As in Slurm, nothing is encrypted,
+//! except users' S3 keys: those are the payload of a further credential, which only root can decode.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -81,6 +82,11 @@ impl Munge {
         self.run("munge", &[], payload.as_bytes())
     }
 
+    /// Returns a credential whose payload only root can read.
+    pub(crate) fn encrypt(&self, payload: &str) -> io::Result<String> {
+        Ok(String::from_utf8_lossy(&self.run("munge", &["--restrict-uid=0"], payload.as_bytes())?).into_owned())
+    }
+
     /// Validates a credential. munged refuses one that has expired or that it has seen before.
     pub(crate) fn verify(&self, credential: &[u8]) -> io::Result<Signed> {
         let output = self.run("unmunge", &["--keys=STATUS,UID,GID"], credential)?;
@@ -152,6 +158,11 @@ impl Route {
         let find = |text: Vec<u8>| Some(controllers(&String::from_utf8_lossy(&text))).filter(|all| !all.is_empty());
         let found = std::fs::read(&self.slurm_conf).ok().and_then(find).or_else(|| asked().and_then(find));
         found.ok_or_else(|| io::Error::other("Slurm's controller is unknown here, so set [remote] host in site.toml"))
+    }
+
+    /// The `munge` that it uses.
+    pub(crate) fn munge(&self) -> &Munge {
+        &self.munge
     }
 
     /// Sends one request line and returns the reply line, which is at most `most` bytes long.

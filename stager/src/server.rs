@@ -3,6 +3,7 @@
 //! The caller's identity comes from the socket's peer credentials, or from munge on the [network](NetworkServer), and
 //! never from the message. Line length, the number of connections and every wait are bounded.
 
+mod keys;
 mod network;
 mod slots;
 mod waits;
@@ -187,7 +188,7 @@ async fn read_line(stream: &mut (impl AsyncBufRead + Unpin), most: u64) -> std::
 async fn answer(service: &Service, caller: (u32, u32), stream: UnixStream) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let call = read_line(&mut stream, LINE_MAX_BYTES).await?;
-    let Some(reply) = service.reply(caller, call, &mut stream).await? else { return Ok(()) };
+    let Some(reply) = service.reply(caller, None, call, &mut stream).await? else { return Ok(()) };
     timeout(CALLER_TIMEOUT, stream.write_all(&reply)).await?
 }
 
@@ -215,10 +216,12 @@ fn read_call(line: &[u8]) -> Result<StagerRequest, Box<StagerReply>> {
 }
 
 impl Service {
-    /// Returns the reply line to a request line, or `None` if the caller has hung up meanwhile.
+    /// Returns the reply line to a request line, or `None` if the caller has hung up meanwhile. `munge` is given for a
+    /// request from the network.
     async fn reply(
         &self,
         caller: (u32, u32),
+        munge: Option<&Munge>,
         call: Vec<u8>,
         stream: &mut (impl AsyncBufRead + Unpin),
     ) -> std::io::Result<Option<Vec<u8>>> {
@@ -226,8 +229,13 @@ impl Service {
             return line_of(&refused(2, "E-CALL-SIZE", format!("a request is at most {LINE_MAX_BYTES} bytes")))
                 .map(Some);
         }
-        let request = read_call(&call);
+        let mut request = read_call(&call);
         drop(call);
+        if let (Ok(asked), Some(munge)) = (&mut request, munge)
+            && let Err(refusal) = self.admit_remote(caller.0, munge, asked).await
+        {
+            request = Err(refusal);
+        }
         let reply = match request {
             Err(reply) => *reply,
             Ok(request) => tokio::select! {
@@ -263,6 +271,8 @@ impl Service {
             }
             StagerRequest::Out(request) => return waits::copy(handle, caller, request).await,
             StagerRequest::Workspace(request) => return self.workspaces(uid, gid, request).await,
+            StagerRequest::ListKeys => return self.own_keys(uid, None).await,
+            StagerRequest::SetKeys { url, keys } => return self.own_keys(uid, Some((url, keys))).await,
             StagerRequest::Gate { job, until } => LoopRequest::Gate(job, until),
             StagerRequest::Tasks { array, task } => return tasks(handle, caller, array, task).await,
             StagerRequest::Tiers => return self.tiers().await.unwrap_or_else(|error| unreachable_fs(&error)),

@@ -65,6 +65,8 @@ fn each_fault_raises_its_own_alert() {
     only("slurm-unreadable", Critical, |s| s.stager.as_mut().unwrap().slurm_error = Some("refused".into()));
     let report = forebay_wire::report::HostReport { rdma_problem: Some("no address".into()), ..Default::default() };
     assert!(only("rdma-unused", Warning, |s| s.hosts[0].report = Some(report)).ends_with("no address"));
+    let report = forebay_wire::report::HostReport { key_problem: Some("sealed".into()), ..Default::default() };
+    assert!(only("key-unavailable", Critical, |s| s.hosts[0].report = Some(report)).ends_with("sealed"));
     let counts = vec![(forebay_wire::stats::SHARED_CLUSTER_KEYS.to_owned(), 1)];
     only("cluster-key-shared", Warning, |s| s.hosts[0].counters = Some(HostStats { name: "s1".into(), counts }));
     only("outputs-parked", Warning, |s| s.stager.as_mut().unwrap().parked_jobs = 2);

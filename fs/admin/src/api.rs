@@ -4,10 +4,13 @@ mod command;
 mod fields;
 mod handler;
 mod input;
+mod ldap;
 mod limits;
 mod openapi;
+mod principals;
 mod problem;
 mod route;
+mod sign_in;
 mod table;
 mod tls;
 mod tokens;
@@ -23,10 +26,11 @@ use forebay_stager::client::StagerClient;
 use tokio::task::JoinSet;
 
 pub use self::command::Program;
-pub use self::route::{Action, Field, Kind, Method, Route, View};
+pub use self::ldap::Directory;
+pub use self::route::{Action, Field, Kind, Method, Route, Scope, View};
 pub use self::table::ROUTES;
 pub(crate) use self::tokens::write_private;
-pub use self::tokens::{Role, Token, TokenError, Tokens};
+pub use self::tokens::{Role, Token, TokenError, TokenOrganization, Tokens};
 use crate::monitor;
 use crate::webhook::Webhook;
 
@@ -35,8 +39,12 @@ use crate::webhook::Webhook;
 pub struct Target {
     /// Its cluster.
     pub cluster: Cluster,
-    /// Its stager, if it has one.
-    pub stager: Option<StagerClient>,
+    /// Its cluster key.
+    pub key: forebay_net::ClusterKey,
+    /// Its stager and that one's filesystem, if it has one.
+    pub stager: Option<(StagerClient, String)>,
+    /// Where users sign in, if they can.
+    pub directory: Option<Directory>,
     /// Its command line.
     pub program: Program,
 }
@@ -53,6 +61,7 @@ impl Daemon {
         if let Some(listener) = listener {
             let acceptor = tls::acceptor(&settings.certificate, &settings.key)?;
             Tokens::at(&settings.tokens).list()?;
+            target.directory.iter().try_for_each(Directory::check_files)?;
             listener.set_nonblocking(true)?;
             let router = handler::router(settings, target.clone(), observed);
             tasks.spawn(tls::serve(tokio::net::TcpListener::from_std(listener)?, acceptor, router));
@@ -65,7 +74,12 @@ impl Daemon {
             };
             tasks.spawn(webhook.run(target.cluster.clone()));
         }
-        tasks.spawn(monitor::run(target.cluster, target.stager, settings.state.clone(), publisher));
+        tasks.spawn(monitor::run(
+            target.cluster,
+            target.stager.map(|(stager, _)| stager),
+            settings.state.clone(),
+            publisher,
+        ));
         Ok(Self(tasks))
     }
 
@@ -81,7 +95,7 @@ impl Daemon {
         if tokens.list()?.iter().any(|token| token.name == TOKEN) {
             tokens.revoke(TOKEN)?;
         }
-        let url = format!("https://{}/#token={}", listener.local_addr()?, tokens.create(TOKEN, Role::ReadOnly)?);
+        let url = format!("https://{}/#token={}", listener.local_addr()?, tokens.create(TOKEN, Role::ReadOnly, None)?);
         Ok((Self::start(&settings, Some(listener), target)?, url))
     }
 

@@ -60,7 +60,7 @@ named_enum! {
     Dataset "dataset" "A dataset.",
     Job "job" "The staging of a job.",
     Alert "alert" "An alert that was raised or cleared.",
-    Access "access" "Access to the API.",
+    Access "access" "Credentials, export rules, organizations, keys, and access to the API.",
 }
 
 named_enum! {
@@ -127,12 +127,23 @@ pub async fn record(
     severity: Severity,
     text: &str,
 ) -> Result<u64, ClientError> {
+    record_once(cluster, Cluster::new_task_id()?, actor, (category, severity), text).await
+}
+
+/// [`record`] that appends nothing if the log has an event with this `id`.
+pub(crate) async fn record_once(
+    cluster: &Cluster,
+    id: forebay_types::Uuid,
+    actor: &str,
+    (category, severity): (Category, Severity),
+    text: &str,
+) -> Result<u64, ClientError> {
     if cluster.current_level().await? < Level::TWO {
         return Ok(0);
     }
     let body =
         EventBody { category: category.into(), severity: severity.into(), actor: actor.into(), text: text.into() };
-    match cluster.ask(&ClusterRequest::RecordEvent { id: Cluster::new_task_id()?, body }).await? {
+    match cluster.ask(&ClusterRequest::RecordEvent { id, body }).await? {
         ClusterReply::EventRecorded(sequence) => Ok(sequence),
         _ => Err(ClientError::UnexpectedReply { what: "RecordEvent" }),
     }

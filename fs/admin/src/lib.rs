@@ -7,6 +7,7 @@ pub mod dashboard;
 pub mod diags;
 pub mod events;
 pub mod monitor;
+pub mod organizations;
 pub mod rates;
 pub mod replies;
 pub mod status;

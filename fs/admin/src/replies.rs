@@ -1,5 +1,6 @@
 //! What operations return. The command line prints these types with `--json`, and the OpenAPI document describes them.
 
+pub mod access;
 pub mod cluster;
 pub mod filesystems;
 pub mod jobs;

@@ -38,8 +38,11 @@
  *   mean_us: number | null }} JobLoad
  * @typedef {{ jobs: JobLoad[], truncated: boolean, silent_hosts: string[] }} JobIo
  *
+ * @typedef {{ name: string, capacity_bytes: number, allocated_bytes: number, hot_bytes: number,
+ *   filesystems: Filesystem[], tiers: Tier[] }} Organization
+ *
  * @typedef {{ status: Status, alerts: { alerts: Alert[] }, events: { events: ClusterEvent[] }, history: History,
- *   "jobs/io": JobIo }} Replies
+ *   "jobs/io": JobIo, organizations: Organization[], login: { ldap: boolean } }} Replies
  */
 
 const TIMEOUT_MS = 10_000;
@@ -63,9 +66,29 @@ export class ApiError extends Error {
  * @param {string} [query]
  * @returns {Promise<Replies[Route]>}
  */
-export async function get(route, token, query = "") {
-  const response = await fetch(`api/v1/${route}${query && "?"}${query}`, {
-    headers: { Authorization: `Bearer ${token}` },
+export const get = (route, token, query = "") => call("GET", `${route}${query && "?"}${query}`, token);
+
+/**
+ * @param {string} user
+ * @param {string} password
+ * @returns {Promise<{ token: string }>}
+ */
+export const login = (user, password) => call("POST", "login", "", JSON.stringify({ user, password }));
+
+/** @param {string} token */
+export const logout = (token) => call("DELETE", "login", token);
+
+/**
+ * @param {string} method
+ * @param {string} path
+ * @param {string} token
+ * @param {string} [body]
+ */
+async function call(method, path, token, body) {
+  const response = await fetch(`api/v1/${path}`, {
+    method,
+    body,
+    headers: token ? { Authorization: `Bearer ${token}` } : {},
     cache: "no-store",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).catch((cause) => {

@@ -1,12 +1,12 @@
 // Signs in, polls the API, and shows whether the page is current.
 
-import { ApiError, get } from "./api.js";
+import { ApiError, get, login, logout } from "./api.js";
 import { find, update } from "./dom.js";
 import { clock } from "./format.js";
 import { showCharts, showHealth, showSummary, showVerdict } from "./overview.js";
 import { showAlerts, showEvents, showFailure, showHosts, showJobs, showStaging, showTiers } from "./panels.js";
 
-/** @import { History, Status } from "./api.js" */
+/** @import { History, Organization, Status } from "./api.js" */
 
 const POLL_MS = 2000;
 /** The page is stale when the daemon has taken no new snapshot for this long. */
@@ -17,6 +17,7 @@ const RELOAD_MS = 600_000;
 const TOKEN_KEY = "forebay-token";
 
 const tokenField = /** @type {HTMLInputElement} */ (find("#token"));
+const userField = /** @type {HTMLInputElement} */ (find("#user"));
 const range = /** @type {HTMLSelectElement} */ (find("#range"));
 
 /** Counts sign-ins and sign-outs, so that the replies to an earlier token are dropped. */
@@ -26,6 +27,8 @@ let latest = null;
 /** @type {History} */
 let samples = { rates: [], capacity: [] };
 let reloadAt = 0;
+/** @type {Organization[]} */
+let organizations = [];
 
 /**
  * @param {"connecting" | "live" | "stale" | "disconnected" | "signed-out"} state
@@ -103,13 +106,34 @@ async function refresh(token, wanted) {
   drawCharts();
   showAlerts(alerts.alerts);
   showHosts(status);
-  showTiers(status);
+  showTiers(status, organizations);
   showStaging(status.stager);
-  // These two can fail while the cluster is down, which must not hide the rest.
+  // These can fail while the cluster is down, which must not hide the rest.
   await Promise.all([
+    get("organizations", token).then((all) => showTiers(status, (organizations = all)), () => {}),
     settle("jobs", get("jobs/io", token), showJobs),
     settle("events", get("events", token, "limit=30"), (reply) => showEvents(reply.events)),
   ]);
+}
+
+/**
+ * [refresh] for a token that is confined to an organization.
+ * @param {string} token
+ * @param {() => boolean} wanted
+ */
+async function refreshOrganization(token, wanted) {
+  const [own] = await get("organizations", token);
+  if (!wanted() || !own) return;
+  update(find("#cluster"), own.name);
+  setState("live", `Live, ${clock(Date.now())}`);
+  showTiers({ ...own, error: null }, [own]);
+  await settle("events", get("events", token, "limit=100"), (reply) => showEvents(reply.events));
+}
+
+/** Offers the field for a name if the site has LDAP. */
+async function offerLdap() {
+  const { ldap } = await get("login", "").catch(() => ({ ldap: false }));
+  find("#sign-in").classList.toggle("ldap", ldap);
 }
 
 /** @param {string} refusal Why the last token was refused; empty if none was. */
@@ -121,6 +145,7 @@ function signOut(refusal) {
   update(find("#cluster"));
   document.title = "Forebay";
   tokenField.focus();
+  void offerLdap();
 }
 
 /**
@@ -134,12 +159,17 @@ async function watch(token) {
   sessionStorage.setItem(TOKEN_KEY, token);
   setState("connecting", "Connecting");
   showVerdict("idle", "Unknown", "Waiting for the first reply.");
+  delete document.body.dataset.scope;
   while (wanted()) {
     try {
-      await refresh(token, wanted);
+      await (document.body.dataset.scope ? refreshOrganization : refresh)(token, wanted);
     } catch (error) {
       if (!wanted()) return;
       if (error instanceof ApiError && error.status === 401) return signOut(error.message);
+      if (error instanceof ApiError && error.status === 403 && !document.body.dataset.scope) {
+        document.body.dataset.scope = "organization";
+        continue;
+      }
       const shown = latest ? ` Showing data from ${clock(latest.at)}.` : "";
       setState("disconnected", "Disconnected, retrying", `${messageOf(error).replace(/\.$/, "")}.${shown}`);
       showVerdict("idle", "Unknown", "The dashboard gets no data.");
@@ -157,14 +187,17 @@ function takeToken() {
 
 find("#sign-in").addEventListener("submit", (event) => {
   event.preventDefault();
-  const token = tokenField.value.trim();
+  const [user, secret] = [userField.value.trim(), tokenField.value];
   tokenField.value = "";
-  void watch(token);
+  if (user === "") void watch(secret.trim());
+  else void login(user, secret).then(({ token }) => watch(token), (error) => signOut(messageOf(error)));
 });
 find("#sign-out").addEventListener("click", () => {
+  const token = sessionStorage.getItem(TOKEN_KEY) ?? "";
   signOut("");
-  // Also removes the cluster's data from the page.
-  location.reload();
+  // The reload also removes the cluster's data from the page.
+  const reload = () => location.reload();
+  void logout(token).then(reload, reload);
 });
 range.addEventListener("change", drawCharts);
 window.addEventListener("hashchange", () => {

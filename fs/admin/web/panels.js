@@ -3,7 +3,7 @@
 import { bar, clipped, element, empty, fill } from "./dom.js";
 import { UNKNOWN, byteRate, bytes, count, duration, latency, moment, percent, plural } from "./format.js";
 
-/** @import { Alert, ClusterEvent, Drive, Host, JobIo, JobLoad, Stager, StagingJob, Status } from "./api.js" */
+/** @import { Alert, ClusterEvent, Drive, Host, JobIo, JobLoad, Organization, Stager, StagingJob, Status } from "./api.js" */
 
 const LISTED_JOBS = 20;
 /** Above this number of hosts, each gets a smaller card. */
@@ -161,9 +161,29 @@ export function showHosts({ hosts, drives, error }) {
   fill("hosts", "one bar for each drive's used space, with parity", grid);
 }
 
-/** @param {Status} status */
-export function showTiers({ filesystems, tiers, error }) {
-  if (filesystems.length === 0) return error ? showFailure("tiers", error.reason) : fill("tiers", "", empty("No filesystems"));
+/** @param {Organization} organization */
+function organizationItem({ name, capacity_bytes: capacity, allocated_bytes: allocated, hot_bytes: hot }) {
+  const unused = Math.max(0, allocated - hot);
+  return element(
+    "div",
+    "item organization",
+    element("div", "spread", clipped("b", `Organization ${name}`), element("span", "muted", `capacity ${bytes(capacity)}`)),
+    bar(`${percent(allocated / capacity)} given to filesystems`, ["hot", hot / capacity], ["idle", unused / capacity]),
+    element(
+      "div",
+      "legend",
+      element("span", "dot hot", "Hot", element("b", "", bytes(hot))),
+      element("span", "dot idle", "Given to filesystems", element("b", "", bytes(allocated))),
+    ),
+  );
+}
+
+/**
+ * @param {Pick<Status, "filesystems" | "tiers" | "error">} status
+ * @param {Organization[]} organizations
+ */
+export function showTiers({ filesystems, tiers, error }, organizations) {
+  if (filesystems.length + organizations.length === 0) return error ? showFailure("tiers", error.reason) : fill("tiers", "", empty("No filesystems"));
   const items = filesystems.map(({ name, usage, error }) => {
     const size = usage ? `${bytes(usage.used_bytes)}, ${count(usage.used_files)} files` : "";
     const limit = usage?.capacity_bytes ? `, capacity ${bytes(usage.capacity_bytes)}` : "";
@@ -191,5 +211,5 @@ export function showTiers({ filesystems, tiers, error }) {
     if (own.length === 0) item.append(element("p", "", "No cold tier"));
     return item;
   });
-  fill("tiers", "", ...items);
+  fill("tiers", "", ...organizations.map(organizationItem), ...items);
 }

@@ -1,19 +1,22 @@
-//! The commands for credentials, export rules and TLS, and what they share.
+//! The commands for organizations, groups, credentials, export rules and TLS, and what they share.
 
 pub mod auth;
 pub mod credential;
+pub mod group;
+pub mod organization;
 pub mod rules;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_admin::replies::access::Applied;
 use forebay_client::{ClientError, Cluster};
 use forebay_net::call_cluster;
 use forebay_types::Epoch;
 use forebay_wire::access::{AccessChange, AccessPolicy};
-use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest};
+use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::level::Level;
 use forebay_wire::map::HostEntry;
-use serde_json::Value;
 
 use crate::connect::Connection;
 use crate::output::Output;
@@ -24,16 +27,23 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
 
 /// Connects to a cluster whose level has credentials.
-async fn connect(connection: &Connection) -> anyhow::Result<Cluster> {
+pub(crate) async fn connect(connection: &Connection) -> anyhow::Result<Cluster> {
     let cluster = connection.cluster()?;
     cluster.require_level(Level::THREE, "access control").await?;
     Ok(cluster)
 }
 
-async fn policy(cluster: &Cluster) -> Result<AccessPolicy, ClientError> {
-    match cluster.ask(&ClusterRequest::AccessPolicy { known: None }).await? {
-        ClusterReply::AccessPolicy(Some(policy)) => Ok(*policy),
-        _ => Err(ClientError::UnexpectedReply { what: "AccessPolicy" }),
+/// The current policy, as far as the caller may see it.
+pub(crate) async fn policy(cluster: &Cluster) -> Result<Arc<AccessPolicy>, ClientError> {
+    cluster.current_map().await?;
+    cluster.access_policy().await
+}
+
+/// [`policy`] for a command that also works for a node, which sees none of it.
+pub(crate) async fn visible_policy(cluster: &Cluster) -> Result<Arc<AccessPolicy>, ClientError> {
+    match policy(cluster).await {
+        Err(ClientError::Cluster(ClusterError::Denied(_))) => Ok(Arc::default()),
+        policy => policy,
     }
 }
 
@@ -75,8 +85,8 @@ async fn change(cluster: &Cluster, change: AccessChange) -> Result<Changed, Clie
 }
 
 impl Changed {
-    fn print(&self, output: &Output, mut value: Value, mut text: String) {
-        value["unconfirmed_hosts"] = self.unconfirmed.clone().into();
+    fn print(&self, output: &Output, change: impl serde::Serialize, mut text: String) {
+        let value = Applied { change, unconfirmed_hosts: self.unconfirmed.clone() };
         if !self.unconfirmed.is_empty() {
             text += &format!(
                 "; these hosts have not confirmed it: {}. A host applies it as soon as it reaches the cluster group, and \

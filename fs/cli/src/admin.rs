@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use forebay_admin::api::{Daemon, Program, Role, Target, Tokens};
-use forebay_site_config::Admin;
+use forebay_admin::api::{Daemon, Directory, Program, Role, Target, Token, TokenOrganization, Tokens};
+use forebay_site_config::{Additions, Admin, SiteConfig};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -42,9 +42,12 @@ enum TokenCommand {
     Create {
         /// A name for events, such as the person or program that uses it.
         name: String,
-        /// What it may do: read-only or admin.
+        /// What it may do: read-only, org-admin or admin.
         #[arg(long, default_value = "read-only")]
         role: Role,
+        /// Confine it to this organization.
+        #[arg(long, value_name = "NAME")]
+        org: Option<String>,
     },
     /// List the tokens.
     List,
@@ -68,7 +71,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 Some(path) => path,
                 None => settings(connection)?.tokens,
             };
-            token(&Tokens::at(path), command, output)
+            token(connection, &Tokens::at(path), command, output).await
         }
     }
 }
@@ -80,13 +83,11 @@ fn settings(connection: &Connection) -> anyhow::Result<Admin> {
 /// Returns this program with the flags of `connection`.
 pub fn program(connection: &Connection) -> Program {
     let mut flags: Vec<OsString> = connection.hosts.iter().map(|host| format!("--hosts={host}").into()).collect();
-    for (flag, path) in [("--key", &connection.key), ("--site", &connection.site)] {
-        if let Some(path) = path {
-            flags.extend([OsString::from(flag), path.into()]);
-        }
+    if let Some(path) = &connection.site {
+        flags.extend([OsString::from("--site"), path.into()]);
     }
     // This path stays valid when an upgrade replaces the program's file.
-    Program { path: "/proc/self/exe".into(), flags }
+    Program { path: "/proc/self/exe".into(), flags, key: connection.key.clone() }
 }
 
 /// Prints the address of a trial's dashboard. With `--json` it is added to the object `value`.
@@ -101,8 +102,16 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
         return Err(NotConfigured.into());
     }
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let target =
-        Target { cluster: connection.cluster()?, stager: Some(connection.stager()?), program: program(connection) };
+    let (mut staged, mut directory) = (String::new(), None);
+    if let Some(site) = connection.site()? {
+        let additions = Additions::load(connection.site.clone().unwrap_or_else(SiteConfig::default_path))?;
+        directory = (!additions.ldap.url.is_empty())
+            .then_some(Directory { settings: additions.ldap, roles: additions.ldap_role });
+        staged = site.storage.filesystem;
+    }
+    let (cluster, key, stager) =
+        (connection.cluster()?, connection.cluster_key()?, Some((connection.stager()?, staged)));
+    let target = Target { cluster, key, stager, directory, program: program(connection) };
     let mut daemon = if let Some(dir) = trial {
         let listener = TcpListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         let (daemon, url) = Daemon::start_trial(&dir, listener, target)?;
@@ -124,20 +133,29 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
     }
 }
 
-fn token(tokens: &Tokens, command: TokenCommand, output: &Output) -> anyhow::Result<()> {
+async fn token(connection: &Connection, tokens: &Tokens, command: TokenCommand, output: &Output) -> anyhow::Result<()> {
     match command {
-        TokenCommand::Create { name, role } => {
-            let secret = tokens.create(&name, role)?;
-            output.print(&json!({ "name": name, "role": role, "token": secret }), || secret.clone());
+        TokenCommand::Create { name, role, org } => {
+            let mut organization = None;
+            if let Some(org) = &org {
+                organization = Some(TokenOrganization::find(&connection.cluster()?, org).await?);
+            }
+            let secret = tokens.create(&name, role, organization)?;
+            output
+                .print(&json!({ "name": name, "role": role, "organization": org, "token": secret }), || secret.clone());
         }
         TokenCommand::List => {
             let all = tokens.list()?;
+            let org = |one: &Token| one.organization.clone().map(|organization| organization.name);
             let value: Value = all
                 .iter()
-                .map(|one| json!({ "name": one.name, "role": one.role, "created_ms": one.created_ms }))
+                .map(|one| json!({ "name": one.name, "role": one.role, "organization": org(one), "created_ms": one.created_ms }))
                 .collect();
-            let mut rows = vec![vec!["NAME".to_owned(), "ROLE".to_owned()]];
-            rows.extend(all.iter().map(|one| vec![one.name.clone(), one.role.name().to_owned()]));
+            let mut rows = vec![vec!["NAME".to_owned(), "ROLE".to_owned(), "ORG".to_owned()]];
+            rows.extend(
+                all.iter()
+                    .map(|one| vec![one.name.clone(), one.role.name().to_owned(), org(one).unwrap_or("-".into())]),
+            );
             output.print(&value, || table(&rows));
         }
         TokenCommand::Revoke { name } => {

@@ -61,7 +61,11 @@ pub async fn run(arguments: Arguments, output: &Output) -> anyhow::Result<()> {
     let program =
         crate::admin::program(&Connection { hosts: addresses.clone(), key: Some(key_file.clone()), site: None });
     let listener = std::net::TcpListener::bind("127.0.0.1:0").context("cannot listen for the dashboard")?;
-    let (admin, url) = Daemon::start_trial(&dir.join("admin"), listener, Target { cluster, stager: None, program })?;
+    let (admin, url) = Daemon::start_trial(
+        &dir.join("admin"),
+        listener,
+        Target { cluster, key: ClusterKey::watch(&key_file)?, stager: None, directory: None, program },
+    )?;
     crate::admin::announce(value, &url, output);
     let source = MountSource::parse(&format!("{}/{FS}", addresses.join(",")))?;
     let list = format!("key={},node_socket=none", key_file.display());
@@ -90,6 +94,7 @@ async fn start(dir: &Path, key: &ClusterKey, drive_mib: u64, port: u16) -> anyho
             name,
             listen: listen.parse().with_context(|| listen.clone())?,
             key: key.clone(),
+            master_key: dir.join("master.key"),
             drives: vec![drive],
             most_leases: DEFAULT_MAX_LEASES,
             metadata_threads: 1,

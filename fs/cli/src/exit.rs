@@ -53,6 +53,11 @@ pub fn is_unknown_name(error: &anyhow::Error) -> bool {
     })
 }
 
+/// Whether an error says that the caller's credential does not allow the command.
+pub fn is_denied(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(ClientError::Cluster(ClusterError::Denied(_)))))
+}
+
 fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     if let Some(error) = cause.downcast_ref::<ClientError>() {
         return Some(match error {
@@ -71,6 +76,7 @@ fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
         return Some(7);
     }
     let is_usage = cause.is::<UsageError>() || cause.is::<KeyError>() || cause.is::<SiteError>();
+    let is_usage = is_usage || cause.is::<forebay_server::master_key::MasterKeyError>();
     let is_usage =
         is_usage || cause.is::<forebay_admin::api::TokenError>() || cause.is::<crate::admin::NotConfigured>();
     let local = || cause.downcast_ref::<NodeCallError>().map(node).or(cause.is::<ForceError>().then_some(2));

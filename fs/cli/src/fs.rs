@@ -5,7 +5,8 @@ mod collect;
 mod delete;
 mod download;
 mod location;
-mod settings;
+mod rewrap;
+pub(crate) mod settings;
 mod show;
 mod snapshot;
 mod snapshot_schedule;
@@ -15,11 +16,13 @@ mod upload;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use forebay_admin::replies::access::Owner;
 use forebay_admin::replies::filesystems::ListedFilesystem;
 use forebay_admin::replies::tiers::Moved;
 use forebay_admin::status::Usage;
 use forebay_client::{Cluster, Filesystem};
 use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, TierId};
+use forebay_wire::access::{ROOT, RuleOwner};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
 use forebay_wire::tier::TaskSpec;
@@ -37,12 +40,11 @@ pub enum Command {
     Create {
         /// Its name.
         name: String,
-        /// Compression of its data: none, lz4 or zstd.
-        #[arg(long, value_name = "HOW", default_value_t)]
-        compression: Compression,
-        /// Limit on its hot data, such as 10TiB. Writes beyond it fail with ENOSPC [default: none].
-        #[arg(long, value_name = "SIZE", value_parser = settings::parse_capacity)]
-        capacity: Option<settings::Capacity>,
+        /// Compression of its data: none, lz4 or zstd [default: that of its group, or lz4].
+        #[arg(long, value_name = "HOW")]
+        compression: Option<Compression>,
+        #[command(flatten)]
+        new: settings::New,
     },
     /// Change a filesystem's settings.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
@@ -68,6 +70,14 @@ pub enum Command {
     /// Manage the export rules, which say what credentials may use a filesystem.
     #[command(subcommand)]
     Access(crate::access::rules::Command),
+    /// Manage groups of filesystems, which share export rules and defaults.
+    #[command(subcommand)]
+    Group(crate::access::group::Command),
+    /// Wrap the keys of encrypted filesystems with the current master key. No data is rewritten.
+    Rewrap {
+        /// The filesystems [default: all encrypted ones].
+        names: Vec<String>,
+    },
     /// Manage snapshots and their schedules.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -149,15 +159,17 @@ fn parse_range(text: &str) -> Result<ByteRange, String> {
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     match command {
-        Command::Create { name, compression, capacity } => {
-            settings::create(connection, name, (compression, capacity), output).await
+        Command::Create { name, compression, new } => {
+            settings::create(connection, name, (compression, new), output).await
         }
         Command::Update { name, compression, capacity } => {
             settings::update(connection, name, (compression, capacity), output).await
         }
         Command::Delete(arguments) => delete::run(connection, arguments, output).await,
         Command::Show { name } => show::run(connection, &name, output).await,
-        Command::Access(command) => crate::access::rules::run(connection, command, output).await,
+        Command::Access(command) => crate::access::rules::run(connection, RuleOwner::Filesystem, command, output).await,
+        Command::Group(command) => crate::access::group::run(connection, command, output).await,
+        Command::Rewrap { names } => rewrap::run(connection, names, output).await,
         Command::Snapshot(command) => snapshot::run(connection, command, output).await,
         Command::Clone(arguments) => clone::run(connection, arguments, output).await,
         Command::Download(arguments) => download::run(connection, arguments, output).await,
@@ -202,7 +214,12 @@ pub(crate) async fn find(fs: &Filesystem, path: &str) -> anyhow::Result<InodeId>
 }
 
 async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
-    let map = connection.cluster()?.current_map().await?;
+    let cluster = connection.cluster()?;
+    let (policy, map) = (crate::access::visible_policy(&cluster).await?, cluster.map().await?);
+    let has_owners = policy
+        .filesystems
+        .iter()
+        .any(|fs| fs.ownership.organization != ROOT || fs.ownership.group.is_some() || !fs.keys.is_empty());
     let mut all: Vec<(&FsEntry, Usage)> = Vec::new();
     for entry in &map.filesystems {
         if entry.is_being_deleted() || entry.is_being_restored() {
@@ -221,19 +238,26 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
         usage: *usage,
         deleting: entry.is_being_deleted(),
         restoring: entry.is_being_restored(),
+        owner: Owner::of(&policy, entry.id),
     });
     output.print(&value.collect::<Vec<_>>(), || {
         if all.is_empty() {
             return "no filesystem yet: create one with 'forebay fs create NAME'".into();
         }
-        let heading =
+        let mut heading =
             ["NAME", "USED", "SAVED", "FILES", "COMPRESSION", "HOT", "COLD", "CAPACITY"].map(str::to_owned).to_vec();
+        heading.extend(["ORG", "GROUP", "ENCRYPTED"].map(str::to_owned).into_iter().filter(|_| has_owners));
         let rows = all.iter().map(|(entry, usage)| {
             let (used, saved, files) =
                 (bytes(usage.used_bytes), bytes(usage.saved_bytes), usage.used_files.to_string());
             let (hot, cold) = (bytes(usage.hot_bytes), bytes(usage.cold_bytes));
             let capacity = usage.capacity_bytes.map_or("-".into(), bytes);
-            vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold, capacity]
+            let mut row =
+                vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold, capacity];
+            let Owner { organization, group, encrypted } = Owner::of(&policy, entry.id);
+            let more = [organization, group, encrypted.map(|is_it| if is_it { "yes" } else { "no" }.to_owned())];
+            row.extend(more.map(|cell| cell.unwrap_or("-".into())).into_iter().filter(|_| has_owners));
+            row
         });
         table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>())
     });

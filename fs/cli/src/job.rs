@@ -5,10 +5,13 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use forebay_stager::client::{ClientError, JobId, Printed, StagerClient, print};
+use forebay_wire::access::UserKeys;
 use forebay_wire::stager::{Amendment, OutRequest, StagerReply, StagerRequest, WaitFor};
+use forebay_wire::store::{Secret, StoreAuth};
 
 use crate::connect::Connection;
 use crate::output::Output;
+use crate::tier::credentials;
 
 /// How long `job gate --wait` waits, and how often it asks. Slurm runs it again.
 const GATE_WAIT: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(1));
@@ -97,6 +100,9 @@ pub enum Command {
         #[arg(long = "for", value_name = "TIME", value_parser = duration)]
         seconds: u64,
     },
+    /// Use your own S3 keys for your jobs' inputs and outputs, in place of the site's.
+    #[command(subcommand)]
+    Credentials(KeysCommand),
     /// Ask the stager whether a node may be drained. The Prolog runs this.
     #[command(hide = true)]
     NodeFault {
@@ -108,6 +114,45 @@ pub enum Command {
         /// Slurm's job id, or a task as in 1234_7.
         job: JobId,
     },
+}
+
+#[derive(Subcommand)]
+pub enum KeysCommand {
+    /// Store a key pair in the cluster, for everything at or below a URL. It replaces an earlier one.
+    Set {
+        /// A place in an S3 tier, as in s3://bucket/project/.
+        url: String,
+        /// A credentials file that only you can read, such as ~/.aws/credentials.
+        file: PathBuf,
+        /// The profile to take from the file.
+        #[arg(long, value_name = "NAME")]
+        profile: Option<String>,
+    },
+    /// List the URLs for which you have keys.
+    List,
+    /// Delete your keys for a URL from the cluster.
+    Remove {
+        /// The URL.
+        url: String,
+    },
+}
+
+impl KeysCommand {
+    fn request(self) -> anyhow::Result<StagerRequest> {
+        let (url, file, profile) = match self {
+            Self::Set { url, file, profile } => (url, file, profile),
+            Self::List => return Ok(StagerRequest::ListKeys),
+            Self::Remove { url } => return Ok(StagerRequest::SetKeys { url, keys: None }),
+        };
+        let unusable = |reason: String| crate::tier::invalid(format!("credentials file {} {reason}", file.display()));
+        let parsed =
+            credentials::read_text(&file, true).and_then(|text| credentials::parse(&text, profile.as_deref(), None));
+        let StoreAuth::Keys { access_key, secret_key, session_token } = parsed.map_err(unusable)?.auth else {
+            return Err(unusable("has no S3 key pair: give aws_access_key_id and aws_secret_access_key".into()));
+        };
+        let keys = serde_json::to_string(&UserKeys { access_key, secret_key, session_token })?;
+        Ok(StagerRequest::SetKeys { url, keys: Some(Secret(keys)) })
+    }
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
@@ -173,6 +218,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
                 .call_for(job, |job| StagerRequest::Out(OutRequest { job, path, destination, overwrite, wait }))
                 .map(printed)
         }
+        Command::Credentials(command) => stager.call(command.request()?).map(printed),
         Command::Gate { until, job, wait } => gate(&stager, job, until.into(), wait).map(printed),
         Command::Retry { job } => stager.call_for(job, |job| StagerRequest::Retry { job }).map(printed),
         Command::Cancel { job } => stager.call_for(job, |job| StagerRequest::Cancel { job }).map(printed),

@@ -103,6 +103,9 @@ enum Command {
     /// Give nodes and the stager access without the cluster key.
     #[command(subcommand)]
     Credential(access::credential::Command),
+    /// Manage organizations, which own filesystems and credentials within a capacity.
+    #[command(subcommand)]
+    Org(access::organization::Command),
     /// Extract, list and delete uploaded snapshots. Needs no cluster.
     #[command(subcommand)]
     Snapshot(uploads::Command),
@@ -176,6 +179,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
                     Command::Credential(command) => access::credential::run(&connection, command, output).await,
+                    Command::Org(command) => access::organization::run(&connection, command, output).await,
                     Command::Snapshot(command) => uploads::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,

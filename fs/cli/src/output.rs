@@ -78,6 +78,8 @@ impl Output {
             let mut value = serde_json::json!({ "error": text, "exit_code": code });
             if crate::exit::is_unknown_name(error) {
                 value["code"] = "E-NAME-UNKNOWN".into();
+            } else if crate::exit::is_denied(error) {
+                value["code"] = "E-ACCESS-DENIED".into();
             }
             self.print_json(&value.to_string());
         }

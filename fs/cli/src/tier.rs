@@ -1,7 +1,7 @@
 //! `forebay fs tier`: cold tiers of filesystems.
 
 mod attach;
-mod credentials;
+pub mod credentials;
 mod detach;
 mod flags;
 pub mod policy;

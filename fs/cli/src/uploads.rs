@@ -4,20 +4,25 @@ mod extract;
 mod users;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Subcommand;
 use forebay_client::ClientError;
 use forebay_object::Tier;
+use forebay_server::master_key::{self, MasterKey};
 use forebay_server::uploads::Repository;
 use forebay_tier::upload::Locator;
-use forebay_wire::store::StoreSettings;
+use forebay_wire::store::{StoreAuth, StoreSettings};
 use forebay_wire::tier::TierError;
 use serde_json::json;
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 use crate::tier::{StoreFlags, invalid};
+
+/// How long a download waits for a look at the manifest. Only the storage hosts need to reach the store.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -27,6 +32,8 @@ pub enum Command {
         upload: Box<Upload>,
         /// A directory that is empty or does not exist.
         dir: PathBuf,
+        #[command(flatten)]
+        master: MasterKeyFile,
     },
     /// List the uploads of the same filesystem in the same store.
     List(Box<Upload>),
@@ -37,7 +44,35 @@ pub enum Command {
         /// Delete it even if a downloaded filesystem needs it. The files that are not recalled there are lost.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        master: MasterKeyFile,
     },
+}
+
+#[derive(clap::Args)]
+pub struct MasterKeyFile {
+    /// For an encrypted upload: the file with the master key that the hosts had when they wrote it.
+    #[arg(long, value_name = "FILE", default_value = master_key::DEFAULT_PATH)]
+    master_key: PathBuf,
+}
+
+impl MasterKeyFile {
+    /// Gives a repository its key, if it has one. Every manifest has it, each in the wrapping of its time.
+    async fn unlock(self, repository: Repository) -> anyhow::Result<Repository> {
+        let (master, mut failure) = (MasterKey(self.master_key), None);
+        let all = repository.complete().await.unwrap_or_default();
+        for number in [repository.locator().number].into_iter().chain(all.into_iter().rev()) {
+            // The command itself reports a manifest that it needs and cannot read.
+            let Ok(manifest) = repository.with_number(number).manifest().await else { continue };
+            let Some(wrapped) = manifest.key else { return Ok(repository) };
+            match master.unwrap(&wrapped).await {
+                Ok(key) => return Ok(repository.with_key(Some(key))),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        failure
+            .map_or(Ok(repository), |error| Err(error).context("the upload is encrypted (--master-key names the key)"))
+    }
 }
 
 /// An upload, and how to reach its store.
@@ -66,6 +101,17 @@ impl Upload {
         Ok(settings)
     }
 
+    /// Whether this machine can read the manifest, and that has a key. A provider's credentials are only the hosts'.
+    pub async fn is_known_encrypted(&self) -> bool {
+        use StoreAuth as A;
+        let is_of_hosts =
+            |auth| matches!(auth, A::Process { .. } | A::Instance { .. } | A::Container { .. } | A::WebIdentity { .. });
+        let usable = self.settings().ok().filter(|settings| !is_of_hosts(settings.auth.clone()));
+        let Some(repository) = usable.and_then(|_| self.open().ok()) else { return false };
+        let read = tokio::time::timeout(LOOK_TIMEOUT, repository.manifest()).await;
+        matches!(read, Ok(Ok(manifest)) if manifest.key.is_some())
+    }
+
     fn open(&self) -> anyhow::Result<Repository> {
         let locator = self.locator()?;
         let tier = Tier::open_with(&locator.root, &self.settings()?, None).map_err(ClientError::Tier)?;
@@ -75,10 +121,12 @@ impl Upload {
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     match command {
-        Command::Extract { upload, dir } => extract::run(&upload.open()?, &dir, output).await,
+        Command::Extract { upload, dir, master } => {
+            extract::run(&master.unlock(upload.open()?).await?, &dir, output).await
+        }
         Command::List(upload) => Ok(list(&upload.open()?, output).await.map_err(ClientError::Tier)?),
-        Command::Delete { upload, force } => {
-            let repository = upload.open()?;
+        Command::Delete { upload, force, master } => {
+            let repository = master.unlock(upload.open()?).await?;
             if force {
                 repository.remove_claims().await.map_err(ClientError::Tier)?;
             } else {
@@ -111,6 +159,7 @@ async fn list(repository: &Repository, output: &Output) -> Result<(), TierError>
             value["time_s"] = json!(manifest.time_s);
             value["files"] = json!(manifest.files);
             value["bytes"] = json!(manifest.bytes);
+            value["encrypted"] = json!(manifest.key.is_some());
             let time = chrono::DateTime::from_timestamp(manifest.time_s, 0).unwrap_or_default().to_string();
             row = vec![manifest.snapshot, time, manifest.files.to_string(), bytes(manifest.bytes)];
         }

@@ -70,6 +70,8 @@ pub struct Cluster {
 
 struct Shared {
     connector: Connector,
+    key: ClusterKey,
+    access: crate::policy::AccessCache,
     seeds: Vec<String>,
     map: RwLock<Option<Arc<ClusterMap>>>,
     peers: Mutex<HashMap<String, Peer>>,
@@ -142,10 +144,12 @@ impl Cluster {
     /// Creates a handle from the addresses of some hosts, such as `10.0.0.1:7440`. Does not connect yet.
     #[must_use]
     pub fn new(seeds: Vec<String>, key: ClusterKey, role: Role, name: &str, options: ClientOptions) -> Self {
-        let connector = Connector::new(key, role, name);
+        let connector = Connector::new(key.clone(), role, name);
         let (map, peers, leaders) = (RwLock::new(None), Mutex::default(), Mutex::default());
         let shared = Shared {
             connector,
+            key,
+            access: Default::default(),
             seeds,
             map,
             peers,
@@ -200,6 +204,14 @@ impl Cluster {
     #[must_use]
     pub fn has_credential(&self) -> bool {
         self.shared.connector.has_credential()
+    }
+
+    pub(crate) fn key(&self) -> &ClusterKey {
+        &self.shared.key
+    }
+
+    pub(crate) fn access_cache(&self) -> &crate::policy::AccessCache {
+        &self.shared.access
     }
 
     pub(crate) fn known_level(&self) -> &AtomicU32 {
@@ -316,7 +328,7 @@ impl Cluster {
     }
 
     /// The addresses to try: the cluster group's leader first, hosts that are down last.
-    fn addresses(&self, map: Option<&ClusterMap>) -> Vec<String> {
+    pub(crate) fn addresses(&self, map: Option<&ClusterMap>) -> Vec<String> {
         let Some(map) = map else { return self.shared.seeds.clone() };
         let group = self.leader(map, ShardId(0)).map(|host| host.id);
         let mut hosts: Vec<_> = map.hosts.iter().collect();

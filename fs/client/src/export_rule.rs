@@ -59,7 +59,9 @@ impl Filesystem {
 
     /// Refuses the change of an attribute that a host would refuse, before it enters the operation log.
     pub(crate) fn may_change_xattr(&self, name: &[u8]) -> Result<(), ClientError> {
-        let is_stager = |status: &ExportStatus| status.as_ref().is_ok_and(|it| it.role == CredentialRole::Stager);
+        let is_stager = |status: &ExportStatus| {
+            status.as_ref().is_ok_and(|it| matches!(it.role, CredentialRole::Stager | CredentialRole::OrgAdmin))
+        };
         match self.export.as_ref().is_some_and(|export| !is_stager(&export.borrow())) && xattr::is_reserved(name) {
             true => Err(Errno::NotPermitted.into()),
             false => Ok(()),

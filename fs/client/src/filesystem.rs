@@ -83,6 +83,7 @@ impl Filesystem {
         }
         let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
         let background = Arc::new(Background { tasks: std::sync::Mutex::default() });
+        let key = session.is_encrypted.then(|| crate::encryption::LazyKey::new(id));
         let this = Self {
             shards: Shards {
                 cluster: cluster.clone(),
@@ -95,7 +96,7 @@ impl Filesystem {
                 freed: Arc::default(),
                 accesses: Arc::default(),
             },
-            stripes: Stripes::new(cluster.clone()),
+            stripes: Stripes::new(cluster.clone()).with_key(key),
             pool: Arc::default(),
             files,
             ahead: Arc::default(),

@@ -145,7 +145,8 @@ impl Checker<'_> {
                 let unexpected = || ClientError::UnexpectedReply { what: "cold files" };
                 let MetaReply::Fsck(reply) = reply else { return Err(unexpected()) };
                 let FsckReply::ColdFiles { files, next } = *reply else { return Err(unexpected()) };
-                for file in files {
+                for mut file in files {
+                    file.tier = forebay_wire::access::site_tier(file.tier);
                     if latest.first().is_some_and(|first| first.ino != file.ino) {
                         latest.drain(..).for_each(&mut found);
                     }

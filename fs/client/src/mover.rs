@@ -9,7 +9,7 @@ mod import_all;
 mod repack;
 
 use bytes::Bytes;
-use forebay_cache::{WriteBuffer, pack};
+use forebay_cache::WriteBuffer;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, limits};
 use forebay_wire::meta::{MutateOp, NewContent, NewNode};
 
@@ -118,7 +118,11 @@ impl MoverOps<'_> {
         let map = self.fs.shards.cluster.map().await?;
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
         let mut ready = Written::default();
-        self.fs.write_parts(ino, class, pack(&buffer, full)).await?.into_iter().for_each(|part| ready.extend(part));
+        self.fs
+            .write_parts(ino, class, self.fs.pack(&buffer, full))
+            .await?
+            .into_iter()
+            .for_each(|part| ready.extend(part));
         // What did not fit a narrow stripe comes last.
         ready.extents.sort_by_key(|extent| extent.range.offset);
         Ok(ready)

@@ -130,7 +130,8 @@ impl Filesystem {
     }
 
     async fn fetch_from_read_cache(&self, at: StripeRef, len: u32) -> Option<Bytes> {
-        self.read_cache.get()?.read(at.stripe, at.offset..at.offset + len).await
+        let stored = self.read_cache.get()?.read(at.stripe, at.offset..at.offset + len).await?;
+        self.stripes.decrypt(at, vec![stored]).await.ok()?.pop()
     }
 
     /// Makes one attempt to read stripe data ahead of a reader.
@@ -207,7 +208,7 @@ impl Filesystem {
                 start += piece.len() as u32;
             }
         }
-        Ok(pieces)
+        stripes.decrypt(at, pieces).await.map_err(ReadError::Failed)
     }
 
     /// Background task that frees unused read-around data.

@@ -20,6 +20,8 @@ pub(crate) struct Session {
     numbers: Mutex<Numbers>,
     renewal_interval: Duration,
     renewal: Mutex<JoinHandle<()>>,
+    /// Whether its filesystem is encrypted.
+    pub is_encrypted: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -47,13 +49,15 @@ impl Session {
     pub async fn open(cluster: &Cluster, client: &str, fs: &str) -> Result<Self, ClientError> {
         cluster.current_level().await?;
         let request = ClusterRequest::OpenSession { client: client.into(), fs: fs.into() };
-        let ClusterReply::Session { session: id, timeout_ms } = cluster.ask(&request).await? else {
-            return Err(ClientError::UnexpectedReply { what: "OpenSession" });
+        let (id, timeout_ms, is_encrypted) = match cluster.ask(&request).await? {
+            ClusterReply::Session { session, timeout_ms } => (session, timeout_ms, false),
+            ClusterReply::EncryptedSession { session, timeout_ms } => (session, timeout_ms, true),
+            _ => return Err(ClientError::UnexpectedReply { what: "OpenSession" }),
         };
         let state = watch::Sender::new(State { id, has_ended: false, is_replaced: false });
         let renewal_interval = Duration::from_millis(timeout_ms / 3);
         let renewal = Mutex::new(tokio::spawn(renew(cluster.clone(), id, renewal_interval, state.clone())));
-        Ok(Self { cluster: cluster.clone(), state, numbers: Mutex::default(), renewal_interval, renewal })
+        Ok(Self { cluster: cluster.clone(), state, numbers: Mutex::default(), renewal_interval, renewal, is_encrypted })
     }
 
     pub fn id(&self) -> SessionId {

@@ -43,6 +43,8 @@ pub(crate) struct Stripes {
     /// Limits the batches in flight of all files, so that many writers do not make the drives' replies time out.
     pub batch_slots: Arc<Semaphore>,
     uses_spare: bool,
+    /// Present if whole stripes are written encrypted.
+    pub key: Option<Arc<crate::encryption::LazyKey>>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -80,7 +82,21 @@ impl Stripes {
         let batches = (cluster.options().dirty_limit_bytes / DIRTY_BYTES_PER_BATCH).max(MIN_BATCHES);
         let batch_slots = Arc::new(Semaphore::new(batches as usize));
         let read_ahead_hedge_policy = Arc::new(Mutex::new(HedgePolicy::with_patience(READ_AHEAD_PATIENCE_NANOS)));
-        Self { cluster, codec, hedge_policy, read_ahead_hedge_policy, stragglers, batch_slots, uses_spare: false }
+        Self {
+            cluster,
+            codec,
+            hedge_policy,
+            read_ahead_hedge_policy,
+            stragglers,
+            batch_slots,
+            uses_spare: false,
+            key: None,
+        }
+    }
+
+    /// Sets the key of the filesystem.
+    pub fn with_key(self, key: Option<crate::encryption::LazyKey>) -> Self {
+        Self { key: key.map(Arc::new), ..self }
     }
 
     /// For reads that no caller waits for yet.

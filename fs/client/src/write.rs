@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{Packed, pack};
+use forebay_cache::Packed;
 use forebay_direct::BufferPool;
 use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, LifetimeClass, ShardId, limits};
 use forebay_wire::meta::{MutateOp, ReadOp};
@@ -456,9 +456,9 @@ impl Filesystem {
         let (reused, parts) = match prewritten {
             Some(prewritten) => {
                 let mut rest = (*flush_batch.buffer).clone();
-                (prewritten.reuse(file, &mut rest), pack(&rest, full))
+                (prewritten.reuse(file, &mut rest), self.pack(&rest, full))
             }
-            None => (Vec::new(), pack(&flush_batch.buffer, full)),
+            None => (Vec::new(), self.pack(&flush_batch.buffer, full)),
         };
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
         // Only stripes have a lifetime class, so inline data needs no RPC for it.

@@ -1,20 +1,31 @@
-//! The credentials, the export rules and the mode, from which the hosts get their [`AccessPolicy`].
+//! The organizations, credentials, export rules and keys, from which the hosts get their [`AccessPolicy`].
 //!
 //! Every change raises the map's epoch, which makes the hosts fetch the policy.
+
+mod keys;
+mod organizations;
+mod rights;
+mod rules;
+mod text;
 
 use std::collections::BTreeMap;
 
 use forebay_env::{Batch, Kv, KvError};
-use forebay_types::FsId;
+use forebay_types::{FsId, TierId};
 use forebay_wire::access::{
-    AccessChange, AccessPolicy, AuthMode, Credential, CredentialRole, ExportRule, FsAccess, MAX_CREDENTIAL_ID,
-    PolicyVersion, PublicKey,
+    AccessChange, AccessPolicy, AuthMode, Credential, CredentialRole, ExportRule, FsAccess, FsGroup, Organization,
+    Ownership, PolicyVersion, PublicKey, ROOT, WrappedKey,
 };
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::compat::V20;
 use forebay_wire::level::Level;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::keys::USER_TIERS;
+use self::keys::UserTierRecord;
+pub(crate) use self::organizations::{GROUPS, ORGANIZATIONS};
+use self::rules::RuleList;
+pub(crate) use self::text::describe;
 use crate::cluster::Cluster;
 use crate::filesystems::some_clients;
 use crate::form::check_name;
@@ -22,13 +33,9 @@ use crate::records::Table;
 
 /// Credentials, by id.
 pub(crate) const CREDENTIALS: Table<Credential> = Table::new("credential", b"c/access-credential/");
-/// The tags and rules of filesystems, by id.
+/// The tags, rules, owners and keys of filesystems, by id.
 pub(crate) const EXPORTS: Table<Exports> = Table::new("export rules", b"c/access-exports/");
 pub(crate) const STATE: Table<State> = Table::new("access settings", b"c/access-state");
-/// The most rules of one filesystem. A host tries them in turn for each request.
-const RULES_PER_FILESYSTEM: usize = 256;
-/// The most bytes of all credentials and rules, so that the policy fits one message.
-const POLICY_BYTES: usize = 1 << 20;
 /// The starts of the client names of the administrator's commands.
 const COMMANDS: [&str; 4] =
     ["forebay@", "forebay-status", "forebay-snapshot", forebay_wire::map::FsEntry::DELETING_CLIENT];
@@ -39,12 +46,16 @@ pub(crate) struct Exports {
     fs: FsId,
     read_set: Vec<u32>,
     rules: Vec<ExportRule>,
+    ownership: Ownership,
+    keys: Vec<WrappedKey>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub(crate) struct State {
     mode: AuthMode,
     last_rule: u32,
+    /// The last id of an organization or a group.
+    last_owner: u32,
     /// Whether no mount or stager has used a cluster key that `shared_keys` lacks. False after an upgrade.
     is_key_private: bool,
     shared_keys: Vec<String>,
@@ -54,6 +65,9 @@ pub(crate) struct State {
 pub(crate) struct Access {
     credentials: BTreeMap<u32, Credential>,
     exports: BTreeMap<FsId, Exports>,
+    organizations: BTreeMap<u32, Organization>,
+    groups: BTreeMap<u32, FsGroup>,
+    user_tiers: BTreeMap<TierId, UserTierRecord>,
     state: State,
 }
 
@@ -71,13 +85,31 @@ impl Access {
         Ok(Self {
             credentials: CREDENTIALS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id, it)).collect(),
             exports: EXPORTS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.fs, it)).collect(),
+            organizations: ORGANIZATIONS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id, it)).collect(),
+            groups: GROUPS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id, it)).collect(),
+            user_tiers: USER_TIERS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.tier.id, it)).collect(),
             state: STATE.get(kv, b"")?.map(|(state, _)| state).unwrap_or_default(),
         })
     }
 
     /// A filesystem without a record is older than the tags, and so has untagged stripes too.
     fn exports_of(&self, fs: FsId) -> Exports {
-        self.exports.get(&fs).cloned().unwrap_or_else(|| Exports { fs, read_set: vec![fs.0, 0], rules: Vec::new() })
+        let (rules, ownership, keys) = Default::default();
+        self.exports.get(&fs).cloned().unwrap_or_else(|| Exports {
+            fs,
+            read_set: vec![fs.0, 0],
+            rules,
+            ownership,
+            keys,
+        })
+    }
+
+    pub fn ownership(&self, fs: FsId) -> Ownership {
+        self.exports.get(&fs).map(|exports| exports.ownership).unwrap_or_default()
+    }
+
+    pub fn is_encrypted(&self, fs: FsId) -> bool {
+        self.exports.get(&fs).is_some_and(|exports| !exports.keys.is_empty())
     }
 
     fn put_exports(&mut self, exports: Exports, stores: &mut Batch) {
@@ -115,44 +147,17 @@ impl Access {
         let found = self.credentials.values().find(|known| known.name == name && known.revoked_s.is_none());
         found.ok_or_else(|| ClusterError::NotFound { what: "valid credential".into(), name: name.into() })
     }
-
-    /// Fails unless each of `filesystems` can take one more rule, and the policy can take `more_bytes`.
-    fn need_room(&self, filesystems: &[FsId], more_bytes: usize) -> Result<(), ClusterError> {
-        if filesystems.iter().any(|fs| self.exports_of(*fs).rules.len() >= RULES_PER_FILESYSTEM) {
-            return invalid(format!("a filesystem can have at most {RULES_PER_FILESYSTEM} export rules: remove one"));
-        }
-        let bytes = forebay_wire::encode(&(&self.credentials, &self.exports)).len() + more_bytes;
-        if bytes > POLICY_BYTES || self.credentials.contains_key(&MAX_CREDENTIAL_ID) {
-            return invalid("the credentials and export rules have reached their limit of 1 MiB: remove rules".into());
-        }
-        Ok(())
-    }
-
-    fn insert_rule(&mut self, fs: FsId, place: Option<usize>, rule: ExportRule, stores: &mut Batch) -> u32 {
-        let mut exports = self.exports_of(fs);
-        self.state.last_rule += 1;
-        exports.rules.insert(place.unwrap_or(exports.rules.len()), ExportRule { id: self.state.last_rule, ..rule });
-        STATE.put(stores, b"", &self.state);
-        self.put_exports(exports, stores);
-        self.state.last_rule
-    }
-
-    fn place_of_rule(&self, fs: FsId, name: &str, id: u32) -> Result<usize, ClusterError> {
-        let missing = || ClusterError::NotFound {
-            what: format!("export rule of filesystem '{name}' with the number"),
-            name: id.to_string(),
-        };
-        self.exports_of(fs).rules.iter().position(|rule| rule.id == id).ok_or_else(missing)
-    }
 }
 
 impl Cluster {
-    /// Records which stripes a new filesystem can have. A clone shares those of its source.
+    /// Writes the record of a new filesystem. A clone has the stripes, the owner and the keys of its source.
     pub(crate) fn tag_filesystem(&mut self, fs: FsId, source: Option<FsId>, stores: &mut Batch) {
         if self.level() >= Level::THREE {
-            let mut read_set = vec![fs.0];
-            read_set.extend(source.into_iter().flat_map(|source| self.access.exports_of(source).read_set));
-            self.access.put_exports(Exports { fs, read_set, rules: Vec::new() }, stores);
+            let source = source.map(|source| self.access.exports_of(source));
+            let (mut read_set, ownership, keys) =
+                source.map(|it| (it.read_set, it.ownership, it.keys)).unwrap_or_default();
+            read_set.insert(0, fs.0);
+            self.access.put_exports(Exports { fs, read_set, rules: Vec::new(), ownership, keys }, stores);
         }
     }
 
@@ -163,9 +168,9 @@ impl Cluster {
             return None;
         }
         let filesystems = self.map.filesystems.iter().map(|entry| {
-            let Exports { fs: id, read_set, rules } = self.access.exports_of(entry.id);
+            let Exports { fs: id, read_set, rules, ownership, keys } = self.access.exports_of(entry.id);
             let tiers = self.map.tiers.iter().filter(|tier| tier.fs == id).map(|tier| tier.id).collect();
-            FsAccess { id, name: entry.given_name().into(), read_set, tiers, rules }
+            FsAccess { id, name: entry.given_name().into(), read_set, tiers, rules, ownership, keys }
         });
         let mut filesystems: Vec<FsAccess> = filesystems.collect();
         filesystems.sort_by_key(|fs| fs.id);
@@ -176,35 +181,51 @@ impl Cluster {
             filesystems,
             snapshots: self.snapshots.entries.values().map(|entry| (entry.id, entry.fs)).collect(),
             shared_keys: self.access.state.shared_keys.clone(),
+            organizations: self.access.organizations.values().cloned().collect(),
+            groups: self.access.groups.values().cloned().collect(),
+            user_tiers: self.access.user_tiers.values().filter_map(UserTierRecord::in_use).collect(),
         }))
     }
 
+    /// Makes a change for a caller of the organization `own`.
     pub(crate) fn change_access(
         &mut self,
         change: AccessChange,
+        own: u32,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
         let writes = stores.writes.len();
         let id = match change {
-            AccessChange::CreateCredential { name, role, public_key, filesystems } => {
-                self.create_credential((name, role, public_key), &filesystems, stores)?
+            AccessChange::CreateCredential { name, role, public_key, filesystems, organization } => {
+                let organization = self.organization_of_credential(organization.as_deref(), &filesystems, own)?;
+                self.create_credential((name, role, public_key), organization, &filesystems, stores)?
             }
-            AccessChange::RevokeCredential { name } => self.revoke_credential(&name, stores)?,
-            AccessChange::AddRule { fs: name, credential, before, rule } => {
-                let fs = self.filesystem(&name)?;
-                let credential = credential.map(|name| self.access.named(&name).map(|found| found.id)).transpose()?;
-                let place = before.map(|id| self.access.place_of_rule(fs, &name, id)).transpose()?;
-                self.access.need_room(&[fs], forebay_wire::encode(&rule).len())?;
-                self.access.insert_rule(fs, place, ExportRule { credential, ..rule }, stores)
+            AccessChange::RevokeCredential { name } => self.revoke_credential(self.access.named(&name)?.id, stores),
+            AccessChange::AddRule { owner, credential, before, rule } => {
+                self.add_rule(&owner, credential.as_deref(), before, rule, stores)?
             }
-            AccessChange::RemoveRule { fs: name, id } => {
-                let fs = self.filesystem(&name)?;
-                let mut exports = self.access.exports_of(fs);
-                exports.rules.remove(self.access.place_of_rule(fs, &name, id)?);
-                self.access.put_exports(exports, stores);
-                id
-            }
+            AccessChange::RemoveRule { owner, id } => self.remove_rule(&owner, id, stores).map(|()| id)?,
             AccessChange::SetMode { mode, keys } => self.set_mode(mode, keys, stores).map(|()| 0)?,
+            AccessChange::SetOrganization { name, capacity_bytes, is_new } => {
+                self.access.set_organization(name, capacity_bytes, is_new, stores)?
+            }
+            AccessChange::DeleteOrganization { name } => self.delete_organization(&name, stores)?,
+            AccessChange::CreateGroup { name, organization, defaults } => {
+                let organization = self.access.organization_or(organization.as_deref(), own)?;
+                self.access.create_group(name, organization, defaults, stores)?
+            }
+            AccessChange::UpdateGroup { name, defaults } => {
+                self.access.put_group(FsGroup { defaults, ..self.access.group(&name)?.clone() }, stores)
+            }
+            AccessChange::DeleteGroup { name } => self.delete_group(&name, stores)?,
+            AccessChange::SetCapacity { fs, capacity_bytes } => {
+                self.set_capacity(&fs, capacity_bytes, stores).map(|()| 0)?
+            }
+            AccessChange::Rewrap { fs, keys } => self.rewrap(&fs, keys, stores).map(|()| 0)?,
+            AccessChange::AddKey { fs, key } => self.access.add_key(fs, key, stores).map(|()| 0)?,
+            AccessChange::SetUserKeys { tier, uid, prefix, keys } => {
+                self.set_user_keys(tier, (uid, prefix), keys, stores)?.0
+            }
         };
         if stores.writes.len() > writes {
             self.store_map(stores);
@@ -215,40 +236,43 @@ impl Cluster {
     fn create_credential(
         &mut self,
         (name, role, public_key): (String, CredentialRole, PublicKey),
+        organization: u32,
         filesystems: &[String],
         stores: &mut Batch,
     ) -> Result<u32, ClusterError> {
         check_name("credential", &name)?;
+        if role == CredentialRole::OrgAdmin && organization == ROOT {
+            return invalid("an org-admin credential needs an organization other than root: give --org".into());
+        }
         if self.access.named(&name).is_ok() {
             return Err(ClusterError::Exists { what: "credential".into(), name });
         }
         if self.access.credentials.values().any(|known| known.public_key == public_key) {
             return invalid("another credential has this key: generate a new one".into());
         }
-        let mut filesystems = filesystems.iter().map(|name| self.filesystem(name)).collect::<Result<Vec<_>, _>>()?;
-        filesystems.sort_unstable();
-        filesystems.dedup();
-        self.access.need_room(&filesystems, 0)?;
+        let mut lists = Vec::new();
+        for name in filesystems {
+            let list = RuleList::Filesystem(self.filesystem(name)?);
+            self.access.need_same_organization(list, &format!("filesystem '{name}'"), organization)?;
+            lists.extend((!lists.contains(&list)).then_some(list));
+        }
+        self.access.need_room(&lists, organization, 0)?;
         let id = self.access.credentials.last_key_value().map_or(1, |(last, _)| last + 1);
-        let credential = Credential { id, name, role, public_key, created_s: self.events.time_s, revoked_s: None };
-        self.access.put_credential(credential, stores);
-        for fs in filesystems {
-            self.access.insert_rule(fs, None, ExportRule { credential: Some(id), ..ExportRule::default() }, stores);
+        let (created_s, revoked_s) = (self.events.time_s, None);
+        self.access
+            .put_credential(Credential { id, name, role, organization, public_key, created_s, revoked_s }, stores);
+        for list in lists {
+            self.access.insert_rule(list, None, ExportRule { credential: Some(id), ..ExportRule::default() }, stores);
         }
         Ok(id)
     }
 
-    fn revoke_credential(&mut self, name: &str, stores: &mut Batch) -> Result<u32, ClusterError> {
-        let revoked = Credential { revoked_s: Some(self.events.time_s), ..self.access.named(name)?.clone() };
-        let (id, is_its) = (revoked.id, |rule: &ExportRule| rule.credential == Some(revoked.id));
-        let exported = self.access.exports.values().filter(|exports| exports.rules.iter().any(is_its));
-        for mut exports in exported.cloned().collect::<Vec<_>>() {
-            exports.rules.retain(|rule| !is_its(rule));
-            self.access.put_exports(exports, stores);
-        }
+    fn revoke_credential(&mut self, id: u32, stores: &mut Batch) -> u32 {
+        let revoked = Credential { revoked_s: Some(self.events.time_s), ..self.access.credentials[&id].clone() };
+        self.access.remove_rules_of(id, stores);
         self.access.put_credential(revoked, stores);
         self.sessions.close_all_of_credential(id, stores);
-        Ok(id)
+        id
     }
 
     fn set_mode(&mut self, mode: AuthMode, keys: Vec<String>, stores: &mut Batch) -> Result<(), ClusterError> {
@@ -277,27 +301,6 @@ impl Cluster {
         match with(|version| version.is_none()) {
             Some(unheard) => invalid(format!("the release of {unheard} is not known yet: try again in 30 s")),
             None => Ok(()),
-        }
-    }
-}
-
-/// Describes a change for the event log.
-pub(crate) fn describe(change: &AccessChange) -> String {
-    match change {
-        AccessChange::CreateCredential { name, role, filesystems, .. } => {
-            let exported = filesystems.iter().map(|fs| format!(", and exported filesystem '{fs}' to it"));
-            format!("created {} credential '{name}'{}", role.word(), exported.collect::<String>())
-        }
-        AccessChange::RevokeCredential { name } => format!("revoked credential '{name}'"),
-        AccessChange::AddRule { fs, credential, rule, .. } => {
-            let whom = credential.as_ref().map_or("all credentials".into(), |name| format!("credential '{name}'"));
-            let from = rule.network.map(|network| format!(" from {network}")).unwrap_or_default();
-            format!("exported filesystem '{fs}' to {whom}{from}{}", if rule.read_only { ", read-only" } else { "" })
-        }
-        AccessChange::RemoveRule { fs, id } => format!("removed export rule {id} of filesystem '{fs}'"),
-        AccessChange::SetMode { mode: AuthMode::Open, .. } => "allowed connections without TLS".into(),
-        AccessChange::SetMode { mode: AuthMode::Enforce { rdma_plain }, .. } => {
-            format!("required TLS on every connection{}", if *rdma_plain { ", except RDMA links" } else { "" })
         }
     }
 }

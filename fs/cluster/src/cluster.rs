@@ -248,6 +248,7 @@ impl Cluster {
             ClusterRequest::Heartbeat(_)
             | ClusterRequest::TierCredentials { .. }
             | ClusterRequest::StoreSettings { .. }
+            | ClusterRequest::Audit { .. }
                 if !is_host =>
             {
                 Err(ClusterError::HostsOnly)
@@ -266,10 +267,22 @@ impl Cluster {
                 self.sessions.close(session, stores);
                 Ok(ClusterReply::Done { epoch: self.map.epoch })
             }
-            ClusterRequest::Admin { id, request } => self.administer_once(id, "unknown".into(), request, stores),
-            ClusterRequest::AdminAs { id, actor, request } => self.administer_once(id, actor, request, stores),
+            ClusterRequest::Admin { id, request } => {
+                self.administer_once(id, (caller, "unknown".into()), request, stores)
+            }
+            ClusterRequest::AdminAs { id, actor, request } => {
+                self.administer_once(id, (caller, actor), request, stores)
+            }
             ClusterRequest::RecordEvent { id, body } => {
-                Ok(ClusterReply::EventRecorded(self.events.append(Some(id), body, stores)))
+                let (body, organization) = (self.sign(caller, body), self.organization_of(caller));
+                Ok(ClusterReply::EventRecorded(self.events.append_for(organization, Some(id), body, stores)))
+            }
+            ClusterRequest::Audit { id, credential, fs, text } => {
+                let (body, organization) = self.audit_event(credential, fs, text);
+                Ok(ClusterReply::EventRecorded(self.events.append_for(organization, Some(id), body, stores)))
+            }
+            ClusterRequest::Events(query) if matches!(caller, Caller::Credential(_)) => {
+                Ok(ClusterReply::Events(self.events.page_of(self.organization_of(caller), &query)))
             }
             ClusterRequest::Events(query) => Ok(ClusterReply::Events(self.events.page(&query))),
             ClusterRequest::Snapshots { fs } => Ok(ClusterReply::Snapshots(Box::new(self.snapshots.list(fs)))),
@@ -294,6 +307,8 @@ impl Cluster {
             | ClusterRequest::Recover(_)
             | ClusterRequest::ApplyAccess(_)
             | ClusterRequest::MountRule { .. }
+            | ClusterRequest::DataKeys { .. }
+            | ClusterRequest::TryKey(_)
             | ClusterRequest::HostLevel
             | ClusterRequest::PrepareLevel(_)
             | ClusterRequest::ReportActivity(_)
@@ -308,31 +323,38 @@ impl Cluster {
     fn administer_once(
         &mut self,
         id: Uuid,
-        actor: String,
+        (caller, actor): (Caller, String),
         request: AdminRequest,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
         if let Some(reply) = self.answers.get(id) {
             return Ok(reply.clone());
         }
-        let event = event_text::of_request(&self.map, &self.snapshots, actor, &request);
+        let organization = self.need_rights(caller, &request)?;
+        let event = self.sign(caller, event_text::of_request(&self.map, &self.snapshots, actor, &request));
         let writes = stores.writes.len();
-        let reply = self.administer(request, stores)?;
+        let reply = self.administer(request, self.organization_of(caller), stores)?;
         if stores.writes.len() > writes {
-            self.events.append(None, event, stores);
+            self.events.append_for(organization, None, event, stores);
         }
         self.answers.keep(id, &reply, stores);
         Ok(reply)
     }
 
     /// Executes an administrative request. An error changes nothing and is not stored, so a retry is evaluated again.
-    fn administer(&mut self, request: AdminRequest, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
+    fn administer(
+        &mut self,
+        request: AdminRequest,
+        own: u32,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
         match request {
             AdminRequest::CreateFs { name, compression } => self.create_fs(name, compression, stores),
             AdminRequest::UpdateFs { name, compression } => self.update_fs(&name, compression, stores),
             AdminRequest::DeleteFs { fs, finish } => self.delete_fs(fs, finish, stores),
             AdminRequest::Snapshot(request) => self.administer_snapshot(request, stores),
-            AdminRequest::Access(change) => self.change_access(change, stores),
+            AdminRequest::Access(change) => self.change_access(change, own, stores),
+            AdminRequest::CreateOwnedFs(new) => self.create_owned_fs(*new, own, stores),
             AdminRequest::AttachTier(tier) => self.attach_tier(tier, None, stores),
             AdminRequest::ReattachTier { id, tier } => self.attach_tier(tier, Some(id), stores),
             AdminRequest::AttachStore { fs, name, url, id, settings } => {

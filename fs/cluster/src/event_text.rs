@@ -123,6 +123,10 @@ pub(crate) fn of_request(map: &ClusterMap, catalog: &Catalog, actor: String, req
     let attached = |fs: &str, name: &str| (Tier, format!("attached tier '{name}' to filesystem '{fs}'"));
     let (category, text) = match request {
         AdminRequest::CreateFs { name, .. } => (Filesystem, format!("created filesystem '{name}'")),
+        AdminRequest::CreateOwnedFs(new) => (
+            Filesystem,
+            format!("created {}filesystem '{}'", if new.key.is_some() { "encrypted " } else { "" }, new.name),
+        ),
         AdminRequest::UpdateFs { name, compression } => {
             (Filesystem, format!("set the compression of filesystem '{name}' to {compression}"))
         }

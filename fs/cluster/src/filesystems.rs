@@ -92,8 +92,14 @@ impl Cluster {
             }
             Caller::Credential(id) => self.access.need_valid(id).map(|()| id)?,
         };
+        let is_encrypted = self.map.filesystem(&fs).is_some_and(|entry| self.access.is_encrypted(entry.id));
         let session = self.sessions.open(now_ms, credential, (client, fs), stores);
-        Ok(self.grant_session(session, caller == Caller::Host, stores))
+        let granted = self.grant_session(session, caller == Caller::Host, stores);
+        Ok(if is_encrypted {
+            ClusterReply::EncryptedSession { session, timeout_ms: SESSION_TIMEOUT_MS }
+        } else {
+            granted
+        })
     }
 
     /// Checks that `client` may open a session on the filesystem `name`.

@@ -235,5 +235,9 @@ fn golden_bytes() {
     check(&mut golden, &crate::access::CREDENTIALS);
     check(&mut golden, &crate::access::EXPORTS);
     check(&mut golden, &crate::access::STATE);
+    check(&mut golden, &crate::access::ORGANIZATIONS);
+    check(&mut golden, &crate::access::GROUPS);
+    check(&mut golden, &crate::access::USER_TIERS);
+    check(&mut golden, &crate::events::AUDIENCES);
     golden.finish();
 }

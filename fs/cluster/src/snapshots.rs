@@ -275,6 +275,7 @@ impl Cluster {
     fn clone_snapshot(&mut self, snapshot: FsId, name: String, stores: &mut Batch) -> Result<FsId, ClusterError> {
         let source = self.snapshots.ready(snapshot)?;
         let into = self.new_filesystem_id(&name)?;
+        self.access.need_capacity(self.access.ownership(source), None)?;
         let id = self.snapshots.new_id(stores)?;
         let compression = self.map.compression(source);
         self.map.filesystems.push(FsEntry { id: into, name, compression });

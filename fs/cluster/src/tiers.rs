@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{FsId, TierId};
+use forebay_wire::access::site_tier;
 use forebay_wire::cluster::{AttachTier, ClusterError, ClusterReply, TierCredentials};
 use forebay_wire::level::Level;
 use forebay_wire::map::TierEntry;
@@ -149,6 +150,9 @@ impl Cluster {
     }
 
     pub(crate) fn store_settings(&self, id: TierId) -> Result<StoreSettings, ClusterError> {
+        if site_tier(id) != id {
+            return Ok(StoreSettings { auth: self.access.user_auth(id), ..self.store_settings(site_tier(id))? });
+        }
         let basic = || {
             let entry = self.map.tiers.iter().find(|tier| tier.id == id)?;
             Some(StoreSettings::basic(&entry.endpoint, &entry.region, self.tiers.credentials.get(&id)?))
@@ -228,6 +232,7 @@ impl Cluster {
     pub(crate) fn remove_tier(&mut self, at: usize, stores: &mut Batch) {
         let tier = self.map.tiers.remove(at);
         self.tiers.credentials.remove(&tier.id);
+        self.access.remove_user_keys(tier.id, stores);
         CREDENTIALS.delete(stores, &record_id(tier.id));
         if self.level() >= Level::TWO {
             self.tiers.settings.remove(&tier.id);

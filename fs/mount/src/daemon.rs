@@ -187,6 +187,11 @@ async fn serve(
     let request = &request;
     let prepared = async {
         allowed?;
+        if fs.is_encrypted() && request.options.passthrough.is_some() {
+            let reason = "would keep clear copies of an encrypted filesystem's files: use cache= instead".into();
+            return Err(MountError::Option { option: "passthrough".into(), reason });
+        }
+        fs.load_key().await.map_err(cluster_error)?;
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;
         fs.respect_reservations();
         fs.set_read_ahead(request.options.read_ahead.unwrap_or(Sizing::of_this_machine().read_ahead_bytes));

@@ -23,6 +23,7 @@ mod error;
 mod export_rule;
 pub mod fuse;
 pub mod guard;
+mod io_limit;
 pub mod launch;
 mod metrics;
 pub mod mounts;

@@ -78,6 +78,7 @@ impl Traffic {
             (_, Ok(Reply::Copied(bytes))) => (Work::Write(*bytes), 0),
             _ => (Work::Metadata, 0),
         };
+        crate::io_limit::LIMITS.charge((at.caller().pid, at.caller().uid), bytes);
         if bytes > 0 {
             let total = if path == DataPath::DatasetMount { &self.dataset_mount_bytes } else { &self.fuse_bytes };
             total.fetch_add(bytes, Relaxed);

@@ -143,10 +143,11 @@ impl ClusterKey {
         if self.is_credential() { Err(credential::not_the_cluster_key(path)) } else { Ok(()) }
     }
 
-    /// Generates a credential that trusts the hosts with these cluster keys. The cluster must then register its
-    /// [public key](Self::public_key).
+    /// Generates a credential that trusts the hosts with these cluster keys, or those that this credential trusts. The
+    /// cluster must then register its [public key](Self::public_key).
     pub fn new_credential(&self, name: &str) -> Result<Self, KeyError> {
-        let host_keys = self.each().iter().map(Self::public_key).collect();
+        let host_keys =
+            if self.is_credential() { self.host_keys() } else { self.each().iter().map(Self::public_key).collect() };
         let stored = credential::Stored { name: name.to_owned(), private_key: random_secret()?, host_keys };
         Ok(Self::of(vec![stored.private_key], Some(Credential::new(stored, None))))
     }
@@ -242,7 +243,19 @@ impl ClusterKey {
 
     /// Writes the keys to a new file at `path`, readable by its owner only, and durable on return.
     pub fn save(&self, path: &Path) -> Result<(), KeyError> {
-        file::create(path, &self.0.credential.as_ref().map_or_else(|| file::text_of(&self.held()), Credential::text))
+        file::create(path, &self.file_text())
+    }
+
+    /// What [`Self::save`] writes. It contains the secret.
+    #[must_use]
+    pub fn file_text(&self) -> String {
+        self.0.credential.as_ref().map_or_else(|| file::text_of(&self.held()), Credential::text)
+    }
+
+    /// [`Self::derive`] from each key that is held, the current one first.
+    #[must_use]
+    pub fn derive_each(&self, context: &str) -> Vec<[u8; 32]> {
+        self.held().iter().map(|secret| blake3::derive_key(context, secret)).collect()
     }
 
     /// Derives a subkey from the current key. `context` is a constant string that names one purpose and is used for no

@@ -3,6 +3,7 @@
 //! Heartbeats keep the copy up to date. Only the mode is stored, so a host that has restarted admits no credential until
 //! it has heard from the cluster group. `docs/internals/access.md` has the design.
 
+mod audit;
 mod authorize;
 mod replies;
 mod tasks;
@@ -56,6 +57,7 @@ pub(crate) struct Access {
     /// When the latest fetch began, and whether it succeeded. Locked during a fetch.
     fetched: tokio::sync::Mutex<Option<(Instant, bool)>>,
     denied: AtomicU64,
+    reported: audit::Reported,
 }
 
 impl Access {
@@ -66,6 +68,7 @@ impl Access {
             confirmed: watch::Sender::new(None),
             fetched: tokio::sync::Mutex::default(),
             denied: AtomicU64::new(0),
+            reported: audit::Reported::default(),
         })
     }
 
@@ -219,6 +222,7 @@ impl Member {
         if !matches!(denial.errno, Errno::CrossDevice | Errno::Stale) {
             self.access.denied.fetch_add(1, Relaxed);
             tracing::debug!(addr = %peer.addr, name = peer.name, %denial, "request denied");
+            self.audit(peer, None, format!("was refused: {denial}"));
         }
         Err(Refusal::Denied(denial))
     }

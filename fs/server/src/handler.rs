@@ -95,14 +95,9 @@ impl Inner {
         forebay_wire::encode(&reply)
     }
 
-    async fn answer_credential(
-        &self,
-        peer: &PeerInfo,
-        mut request: ClusterRequest,
-    ) -> Result<ClusterReply, ClusterError> {
+    async fn answer_credential(&self, peer: &PeerInfo, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {
         let member = self.member().ok_or_else(|| ClusterError::NotFormed { name: self.config.name.clone() })?;
         member.authorize(peer, Request::Cluster(&request)).await?;
-        member.sign_event(peer, &mut request);
         member.visible(peer, self.answer_cluster(peer, request).await).await
     }
 
@@ -306,13 +301,20 @@ impl Member {
         if let ClusterRequest::ApplyAccess(epoch) = request {
             return self.access_at(epoch).await.map_or_else(ClusterReply::Error, |_| ClusterReply::Done { epoch });
         }
+        if let ClusterRequest::DataKeys { fs, epoch } = request {
+            return self.data_keys(peer, fs, epoch).await.unwrap_or_else(ClusterReply::Error);
+        }
+        if let ClusterRequest::TryKey(key) = &request {
+            let failed = |error| ClusterReply::Error(self.locked(&error));
+            return self.keyring.unwrap(key).await.map_or_else(failed, |_| ClusterReply::Done { epoch: map.epoch });
+        }
         if request == ClusterRequest::FullScrub {
             return ClusterReply::Scrub(Box::new(self.scrubs.ask_full()));
         }
         if let ClusterRequest::GetMap { newer_than } = request {
             return ClusterReply::Map((map.epoch > newer_than).then(|| Box::new((*map).clone())));
         }
-        let request = match request {
+        let mut request = match request {
             ClusterRequest::Admin { id, request } => ClusterRequest::AdminAs { id, actor: peer.name.clone(), request },
             request => request,
         };
@@ -322,7 +324,23 @@ impl Member {
         if let Err(error) = self.prepare_request(&request).await {
             return ClusterReply::Error(error);
         }
+        if let ClusterRequest::AdminAs { request, .. } = &mut request
+            && let Err(error) = self.add_keys(request).await
+        {
+            return ClusterReply::Error(error);
+        }
         let reply = self.group.handle(request, caller(peer)).await;
+        match &reply {
+            &ClusterReply::EncryptedSession { session, .. } if peer.version < forebay_wire::compat::V20 => {
+                self.group.handle(ClusterRequest::CloseSession { session }, Caller::Host).await;
+                let reason = "the filesystem is encrypted, which this release cannot read: upgrade the client".into();
+                return ClusterReply::Error(ClusterError::Invalid { reason });
+            }
+            ClusterReply::Error(ClusterError::Denied(denial)) => {
+                self.audit(peer, None, format!("was refused: {denial}"))
+            }
+            _ => {}
+        }
         self.note_reply(peer, &reply).await;
         if let ClusterReply::Filesystem { fs, .. } = reply {
             // The root must exist before a client mounts. In case this host crashes here, every new leader also creates

@@ -28,6 +28,8 @@ use crate::counters::{self, Counters};
 use crate::drives::Drives;
 use crate::found;
 use crate::identity::{self, DriveSpec, KnownDrive, Membership};
+use crate::keyring::Keyring;
+use crate::master_key::MasterKey;
 use crate::metadata::{self, Metadata, Setup};
 use crate::mover::Mover;
 use crate::packer::Packer;
@@ -51,6 +53,8 @@ pub struct HostConfig {
     pub listen: SocketAddr,
     /// The cluster's key.
     pub key: ClusterKey,
+    /// The file with the master key. Only encrypted filesystems need it.
+    pub master_key: PathBuf,
     /// The host's drives. Missing files are created. Drives are identified by superblock, so their paths may change
     /// between starts.
     pub drives: Vec<DriveSpec>,
@@ -131,6 +135,7 @@ pub(crate) struct Member {
     pub id: HostId,
     pub map: SharedMap,
     pub access: Arc<Access>,
+    pub keyring: Keyring,
     pub kv: Arc<dyn Kv>,
     pub client: Client,
     pub drives: Drives,
@@ -360,6 +365,7 @@ impl Inner {
             id,
             map: shared,
             access: self.access.clone(),
+            keyring: Keyring::new(MasterKey(self.config.master_key.clone()), self.config.key.clone()),
             kv,
             client,
             drives,
@@ -393,6 +399,7 @@ impl Inner {
         let mut tasks = self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         tasks.spawn(member.clone().beat());
         tasks.spawn(member.clone().follow_level());
+        tasks.spawn(member.clone().follow_keys());
         tasks.spawn(member.clone().collect_garbage());
         tasks.spawn(member.clone().reconcile());
         tasks.spawn(member.clone().report_damage());

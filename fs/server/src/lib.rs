@@ -25,6 +25,8 @@ mod handler;
 mod heartbeat;
 mod host;
 mod identity;
+mod keyring;
+pub mod master_key;
 mod metadata;
 mod metrics;
 pub mod mover;

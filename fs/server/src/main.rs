@@ -36,6 +36,9 @@ struct Arguments {
     /// File with the cluster's key (made by 'forebay cluster keygen').
     #[arg(long, value_name = "FILE", default_value = "/etc/forebay/cluster.key", overrides_with = "key")]
     key: PathBuf,
+    /// File with the master key or its key service. Only encrypted filesystems need it.
+    #[arg(long, value_name = "FILE", default_value = forebay_server::master_key::DEFAULT_PATH)]
+    master_key: PathBuf,
     /// A drive: PATH:SIZE for a file, such as /data/d1:64GiB, or a block device. Repeat for each drive.
     #[arg(long = "drive", value_name = "PATH[:SIZE]")]
     drives: Vec<DriveSpec>,
@@ -93,6 +96,7 @@ fn start_and_serve() -> anyhow::Result<()> {
         name,
         listen: arguments.listen,
         key,
+        master_key: arguments.master_key,
         drives: arguments.drives,
         most_leases: arguments.max_leases.map_or(sizing.leases_per_shard, |count| count as usize),
         metadata_threads: arguments.metadata_threads.map_or(sizing.metadata_threads, usize::from),

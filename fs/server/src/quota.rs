@@ -51,6 +51,9 @@ impl Member {
                 Some(Err(error)) => tracing::error!(%error, "quotas cannot be read"),
                 None => {}
             }
+            if self.metadata.leads(ShardId(0)).is_some() {
+                self.apply_capacities(&quotas).await;
+            }
             sharing.retain(|fs, _| quotas.contains_key(fs));
             let mut capacities = Vec::new();
             for (fs, states) in quotas {
@@ -65,6 +68,26 @@ impl Member {
                 }
             }
             self.capacities.send_replace(capacities);
+        }
+    }
+
+    /// Makes the capacity that an organization has given a filesystem its quota, also after a clone or a restore.
+    async fn apply_capacities(&self, quotas: &BTreeMap<FsId, Vec<QuotaState>>) {
+        let (policy, map) = (self.access.policy(), self.map.get());
+        for entry in map.filesystems.iter().filter(|fs| !fs.is_being_deleted() && !fs.is_being_restored()) {
+            let Some(wanted) = policy.filesystem(entry.id).and_then(|fs| fs.ownership.capacity_bytes) else { continue };
+            let state = quotas.get(&entry.id).into_iter().flatten().find(|state| state.owner == Owner::FILESYSTEM);
+            if state.and_then(|state| state.quota?.hard.bytes) == Some(wanted) {
+                continue;
+            }
+            let set = async {
+                let fs = Filesystem::mount(&self.client, &entry.name, "quotas").await?;
+                let session = QuotaDistributor { fs, usage: BTreeMap::new() };
+                if session.fs.id() == entry.id { session.fs.quota().set_capacity(Some(wanted)).await } else { Ok(()) }
+            };
+            if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, set).await {
+                tracing::debug!(fs = %entry.id, %error, "the capacity is postponed to the next round");
+            }
         }
     }
 

@@ -30,6 +30,7 @@ impl Inner {
                 .collect(),
             findings: self.member().map(|member| member.scrubs.findings()).unwrap_or_default(),
             rdma_problem: self.rdma.problem().filter(|_| !self.access.refuses_rdma()),
+            key_problem: self.member().and_then(|member| member.keyring.problem()),
         }
     }
 

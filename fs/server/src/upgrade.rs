@@ -125,7 +125,7 @@ impl Member {
     /// Notes what the state machine's reply to `peer` says about levels.
     pub(crate) async fn note_reply(&self, peer: &PeerInfo, reply: &ClusterReply) {
         match reply {
-            ClusterReply::Session { session, .. } => {
+            ClusterReply::Session { session, .. } | ClusterReply::EncryptedSession { session, .. } => {
                 self.group.inform(|core| core.note_protocol(*session, peer.version)).await;
             }
             ClusterReply::Level(status) => self.client.learn_level(status.level),
@@ -133,7 +133,7 @@ impl Member {
         }
     }
 
-    async fn ask_group(&self, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {
+    pub(crate) async fn ask_group(&self, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {
         match self.group.handle(request, Caller::Host).await {
             ClusterReply::Error(error) => Err(error),
             reply => Ok(reply),

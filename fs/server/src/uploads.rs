@@ -9,6 +9,7 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use forebay_crypto::DataKey;
 use forebay_object::{Modes, ObjectMeta, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::upload::{Locator, MANIFESTS, MARKERS, Manifest, OBJECTS, Object, number_of};
@@ -31,13 +32,25 @@ const MANIFEST_MAX_BYTES: u64 = 256 << 20;
 pub struct Repository {
     tier: Tier,
     locator: Locator,
+    key: Option<DataKey>,
 }
 
 impl Repository {
     /// Returns the upload at `locator`. `tier` is the store at the locator's root.
     #[must_use]
     pub fn new(tier: Tier, locator: Locator) -> Self {
-        Self { tier, locator }
+        Self { tier, locator, key: None }
+    }
+
+    /// Sets the key of the repository's packs and segments. All its uploads have the same.
+    #[must_use]
+    pub fn with_key(self, key: Option<DataKey>) -> Self {
+        Self { key, ..self }
+    }
+
+    /// The key that it was given.
+    pub(crate) fn key(&self) -> Option<&DataKey> {
+        self.key.as_ref()
     }
 
     /// Where the upload is.
@@ -49,7 +62,7 @@ impl Repository {
     /// Returns another upload of the same repository.
     #[must_use]
     pub fn with_number(&self, number: u32) -> Self {
-        Self { tier: self.tier.clone(), locator: self.locator.with_number(number) }
+        Self { locator: self.locator.with_number(number), ..self.clone() }
     }
 
     /// Reads and checks the upload's manifest.
@@ -131,7 +144,7 @@ impl Repository {
         let (mut data, mut at) = (Vec::with_capacity(range.len as usize), range.offset);
         while at < range.end() {
             let piece = ByteRange::between(at, range.end().min(at + READ_BYTES));
-            data.extend_from_slice(&read_verified(&self.tier, &object, piece).await?);
+            data.extend_from_slice(&read_verified(&self.tier, &object, self.key.as_slice(), piece).await?);
             at = piece.end();
         }
         Ok(data)
@@ -149,7 +162,7 @@ impl Repository {
     /// Writes an object and reads it back. Removes it if it is damaged. Returns its stored size.
     pub(crate) async fn write(&self, key: &str, data: &[u8], mode: PutMode) -> Result<u64, TierError> {
         let len = data.len() as u64;
-        let stored = Bytes::from(Encoder::new(key, len).encode(data));
+        let stored = Bytes::from(Encoder::new(key, len).with_key(self.key()).encode(data));
         let size_hint = Some(stored.len() as u64);
         let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
         let body = stream::iter([Ok::<Bytes, TierError>(stored)]).boxed();

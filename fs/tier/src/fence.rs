@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use forebay_types::{FsId, TierId, Uuid};
+use forebay_wire::access::site_tier;
 use forebay_wire::tier::{TaskSpec, TierError};
 
 /// Maximum time for which one request keeps a fence in place.
@@ -14,10 +15,10 @@ const HOLD_MAX_MS: u32 = 120_000;
 #[must_use]
 pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
     match spec {
-        TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => *tier == fenced,
-        TaskSpec::Upload { tier, .. } | TaskSpec::Download { tier, .. } => *tier == fenced,
-        TaskSpec::Deliver(delivery) => delivery.tier == fenced,
-        TaskSpec::Stage(staging) => staging.tier == fenced,
+        TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => site_tier(*tier) == fenced,
+        TaskSpec::Upload { tier, .. } | TaskSpec::Download { tier, .. } => site_tier(*tier) == fenced,
+        TaskSpec::Deliver(delivery) => site_tier(delivery.tier) == fenced,
+        TaskSpec::Stage(staging) => site_tier(staging.tier) == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.
         TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } => *fs == of,
         TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } | TaskSpec::ReleaseTier { .. } => {
@@ -58,7 +59,7 @@ impl Fences {
     /// # Errors
     /// [`TierError::Unavailable`] if the tier is fenced.
     pub fn admit_probe(&self, now_ms: u64, tier: TierId) -> Result<(), TierError> {
-        self.check(now_ms, |fence| fence.tier == tier)
+        self.check(now_ms, |fence| fence.tier == site_tier(tier))
     }
 
     fn check(&self, now_ms: u64, refuses: impl Fn(&Fence) -> bool) -> Result<(), TierError> {

@@ -18,8 +18,10 @@ pub use self::pack::{Packer, Sealed};
 pub use self::record::{Data, Entry, Hex, Inode, Kind, Manifest, Marker, Object, Parts, Record, Time, Value, Xattr};
 pub use self::tree::{Node, Tree, TreeBuilder};
 
-/// The version of the format that this release writes and reads.
+/// The version of the format of an upload that is not encrypted.
 pub const FORMAT: u32 = 1;
+/// The version whose manifest has a key, with which its packs and segments are encrypted.
+pub const ENCRYPTED_FORMAT: u32 = 2;
 /// The most layers of a manifest. An upload that would have more writes all records again.
 pub const LAYERS_MAX: usize = 64;
 /// A data record lies within an aligned range of this size.

@@ -151,7 +151,7 @@ fn a_manifest_must_have_this_format_and_be_at_its_own_locator() {
     );
     assert_eq!(Manifest::decode(&locator, text.as_bytes()).unwrap().encode(), text.as_bytes());
     assert!(Manifest::decode(&locator.with_number(8), text.as_bytes()).is_err());
-    assert!(Manifest::decode(&locator, br#"{"format":2}"#).unwrap_err().0.contains("format 2"));
+    assert!(Manifest::decode(&locator, br#"{"format":3}"#).unwrap_err().0.contains("format 3"));
     let outside = text.replace("[]", r#"[[{"key":"../other.1","bytes":1}]]"#);
     assert!(Manifest::decode(&locator, outside.as_bytes()).is_err());
 }

@@ -1,14 +1,20 @@
-//! Credentials and export rules: who may use which filesystem without the cluster key.
+//! Organizations, credentials and export rules: who may use which filesystem without the cluster key.
 //!
 //! The cluster group stores them. Each host keeps a copy, the [`AccessPolicy`], and checks every request of a credential
 //! against it. `docs/internals/access.md` has the design.
 
+mod keys;
 mod network;
+mod organization;
+mod user_tier;
 
 use forebay_types::{Epoch, Errno, FsId, TierId};
 use serde::{Deserialize, Serialize};
 
+pub use self::keys::{DataKeys, WrappedKey};
 pub use self::network::Network;
+pub use self::organization::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
+pub use self::user_tier::{UserKeys, UserTier, site_tier, user_tier_id};
 
 /// The highest id of a credential. A session id has room for 24 bits.
 pub const MAX_CREDENTIAL_ID: u32 = (1 << 24) - 1;
@@ -27,11 +33,13 @@ pub enum CredentialRole {
     Stager,
     /// Mount them to serve them over another protocol.
     Gateway,
+    /// Use and administer all filesystems, groups and credentials of its organization. It needs no rule.
+    OrgAdmin,
 }
 
 impl CredentialRole {
     /// All roles.
-    pub const ALL: [Self; 3] = [Self::Node, Self::Stager, Self::Gateway];
+    pub const ALL: [Self; 4] = [Self::Node, Self::Stager, Self::Gateway, Self::OrgAdmin];
 
     /// Its name on the command line.
     #[must_use]
@@ -40,6 +48,7 @@ impl CredentialRole {
             Self::Node => "node",
             Self::Stager => "stager",
             Self::Gateway => "gateway",
+            Self::OrgAdmin => "org-admin",
         }
     }
 }
@@ -53,6 +62,8 @@ pub struct Credential {
     pub name: String,
     /// Its role.
     pub role: CredentialRole,
+    /// The organization to whose filesystems it is confined.
+    pub organization: u32,
     /// The key that its holder proves in the TLS handshake.
     pub public_key: PublicKey,
     /// When it was created, in seconds since 1970.
@@ -119,8 +130,30 @@ pub struct FsAccess {
     pub read_set: Vec<u32>,
     /// Its tiers.
     pub tiers: Vec<TierId>,
-    /// The first rule that matches decides.
+    /// The first rule that matches decides. Those of its group follow these.
     pub rules: Vec<ExportRule>,
+    /// Whom it belongs to.
+    pub ownership: Ownership,
+    /// Empty unless it is encrypted. Its own key comes first, and then that of an upload which it reads.
+    pub keys: Vec<WrappedKey>,
+}
+
+/// What has a list of export rules, by name.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum RuleOwner {
+    /// A filesystem.
+    Filesystem(String),
+    /// A filesystem group.
+    Group(String),
+}
+
+impl std::fmt::Display for RuleOwner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Filesystem(name) => write!(f, "filesystem '{name}'"),
+            Self::Group(name) => write!(f, "group '{name}'"),
+        }
+    }
 }
 
 /// Differs for any two policies of a cluster: the map's epoch, and the id of the next snapshot.
@@ -141,6 +174,12 @@ pub struct AccessPolicy {
     pub snapshots: Vec<(FsId, FsId)>,
     /// The fingerprints of the cluster keys that compute nodes have had.
     pub shared_keys: Vec<String>,
+    /// All but [`ROOT`].
+    pub organizations: Vec<Organization>,
+    /// The filesystem groups.
+    pub groups: Vec<FsGroup>,
+    /// The places for which users have given their own keys.
+    pub user_tiers: Vec<UserTier>,
 }
 
 impl AccessPolicy {
@@ -160,6 +199,30 @@ impl AccessPolicy {
     #[must_use]
     pub fn filesystem(&self, id: FsId) -> Option<&FsAccess> {
         self.filesystems.binary_search_by_key(&id, |known| known.id).ok().map(|at| &self.filesystems[at])
+    }
+
+    /// Finds a filesystem by its name.
+    #[must_use]
+    pub fn filesystem_named(&self, name: &str) -> Option<&FsAccess> {
+        self.filesystems.iter().find(|fs| fs.name == name)
+    }
+
+    /// The group of a filesystem, if it is in one.
+    #[must_use]
+    pub fn group_of(&self, fs: &FsAccess) -> Option<&FsGroup> {
+        fs.ownership.group.and_then(|id| self.groups.iter().find(|group| group.id == id))
+    }
+
+    /// A filesystem's rules, and then those of its group.
+    pub fn rules_of<'a>(&'a self, fs: &'a FsAccess) -> impl Iterator<Item = &'a ExportRule> {
+        let of_group = std::iter::once(fs).filter_map(|fs| self.group_of(fs)).flat_map(|group| &group.rules);
+        fs.rules.iter().chain(of_group)
+    }
+
+    /// The name of an organization.
+    #[must_use]
+    pub fn organization_name(&self, id: u32) -> &str {
+        self.organizations.iter().find(|known| known.id == id).map_or(ROOT_NAME, |found| &found.name)
     }
 
     /// The filesystem of a snapshot. Any other id is returned as it is.
@@ -201,6 +264,8 @@ pub enum AccessChange {
         public_key: PublicKey,
         /// Filesystems that get a rule which gives it full access.
         filesystems: Vec<String>,
+        /// Its organization; `None` for that of the caller, or else of the first filesystem.
+        organization: Option<String>,
     },
     /// Revoke a credential, end its sessions and remove its rules.
     RevokeCredential {
@@ -209,8 +274,8 @@ pub enum AccessChange {
     },
     /// Add a rule.
     AddRule {
-        /// The filesystem's name.
-        fs: String,
+        /// Whose rule it is.
+        owner: RuleOwner,
         /// The name of the credential that it is for.
         credential: Option<String>,
         /// The rule in front of which it goes; `None` appends it.
@@ -220,8 +285,8 @@ pub enum AccessChange {
     },
     /// Remove a rule.
     RemoveRule {
-        /// The filesystem's name.
-        fs: String,
+        /// Whose rule it is.
+        owner: RuleOwner,
         /// The rule.
         id: u32,
     },
@@ -231,6 +296,73 @@ pub enum AccessChange {
         mode: AuthMode,
         /// The fingerprints of the present cluster keys.
         keys: Vec<String>,
+    },
+    /// Create an organization, or change its capacity.
+    SetOrganization {
+        /// Its name.
+        name: String,
+        /// The limit on the sum of its filesystems' capacities.
+        capacity_bytes: u64,
+        /// Whether to create it.
+        is_new: bool,
+    },
+    /// Delete an organization that has no filesystem, with its groups, and revoke its credentials.
+    DeleteOrganization {
+        /// Its name.
+        name: String,
+    },
+    /// Create a filesystem group.
+    CreateGroup {
+        /// Its name.
+        name: String,
+        /// Its organization; `None` for that of the caller.
+        organization: Option<String>,
+        /// What its new filesystems get.
+        defaults: GroupDefaults,
+    },
+    /// Replace the defaults of a group.
+    UpdateGroup {
+        /// Its name.
+        name: String,
+        /// What its new filesystems get.
+        defaults: GroupDefaults,
+    },
+    /// Delete a group that has no filesystem.
+    DeleteGroup {
+        /// Its name.
+        name: String,
+    },
+    /// Change the capacity of a filesystem outside [`ROOT`]. The leader of shard 0 then makes it the filesystem's quota.
+    SetCapacity {
+        /// The filesystem's name.
+        fs: String,
+        /// The limit on its hot data.
+        capacity_bytes: u64,
+    },
+    /// Wrap a filesystem's keys with the current master key.
+    Rewrap {
+        /// The filesystem's name.
+        fs: String,
+        /// The same keys in their new wrapping. The host that receives the request fills them in.
+        keys: Vec<WrappedKey>,
+    },
+    /// Let an encrypted filesystem read the objects of an upload. Idempotent.
+    AddKey {
+        /// The filesystem.
+        fs: FsId,
+        /// The key in the upload's manifest.
+        key: WrappedKey,
+    },
+    /// Set or remove a user's own keys for a place in an S3 tier.
+    SetUserKeys {
+        /// The attached tier.
+        tier: TierId,
+        /// The user.
+        uid: u32,
+        /// The place, below the tier's root and without a slash at either end.
+        prefix: String,
+        /// The keys; `None` removes them.
+        keys: Option<UserKeys>,
     },
 }
 

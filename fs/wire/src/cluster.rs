@@ -3,10 +3,15 @@
 //! Any host serves [`ClusterRequest::Identify`] and [`ClusterRequest::GetMap`]. Most other requests go to the leader of
 //! shard 0, the cluster group. Other hosts reply to those with [`ClusterError::NotHere`], which names the leader.
 
-use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, PgId, SessionId, ShardId, TierId, Uuid};
+mod heartbeat;
+
+use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AccessChange, AccessPolicy, Denial, MountRule, PolicyVersion};
+pub use self::heartbeat::{DriveFailure, Heartbeat, ReplicaStatus, SlotProgress};
+use crate::access::{
+    AccessChange, AccessPolicy, DataKeys, Denial, MountRule, NewFilesystem, PolicyVersion, WrappedKey,
+};
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
 use crate::event::{EventBody, EventPage, EventQuery};
@@ -167,6 +172,26 @@ pub enum ClusterRequest {
         /// The filesystem's name.
         fs: String,
     },
+    /// Get the keys of an encrypted filesystem. Any host serves it. Returns [`ClusterReply::DataKeys`].
+    DataKeys {
+        /// The filesystem.
+        fs: FsId,
+        /// The epoch of the caller's map.
+        epoch: Epoch,
+    },
+    /// Make the receiving host unwrap a key, to show that it can. Returns [`ClusterReply::Done`].
+    TryKey(WrappedKey),
+    /// Append an event about a credential to the log. Allowed for hosts only. Returns [`ClusterReply::EventRecorded`].
+    Audit {
+        /// Events with the same id are merged.
+        id: Uuid,
+        /// The credential; `None` for a holder of the cluster key.
+        credential: Option<u32>,
+        /// The filesystem whose organization sees the event; `None` for that of the credential.
+        fs: Option<FsId>,
+        /// What happened.
+        text: String,
+    },
 }
 
 /// An administrative change to the cluster.
@@ -283,29 +308,8 @@ pub enum AdminRequest {
     Snapshot(SnapshotAdmin),
     /// Change the credentials, the export rules or the mode. Returns [`ClusterReply::AccessChanged`].
     Access(AccessChange),
-}
-
-/// A host's periodic liveness and status report.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Heartbeat {
-    /// The host.
-    pub host: HostId,
-    /// Map epoch it has.
-    pub epoch: Epoch,
-    /// Its drives.
-    pub drives: Vec<DriveStats>,
-    /// Sessions for which the shards it leads keep state.
-    pub sessions: Vec<SessionId>,
-    /// The shards it has replicas of.
-    pub replicas: Vec<ReplicaStatus>,
-    /// Recent flush latency of its metadata store, in microseconds; 0 if there was no flush.
-    pub flush_us: u32,
-    /// Recent reply latency of each other host, in microseconds; [`NO_ANSWER_US`] for an unresponsive host.
-    pub answers_us: Vec<(HostId, u32)>,
-    /// Rebuild progress of moving slots in the shards it leads; at most [`REBUILDS_PER_HEARTBEAT`] entries.
-    pub rebuilds: Vec<SlotProgress>,
-    /// Number of degraded stripes in each shard it leads.
-    pub lacking: Vec<(ShardId, u64)>,
+    /// Create a filesystem in an organization or a group, or an encrypted one. Returns [`ClusterReply::Filesystem`].
+    CreateOwnedFs(Box<NewFilesystem>),
 }
 
 /// The latency reported for a host that has not replied to repeated requests for 3 s.
@@ -313,47 +317,6 @@ pub const NO_ANSWER_US: u32 = u32::MAX;
 
 /// Most entries of [`Heartbeat::rebuilds`]. Unfinished slots come first.
 pub const REBUILDS_PER_HEARTBEAT: usize = 8192;
-
-/// A shard's progress in rebuilding its chunks on the new drive of a slot.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct SlotProgress {
-    /// The shard.
-    pub shard: ShardId,
-    /// The placement group.
-    pub pg: PgId,
-    /// The slot.
-    pub index: u8,
-    /// The epoch at which the slot was assigned to the drive.
-    pub since: Epoch,
-    /// Bytes of chunks already on the drive.
-    pub done_bytes: u64,
-    /// Total bytes of chunks to rebuild; 0 until they are counted.
-    pub total_bytes: u64,
-    /// Whether the drive has all of the shard's chunks, and the shard no longer accepts other drives' receipts for the
-    /// slot.
-    pub whole: bool,
-    /// Why the rebuild is stalled; empty if it is not.
-    pub reason: String,
-}
-
-/// A host's replica of a metadata shard.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct ReplicaStatus {
-    /// The shard.
-    pub shard: ShardId,
-    /// Whether this replica leads it.
-    pub leads: bool,
-    /// The term it is in.
-    pub term: u64,
-    /// Index of the last entry it has applied.
-    pub applied: u64,
-    /// Index of the last entry in its log.
-    pub last: u64,
-    /// The voting members, as known to this replica.
-    pub voters: Vec<HostId>,
-    /// The hosts that are catching up.
-    pub learners: Vec<HostId>,
-}
 
 /// A tier to attach.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -483,13 +446,22 @@ pub enum ClusterReply {
     AccessPolicy(Option<Box<AccessPolicy>>),
     /// Reply to [`AdminRequest::Access`].
     AccessChanged {
-        /// The credential or the rule; 0 for a change of the mode.
+        /// The credential, rule, organization, group or user's tier; 0 for any other change.
         id: u32,
         /// Map epoch after the change.
         epoch: Epoch,
     },
     /// Reply to [`ClusterRequest::MountRule`].
     MountRule(Box<MountRule>),
+    /// Reply to [`ClusterRequest::OpenSession`] for an encrypted filesystem. No older client can mistake it.
+    EncryptedSession {
+        /// Its id.
+        session: SessionId,
+        /// It ends this long after the last renewal, in milliseconds.
+        timeout_ms: u64,
+    },
+    /// Reply to [`ClusterRequest::DataKeys`].
+    DataKeys(DataKeys),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the
@@ -685,13 +657,4 @@ pub struct FormingHost {
     pub address: String,
     /// Its drives: identity and size in bytes.
     pub drives: Vec<(Uuid, u64)>,
-}
-
-/// A drive that a host reports as broken.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct DriveFailure {
-    /// The drive.
-    pub drive: DriveId,
-    /// The operating system's error message.
-    pub reason: String,
 }

@@ -78,6 +78,7 @@ impl Request for ClusterRequest {
             | Self::Events(_) => V19,
             Self::HostReport | Self::FullScrub | Self::Recover(_) => V20,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => V20,
+            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } => V20,
         }
     }
 }
@@ -102,7 +103,7 @@ impl Request for AdminRequest {
             | Self::AttachStore { .. }
             | Self::UpdateTier { .. } => V19,
             Self::DeleteFs { .. } | Self::Snapshot(_) => V19,
-            Self::Access(_) => V20,
+            Self::Access(_) | Self::CreateOwnedFs(_) => V20,
         }
     }
 }

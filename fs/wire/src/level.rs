@@ -127,6 +127,7 @@ impl ClusterRequest {
             | Self::PrepareLevel(_) => Level::ONE,
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
+            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } => Level::THREE,
         }
     }
 }
@@ -151,7 +152,7 @@ impl AdminRequest {
             Self::SetAddresses(_) => Level::TWO,
             Self::ReattachTier { .. } | Self::AttachStore { .. } | Self::UpdateTier { .. } => Level::TWO,
             Self::DeleteFs { .. } | Self::Snapshot(_) => Level::TWO,
-            Self::Access(_) => Level::THREE,
+            Self::Access(_) | Self::CreateOwnedFs(_) => Level::THREE,
         }
     }
 }

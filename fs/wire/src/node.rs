@@ -48,6 +48,23 @@ pub enum NodeRequest {
     },
     /// Prolog: recall a path that a path rule of the site names.
     Recall(Recall),
+    /// Prolog: limit a job's I/O on this node, until its Epilog.
+    Limit(IoLimit),
+}
+
+/// The limits of one job on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct IoLimit {
+    /// Slurm's job id, as in the name of its cgroup.
+    pub job: u32,
+    /// The id that [`Detach`] will have.
+    pub leader: u32,
+    /// The job's user.
+    pub uid: u32,
+    /// Bytes read and written.
+    pub bytes_per_sec: Option<u64>,
+    /// Requests of any kind.
+    pub operations_per_sec: Option<u64>,
 }
 
 /// The Prolog's request to recall a file or directory. All nodes of one attempt join the same transfer.
@@ -193,6 +210,8 @@ pub enum NodeReply {
         /// Whether all data is hot, or the path does not exist. Otherwise the transfer is still running.
         complete: bool,
     },
+    /// Reply to [`NodeRequest::Limit`].
+    Limited,
 }
 
 /// State of a node's mount.

@@ -16,6 +16,8 @@ pub struct HostReport {
     pub findings: ScrubFindings,
     /// Why it does not listen for RDMA, although it has a device and should use it.
     pub rdma_problem: Option<String>,
+    /// The first encrypted filesystem whose key it cannot unwrap, and why.
+    pub key_problem: Option<String>,
 }
 
 /// The filesystem that holds a metadata store.

@@ -123,6 +123,16 @@ pub enum StagerRequest {
     },
     /// A request about workspaces.
     Workspace(crate::workspace::WorkspaceRequest),
+    /// List the places for which the caller has given S3 keys.
+    ListKeys,
+    /// Set or remove the caller's S3 keys for a place.
+    SetKeys {
+        /// The place.
+        url: String,
+        /// [`UserKeys`](crate::access::UserKeys) as JSON; over the network, that within a munge credential which only
+        /// root can decode. `None` removes them.
+        keys: Option<crate::store::Secret>,
+    },
 }
 
 /// The arguments of `forebay job out`.
@@ -236,6 +246,8 @@ pub enum StagerReply {
     },
     /// Reply to [`StagerRequest::Workspace`].
     Workspaces(Vec<crate::workspace::WorkspaceStatus>),
+    /// Reply to [`StagerRequest::ListKeys`] and [`StagerRequest::SetKeys`]: the URLs that now have the caller's keys.
+    Keys(Vec<String>),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.

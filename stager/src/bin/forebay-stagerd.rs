@@ -64,7 +64,7 @@ fn termination() -> anyhow::Result<impl Future<Output = ()>> {
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let config = SiteConfig::load(&arguments.config)?;
-    let limits = forebay_site_config::Workspaces::load(&arguments.config)?;
+    let limits = forebay_site_config::Additions::load(&arguments.config)?.workspace;
     let socket = arguments.socket.unwrap_or_else(|| config.socket.stagerd.clone());
     Server::check_free(&socket)?;
     let path = &config.store.journal;

@@ -1,8 +1,12 @@
 //! Answers users' questions about the filesystem.
 
 use async_trait::async_trait;
+use forebay_client::ClientError;
 use forebay_types::Owner;
+use forebay_wire::access::{AccessChange, AuthMode, UserKeys, site_tier};
 use forebay_wire::activity::{ActivityQuery, ActivityRow};
+use forebay_wire::cluster::{AdminRequest, ClusterError};
+use forebay_wire::level::Level;
 use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{TierReply, TierRequest, TierUser};
 
@@ -10,8 +14,41 @@ use super::{ForebayFs, failed};
 use crate::fs::{Filter, Found, FsError, Located};
 use crate::inspect::{Inspect, Survey};
 
+/// How long a request waits for the current mode.
+const MODE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
 #[async_trait]
 impl Inspect for ForebayFs {
+    async fn is_enforced(&self) -> bool {
+        let fetch = async {
+            self.cluster.current_map().await?;
+            self.cluster.access_policy().await
+        };
+        // While the cluster is down, the last mode holds.
+        let _ = tokio::time::timeout(MODE_TIMEOUT, fetch).await;
+        self.cluster.known_access_policy().mode != AuthMode::Open
+    }
+
+    async fn own_keys(&self, uid: u32, change: Option<(String, Option<UserKeys>)>) -> Result<Vec<String>, ClientError> {
+        if let Some((url, keys)) = change {
+            self.cluster.require_level(Level::THREE, "a user's own keys").await?;
+            let Some(Located { tier, prefix }) = self.find_tier(&*self.cluster.current_map().await?, &url) else {
+                let reason = format!("{url} is not below any tier: use one that 'forebay fs tier list' shows");
+                return Err(ClusterError::Invalid { reason }.into());
+            };
+            let prefix = prefix.trim_end_matches('/').to_owned();
+            self.cluster
+                .administer(AdminRequest::Access(AccessChange::SetUserKeys { tier, uid, prefix, keys }))
+                .await?;
+        }
+        let (map, policy) = (self.cluster.current_map().await?, self.cluster.access_policy().await?);
+        let urls = policy.user_tiers.iter().filter(|own| own.uid == uid).filter_map(|own| {
+            let site = map.tiers.iter().find(|tier| tier.id == site_tier(own.id) && tier.fs == self.id)?;
+            Some(format!("{}/{}", site.url, own.prefix).trim_end_matches('/').to_owned() + "/")
+        });
+        Ok(urls.collect())
+    }
+
     async fn tiers(&self) -> Result<Vec<TierStatus>, FsError> {
         let map = self.cluster.current_map().await.map_err(failed(self.name.clone()))?;
         let tiers = map.tiers.iter().filter(|tier| tier.fs == self.id);

@@ -67,7 +67,8 @@ impl Applier {
             access::check(&self.access, &directory, (job.uid, job.gid), wanted)
                 .await
                 .map_err(|problem| problem.text)?;
-            let Located { tier, prefix } = self.locate(&uri).await?;
+            let at = self.fs.with_own_keys(self.locate(&uri).await?, job.uid).await;
+            let Located { tier, prefix } = at.map_err(|error| error.to_string())?;
             if rule.overwrites() {
                 // The destination may be where the files were imported from, and a cold file would lose its object.
                 self.run(job, step, TaskKind::Recall, TaskSpec::Recall { fs, root: root.ino, range: None }).await?;

@@ -61,7 +61,7 @@ impl Performer {
     ) -> Result<Option<(InodeId, TaskSpec)>, Problem> {
         let (fs, Source { uid, gid, uri, include, exclude }) = (self.fs.fs_id(), dataset.source.clone());
         if step == Step::Import {
-            let Located { tier, prefix } = self.locate(&uri, StagingDirection::In).await?;
+            let Located { tier, prefix } = self.locate_for(uid, &uri, StagingDirection::In).await?;
             let into = self.call(StagingDirection::In, self.fs.ensure_dataset(dataset.id, uid, gid)).await?;
             let (as_user, mode, sealed) = (Some(tier_user(uid, gid).await?), FILE_MODE, true);
             let links = Some(crate::access::link_scope(&self.access, (uid, gid)).await?);
@@ -91,7 +91,7 @@ impl Performer {
                 TaskSpec::Evict { fs, root, range: None, tier: self.locate(&uri, StagingDirection::In).await?.tier }
             }
             (Step::Import | Step::Recall, _) => {
-                let source = self.locate(&uri, StagingDirection::In).await?;
+                let source = self.locate_for(uid, &uri, StagingDirection::In).await?;
                 self.call(StagingDirection::In, self.fs.set_donors(root, &source, donors)).await?;
                 TaskSpec::Recall { fs, root, range: None }
             }

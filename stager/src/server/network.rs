@@ -108,7 +108,7 @@ impl Shared {
         };
         drop(address_slot);
         let reply = match self.user_slots.take(caller.0) {
-            Some(_slot) => self.service.reply(caller, call, &mut stream).await?,
+            Some(_slot) => self.service.reply(caller, Some(&self.munge), call, &mut stream).await?,
             None => Some(busy()?),
         };
         let Some(reply) = reply else { return Ok(()) };

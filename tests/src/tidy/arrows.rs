@@ -7,12 +7,13 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 27] = [
+const LIST: [&str; 28] = [
     "types",
     "wire",
     "program",
     "env",
     "erasure",
+    "crypto",
     "cluster",
     "consensus",
     "meta",

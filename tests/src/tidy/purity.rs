@@ -4,11 +4,12 @@
 use super::tree::{File, Finding, Tree};
 
 /// Folders of the pure crates.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
     "fs/types/",
     "fs/wire/",
     "fs/env/",
     "fs/erasure/",
+    "fs/crypto/",
     "fs/cluster/",
     "fs/consensus/",
     "fs/meta/",

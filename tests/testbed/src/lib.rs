@@ -155,7 +155,18 @@ impl Testbed {
         let drives = names.map(|name| DriveSpec { path: dir.join(name), size_bytes }).collect();
         let listen = listen.parse().expect("an address");
         let Plan { most_leases, metadata_threads, split_above, .. } = self.plan;
-        HostConfig { dir, name, listen, key: self.key.clone(), drives, most_leases, metadata_threads, split_above }
+        let master_key = dir.join("master.key");
+        HostConfig {
+            dir,
+            name,
+            listen,
+            key: self.key.clone(),
+            master_key,
+            drives,
+            most_leases,
+            metadata_threads,
+            split_above,
+        }
     }
 
     async fn call(&self, address: &str, request: ClusterRequest) -> ClusterReply {

@@ -28,6 +28,12 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         if let Some(report) = &entry.report {
             metadata_disk(&entry.name, &report.metadata_disk, found);
             scrub(&entry.name, report, found);
+            if let Some(problem) = &report.key_problem {
+                let cause = format!("host {} cannot unwrap the key of {problem}", entry.name);
+                let remedy = "restore its master key or the key service before more hosts restart: a new mount needs one \
+                              host that has the key in memory";
+                found.add(Critical, "key-unavailable", &entry.name, cause, remedy);
+            }
             if let Some(problem) = &report.rdma_problem {
                 let cause = format!("host {} has an RDMA device but serves chunks over TCP: {problem}", entry.name);
                 let remedy = "give the device an address and see the host's log, or start forebayd with --rdma off";

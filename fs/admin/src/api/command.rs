@@ -22,6 +22,8 @@ pub struct Program {
     pub path: PathBuf,
     /// The flags that name the cluster.
     pub flags: Vec<OsString>,
+    /// The key file, if it is not the default.
+    pub key: Option<PathBuf>,
 }
 
 /// A command that is ready to run.
@@ -77,6 +79,9 @@ impl Invocation {
     /// Runs the command for `actor` and returns its result. Dropping the future kills the command.
     pub async fn run(&self, program: &Program, actor: &str) -> Result<Value, Problem> {
         let mut command = tokio::process::Command::new(&program.path);
+        if let Some(key) = &program.key {
+            command.arg("--key").arg(key);
+        }
         command.args(&program.flags).arg("--json").args(&self.arguments);
         command.env("FOREBAY_LOG", "off").env("FOREBAY_ACTOR", actor).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await;
@@ -108,6 +113,7 @@ fn outcome(code: Option<i32>, stdout: &[u8], stderr: &[u8], reports_findings: bo
     let said = printed.as_ref().and_then(message);
     let refusal = printed.as_ref().and_then(|value| value["code"].as_str());
     let is_unknown = matches!(refusal, Some("E-NAME-UNKNOWN" | "E-JOB-UNKNOWN" | "E-DATASET-UNKNOWN"));
+    let is_denied = matches!(refusal, Some("E-ACCESS-DENIED" | "E-CALL-ROOT"));
     match (code, printed) {
         (Some(0), Some(value)) => return Ok(value),
         (Some(1), Some(value)) if reports_findings && said.is_none() => return Ok(value),
@@ -117,6 +123,7 @@ fn outcome(code: Option<i32>, stdout: &[u8], stderr: &[u8], reports_findings: bo
     let last_line = text(stderr).and_then(|text| serde_json::from_str::<Value>(text.lines().last()?).ok());
     let error = said.or_else(|| message(&last_line?)).or_else(|| text(stderr)).or_else(|| text(stdout));
     let status = match code {
+        Some(2) if is_denied => StatusCode::FORBIDDEN,
         Some(2) if is_unknown => StatusCode::NOT_FOUND,
         Some(2) => StatusCode::BAD_REQUEST,
         Some(3) => StatusCode::UNPROCESSABLE_ENTITY,

@@ -28,6 +28,7 @@ const fn operand(name: &'static str, about: &'static str) -> Field {
 
 const COMPRESSION: Field = text("compression", "none, lz4 or zstd");
 const CAPACITY: Field = text("capacity", "The limit on hot data, as in 10TiB, or none");
+const ORG: Field = text("org", "Its organization; by default that of the token");
 const PATH: Field = operand("path", "A file or directory, from the filesystem's root");
 const URL: Field = operand("url", "A place below an attached tier, as in s3://bucket/prefix/");
 
@@ -54,7 +55,36 @@ pub const NEW_DRIVE: &[Field] = &[Field {
     ..operand("path", "An empty block device on the host, or PATH:SIZE for a new file")
 }];
 pub const FORCE: &[Field] = &[switch("force", "Proceed although it still holds data, as with --force")];
-pub const NEW_FS: &[Field] = &[operand("name", "The filesystem's name"), COMPRESSION, CAPACITY];
+pub const NEW_FS: &[Field] = &[operand("name", "The filesystem's name"), COMPRESSION];
+pub const OWNED_FS: &[Field] =
+    &[CAPACITY, ORG, text("group", "Its filesystem group"), switch("encrypt", "Encrypt its data at rest")];
+pub const NEW_ORGANIZATION: &[Field] = &[operand("name", "The organization's name")];
+pub const ORGANIZATION: &[Field] = &[required(text("capacity", "The limit on the sum of its filesystems' capacities"))];
+pub const NEW_GROUP: &[Field] = &[operand("name", "The group's name"), ORG];
+pub const GROUP: &[Field] = &[
+    COMPRESSION,
+    text("encrypt", "yes if its new filesystems must be encrypted, or no"),
+    text("move_after", "The eviction age that a filesystem gets with its first tier, as in 7d, or never"),
+];
+pub const NEW_CREDENTIAL: &[Field] = &[
+    operand("name", "The credential's name"),
+    required(text("role", "node, stager, gateway or org-admin")),
+    ORG,
+    list("fs", "Filesystems to which it gets full access"),
+];
+pub const REVOKED: &[Field] = &[switch("all", "Include revoked ones")];
+pub const RULE: &[Field] = &[
+    text("credential", "The credential that the rule is for; give this, address or both"),
+    text("address", "The addresses that it is for, as in 10.1.0.0/16"),
+    switch("ro", "Refuse changes"),
+    text("path", "Allow only mounts of this directory, or of one below it"),
+    list("users", "Allow only these users, and the members of groups"),
+    list("groups", "Allow only the members of these groups, and users"),
+    switch("root_squash", "Treat user 0 and group 0 as 65534"),
+    text("before", "The number of the rule in front of which it goes"),
+];
+pub const REWRAP: &[Field] =
+    &[Field { is_operand: true, ..list("filesystems", "Their names; all encrypted ones by default") }];
 pub const CHANGED_FS: &[Field] = &[COMPRESSION, CAPACITY];
 pub const DELETED_FS: &[Field] = &[
     switch("yes", "Confirm that all its files are lost; the request fails without this"),

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use axum::body::{Body, Bytes};
 use axum::extract::{FromRequestParts, Query, RawPathParams, Request, State};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
@@ -20,9 +21,11 @@ use tokio::time::timeout;
 use super::command::Invocation;
 use super::input::Input;
 use super::limits::{BODY_BYTES, COMMANDS, Caller, QUERY_TIME, READ_TIME, RateLimit};
+use super::principals::{Principal, Principals};
 use super::problem::Problem;
-use super::route::{Action, Method, PREFIX, Route};
-use super::tokens::{Token, Tokens};
+use super::route::{Action, Method, PREFIX, Route, Scope};
+use super::sign_in::{Methods, SignIn};
+use super::tokens::{Role, Token, Tokens};
 use super::{ROUTES, Target, openapi, views};
 use crate::events::{self, Category, Severity};
 use crate::monitor::Observed;
@@ -31,6 +34,8 @@ struct Api {
     target: Target,
     observed: watch::Receiver<Observed>,
     tokens: Tokens,
+    sign_in: SignIn,
+    principals: Principals,
     state: PathBuf,
     rate: RateLimit,
     queries: Semaphore,
@@ -40,6 +45,8 @@ struct Api {
 /// Returns the routes of the API and the dashboard.
 pub fn router(settings: &Admin, target: Target, observed: watch::Receiver<Observed>) -> Router {
     let api = Arc::new(Api {
+        sign_in: SignIn::new(target.directory.clone()),
+        principals: Principals::new(target.clone(), settings.state.clone()),
         target,
         observed,
         tokens: Tokens::at(&settings.tokens),
@@ -50,7 +57,8 @@ pub fn router(settings: &Admin, target: Target, observed: watch::Receiver<Observ
     });
     let document = Json(Arc::new(openapi::document()));
     let mut router = crate::dashboard::router()
-        .route(&format!("{PREFIX}/openapi.json"), get(move || std::future::ready(document.clone())));
+        .route(&format!("{PREFIX}/openapi.json"), get(move || std::future::ready(document.clone())))
+        .route(&format!("{PREFIX}/login"), get(methods).post(sign_in).delete(sign_out).with_state(api.clone()));
     for route in ROUTES {
         let filter = match route.method {
             Method::Get => MethodFilter::GET,
@@ -71,11 +79,29 @@ pub fn router(settings: &Admin, target: Target, observed: watch::Receiver<Observ
         .layer(middleware::from_fn_with_state(api, admit))
 }
 
+fn secret_of(headers: &HeaderMap) -> Option<&str> {
+    let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+    given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, secret)| secret.trim())
+}
+
+async fn methods(State(api): State<Arc<Api>>) -> Json<Methods> {
+    Json(Methods { ldap: api.sign_in.directory.is_some() })
+}
+
+async fn sign_in(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
+    let address = request.extensions().get::<IpAddr>().copied().ok_or_else(|| Problem::internal("no address"))?;
+    let body = read_body(request.into_body()).await?;
+    Ok(Json(api.sign_in.sign_in(&body, address, &api.principals).await?).into_response())
+}
+
+async fn sign_out(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
+    Json(api.sign_in.sign_out(secret_of(&headers).unwrap_or_default())).into_response()
+}
+
 /// Attaches the caller's token to the request, and applies the rate limit.
 async fn admit(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
-    let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-    let secret = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, secret)| secret.trim());
-    let found = secret.map_or(Ok(None), |secret| api.tokens.find(secret));
+    let find = |secret| api.sign_in.find(secret).map_or_else(|| api.tokens.find(secret), |token| Ok(Some(token)));
+    let found = secret_of(request.headers()).map_or(Ok(None), find);
     let caller = match &found {
         Ok(Some(token)) => Caller::Token(token.name.clone()),
         _ => request.extensions().get::<IpAddr>().map_or(Caller::Others, |address| Caller::Address(*address)),
@@ -102,29 +128,56 @@ async fn admit(State(api): State<Arc<Api>>, mut request: Request, next: Next) ->
     response
 }
 
+async fn read_body(body: Body) -> Result<Bytes, Problem> {
+    match timeout(READ_TIME, Limited::new(body, BODY_BYTES).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+            let text = format!("the body is larger than the limit of {} KiB", BODY_BYTES >> 10);
+            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, text))
+        }
+        Ok(Err(error)) => Err(Problem::invalid(format!("cannot read the body: {error}"))),
+        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, format!("the body took over {READ_TIME:?}"))),
+    }
+}
+
+/// Fails unless the token may use the route. Returns whom the request acts as.
+async fn authorize(api: &Api, route: &Route, token: &Token) -> Result<Principal, Problem> {
+    let forbidden = |cause: String| Err(Problem::new(StatusCode::FORBIDDEN, format!("token '{}' {cause}", token.name)));
+    if token.role < route.role() {
+        let needed = if route.role() == Role::OrgAdmin { "admin or org-admin" } else { route.role().name() };
+        return forbidden(format!("is {}: use a token with the role {needed}", token.role.name()));
+    }
+    let principal = api.principals.of(token.organization.as_ref()).await?;
+    let Some(organization) = &token.organization else { return Ok(principal) };
+    let policy = api.target.cluster.known_access_policy();
+    let staged = api.target.stager.as_ref().and_then(|(_, fs)| policy.filesystem_named(fs));
+    let other = match route.scope() {
+        Scope::Organization => return Ok(principal),
+        Scope::Stager if staged.is_some_and(|fs| fs.ownership.organization == organization.id) => return Ok(principal),
+        Scope::Stager => "the stager's filesystem is not its own",
+        Scope::Cluster => "this route is about the whole cluster",
+    };
+    forbidden(format!(
+        "is confined to organization '{}', and {other}: ask the cluster's administrator",
+        organization.name
+    ))
+}
+
 async fn handle(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
     let Some(token) = parts.extensions.remove::<Token>() else {
-        let text = "the token is missing, wrong or revoked: send 'Authorization: Bearer TOKEN'";
+        let text = "the token is missing, wrong, expired or revoked: send 'Authorization: Bearer TOKEN'";
         return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
     };
-    if token.role < route.role() {
-        let text = format!("token '{}' is read-only: use a token with the role admin", token.name);
-        return Err(Problem::new(StatusCode::FORBIDDEN, text));
-    }
-    let body = match timeout(READ_TIME, Limited::new(body, BODY_BYTES).collect()).await {
-        Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let text = format!("the body is larger than the limit of {} KiB", BODY_BYTES >> 10);
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, text));
-        }
-        Ok(Err(error)) => return Err(Problem::invalid(format!("cannot read the body: {error}"))),
-        Err(_) => return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, format!("the body took over {READ_TIME:?}"))),
-    };
+    let principal = authorize(&api, route, &token).await?;
+    let body = read_body(body).await?;
     let Query(query) = Query::try_from_uri(&parts.uri).map_err(|error| Problem::invalid(error.body_text()))?;
     let input = Input::read(route, query, &body)?;
     let words = match route.action {
-        Action::View(view) => return views::show(view, &input, &api.target.cluster, api.observed.clone()).await,
+        Action::View(view) => {
+            let caller = (&principal.cluster, token.organization.map(|organization| organization.id));
+            return views::show(view, &input, caller, api.observed.clone()).await;
+        }
         Action::Command(words, _) => words,
     };
     if api.target.stager.is_none() && (words.starts_with("job ") || words.starts_with("dataset ")) {
@@ -134,14 +187,16 @@ async fn handle(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
     let parameters = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
     let operands = parameters.iter().map(|(_, value)| value.to_owned()).collect();
     let invocation = Invocation::new(words, operands, input, &api.state)?;
-    let actor = format!("token:{}", token.name);
+    let actor = token.actor();
     let result = if route.method == Method::Get {
         let _permit = api.queries.try_acquire().map_err(|_| busy())?;
         let late = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("the query took over {QUERY_TIME:?}"));
-        timeout(QUERY_TIME, invocation.run(&api.target.program, &actor)).await.map_err(late)?
+        timeout(QUERY_TIME, invocation.run(&principal.program, &actor)).await.map_err(late)?
     } else {
         // In its own task, a change continues if the client disconnects.
-        tokio::spawn(change(api, actor, invocation)).await.map_err(|error| Problem::internal(error.to_string()))?
+        tokio::spawn(change(api, principal, actor, invocation))
+            .await
+            .map_err(|error| Problem::internal(error.to_string()))?
     };
     Ok(Json(result?).into_response())
 }
@@ -151,14 +206,14 @@ fn busy() -> Problem {
 }
 
 /// Makes a change. Its event is recorded first, so that no change is ever without one.
-async fn change(api: Arc<Api>, actor: String, invocation: Invocation) -> Result<Value, Problem> {
+async fn change(api: Arc<Api>, principal: Principal, actor: String, invocation: Invocation) -> Result<Value, Problem> {
     let _permit = api.changes.try_acquire().map_err(|_| busy())?;
-    let cluster = &api.target.cluster;
+    let cluster = &principal.cluster;
     let [requested, failed] = ["requested", "failed"].map(|word| format!("{word}: {}", invocation.description));
     events::record(cluster, &actor, Category::Access, Severity::Info, &requested).await.map_err(|error| {
         Problem::unavailable(format!("nothing was changed, because the event log is unavailable: {error}"))
     })?;
-    let result = invocation.run(&api.target.program, &actor).await;
+    let result = invocation.run(&principal.program, &actor).await;
     if result.is_err()
         && let Err(error) = events::record(cluster, &actor, Category::Access, Severity::Info, &failed).await
     {

@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use super::route::{Action, Field, Kind, PREFIX, Route};
+use super::sign_in::{Login, Methods, SignedIn, SignedOut};
 use super::{ROUTES, views};
 
 /// Returns the OpenAPI 3.1 document.
@@ -22,6 +23,16 @@ pub fn document() -> Value {
         paths[format!("{PREFIX}{}", route.path)][route.method.name().to_lowercase()] =
             operation(route, &reply, &problem);
     }
+    let signing = |id: &str, summary: &str, reply: schemars::Schema| json!({ "operationId": id, "summary": summary, "responses": responses(&reply.to_value(), &problem) });
+    let mut login = json!({
+        "get": signing("get_login", "Show the ways to sign in", generator.subschema_for::<Methods>()),
+        "post": signing("post_login", "Sign in with an LDAP password", generator.subschema_for::<SignedIn>()),
+        "delete": signing("delete_login", "End the token of a sign-in", generator.subschema_for::<SignedOut>()),
+    });
+    (login["get"]["security"], login["post"]["security"]) = (json!([]), json!([]));
+    login["post"]["requestBody"] =
+        json!({ "required": true, "content": content(&generator.subschema_for::<Login>().to_value()) });
+    paths[format!("{PREFIX}/login")] = login;
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Forebay", "version": env!("CARGO_PKG_VERSION") },
@@ -34,8 +45,18 @@ pub fn document() -> Value {
     })
 }
 
+fn content(schema: &Value) -> Value {
+    json!({ "application/json": { "schema": schema } })
+}
+
+fn responses(reply: &Value, problem: &Value) -> Value {
+    json!({
+        "200": { "description": "The result", "content": content(reply) },
+        "default": { "description": "The request was refused or failed", "content": content(problem) },
+    })
+}
+
 fn operation(route: &Route, reply: &Value, problem: &Value) -> Value {
-    let content = |schema: &Value| json!({ "application/json": { "schema": schema } });
     let in_path = |name: &str| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } });
     let in_query = |f: &Field| json!({ "name": f.name, "in": "query", "required": f.is_required, "schema": schema(f) });
     let queried = route.fields().filter(|_| !route.method.has_body()).map(in_query);
@@ -46,10 +67,7 @@ fn operation(route: &Route, reply: &Value, problem: &Value) -> Value {
         "summary": route.summary,
         "description": format!("Needs at least the role {}.", route.role().name()),
         "parameters": parameters,
-        "responses": {
-            "200": { "description": "The result", "content": content(reply) },
-            "default": { "description": "The request was refused or failed", "content": content(problem) },
-        },
+        "responses": responses(reply, problem),
     });
     if route.method.has_body() && !route.fields.is_empty() {
         let properties: Map<_, _> = route.fields().map(|field| (field.name.to_owned(), schema(field))).collect();

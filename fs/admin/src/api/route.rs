@@ -81,6 +81,8 @@ pub enum View {
     Events,
     /// Recent rates and the capacity trend.
     History,
+    /// The organizations.
+    Organizations,
     /// I/O by job.
     JobIo,
 }
@@ -92,6 +94,17 @@ pub enum Action {
     View(View),
     /// Run `forebay --json` with these words. The function returns the schema of its output.
     Command(&'static str, fn(&mut SchemaGenerator) -> Schema),
+}
+
+/// What a route is about, which decides whether the token of an organization may use it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// The whole cluster: it may not.
+    Cluster,
+    /// Filesystems and access to them: the hosts confine it to its own.
+    Organization,
+    /// Jobs and datasets: it may if the stager's filesystem is its own.
+    Stager,
 }
 
 /// One method on one path.
@@ -113,7 +126,24 @@ impl Route {
     /// Returns the least role that may use the route.
     #[must_use]
     pub fn role(&self) -> Role {
-        if self.method == Method::Get { Role::ReadOnly } else { Role::Admin }
+        const OF_CLUSTER_KEY: [&str; 6] =
+            ["org ", "fsck", "fs tier attach", "fs tier update", "fs tier detach", "fs tier policy"];
+        match self.action {
+            _ if self.method == Method::Get => Role::ReadOnly,
+            Action::Command(words, _) if OF_CLUSTER_KEY.iter().any(|start| words.starts_with(start)) => Role::Admin,
+            _ if self.scope() == Scope::Cluster || self.path.ends_with("/check") => Role::Admin,
+            _ => Role::OrgAdmin,
+        }
+    }
+
+    /// Returns what the route is about.
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        match self.path.split('/').nth(1).unwrap_or_default() {
+            "filesystems" | "clones" | "groups" | "credentials" | "organizations" | "events" => Scope::Organization,
+            "jobs" | "datasets" => Scope::Stager,
+            _ => Scope::Cluster,
+        }
     }
 
     /// Returns its inputs besides those in the path.

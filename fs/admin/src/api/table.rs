@@ -8,7 +8,7 @@ use super::fields as f;
 use super::route::Method::{Delete, Get, Patch, Post, Put};
 use super::route::{Action, Field, Method, Route, View};
 use crate::replies::jobs::{Jobs, Report};
-use crate::replies::{Named, cluster as c, filesystems as fs, tiers as t};
+use crate::replies::{Named, access as a, cluster as c, filesystems as fs, tiers as t};
 use crate::status::Host;
 use crate::upgrade::Upgrade;
 
@@ -87,7 +87,7 @@ pub static ROUTES: &[Route] = &[
     run::<c::Scrub>(Get, "/scrub", "scrub --status", "Show scrub progress and results", &[]),
     run::<c::Scrub>(Post, "/scrub", "scrub --no-wait", "Start a scrub", &[]),
     run::<Vec<fs::ListedFilesystem>>(Get, "/filesystems", "fs list", "List filesystems", &[]),
-    run::<fs::CreatedFilesystem>(Post, "/filesystems", "fs create", "Create a filesystem", &[f::NEW_FS]),
+    run::<fs::CreatedFilesystem>(Post, "/filesystems", "fs create", "Create a filesystem", &[f::NEW_FS, f::OWNED_FS]),
     run::<fs::FilesystemDetails>(Get, "/filesystems/{fs}", "fs show", "Show a filesystem", &[]),
     run::<fs::UpdatedFilesystem>(Patch, "/filesystems/{fs}", "fs update", "Change a filesystem", &[f::CHANGED_FS]),
     run::<fs::DeletedFilesystem>(
@@ -225,8 +225,56 @@ pub static ROUTES: &[Route] = &[
         "/downloads",
         "fs download",
         "Create a filesystem from an uploaded snapshot",
-        &[f::DOWNLOAD, f::STORE],
+        &[f::DOWNLOAD, f::STORE, f::OWNED_FS],
     ),
+    run::<a::Rewrapped>(Post, "/rewrap", "fs rewrap", "Wrap data keys with the current master key", &[f::REWRAP]),
+    view("/organizations", View::Organizations, "List organizations with their capacities and filesystems", &[]),
+    run::<a::OrganizationCapacity>(
+        Post,
+        "/organizations",
+        "org create",
+        "Create an organization",
+        &[f::NEW_ORGANIZATION, f::ORGANIZATION],
+    ),
+    run::<a::OrganizationCapacity>(
+        Patch,
+        "/organizations/{org}",
+        "org update",
+        "Change its capacity",
+        &[f::ORGANIZATION],
+    ),
+    run::<a::Applied<Named>>(Delete, "/organizations/{org}", "org delete", "Delete an organization", &[]),
+    run::<Vec<a::Group>>(Get, "/groups", "fs group list", "List filesystem groups", &[]),
+    run::<a::Group>(Post, "/groups", "fs group create", "Create a filesystem group", &[f::NEW_GROUP, f::GROUP]),
+    run::<a::Group>(Patch, "/groups/{group}", "fs group update", "Change a group's defaults", &[f::GROUP]),
+    run::<Named>(Delete, "/groups/{group}", "fs group delete", "Delete an empty group", &[]),
+    run::<Vec<a::Rule>>(Get, "/groups/{group}/rules", "fs group access list", "List a group's export rules", &[]),
+    run::<a::Applied<a::ChangedRule>>(Post, "/groups/{group}/rules", "fs group access add", "Add a rule", &[f::RULE]),
+    run::<a::Applied<a::ChangedRule>>(
+        Delete,
+        "/groups/{group}/rules/{rule}",
+        "fs group access remove",
+        "Remove a rule",
+        &[],
+    ),
+    run::<Vec<a::Rule>>(Get, "/filesystems/{fs}/rules", "fs access list", "List export rules", &[]),
+    run::<a::Applied<a::ChangedRule>>(Post, "/filesystems/{fs}/rules", "fs access add", "Add a rule", &[f::RULE]),
+    run::<a::Applied<a::ChangedRule>>(
+        Delete,
+        "/filesystems/{fs}/rules/{rule}",
+        "fs access remove",
+        "Remove a rule",
+        &[],
+    ),
+    run::<Vec<a::Credential>>(Get, "/credentials", "credential list", "List credentials", &[f::REVOKED]),
+    run::<a::Applied<a::NewCredential>>(
+        Post,
+        "/credentials",
+        "credential create --print",
+        "Create a credential",
+        &[f::NEW_CREDENTIAL],
+    ),
+    run::<a::Applied<Named>>(Delete, "/credentials/{credential}", "credential revoke", "Revoke a credential", &[]),
     run::<DatasetReply>(Get, "/datasets", "dataset list", "List datasets", &[f::SOME_DATASET]),
     run::<DatasetReply>(
         Post,

@@ -5,7 +5,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use forebay_client::{ClientError, Cluster};
 use forebay_program::input::read_limited;
+use forebay_wire::cluster::ClusterError;
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a token's name.
@@ -15,9 +17,11 @@ const NAME_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Read the state of the cluster and of all jobs.
+    /// Read the state of the cluster and of all jobs, or of one organization.
     ReadOnly,
-    /// Also make changes.
+    /// Also make changes within one organization.
+    OrgAdmin,
+    /// Make any change.
     Admin,
 }
 
@@ -27,6 +31,7 @@ impl Role {
     pub fn name(self) -> &'static str {
         match self {
             Self::ReadOnly => "read-only",
+            Self::OrgAdmin => "org-admin",
             Self::Admin => "admin",
         }
     }
@@ -36,10 +41,10 @@ impl std::str::FromStr for Role {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [Self::ReadOnly, Self::Admin]
+        [Self::ReadOnly, Self::OrgAdmin, Self::Admin]
             .into_iter()
             .find(|role| role.name() == text)
-            .ok_or("give read-only or admin".into())
+            .ok_or("give read-only, org-admin or admin".into())
     }
 }
 
@@ -54,6 +59,49 @@ pub struct Token {
     pub created_ms: u64,
     /// BLAKE3 of the secret. The secret is 256 random bits, so a slow hash would add nothing.
     hash: String,
+    /// The organization to which it is confined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub organization: Option<TokenOrganization>,
+}
+
+/// The organization of a token.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TokenOrganization {
+    /// Its id. A later organization of the same name has another.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+}
+
+impl TokenOrganization {
+    /// Looks up an organization other than root.
+    pub async fn find(cluster: &Cluster, name: &str) -> Result<Self, ClientError> {
+        cluster.current_map().await?;
+        let policy = cluster.access_policy().await?;
+        let found = policy.organizations.iter().find(|known| known.name == name);
+        let found = found.ok_or_else(|| ClusterError::NotFound { what: "organization".into(), name: name.into() })?;
+        Ok(Self { id: found.id, name: name.into() })
+    }
+}
+
+impl Token {
+    /// Generates a token, and returns it with its secret.
+    pub(super) fn generate(
+        name: &str,
+        role: Role,
+        organization: Option<TokenOrganization>,
+    ) -> anyhow::Result<(Self, String)> {
+        let mut random = [0_u8; 32];
+        getrandom::fill(&mut random).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
+        let secret = format!("fbt_{}", blake3::Hash::from_bytes(random).to_hex());
+        let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
+        Ok((Self { name: name.to_owned(), role, created_ms: crate::monitor::now_ms(), hash, organization }, secret))
+    }
+
+    /// The name that events show. That of a sign-in begins with `ldap:`, which no stored token's can.
+    pub(super) fn actor(&self) -> String {
+        if self.name.contains(':') { self.name.clone() } else { format!("token:{}", self.name) }
+    }
 }
 
 /// A request about a token that cannot be carried out.
@@ -65,6 +113,9 @@ pub enum TokenError {
     /// The name is taken.
     #[error("token '{0}' exists already: revoke it or choose another name")]
     Exists(String),
+    /// The role and the organization do not go together.
+    #[error("the role org-admin needs --org, and the role admin cannot have it")]
+    Scope,
     /// No token has the name.
     #[error("there is no token {0:?}: see 'forebay admin token list'")]
     Unknown(String),
@@ -104,20 +155,20 @@ impl Tokens {
     }
 
     /// Creates a token and returns its secret, which is not stored.
-    pub fn create(&self, name: &str, role: Role) -> anyhow::Result<String> {
+    pub fn create(&self, name: &str, role: Role, organization: Option<TokenOrganization>) -> anyhow::Result<String> {
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
         if !is_plain || !(1..=NAME_MAX).contains(&name.len()) {
             return Err(TokenError::BadName(name.to_owned()).into());
         }
-        let mut random = [0_u8; 32];
-        getrandom::fill(&mut random).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
-        let secret = format!("fbt_{}", blake3::Hash::from_bytes(random).to_hex());
-        let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
+        if role != Role::ReadOnly && (role == Role::OrgAdmin) != organization.is_some() {
+            return Err(TokenError::Scope.into());
+        }
+        let (token, secret) = Token::generate(name, role, organization)?;
         self.change(|tokens| {
             if tokens.iter().any(|token| token.name == name) {
                 return Err(TokenError::Exists(name.to_owned()));
             }
-            tokens.push(Token { name: name.to_owned(), role, created_ms: crate::monitor::now_ms(), hash });
+            tokens.push(token);
             Ok(())
         })?;
         Ok(secret)

@@ -7,7 +7,7 @@ fn token_works_until_it_is_revoked_and_its_secret_is_not_stored() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("tokens");
     let tokens = Tokens::at(&path);
-    let secret = tokens.create("ci", Role::Admin).unwrap();
+    let secret = tokens.create("ci", Role::Admin, None).unwrap();
     assert_eq!(tokens.find(&secret).unwrap().unwrap().role, Role::Admin);
     assert_eq!(tokens.find(&secret[1..]).unwrap(), None);
     let stored = std::fs::read_to_string(&path).unwrap();
@@ -23,9 +23,9 @@ fn token_works_until_it_is_revoked_and_its_secret_is_not_stored() {
 fn bad_names_and_damaged_files_are_errors() {
     let dir = tempfile::tempdir().unwrap();
     let tokens = Tokens::at(dir.path().join("tokens"));
-    tokens.create("ci", Role::ReadOnly).unwrap();
+    tokens.create("ci", Role::ReadOnly, None).unwrap();
     for name in ["ci", "", "a\nb", &"x".repeat(65)] {
-        assert!(tokens.create(name, Role::Admin).unwrap_err().is::<TokenError>(), "{name}");
+        assert!(tokens.create(name, Role::Admin, None).unwrap_err().is::<TokenError>(), "{name}");
     }
     assert!(tokens.revoke("other").unwrap_err().is::<TokenError>());
     std::fs::write(dir.path().join("tokens"), "[{").unwrap();

@@ -16,6 +16,9 @@ use crate::events::{self, Event, Filter};
 use crate::monitor::{History, Observed};
 use crate::status::Status;
 
+/// How long a request waits for the current policy.
+const POLICY_TIME: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// The active alerts.
 #[derive(Serialize, JsonSchema)]
 struct Alerts {
@@ -48,15 +51,16 @@ pub fn schema(view: View, generator: &mut SchemaGenerator) -> Schema {
         View::Alerts => generator.subschema_for::<Alerts>(),
         View::Events => generator.subschema_for::<Events>(),
         View::History => generator.subschema_for::<History>(),
+        View::Organizations => generator.subschema_for::<Vec<crate::replies::access::Organization>>(),
         View::JobIo => generator.subschema_for::<JobIo>(),
     }
 }
 
-/// Builds a view's reply.
+/// Builds a view's reply. For the token of an `organization`, `cluster` has its credential.
 pub async fn show(
     view: View,
     input: &Input,
-    cluster: &Cluster,
+    (cluster, organization): (&Cluster, Option<u32>),
     observed: watch::Receiver<Observed>,
 ) -> Result<Response, Problem> {
     Ok(match view {
@@ -66,6 +70,17 @@ pub async fn show(
         View::History => {
             let history = observed.borrow().history.after(input.number("since_ms")?.unwrap_or(0));
             Json(history).into_response()
+        }
+        View::Organizations => {
+            let current = async {
+                cluster.current_map().await?;
+                cluster.access_policy().await
+            };
+            // While the cluster is down, the last policy is shown.
+            let _ = tokio::time::timeout(POLICY_TIME, current).await;
+            let list =
+                crate::organizations::list(&cluster.known_access_policy(), &latest(observed).await?, organization);
+            Json(list).into_response()
         }
         View::JobIo => {
             let sample = activity::fetch(cluster).await.map_err(|error| Problem::unavailable(error.to_string()))?;

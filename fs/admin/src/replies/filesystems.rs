@@ -21,6 +21,9 @@ pub struct ListedFilesystem {
     pub deleting: bool,
     /// Whether it is being restored or cloned.
     pub restoring: bool,
+    /// Whom it belongs to.
+    #[serde(flatten)]
+    pub owner: super::access::Owner,
 }
 
 /// A filesystem with its space and its tiers.
@@ -43,6 +46,9 @@ pub struct FilesystemDetails {
     pub free_bytes: Option<u64>,
     /// Its cold tiers.
     pub tiers: Vec<Tier>,
+    /// Whom it belongs to.
+    #[serde(flatten)]
+    pub owner: super::access::Owner,
 }
 
 /// A new filesystem.
@@ -56,6 +62,9 @@ pub struct CreatedFilesystem {
     pub compression: String,
     /// The limit on its hot data.
     pub capacity_bytes: Option<u64>,
+    /// Whom it belongs to.
+    #[serde(flatten)]
+    pub owner: super::access::Owner,
 }
 
 /// The settings of a filesystem that were changed.

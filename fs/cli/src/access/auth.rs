@@ -36,6 +36,7 @@ fn describe(mode: AuthMode) -> (Value, &'static str) {
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     let cluster = super::connect(connection).await?;
+    connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
     let mode = match command {
         Command::Status => return status(&cluster, output).await,
         Command::Enforce { rdma_plain } => AuthMode::Enforce { rdma_plain },

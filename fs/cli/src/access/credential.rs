@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use chrono::DateTime;
 use clap::Subcommand;
+use forebay_admin::replies::Named;
+use forebay_admin::replies::access::{self, Applied, NewCredential};
 use forebay_client::Cluster;
 use forebay_net::ClusterKey;
 use forebay_wire::access::{AccessChange, AccessPolicy, Credential, CredentialRole};
 use forebay_wire::cluster::ClusterError;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Changed;
 use crate::connect::Connection;
@@ -24,17 +26,26 @@ pub enum Command {
         /// The directory for the files nodes.key and stager.key.
         #[arg(long, value_name = "DIR", default_value = ".")]
         dir: PathBuf,
+        /// Put this and a dash in front of both names, as a further organization must.
+        #[arg(long, value_name = "TEXT")]
+        prefix: Option<String>,
     },
     /// Create a credential, and write its file. The file works wherever a key file does.
     Create {
         /// Its name.
         name: String,
-        /// What it is for: node, stager or gateway.
+        /// What it is for: node, stager, gateway or org-admin.
         #[arg(long, value_parser = parse_role)]
         role: CredentialRole,
         /// The file to write; it must not exist [default: NAME.key].
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
+        /// Print the file's contents instead of writing it.
+        #[arg(long, conflicts_with = "file")]
+        print: bool,
+        /// Its organization [default: that of your credential, or else of --fs, or else root].
+        #[arg(long, value_name = "NAME")]
+        org: Option<String>,
         /// Also add an export rule that gives it full access to this filesystem. May be repeated.
         #[arg(long, value_name = "FS")]
         fs: Vec<String>,
@@ -59,10 +70,12 @@ fn parse_role(text: &str) -> Result<CredentialRole, String> {
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     let (cluster, key) = (super::connect(connection).await?, connection.cluster_key()?);
-    key.need_cluster_key(&connection.key_file()?)?;
     match command {
-        Command::Init { fs, dir } => {
-            let wanted = [("nodes", CredentialRole::Node), ("stager", CredentialRole::Stager)];
+        Command::Init { fs, dir, prefix } => {
+            let names =
+                ["nodes", "stager"].map(|name| prefix.as_ref().map_or(name.into(), |it| format!("{it}-{name}")));
+            forebay_cluster::check_name("credential", &names[1])?;
+            let wanted = [(names[0].as_str(), CredentialRole::Node), (names[1].as_str(), CredentialRole::Stager)];
             let [nodes, stager] = wanted.map(|(name, _)| dir.join(format!("{name}.key")));
             let policy = super::policy(&cluster).await?;
             // Checked first, so that a failure does not leave one of the two.
@@ -74,8 +87,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             if stager.exists() {
                 return Err(forebay_net::KeyError::Exists { path: stager }.into());
             }
-            create((&cluster, &key), wanted[0], &nodes, vec![fs.clone()]).await?;
-            let changed = create((&cluster, &key), wanted[1], &stager, vec![fs]).await?;
+            create((&cluster, &key), wanted[0], Some(&nodes), (vec![fs.clone()], None)).await?;
+            let (changed, _) = create((&cluster, &key), wanted[1], Some(&stager), (vec![fs], None)).await?;
             let text = format!(
                 "wrote {} for the compute nodes and {} for the stager's hosts; install each there in place of the \
                  cluster key",
@@ -84,18 +97,29 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             );
             changed.print(output, json!({ "node_file": nodes, "stager_file": stager }), text);
         }
-        Command::Create { name, role, file, fs } => {
-            let (file, has_rule) =
-                (file.unwrap_or_else(|| format!("{}.key", name.replace('/', "_")).into()), !fs.is_empty());
-            let changed = create((&cluster, &key), (&name, role), &file, fs).await?;
-            let advice = if has_rule { "" } else { "; give it access with 'forebay fs access add'" };
-            let text = format!("created {} credential '{name}' in {}{advice}", role.word(), file.display());
-            changed.print(output, json!({ "id": changed.id, "name": name, "role": role.word(), "file": file }), text);
+        Command::Create { name, role, file, print, org, fs } => {
+            let file = (!print).then(|| file.unwrap_or_else(|| format!("{}.key", name.replace('/', "_")).into()));
+            let has_access = !fs.is_empty() || role == CredentialRole::OrgAdmin;
+            let (changed, credential) = create((&cluster, &key), (&name, role), file.as_deref(), (fs, org)).await?;
+            let (contents, word) = (print.then(|| credential.file_text()), role.word());
+            let value =
+                NewCredential { id: changed.id, name: name.clone(), role: word.into(), file: file.clone(), contents };
+            let advice = if has_access { "" } else { "; give it access with 'forebay fs access add'" };
+            match file {
+                Some(file) => changed.print(
+                    output,
+                    value,
+                    format!("created {word} credential '{name}' in {}{advice}", file.display()),
+                ),
+                None => output.print(&Applied { change: value, unconfirmed_hosts: changed.unconfirmed }, || {
+                    credential.file_text().trim_end().into()
+                }),
+            }
         }
-        Command::List { all } => list(&super::policy(&cluster).await?, all, output),
+        Command::List { all } => list(&*super::policy(&cluster).await?, all, output),
         Command::Revoke { name } => {
             let changed = super::change(&cluster, AccessChange::RevokeCredential { name: name.clone() }).await?;
-            changed.print(output, json!({ "id": changed.id, "name": name }), format!("revoked credential '{name}'"));
+            changed.print(output, Named { name: name.clone() }, format!("revoked credential '{name}'"));
         }
     }
     Ok(())
@@ -105,41 +129,56 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 async fn create(
     (cluster, key): (&Cluster, &ClusterKey),
     (name, role): (&str, CredentialRole),
-    file: &Path,
-    filesystems: Vec<String>,
-) -> anyhow::Result<Changed> {
+    file: Option<&Path>,
+    (filesystems, organization): (Vec<String>, Option<String>),
+) -> anyhow::Result<(Changed, ClusterKey)> {
     let credential = key.new_credential(name)?;
-    credential.save(file)?;
-    let change =
-        AccessChange::CreateCredential { name: name.into(), role, public_key: credential.public_key(), filesystems };
+    file.map(|file| credential.save(file)).transpose()?;
+    let public_key = credential.public_key();
+    let change = AccessChange::CreateCredential { name: name.into(), role, public_key, filesystems, organization };
     // The first error is the one to report.
-    let changed = super::change(cluster, change).await.inspect_err(|_| drop(std::fs::remove_file(file)));
-    changed.with_context(|| format!("cannot create credential '{name}'"))
+    let changed = super::change(cluster, change).await.inspect_err(|_| drop(file.map(std::fs::remove_file)));
+    Ok((changed.with_context(|| format!("cannot create credential '{name}'"))?, credential))
 }
 
 fn list(policy: &AccessPolicy, all: bool, output: &Output) {
-    let filesystems = |credential: &Credential| -> Vec<&str> {
-        let is_for_it = |id: Option<u32>| credential.revoked_s.is_none() && id.is_none_or(|id| id == credential.id);
-        let exported = policy.filesystems.iter().filter(|fs| fs.rules.iter().any(|rule| is_for_it(rule.credential)));
-        exported.map(|fs| fs.name.as_str()).collect()
+    let describe = |it: &Credential| {
+        let is_for_it = |id: Option<u32>| id.is_none_or(|id| id == it.id);
+        let own = policy
+            .filesystems
+            .iter()
+            .filter(|fs| it.revoked_s.is_none() && fs.ownership.organization == it.organization);
+        let exported = own.filter(|fs| {
+            it.role == CredentialRole::OrgAdmin || policy.rules_of(fs).any(|rule| is_for_it(rule.credential))
+        });
+        access::Credential {
+            id: it.id,
+            name: it.name.clone(),
+            role: it.role.word().into(),
+            organization: policy.organization_name(it.organization).into(),
+            created_s: it.created_s,
+            revoked_s: it.revoked_s,
+            filesystems: exported.map(|fs| fs.name.clone()).collect(),
+        }
     };
-    let shown: Vec<&Credential> = policy.credentials.iter().filter(|it| all || it.revoked_s.is_none()).collect();
-    let describe = |it: &&Credential| {
-        json!({
-            "id": it.id, "name": it.name, "role": it.role.word(), "created_s": it.created_s, "revoked_s": it.revoked_s,
-            "filesystems": filesystems(it),
-        })
-    };
-    output.print(&shown.iter().map(describe).collect::<Value>(), || {
+    let shown: Vec<_> = policy.credentials.iter().filter(|it| all || it.revoked_s.is_none()).map(describe).collect();
+    output.print(&shown, || {
         if shown.is_empty() {
             return "no credential yet: create one with 'forebay credential create'".into();
         }
         let day =
             |time_s| DateTime::from_timestamp(time_s, 0).map(|time| time.date_naive().to_string()).unwrap_or_default();
-        let mut rows = vec![["NAME", "ROLE", "CREATED", "STATE", "FILESYSTEMS"].map(str::to_owned).to_vec()];
+        let mut rows = vec![["NAME", "ROLE", "ORG", "CREATED", "STATE", "FILESYSTEMS"].map(str::to_owned).to_vec()];
         rows.extend(shown.iter().map(|it| {
             let state = it.revoked_s.map_or("valid".into(), |time_s| format!("revoked {}", day(time_s)));
-            vec![it.name.clone(), it.role.word().into(), day(it.created_s), state, filesystems(it).join(", ")]
+            vec![
+                it.name.clone(),
+                it.role.clone(),
+                it.organization.clone(),
+                day(it.created_s),
+                state,
+                it.filesystems.join(", "),
+            ]
         }));
         table(&rows)
     });

@@ -1,9 +1,9 @@
-//! `forebay fs access`: the export rules of a filesystem.
+//! `forebay fs access` and `forebay fs group access`: export rules.
 
 use clap::{ArgGroup, Args, Subcommand};
-use forebay_wire::access::{AccessChange, AccessPolicy, ExportRule, Network};
+use forebay_admin::replies::access::{ChangedRule, Rule};
+use forebay_wire::access::{AccessChange, AccessPolicy, ExportRule, Network, RuleOwner};
 use nix::unistd::{Group, User};
-use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -16,12 +16,12 @@ pub enum Command {
     Add(Wanted),
     /// List the rules in order.
     List {
-        /// The filesystem.
+        /// The filesystem, or the group.
         fs: String,
     },
     /// Remove a rule.
     Remove {
-        /// The filesystem.
+        /// The filesystem, or the group.
         fs: String,
         /// The rule's number.
         rule: u32,
@@ -31,9 +31,9 @@ pub enum Command {
 #[derive(Args)]
 #[command(group = ArgGroup::new("whom").required(true).multiple(true))]
 pub struct Wanted {
-    /// The filesystem.
+    /// The filesystem, or the group.
     fs: String,
-    /// The credential that the rule is for [default: all].
+    /// The credential that the rule is for [default: all of the organization].
     #[arg(long, value_name = "NAME", group = "whom")]
     credential: Option<String>,
     /// The addresses that it is for, such as 10.1.0.0/16 [default: all].
@@ -83,12 +83,17 @@ impl Wanted {
     }
 }
 
-fn rules_of<'a>(policy: &'a AccessPolicy, fs: &str) -> Result<&'a [ExportRule], UsageError> {
-    let found = policy.filesystems.iter().find(|known| known.name == fs);
-    found.map(|found| &found.rules[..]).ok_or_else(|| {
+/// The rules that apply, in order.
+fn rules_of(policy: &AccessPolicy, owner: &RuleOwner) -> anyhow::Result<Vec<ExportRule>> {
+    let fs = match owner {
+        RuleOwner::Group(name) => return Ok(super::group::find(policy, name)?.rules.clone()),
+        RuleOwner::Filesystem(name) => name,
+    };
+    let Some(found) = policy.filesystem_named(fs) else {
         let have: Vec<&str> = policy.filesystems.iter().map(|fs| fs.name.as_str()).collect();
-        UsageError::UnknownFilesystem { fs: fs.into(), have: have.join(", ") }
-    })
+        return Err(UsageError::UnknownFilesystem { fs: fs.into(), have: have.join(", ") }.into());
+    };
+    Ok(policy.rules_of(found).cloned().collect())
 }
 
 /// An earlier rule that matches all that the rule `id` does.
@@ -101,27 +106,34 @@ fn hiding(rules: &[ExportRule], id: u32) -> Option<u32> {
     rules.iter().take_while(|earlier| earlier.id != id).find(hides).map(|earlier| earlier.id)
 }
 
-pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
+pub async fn run(
+    connection: &Connection,
+    owner_of: fn(String) -> RuleOwner,
+    command: Command,
+    output: &Output,
+) -> anyhow::Result<()> {
     let cluster = super::connect(connection).await?;
     match command {
         Command::Add(wanted) => {
             let (rule, Wanted { fs, credential, before, .. }) = (wanted.rule()?, wanted);
+            let owner = owner_of(fs);
             let changed =
-                super::change(&cluster, AccessChange::AddRule { fs: fs.clone(), credential, before, rule }).await?;
-            let hidden_by = hiding(rules_of(&super::policy(&cluster).await?, &fs)?, changed.id);
+                super::change(&cluster, AccessChange::AddRule { owner: owner.clone(), credential, before, rule })
+                    .await?;
+            let hidden_by = hiding(&rules_of(&*super::policy(&cluster).await?, &owner)?, changed.id);
             let warning =
                 hidden_by.map(|id| format!("; it has no effect until rule {id}, which matches first, is removed"));
-            let text = format!("added rule {} to filesystem '{fs}'{}", changed.id, warning.unwrap_or_default());
-            changed.print(output, json!({ "filesystem": fs, "rule": changed.id, "hidden_by": hidden_by }), text);
+            let text = format!("added rule {} to {owner}{}", changed.id, warning.unwrap_or_default());
+            changed.print(output, ChangedRule { rule: changed.id, hidden_by }, text);
         }
         Command::List { fs } => {
             let policy = super::policy(&cluster).await?;
-            list(&policy, rules_of(&policy, &fs)?, output);
+            list(&policy, &rules_of(&policy, &owner_of(fs))?, output);
         }
         Command::Remove { fs, rule } => {
-            let changed = super::change(&cluster, AccessChange::RemoveRule { fs: fs.clone(), id: rule }).await?;
-            let text = format!("removed rule {rule} of filesystem '{fs}'");
-            changed.print(output, json!({ "filesystem": fs, "rule": rule }), text);
+            let owner = owner_of(fs);
+            let changed = super::change(&cluster, AccessChange::RemoveRule { owner: owner.clone(), id: rule }).await?;
+            changed.print(output, ChangedRule { rule, hidden_by: None }, format!("removed rule {rule} of {owner}"));
         }
     }
     Ok(())
@@ -130,16 +142,22 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 fn list(policy: &AccessPolicy, rules: &[ExportRule], output: &Output) {
     let credential = |rule: &ExportRule| Some(policy.credential(rule.credential?)?.name.clone());
     let address = |rule: &ExportRule| rule.network.map(|network| network.to_string());
-    let describe = |rule: &ExportRule| {
-        json!({
-            "rule": rule.id, "credential": credential(rule), "address": address(rule), "read_only": rule.read_only,
-            "path": rule.path, "users": rule.users, "groups": rule.groups, "root_squash": rule.root_squash,
-            "hidden_by": hiding(rules, rule.id),
-        })
+    let group = |rule: &ExportRule| Some(policy.groups.iter().find(|group| group.rules.contains(rule))?.name.clone());
+    let describe = |rule: &ExportRule| Rule {
+        rule: rule.id,
+        group: group(rule),
+        credential: credential(rule),
+        address: address(rule),
+        read_only: rule.read_only,
+        path: rule.path.clone(),
+        users: rule.users.clone(),
+        groups: rule.groups.clone(),
+        root_squash: rule.root_squash,
+        hidden_by: hiding(rules, rule.id),
     };
-    output.print(&rules.iter().map(describe).collect::<Value>(), || {
+    output.print(&rules.iter().map(describe).collect::<Vec<_>>(), || {
         if rules.is_empty() {
-            return "no rule, so only the cluster key has access: add one with 'forebay fs access add'".into();
+            return "no rule, so only administrators have access: add one with 'forebay fs access add'".into();
         }
         let ids = |ids: &[u32]| {
             if ids.is_empty() { "-".into() } else { ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",") }
@@ -157,7 +175,10 @@ fn list(policy: &AccessPolicy, rules: &[ExportRule], output: &Output) {
                 ids(&rule.users),
                 ids(&rule.groups),
                 if rule.root_squash { "squashed" } else { "kept" }.into(),
-                hiding(rules, rule.id).map(|id| format!("(hidden by rule {id})")).unwrap_or_default(),
+                hiding(rules, rule.id)
+                    .map(|id| format!("(hidden by rule {id})"))
+                    .or(group(rule).map(|name| format!("(of group {name})")))
+                    .unwrap_or_default(),
             ]
         }));
         table(&rows)

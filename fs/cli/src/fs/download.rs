@@ -4,7 +4,7 @@ use anyhow::Context;
 use forebay_admin::replies::tiers::Download;
 use forebay_client::{ClientError, Filesystem};
 use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator};
-use forebay_types::{Compression, Cred, Errno, InodeId, TierId};
+use forebay_types::{Cred, Errno, InodeId, TierId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec};
@@ -23,17 +23,23 @@ pub struct Arguments {
     name: String,
     #[command(flatten)]
     upload: Box<Upload>,
+    #[command(flatten)]
+    new: super::settings::New,
 }
 
 pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
-    let Arguments { name, upload } = arguments;
+    let Arguments { name, upload, mut new } = arguments;
     let locator = upload.locator()?;
     // Refuse wrong flags before anything is created.
     upload.settings()?;
+    connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
     let cluster = connection.cluster()?;
     cluster.require_level(Level::TWO, "downloading a snapshot").await?;
     if cluster.current_map().await?.filesystem(&name).is_none() {
-        cluster.administer(AdminRequest::CreateFs { name: name.clone(), compression: Compression::default() }).await?;
+        new.encrypt = new.encrypt || upload.is_known_encrypted().await;
+        new.create(connection, &name, None).await?;
+    } else {
+        new.need_same(&cluster, &name).await?;
     }
     let fs = connection.filesystem(&name).await?;
     let filled = fill(&fs, &locator, &upload.store, output).await;

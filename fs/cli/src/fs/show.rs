@@ -1,16 +1,18 @@
 //! `forebay fs show`: one filesystem with its usage, its space and its cold tiers.
 
 use anyhow::Context;
+use forebay_admin::replies::access::Owner;
 use forebay_admin::replies::filesystems::FilesystemDetails;
 use forebay_admin::status;
 use forebay_stager::core::printable;
+use forebay_wire::access::ROOT_NAME;
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes};
 
 pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
-    cluster.current_map().await?;
+    let policy = crate::access::visible_policy(&cluster).await?;
     let all = status::collect_hosts(&cluster).await;
     let usage = status::filesystem_usage(&cluster, name).await.with_context(|| format!("filesystem '{name}'"))?;
     let fs = all.filesystems.iter().find(|fs| fs.name == name).context("the filesystem is new: try again")?;
@@ -29,6 +31,7 @@ pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow
         total_bytes: all.capacity.map(|space| space.total_bytes.min(most_total)),
         free_bytes: all.capacity.map(|space| space.free_bytes.min(most_free)),
         tiers: tiers.clone(),
+        owner: Owner::of(&policy, forebay_types::FsId(fs.id)),
     };
     output.print(&value, || {
         let (used, hot, cold) = (bytes(usage.used_bytes), bytes(usage.hot_bytes), bytes(usage.cold_bytes));
@@ -38,6 +41,10 @@ pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow
             format!("compression  {}, {} saved", fs.compression, bytes(usage.saved_bytes)),
             format!("clients      {} sessions", fs.sessions),
         ];
+        let Owner { organization, group, encrypted } = &value.owner;
+        lines.extend(organization.iter().filter(|name| *name != ROOT_NAME).map(|name| format!("organization {name}")));
+        lines.extend(group.iter().map(|name| format!("group        {name}")));
+        lines.extend((*encrypted == Some(true)).then(|| "encrypted    yes".to_owned()));
         lines.extend(left.map(|(capacity, left)| format!("capacity     {}, {} left", bytes(capacity), bytes(left))));
         lines.extend(all.capacity.map(|space| {
             let (free, total) = (bytes(space.free_bytes), bytes(space.total_bytes));

@@ -27,9 +27,12 @@ pub struct NewTier {
 }
 
 pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, output: &Output) -> anyhow::Result<()> {
-    let (name, url) = (tier.name.clone(), tier.url.clone());
+    let (fs, name, url) = (tier.fs.clone(), tier.name.clone(), tier.url.clone());
     let cluster = connection.cluster()?;
     let (tier, report) = add(&cluster, tier, flags).await?;
+    let unset =
+        || format!("the tier is attached, but its group's policy is not set: run 'forebay fs tier policy set {fs}'");
+    super::policy::set_default(connection, &cluster, &fs).await.with_context(unset)?;
     let is_read_only = report.features.iter().any(|feature| feature.name == "write" && feature.problem.is_some());
     if !flags.no_check
         && !is_read_only

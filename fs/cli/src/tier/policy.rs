@@ -60,7 +60,7 @@ pub struct Wanted {
 /// The value of `--high never`.
 const NEVER: u8 = u8::MAX;
 
-fn age_s(text: &str) -> Result<u64, String> {
+pub fn age_s(text: &str) -> Result<u64, String> {
     match parse_duration_s(text).map_err(|error| error.to_string())? {
         0 => Err("files would be evicted while they are being made: give at least 1s".to_owned()),
         seconds => Ok(seconds),
@@ -136,6 +136,19 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     flushed?;
     output.print(&value, || text);
     Ok(())
+}
+
+/// Gives a filesystem that has just got its first tier the policy of its group, if that has one and it has none.
+pub async fn set_default(connection: &Connection, cluster: &forebay_client::Cluster, name: &str) -> anyhow::Result<()> {
+    let policy = crate::access::policy(cluster).await?;
+    let found = policy.filesystem_named(name).filter(|fs| fs.tiers.len() == 1);
+    let Some(seconds) = found.and_then(|fs| policy.group_of(fs)?.defaults.move_after_s) else { return Ok(()) };
+    let (fs, move_after) = (connection.filesystem(name).await?, Some(seconds));
+    let wanted =
+        Wanted { fs: name.into(), move_after, min_size: None, high: NEVER, low: None, path: Vec::new(), tier: None };
+    let result = async { if get(&fs, XATTR).await?.is_none() { set(&fs, &wanted).await } else { Ok(()) } }.await;
+    fs.unmount().await?;
+    result
 }
 
 async fn set(fs: &Filesystem, wanted: &Wanted) -> anyhow::Result<()> {

@@ -49,6 +49,7 @@ fn upload(store: &Path) -> (Repository, PathBuf) {
         files: 3,
         bytes: 80_000,
         layers: vec![packer.finish()],
+        key: None,
     };
     let put = |key: String, data: &[u8]| {
         let path = store.join(&key);

@@ -48,7 +48,7 @@ impl MoverOps<'_> {
         if files.len() > limits::FILES_PER_COMMIT || !files.iter().all(is_valid) {
             return Err(Errno::Invalid.into());
         }
-        let SharedStripes { extents, receipts, stripes } = match inline(files) {
+        let SharedStripes { extents, receipts, stripes } = match inline(files).filter(|_| !self.fs.is_encrypted()) {
             Some(extents) => SharedStripes { extents, ..SharedStripes::default() },
             None => self.write_shared_stripes(shard, class, files).await?,
         };

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{StripePieces, slices};
+use forebay_crypto::DataKey;
 use forebay_direct::{BufferPool, PoolBuffer};
 use forebay_erasure::{StripeLayout, crc};
 use forebay_net::{NetError, Peer, call_chunk};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Stripes;
 use crate::ClientError;
+use crate::encryption::append_ciphered;
 
 /// One chunk that was sent and is not durable.
 #[derive(Clone)]
@@ -113,7 +115,7 @@ impl Stripes {
         let Some(group) = map.group(pg).filter(|_| is_batch) else {
             return Err(ClientError::UnexpectedReply { what: "a stripe's placement group" });
         };
-        let payloads = self.payloads(geometry, &stripes)?;
+        let payloads = self.payloads(geometry, &stripes, self.data_key().await?)?;
         let sizes: Vec<(StripeId, usize)> =
             stripes.into_iter().map(|(id, data)| (id, data.layout.chunk_bytes as usize)).collect();
         let mut puts = FuturesUnordered::new();
@@ -154,20 +156,30 @@ impl Stripes {
     }
 
     /// For each slot of the group, data first: its chunk of every stripe, one after the other.
-    fn payloads(&self, geometry: Geometry, stripes: &[(StripeId, StripePieces)]) -> Result<Vec<Bytes>, ClientError> {
+    fn payloads(
+        &self,
+        geometry: Geometry,
+        stripes: &[(StripeId, StripePieces)],
+        key: Option<&DataKey>,
+    ) -> Result<Vec<Bytes>, ClientError> {
         let failed = |reason: String| {
             tracing::error!(reason, "parity cannot be computed");
             ClientError::Posix(Errno::Io)
         };
         let sizes = || stripes.iter().map(|(_, data)| data.layout.chunk_bytes as usize);
         let mut payloads = Vec::with_capacity(geometry.width());
+        let ciphers: Vec<_> = stripes.iter().filter_map(|(id, _)| Some(key?.stripe_cipher(*id))).collect();
         for index in 0..usize::from(geometry.data) {
-            let mut pieces = Vec::new();
-            for ((id, data), size) in stripes.iter().zip(sizes()) {
+            let (mut pieces, mut encrypted) = (Vec::new(), key.map(|_| BufferPool::global().take(sizes().sum())));
+            for (at, ((id, data), size)) in stripes.iter().zip(sizes()).enumerate() {
                 let chunk = slices(&data.pieces, index * size..(index + 1) * size);
-                pieces.extend(chunk.ok_or_else(|| failed(format!("{id} has less data than its layout")))?);
+                let chunk = chunk.ok_or_else(|| failed(format!("{id} has less data than its layout")))?;
+                match &mut encrypted {
+                    Some(buffer) => append_ciphered(buffer, &ciphers[at], index * size, &chunk),
+                    None => pieces.extend(chunk),
+                }
             }
-            payloads.push(gather(pieces));
+            payloads.push(encrypted.map_or_else(|| gather(pieces), PoolBuffer::freeze));
         }
         let mut parity: Vec<PoolBuffer> =
             (0..geometry.parity).map(|_| BufferPool::global().take(sizes().sum())).collect();

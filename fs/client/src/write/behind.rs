@@ -24,7 +24,7 @@ use crate::file::File;
 use crate::filesystem::Filesystem;
 
 /// Less data is cheaper to store in the directory's operation log than in a stripe, however many files share that.
-pub(super) const MIN_BYTES: u64 = 1 << 10;
+const MIN_BYTES: u64 = 1 << 10;
 /// `close` waits for a file with more dirty data. An owner can thus exceed a quota by at most this much per queued
 /// file.
 const MAX_BYTES: u64 = 1 << 20;
@@ -202,6 +202,11 @@ impl Filesystem {
         earlier.map_or(Ok(()), Err)
     }
 
+    /// The least data of a closed file that goes into a stripe.
+    pub(super) fn least_stripe_bytes(&self) -> u64 {
+        if self.is_encrypted() { 1 } else { MIN_BYTES }
+    }
+
     fn max_queued_bytes(&self) -> u64 {
         (self.shards.cluster.options().dirty_limit_bytes / DIRTY_LIMIT_DIVISOR).min(limits::UNHEARD_BYTES)
     }
@@ -213,7 +218,7 @@ impl Filesystem {
         let dirty = file.lock().dirty.bytes();
         // Smaller data goes into the operation log, which needs no wait.
         options.delegate
-            && (MIN_BYTES..=MAX_BYTES).contains(&dirty)
+            && (self.least_stripe_bytes()..=MAX_BYTES).contains(&dirty)
             && self.files.close_queue.bytes()
                 + self.shards.leases.delegations.look(forebay_cache::DelegationCache::unacked_bytes)
                 <= self.max_queued_bytes()

@@ -14,7 +14,6 @@ use forebay_types::limits;
 use forebay_wire::meta::{FileBytes, MutateOp};
 use tokio::sync::MutexGuard;
 
-use super::behind::MIN_BYTES;
 use super::flush_batch::FlushBatch;
 use super::stripes::build_fitting_stripe;
 use crate::ClientError;
@@ -45,14 +44,14 @@ impl Filesystem {
             held.extend(flush_batch.map(|flush_batch| (flush_batch, lock)));
         }
         // Data this small goes inline through the operation log.
-        let is_little =
-            held.iter().map(|(flush_batch, _)| flush_batch.buffer.bytes()).sum::<u64>() <= limits::INLINE_MAX as u64;
+        let is_little = !self.is_encrypted()
+            && held.iter().map(|(flush_batch, _)| flush_batch.buffer.bytes()).sum::<u64>() <= limits::INLINE_MAX as u64;
         let Some(class) = class.filter(|_| held.len() > 1 && !is_little) else { return Ok(()) };
         let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
         let (stripe, geometry, unnamed) = self.pool.take(&self.shards, shard, class).await?;
         let mut room = u64::from(geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         held.retain(|(flush_batch, _)| {
-            let fits = flush_batch.buffer.bytes() <= room && flush_batch.buffer.bytes() >= MIN_BYTES;
+            let fits = flush_batch.buffer.bytes() <= room && flush_batch.buffer.bytes() >= self.least_stripe_bytes();
             room -= if fits { flush_batch.buffer.bytes() } else { 0 };
             fits
         });

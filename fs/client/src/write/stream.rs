@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use forebay_cache::{WriteBuffer, pack};
+use forebay_cache::WriteBuffer;
 use forebay_types::{ByteRange, InodeId, LifetimeClass, limits};
 use forebay_wire::chunk::CHUNKS_PER_BATCH;
 use tokio::sync::{OwnedMutexGuard, oneshot};
@@ -183,7 +183,7 @@ impl Filesystem {
         data: WriteBuffer,
         stripe_bytes: usize,
     ) -> Result<Batch, ClientError> {
-        let stripes = self.write_parts(ino, class, pack(&data, stripe_bytes)).await?;
+        let stripes = self.write_parts(ino, class, self.pack(&data, stripe_bytes)).await?;
         Ok(Batch { data, stripes })
     }
 }

@@ -37,9 +37,14 @@ pub(crate) fn process_of(pid: u32) -> u32 {
     status_field(pid, "Tgid:").unwrap_or(pid)
 }
 
+/// The job that a thread's cgroup names. Like [`job_of_process`], it can block.
+pub(crate) fn job_of_cgroup(pid: u32) -> Option<u32> {
+    job_in_cgroups(&String::from_utf8_lossy(&read(pid, "cgroup", 1 << 16)))
+}
+
 /// Returns the job of a thread by its cgroup, or else by its environment. If it has exited, returns that of `parent`.
 pub(super) fn job_of(pid: u32, parent: Option<u32>) -> Option<u32> {
-    if let Some(job) = job_in_cgroups(&String::from_utf8_lossy(&read(pid, "cgroup", 1 << 16))) {
+    if let Some(job) = job_of_cgroup(pid) {
         return Some(job);
     }
     let environment = read(pid, "environ", ENVIRONMENT_BYTES);

@@ -255,8 +255,10 @@ impl forebay_fuse::Filesystem for Front {
         self.fs.cluster().answers()
     }
 
-    fn admit(&self, at: &Context, operation: &abi::Operation) -> impl Future<Output = Result<(), Errno>> + Send {
-        self.gate.admit(self, at, operation)
+    async fn admit(&self, at: &Context, operation: &abi::Operation) -> Result<(), Errno> {
+        self.gate.admit(self, at, operation).await?;
+        crate::io_limit::LIMITS.admit(at).await;
+        Ok(())
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {

@@ -92,7 +92,15 @@ impl Service {
     pub(crate) async fn answer(self: Arc<Self>, request: NodeRequest) -> NodeReply {
         match request {
             NodeRequest::Attach(asked) => self.attach(asked).await,
-            NodeRequest::Detach(asked) => self.detach(asked).await,
+            NodeRequest::Detach(asked) => {
+                crate::io_limit::LIMITS.remove(asked.job);
+                self.detach(asked).await
+            }
+            NodeRequest::Limit(limit) => {
+                tracing::info!(limit.job, limit.bytes_per_sec, limit.operations_per_sec, "limiting the job's I/O");
+                crate::io_limit::LIMITS.set(limit);
+                NodeReply::Limited
+            }
             NodeRequest::Status => NodeReply::Status(Box::new(self.status())),
             NodeRequest::Unmount { force } => self.unmount(force).await,
             NodeRequest::Recall(request) => self.recall(request).await,

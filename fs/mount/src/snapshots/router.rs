@@ -79,8 +79,10 @@ impl Filesystem for Router {
         self.live.progress()
     }
 
-    fn admit(&self, at: &Context, operation: &Operation) -> impl Future<Output = Result<(), Errno>> + Send {
-        self.gate.admit(self, at, operation)
+    async fn admit(&self, at: &Context, operation: &Operation) -> Result<(), Errno> {
+        self.gate.admit(self, at, operation).await?;
+        crate::io_limit::LIMITS.admit(at).await;
+        Ok(())
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {

@@ -5,12 +5,15 @@
 use std::net::IpAddr;
 
 use forebay_types::{Errno, Extent, FsId, Location, Owner, SessionId, StripeId, TierId, frozen};
-use forebay_wire::access::{AccessPolicy, Credential, CredentialRole, Denial, ExportRule, FsAccess, MountRule};
+use forebay_wire::access::{
+    AccessChange, AccessPolicy, Credential, CredentialRole, Denial, ExportRule, FsAccess, MountRule, site_tier,
+};
 use forebay_wire::chunk::ChunkRequest;
-use forebay_wire::cluster::ClusterRequest;
+use forebay_wire::cluster::{AdminRequest, ClusterRequest};
 use forebay_wire::lease::LeaseRequest;
 use forebay_wire::lock::LockRequest;
-use forebay_wire::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, QuotaChange, ReadOp};
+use forebay_wire::map::FsEntry;
+use forebay_wire::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, QuotaChange, ReadOp, SnapshotRead};
 use forebay_wire::snapshot::SnapshotNote;
 use forebay_wire::tier::{TaskSpec, TierRequest};
 use forebay_wire::{dataset, xattr};
@@ -38,11 +41,23 @@ pub(crate) struct Principal<'a> {
 pub(crate) struct Export<'a> {
     pub fs: &'a FsAccess,
     rule: &'a ExportRule,
-    /// A rule for all credentials gives a stager only the rights of a node.
+    /// Whether it has a stager's rights. A rule for all credentials gives a stager only those of a node.
     pub is_stager: bool,
 }
 
 type Verdict = Result<(), Denial>;
+
+/// What the administrator of an organization has in each of its filesystems.
+static FULL_ACCESS: ExportRule = ExportRule {
+    id: 0,
+    credential: None,
+    network: None,
+    read_only: false,
+    path: None,
+    users: Vec::new(),
+    groups: Vec::new(),
+    root_squash: false,
+};
 
 /// Fails unless the principal may send the request.
 pub(crate) fn authorize(who: &Principal<'_>, request: Request<'_>) -> Verdict {
@@ -66,8 +81,26 @@ impl<'a> Principal<'a> {
         Ok(Self { policy, credential, address: address.to_canonical() })
     }
 
+    pub fn is_admin(&self) -> bool {
+        self.credential.role == CredentialRole::OrgAdmin
+    }
+
+    fn admin(&self, what: &str) -> Verdict {
+        if self.is_admin() { Ok(()) } else { self.never(what) }
+    }
+
+    fn admin_of(&self, fs: FsId, what: &str) -> Verdict {
+        self.admin(what).and_then(|()| self.readable(fs).map(drop))
+    }
+
     fn export(&self, fs: &'a FsAccess) -> Option<Export<'a>> {
-        let rule = fs.rules.iter().find(|rule| {
+        if fs.ownership.organization != self.credential.organization {
+            return None;
+        }
+        if self.is_admin() {
+            return Some(Export { fs, rule: &FULL_ACCESS, is_stager: true });
+        }
+        let rule = self.policy.rules_of(fs).find(|rule| {
             rule.credential.is_none_or(|id| id == self.credential.id)
                 && rule.network.is_none_or(|network| network.contains(self.address))
         })?;
@@ -111,7 +144,9 @@ impl<'a> Principal<'a> {
     }
 
     fn named(&self, name: &str) -> Result<Export<'a>, Denial> {
-        let export = self.exports().find(|export| export.fs.name == name);
+        // The deletion of a filesystem mounts it under another name.
+        let given = name.strip_suffix(FsEntry::DELETING_SUFFIX).filter(|_| self.is_admin()).unwrap_or(name);
+        let export = self.exports().find(|export| export.fs.name == given);
         export.ok_or_else(|| self.not_exported(&format!("filesystem '{}'", name.escape_debug())))
     }
 
@@ -138,6 +173,9 @@ impl<'a> Principal<'a> {
 
     /// Fails unless it is the stager of one of `exports`.
     fn stager(&self, mut exports: impl Iterator<Item = Export<'a>>, what: &str) -> Result<Export<'a>, Denial> {
+        if self.is_admin() {
+            return exports.next().ok_or_else(|| self.not_exported("that filesystem or tier"));
+        }
         if self.credential.role != CredentialRole::Stager {
             return self.never(what);
         }
@@ -156,7 +194,8 @@ impl<'a> Principal<'a> {
     }
 
     fn stager_of_tier(&self, fs: Option<FsId>, tier: TierId) -> Verdict {
-        let has_it = |export: &Export<'_>| export.fs.tiers.contains(&tier) && fs.is_none_or(|fs| fs == export.fs.id);
+        let has_it =
+            |export: &Export<'_>| export.fs.tiers.contains(&site_tier(tier)) && fs.is_none_or(|fs| fs == export.fs.id);
         self.stager(self.exports().filter(has_it), "use a cold tier").map(drop)
     }
 
@@ -173,16 +212,19 @@ impl<'a> Principal<'a> {
             C::OpenSession { fs, .. } | C::MountRule { fs } => self.named(fs).map(drop),
             C::RenewSession { session } | C::CloseSession { session } => self.own(*session),
             C::ReportActivity(rows) => rows.iter().try_for_each(|row| self.named(&row.filesystem).map(drop)),
+            C::DataKeys { fs, .. } => self.readable(*fs).map(drop),
+            C::Activity(_) | C::RecordEvent { .. } | C::AccessPolicy { .. } if self.is_admin() => Ok(()),
+            C::AccessPolicy { .. } => self.stager(self.exports(), "inspect the cluster").map(drop),
             C::Activity(_) => self.stager(self.exports(), "read the I/O of jobs").map(drop),
             C::RecordEvent { .. } => self.stager(self.exports(), "record events").map(drop),
             C::SnapshotNote(SnapshotNote::Hold { id, .. } | SnapshotNote::Release { id, .. }) => {
                 self.stager_of(*id, "hold snapshots").map(drop)
             }
             C::TierCredentials { .. } | C::StoreSettings { .. } => self.never("read the secrets of a cold tier"),
-            C::Admin { .. } | C::AdminAs { .. } => self.never("change the cluster"),
-            C::Events(_) | C::HostStats | C::HostReport | C::HostLevel | C::KeyStatus | C::AccessPolicy { .. } => {
-                self.never("inspect the cluster")
-            }
+            C::Admin { request, .. } | C::AdminAs { request, .. } => self.change(request),
+            // The cluster group returns only the events of its organization.
+            C::Events(_) | C::ApplyAccess(_) => self.admin("inspect the cluster"),
+            C::HostStats | C::HostReport | C::HostLevel | C::KeyStatus => self.never("inspect the cluster"),
             C::SnapshotNote(
                 SnapshotNote::Taken { .. }
                 | SnapshotNote::Failed { .. }
@@ -198,7 +240,53 @@ impl<'a> Principal<'a> {
             | C::PrepareDrive { .. }
             | C::Redirect { .. }
             | C::Recover(_)
-            | C::ApplyAccess(_) => self.never("manage storage hosts"),
+            | C::TryKey(_)
+            | C::Audit { .. } => self.never("manage storage hosts"),
+        }
+    }
+
+    /// Decides on the kind of a change. The cluster group checks that its object is in the caller's organization.
+    fn change(&self, request: &AdminRequest) -> Verdict {
+        use AccessChange as C;
+        use AdminRequest as A;
+        match request {
+            A::Access(C::SetUserKeys { tier, .. }) => self.stager_of_tier(None, *tier),
+            A::CreateOwnedFs(_)
+            | A::UpdateFs { .. }
+            | A::DeleteFs { .. }
+            | A::Snapshot(_)
+            | A::Access(
+                C::CreateCredential { .. }
+                | C::RevokeCredential { .. }
+                | C::AddRule { .. }
+                | C::RemoveRule { .. }
+                | C::CreateGroup { .. }
+                | C::UpdateGroup { .. }
+                | C::DeleteGroup { .. }
+                | C::SetCapacity { .. },
+            ) => self.admin("change the cluster"),
+            A::AttachTier(_)
+            | A::ReattachTier { .. }
+            | A::AttachStore { .. }
+            | A::UpdateTier { .. }
+            | A::DetachTier { .. } => self.never("attach or change a cold tier"),
+            A::Access(
+                C::SetMode { .. }
+                | C::SetOrganization { .. }
+                | C::DeleteOrganization { .. }
+                | C::Rewrap { .. }
+                | C::AddKey { .. },
+            )
+            | A::CreateFs { .. }
+            | A::AddHost(_)
+            | A::DrainHost { .. }
+            | A::RemoveHost { .. }
+            | A::Configure(_)
+            | A::AddDrives { .. }
+            | A::DrainDrive { .. }
+            | A::RemoveDrive { .. }
+            | A::FinishUpgrade(_)
+            | A::SetAddresses(_) => self.never("change the cluster"),
         }
     }
 
@@ -257,11 +345,15 @@ impl<'a> Principal<'a> {
             R::Open { write, .. } => (*write, true),
             R::Register { exclusive, .. } => (!exclusive.is_empty(), true),
             R::Exclusive { .. } | R::WriteLease { .. } | R::Delegate { .. } | R::Adopt { .. } => (true, true),
+            R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. }) if self.is_admin() => {
+                (false, false)
+            }
             R::Fsck(_) | R::Snapshot(_) => return self.never("scan a filesystem's inodes"),
             R::Above { .. } | R::Movable { .. } => return self.never("act as a storage host"),
         };
-        // A read of a snapshot names no session.
-        if uses_session || !fs.is_snapshot() || session != SessionId(0) {
+        // A read of a snapshot or of a capacity names no session.
+        let needs_none = fs.is_snapshot() || matches!(op, R::Quotas { .. } | R::OwnerUsage { .. });
+        if uses_session || !needs_none || session != SessionId(0) {
             self.own(session)?;
         }
         if writes { self.writable(fs).map(drop) } else { self.readable(fs).map(drop) }
@@ -350,7 +442,8 @@ impl<'a> Principal<'a> {
             | M::CreateAll { .. }
             | M::ShareHotCopy(_)
             | M::Snapshot(_) => self.never("act as a storage host"),
-            M::Repair(_) | M::Purge { .. } => self.never("repair or delete a filesystem"),
+            M::Purge { .. } => self.admin("delete a filesystem").and(writable()).map(drop),
+            M::Repair(_) => self.never("repair a filesystem"),
         }
     }
 
@@ -398,11 +491,15 @@ impl<'a> Principal<'a> {
             }
             S::Stage(staging) => self.stager_of_tier(Some(staging.fs), staging.tier),
             S::Deliver(delivery) => self.stager_of_tier(Some(delivery.fs), delivery.tier),
-            S::ApplyPolicy { .. }
-            | S::Collect { .. }
-            | S::Upload { .. }
-            | S::Download { .. }
-            | S::ReleaseTier { .. } => self.never("manage cold tiers"),
+            S::Upload { fs, snapshot, tier } => {
+                self.admin_of(*snapshot, "upload a snapshot")?;
+                self.stager_of_tier(Some(*fs), *tier)
+            }
+            S::ReleaseTier { fs, tier } => self.admin("manage cold tiers").and(self.stager_of_tier(Some(*fs), *tier)),
+            S::Collect { fs, legacy: false, .. } => self.admin_of(*fs, "manage cold tiers"),
+            S::ApplyPolicy { .. } | S::Collect { legacy: true, .. } | S::Download { .. } => {
+                self.never("manage cold tiers")
+            }
         }
     }
 }

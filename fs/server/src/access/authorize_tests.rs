@@ -9,17 +9,28 @@ use serde::de::DeserializeOwned;
 use super::*;
 
 const FS: FsId = FsId(1);
+const WITH_RULES: [CredentialRole; 3] = [CredentialRole::Node, CredentialRole::Stager, CredentialRole::Gateway];
 const ADDRESS: [u8; 4] = [10, 1, 2, 3];
 
 /// A policy under which every session, filesystem, stripe and tier of a sample is that of credential 0.
 fn policy(role: CredentialRole, rules: &[ExportRule]) -> AccessPolicy {
-    let credential = Credential { id: 0, name: "c".into(), role, public_key: [0; 32], created_s: 0, revoked_s: None };
+    let credential = Credential {
+        id: 0,
+        name: "c".into(),
+        role,
+        organization: 0,
+        public_key: [0; 32],
+        created_s: 0,
+        revoked_s: None,
+    };
     let fs = |id| FsAccess {
         id: FsId(id),
         name: format!("s{id}"),
         read_set: vec![id, 0],
         tiers: (0..256).map(TierId).collect(),
         rules: rules.to_vec(),
+        ownership: Default::default(),
+        keys: Vec::new(),
     };
     AccessPolicy { credentials: vec![credential], filesystems: (0..256).map(fs).collect(), ..AccessPolicy::default() }
 }
@@ -40,10 +51,16 @@ fn allowed_of<T: DeserializeOwned + Debug>(service: &str, decide: impl Fn(&T) ->
 
 /// The variants of all requests of which some sample is allowed.
 fn allowed(role: CredentialRole, rules: &[ExportRule]) -> BTreeSet<String> {
-    let policy = policy(role, rules);
-    let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
+    allowed_under(&policy(role, rules))
+}
+
+fn allowed_under(policy: &AccessPolicy) -> BTreeSet<String> {
+    let who = Principal::of(policy, 0, ADDRESS.into()).unwrap();
     let all = [
-        allowed_of("cluster", |request| authorize(&who, Request::Cluster(request))),
+        allowed_of("cluster", |request| match request {
+            ClusterRequest::Admin { .. } | ClusterRequest::AdminAs { .. } => who.never("be listed twice"),
+            request => authorize(&who, Request::Cluster(request)),
+        }),
         allowed_of("chunk", |request| authorize(&who, Request::Chunk(request))),
         allowed_of("tier", |request| authorize(&who, Request::Tier(request))),
         allowed_of("lease", |request| authorize(&who, Request::Lease(request))),
@@ -54,6 +71,11 @@ fn allowed(role: CredentialRole, rules: &[ExportRule]) -> BTreeSet<String> {
         allowed_of("quota", |change: &QuotaChange| who.mutate(FS, &MutateOp::Quota(change.clone()))),
         allowed_of("note", |note: &SnapshotNote| who.cluster(&ClusterRequest::SnapshotNote(note.clone()))),
         allowed_of("task", |spec| who.task(spec)),
+        allowed_of("admin", |request| match request {
+            AdminRequest::Access(_) => who.never("be listed twice"),
+            request => who.change(request),
+        }),
+        allowed_of("access", |change: &AccessChange| who.change(&AdminRequest::Access(change.clone()))),
     ];
     all.into_iter().flatten().collect()
 }
@@ -81,9 +103,9 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             found.symmetric_difference(&expected).collect::<Vec<_>>()
         );
     };
-    CredentialRole::ALL.into_iter().for_each(|role| check(&[], role, &[]));
+    WITH_RULES.into_iter().for_each(|role| check(&[], role, &[]));
     let reads = [
-        ("cluster", "OpenSession MountRule Snapshots ReportActivity"),
+        ("cluster", "OpenSession MountRule Snapshots ReportActivity DataKeys"),
         ("chunk", "Get GetChecked"),
         ("lock", "LockRequest"),
         ("meta", "Read Mutate"),
@@ -97,7 +119,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
     ];
-    CredentialRole::ALL.into_iter().for_each(|role| check(&reads, role, &[rule(true), rule(false)]));
+    WITH_RULES.into_iter().for_each(|role| check(&reads, role, &[rule(true), rule(false)]));
     // The samples of `PutBatch`, `Logged` and `BackupSubmit` contain what no credential may send.
     let writes = [
         ("chunk", "Put"),
@@ -114,7 +136,8 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     // A rule for all credentials.
     check(&[], CredentialRole::Stager, &[ExportRule::default()]);
     let staging = [
-        ("cluster", "Activity RecordEvent SnapshotNote"),
+        ("cluster", "Activity RecordEvent SnapshotNote AccessPolicy"),
+        ("access", "SetUserKeys"),
         ("note", "Hold Release"),
         ("mutate", "Quota"),
         ("quota", "Set Unset Whole Assign"),
@@ -122,6 +145,28 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("task", "Import Stage Evict Export Deliver Remove"),
     ];
     check(&staging, CredentialRole::Stager, &[rule(false)]);
+    let administering = [
+        ("cluster", "Events ApplyAccess"),
+        ("admin", "CreateOwnedFs UpdateFs DeleteFs Snapshot"),
+        (
+            "access",
+            "CreateCredential RevokeCredential AddRule RemoveRule CreateGroup UpdateGroup DeleteGroup SetCapacity",
+        ),
+        ("read", "Snapshot"),
+        ("mutate", "Purge"),
+        ("task", "Upload ReleaseTier Collect"),
+    ];
+    check(&administering, CredentialRole::OrgAdmin, &[]);
+}
+
+#[test]
+fn no_rule_and_no_role_reaches_the_filesystem_of_another_organization() {
+    for role in CredentialRole::ALL {
+        let mut foreign = policy(role, &[rule(false)]);
+        foreign.filesystems.iter_mut().for_each(|fs| fs.ownership.organization = 7);
+        let empty = AccessPolicy { filesystems: Vec::new(), ..foreign.clone() };
+        assert_eq!(allowed_under(&foreign), allowed_under(&empty), "{role:?}");
+    }
 }
 
 #[test]
@@ -161,7 +206,11 @@ fn no_credential_changes_a_capacity_or_the_settings_in_attributes() {
             let policy = policy(role, &[rule(false)]);
             let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
             let verdicts = [who.mutate(FS, &op), who.meta(&logged), who.lease(&backup)].map(|verdict| verdict.is_ok());
-            assert_eq!(verdicts, [is_for_stager && role == CredentialRole::Stager; 3], "{role:?} {op:?}");
+            assert_eq!(
+                verdicts,
+                [is_for_stager && matches!(role, CredentialRole::Stager | CredentialRole::OrgAdmin); 3],
+                "{role:?} {op:?}"
+            );
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use forebay_net::PeerInfo;
 use forebay_types::{Epoch, FsId};
-use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::access::{AccessPolicy, site_tier};
+use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::map::ClusterMap;
 
 use super::{Principal, Refusal};
@@ -22,6 +23,24 @@ fn hide_in_map(who: &Principal<'_>, map: &mut ClusterMap) {
     map.tiers.retain(|tier| who.readable(tier.fs).is_ok());
 }
 
+fn hide_in_policy(who: &Principal<'_>, policy: &mut AccessPolicy) {
+    let own = who.credential.organization;
+    let is_administered = |organization: u32| who.is_admin() && organization == own;
+    let is_staged = |fs| who.readable(fs).is_ok_and(|export| export.is_stager);
+    policy.filesystems.retain(|fs| is_administered(fs.ownership.organization) || is_staged(fs.id));
+    for fs in &mut policy.filesystems {
+        fs.rules.retain(|_| who.is_admin());
+        fs.keys.iter_mut().for_each(|key| key.wrapped.clear());
+    }
+    let seen = &policy.filesystems;
+    policy.snapshots.retain(|(_, of)| seen.iter().any(|fs| fs.id == *of));
+    policy.user_tiers.retain(|tier| seen.iter().any(|fs| fs.tiers.contains(&site_tier(tier.id))));
+    policy.credentials.retain(|credential| is_administered(credential.organization));
+    policy.groups.retain(|group| is_administered(group.organization));
+    policy.organizations.retain(|organization| organization.id == own);
+    policy.shared_keys.clear();
+}
+
 fn hide(who: &Principal<'_>, reply: &mut ClusterReply) {
     let sees = |fs: FsId| who.readable(fs).is_ok();
     let names: Vec<&str> = who.exports().map(|export| export.fs.name.as_str()).collect();
@@ -31,6 +50,7 @@ fn hide(who: &Principal<'_>, reply: &mut ClusterReply) {
             hide_in_map(who, &mut status.map);
             status.sessions.retain(|(_, _, fs, _)| names.contains(&fs.as_str()));
         }
+        ClusterReply::AccessPolicy(Some(policy)) => hide_in_policy(who, policy),
         ClusterReply::Level(status) => status.sessions.retain(|(id, _)| id.credential() == who.credential.id),
         ClusterReply::Activity(activity) => {
             let staged: Vec<&str> = who.exports().filter(|it| it.is_stager).map(|it| it.fs.name.as_str()).collect();
@@ -51,15 +71,6 @@ fn hide(who: &Principal<'_>, reply: &mut ClusterReply) {
 }
 
 impl Member {
-    /// Makes an event name the credential that records it.
-    pub(crate) fn sign_event(&self, peer: &PeerInfo, request: &mut ClusterRequest) {
-        let policy = self.access.policy();
-        let credential = peer.credential.and_then(|id| policy.credential(id));
-        if let (Some(credential), ClusterRequest::RecordEvent { body, .. }) = (credential, request) {
-            body.actor = format!("credential {}: {}", credential.name, body.actor);
-        }
-    }
-
     /// Returns the rule for a credential's mount, from a policy that is as new as this host's map.
     pub(crate) async fn mount_rule(&self, peer: &PeerInfo, fs: &str) -> Result<ClusterReply, ClusterError> {
         let no_rule = || ClusterError::Invalid { reason: "export rules do not apply to the cluster key".into() };
@@ -75,6 +86,7 @@ impl Member {
         let epoch = match &reply {
             ClusterReply::Map(Some(map)) => map.epoch,
             ClusterReply::Status(status) => status.map.epoch,
+            ClusterReply::AccessPolicy(Some(policy)) => policy.epoch(),
             _ => Epoch::default(),
         };
         let policy = self.access_at(epoch).await?;

@@ -46,6 +46,7 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
         }
         manifest => manifest?,
     };
+    let repository = with_key(work, repository, &manifest).await?;
     let (tree, packs) = repository.tree(&manifest).await?;
     let (etags, bad_pack) = check_packs(&repository, packs).await?;
     let complete = format!("{key}{DOWNLOADED}");
@@ -74,6 +75,21 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
     work.on_fs("", record).await?;
     claim_upload(work, &repository, true).await?;
     bad_pack.map_or(Ok(()), Err)
+}
+
+/// Gives the task's filesystem the key of an encrypted upload, and returns the repository with that key.
+async fn with_key(work: &Work, repository: Repository, manifest: &Manifest) -> Result<Repository, TierError> {
+    let Some(key) = &manifest.key else { return Ok(repository) };
+    if !work.filesystem().await?.is_encrypted() {
+        let reason = "the upload is encrypted: delete this filesystem, and download it with --encrypt".to_owned();
+        return Err(TierError::Invalid { reason });
+    }
+    let is_it = |known: &&forebay_crypto::DataKey| known.id() == key.id;
+    if !work.stores.current_keys(work.fs).await?.iter().any(|known| is_it(&known)) {
+        let add = AdminRequest::Access(forebay_wire::access::AccessChange::AddKey { fs: work.fs, key: key.clone() });
+        work.stores.cluster().administer(add).await.map_err(|failure| error::filesystem("", failure))?;
+    }
+    Ok(repository.with_key(work.stores.current_keys(work.fs).await?.iter().find(is_it).cloned()))
 }
 
 /// Records in the store that the task's filesystem needs the upload, unless the store is read-only for this cluster.

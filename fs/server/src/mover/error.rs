@@ -34,6 +34,11 @@ pub(super) fn filesystem(path: &str, error: ClientError) -> TierError {
     TierError::Filesystem { path: if path.is_empty() { "/" } else { path }.to_owned(), errno }
 }
 
+/// Converts a failure to get a filesystem's keys. It ends when the master key is back, so it is transient.
+pub(super) fn keys(error: ClientError) -> TierError {
+    TierError::Unavailable { url: "the filesystem's key".to_owned(), reason: error.to_string() }
+}
+
 /// Whether the error means that the file does not exist.
 pub(super) fn is_gone(error: &TierError) -> bool {
     matches!(error, TierError::Filesystem { errno: Errno::NoEntry, .. })

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use forebay_client::ClientError;
 use forebay_tier::evict::key;
 use forebay_types::{ByteRange, ObjectRef, TierId};
+use forebay_wire::access::site_tier;
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::tier::{ImportInUse, TierError};
@@ -28,7 +29,9 @@ const CONCURRENCY: usize = 16;
 
 /// Returns every tier whose URL covers the object `key` of `tier`, with its key there.
 pub(super) fn aliases(map: &ClusterMap, tier: TierId, key: &str) -> Vec<(TierId, String)> {
-    let Some(own) = map.tiers.iter().find(|entry| entry.id == tier) else { return vec![(tier, key.to_owned())] };
+    let Some(own) = map.tiers.iter().find(|entry| entry.id == site_tier(tier)) else {
+        return vec![(tier, key.to_owned())];
+    };
     let url = format!("{}/{key}", own.url);
     let below = |root: &str| Some(url.strip_prefix(root)?.strip_prefix('/')?.to_owned());
     map.tiers.iter().filter_map(|entry| Some((entry.id, below(&entry.url)?))).collect()
@@ -39,7 +42,7 @@ pub(super) async fn copy_of(stores: &Stores, object: &ObjectRef) -> Result<Objec
     let (_, directory) = stores.place_of(object.tier).await?;
     let key = key::replaced(&directory, key::import_digest(object.tier, &object.key), &object.etag);
     // The checksums identify the copy, so a read accepts any ETag.
-    Ok(ObjectRef { key, etag: "unknown".to_owned(), ..object.clone() })
+    Ok(ObjectRef { tier: site_tier(object.tier), key, etag: "unknown".to_owned(), ..object.clone() })
 }
 
 /// Saves those of the objects `keys` that a file needs. `session` must stay open until they have been replaced.
@@ -65,7 +68,9 @@ pub(super) async fn save_needed(
     for batch in needed.chunks(CONCURRENCY) {
         let mut saving = Vec::new();
         for ImportInUse { digest, etag, size_bytes } in batch {
-            let Some((tier, key)) = objects.get(digest).cloned() else { continue };
+            let Some((found, key)) = objects.get(digest).cloned() else { continue };
+            // Perhaps only the user's own keys can read it.
+            let tier = if found == site_tier(tier) { tier } else { found };
             let object = ObjectRef { tier, key, etag: etag.clone(), object_bytes: *size_bytes, offset: 0 };
             saving.push(async move { work.retry(|| save(work, &object).boxed()).await }.boxed());
         }
@@ -103,14 +108,16 @@ async fn save(work: &Work, object: &ObjectRef) -> Result<(), TierError> {
     let saving = async {
         let level = work.stores.cluster().current_level().await.map_err(|failure| error::filesystem("", failure))?;
         level.require(Level::THREE, "that").map_err(|refusal| TierError::Invalid { reason: refusal.to_string() })?;
-        identity::ensure(&work.stores, object.tier).await?;
+        identity::ensure(&work.stores, site_tier(object.tier)).await?;
         let _turn = work.stores.up.acquire(object.tier, len).await;
         let read = |n: u64| {
             let range = ByteRange::between(n * READ_BYTES, len.min((n + 1) * READ_BYTES));
             store.get_range(&object.key, &object.etag, range).boxed()
         };
         let data = stream::iter(0..len.div_ceil(READ_BYTES)).then(read).boxed();
-        write_verified(&store, copy_of(&work.stores, object).await?, data).await.map(drop)
+        write_verified(&work.tier(site_tier(object.tier)).await?, copy_of(&work.stores, object).await?, &[], data)
+            .await
+            .map(drop)
     };
     match saving.await {
         // Another export has replaced it meanwhile, and has saved it first.

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_crypto::DataKey;
 use forebay_object::Tier;
 use forebay_tier::evict::key;
 use forebay_tier::evict::policy::Retained;
 use forebay_types::{Errno, FsId, SessionId, TierId};
+use forebay_wire::access::site_tier;
 use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::tier::TierError;
 use tokio::sync::{Mutex, Semaphore};
@@ -102,8 +104,19 @@ impl Stores {
         // This fetches the map if the tier is newer.
         self.tier(id).await?;
         let map = self.map().await?;
-        let entry = map.tiers.iter().find(|tier| tier.id == id).ok_or(TierError::NoTier { tier: id })?;
+        let entry = map.tiers.iter().find(|tier| tier.id == site_tier(id)).ok_or(TierError::NoTier { tier: id })?;
         Ok((entry.clone(), key::directory(map.cluster, entry.fs)))
+    }
+
+    /// The keys of an encrypted filesystem, its own first.
+    pub async fn keys(&self, fs: FsId) -> Result<Arc<[DataKey]>, TierError> {
+        self.cluster.data_keys(fs).await.map_err(error::keys)
+    }
+
+    /// [`Self::keys`] as of now. A download adds one.
+    pub(super) async fn current_keys(&self, fs: FsId) -> Result<Arc<[DataKey]>, TierError> {
+        self.refresh_map().await?;
+        self.cluster.fetch_data_keys(fs).await.map_err(error::keys)
     }
 
     /// Milliseconds of a monotonic clock.

@@ -8,11 +8,13 @@ use std::time::Duration;
 use forebay_client::{ClientError, Cluster};
 use forebay_object::Tier;
 use forebay_types::{Epoch, TierId};
+use forebay_wire::access::site_tier;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::store::{StoreReport, StoreRequest, StoreSettings};
 use forebay_wire::tier::TierError;
 
 use super::{Mover, error, identity, lock};
+use crate::keyring::secrets;
 
 /// Interval between checks for new settings, which a running transfer does not ask for.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -55,10 +57,11 @@ impl Tiers {
         if let Some(tier) = current(map.epoch) {
             return Ok(tier);
         }
-        if !map.tiers.iter().any(|tier| tier.id == id) {
+        if !map.tiers.iter().any(|tier| tier.id == site_tier(id)) {
             map = self.cluster.current_map().await.map_err(explain)?;
         }
-        let url = map.tiers.iter().find(|tier| tier.id == id).ok_or(TierError::NoTier { tier: id })?.url.clone();
+        let url =
+            map.tiers.iter().find(|tier| tier.id == site_tier(id)).ok_or(TierError::NoTier { tier: id })?.url.clone();
         let settings = self.settings(id).await?;
         let known = lock(&self.open).get(&id).filter(|open| open.url == url).map(|open| open.tier.clone());
         let tier = match known {
@@ -76,11 +79,24 @@ impl Tiers {
     async fn settings(&self, id: TierId) -> Result<StoreSettings, TierError> {
         let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
         match self.cluster.ask(&ClusterRequest::StoreSettings { tier: id }).await {
-            Ok(ClusterReply::StoreSettings(settings)) => Ok(*settings),
+            Ok(ClusterReply::StoreSettings(settings)) => self.unwrap_secrets(id, *settings).await.map_err(explain),
             Ok(_) => Err(explain(ClientError::UnexpectedReply { what: "StoreSettings" })),
             Err(error) if error.is_unsupported() => self.basic_settings(id).await.map_err(explain),
             Err(error) => Err(explain(error)),
         }
+    }
+
+    async fn unwrap_secrets(&self, id: TierId, mut settings: StoreSettings) -> Result<StoreSettings, ClientError> {
+        let all = secrets::of_settings(&mut settings);
+        if all.iter().any(|secret| secrets::is_wrapped(secret)) {
+            let map = self.cluster.current_map().await?;
+            let entry = map.tiers.iter().find(|tier| tier.id == site_tier(id)).ok_or(TierError::NoTier { tier: id })?;
+            let keys = self.cluster.data_keys(entry.fs).await?;
+            let reason = || format!("the secrets of tier '{}' are damaged: run 'forebay fs tier update'", entry.name);
+            let unwrapped = all.into_iter().try_for_each(|secret| secrets::unwrap(&keys[0], secret));
+            unwrapped.ok_or_else(|| TierError::Invalid { reason: reason() })?;
+        }
+        Ok(settings)
     }
 
     /// The settings of a tier while the cluster group's leader runs release 0.1.0, which has no others.
@@ -93,10 +109,14 @@ impl Tiers {
         }
     }
 
-    /// Returns the attached tiers among those for which `wanted` holds. It skips one that cannot be opened now.
-    async fn attached(&self, wanted: impl Fn(TierId) -> bool) -> Vec<Tier> {
+    /// Returns those of the attached tiers and of the users' tiers `of_users` for which `wanted` holds. It skips one that
+    /// cannot be opened now.
+    async fn attached(&self, of_users: impl Iterator<Item = TierId>, wanted: impl Fn(TierId) -> bool) -> Vec<Tier> {
         let (mut tiers, map) = (Vec::new(), self.cluster.known_map());
-        let ids: Vec<TierId> = map.iter().flat_map(|map| &map.tiers).map(|tier| tier.id).collect();
+        let mut ids: Vec<TierId> = map.iter().flat_map(|map| &map.tiers).map(|tier| tier.id).collect();
+        let of_users: Vec<TierId> =
+            of_users.filter(|id| site_tier(*id) != *id && ids.contains(&site_tier(*id))).collect();
+        ids.extend(of_users);
         for id in ids {
             if wanted(id) {
                 tiers.extend(self.get(id).await.ok());
@@ -108,13 +128,18 @@ impl Tiers {
     async fn follow_settings(&self) {
         loop {
             tokio::time::sleep(FOLLOW_EVERY).await;
-            self.attached(|id| lock(&self.open).contains_key(&id)).await;
+            let open: Vec<TierId> = lock(&self.open).keys().copied().collect();
+            self.attached(open.iter().copied(), |id| open.contains(&id)).await;
         }
     }
 
     async fn abort_abandoned_uploads(&self) {
         loop {
-            for tier in self.attached(|id| self.uploads_of(id).is_some_and(|directory| directory.exists())).await {
+            let entries =
+                self.uploads.get().and_then(|directory| std::fs::read_dir(directory).ok()).into_iter().flatten();
+            let used: Vec<TierId> =
+                entries.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok().map(TierId)).collect();
+            for tier in self.attached(used.iter().copied(), |id| used.contains(&id)).await {
                 tier.abort_abandoned_uploads().await;
             }
             tokio::time::sleep(ABORT_EVERY).await;

@@ -16,8 +16,8 @@ use forebay_object::PutMode;
 use forebay_tier::evict::blocks;
 use forebay_tier::progress::Account;
 use forebay_tier::upload::{
-    Change, FORMAT, LAYERS_MAX, Locator, Manifest, Marker, Object, PACK_BYTES, Packer, Parts, Sealed, Span, changes,
-    id_of,
+    Change, ENCRYPTED_FORMAT, FORMAT, LAYERS_MAX, Locator, Manifest, Marker, Object, PACK_BYTES, Packer, Parts, Sealed,
+    Span, changes, id_of,
 };
 use forebay_types::{Attr, FileKind, FsId, InodeId, TierId, Uuid};
 use forebay_wire::cluster::ClusterError;
@@ -66,7 +66,9 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
     work.task.change(Account::start_over);
     let store = work.tier(tier).await?;
     let locator = Locator::new(&store.url(""), work.stores.map().await?.cluster, work.fs, snapshot);
-    let repository = Repository::new(store, locator.clone());
+    let is_encrypted = work.filesystem().await?.is_encrypted();
+    let key = if is_encrypted { work.stores.keys(work.fs).await?.first().cloned() } else { None };
+    let repository = Repository::new(store, locator.clone()).with_key(key);
     identity::ensure(&work.stores, tier).await?;
     let source = Source { work, snapshot };
     let (base, damaged) = match repair::examine(source, &repository).await? {
@@ -78,7 +80,7 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
         Stored::Damaged { layers, packs } => (Some(layers), packs),
     };
     let mode = if base.is_some() { PutMode::Overwrite } else { PutMode::Create };
-    let mut manifest = new_manifest(work, snapshot).await?;
+    let mut manifest = new_manifest(work, snapshot, is_encrypted).await?;
     let run = begin(&repository).await?;
     write_layer(source, (&repository, tier), run, (base, &damaged), &mut manifest).await?;
     match read_run(&repository).await? {
@@ -94,7 +96,7 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
 }
 
 /// Returns the manifest of a snapshot, without counts and layers.
-async fn new_manifest(work: &Work, snapshot: FsId) -> Result<Manifest, TierError> {
+async fn new_manifest(work: &Work, snapshot: FsId, is_encrypted: bool) -> Result<Manifest, TierError> {
     let cluster = work.stores.cluster();
     let catalog = cluster.snapshots(work.fs).await.map_err(|failure| error::filesystem("", failure))?;
     let map = cluster.current_map().await.map_err(|failure| error::filesystem("", failure))?;
@@ -102,8 +104,15 @@ async fn new_manifest(work: &Work, snapshot: FsId) -> Result<Manifest, TierError
     let (Some(entry), Some(fs)) = (entry, map.filesystems.iter().find(|fs| fs.id == work.fs)) else {
         return Err(source::deleted(snapshot));
     };
+    let mut key = None;
+    if is_encrypted {
+        let policy = cluster.access_policy().await.map_err(error::keys)?;
+        let own = policy.filesystem(work.fs).and_then(|fs| fs.keys.first());
+        key = Some(own.cloned().ok_or_else(|| source::deleted(snapshot))?);
+    }
     Ok(Manifest {
-        format: FORMAT,
+        format: if is_encrypted { ENCRYPTED_FORMAT } else { FORMAT },
+        key,
         cluster: map.cluster.to_string(),
         fs: work.fs.0,
         number: snapshot.snapshot_number(),
@@ -186,7 +195,7 @@ async fn write_layer(
     let mut old = repository.inodes(&base);
     let next_old = old.next_parts().await?;
     let (target, is_full) = (Target { work, repository, tier, stored: &stored }, base.len() >= LAYERS_MAX);
-    let (packer, batch) = (Packer::new(run), Batch::default());
+    let (packer, batch) = (Packer::new(run).with_key(repository.key().cloned()), Batch::default());
     let mut writer = LayerWriter { source, target, is_full, old, next_old, packer, batch };
     let mut pages = source.pages().await?;
     while let Some(page) = pages.next_page().await? {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use forebay_cache::repack::neighbours;
 use forebay_client::{ClientError, Filesystem};
 use forebay_meta::{ExtentsOf, ShardError, SparseStripes};
-use forebay_types::{Errno, Extent, InodeId, ShardId, StripeId, limits};
+use forebay_types::{Errno, Extent, FsId, InodeId, ShardId, StripeId, limits};
 
 use super::Packer;
 
@@ -46,7 +46,11 @@ impl Packer {
         }
         let stripes = self.look(shard).await;
         look.next = Some(Instant::now() + SCAN_INTERVAL.max(begun.elapsed() * SCAN_PAUSE_FACTOR));
-        let Some(SparseStripes { found, room_bytes, .. }) = stripes else { return false };
+        let Some(SparseStripes { mut found, room_bytes, .. }) = stripes else { return false };
+        let (policy, least_bytes) = (self.member.access.policy(), self.least_encrypted_bytes());
+        let is_encrypted =
+            |stripe: &StripeId| policy.filesystem(FsId(stripe.tag())).is_some_and(|fs| !fs.keys.is_empty());
+        found.retain(|stripe, (_, live)| *live >= least_bytes || !is_encrypted(stripe));
         let before = std::mem::replace(&mut look.found, found);
         let same = look.found.iter().filter(|(stripe, now)| before.get(stripe) == Some(*now));
         let (mut sparse, mut won) = (BTreeSet::new(), 0);
@@ -64,6 +68,11 @@ impl Packer {
         tracing::debug!(%shard, stripes = sparse.len(), won, "compacting sparse stripes");
         self.empty(shard, &sparse).await;
         true
+    }
+
+    /// An encrypted filesystem has no inline data. With less than this, the smallest stripe would be sparse again.
+    fn least_encrypted_bytes(&self) -> u64 {
+        u64::from(self.member.map.get().geometry.data) * limits::BLOCK_BYTES as u64 / 2
     }
 
     async fn look(&self, shard: ShardId) -> Option<SparseStripes> {
@@ -106,6 +115,9 @@ impl Packer {
         let stripe_bytes = u64::from(self.member.map.get().geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         for part in neighbours(extents, stripe_bytes) {
             let bytes = part.range.len;
+            if fs.is_encrypted() && bytes < self.least_encrypted_bytes() {
+                continue;
+            }
             self.rewrite_part(fs, ino, class, part).await?;
             self.counters.moved(bytes);
         }

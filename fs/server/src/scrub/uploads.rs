@@ -31,7 +31,10 @@ impl Scrubber {
         let locator = Locator::new(&store.url(""), self.member.map.get().cluster, tier.fs, FsId(0));
         let (repository, mut checked) = (Repository::new(store, locator), Checked::new());
         for number in repository.complete().await? {
-            let upload = repository.with_number(number);
+            let mut upload = repository.with_number(number);
+            if upload.manifest().await.is_ok_and(|manifest| manifest.key.is_some()) {
+                upload = upload.with_key(stores.keys(tier.fs).await?.first().cloned());
+            }
             let damage = match self.damaged_files(&upload, &mut checked).await {
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) => vec![format!("all files: {error}")],

@@ -38,7 +38,7 @@ async fn credential(bed: &Testbed, name: &str, filesystems: &[&str]) -> ClusterK
     let key = bed.key().new_credential(name).unwrap();
     let filesystems = filesystems.iter().map(|fs| (*fs).to_owned()).collect();
     let (name, role, public_key) = (name.into(), CredentialRole::Node, key.public_key());
-    change(bed, AccessChange::CreateCredential { name, role, public_key, filesystems }).await;
+    change(bed, AccessChange::CreateCredential { name, role, public_key, filesystems, organization: None }).await;
     key
 }
 
@@ -187,7 +187,16 @@ async fn a_credential_reads_cold_data_snapshots_and_clones_under_a_read_only_rul
     evict(&admin, cold, tier).await;
     let node = client(&bed, &credential(&bed, "node", &[]).await);
     let rule = ExportRule { read_only: true, ..ExportRule::default() };
-    change(&bed, AccessChange::AddRule { fs: FILESYSTEM.into(), credential: None, before: None, rule }).await;
+    change(
+        &bed,
+        AccessChange::AddRule {
+            owner: forebay_wire::access::RuleOwner::Filesystem(FILESYSTEM.into()),
+            credential: None,
+            before: None,
+            rule,
+        },
+    )
+    .await;
     let fs = Filesystem::mount(&node, FILESYSTEM, "node").await.unwrap();
     // No host's policy has the snapshot yet.
     let id = admin.cluster().create_snapshot(admin.id(), "first").await.unwrap().id;

@@ -3,7 +3,10 @@
 //! One ranged request thus fetches any part of the data together with the checksums that cover it. A checksum also
 //! covers the object's name and the block's index, so data in the wrong place is detected too. The offsets and sizes in
 //! extents count only the data.
+//!
+//! In the encrypted layout a block is encrypted, and its authentication tag takes the place of the checksum.
 
+use forebay_crypto::{DataKey, ObjectCipher};
 use forebay_types::ByteRange;
 
 use crate::name;
@@ -51,13 +54,25 @@ pub struct Encoder {
     /// Bytes of data still to come.
     left: u64,
     block: Vec<u8>,
+    cipher: Option<ObjectCipher>,
 }
 
 impl Encoder {
     /// Starts the object `key`, which is to hold exactly `data_bytes` of data.
     #[must_use]
     pub fn new(key: &str, data_bytes: u64) -> Self {
-        Self { key: key.to_owned(), index: 0, left: data_bytes, block: Vec::new() }
+        Self { key: key.to_owned(), index: 0, left: data_bytes, block: Vec::new(), cipher: None }
+    }
+
+    /// Encrypts the object if its key says so.
+    ///
+    /// # Panics
+    /// If it does, and there is no `data_key`.
+    #[must_use]
+    pub fn with_key(self, data_key: Option<&DataKey>) -> Self {
+        let cipher =
+            || data_key.expect("only a data key gives an object such a key").object_cipher(name::split(&self.key).1);
+        Self { cipher: super::key::is_encrypted(&self.key).then(cipher), ..self }
     }
 
     /// Takes the next piece of data, and returns the blocks that it completes.
@@ -68,8 +83,12 @@ impl Encoder {
             self.block.extend_from_slice(taken);
             (data, self.left) = (rest, self.left.saturating_sub(taken.len() as u64));
             if self.block.len() as u64 == BLOCK_BYTES || self.left == 0 {
+                let sum = match &self.cipher {
+                    Some(cipher) => cipher.encrypt(self.index, &mut self.block),
+                    None => checksum(&self.key, self.index, &self.block),
+                };
                 stored.extend_from_slice(&self.block);
-                stored.extend_from_slice(&checksum(&self.key, self.index, &self.block));
+                stored.extend_from_slice(&sum);
                 self.block.clear();
                 self.index += 1;
             }
@@ -91,17 +110,51 @@ pub struct Damaged {
 /// # Errors
 /// [`Damaged`] for the first block that fails.
 pub fn decode(key: &str, range: ByteRange, stored: &[u8]) -> Result<Vec<u8>, Damaged> {
-    let mut data = Vec::with_capacity(range.len as usize);
+    decode_blocks(key, None, range, stored)
+}
+
+/// [`decode`] for either layout. An encrypted object must have one of `data_keys`.
+///
+/// # Errors
+/// [`Damaged`] for the first block that fails.
+pub fn decode_with(key: &str, data_keys: &[DataKey], range: ByteRange, stored: &[u8]) -> Result<Vec<u8>, Damaged> {
+    if !super::key::is_encrypted(key) {
+        return decode(key, range, stored);
+    }
+    let mut furthest = range.offset / BLOCK_BYTES * STORED_BLOCK_BYTES;
+    for data_key in data_keys {
+        match decode_blocks(key, Some(&data_key.object_cipher(name::split(key).1)), range, stored) {
+            Ok(data) => return Ok(data),
+            Err(Damaged { offset }) => furthest = furthest.max(offset),
+        }
+    }
+    Err(Damaged { offset: furthest })
+}
+
+fn decode_blocks(
+    key: &str,
+    cipher: Option<&ObjectCipher>,
+    range: ByteRange,
+    stored: &[u8],
+) -> Result<Vec<u8>, Damaged> {
+    let (mut data, mut scratch) = (Vec::with_capacity(range.len as usize), Vec::new());
     let mut blocks = stored.chunks(STORED_BLOCK_BYTES as usize);
     for index in range.offset / BLOCK_BYTES..range.end().div_ceil(BLOCK_BYTES) {
         let damaged = Damaged { offset: index * STORED_BLOCK_BYTES };
-        let (block, sum) = blocks.next().and_then(|block| block.split_last_chunk::<CHECKSUM_BYTES>()).ok_or(damaged)?;
-        if *sum != checksum(key, index, block) {
-            return Err(damaged);
-        }
+        let stored = blocks.next().ok_or(damaged)?;
+        let block = match cipher {
+            Some(cipher) => {
+                stored.clone_into(&mut scratch);
+                cipher.decrypt(index, &mut scratch)
+            }
+            None => {
+                let parts = stored.split_last_chunk::<CHECKSUM_BYTES>();
+                parts.filter(|(block, sum)| **sum == checksum(key, index, block)).map(|(block, _)| block)
+            }
+        };
         let start = index * BLOCK_BYTES;
         let wanted = range.offset.saturating_sub(start) as usize..(range.end() - start).min(BLOCK_BYTES) as usize;
-        data.extend_from_slice(block.get(wanted).ok_or(damaged)?);
+        data.extend_from_slice(block.and_then(|block| block.get(wanted)).ok_or(damaged)?);
     }
     Ok(data)
 }

@@ -2,13 +2,17 @@
 //!
 //! A key is `.forebay-evicted/<cluster>-<filesystem>/<xx>/<session>-<random>.1`. `xx` is the first byte of the random
 //! id, which bounds the directories of a directory tier, and `.1` is the version of the [layout](super::blocks).
+//! That of an encrypted filesystem is `.2`.
 //! Release 0.1.0 wrote plain data to `.forebay-evicted/<filesystem>/<inode>/<version>-<offset>-<random>`.
 
 use forebay_types::{FsId, InodeId, SessionId, TierId, Uuid};
+use forebay_wire::access::site_tier;
 
 use crate::name::{self, EVICTED_PREFIX};
 
 const SUFFIX: &str = ".1";
+/// The suffix of the encrypted layout.
+pub(crate) const ENCRYPTED_SUFFIX: &str = ".2";
 /// The directory, below a filesystem's, of the copies of imported objects that an export has replaced.
 const REPLACED: &str = "replaced";
 
@@ -30,6 +34,12 @@ pub fn new(directory: &str, session: SessionId, random: Uuid) -> String {
     format!("{directory}/{:02x}/{}-{random}{SUFFIX}", random.0[0], session.0)
 }
 
+/// [`new`] for an encrypted filesystem.
+#[must_use]
+pub fn new_encrypted(directory: &str, session: SessionId, random: Uuid) -> String {
+    new(directory, session, random).trim_end_matches(SUFFIX).to_owned() + ENCRYPTED_SUFFIX
+}
+
 /// Returns the key of a new object with plain data, as release 0.1.0 wrote it.
 #[must_use]
 pub fn new_legacy(fs: FsId, ino: InodeId, version: u64, offset: u64, random: Uuid) -> String {
@@ -39,9 +49,9 @@ pub fn new_legacy(fs: FsId, ino: InodeId, version: u64, offset: u64, random: Uui
 /// Returns the session that wrote an object, or `None` unless [`new`] made the key for this directory.
 #[must_use]
 pub fn writer(directory: &str, key: &str) -> Option<SessionId> {
-    let (session, random) = name::split(key).1.strip_suffix(SUFFIX)?.split_once('-')?;
-    let session = SessionId(session.parse().ok()?);
-    (new(directory, session, random.parse().ok()?) == key).then_some(session)
+    let (session, random) = name::split(key).1.split_once('.')?.0.split_once('-')?;
+    let (session, random) = (SessionId(session.parse().ok()?), random.parse().ok()?);
+    [new, new_encrypted].iter().any(|key_of| key_of(directory, session, random) == key).then_some(session)
 }
 
 /// Whether release 0.1.0 could have written this key for the filesystem.
@@ -63,10 +73,16 @@ pub fn is_evicted(key: &str) -> bool {
     key.split('/').any(|part| part == EVICTED_PREFIX)
 }
 
-/// Whether an object has checksums between its blocks.
+/// Whether an object has checksums or tags between its blocks.
 #[must_use]
 pub fn has_checksums(key: &str) -> bool {
-    key.ends_with(SUFFIX) && is_evicted(key)
+    (key.ends_with(SUFFIX) && is_evicted(key)) || is_encrypted(key)
+}
+
+/// Whether an object has the encrypted layout.
+#[must_use]
+pub fn is_encrypted(key: &str) -> bool {
+    key.ends_with(ENCRYPTED_SUFFIX) && is_evicted(key)
 }
 
 /// Identifies an evicted object, through whichever tier it is reached. A collision only keeps an object too long.
@@ -87,10 +103,10 @@ pub fn identity(directory: &str, tier: TierId) -> String {
     format!("{directory}/tier-{}.id", tier.0)
 }
 
-/// Identifies an imported object, in any version.
+/// Identifies an imported object, in any version and with anybody's keys.
 #[must_use]
 pub fn import_digest(tier: TierId, key: &str) -> u64 {
-    hash(&format!("{}/{key}", tier.0))
+    hash(&format!("{}/{key}", site_tier(tier).0))
 }
 
 /// Returns the key of the saved copy of one version of an imported object.

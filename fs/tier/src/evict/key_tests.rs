@@ -8,10 +8,11 @@ fn a_key_names_its_cluster_filesystem_and_session() {
     let ours = directory(Uuid([1; 16]), FsId(2));
     assert_eq!(new(&ours, SessionId(7), Uuid([0xab; 16])), KEY);
     assert_eq!(writer(&ours, KEY), Some(SessionId(7)));
+    assert_eq!(writer(&ours, &KEY.replace(".1", ".2")), Some(SessionId(7)));
     for other in [directory(Uuid([9; 16]), FsId(2)), directory(Uuid([1; 16]), FsId(22))] {
         assert_eq!(writer(&other, KEY), None);
     }
-    let strange = [KEY.replace("/ab/", "/ac/"), KEY.replace("/7-", "/07-"), KEY.replace(".1", ".2"), format!("{KEY}~")];
+    let strange = [KEY.replace("/ab/", "/ac/"), KEY.replace("/7-", "/07-"), KEY.replace(".1", ".3"), format!("{KEY}~")];
     for key in strange.iter().map(String::as_str).chain([LEGACY, ""]) {
         assert_eq!(writer(&ours, key), None, "{key}");
     }

@@ -1,6 +1,7 @@
 //! Turns the records and data of a layer into objects. Equal input gives equal objects, so a restarted upload finds
 //! those that it has written.
 
+use forebay_crypto::DataKey;
 use forebay_types::Uuid;
 
 use super::record::DATA;
@@ -24,6 +25,7 @@ pub struct Sealed {
 #[derive(Debug, Default)]
 pub struct Packer {
     run: Uuid,
+    key: Option<DataKey>,
     pack: Vec<u8>,
     /// The records since the open pack began. Those whose data is in it have an empty key.
     waiting: Vec<Record>,
@@ -37,6 +39,12 @@ impl Packer {
     #[must_use]
     pub fn new(run: Uuid) -> Self {
         Self { run, ..Self::default() }
+    }
+
+    /// Names the objects as those of an upload that is encrypted with `key`.
+    #[must_use]
+    pub fn with_key(self, key: Option<DataKey>) -> Self {
+        Self { key, ..self }
     }
 
     /// Adds a record.
@@ -80,7 +88,7 @@ impl Packer {
         if data.is_empty() {
             return None;
         }
-        let object = Object::of(self.run, &data);
+        let object = Object::of(self.run, &data, self.key.as_ref());
         self.sealed.push(Sealed { object: object.clone(), data });
         Some(object)
     }

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use forebay_crypto::DataKey;
 use forebay_types::{FileKind, Timestamp, Uuid};
+use forebay_wire::access::WrappedKey;
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT, LAYERS_MAX, Locator, Malformed, OBJECTS, PACK_BYTES, hash};
+use super::{ENCRYPTED_FORMAT, FORMAT, LAYERS_MAX, Locator, Malformed, OBJECTS, PACK_BYTES, hash};
+use crate::evict::key::ENCRYPTED_SUFFIX;
 
 pub(super) const INODE: u8 = 0;
 pub(super) const ATIME: u8 = 1;
@@ -48,6 +51,9 @@ pub struct Manifest {
     pub bytes: u64,
     /// The segments of each layer, oldest layer first.
     pub layers: Vec<Vec<Object>>,
+    /// The key of an encrypted upload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<WrappedKey>,
 }
 
 impl Manifest {
@@ -62,15 +68,21 @@ impl Manifest {
         }
         let invalid = |error: serde_json::Error| Malformed(format!("it is not a manifest: {error}"));
         let format = serde_json::from_slice::<Version>(data).map_err(invalid)?.format;
-        if format != FORMAT {
-            return Err(Malformed(format!("it has format {format}, and this release reads {FORMAT}: upgrade Forebay")));
+        if !(FORMAT..=ENCRYPTED_FORMAT).contains(&format) {
+            let fault =
+                format!("it has format {format}, and this release reads up to {ENCRYPTED_FORMAT}: upgrade Forebay");
+            return Err(Malformed(fault));
         }
         let manifest: Self = serde_json::from_slice(data).map_err(invalid)?;
         let repository = format!("{}-{}", manifest.cluster, manifest.fs);
         if repository != locator.repository || manifest.number != locator.number {
             return Err(Malformed(format!("it is the manifest of upload {} in {repository}", manifest.number)));
         }
-        if manifest.layers.len() > LAYERS_MAX || !manifest.layers.iter().flatten().all(Object::is_valid) {
+        if manifest.key.is_some() != (format == ENCRYPTED_FORMAT) {
+            return Err(Malformed(format!("its key does not fit format {format}")));
+        }
+        let fits = |segment: &Object| segment.is_valid() && segment.is_encrypted() == manifest.key.is_some();
+        if manifest.layers.len() > LAYERS_MAX || !manifest.layers.iter().flatten().all(fits) {
             return Err(Malformed("its list of segments is invalid".to_owned()));
         }
         Ok(manifest)
@@ -119,16 +131,22 @@ pub struct Object {
 impl Object {
     /// Returns the object in which `run` stores `data`.
     #[must_use]
-    pub fn of(run: Uuid, data: &[u8]) -> Self {
-        let (run, name) = (run.to_string(), hash(data));
-        Self { key: format!("{OBJECTS}/{}/{}.1", &run[..RUN_DIGITS], &name[..NAME_DIGITS]), bytes: data.len() as u64 }
+    pub fn of(run: Uuid, data: &[u8], key: Option<&DataKey>) -> Self {
+        let (name, suffix) = key.map_or_else(|| (hash(data), ".1"), |key| (key.hash(data), ENCRYPTED_SUFFIX));
+        let key = format!("{OBJECTS}/{}/{}{suffix}", &run.to_string()[..RUN_DIGITS], &name[..NAME_DIGITS]);
+        Self { key, bytes: data.len() as u64 }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.key.ends_with(ENCRYPTED_SUFFIX)
     }
 
     /// Whether a key below the repository is that of a pack or a segment.
     #[must_use]
     pub fn is_key(key: &str) -> bool {
         let is_hex = |text: &str, len: usize| text.len() == len && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let parts = || key.strip_prefix(OBJECTS)?.strip_prefix('/')?.strip_suffix(".1")?.split_once('/');
+        let stem = key.strip_suffix(".1").or(key.strip_suffix(ENCRYPTED_SUFFIX));
+        let parts = || stem?.strip_prefix(OBJECTS)?.strip_prefix('/')?.split_once('/');
         parts().is_some_and(|(run, name)| is_hex(run, RUN_DIGITS) && is_hex(name, NAME_DIGITS))
     }
 
@@ -136,8 +154,9 @@ impl Object {
         Self::is_key(&self.key) && (1..=PACK_BYTES).contains(&self.bytes)
     }
 
+    /// The tags of an encrypted object have already bound its data to its name.
     pub(super) fn is_named_after(&self, data: &[u8]) -> bool {
-        self.key.ends_with(&format!("/{}.1", &hash(data)[..NAME_DIGITS]))
+        self.is_encrypted() || self.key.ends_with(&format!("/{}.1", &hash(data)[..NAME_DIGITS]))
     }
 }
 

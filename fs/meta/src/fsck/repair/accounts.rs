@@ -20,6 +20,8 @@ use crate::txn;
 
 /// Gap to leave above the highest id in use. Ids in it may have been handed out before the counter was lost.
 const SKIPPED: u64 = 1 << 20;
+/// The gap for stripes in a shard that has tagged ones. An id that is used twice would repeat its key stream.
+const SKIPPED_TAGGED: u64 = 1 << 32;
 
 pub(super) fn usage(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
     let (mut found, mut owners) = (Space::default(), BTreeMap::new());
@@ -62,8 +64,12 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
         inode = inode.max(if counter < 1 << 40 { counter } else { 0 });
         Ok(())
     })?;
+    let mut stripe_gap = SKIPPED;
     each(tx, &tx.keys.all(b'S'), &mut |key, _| {
         let id = key::stripe_of(key);
+        if id.tag() != 0 {
+            stripe_gap = SKIPPED_TAGGED;
+        }
         stripe = stripe.max(if id.shard() == tx.me { id.sequence() } else { 0 });
         Ok(())
     })?;
@@ -76,9 +82,11 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
     let key = tx.keys.counters();
     let said: Option<Counters> = readable(tx, &key)?;
     let mut now = said.unwrap_or(Counters { inode: 0, stripe: 0, txn: 0, ..Counters::default() });
-    for (counter, used) in [(&mut now.inode, inode.max(1)), (&mut now.stripe, stripe), (&mut now.txn, txn)] {
+    for (counter, used, gap) in
+        [(&mut now.inode, inode.max(1), SKIPPED), (&mut now.stripe, stripe, stripe_gap), (&mut now.txn, txn, SKIPPED)]
+    {
         if *counter <= used {
-            *counter = used.saturating_add(SKIPPED);
+            *counter = used.saturating_add(gap);
         }
     }
     now.active_txns = active;

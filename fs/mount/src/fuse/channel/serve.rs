@@ -20,6 +20,7 @@ use super::transfer::PIECE_BYTES;
 use super::{Channel, Refusal};
 use crate::accounting::{DataPath, Work};
 use crate::fuse::convert;
+use crate::io_limit::LIMITS;
 
 /// How often an idle thread checks that its application still exists.
 const CHECK_INTERVAL_MS: u32 = 1000;
@@ -56,6 +57,15 @@ impl Server {
             match endpoint.receive() {
                 Received::Entry(tag, request) => {
                     idle_checks = 0;
+                    if let Ok(request) = &request
+                        && LIMITS.may_apply((channel.pid, uid))
+                    {
+                        endpoint.notify();
+                        channel
+                            .channels
+                            .runtime
+                            .block_on(LIMITS.wait((channel.pid, uid), convert::inode(NodeId(request.inode))));
+                    }
                     match request {
                         Ok(request) if request.operation == Operation::Write => self.write(tag, request),
                         Ok(request) => self.read(tag, request),
@@ -149,7 +159,9 @@ impl Server {
 impl Channel {
     /// Counts a request for the application's job. A refused one is counted when it returns through the kernel.
     fn account(&self, work: fn(u64) -> Work, outcome: Outcome, time: Duration) {
-        if let (Some(accounting), Outcome::Done(bytes)) = (self.channels.traffic.accounting.get(), outcome) {
+        let Outcome::Done(bytes) = outcome else { return };
+        LIMITS.charge((self.pid, self.uid), bytes.into());
+        if let Some(accounting) = self.channels.traffic.accounting.get() {
             accounting.count((self.pid, self.uid), DataPath::Channel, work(bytes.into()), time);
         }
     }

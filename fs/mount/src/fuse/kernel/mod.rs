@@ -439,6 +439,7 @@ impl InvalidationListener for Kernel {
         let pending_invalidation = self.pages.pending_invalidation(ino);
         self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
         Box::pin(async move {
+            let _unlimited = crate::io_limit::LIMITS.invalidating(ino);
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
             drop(self.replies_in_flight.write().await);
             self.expire_all_dentries(ino).await;
@@ -448,6 +449,7 @@ impl InvalidationListener for Kernel {
 
     fn forget_names(&self, dir: InodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            let _unlimited = crate::io_limit::LIMITS.invalidating(dir);
             drop(self.replies_in_flight.write().await);
             let names = lock(&self.dentry_expiry).names_in(dir);
             // `forget` waits for any dentries that have not expired by then.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_crypto::DataKey;
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::evict::{Part, key};
@@ -66,9 +67,17 @@ pub(in crate::mover) async fn read_for_client(
 /// Reads `len` bytes from the object's offset on. An imported object that an export has replaced is read from its copy.
 pub(crate) async fn read_object(stores: &Stores, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
     let tier = stores.tier(object.tier).await?;
-    match read_exactly(&tier, object, len).await {
+    if key::is_encrypted(&object.key) {
+        let fs = stores.place_of(object.tier).await?.0.fs;
+        return match read_exactly(&tier, object, &stores.keys(fs).await?, len).await {
+            Err(TierError::Verify { .. }) => read_exactly(&tier, object, &stores.current_keys(fs).await?, len).await,
+            read => read,
+        };
+    }
+    match read_exactly(&tier, object, &[], len).await {
         Err(lost) if !lost.is_transient() && !key::is_evicted(&object.key) => {
-            match read_exactly(&tier, &replaced::copy_of(stores, object).await?, len).await {
+            let copy = replaced::copy_of(stores, object).await?;
+            match read_exactly(&stores.tier(copy.tier).await?, &copy, &[], len).await {
                 Err(error) if !error.is_transient() && !matches!(error, TierError::Verify { .. }) => Err(lost),
                 read => read,
             }
@@ -77,10 +86,10 @@ pub(crate) async fn read_object(stores: &Stores, object: &ObjectRef, len: u64) -
     }
 }
 
-async fn read_exactly(tier: &Tier, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
+async fn read_exactly(tier: &Tier, object: &ObjectRef, keys: &[DataKey], len: u64) -> Result<Bytes, TierError> {
     let within = ByteRange::new(object.offset, len);
     let data = if key::has_checksums(&object.key) {
-        read_verified(tier, object, within).await?
+        read_verified(tier, object, keys, within).await?
     } else {
         tier.get_range(&object.key, &object.etag, within).await?
     };
@@ -93,12 +102,21 @@ async fn read_exactly(tier: &Tier, object: &ObjectRef, len: u64) -> Result<Bytes
 
 /// Reads a range of an evicted object's data. The checksums identify the object, so a copy of it in another store is
 /// accepted although its ETag differs.
-pub(crate) async fn read_verified(tier: &Tier, object: &ObjectRef, range: ByteRange) -> Result<Bytes, TierError> {
+pub(crate) async fn read_verified(
+    tier: &Tier,
+    object: &ObjectRef,
+    keys: &[DataKey],
+    range: ByteRange,
+) -> Result<Bytes, TierError> {
     let stored = blocks::stored_range(object.object_bytes, range);
     let (mut etag, mut reads) = (object.etag.clone(), 0);
     loop {
         reads += 1;
-        match tier.get_range(&object.key, &etag, stored).await.map(|read| blocks::decode(&object.key, range, &read)) {
+        match tier
+            .get_range(&object.key, &etag, stored)
+            .await
+            .map(|read| blocks::decode_with(&object.key, keys, range, &read))
+        {
             Ok(Ok(data)) => return Ok(data.into()),
             Ok(Err(_)) if reads < READS => {}
             Ok(Err(damaged)) => {
@@ -114,10 +132,11 @@ pub(crate) async fn read_verified(tier: &Tier, object: &ObjectRef, range: ByteRa
 pub(in crate::mover) async fn write_verified(
     tier: &Tier,
     object: ObjectRef,
+    keys: &[DataKey],
     data: BoxStream<'_, Result<Bytes, TierError>>,
 ) -> Result<ObjectRef, TierError> {
     let (key, len) = (object.key.clone(), object.object_bytes);
-    let mut encoder = Encoder::new(&key, len);
+    let mut encoder = Encoder::new(&key, len).with_key(keys.first());
     let stored = data.map_ok(move |piece| Bytes::from(encoder.encode(&piece))).boxed();
     let stored_bytes = blocks::stored_bytes(len);
     let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
@@ -125,7 +144,7 @@ pub(in crate::mover) async fn write_verified(
     let put = tier.put_with_modes(&key, stored, Some(stored_bytes), PutMode::Overwrite, None, private).await?;
     let object = ObjectRef { etag: put.etag, ..object };
     let verified = if put.size_bytes == stored_bytes {
-        read_back(tier, &object).await
+        read_back(tier, &object, keys).await
     } else {
         let reason = format!("it has {} bytes instead of {stored_bytes}", put.size_bytes);
         Err(TierError::Verify { url: tier.url(&key), reason })
@@ -136,11 +155,11 @@ pub(in crate::mover) async fn write_verified(
     verified.map(|()| object)
 }
 
-async fn read_back(tier: &Tier, object: &ObjectRef) -> Result<(), TierError> {
+async fn read_back(tier: &Tier, object: &ObjectRef, keys: &[DataKey]) -> Result<(), TierError> {
     let len = object.object_bytes;
     let read = |n: u64| {
         let range = ByteRange::between(n * READ_BACK_BYTES, len.min((n + 1) * READ_BACK_BYTES));
-        read_verified(tier, object, range).boxed()
+        read_verified(tier, object, keys, range).boxed()
     };
     let mut reads = stream::iter(0..len.div_ceil(READ_BACK_BYTES)).map(read).buffered(CONCURRENT_READS).boxed();
     while reads.try_next().await?.is_some() {}
@@ -175,10 +194,12 @@ impl<'a> NewObject<'a> {
         let tier = work.tier(tier_id).await?;
         let writer = session.get(work).await?;
         let directory = key::directory(writer.cluster().map().await.map_err(explain)?.cluster, work.fs);
-        let key = key::new(&directory, writer.session(), Cluster::new_task_id().map_err(explain)?);
+        let keys = if writer.is_encrypted() { work.stores.keys(work.fs).await? } else { Default::default() };
+        let name = if keys.is_empty() { key::new } else { key::new_encrypted };
+        let key = name(&directory, writer.session(), Cluster::new_task_id().map_err(explain)?);
         identity::ensure(&work.stores, tier_id).await?;
         let object = ObjectRef { tier: tier_id, key, etag: String::new(), object_bytes: len, offset: 0 };
-        let object = write_verified(&tier, object, data).await?;
+        let object = write_verified(&tier, object, &keys, data).await?;
         Self { tier, object, writer, session }.in_real_tier(work).await
     }
 
@@ -205,6 +226,9 @@ impl<'a> NewObject<'a> {
     ) -> Result<Self, TierError> {
         let tier = work.tier(tier_id).await?;
         let writer = session.get(work).await?;
+        if writer.is_encrypted() {
+            return Self::upload(work, session, tier_id, data, len).await;
+        }
         let random = Cluster::new_task_id().map_err(|error| error::filesystem("", error))?;
         identity::ensure(&work.stores, tier_id).await?;
         let key = key::new_legacy(work.fs, ino, version, offset, random);

@@ -1,0 +1,58 @@
+//! Describes changes of access for the event log.
+
+use forebay_wire::access::{AccessChange, AuthMode, GroupDefaults};
+
+/// A size in the largest unit that divides it.
+pub(super) fn size(bytes: u64) -> String {
+    let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+    let power = if bytes == 0 { 0 } else { (bytes.trailing_zeros() as usize / 10).min(units.len() - 1) };
+    format!("{}{}", bytes >> (10 * power), units[power])
+}
+
+fn of_defaults(GroupDefaults { compression, encrypt, move_after_s }: &GroupDefaults) -> String {
+    let tiering = move_after_s.map(|seconds| format!(", eviction after {seconds} s")).unwrap_or_default();
+    format!("compression {compression}{}{tiering}", if *encrypt { ", encryption" } else { "" })
+}
+
+/// It names no secret.
+pub(crate) fn describe(change: &AccessChange) -> String {
+    use AccessChange as C;
+    match change {
+        C::CreateCredential { name, role, filesystems, .. } => {
+            let exported = filesystems.iter().map(|fs| format!(", and exported filesystem '{fs}' to it"));
+            format!("created {} credential '{name}'{}", role.word(), exported.collect::<String>())
+        }
+        C::RevokeCredential { name } => format!("revoked credential '{name}'"),
+        C::AddRule { owner, credential, rule, .. } => {
+            let whom = credential.as_ref().map_or("all credentials".into(), |name| format!("credential '{name}'"));
+            let from = rule.network.map(|network| format!(" from {network}")).unwrap_or_default();
+            format!("exported {owner} to {whom}{from}{}", if rule.read_only { ", read-only" } else { "" })
+        }
+        C::RemoveRule { owner, id } => format!("removed export rule {id} of {owner}"),
+        C::SetMode { mode: AuthMode::Open, .. } => "allowed connections without TLS".into(),
+        C::SetMode { mode: AuthMode::Enforce { rdma_plain }, .. } => {
+            format!("required TLS on every connection{}", if *rdma_plain { ", except RDMA links" } else { "" })
+        }
+        C::SetOrganization { name, capacity_bytes, is_new: true } => {
+            format!("created organization '{name}' with a capacity of {}", size(*capacity_bytes))
+        }
+        C::SetOrganization { name, capacity_bytes, is_new: false } => {
+            format!("set the capacity of organization '{name}' to {}", size(*capacity_bytes))
+        }
+        C::DeleteOrganization { name } => format!("deleted organization '{name}', and revoked its credentials"),
+        C::CreateGroup { name, defaults, .. } => format!("created group '{name}' with {}", of_defaults(defaults)),
+        C::UpdateGroup { name, defaults } => format!("changed group '{name}' to {}", of_defaults(defaults)),
+        C::DeleteGroup { name } => format!("deleted group '{name}'"),
+        C::SetCapacity { fs, capacity_bytes } => {
+            format!("set the capacity of filesystem '{fs}' to {}", size(*capacity_bytes))
+        }
+        C::Rewrap { fs, .. } => format!("wrapped the key of filesystem '{fs}' with the current master key"),
+        C::AddKey { fs, key } => format!("gave {fs} the key {} of an upload", key.id),
+        C::SetUserKeys { tier, uid, prefix, keys } => {
+            format!(
+                "{} the keys of user {uid} for '{prefix}' in {tier}",
+                if keys.is_some() { "set" } else { "removed" }
+            )
+        }
+    }
+}

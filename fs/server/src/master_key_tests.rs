@@ -1,0 +1,43 @@
+use super::*;
+
+fn write(dir: &Path, text: &str) -> MasterKey {
+    let path = dir.join("master.key");
+    std::fs::write(&path, text).unwrap();
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
+    MasterKey(path)
+}
+
+#[tokio::test]
+async fn the_first_key_wraps_and_any_unwraps() {
+    let (dir, key) = (tempfile::tempdir().unwrap(), DataKey::from_bytes(&[7; KEY_BYTES]).unwrap());
+    let (old, new) = ("ab".repeat(32), "cd".repeat(32));
+    let wrapped = write(dir.path(), &old).wrap(&key).await.unwrap();
+    let both = write(dir.path(), &format!("\u{feff}# new\r\n{new}\r\n\r\n {} # old\r\n", old.to_uppercase()));
+    assert_eq!(both.unwrap(&wrapped).await.unwrap(), key);
+    let rewrapped = both.wrap(&key).await.unwrap();
+    let only_new = write(dir.path(), &new);
+    assert_eq!(only_new.unwrap(&rewrapped).await.unwrap(), key);
+    assert!(only_new.unwrap(&wrapped).await.unwrap_err().reason.contains("none of its keys fits"));
+    assert!(only_new.unwrap(&WrappedKey { id: "other".into(), ..rewrapped }).await.is_err());
+}
+
+#[tokio::test]
+async fn an_unusable_file_is_named_without_its_secret() {
+    let (dir, key) = (tempfile::tempdir().unwrap(), DataKey::from_bytes(&[7; KEY_BYTES]).unwrap());
+    for (text, said) in [
+        ("", "it has no key"),
+        ("hush", "line 1 is neither"),
+        ("token hush", "line 1 is neither"),
+        ("a\0b\0", "not UTF-8"),
+        ("transit http://vault.example.org/v1/transit/keys/k\ntoken hush", "use https"),
+        ("transit https://user:hush@127.0.0.1/v1/transit/keys/k", "write the key's URL"),
+        ("transit http://127.0.0.1:1/v1/transit/keys/k", "has no token"),
+    ] {
+        let error = write(dir.path(), text).wrap(&key).await.unwrap_err().to_string();
+        assert!(error.contains(said) && error.contains("master.key") && !error.contains("hush"), "{text}: {error}");
+    }
+    let open = write(dir.path(), &"ab".repeat(32));
+    std::fs::set_permissions(&open.0, std::fs::Permissions::from_mode(0o644)).unwrap();
+    assert!(open.wrap(&key).await.unwrap_err().reason.contains("chmod 600"));
+    assert!(MasterKey(dir.path().join("none")).wrap(&key).await.unwrap_err().reason.contains("does not exist"));
+}

@@ -1,0 +1,57 @@
+//! The sections of `site.toml` that [`SiteConfig`] lacks. That type is released and cannot grow.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::SiteError;
+use crate::{IoLimit, Ldap, LdapRole, SiteConfig, Workspaces};
+
+/// The further sections of `site.toml`, with defaults filled in.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Additions {
+    /// `[workspace]`
+    pub workspace: Workspaces,
+    /// `[ldap]`
+    pub ldap: Ldap,
+    /// `[[ldap_role]]`
+    pub ldap_role: Vec<LdapRole>,
+    /// `[[io_limit]]`
+    pub io_limit: Vec<IoLimit>,
+}
+
+impl Additions {
+    pub(crate) const SECTIONS: [&'static str; 4] = ["workspace", "ldap", "ldap_role", "io_limit"];
+
+    /// Reads and checks the `site.toml` at `path`, and returns these sections.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
+        let path = path.as_ref();
+        let bytes = forebay_program::input::read_limited(path, SiteConfig::MAX_MIB);
+        let bytes = bytes.map_err(|error| SiteError::of_read(path, error))?;
+        crate::check::parse_all(crate::check::decode(&bytes, path)?, path).map(|(_, additions)| additions)
+    }
+
+    /// The limits of a job in this partition: those of the first entry that names it, or names none.
+    #[must_use]
+    pub fn io_limit_of(&self, partition: &str) -> Option<&IoLimit> {
+        let is_for_it =
+            |limit: &&IoLimit| limit.partitions.is_empty() || limit.partitions.iter().any(|it| it == partition);
+        self.io_limit.iter().find(is_for_it)
+    }
+
+    /// The values that cannot work: each with its section, its key, the cause and the remedy.
+    pub(crate) fn impossible(&self) -> Vec<(&'static str, &'static str, &'static str, &'static str)> {
+        let within = |section| move |(key, what, remedy)| (section, key, what, remedy);
+        let mut found = Vec::from_iter(self.workspace.impossible().map(within("workspace")));
+        found.extend(self.ldap.impossible(!self.ldap_role.is_empty()).map(within("ldap")));
+        found.extend(self.ldap_role.iter().filter_map(LdapRole::impossible).map(within("ldap_role")));
+        found.extend(self.io_limit.iter().filter_map(IoLimit::impossible).map(within("io_limit")));
+        found
+    }
+}
+
+#[cfg(test)]
+#[path = "additions_tests.rs"]
+mod tests;
