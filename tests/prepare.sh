@@ -38,10 +38,12 @@ install_packages() {
     export DEBIAN_FRONTEND=noninteractive
     apt-get -q -o DPkg::Lock::Timeout=300 update >&2
     apt-get -q -y -o DPkg::Lock::Timeout=300 install --no-install-recommends "${missing[@]}" >&2
-    # The package starts a server, and the tests run their own.
-    if [[ " ${missing[*]} " == *" prometheus "* && -d /run/systemd/system ]]; then
-        systemctl disable --now prometheus >&2
-    fi
+    # These packages start a server, and the tests run their own.
+    for package in prometheus slapd; do
+        if [[ " ${missing[*]} " == *" $package "* && -d /run/systemd/system ]]; then
+            systemctl disable --now "$package" >&2
+        fi
+    done
 }
 
 need_root() { [ "$(id -u)" = 0 ] || fail "needs root: it makes namespaces and mounts of its own (and changes nothing outside them)"; }

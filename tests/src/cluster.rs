@@ -21,6 +21,8 @@ pub const CLIENT_PROGRAM: &str = "forebay-client";
 pub const MOUNT: &str = "/mnt/forebay";
 /// Path of the cluster key on every equipped node.
 pub const KEY: &str = "/etc/forebay/cluster.key";
+/// Path of the master key, on every node that has the cluster key of an encrypted cluster.
+pub const MASTER_KEY: &str = "/etc/forebay/master.key";
 /// Port of every `forebayd`.
 pub const PORT: u16 = 7000;
 /// The state directory of `forebayd` on each host.
@@ -48,6 +50,10 @@ pub struct ClusterSettings {
     pub log: String,
     /// Whether each host serves Prometheus metrics, on port 9440.
     pub metrics: bool,
+    /// Whether the filesystem is encrypted.
+    pub encrypt: bool,
+    /// The filesystem's organization, if that is not root.
+    pub organization: Option<&'static str>,
 }
 
 impl Default for ClusterSettings {
@@ -61,6 +67,8 @@ impl Default for ClusterSettings {
             drive_mib: 2048,
             log: "info".to_owned(),
             metrics: false,
+            encrypt: false,
+            organization: None,
         }
     }
 }
@@ -71,6 +79,7 @@ pub struct Cluster {
     hosts: Vec<Node>,
     daemons: BTreeMap<String, Daemon>,
     key: String,
+    master_key: Option<String>,
     /// The credentials of the nodes and of the stager, once the cluster is secured.
     credentials: Option<[String; 2]>,
 }
@@ -88,12 +97,9 @@ impl Cluster {
         let hosts: Vec<Node> = lab.names().iter().filter(|name| is_storage(name)).map(|name| lab.node(name)).collect();
         let first =
             hosts.first().ok_or_else(|| LabError::Lab("has no storage host: Builder::storage_hosts".to_owned()))?;
-        let made = PathBuf::from(crate::paths::DISK).join("cluster.key");
-        own_program(first, "forebay")?.args(["cluster", "keygen"]).arg(&made).run()?;
-        let outside = first.disk().join("cluster.key");
-        let key = std::fs::read_to_string(&outside).context(|| format!("read {}", outside.display()))?;
-        let mut cluster =
-            Cluster { settings: settings.clone(), hosts, daemons: BTreeMap::new(), key, credentials: None };
+        let (key, daemons) = (generate_key(first, "cluster.key")?, BTreeMap::new());
+        let master_key = settings.encrypt.then(|| generate_key(first, "master.key")).transpose()?;
+        let mut cluster = Cluster { settings: settings.clone(), hosts, daemons, key, master_key, credentials: None };
         for node in cluster.hosts.clone() {
             cluster.equip(&node)?;
             let (drive_mib, log) = (settings.drive_mib, settings.log.clone());
@@ -109,7 +115,13 @@ impl Cluster {
     /// Creates the cluster and its filesystem.
     pub fn form(&self) -> Result<(), LabError> {
         self.form_without_filesystem()?;
-        self.forebay(&self.hosts[0])?.args(["fs", "create", self.filesystem()]).run()?;
+        let mut create = vec!["fs", "create", self.filesystem()];
+        create.extend(self.settings.encrypt.then_some("--encrypt"));
+        if let Some(name) = self.settings.organization {
+            self.ask(&["org", "create", name, "--capacity", "1TiB"])?;
+            create.extend(["--org", name, "--capacity", "100GiB"]);
+        }
+        self.forebay(&self.hosts[0])?.args(create).run()?;
         Ok(())
     }
 
@@ -137,24 +149,33 @@ impl Cluster {
         std::fs::read_to_string(&path).context(|| format!("read {}", path.display()))
     }
 
-    /// Creates a node credential without any rule, and installs it on a node.
-    pub fn equip_with_credential(&self, node: &Node, name: &str) -> Result<(), LabError> {
+    /// Creates a node credential, by default without any rule, and installs it on a node.
+    pub fn equip_with_credential(&self, node: &Node, name: &str, flags: &[&str]) -> Result<(), LabError> {
         let file = format!("{}/{name}.key", crate::paths::DISK);
-        self.ask(&["credential", "create", name, "--role", "node", "--file", &file])?;
+        self.ask(&[&["credential", "create", name, "--role", "node", "--file", &file], flags].concat())?;
         Self::install_key(node, &self.credential_file(name)?)
     }
 
     /// Installs the key file and the socket directory on a node. Call it again after the node loses power.
     pub fn equip(&self, node: &Node) -> Result<(), LabError> {
         let credentials = self.credentials.as_ref().filter(|_| !is_storage(node.name()));
+        if let Some(text) = self.master_key.as_ref().filter(|_| credentials.is_none()) {
+            Self::install_secret(node, MASTER_KEY, text)?;
+        }
         let is_controller = node.name() == crate::lab::CONTROLLER;
         Self::install_key(node, credentials.map_or(&self.key, |both| &both[usize::from(is_controller)]))
     }
 
     /// Installs a key file and the socket directory on a node.
     pub fn install_key(node: &Node, text: &str) -> Result<(), LabError> {
-        let install =
-            format!("mkdir -p /etc/forebay /run/forebay && install -m 600 /dev/stdin {KEY}.new && mv {KEY}.new {KEY}");
+        Self::install_secret(node, KEY, text)
+    }
+
+    /// Replaces a file that only root can read.
+    pub fn install_secret(node: &Node, path: &str, text: &str) -> Result<(), LabError> {
+        let install = format!(
+            "mkdir -p /etc/forebay /run/forebay && install -m 600 /dev/stdin {path}.new && mv {path}.new {path}"
+        );
         node.command("/bin/bash").args(["-euc", &install]).input(text).run()?;
         Ok(())
     }
@@ -306,6 +327,16 @@ impl Cluster {
 
 /// Timeout for a script on a mount.
 const LONG: Duration = Duration::from_secs(300);
+
+/// Writes a new key to a node's disk, and returns the file's text.
+fn generate_key(node: &Node, name: &str) -> Result<String, LabError> {
+    own_program(node, "forebay")?
+        .args(["cluster", "keygen"])
+        .arg(PathBuf::from(crate::paths::DISK).join(name))
+        .run()?;
+    let outside = node.disk().join(name);
+    std::fs::read_to_string(&outside).context(|| format!("read {}", outside.display()))
+}
 
 fn forebayd(node: &Node, drive_mib: u64, log: &str) -> Result<NodeCommand, LabError> {
     Ok(own_program(node, "forebayd")?

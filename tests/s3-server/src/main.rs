@@ -13,9 +13,11 @@ use anyhow::Context;
 use clap::Parser;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::SimpleAuth;
 use s3s::host::SingleDomain;
 use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{S3Result, s3_error};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -36,12 +38,15 @@ struct Options {
     /// Address to listen at; port 0 takes any that is free.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// The one access key that is accepted.
+    /// The access key.
     #[arg(long)]
     access_key: String,
     /// Its secret.
     #[arg(long)]
     secret_key: String,
+    /// A further access key with the same secret. It may use only keys below home/KEY, which no other may use.
+    #[arg(long, value_name = "KEY")]
+    user: Vec<String>,
     /// Serve TLS with the certificate and private key in this PEM file.
     #[arg(long)]
     tls: Option<PathBuf>,
@@ -50,13 +55,36 @@ struct Options {
     domain: Option<String>,
 }
 
+/// The policy of `--user`.
+struct Homes(Vec<String>);
+
+#[async_trait::async_trait]
+impl S3Access for Homes {
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let signer = &request.credentials().ok_or_else(|| s3_error!(AccessDenied, "Signature is required"))?.access_key;
+        let uri = request.uri().to_string().replace("%2F", "/");
+        // A deletion of many objects has their keys in its body.
+        let is_right = |user: &String| uri.contains(&format!("home/{user}/")) == (user == signer);
+        if request.s3_op().name() == "DeleteObjects" || self.0.iter().all(is_right) {
+            return Ok(());
+        }
+        println!("refused {signer}: {} {uri}", request.method());
+        Err(s3_error!(AccessDenied))
+    }
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let files = s3s_fs::FileSystem::new(&options.root)
         .map_err(|e| anyhow::anyhow!("cannot serve {}: {e:?}", options.root.display()))?;
     let mut builder = S3ServiceBuilder::new(files);
-    builder.set_auth(SimpleAuth::from_single(options.access_key, options.secret_key));
+    let mut keys = SimpleAuth::new();
+    for key in options.user.iter().chain([&options.access_key]) {
+        keys.register(key.clone(), options.secret_key.clone().into());
+    }
+    builder.set_auth(keys);
+    builder.set_access(Homes(options.user));
     if let Some(domain) = &options.domain {
         builder.set_host(SingleDomain::new(domain)?);
     }

@@ -6,11 +6,11 @@ use forebay_tests::node::own_program;
 use forebay_tests::{Daemon, Lab, Node, wait};
 use serde_json::{Value, json};
 
-const SOON: Duration = Duration::from_secs(90);
-const ADMIN: &str = "/run/lab/disk/dev/admin";
+pub const SOON: Duration = Duration::from_secs(90);
+pub const ADMIN: &str = "/run/lab/disk/dev/admin";
 
 /// Sends a request that verifies the certificate, and returns the status and the body of the reply.
-fn call(node: &Node, token: &str, method: &str, url: &str, body: &str) -> (u16, Value) {
+pub fn call(node: &Node, token: &str, method: &str, url: &str, body: &str) -> (u16, Value) {
     let curl = node.command("curl").args(["-sS", "--cacert", &format!("{ADMIN}/admin.crt"), "-X", method, url]);
     let curl = curl.args(["-w", "\n%{http_code}", "-H", &format!("Authorization: Bearer {token}")]);
     let said = if body.is_empty() { curl } else { curl.args(["--data-binary", "@-"]).input(body) }.run().unwrap();
@@ -43,7 +43,7 @@ fn fits(document: &Value, schema: &Value, value: &Value) -> bool {
 }
 
 /// Waits for the daemon's line that starts with `start`, and returns the rest of it.
-fn printed(daemon: &Daemon, start: &str) -> String {
+pub fn printed(daemon: &Daemon, start: &str) -> String {
     daemon.wait_log(start, SOON).unwrap();
     daemon.log_text().lines().find_map(|line| line.strip_prefix(start)).unwrap().to_owned()
 }

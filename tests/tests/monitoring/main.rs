@@ -5,4 +5,6 @@ mod dashboard;
 mod events;
 mod health;
 mod job_io;
+mod ldap;
+mod organizations;
 mod prometheus;

@@ -13,7 +13,7 @@ fn start() -> Mounted {
     let settings = ClusterSettings { hosts: 3, code: "2+1".into(), shards: 4, drive_mib: 512, ..Default::default() };
     let at = Mounted::start(2, &settings).unwrap();
     at.cluster.unmount(at.client(1)).unwrap();
-    at.cluster.equip_with_credential(at.client(1), "c").unwrap();
+    at.cluster.equip_with_credential(at.client(1), "c", &[]).unwrap();
     at.cluster.ask(&["cluster", "auth", "enforce"]).unwrap();
     at
 }

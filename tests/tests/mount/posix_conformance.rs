@@ -27,6 +27,14 @@ fn every_rule_holds_on_one_mount_on_two_in_turn_and_on_a_local_filesystem() {
     println!("two mounts: {}", play(&at, &[MOUNT, &second]));
 }
 
+#[test]
+fn every_rule_holds_on_two_mounts_of_an_encrypted_filesystem() {
+    let settings = ClusterSettings { hosts: 3, code: "2+1".into(), encrypt: true, ..ClusterSettings::default() };
+    let at = preload::start(1, &settings).expect("a cluster, mounted");
+    let second = at.cluster.mount_again(at.client(0)).unwrap();
+    println!("{}", play(&at, &[MOUNT, &second]));
+}
+
 /// The pjdfstest configuration: all features that Linux has, and two users besides root.
 const SYSTEM: &str = "[features]
 posix_fallocate = {}

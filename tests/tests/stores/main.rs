@@ -1,8 +1,10 @@
 //! Object stores as cold tiers, through the command line: attach, update, several gateways, other clouds, uploads.
 
 mod azurite;
+mod encryption;
 mod radosgw;
 mod uploads;
+mod vault;
 
 use std::time::Duration;
 

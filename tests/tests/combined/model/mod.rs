@@ -78,10 +78,10 @@ struct Run {
 }
 
 impl Run {
-    fn start(seed: u64) -> Self {
+    fn start(seed: u64, encrypt: bool) -> Self {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
         lab.expect_anything_logged();
-        let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, ..small() }).unwrap();
+        let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, encrypt, ..small() }).unwrap();
         let site = Site::start(&lab, &cluster).unwrap();
         let (live, snapshots, others, uploads, sources) = Default::default();
         let (numbers, nodes) = (Numbers(seed), ["n1", "n2"].map(|name| lab.node(name)));
@@ -160,10 +160,10 @@ fn part(tree: &Tree, dir: &str) -> Tree {
     tree.iter().filter_map(inside).collect()
 }
 
-fn run(rounds: u32) {
+fn run(rounds: u32, encrypt: bool) {
     let seed = std::env::var("FOREBAY_SEED").map_or(1, |seed| seed.parse().expect("FOREBAY_SEED is a number"));
     println!("FOREBAY_SEED={seed}");
-    let mut run = Run::start(seed);
+    let mut run = Run::start(seed, encrypt);
     run.import();
     for _ in 0..rounds {
         run.round();
@@ -174,10 +174,20 @@ fn run(rounds: u32) {
 
 #[test]
 fn every_byte_survives_all_features_and_nothing_is_left() {
-    run(1);
+    run(1, false);
+}
+
+#[test]
+fn every_encrypted_byte_survives_all_features_and_nothing_is_left() {
+    run(1, true);
 }
 
 #[test]
 fn long_every_byte_survives_all_features_and_nothing_is_left() {
-    run(8);
+    run(8, false);
+}
+
+#[test]
+fn long_every_encrypted_byte_survives_all_features_and_nothing_is_left() {
+    run(8, true);
 }

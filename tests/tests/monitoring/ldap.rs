@@ -1,0 +1,98 @@
+//! Signing in with the passwords of a real OpenLDAP.
+
+use forebay_tests::{Daemon, Node, paths};
+use serde_json::json;
+
+use super::api::{SOON, call};
+use super::organizations::Shared;
+
+/// Writes the server's files. Searches need the account `reader`.
+const DIRECTORY: &str = r#"
+cd /run/lab/shared; mkdir db; new='req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'
+openssl $new -keyout ca.key -out ca.pem -subj /CN=lab; openssl $new -keyout other.key -out other.pem -subj /CN=other
+openssl $new -keyout ldap.key -out ldap.crt -subj /CN=ldap -CA ca.pem -CAkey ca.key \
+    -addext subjectAltName=IP:127.0.0.1,DNS:localhost -addext basicConstraints=CA:FALSE
+cat >slapd.conf <<END
+include /etc/ldap/schema/core.schema
+include /etc/ldap/schema/cosine.schema
+moduleload /usr/lib/ldap/back_mdb.so
+allow bind_anon_dn
+TLSCertificateFile $PWD/ldap.crt
+TLSCertificateKeyFile $PWD/ldap.key
+database mdb
+suffix dc=lab
+directory $PWD/db
+access to attrs=userPassword by * auth
+access to * by dn.exact=uid=reader,dc=lab read by * none
+END
+{
+    printf 'dn: dc=lab\nobjectClass: domain\ndc: lab\n\n'
+    for user in reader ann ben cy; do
+        printf 'dn: uid=%s,dc=lab\nobjectClass: account\nobjectClass: simpleSecurityObject\n' $user
+        printf 'uid: %s\nuserPassword: hush-%s\n\n' $user $user
+    done
+    printf 'dn: cn=%s,dc=lab\nobjectClass: groupOfNames\ncn: %s\nmember: uid=%s,dc=lab\n\n' hpc hpc ann ours ours ben
+} | slapadd -f slapd.conf
+printf 'hush-reader\r\n' | install -m 600 /dev/stdin password
+"#;
+
+fn settings(url: &str, authority: &str) -> String {
+    format!(
+        "[ldap]\nurl = '{url}'\nca_file = '{0}/{authority}'\nuser_base = 'dc=lab'\nbind_dn = 'uid=reader,dc=lab'\n\
+         bind_password_file = '{0}/password'\n[[ldap_role]]\ngroup = 'cn=absent,dc=lab'\nrole = 'read-only'\n\
+         [[ldap_role]]\ngroup = 'cn=hpc,dc=lab'\nrole = 'admin'\n\
+         [[ldap_role]]\ngroup = 'cn=ours,dc=lab'\nrole = 'org-admin'\norganization = 'ours'\n",
+        paths::SHARED
+    )
+}
+
+#[test]
+fn only_the_right_password_of_a_mapped_user_gets_a_token() {
+    paths::require("slapd", "slapd").unwrap();
+    let at = Shared::start();
+    at.run(DIRECTORY);
+    let node = at.0.client(0);
+    let slapd = Daemon::start(node, "slapd", |node: &Node| {
+        let flags = ["-d", "stats", "-h", "ldap://127.0.0.1 ldaps://127.0.0.1", "-f", "/run/lab/shared/slapd.conf"];
+        Ok(node.command("/usr/sbin/slapd").args(flags))
+    })
+    .unwrap();
+    slapd.wait_log("slapd starting", SOON).unwrap();
+    at.run("within 60 bash -c ': </dev/tcp/127.0.0.1/636'");
+    let login = |base: &str, user: &str, password: &str| {
+        call(node, "", "POST", &format!("{base}login"), &json!({ "user": user, "password": password }).to_string())
+    };
+
+    for (name, url) in [("tls", "ldaps://127.0.0.1"), ("starttls", "ldap://127.0.0.1")] {
+        let (_daemon, base) = at.serve(name, &settings(url, "other.pem"));
+        let (status, refusal) = login(&base, "ann", "hush-ann");
+        assert!(status == 503 && refusal.to_string().contains("certificate"), "{refusal}");
+    }
+    assert!(!slapd.log_text().contains("BIND"), "a password was sent to a server that is not trusted");
+    let (_daemon, base) = at.serve("trusting", &settings("ldap://127.0.0.1", "ca.pem"));
+    assert_eq!(login(&base, "ann", "hush-ann").0, 200);
+
+    let (daemon, base) = at.serve("forebay-admin", &settings("ldaps://127.0.0.1", "ca.pem"));
+    let status_of = |token: &str, method: &str, path: &str| call(node, token, method, &format!("{base}{path}"), "").0;
+    let [ann, ben] = [" Ann", "ben"].map(|user| login(&base, user, &format!("hush-{}", user.trim().to_lowercase())).1);
+    assert_eq!((&ann["role"], &ben["organization"]), (&"admin".into(), &"ours".into()), "{ann} {ben}");
+    let [ann, ben] = [&ann, &ben].map(|reply| reply["token"].as_str().unwrap());
+    assert_eq!([ann, ben].map(|token| status_of(token, "GET", "status")), [200, 403]);
+    assert_eq!(
+        ["GET", "DELETE", "GET"].map(|it| status_of(ben, it, if it == "GET" { "groups" } else { "login" })),
+        [200, 200, 401]
+    );
+    for (user, password) in [("ann", "wrong"), ("ann", ""), ("*", "hush-ann"), ("a*", "hush-ann"), ("cy", "wrong")] {
+        assert_eq!(login(&base, user, password).0, 401, "{user} {password}");
+    }
+    assert_eq!(login(&base, "cy", "hush-cy").0, 403);
+    assert_eq!([(); 6].map(|()| login(&base, "ben", "wrong").0), [401, 401, 401, 401, 401, 429]);
+    assert_eq!(login(&base, "ben", "hush-ben").0, 429);
+
+    slapd.kill().unwrap();
+    assert_eq!(login(&base, "ann", "hush-ann").0, 503);
+    assert_eq!([ann, &at.token("local --role read-only")].map(|token| status_of(token, "GET", "status")), [200, 200]);
+    let events = at.run("fb events --category access");
+    assert!(events.contains("ldap:ann") && events.contains("refused a sign-in"), "{events}");
+    assert!(!(events + &daemon.log_text()).contains("hush"));
+}
