@@ -57,7 +57,8 @@ impl Ours {
         Ok(Ours { label: Self::ONE_HOST, ..Self::start_as(clients, settings)? })
     }
 
-    fn start_as(clients: usize, settings: ClusterSettings) -> Result<Self, LabError> {
+    /// Starts a cluster with the given number of clients and any settings.
+    pub fn start_as(clients: usize, settings: ClusterSettings) -> Result<Self, LabError> {
         let settings = ClusterSettings { log: "warn,forebayd=info".to_owned(), ..settings };
         let shards = settings.shards;
         let names: Vec<String> = (1..=clients).map(|number| format!("c{number}")).collect();

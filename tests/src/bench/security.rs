@@ -1,4 +1,4 @@
-//! Streams of a node with a credential under `enforce`, against those of a node with the cluster key and no TLS.
+//! Streams with TLS, and on an encrypted filesystem, against those of a node with the cluster key and neither.
 
 use super::fio;
 use super::ours::Ours;
@@ -7,33 +7,35 @@ use super::report::Measured;
 use crate::cluster::ClusterSettings;
 use crate::error::LabError;
 
-/// The two clusters take turns, also at going first.
+/// The three clusters take turns, also at going first.
 const ROUNDS: usize = 3;
 const METRICS: [(&str, &str); 2] = [("seq_write_1m", "write"), ("seq_read_1m_cold", "read")];
 
-/// Measures the median speeds of both, and their ratios.
+/// Measures the median speeds of each, and their ratios.
 pub fn measure() -> Result<Vec<Measured>, LabError> {
-    let start = || Ours::start(2, ClusterSettings::default().shards);
-    let (plain, mut secure) = (start()?, start()?);
+    let start = |encrypt| Ours::start_as(2, ClusterSettings { encrypt, ..ClusterSettings::default() });
+    let (plain, mut secure, encrypted) = (start(false)?, start(false)?, start(true)?);
     secure.unmount(0)?;
     secure.at.cluster.secure()?;
     secure.mount(0)?;
-    let mut runs = [Vec::new(), Vec::new()];
+    let mut runs = [Vec::new(), Vec::new(), Vec::new()];
     for round in 0..ROUNDS {
-        for which in [round % 2, 1 - round % 2] {
-            runs[which].extend(fio::sequential([&plain, &secure][which])?);
+        for which in (0..runs.len()).map(|turn| (round + turn) % ROUNDS) {
+            runs[which].extend(fio::sequential([&plain, &secure, &encrypted][which])?);
         }
     }
     let mut found = Vec::new();
     for (metric, word) in METRICS {
-        let [without, with] = runs.each_ref().map(|runs| {
+        let [without, tls, at_rest] = runs.each_ref().map(|runs| {
             let mut rates: Vec<f64> = runs.iter().filter(|one| one.metric == metric).map(|one| one.value).collect();
             rates.sort_by(f64::total_cmp);
             rates[ROUNDS / 2]
         });
-        found.push(Measured::rate(format!("tls_{word}_off"), "MiB/s", without));
-        found.push(Measured::rate(format!("tls_{word}_on"), "MiB/s", with));
-        found.push(Measured::rate(format!("tls_{word}_kept"), "x", with / without));
+        found.push(Measured::rate(format!("plain_{word}"), "MiB/s", without));
+        for (name, with) in [("tls", tls), ("encrypted", at_rest)] {
+            found.push(Measured::rate(format!("{name}_{word}"), "MiB/s", with));
+            found.push(Measured::rate(format!("{name}_{word}_kept"), "x", with / without));
+        }
     }
-    plain.end().and(secure.end()).map(|()| found)
+    plain.end().and(secure.end()).and(encrypted.end()).map(|()| found)
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use forebay_tests::demo::{self, Options};
 
 const USAGE: &str = "\
-usage: forebay-demo [--slurm VERSION] [--s3] [--json FILE] [--keep]
+usage: forebay-demo [--slurm VERSION] [--s3] [--secure] [--json FILE] [--keep]
        forebay-demo --burst [--slurm VERSION] [--s3] [--json FILE]
        forebay-demo --rdma [--json FILE]";
 
@@ -52,13 +52,17 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<(Options, Demo), Stri
             "--rdma" => rdma = true,
             "--burst" => burst = true,
             "--s3" => options.s3 = true,
+            "--secure" => options.secure = true,
             "--keep" => options.keep = true,
             "--json" => options.json = Some(PathBuf::from(args.next().ok_or("--json needs a file")?)),
             other => return Err(format!("unknown argument {other}")),
         }
     }
-    if rdma && (burst || options.slurm.is_some() || options.s3 || options.keep) {
+    if rdma && (burst || options.slurm.is_some() || options.s3 || options.secure || options.keep) {
         return Err("--rdma runs no Slurm and no cold tier: only --json can be given with it".to_owned());
+    }
+    if burst && options.secure {
+        return Err("--secure is a variant of the training job: leave out --burst".to_owned());
     }
     if burst && options.keep {
         return Err("--burst destroys its clusters: leave out --keep".to_owned());

@@ -13,6 +13,7 @@ pub mod rdma;
 pub mod record;
 pub mod screen;
 pub mod scripts;
+mod secure;
 pub mod tree;
 pub mod verify;
 
@@ -51,6 +52,8 @@ pub struct Options {
     pub slurm: Option<String>,
     /// The cold tier is an S3 server.
     pub s3: bool,
+    /// The filesystem is encrypted, and the nodes have only credentials.
+    pub secure: bool,
     /// Output file for the measured results.
     pub json: Option<PathBuf>,
     /// Leave everything running.
@@ -61,6 +64,7 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<Vec<String>, LabError> {
     let screen = Screen::new();
     let builder = Lab::builder().slurm_release(choose_slurm(options, &screen)).slurm_nodes(NODES).storage_hosts(HOSTS);
+    let builder = if options.secure { builder.node(secure::NODE) } else { builder };
     let lab = if options.s3 { builder.node(cold::NODE) } else { builder }.start()?;
     // Hosts are killed here on purpose; the tests are stricter.
     lab.expect_anything_logged();
@@ -120,7 +124,12 @@ fn choose_slurm(options: &Options, screen: &Screen) -> SlurmRelease {
 
 fn play(lab: &Lab, options: &Options, screen: &Screen, record: &mut Record) -> Result<(), LabError> {
     screen.step("Start six storage hosts with 4+2 erasure coding");
-    let mut cluster = Cluster::start(lab, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() })?;
+    let (encrypt, organization) = (options.secure, options.secure.then_some(secure::OWN));
+    let settings = ClusterSettings { drive_mib: 1024, encrypt, organization, ..ClusterSettings::default() };
+    let mut cluster = Cluster::start(lab, &settings)?;
+    if options.secure {
+        secure::enforce(&mut cluster, screen)?;
+    }
 
     screen.step(&format!("Put a dataset in the cold tier ({})", if options.s3 { "an S3 server" } else { "a folder" }));
     let cold = ColdTier::start(lab, options.s3)?;
@@ -134,6 +143,9 @@ fn play(lab: &Lab, options: &Options, screen: &Screen, record: &mut Record) -> R
     let site = Site::start(lab, &cluster)?;
     record.slurm_version = site.slurm.version()?;
     screen.note(&format!("Slurm {}", record.slurm_version));
+    if options.secure {
+        secure::check_nodes(lab, &cluster, screen)?;
+    }
 
     let mut job = JobRecord::default();
     let outcome = train(&Stage { lab, site: &site, cold: &cold, screen }, &mut cluster, record, &mut job);
