@@ -71,6 +71,9 @@ impl Oracle {
     }
 
     pub fn write(&mut self, stripe: StripeId, layout: StripeLayout, chunks: Vec<Bytes>) {
+        if self.stripes.get(&stripe).is_some_and(|written| written.chunks != chunks) {
+            self.violated(Rule::OneContent, format!("{stripe} is written again with other data"));
+        }
         self.stripes.insert(stripe, WrittenStripe { layout, chunks, committed: false });
     }
 

@@ -88,6 +88,8 @@ pub enum Rule {
     TreeWhole,
     /// A read returns exactly the data that was written.
     BytesRight,
+    /// A stripe id is written with only one content. Encryption depends on that.
+    OneContent,
     /// When quiescent, every chunk of every referenced stripe is intact and on its assigned drive.
     RedundancyWhole,
     /// When quiescent, each drive's usage matches the referenced chunks that it holds.
