@@ -250,8 +250,8 @@ impl LifetimeClass {
 
 /// Identifies a stripe. The id encodes the stripe's location, so finding it needs no lookup table.
 ///
-/// Bits 127..96 are the placement group, 95..80 the metadata shard that allocated it, 79..72 the lifetime class, 71..48
-/// the [tag](Self::tag), and 47..0 the shard's sequence number (starting at 1).
+/// Bits 127..96 are the placement group, 95..80 the metadata shard that allocated it, 79..72 the lifetime class, and
+/// 63..0 the shard's sequence number (starting at 1). If bit 71 is set, bits 70..48 are the [tag](Self::tag) instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StripeId(pub u128);
@@ -289,22 +289,27 @@ impl StripeId {
     /// The shard's sequence number.
     #[must_use]
     pub fn sequence(self) -> u64 {
-        self.0 as u64 & ((1 << 48) - 1)
+        if self.0 & Self::HAS_TAG == 0 { self.0 as u64 } else { self.0 as u64 & ((1 << 48) - 1) }
     }
 
+    const HAS_TAG: u128 = 1 << 71;
+
     /// The highest tag.
-    pub const MAX_TAG: u32 = (1 << 24) - 1;
+    pub const MAX_TAG: u32 = (1 << 23) - 1;
 
     /// The id of the filesystem that the stripe was allocated for; 0 if that was before cluster level 3.
     #[must_use]
     pub fn tag(self) -> u32 {
-        (self.0 >> 48) as u32 & Self::MAX_TAG
+        if self.0 & Self::HAS_TAG == 0 { 0 } else { (self.0 >> 48) as u32 & Self::MAX_TAG }
     }
 
     /// This untagged id with the tag of a filesystem.
     #[must_use]
     pub fn tagged(self, fs: FsId) -> Self {
-        Self(self.0 | u128::from(fs.0 & Self::MAX_TAG) << 48)
+        match fs.0 & Self::MAX_TAG {
+            0 => self,
+            tag => Self(self.0 | Self::HAS_TAG | u128::from(tag) << 48),
+        }
     }
 
     /// Sixteen bytes, big-endian, so that byte order is id order.

@@ -21,6 +21,14 @@ proptest! {
     }
 
     #[test]
+    fn a_tag_leaves_the_other_parts_of_a_stripe_id(pg: u32, sequence in 0u64..1 << 48, tag in 0..=StripeId::MAX_TAG) {
+        let plain = StripeId::new(PgId(pg), ShardId(7), LifetimeClass::Job, sequence);
+        let tagged = plain.tagged(FsId(tag));
+        prop_assert_eq!((plain.tag(), tagged.tag(), tagged.sequence()), (0, tag, sequence));
+        prop_assert_eq!((tagged.pg(), tagged.shard(), tagged.class()), (plain.pg(), plain.shard(), plain.class()));
+    }
+
+    #[test]
     fn uuid_text_round_trips(bytes: [u8; 16]) {
         prop_assert_eq!(Uuid(bytes).to_string().parse::<Uuid>().unwrap(), Uuid(bytes));
     }
