@@ -39,14 +39,26 @@ install_packages() {
     apt-get -q -o DPkg::Lock::Timeout=300 update >&2
     apt-get -q -y -o DPkg::Lock::Timeout=300 install --no-install-recommends "${missing[@]}" >&2
     # These packages start a server, and the tests run their own.
-    for package in prometheus slapd; do
-        if [[ " ${missing[*]} " == *" $package "* && -d /run/systemd/system ]]; then
-            systemctl disable --now "$package" >&2
+    for package in prometheus slapd haproxy samba:smbd samba:nmbd nfs-kernel-server containerd keepalived; do
+        if [[ " ${missing[*]} " == *" ${package%:*} "* && -d /run/systemd/system ]]; then
+            systemctl disable --now "${package#*:}" >&2
         fi
     done
 }
 
 need_root() { [ "$(id -u)" = 0 ] || fail "needs root: it makes namespaces and mounts of its own (and changes nothing outside them)"; }
+
+# The labs' drives are files in the temporary folder. Cargo never deletes incremental data that it no longer uses.
+need_space() {
+    local free_gib
+    free_gib() { df --output=avail --block-size=1G "${TMPDIR:-/tmp}" | tail -n 1; }
+    if [ "$(free_gib)" -lt 40 ]; then
+        step "free space: delete the incremental data of the build"
+        rm -rf "$CARGO_TARGET_DIR"/*/incremental
+    fi
+    free_gib=$(free_gib)
+    [ "$free_gib" -ge 30 ] || echo "warning: ${TMPDIR:-/tmp} has $((free_gib)) GiB free, and the tests may need 30" >&2
+}
 
 # Every build in the shared folder goes between these two, also one that fails; see tests/source-times.py.
 before_build() { python3 tests/source-times.py restore "$CARGO_TARGET_DIR"; }
