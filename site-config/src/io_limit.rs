@@ -19,6 +19,9 @@ pub struct IoLimit {
 
 impl IoLimit {
     pub(crate) fn impossible(&self) -> Option<(&'static str, &'static str, &'static str)> {
+        if self.partitions.iter().any(|name| name.is_empty() || name.contains([',', ' '])) {
+            return Some(("partitions", "no partition has such a name", "write each in quotes of its own"));
+        }
         if self.bandwidth.is_some_and(|size| size.0 < 1 << 20) {
             return Some(("bandwidth", "a single request would take seconds", "write at least \"1MiB\""));
         }

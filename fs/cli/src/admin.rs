@@ -111,6 +111,9 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
     }
     let (cluster, key, stager) =
         (connection.cluster()?, connection.cluster_key()?, Some((connection.stager()?, staged)));
+    if trial.is_none() {
+        crate::access::need_cluster_key(&cluster, "the admin daemon")?;
+    }
     let target = Target { cluster, key, stager, directory, program: program(connection) };
     let mut daemon = if let Some(dir) = trial {
         let listener = TcpListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
@@ -138,7 +141,9 @@ async fn token(connection: &Connection, tokens: &Tokens, command: TokenCommand, 
         TokenCommand::Create { name, role, org } => {
             let mut organization = None;
             if let Some(org) = &org {
-                organization = Some(TokenOrganization::find(&connection.cluster()?, org).await?);
+                let cluster = connection.cluster()?;
+                crate::access::need_cluster_key(&cluster, "creating an organization's token")?;
+                organization = Some(TokenOrganization::find(&cluster, org).await?);
             }
             let secret = tokens.create(&name, role, organization)?;
             output

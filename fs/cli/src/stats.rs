@@ -37,6 +37,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
 
 /// Requests the counters of every host.
 pub async fn sample(cluster: &Cluster) -> anyhow::Result<Vec<HostReply>> {
+    crate::access::need_cluster_key(cluster, "reading the hosts' counters")?;
     let map = cluster.refresh().await?;
     let asked: Vec<_> = map
         .hosts

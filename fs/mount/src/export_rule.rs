@@ -38,7 +38,7 @@ pub(crate) fn apply(fs: &Filesystem, source: &MountSource, options: &mut MountOp
         return Err(MountError::OutsideExport { filesystem, rule: *id, path });
     }
     if *read_only {
-        (options.read_only, options.no_atime) = (true, true);
+        (options.read_only, options.is_rule_read_only) = (true, true);
     }
     Ok(())
 }
@@ -90,12 +90,6 @@ fn need_of(operation: &Operation) -> Need {
     }
 }
 
-fn is_listed(rule: &ExportRule, cred: &Cred) -> bool {
-    (rule.users.is_empty() && rule.groups.is_empty())
-        || rule.users.contains(&cred.uid)
-        || rule.groups.iter().any(|group| cred.in_group(*group))
-}
-
 fn squashed(cred: &Cred) -> Cred {
     let squash = |id| if id == 0 { NOBODY } else { id };
     Cred {
@@ -136,7 +130,11 @@ impl Gate {
     /// Fails unless the rule allows a request. Replaces the ids of a squashed caller.
     pub async fn admit(&self, nodes: &impl Nodes, at: &Context, operation: &Operation) -> Result<(), Errno> {
         let Some(status) = &self.status else { return Ok(()) };
-        let need = need_of(operation);
+        let need = match operation {
+            // Root may open the top directory under any rule, to unmount it.
+            Operation::ReadDir { .. } if at.node() == NodeId::ROOT && at.caller().uid == 0 => Need::Read(READ),
+            _ => need_of(operation),
+        };
         if need == Need::Nothing {
             return Ok(());
         }
@@ -174,11 +172,11 @@ impl Gate {
         let caller = at.caller();
         let real = Cred { uid: caller.uid, gid: caller.gid, groups: self.groups.with_root_group(caller) };
         let cred = if rule.is_some_and(|rule| rule.root_squash) { squashed(&real) } else { real.clone() };
-        // Unmounting opens the root and flushes through it. A listing still has the squashed ids.
+        // Unmounting opens the root and flushes through it.
         let is_unmounting = real.uid == 0
             && at.node() == NodeId::ROOT
             && matches!(operation, Operation::OpenDir { .. } | Operation::GetXattr { .. } | Operation::Ioctl(_));
-        let verdict = match rule.filter(|rule| is_listed(rule, &cred)) {
+        let verdict = match rule.filter(|rule| rule.lists(&cred)) {
             _ if is_unmounting => Ok(()),
             None => Err(Errno::EACCES),
             Some(_) if cred == real => Ok(()),

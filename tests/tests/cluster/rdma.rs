@@ -60,6 +60,10 @@ fn long_a_cluster_moves_chunks_over_verbs_and_survives_faults() {
 
     let unused = |point: &str| guest.value(&format!("{point}.client.json"), "/paths/unused/rdma").unwrap().to_string();
     let bytes = |point| ["rdma_bytes", "tcp_chunk_bytes"].map(|counter| guest.client(point, counter).unwrap());
+    assert!(bytes("credential")[0] >= 1 << 20, "{:?}", bytes("credential"));
+    assert!(bytes("no-rule").iter().sum::<u64>() < FILE_BYTES, "{:?}", bytes("no-rule"));
+    assert!(guest.text("no-rule.txt").unwrap().starts_with("cat: "));
+
     assert!(unused("killed").contains("no link to 10.9.0.1:7004"), "{}", unused("killed"));
     assert!(bytes("killed")[0] >= SMALL_BYTES / 100 * 99, "the other hosts kept their links: {:?}", bytes("killed"));
 

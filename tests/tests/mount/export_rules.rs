@@ -64,6 +64,7 @@ fn squashed_root_and_unlisted_users_are_refused_what_the_owner_has_cached() {
     wait::until_true("bob is refused", SOON, || said(&at, &bob, &public).contains("Permission denied")).unwrap();
     refused(&at, &bob, &format!("ls {MOUNT}"), "Permission denied");
     refused(&at, &root, &public, "Permission denied");
+    refused(&at, &root, &format!("ls {MOUNT}"), "Permission denied");
     assert_eq!(said(&at, &alice, &public), "open");
 
     at.cluster.ask(&["fs", "access", "remove", "demo", &listing]).unwrap();
@@ -91,6 +92,7 @@ fn a_rule_limits_the_source_and_makes_the_mount_read_only() {
     assert_eq!(mount("/alice/project/deep"), "");
     assert_eq!(said(&at, &User::alice(), &format!("cat {MOUNT}/file")), "data");
     refused(&at, &User::alice(), &format!("touch {MOUNT}/new"), "Read-only file system");
+    assert_eq!(said(&at, &root, &format!("mount -o remount,noexec {MOUNT}")), "");
     refused(&at, &root, &format!("mount -i -o remount,rw {MOUNT}; touch {MOUNT}/new"), "Read-only file system");
     at.cluster.unmount(at.client(1)).unwrap();
     at.lab.expect_anything_logged();

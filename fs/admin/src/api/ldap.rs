@@ -104,7 +104,9 @@ impl Directory {
             for candidate in &self.roles {
                 let found =
                     ldap.search(&candidate.group, Scope::Base, &filter(group_filter, user, &dn), NO_ATTRIBUTES).await?;
-                if found.1.rc != NO_SUCH_OBJECT && !found.success()?.0.is_empty() {
+                if found.1.rc == NO_SUCH_OBJECT {
+                    tracing::warn!("the directory has no group '{}': correct that [[ldap_role]]", candidate.group);
+                } else if !found.success()?.0.is_empty() {
                     role = Some(candidate);
                     break;
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum size of a request's body.
@@ -61,35 +61,6 @@ impl RateLimit {
         }
         *count += 1;
         Ok(())
-    }
-}
-
-/// The open connections of each address.
-#[derive(Clone, Default)]
-pub struct Connections(Arc<Mutex<HashMap<IpAddr, usize>>>);
-
-/// One counted connection.
-pub struct Slot(Connections, IpAddr);
-
-impl Connections {
-    /// Counts a connection until the result is dropped. Returns `None` if it is over a limit.
-    pub fn admit(&self, address: IpAddr) -> Option<Slot> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_full = open.get(&address).is_some_and(|count| *count >= CONNECTIONS_PER_ADDRESS);
-        if is_full || open.values().sum::<usize>() >= CONNECTIONS {
-            return None;
-        }
-        *open.entry(address).or_default() += 1;
-        Some(Slot(self.clone(), address))
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut open = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count @ 2..) = open.remove(&self.1) {
-            open.insert(self.1, count - 1);
-        }
     }
 }
 

@@ -20,14 +20,3 @@ fn many_addresses_use_bounded_memory_and_do_not_block_tokens() {
     assert_eq!((admitted, limit.windows.lock().unwrap().len()), (CALLERS + 1, CALLERS + 1));
     assert_eq!(limit.admit(Caller::Token("a".into()), now), Ok(()));
 }
-
-#[test]
-fn connections_are_limited_per_address_and_in_total() {
-    let connections = Connections::default();
-    let mut open: Vec<_> = (0..CONNECTIONS).filter_map(|_| connections.admit(address(0))).collect();
-    assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS);
-    open.extend((1..=CONNECTIONS).filter_map(|n| connections.admit(address(n))));
-    assert_eq!(open.len(), CONNECTIONS);
-    drop(open);
-    assert!(connections.0.lock().unwrap().is_empty());
-}

@@ -196,7 +196,10 @@ impl SignIn {
         let role: Role = found.role.parse().map_err(Problem::internal)?;
         let mut organization = None;
         if !found.organization.is_empty() {
-            let failed = |error| Problem::unavailable(format!("the organization of your [[ldap_role]]: {error}"));
+            let failed = |error| {
+                tracing::warn!("the [[ldap_role]] of group '{}' is unusable: {error}", found.group);
+                Problem::unavailable(format!("the organization of your [[ldap_role]]: {error}"))
+            };
             organization = Some(TokenOrganization::find(cluster, &found.organization).await.map_err(failed)?);
         }
         let principal = principals.of(organization.as_ref()).await?;

@@ -1,11 +1,11 @@
 //! The API's certificate, and its listener.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use axum::Router;
+use forebay_net::https::{self, Connections};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -13,33 +13,13 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ServerConfig, crypto};
 
-use super::limits::{Connections, HEADER_BYTES, READ_TIME};
+use super::limits::{CONNECTIONS, CONNECTIONS_PER_ADDRESS, HEADER_BYTES, READ_TIME};
 use super::tokens::write_private;
 
 /// Loads a certificate chain and its key from PEM files.
 pub fn acceptor(certificate: &Path, key: &Path) -> anyhow::Result<TlsAcceptor> {
-    let read = |path: &Path, setting: &str| {
-        let failed = || format!("cannot read {}, which is [admin] {setting}", path.display());
-        let bytes = forebay_program::input::read_limited(path, 1).with_context(failed)?;
-        anyhow::Ok(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec())
-    };
-    let chain = CertificateDer::pem_slice_iter(&read(certificate, "certificate")?).collect::<Result<Vec<_>, _>>();
-    let Some(chain) = chain.ok().filter(|chain| !chain.is_empty()) else {
-        bail!("{} has no certificate in PEM format: convert it with 'openssl x509'", certificate.display());
-    };
-    let Ok(private) = PrivateKeyDer::from_pem_slice(&read(key, "key")?) else {
-        bail!("{} has no unencrypted private key in PEM format: convert it with 'openssl pkey'", key.display());
-    };
-    let config = ServerConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_single_cert(chain, private)
-        .with_context(|| format!("{} is not a usable key for {}", key.display(), certificate.display()))?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok(https::acceptor((certificate, "[admin] certificate"), (key, "[admin] key"))?)
 }
 
 /// Writes a self-signed certificate for the loopback address, and its key, unless both exist.
@@ -56,7 +36,7 @@ pub fn self_sign(certificate: &Path, key: &Path) -> anyhow::Result<()> {
 
 /// Serves `router` forever. Each request carries the client's `IpAddr` as an extension.
 pub async fn serve(listener: TcpListener, acceptor: TlsAcceptor, router: Router) {
-    let connections = Connections::default();
+    let connections = Connections::new(CONNECTIONS, CONNECTIONS_PER_ADDRESS);
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,

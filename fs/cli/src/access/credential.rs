@@ -8,7 +8,7 @@ use clap::Subcommand;
 use forebay_admin::replies::Named;
 use forebay_admin::replies::access::{self, Applied, NewCredential};
 use forebay_client::Cluster;
-use forebay_net::ClusterKey;
+use forebay_net::{ClusterKey, KeyError};
 use forebay_wire::access::{AccessChange, AccessPolicy, Credential, CredentialRole};
 use forebay_wire::cluster::ClusterError;
 use serde_json::json;
@@ -85,7 +85,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 }
             }
             if stager.exists() {
-                return Err(forebay_net::KeyError::Exists { path: stager }.into());
+                return Err(KeyError::Exists { path: stager }.into());
             }
             create((&cluster, &key), wanted[0], Some(&nodes), (vec![fs.clone()], None)).await?;
             let (changed, _) = create((&cluster, &key), wanted[1], Some(&stager), (vec![fs], None)).await?;
@@ -133,7 +133,12 @@ async fn create(
     (filesystems, organization): (Vec<String>, Option<String>),
 ) -> anyhow::Result<(Changed, ClusterKey)> {
     let credential = key.new_credential(name)?;
-    file.map(|file| credential.save(file)).transpose()?;
+    match file.map_or(Ok(()), |file| credential.save(file)) {
+        Err(KeyError::Io { path, source }) => {
+            return Err(source).with_context(|| format!("cannot write the credential's file {}", path.display()));
+        }
+        saved => saved?,
+    }
     let public_key = credential.public_key();
     let change = AccessChange::CreateCredential { name: name.into(), role, public_key, filesystems, organization };
     // The first error is the one to report.

@@ -70,6 +70,7 @@ pub async fn adopt(cluster: &Cluster, fs: &str, name: &str, force: bool, output:
 /// Tries a store and attaches it. Returns the tier's id and the result of the trial.
 pub async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) -> anyhow::Result<(TierId, StoreReport)> {
     let NewTier { fs, name, url, id, create } = tier;
+    crate::access::need_cluster_key(cluster, "attaching a cold tier")?;
     forebay_cluster::check_name("tier", &name)?;
     let mut options = flags.options(&url, true)?;
     if url.starts_with("file:") && !options.is_empty() {

@@ -175,6 +175,7 @@ impl Cluster {
         {
             self.access.remove_group(group, stores);
         }
+        self.access.s3.remove_keys_of(id, stores);
         ORGANIZATIONS.delete(stores, &id.to_be_bytes());
         self.access.organizations.remove(&id);
         Ok(id)

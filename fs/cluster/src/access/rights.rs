@@ -1,10 +1,10 @@
 //! Decides which credentials may make an administrative change, and whose event it is.
 //!
 //! A host's policy can be out of date, and names can be reused. So this part of the decision is made here, with the
-//! state that the change applies to. No match has a wildcard arm.
+//! state that the change applies to. No match that decides has a wildcard arm.
 
 use forebay_types::{Errno, FsId};
-use forebay_wire::access::{AccessChange, Credential, CredentialRole, Denial, ROOT};
+use forebay_wire::access::{AccessChange, Credential, CredentialRole, Denial, ROOT, S3Change};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use forebay_wire::snapshot::SnapshotAdmin;
@@ -19,6 +19,33 @@ enum Subject {
     Organization(Option<u32>),
     /// A user's keys, which the organization's stagers set.
     UserKeys(Option<u32>),
+}
+
+/// Names what a request is about, for a refusal.
+fn object_of(request: &AdminRequest) -> String {
+    use AccessChange as C;
+    let named = |what: &str, name: &str| format!("{what} '{}'", name.escape_debug());
+    let change = match request {
+        AdminRequest::CreateOwnedFs(_) => return "the organization or the group of the new filesystem".into(),
+        AdminRequest::UpdateFs { name, .. } => return named("filesystem", name),
+        AdminRequest::Access(change) => change,
+        _ => return "this filesystem or snapshot".into(),
+    };
+    match change {
+        C::CreateCredential { .. } => "the organization or a filesystem of the new credential".into(),
+        C::RevokeCredential { name } => named("credential", name),
+        C::AddRule { owner, .. } | C::RemoveRule { owner, .. } => owner.to_string(),
+        C::UpdateGroup { name, .. } | C::DeleteGroup { name } => named("group", name),
+        C::SetCapacity { fs, .. } => named("filesystem", fs),
+        C::SetUserKeys { tier, .. } => tier.to_string(),
+        C::S3(change) => match &**change {
+            S3Change::AddBucket(bucket) => named("filesystem", &bucket.fs),
+            S3Change::RemoveBucket { name } => named("bucket", name),
+            S3Change::CreateKey { .. } => "the organization of the new key".into(),
+            S3Change::RevokeKey { id } => named("S3 key", id),
+        },
+        _ => "the organization that it names".into(),
+    }
 }
 
 impl Cluster {
@@ -36,7 +63,7 @@ impl Cluster {
         self.map.filesystems.iter().any(|entry| entry.id == fs).then(|| self.access.ownership(fs).organization)
     }
 
-    fn owner_by_name(&self, name: &str) -> Option<u32> {
+    pub(super) fn owner_by_name(&self, name: &str) -> Option<u32> {
         self.owner(self.map.filesystems.iter().find(|entry| entry.given_name() == name)?.id)
     }
 
@@ -90,6 +117,7 @@ impl Cluster {
                 Subject::Organization(access.group(name).ok().map(|group| group.organization))
             }
             C::SetCapacity { fs, .. } => Subject::Organization(self.owner_by_name(fs)),
+            C::S3(change) => Subject::Organization(self.owner_of_s3_change(change, own)),
             C::SetUserKeys { tier, .. } => {
                 Subject::UserKeys(self.map.tiers.iter().find(|it| it.id == *tier).and_then(|it| self.owner(it.fs)))
             }
@@ -115,7 +143,7 @@ impl Cluster {
             format!("{who} may not make this change: that needs an administrator with the cluster key")
         } else if organization != Some(credential.organization) {
             // The reason does not tell whether the object exists.
-            format!("{who} may change only what its own organization has, and that has nothing of this name")
+            format!("{who} may change only what its own organization has, and {} is not that", object_of(request))
         } else {
             return Ok(credential.organization);
         };

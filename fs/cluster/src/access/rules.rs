@@ -2,7 +2,7 @@
 
 use forebay_env::Batch;
 use forebay_types::FsId;
-use forebay_wire::access::{ExportRule, FsGroup, MAX_CREDENTIAL_ID, ROOT, RuleOwner};
+use forebay_wire::access::{CredentialRole, ExportRule, FsGroup, MAX_CREDENTIAL_ID, ROOT, RuleOwner};
 use forebay_wire::cluster::ClusterError;
 
 use super::{Access, Exports, STATE, invalid};
@@ -139,6 +139,12 @@ impl Cluster {
         let credential = credential.map(|name| self.access.named(name)).transpose()?;
         if let Some(credential) = credential {
             self.access.need_same_organization(list, &owner.to_string(), credential.organization)?;
+            if credential.role == CredentialRole::OrgAdmin {
+                return invalid(format!(
+                    "rules do not apply to org-admin credential '{}': create one with --role node",
+                    credential.name
+                ));
+            }
         }
         let rule = ExportRule { credential: credential.map(|found| found.id), ..rule };
         let place = before.map(|id| self.access.place_of_rule(list, owner, id)).transpose()?;

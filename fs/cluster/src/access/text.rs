@@ -1,6 +1,6 @@
 //! Describes changes of access for the event log.
 
-use forebay_wire::access::{AccessChange, AuthMode, GroupDefaults};
+use forebay_wire::access::{AccessChange, AuthMode, GroupDefaults, S3Change};
 
 /// A size in the largest unit that divides it.
 pub(super) fn size(bytes: u64) -> String {
@@ -54,5 +54,19 @@ pub(crate) fn describe(change: &AccessChange) -> String {
                 if keys.is_some() { "set" } else { "removed" }
             )
         }
+        C::S3(change) => match &**change {
+            S3Change::AddBucket(bucket) => {
+                let snapshot = bucket.snapshot.as_ref().map(|(_, name)| format!(" in snapshot '{name}'"));
+                let place = format!("{}/{}{}", bucket.fs, bucket.path, snapshot.unwrap_or_default());
+                format!(
+                    "added bucket '{}' for {place}{}",
+                    bucket.name,
+                    if bucket.read_only { ", read-only" } else { "" }
+                )
+            }
+            S3Change::RemoveBucket { name } => format!("removed bucket '{name}'"),
+            S3Change::CreateKey { key, .. } => format!("created S3 key {} for user {}", key.id, key.uid),
+            S3Change::RevokeKey { id } => format!("revoked S3 key {id}"),
+        },
     }
 }

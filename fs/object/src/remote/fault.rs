@@ -160,7 +160,9 @@ fn remedy(status: u16, code: &str, message: &str, region: Option<&str>) -> Optio
         _ if wrong_region => "check the tier's --region and --endpoint".to_owned(),
         ("RequestTimeTooSkewed", _) => "correct the clock of the storage hosts".to_owned(),
         ("SecondLevelDomainForbidden" | "PathStyleDomainForbidden", _) => "set --addressing virtual-host".to_owned(),
-        _ if BAD_CREDENTIALS.contains(&code) => "check the tier's credentials".to_owned(),
+        _ if BAD_CREDENTIALS.contains(&code) => {
+            "check the tier's credentials, or your own keys if you have set any".to_owned()
+        }
         _ if message.contains("Object Lock") => "set the tier's --checksum sha256".to_owned(),
         _ => return None,
     })

@@ -19,7 +19,8 @@ fn only_overload_and_outages_are_transient() {
 #[test]
 fn the_text_names_the_cause_and_hides_secrets() {
     let fault = response(400, "InvalidToken", "token hush is\tbad");
-    assert_eq!(fault.text, "HTTP 400 InvalidToken: token (hidden) is bad (check the tier's credentials)");
+    let remedy = "check the tier's credentials, or your own keys if you have set any";
+    assert_eq!(fault.text, format!("HTTP 400 InvalidToken: token (hidden) is bad ({remedy})"));
     assert_eq!(fault.cause, Cause::Credentials);
     let mut headers = http::HeaderMap::new();
     headers.insert("x-amz-bucket-region", "eu-north-1".parse().unwrap());

@@ -207,8 +207,10 @@ impl<'a> Principal<'a> {
         use ClusterRequest as C;
         match request {
             // The replies lose what belongs to other filesystems.
-            C::Identify | C::GetMap { .. } | C::CurrentMap | C::Status | C::Level { .. } => Ok(()),
+            C::Identify | C::GetMap { .. } | C::CurrentMap | C::Status | C::Level { .. } | C::HostLevel => Ok(()),
             C::Snapshots { fs } => fs.map_or(Ok(()), |fs| self.readable(fs).map(drop)),
+            // The reply says that its organization has no such filesystem.
+            C::MountRule { .. } if self.is_admin() => Ok(()),
             C::OpenSession { fs, .. } | C::MountRule { fs } => self.named(fs).map(drop),
             C::RenewSession { session } | C::CloseSession { session } => self.own(*session),
             C::ReportActivity(rows) => rows.iter().try_for_each(|row| self.named(&row.filesystem).map(drop)),
@@ -222,9 +224,20 @@ impl<'a> Principal<'a> {
             }
             C::TierCredentials { .. } | C::StoreSettings { .. } => self.never("read the secrets of a cold tier"),
             C::Admin { request, .. } | C::AdminAs { request, .. } => self.change(request),
+            // The cluster group returns only the buckets and keys of its organization.
+            C::S3Catalog { secrets: false, .. } => self.admin("list buckets and S3 keys"),
+            C::S3Catalog { secrets: true, .. } if self.credential.role == CredentialRole::Gateway => Ok(()),
+            C::S3Catalog { secrets: true, .. } => {
+                let (name, role) = (&self.credential.name, self.credential.role.word());
+                let reason = format!(
+                    "{role} credential '{name}' may not fetch the secrets of S3 keys: an administrator can create one \
+                     that may with 'forebay credential create --role gateway'"
+                );
+                Err(Denial { errno: Errno::NotPermitted, reason })
+            }
             // The cluster group returns only the events of its organization.
             C::Events(_) | C::ApplyAccess(_) => self.admin("inspect the cluster"),
-            C::HostStats | C::HostReport | C::HostLevel | C::KeyStatus => self.never("inspect the cluster"),
+            C::HostStats | C::HostReport | C::KeyStatus => self.never("inspect the cluster"),
             C::SnapshotNote(
                 SnapshotNote::Taken { .. }
                 | SnapshotNote::Failed { .. }
@@ -263,7 +276,8 @@ impl<'a> Principal<'a> {
                 | C::CreateGroup { .. }
                 | C::UpdateGroup { .. }
                 | C::DeleteGroup { .. }
-                | C::SetCapacity { .. },
+                | C::SetCapacity { .. }
+                | C::S3(_),
             ) => self.admin("change the cluster"),
             A::AttachTier(_)
             | A::ReattachTier { .. }
@@ -328,6 +342,7 @@ impl<'a> Principal<'a> {
             | R::Permissions { .. }
             | R::ReadDir { .. }
             | R::ReadPart { .. }
+            | R::ReadSorted { .. }
             | R::Layout { .. }
             | R::ReadLink { .. }
             | R::GetXattr { .. }

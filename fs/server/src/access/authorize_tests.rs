@@ -59,6 +59,7 @@ fn allowed_under(policy: &AccessPolicy) -> BTreeSet<String> {
     let all = [
         allowed_of("cluster", |request| match request {
             ClusterRequest::Admin { .. } | ClusterRequest::AdminAs { .. } => who.never("be listed twice"),
+            ClusterRequest::S3Catalog { .. } => who.never("skip its own test"),
             request => authorize(&who, Request::Cluster(request)),
         }),
         allowed_of("chunk", |request| authorize(&who, Request::Chunk(request))),
@@ -90,7 +91,7 @@ fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
 #[test]
 fn each_role_and_rule_allows_exactly_its_requests() {
     let mut expected = names(&[
-        ("cluster", "Identify GetMap CurrentMap Status Level RenewSession CloseSession"),
+        ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
         ("lease", "Poll Give Offer Withdraw"),
         ("tier", "Poll Cancel LeftOut"),
     ]);
@@ -114,7 +115,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
-        ("read", "Open"),
+        ("read", "Open ReadSorted"),
         ("mutate", "EndSession"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
@@ -132,7 +133,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("mutate", "Commit CommitAll Share"),
     ];
     check(&writes, CredentialRole::Node, &[rule(false)]);
-    check(&[], CredentialRole::Gateway, &[rule(false)]);
+    assert_eq!(allowed(CredentialRole::Gateway, &[rule(false)]), allowed(CredentialRole::Node, &[rule(false)]));
     // A rule for all credentials.
     check(&[], CredentialRole::Stager, &[ExportRule::default()]);
     let staging = [
@@ -152,11 +153,22 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "access",
             "CreateCredential RevokeCredential AddRule RemoveRule CreateGroup UpdateGroup DeleteGroup SetCapacity",
         ),
+        ("access", "S3"),
         ("read", "Snapshot"),
         ("mutate", "Purge"),
         ("task", "Upload ReleaseTier Collect"),
     ];
     check(&administering, CredentialRole::OrgAdmin, &[]);
+}
+
+#[test]
+fn only_a_gateway_gets_the_secrets_of_s3_keys_and_only_an_administrator_lists_them() {
+    for role in CredentialRole::ALL {
+        let policy = policy(role, &[rule(false)]);
+        let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
+        let may = |secrets| who.cluster(&ClusterRequest::S3Catalog { known: Epoch(0), secrets }).is_ok();
+        assert_eq!((may(true), may(false)), (role == CredentialRole::Gateway, role == CredentialRole::OrgAdmin));
+    }
 }
 
 #[test]

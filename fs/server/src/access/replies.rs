@@ -65,7 +65,9 @@ fn hide(who: &Principal<'_>, reply: &mut ClusterReply) {
             catalog.holds.retain(|(id, _)| ids.contains(id));
             catalog.failures.retain(|(id, _)| ids.contains(id));
         }
-        ClusterReply::Error(ClusterError::NoFilesystem { have, .. }) => *have = names.join(", "),
+        ClusterReply::Error(ClusterError::NoFilesystem { have, .. }) => {
+            *have = if names.is_empty() { "none".into() } else { names.join(", ") };
+        }
         _ => {}
     }
 }
@@ -74,9 +76,24 @@ impl Member {
     /// Returns the rule for a credential's mount, from a policy that is as new as this host's map.
     pub(crate) async fn mount_rule(&self, peer: &PeerInfo, fs: &str) -> Result<ClusterReply, ClusterError> {
         let no_rule = || ClusterError::Invalid { reason: "export rules do not apply to the cluster key".into() };
-        let (credential, policy) = (peer.credential.ok_or_else(no_rule)?, self.access_at(self.map.epoch()).await?);
-        let rule = Principal::of(&policy, credential, peer.addr.ip()).and_then(|who| who.mount_rule(fs));
-        Ok(ClusterReply::MountRule(Box::new(rule.map_err(ClusterError::Denied)?)))
+        let credential = peer.credential.ok_or_else(no_rule)?;
+        let find = |policy: &AccessPolicy| {
+            let who = Principal::of(policy, credential, peer.addr.ip()).map_err(ClusterError::Denied)?;
+            who.mount_rule(fs).map_err(|denial| match who.is_admin() {
+                // `visible` fills in what its organization has.
+                true => ClusterError::NoFilesystem { name: fs.into(), have: String::new() },
+                false => ClusterError::Denied(denial),
+            })
+        };
+        let mut rule = find(&*self.access_at(self.map.epoch()).await?);
+        if matches!(rule, Err(ClusterError::NoFilesystem { .. })) {
+            // It may have been created a moment ago.
+            if !self.refresh_access().await {
+                return Err(Refusal::Unsure.into());
+            }
+            rule = find(&self.access.policy());
+        }
+        Ok(ClusterReply::MountRule(Box::new(rule?)))
     }
 
     /// Returns what the peer may see of a reply.
