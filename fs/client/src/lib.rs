@@ -70,6 +70,7 @@ mod shape;
 mod shard;
 mod snapshot;
 mod snapshot_admin;
+mod sorted;
 mod space;
 mod stat_prefetch;
 mod stripe;
@@ -93,6 +94,7 @@ pub use repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use shape::Allocation;
 pub use snapshot::SnapshotReader;
 pub use snapshot_admin::SnapshotWork;
+pub use sorted::{NamedInode, SortedPage};
 pub use task::TaskRun;
 pub use write::{Writer, Written};
 

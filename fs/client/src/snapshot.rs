@@ -74,6 +74,18 @@ impl SnapshotReader {
         self.fs.list_parts(cred, dir, after, limit, with_attrs).await
     }
 
+    /// [`Filesystem::list_sorted`] in the snapshot.
+    pub async fn list_sorted(
+        &self,
+        cred: &Cred,
+        dir: &Attr,
+        from: &[u8],
+        limit: u32,
+        xattr: &[u8],
+    ) -> Result<crate::SortedPage, ClientError> {
+        self.fs.list_sorted(cred, dir, from, limit, xattr).await
+    }
+
     /// Target of a symlink.
     pub async fn readlink(&self, ino: InodeId) -> Result<Bytes, ClientError> {
         self.fs.readlink(&Cred::ROOT, ino).await

@@ -6,6 +6,7 @@ mod keys;
 mod organizations;
 mod rights;
 mod rules;
+pub(crate) mod s3;
 mod text;
 
 use std::collections::BTreeMap;
@@ -68,6 +69,7 @@ pub(crate) struct Access {
     organizations: BTreeMap<u32, Organization>,
     groups: BTreeMap<u32, FsGroup>,
     user_tiers: BTreeMap<TierId, UserTierRecord>,
+    s3: s3::S3Records,
     state: State,
 }
 
@@ -88,6 +90,7 @@ impl Access {
             organizations: ORGANIZATIONS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id, it)).collect(),
             groups: GROUPS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id, it)).collect(),
             user_tiers: USER_TIERS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.tier.id, it)).collect(),
+            s3: s3::S3Records::load(kv)?,
             state: STATE.get(kv, b"")?.map(|(state, _)| state).unwrap_or_default(),
         })
     }
@@ -123,6 +126,7 @@ impl Access {
     }
 
     pub fn remove_filesystem(&mut self, fs: FsId, stores: &mut Batch) {
+        self.s3.remove_buckets_of(fs, stores);
         if self.exports.remove(&fs).is_some() {
             EXPORTS.delete(stores, &fs.0.to_be_bytes());
         }
@@ -226,6 +230,7 @@ impl Cluster {
             AccessChange::SetUserKeys { tier, uid, prefix, keys } => {
                 self.set_user_keys(tier, (uid, prefix), keys, stores)?.0
             }
+            AccessChange::S3(change) => self.change_s3(&change, own, stores).map(|()| 0)?,
         };
         if stores.writes.len() > writes {
             self.store_map(stores);

@@ -288,6 +288,9 @@ impl Cluster {
             ClusterRequest::Snapshots { fs } => Ok(ClusterReply::Snapshots(Box::new(self.snapshots.list(fs)))),
             ClusterRequest::SnapshotNote(note) => self.note_snapshot(note, is_host, stores),
             ClusterRequest::AccessPolicy { known } => Ok(ClusterReply::AccessPolicy(self.access_policy(known))),
+            ClusterRequest::S3Catalog { known, secrets } => Ok(ClusterReply::S3Catalog(
+                (known != self.map.epoch).then(|| Box::new(self.s3_catalog(caller, secrets))),
+            )),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),

@@ -239,5 +239,7 @@ fn golden_bytes() {
     check(&mut golden, &crate::access::GROUPS);
     check(&mut golden, &crate::access::USER_TIERS);
     check(&mut golden, &crate::events::AUDIENCES);
+    check(&mut golden, &crate::access::s3::BUCKETS);
+    check(&mut golden, &crate::access::s3::S3_KEYS);
     golden.finish();
 }

@@ -22,7 +22,13 @@ pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 /// Whether the mode bits and the ACL grant the caller all of `want`. A frozen inode is never writable, except by the
 /// superuser. The superuser passes every check here; execute permission is checked on the node that runs the file.
 pub(crate) fn may(inode: &Inode, cred: &Cred, want: u16) -> bool {
-    cred.uid == 0 || (!(inode.frozen && want & WRITE != 0) && grants(&inode.attr, inode.acl.as_deref(), cred, want))
+    let is_granted = || cred.is_checked_by_kernel() || grants(&inode.attr, inode.acl.as_deref(), cred, want);
+    cred.uid == 0 || (!(inode.frozen && want & WRITE != 0) && is_granted())
+}
+
+/// Whether the caller may give a file to a group, or set its set-group-id bit.
+pub(crate) fn may_use_group(cred: &Cred, gid: u32) -> bool {
+    cred.is_checked_by_kernel() || cred.in_group(gid)
 }
 
 /// Whether an inode's mode and access ACL give a user other than root the bits `want` of `rwx`. `acl` is the value of

@@ -393,6 +393,7 @@ impl DelegatedTree {
             | ReadOp::CloseAll { .. }
             | ReadOp::OpenNext { .. }
             | ReadOp::Layout { .. }
+            | ReadOp::ReadSorted { .. }
             | ReadOp::Above { .. }
             | ReadOp::Movable { .. }
             | ReadOp::FrozenInodes { .. }

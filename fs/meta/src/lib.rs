@@ -76,6 +76,7 @@ mod shard;
 mod slots;
 mod snapshot;
 mod snapshot_receiver;
+mod sorted;
 mod sparse;
 mod split;
 mod store;

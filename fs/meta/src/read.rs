@@ -19,7 +19,7 @@ use crate::record::{CookieRecord, Inode, decode, encode};
 use crate::shard::{Shard, has_extents};
 use crate::snapshot::{self, View};
 use crate::tx::Tx;
-use crate::{dir, extents, frozen, tree};
+use crate::{dir, extents, frozen, sorted, tree};
 
 /// The maximum bytes of inline data in one reply.
 pub(crate) const INLINE_PER_REPLY: u64 = 1 << 20;
@@ -69,6 +69,7 @@ impl Reader<'_> {
                 let held = *held || opens.holds(self.fs, self.session, *part);
                 self.readdir(*part, (*after, *below), *limit, *with_attrs, held, true)
             }
+            ReadOp::ReadSorted { part, from, limit, xattr } => sorted::page(self, *part, from, *limit, xattr),
             ReadOp::Layout { dir } => match self.inode(*dir)?.split() {
                 Some(split) => Ok(MetaReply::Layout(Box::new(split.layout()))),
                 None => Ok(MetaReply::Done),

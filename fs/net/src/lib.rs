@@ -15,11 +15,13 @@
 //! services' names but nothing of what they do.
 #![forbid(unsafe_code)]
 
+mod address;
 mod call;
 mod connection;
 mod error;
 mod frame_io;
 pub mod handshake;
+pub mod https;
 mod key;
 #[cfg(test)]
 mod lib_tests;
@@ -32,6 +34,7 @@ mod socket;
 mod stream;
 mod tls;
 
+pub use address::{DEFAULT_PORT, host_address};
 pub use call::{call_chunk, call_cluster, call_lease, call_lock, call_meta, call_raft, call_tier, send_raft};
 pub use connection::{Answer, Connection, Connector};
 pub use error::{AuthFailure, NetError};

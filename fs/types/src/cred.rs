@@ -17,6 +17,24 @@ impl Cred {
     /// The superuser.
     pub const ROOT: Self = Self { uid: 0, gid: 0, groups: Vec::new() };
 
+    /// Not a group that anybody can have: `chown` reads it as "no change".
+    const CHECKED: u32 = u32::MAX;
+
+    /// Says that a kernel has checked the modes and ACLs for this caller, with groups that `groups` may lack. Shards
+    /// then do not check them again. Needs cluster level 3.
+    #[must_use]
+    pub fn checked_by_kernel(mut self) -> Self {
+        self.groups.truncate(crate::limits::GROUPS_MAX - 1);
+        self.groups.push(Self::CHECKED);
+        self
+    }
+
+    /// Whether it comes from [`Self::checked_by_kernel`].
+    #[must_use]
+    pub fn is_checked_by_kernel(&self) -> bool {
+        self.groups.last() == Some(&Self::CHECKED)
+    }
+
     /// Whether the caller is a member of `gid`.
     #[must_use]
     pub fn in_group(&self, gid: u32) -> bool {

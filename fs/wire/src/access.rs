@@ -6,14 +6,16 @@
 mod keys;
 mod network;
 mod organization;
+mod s3;
 mod user_tier;
 
-use forebay_types::{Epoch, Errno, FsId, TierId};
+use forebay_types::{Cred, Epoch, Errno, FsId, TierId};
 use serde::{Deserialize, Serialize};
 
 pub use self::keys::{DataKeys, WrappedKey};
 pub use self::network::Network;
 pub use self::organization::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
+pub use self::s3::{Bucket, S3Catalog, S3Change, S3Key, check_bucket_name};
 pub use self::user_tier::{UserKeys, UserTier, site_tier, user_tier_id};
 
 /// The highest id of a credential. A session id has room for 24 bits.
@@ -31,7 +33,7 @@ pub enum CredentialRole {
     Node,
     /// Also set quotas and holds, record events, and move data between them and their tiers.
     Stager,
-    /// Mount them to serve them over another protocol.
+    /// Mount them to serve them over another protocol, and fetch the secrets of its organization's S3 keys.
     Gateway,
     /// Use and administer all filesystems, groups and credentials of its organization. It needs no rule.
     OrgAdmin,
@@ -103,6 +105,14 @@ impl ExportRule {
         }
         let source = names(subdirectory.unwrap_or_default());
         source.starts_with(&names(path)) && !source.contains(&"..")
+    }
+
+    /// Whether the rule admits a user.
+    #[must_use]
+    pub fn lists(&self, cred: &Cred) -> bool {
+        (self.users.is_empty() && self.groups.is_empty())
+            || self.users.contains(&cred.uid)
+            || self.groups.iter().any(|group| cred.in_group(*group))
     }
 }
 
@@ -364,6 +374,8 @@ pub enum AccessChange {
         /// The keys; `None` removes them.
         keys: Option<UserKeys>,
     },
+    /// Change the buckets or the keys of the S3 gateway.
+    S3(Box<S3Change>),
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::heartbeat::{DriveFailure, Heartbeat, ReplicaStatus, SlotProgress};
 use crate::access::{
-    AccessChange, AccessPolicy, DataKeys, Denial, MountRule, NewFilesystem, PolicyVersion, WrappedKey,
+    AccessChange, AccessPolicy, DataKeys, Denial, MountRule, NewFilesystem, PolicyVersion, S3Catalog, WrappedKey,
 };
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
@@ -191,6 +191,13 @@ pub enum ClusterRequest {
         fs: Option<FsId>,
         /// What happened.
         text: String,
+    },
+    /// Get the buckets and keys of the S3 gateway. Returns [`ClusterReply::S3Catalog`].
+    S3Catalog {
+        /// The epoch of the catalog that the caller has.
+        known: Epoch,
+        /// Whether to include the secrets. The cluster key then gets only what the organization root has.
+        secrets: bool,
     },
 }
 
@@ -462,6 +469,8 @@ pub enum ClusterReply {
     },
     /// Reply to [`ClusterRequest::DataKeys`].
     DataKeys(DataKeys),
+    /// Reply to [`ClusterRequest::S3Catalog`]; `None` if the caller has the current one.
+    S3Catalog(Option<Box<S3Catalog>>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

@@ -78,7 +78,7 @@ impl Request for ClusterRequest {
             | Self::Events(_) => V19,
             Self::HostReport | Self::FullScrub | Self::Recover(_) => V20,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => V20,
-            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } => V20,
+            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => V20,
         }
     }
 }
@@ -165,7 +165,7 @@ impl Request for ReadOp {
             | Self::Movable { .. } => V18,
             Self::WriteLease { .. } | Self::Class { .. } => V19,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
-            Self::Permissions { .. } => V20,
+            Self::Permissions { .. } | Self::ReadSorted { .. } => V20,
         }
     }
 }

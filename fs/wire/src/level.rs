@@ -127,7 +127,7 @@ impl ClusterRequest {
             | Self::PrepareLevel(_) => Level::ONE,
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
-            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } => Level::THREE,
+            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => Level::THREE,
         }
     }
 }

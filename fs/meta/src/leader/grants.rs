@@ -192,6 +192,18 @@ pub fn try_read<K: Kv>(
                 entry.attr = entry.attr.take().filter(|_| grants.table.is_complete(inode, by.session, now));
             }
         }
+        (MetaReply::Sorted { entries, .. }, _) => {
+            for entry in entries.iter_mut().filter(|entry| entry.attr.is_some()) {
+                let inode = (by.fs, entry.ino);
+                let is_flushed = match entry.kind {
+                    FileKind::Directory => grants.table.is_current(inode, by.session, now),
+                    _ => grants.table.may_read(inode, by.session, now),
+                };
+                if !is_flushed || !grants.table.is_complete(inode, by.session, now) {
+                    (entry.attr, entry.xattr) = (None, None);
+                }
+            }
+        }
         (MetaReply::Opened(files), ReadOp::OpenNext { dir, .. }) => {
             grants.shared(*dir)?;
             let mut given = Vec::with_capacity(files.len());

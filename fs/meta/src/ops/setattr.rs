@@ -31,7 +31,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, set: &SetAttr) 
     }
     if let Some(mode) = set.mode {
         let mut mode = mode & 0o7777;
-        if m.cred.uid != 0 && !m.cred.in_group(inode.attr.gid) {
+        if m.cred.uid != 0 && !crate::access::may_use_group(&m.cred, inode.attr.gid) {
             mode &= !SETGID;
         }
         inode.attr.mode = mode;
@@ -60,7 +60,10 @@ fn check(tx: &Tx<'_>, m: &Mutation, inode: &Inode, set: &SetAttr) -> Result<(), 
     if !root && set.uid.is_some_and(|uid| !owner || uid != inode.attr.uid) {
         return Err(Errno::NotPermitted);
     }
-    if set.gid.is_some_and(|gid| !root && !(owner && (gid == inode.attr.gid || cred.in_group(gid)))) {
+    if set
+        .gid
+        .is_some_and(|gid| !root && !(owner && (gid == inode.attr.gid || crate::access::may_use_group(cred, gid))))
+    {
         return Err(Errno::NotPermitted);
     }
     if set.mode.is_some() && !owner {

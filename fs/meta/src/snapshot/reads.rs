@@ -26,6 +26,7 @@ impl View<'_> {
             | ReadOp::GetAttr { .. }
             | ReadOp::ReadDir { .. }
             | ReadOp::ReadPart { .. }
+            | ReadOp::ReadSorted { .. }
             | ReadOp::Layout { .. }
             | ReadOp::ReadLink { .. }
             | ReadOp::GetXattr { .. }

@@ -14,6 +14,7 @@ impl ReadOp {
             | Self::FrozenLookup { parent: ino, .. }
             | Self::ReadDir { dir: ino, .. }
             | Self::ReadPart { part: ino, .. }
+            | Self::ReadSorted { part: ino, .. }
             | Self::Layout { dir: ino }
             | Self::Permissions { dir: ino }
             | Self::GetAttr { ino }

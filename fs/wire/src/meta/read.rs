@@ -261,6 +261,18 @@ pub enum ReadOp {
         /// The directory or partition.
         dir: InodeId,
     },
+    /// List a directory, or one partition of it, in the byte order of the names. Returns [`MetaReply::Sorted`]. It needs
+    /// permission to read and to search, and grants no lease on the entries.
+    ReadSorted {
+        /// The directory or partition.
+        part: InodeId,
+        /// The lowest name to return.
+        from: Bytes,
+        /// Most entries in the reply.
+        limit: u32,
+        /// The extended attribute to return with each entry; it must be in the `user` namespace.
+        xattr: Bytes,
+    },
 }
 
 /// Describes the entries that a session still has cached from an ended delegation.

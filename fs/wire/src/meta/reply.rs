@@ -162,6 +162,30 @@ pub enum MetaReply {
     },
     /// A reply about snapshots.
     Snapshot(Box<super::SnapshotReply>),
+    /// Reply to [`ReadOp::ReadSorted`](super::ReadOp::ReadSorted).
+    Sorted {
+        /// In order of name, without `.` and `..`.
+        entries: Vec<SortedEntry>,
+        /// Whether no name follows.
+        end: bool,
+        /// The other partitions, if this is a split directory.
+        others: Vec<InodeId>,
+    },
+}
+
+/// An entry of a listing by name.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct SortedEntry {
+    /// Its name.
+    pub name: Bytes,
+    /// Its inode.
+    pub ino: InodeId,
+    /// Its file type.
+    pub kind: FileKind,
+    /// Its attributes, if the inode is in this shard and no session may have newer ones.
+    pub attr: Option<Attr>,
+    /// The requested extended attribute, if it has that and the caller may read it. Valid only with `attr`.
+    pub xattr: Option<Bytes>,
 }
 
 /// A live stripe, for a host that verifies its chunks.

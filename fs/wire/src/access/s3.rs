@@ -1,0 +1,95 @@
+//! The buckets and keys of the S3 gateway. The cluster group stores them, and gateways fetch them.
+
+use forebay_types::{Epoch, FsId};
+use serde::{Deserialize, Serialize};
+
+use crate::store::Secret;
+
+/// A directory that gateways serve as a bucket. It belongs to the organization of its filesystem.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Bucket {
+    /// Unique in the cluster.
+    pub name: String,
+    /// The filesystem's name. The bucket is deleted with its filesystem.
+    pub fs: String,
+    /// The directory, without a slash at either end; empty for the root.
+    pub path: String,
+    /// The id and the name of the snapshot that it shows, if it does not show the live filesystem.
+    pub snapshot: Option<(FsId, String)>,
+    /// Whether changes are refused.
+    pub read_only: bool,
+    /// When it was added, in seconds since 1970. The cluster group fills it in.
+    pub created_s: i64,
+}
+
+/// An S3 key pair, which acts as a POSIX user.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct S3Key {
+    /// The access key id.
+    pub id: String,
+    /// The secret access key; empty unless a gateway has asked.
+    pub secret: Secret,
+    /// The organization whose gateways accept it. The cluster group fills it in.
+    pub organization: u32,
+    /// The user; never 0. Gateways look up its groups.
+    pub uid: u32,
+    /// The only buckets that it may use; empty for all.
+    pub buckets: Vec<String>,
+    /// Whether changes are refused.
+    pub read_only: bool,
+    /// When it was created, in seconds since 1970. The cluster group fills it in.
+    pub created_s: i64,
+    /// When it stops working.
+    pub expires_s: Option<i64>,
+}
+
+/// The buckets and keys that a caller may see.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct S3Catalog {
+    /// The epoch of the map that it belongs to.
+    pub epoch: Epoch,
+    /// In order of name.
+    pub buckets: Vec<Bucket>,
+    /// In order of id.
+    pub keys: Vec<S3Key>,
+}
+
+/// A change of the [`S3Catalog`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum S3Change {
+    /// Add a bucket.
+    AddBucket(Bucket),
+    /// Remove a bucket. Its files stay.
+    RemoveBucket {
+        /// Its name.
+        name: String,
+    },
+    /// Add a key.
+    CreateKey {
+        /// The key.
+        key: S3Key,
+        /// Its organization; `None` for that of its first bucket, or else of the caller.
+        organization: Option<String>,
+    },
+    /// Delete a key.
+    RevokeKey {
+        /// Its access key id.
+        id: String,
+    },
+}
+
+/// Checks a bucket's name against the rules of S3, which clients apply too.
+pub fn check_bucket_name(name: &str) -> Result<(), String> {
+    let is_label = |label: &str| {
+        let is_legal = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        !label.is_empty() && label.bytes().all(is_legal) && !label.starts_with('-') && !label.ends_with('-')
+    };
+    let is_reserved = name.parse::<std::net::Ipv4Addr>().is_ok() || name.starts_with("xn--");
+    if (3..=63).contains(&name.len()) && name.split('.').all(is_label) && !is_reserved {
+        return Ok(());
+    }
+    Err(format!(
+        "'{}' is not a bucket name: use 3 to 63 lowercase letters, digits, '-' and '.', as in a host name",
+        name.chars().take(80).collect::<String>().escape_debug()
+    ))
+}
