@@ -114,6 +114,16 @@ impl File {
         self.locks_lost.load(Ordering::Acquire)
     }
 
+    /// Passes on the result of a flush to the writer, who then is not told of the discarded data again.
+    pub fn reported(&self, flushed: Result<(), ClientError>) -> Result<(), ClientError> {
+        flushed.inspect_err(|error| {
+            let mut state = self.lock();
+            if state.is_over_limit(error) {
+                state.error = None;
+            }
+        })
+    }
+
     /// Fails a write if a lock was lost since it began. `times_lost` is the count from its start.
     pub fn check_locks(&self, times_lost: u64) -> Result<(), ClientError> {
         if self.times_lock_lost() == times_lost { Ok(()) } else { Err(ClientError::LeaseLost { ino: self.ino }) }

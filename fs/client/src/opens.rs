@@ -186,10 +186,16 @@ impl Filesystem {
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
         self.until_merged(ino).await;
         let follows = self.may_write_after_close(ino);
-        let flushed = if follows { Ok(()) } else { self.flush(ino).await };
+        let mut flushed = if follows { Ok(()) } else { self.settle(ino).await };
         self.report_access(ino).await;
         if let Some(file) = self.files.find(ino) {
-            file.lock().closed();
+            let mut state = file.lock();
+            state.closed();
+            // Until the last release, an error stays for the writer: this may be a reader.
+            if let Some(earlier) = (state.opens == 0 && !follows).then(|| state.error.take()).flatten() {
+                flushed = flushed.and(Err(earlier));
+            }
+            drop(state);
             if follows {
                 self.queue_after_close(file);
             }

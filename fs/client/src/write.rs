@@ -180,19 +180,19 @@ impl Filesystem {
             file.check_locks(locks_lost)?;
             self.buffer_data(&mut state, offset, data);
         }
-        self.flush_locked(file).await
+        file.reported(self.flush_locked(file).await)
     }
 
     async fn flush_if_over_limit(&self, file: &Arc<File>, unsent: u64) -> Result<(), ClientError> {
         if self.is_over_dirty_limit() {
-            return self.flush_file(file).await;
+            return file.reported(self.flush_file(file).await);
         }
         if unsent >= self.file_dirty_limit_bytes() {
             file.dirtied.notify_one();
             let lock = file.flush_lock.clone().lock_owned().await;
             if file.lock().error.is_some() {
                 // If write-back keeps failing, report the error to the writer instead of buffering more.
-                return self.ignore_removed(file, self.flush_locked(file).await);
+                return file.reported(self.ignore_removed(file, self.flush_locked(file).await));
             }
             // The channel closes once the first data is in flight. Until then the next write would still be over the
             // limit.
@@ -418,6 +418,12 @@ impl Filesystem {
             // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
             Err(error) if file.lock().is_over_limit(error) => {
                 tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
+                // Whichever call has caused this flush, and before the flush lock admits the writer's `close`.
+                let mut state = file.lock();
+                if state.opens > 0 {
+                    state.error = Some(error.clone());
+                }
+                drop(state);
                 flush_batch.done();
             }
             Err(_) => {}

@@ -34,6 +34,29 @@ fn try_it(at: &Mounted, place: usize, script: &str) -> String {
 }
 
 #[test]
+fn no_other_call_takes_the_quota_error_of_a_writer() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    done(&at, &["set", at.cluster.filesystem(), "--user", "alice", "--hard-limit", "4MiB"]);
+    let calls = [
+        "os.utime(f, (1, 1))",
+        "os.fchmod(f, 0o600)",
+        "os.ftruncate(f, 6 << 20)",
+        "os.posix_fallocate(f, 0, 1)",
+        "os.setxattr(f, 'user.a', b'b')",
+        "os.copy_file_range(os.open('f', os.O_RDONLY), os.open('g', os.O_WRONLY | os.O_CREAT), 1)",
+        "os.close(os.open('f', os.O_RDONLY)); os.stat('f'); os.utime('.')",
+        "os.close(os.open('f', os.O_WRONLY))",
+        "os.fsync(os.open('f', os.O_RDONLY))",
+    ];
+    for call in calls {
+        let write = "f = os.open('f', os.O_WRONLY | os.O_CREAT); os.write(f, os.urandom(5 << 20))";
+        let program = format!("import os\n{write}\ntry: {call}\nexcept OSError: pass\nos.close(f)");
+        let said = try_it(&at, 0, &format!("rm -f f g; python3 -c \"{program}\""));
+        assert!(said.contains("Disk quota exceeded"), "{call}: {said}");
+    }
+}
+
+#[test]
 fn user_directory_and_job_quotas_apply_on_every_node() {
     let at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let fs = at.cluster.filesystem().to_owned();

@@ -1,7 +1,7 @@
-//! Keeps the error of a `close` for the other processes that share the open file.
+//! Keeps the error about discarded data for a file's other writers.
 //!
-//! A child closes the descriptors that it has inherited, and ignores the result. The writer would otherwise never learn
-//! that its data was discarded.
+//! The client reports it once. A child closes the descriptors that it has inherited, and `touch` one of its own, and both
+//! ignore the result. The writer would otherwise never learn that its data was discarded.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use forebay_fuse::Errno;
 use forebay_fuse::abi::Handle;
 
-/// For each open file whose `close` has failed: the thread that got the error, and the error.
+/// The thread of an error that a call on another descriptor has got.
+const NOBODY: u32 = u32::MAX;
+
+/// For each open file with such an error: the thread whose `close` has got it, and the error.
 #[derive(Default)]
 pub(super) struct CloseErrors(Mutex<HashMap<u64, (u32, Errno)>>);
 
@@ -25,6 +28,16 @@ impl CloseErrors {
             errors.insert(handle.0, (pid, errno));
         }
         result.and(errors.get(&handle.0).filter(|(told, _)| *told != pid).map_or(Ok(()), |(_, errno)| Err(*errno)))
+    }
+
+    /// If a call has failed on a limit, keeps that for the file's other open files that write.
+    pub fn share(&self, result: Result<(), Errno>, others: impl FnOnce() -> Vec<Handle>) -> Result<(), Errno> {
+        if let Err(errno @ (Errno::EDQUOT | Errno::ENOSPC)) = result {
+            // Under the lock, so that no entry is added after its release.
+            let mut errors = self.lock();
+            errors.extend(others().into_iter().map(|other| (other.0, (NOBODY, errno))));
+        }
+        result
     }
 
     /// Returns and forgets the error, for an `fsync` or the file's release.

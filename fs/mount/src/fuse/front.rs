@@ -61,10 +61,15 @@ impl Front {
             traffic,
             passthrough,
             close_errors: Default::default(),
-            no_atime: options.no_atime,
-            no_dir_atime: options.no_atime || options.no_dir_atime,
+            no_atime: options.skips_atime(),
+            no_dir_atime: options.skips_atime() || options.no_dir_atime,
             timeout: options.timeout,
         }
+    }
+
+    /// Passes on the result of a call that reports write-back errors, and keeps such an error for the other writers.
+    fn tell_writers(&self, open: (InodeId, Handle), result: Result<(), Errno>) -> Result<(), Errno> {
+        self.close_errors.share(result, || self.ops.open_files.other_writers(open))
     }
 
     /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
@@ -383,17 +388,18 @@ impl forebay_fuse::Filesystem for Front {
         let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // The kernel does not sync direct writes itself.
         let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
+        let open = (ino, write.handle);
         if write.from_cache {
-            self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+            self.tell_writers(open, self.ops.write(at, ino, write).await.map_err(refuse(at)))?;
         } else {
             let unprivileged = write.kill_privileges.then(|| at.caller());
             let change = pin!(self.ops.write(at, ino, write));
-            self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at))?;
+            self.tell_writers(open, self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at)))?;
         }
         self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
-            Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at))?;
+            self.tell_writers(open, Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at)))?;
         }
         Ok(size)
     }
@@ -408,7 +414,7 @@ impl forebay_fuse::Filesystem for Front {
         if let Err(error) = &flushed {
             Box::pin(self.traffic.note_failed_close(at.caller().pid, at.caller().uid, error.to_string())).await;
         }
-        let result = flushed.and(unlocked).map_err(refuse(at));
+        let result = self.tell_writers((inode(node), handle), flushed.and(unlocked).map_err(refuse(at)));
         if writes(handle) { self.close_errors.closed(handle, at.caller().pid, result) } else { result }
     }
 
@@ -421,7 +427,6 @@ impl forebay_fuse::Filesystem for Front {
         flock: Option<LockOwner>,
     ) -> Result<(), Errno> {
         let ino = inode(node);
-        let _ = self.close_errors.take(handle);
         self.ops.appenders.release(ino, handle);
         self.ops.mapped.released(ino, handle);
         if let Some(copies) = &self.passthrough {
@@ -431,13 +436,15 @@ impl forebay_fuse::Filesystem for Front {
             // A killed program can leave a write in its channel.
             self.ops.writes.until_done(ino, 0..u64::MAX).await;
         }
+        let _ = self.close_errors.take(handle);
         let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
         let (unlocked, released) = tokio::join!(unlock, release);
         released.and(unlocked).map_err(refuse(at))
     }
 
     async fn fsync(&self, at: &Context, node: NodeId, handle: Handle, _data_only: bool) -> Result<(), Errno> {
-        self.ops.fs.fsync(inode(node)).await.map_err(refuse(at)).and(self.close_errors.take(handle))
+        let synced = self.ops.fs.fsync(inode(node)).await.map_err(refuse(at));
+        self.tell_writers((inode(node), handle), synced).and(self.close_errors.take(handle))
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {

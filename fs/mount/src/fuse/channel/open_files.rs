@@ -221,6 +221,13 @@ impl OpenFiles {
         self.part(ino).files.get(&ino).is_some_and(|file| file.bypassed_end >= end)
     }
 
+    /// The other handles of a file that can write.
+    pub fn other_writers(&self, (ino, handle): OpenId) -> Vec<Handle> {
+        let part = self.part(ino);
+        let all = part.files.get(&ino).into_iter().flat_map(|file| &file.handles);
+        all.filter(|(id, open)| **id != handle.0 && open.access != O_RDONLY).map(|(id, _)| Handle(*id)).collect()
+    }
+
     /// Whether any read through a handle could be admitted now.
     pub fn may_read(&self, (ino, handle): OpenId) -> bool {
         let part = self.part(ino);
