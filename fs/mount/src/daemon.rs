@@ -14,6 +14,7 @@ use forebay_direct::Sizing;
 use forebay_net::{ClusterKey, NetError, Role};
 use forebay_types::{Cred, Errno, FileKind};
 use forebay_wire::cluster::ClusterError;
+use forebay_wire::level::Level;
 use forebay_wire::node::{Fault, FaultClass};
 use nix::libc::{EBUSY, ENOTCONN};
 use nix::unistd::{SysconfVar, sysconf};
@@ -117,12 +118,12 @@ fn cluster_error(source: ClientError) -> MountError {
 
 /// Returns a cluster handle once one of its hosts has replied.
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
-    let MountOptions { timeout: operation, sync, read_around, .. } = request.options;
+    let MountOptions { timeout: operation, sync, export, read_around, .. } = request.options;
     let read_around_bytes = read_around.unwrap_or_else(default_read_around);
     let sizing @ Sizing { dirty_limit_bytes, .. } = Sizing::of_this_machine();
     let options = ClientOptions {
         timeout: operation,
-        delegate: !sync,
+        delegate: !sync && !export,
         read_around_bytes,
         dirty_limit_bytes,
         ..ClientOptions::default()
@@ -190,6 +191,10 @@ async fn serve(
         if fs.is_encrypted() && request.options.passthrough.is_some() {
             let reason = "would keep clear copies of an encrypted filesystem's files: use cache= instead".into();
             return Err(MountError::Option { option: "passthrough".into(), reason });
+        }
+        if request.options.export {
+            cluster.require_level(Level::THREE, "the mount option export").await.map_err(cluster_error)?;
+            crate::fuse::groups::trust_kernel();
         }
         fs.load_key().await.map_err(cluster_error)?;
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;

@@ -30,6 +30,12 @@ const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 pub struct MountEntry {
     /// Device, `major:minor`.
     pub device: String,
+    /// The directory of the filesystem that it shows; `/` unless it is a bind mount.
+    pub root: PathBuf,
+    /// Whether this mount refuses changes.
+    pub read_only: bool,
+    /// Whether it runs no programs.
+    pub no_exec: bool,
     /// The mountpoint.
     pub mountpoint: PathBuf,
     /// Filesystem type, such as `ext4`.
@@ -62,11 +68,15 @@ pub fn ours() -> io::Result<Vec<MountEntry>> {
 fn parse(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
     let device = String::from_utf8_lossy(fields.nth(2)?).into_owned();
-    let mountpoint = PathBuf::from(OsString::from_vec(unescape(fields.nth(1)?)));
+    let [root, mountpoint] =
+        [fields.next()?, fields.next()?].map(|path| PathBuf::from(OsString::from_vec(unescape(path))));
+    let options = fields.next()?;
+    let [read_only, no_exec] =
+        [&b"ro"[..], b"noexec"].map(|flag| options.split(|byte| *byte == b',').any(|it| it == flag));
     fields.find(|field| *field == b"-")?;
     let fstype = String::from_utf8_lossy(&unescape(fields.next()?)).into_owned();
     let source = String::from_utf8_lossy(&unescape(fields.next()?)).into_owned();
-    Some(MountEntry { device, mountpoint, fstype, source })
+    Some(MountEntry { device, root, read_only, no_exec, mountpoint, fstype, source })
 }
 
 /// Decodes the kernel's octal escapes for whitespace and backslashes.

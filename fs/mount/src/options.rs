@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use forebay_cache::LEAST_BYTES;
 use forebay_net::RdmaMode;
+pub use forebay_net::{DEFAULT_PORT, host_address};
 use forebay_types::parse_size;
 use forebay_wire::node::DEFAULT_SOCKET;
 
 use crate::MountError;
 
-/// Port for a host that is given without one.
-pub const DEFAULT_PORT: u16 = 7440;
 /// Default path of the cluster key (`key=`).
 pub const DEFAULT_KEY: &str = "/etc/forebay/cluster.key";
 /// Default path of the daemon's log (`log=`).
@@ -76,22 +75,6 @@ impl MountSource {
     }
 }
 
-/// Normalises a host to `host:port`, with [`DEFAULT_PORT`] if it has none and an IPv6 address in brackets. Returns
-/// `None` if it is invalid.
-#[must_use]
-pub fn host_address(host: &str) -> Option<String> {
-    let bare_v6 = !host.starts_with('[') && host.matches(':').count() > 1;
-    let (name, port) = match host.rsplit_once(':') {
-        Some((name, port)) if !bare_v6 && !port.ends_with(']') => (name, port.parse().ok().filter(|port| *port != 0)?),
-        _ => (host, DEFAULT_PORT),
-    };
-    let legal = |c: char| c.is_ascii_alphanumeric() || "._-:[]%".contains(c);
-    if name.is_empty() || !name.chars().all(legal) {
-        return None;
-    }
-    Some(if bare_v6 { format!("[{name}]:{port}") } else { format!("{name}:{port}") })
-}
-
 /// Where the dataset mount goes: the value of `datasets=`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Datasets {
@@ -110,6 +93,8 @@ pub enum Datasets {
 pub struct MountOptions {
     /// `ro`: read-only.
     pub read_only: bool,
+    /// Whether the export rule is read-only. It is not an option.
+    pub is_rule_read_only: bool,
     /// `suid`: honour set-user-id bits. Off by default.
     pub suid: bool,
     /// `dev`: allow access to device files. Off by default.
@@ -122,6 +107,9 @@ pub struct MountOptions {
     pub no_dir_atime: bool,
     /// `sync`: every write is durable when it returns.
     pub sync: bool,
+    /// `export`: the mount is served over NFS or SMB. Changes of names are durable when they return, and only the
+    /// kernel checks permissions.
+    pub export: bool,
     /// `blkdev`: mount on a loop device, so that the kernel passes umount(2) and syncfs(2) on.
     pub blkdev: bool,
     /// `timeo=SECONDS`: how long an operation is retried before it fails.
@@ -166,12 +154,14 @@ impl Default for MountOptions {
     fn default() -> Self {
         Self {
             read_only: false,
+            is_rule_read_only: false,
             suid: false,
             dev: false,
             exec: true,
             no_atime: false,
             no_dir_atime: false,
             sync: false,
+            export: false,
             blkdev: false,
             timeout: DEFAULT_TIMEOUT,
             key: DEFAULT_KEY.into(),
@@ -231,6 +221,11 @@ impl MountOptions {
         }
     }
 
+    /// Whether reads leave the access times as they are.
+    pub(crate) fn skips_atime(&self) -> bool {
+        self.no_atime || self.is_rule_read_only
+    }
+
     /// The directory for the dataset mount that goes with a main mount, or why there is to be none.
     pub(crate) fn dataset_directory(&self, mountpoint: &Path) -> Result<PathBuf, &'static str> {
         match &self.datasets {
@@ -261,6 +256,7 @@ impl MountOptions {
             "nodiratime" => self.no_dir_atime = true,
             "sync" => self.sync = true,
             "async" => self.sync = false,
+            "export" => self.export = true,
             "blkdev" => self.blkdev = true,
             other => return IGNORED.contains(&other) || other.starts_with("x-"),
         }
@@ -331,7 +327,7 @@ fn unknown(option: &str) -> MountError {
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, \
               datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
-              metrics=IP:PORT, blkdev, and name=NAME";
+              metrics=IP:PORT, blkdev, export, and name=NAME";
     let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
         Some(form) => format!("needs a value, as in {form}"),
         None => format!("is not known; there are {known}"),

@@ -34,7 +34,7 @@ fn invalid_sources_show_the_syntax() {
 fn parses_own_and_generic_options() {
     let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
          cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0,read_ahead=32MiB,max_background=64,nconnect=4,\
-         dir_times=lazy";
+         dir_times=lazy,export";
     let options = MountOptions::parse(options, false).unwrap();
     let expected = MountOptions {
         no_atime: true,
@@ -51,6 +51,7 @@ fn parses_own_and_generic_options() {
         max_background: Some(64),
         chunk_connections: Some(4),
         lazy_directory_times: true,
+        export: true,
         ..MountOptions::default()
     };
     assert_eq!(options, expected);

@@ -3,18 +3,30 @@
 //! FUSE sends only the caller's uid and gid, so the other groups are read from `/proc`. They are cached for 1 s, keyed
 //! by process and ids, because a process that changes its ids also changes its groups. A stale entry cannot grant
 //! access: the kernel checks every request against the caller's real groups before sending it.
+//!
+//! The threads of the kernel's NFS server do not show their caller's groups there, and let an owner open a file of any
+//! mode. So a mount with the option `export` tells the shards that the kernel's check is enough.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_fuse::abi::Caller;
-use forebay_types::limits;
+use forebay_types::{Cred, limits};
 
 /// How long groups are cached.
 const TTL: Duration = Duration::from_secs(1);
 /// Maximum number of callers. A full cache is cleared.
 const MAX_CALLERS: usize = 4096;
+
+/// Whether this process's mount has the option `export`.
+static TRUSTS_KERNEL: AtomicBool = AtomicBool::new(false);
+
+/// Leaves the checks of modes and ACLs to the kernel. Call before mounting.
+pub(crate) fn trust_kernel() {
+    TRUSTS_KERNEL.store(true, Relaxed);
+}
 
 /// Cache of recently read groups.
 #[derive(Default)]
@@ -23,6 +35,14 @@ pub(crate) struct GroupCache {
 }
 
 impl GroupCache {
+    /// The identity under which the shards serve a caller.
+    pub fn cred(&self, caller: Caller) -> Cred {
+        let cred = Cred { uid: caller.uid, gid: caller.gid, groups: self.of(caller) };
+        // The kernel has checked a squashed caller with its real ids.
+        let is_checked = TRUSTS_KERNEL.load(Relaxed) && caller.uid != 0 && !crate::export_rule::squashes_root();
+        if is_checked { cred.checked_by_kernel() } else { cred }
+    }
+
     /// Returns the caller's groups without its primary group, or none if the process is not visible to the daemon.
     pub fn of(&self, caller: Caller) -> Vec<u32> {
         let mut groups = self.with_root_group(caller);

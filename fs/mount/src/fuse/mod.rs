@@ -89,7 +89,7 @@ impl Ops {
 
     /// The caller's credentials, including the supplementary groups that FUSE does not send.
     fn cred(&self, caller: Caller) -> Cred {
-        Cred { uid: caller.uid, gid: caller.gid, groups: self.groups.of(caller) }
+        self.groups.cred(caller)
     }
 
     /// Allocates a handle for an opened file. The lowest bit records whether it is writable.

@@ -1,7 +1,7 @@
 //! Node ids and inode numbers below `.snapshots`.
 //!
-//! An inode number leaves no space for a snapshot's id, so node ids index a table. They have the top bit set, which no
-//! live inode has, and are never reused.
+//! Node ids have the top bit set, which no live inode has. The id of a node is made of its snapshot and its inode, so a
+//! file handle works on any mount. Where those two do not fit, the id is a count that only this mount knows.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,8 +13,25 @@ const TOP_BIT: u64 = 1 << 63;
 /// The node of `.snapshots` itself, and its inode number. It is not in the table.
 pub(super) const DIRECTORY_NODE: NodeId = NodeId(TOP_BIT);
 
+/// Marks a node id that has the snapshot's number above [`INODE_BITS`] bits of the inode.
+const STABLE_BIT: u64 = 1 << 62;
+const INODE_BITS: u32 = 40;
+
 /// An inode of a snapshot.
 type Key = (FsId, InodeId);
+
+fn stable_node((snapshot, ino): Key) -> Option<NodeId> {
+    let number = u64::from(snapshot.0.checked_sub(FsId::FIRST_SNAPSHOT.0)?);
+    let fits = number < STABLE_BIT >> INODE_BITS && ino.0 < 1 << INODE_BITS;
+    fits.then_some(NodeId(TOP_BIT | STABLE_BIT | number << INODE_BITS | ino.0))
+}
+
+/// The inode that a node id names by itself, if it does.
+pub(super) fn key_of(node: NodeId) -> Option<Key> {
+    let number = (node.0 & (STABLE_BIT - 1)) >> INODE_BITS;
+    let key = (FsId(FsId::FIRST_SNAPSHOT.0 + number as u32), InodeId(node.0 & ((1 << INODE_BITS) - 1)));
+    (stable_node(key) == Some(node)).then_some(key)
+}
 
 /// Whether a node is `.snapshots` or below it.
 pub(super) fn is_snapshot_node(node: NodeId) -> bool {
@@ -56,8 +73,10 @@ impl<T> Nodes<T> {
     /// Counts a lookup of an inode and returns its node. A known node keeps its value.
     pub fn look_up(&mut self, key: Key, value: T) -> NodeId {
         let node = *self.ids.entry(key).or_insert_with(|| {
-            self.last += 1;
-            NodeId(TOP_BIT | self.last)
+            stable_node(key).unwrap_or_else(|| {
+                self.last += 1;
+                NodeId(TOP_BIT | self.last)
+            })
         });
         self.slots.entry(node).or_insert(Slot { key, lookups: 0, value }).lookups += 1;
         node

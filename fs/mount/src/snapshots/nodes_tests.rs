@@ -17,7 +17,19 @@ fn a_node_lasts_until_its_last_lookup_is_forgotten() {
     assert_eq!(nodes.forget(node, 1), Some("first"));
     assert_eq!((nodes.get(node), nodes.find(key)), (None, None));
     assert_eq!(nodes.forget(node, 1), None);
-    assert_ne!(nodes.look_up(key, "again"), node, "an id is not reused");
+}
+
+#[test]
+fn a_node_id_names_its_inode_on_every_mount_or_is_never_reused() {
+    let (key, mut nodes) = ((SECOND, InodeId((1 << 40) - 1)), Nodes::new());
+    let node = nodes.look_up(key, ());
+    assert_eq!((key_of(node), Nodes::new().look_up(key, ())), (Some(key), node));
+    for too_large in [(FIRST, InodeId(1 << 40)), (FsId(FsId::FIRST_SNAPSHOT.0 + (1 << 22)), InodeId::ROOT)] {
+        let counted = nodes.look_up(too_large, ());
+        nodes.forget(counted, 1);
+        assert!(key_of(counted).is_none() && nodes.look_up(too_large, ()) != counted);
+    }
+    assert_eq!(key_of(DIRECTORY_NODE), None);
 }
 
 #[test]

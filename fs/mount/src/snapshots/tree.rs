@@ -66,7 +66,7 @@ impl Tree {
     }
 
     pub fn cred(&self, caller: Caller) -> Cred {
-        Cred { uid: caller.uid, gid: caller.gid, groups: self.groups.of(caller) }
+        self.groups.cred(caller)
     }
 
     pub async fn snapshots(&self, max_age: Duration) -> Result<Ready, ClientError> {
@@ -113,7 +113,7 @@ impl Tree {
         let shown = kernel_attr(reader.id(), attr);
         Entry {
             node: self.nodes().look_up((reader.id(), attr.ino), node),
-            // After a remount, a file handle's node id may belong to another file. The kernel keeps 32 bits.
+            // After a remount, a counted node id may belong to another file. The kernel keeps 32 bits.
             generation: u64::from((shown.ino ^ (shown.ino >> 32)) as u32),
             // A snapshot's name can pass to a new snapshot.
             entry_timeout: if attr.ino == InodeId::ROOT { CATALOG_TTL } else { SNAPSHOT_TTL },
@@ -127,7 +127,11 @@ impl Tree {
         if parent == DIRECTORY_NODE {
             return if name == b"." { self.directory_entry().await } else { self.find_snapshot(name).await };
         }
-        let Node { reader, ino, .. } = self.node(parent)?;
+        let (reader, ino) = match (self.node(parent), super::nodes::key_of(parent)) {
+            // A file handle of another mount, or of a node that the kernel has forgotten.
+            (Err(_), Some((id, ino))) if name == b"." => (self.reader_of(id).await?, ino),
+            (node, _) => node.map(|node| (node.reader, node.ino))?,
+        };
         let attr = match name {
             b"." => reader.getattr(ino).await?,
             b".." if ino == InodeId::ROOT => return self.directory_entry().await,
@@ -138,6 +142,17 @@ impl Tree {
             },
         };
         Ok(self.entry(&reader, &attr))
+    }
+
+    /// A reader of one of this filesystem's snapshots.
+    async fn reader_of(&self, id: FsId) -> Result<SnapshotReader, ClientError> {
+        for max_age in [CATALOG_TTL, Duration::ZERO] {
+            if self.snapshots(max_age).await?.iter().any(|entry| entry.id == id) {
+                let known = self.nodes().find((id, InodeId::ROOT)).map(|root| root.reader.clone());
+                return Ok(known.unwrap_or_else(|| self.fs.snapshot(id)));
+            }
+        }
+        Err(Errno::Stale.into())
     }
 
     /// Looks up a snapshot's root. A miss is never cached, so a new snapshot appears at once.

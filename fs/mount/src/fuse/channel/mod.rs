@@ -79,7 +79,7 @@ impl Channels {
             runtime,
             timeout: options.timeout,
             is_sync_mount: options.sync,
-            no_atime: options.no_atime,
+            no_atime: options.skips_atime(),
             has_passthrough: options.passthrough.is_some(),
             fill_policy: Mutex::new(FillPolicy::new(crate::daemon::node_memory_bytes())),
             frozen: OnceLock::new(),
