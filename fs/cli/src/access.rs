@@ -1,10 +1,11 @@
-//! The commands for organizations, groups, credentials, export rules and TLS, and what they share.
+//! The commands for organizations, groups, credentials, export rules, TLS and S3, and what they share.
 
 pub mod auth;
 pub mod credential;
 pub mod group;
 pub mod organization;
 pub mod rules;
+pub mod s3;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use std::time::Duration;
 use forebay_admin::replies::access::Applied;
 use forebay_client::{ClientError, Cluster};
 use forebay_net::call_cluster;
-use forebay_types::Epoch;
-use forebay_wire::access::{AccessChange, AccessPolicy};
+use forebay_types::{Epoch, Errno};
+use forebay_wire::access::{AccessChange, AccessPolicy, Denial};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::level::Level;
 use forebay_wire::map::HostEntry;
@@ -31,6 +32,13 @@ pub(crate) async fn connect(connection: &Connection) -> anyhow::Result<Cluster> 
     let cluster = connection.cluster()?;
     cluster.require_level(Level::THREE, "access control").await?;
     Ok(cluster)
+}
+
+/// Fails if the caller has a credential. The hosts would refuse it too, but less clearly.
+pub(crate) fn need_cluster_key(cluster: &Cluster, what: &str) -> Result<(), ClientError> {
+    let reason = format!("{what} needs the cluster key, and the key file is a credential: give it with --key");
+    let refusal = ClusterError::Denied(Denial { errno: Errno::NotPermitted, reason });
+    if cluster.has_credential() { Err(refusal.into()) } else { Ok(()) }
 }
 
 /// The current policy, as far as the caller may see it.

@@ -7,7 +7,7 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 28] = [
+const LIST: [&str; 29] = [
     "types",
     "wire",
     "program",
@@ -32,7 +32,8 @@ const LIST: [&str; 28] = [
     "server",
     "mount",
     "bypass",
-    "gateway",
+    "s3",
+    "csi",
     "admin",
     "cli",
     "sim",
@@ -93,7 +94,11 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         return Some(allowed.to_vec());
     }
     let place = LIST.iter().position(|layer| *layer == name)?;
-    let extra = if matches!(name, "admin" | "cli") { CLI_EXTRA.as_slice() } else { &[] };
+    let extra = match name {
+        "admin" | "cli" => CLI_EXTRA.as_slice(),
+        "s3" => &["site-config"],
+        _ => &[],
+    };
     Some(LIST[..place].iter().chain(extra).copied().collect())
 }
 

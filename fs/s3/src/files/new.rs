@@ -1,0 +1,144 @@
+//! A file that is written without a name, and gets its key only when it is complete and durable.
+
+use std::ops::Range;
+use std::time::Instant;
+
+use bytes::Bytes;
+use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId, LockMode};
+use forebay_wire::meta::RenameHow;
+
+use super::lock::Lock;
+use super::source::Source;
+use super::{ATTEMPTS, Open, PIECE_BYTES, permissions};
+use crate::bucket::Bucket;
+use crate::checksum::{Hasher, hex};
+use crate::error::{Result, unless};
+use crate::key::{HIDDEN, Key};
+use crate::object::conditions::WriteCondition;
+use crate::record::{Object, Record};
+
+pub struct NewFile {
+    bucket: Bucket,
+    pub ino: InodeId,
+    /// Where the next bytes go.
+    pub end: u64,
+    _open: Open,
+}
+
+/// The name that a file has between its link and the rename that replaces `name`. It is used under the lock of `name`,
+/// so whoever holds that lock next removes what a dead gateway has left.
+pub fn transit_name(name: &str) -> String {
+    format!("{HIDDEN}-{}", hex(&blake3::hash(name.as_bytes()).as_bytes()[..16]))
+}
+
+impl NewFile {
+    /// Takes over a file that is open for writing.
+    pub fn of(bucket: &Bucket, ino: InodeId) -> Self {
+        Self { bucket: bucket.clone(), ino, end: 0, _open: Open::new(&bucket.fs, ino) }
+    }
+
+    /// Creates a file for a key in the directory `parent`, which need not exist yet.
+    pub async fn create(bucket: &Bucket, parent: &str) -> Result<Self> {
+        for _ in 0..ATTEMPTS {
+            let dir = bucket.lowest_directory(parent).await?;
+            let made = bucket.fs.tmpfile(&bucket.cred, dir.ino, bucket.new_mode(0o666), true).await;
+            // Otherwise the directory has just lost its last entry.
+            if let Some(attr) = unless(made, &[Errno::NoEntry])? {
+                return Ok(Self::of(bucket, attr.ino));
+            }
+        }
+        Err(Errno::NoEntry.into())
+    }
+
+    pub async fn append(&mut self, data: Bytes) -> Result<()> {
+        let (began, len) = (Instant::now(), data.len() as u64);
+        self.bucket.fs.write(self.ino, self.end, data).await?;
+        self.bucket.account.count_write(len, began);
+        self.end += len;
+        Ok(())
+    }
+
+    /// Appends a range of an object. Without a hasher, the two share their data where the filesystem can.
+    pub async fn copy(&mut self, from: &Source, range: Range<u64>, mut hasher: Option<&mut Hasher>) -> Result<()> {
+        let fs = self.bucket.fs.clone();
+        let mut may_share = hasher.is_none() && !from.bucket.is_snapshot() && from.bucket.fs.session() == fs.session();
+        let mut at = range.start;
+        while at < range.end && may_share {
+            let (ino, rest) = (from.object.attr.ino, ByteRange::between(at, range.end));
+            let shared = unless(fs.copy_range(ino, rest, (self.ino, self.end), false).await, &[Errno::CrossDevice])?;
+            let bytes = shared.unwrap_or(0);
+            (at, self.end, may_share) = (at + bytes, self.end + bytes, bytes > 0);
+        }
+        while at < range.end {
+            let len = PIECE_BYTES.min(range.end - at);
+            for piece in from.read(at, len).await? {
+                hasher.iter_mut().for_each(|hasher| hasher.update(&piece));
+                self.append(piece).await?;
+            }
+            at += len;
+        }
+        from.need_unchanged().await
+    }
+
+    pub async fn sync(&self) -> Result<()> {
+        Ok(self.bucket.fs.fsync(self.ino).await?)
+    }
+
+    /// Makes the data durable, stores the record, and gives the file its key.
+    pub async fn publish(self, key: Key<'_>, record: Record, condition: &WriteCondition) -> Result<Object> {
+        self.sync().await?;
+        let (bucket, attr) = (&self.bucket, self.bucket.getattr(self.ino).await?);
+        bucket.set_record(&attr, &record).await?;
+        let mut named = Err(Errno::NoEntry.into());
+        for _ in 0..ATTEMPTS {
+            named = self.name(key, &attr, condition).await;
+            // Otherwise another request has just removed an empty directory above it.
+            if !named.as_ref().is_err_and(|error| error.is(Errno::NoEntry)) {
+                break;
+            }
+        }
+        if named.is_err()
+            && let Ok(dirs) = bucket.walk(key.parent).await
+        {
+            // The first error is the one to report.
+            let _ = bucket.prune(key.parent, &dirs).await;
+        }
+        named.map(|()| Object { attr, record })
+    }
+
+    /// Adds a name. Returns false if it exists.
+    async fn link(&self, dir: InodeId, name: &str) -> Result<bool> {
+        let linked = self.bucket.fs.link(&self.bucket.cred, self.ino, dir, name.as_bytes()).await;
+        Ok(unless(linked, &[Errno::Exists])?.is_some())
+    }
+
+    async fn name(&self, key: Key<'_>, attr: &Attr, condition: &WriteCondition) -> Result<()> {
+        let Bucket { fs, cred, .. } = &self.bucket;
+        let dir = self.bucket.make_directories(key.parent).await?;
+        if !condition.needs_object() && self.link(dir, key.name).await? {
+            return Ok(());
+        }
+        let _lock = Lock::take(fs, dir, key.name, LockMode::Exclusive).await?;
+        let old = self.bucket.lookup(dir, key.name).await?;
+        if old.is_some_and(|old| old.kind != FileKind::Regular) {
+            return Err(Errno::IsDirectory.into());
+        }
+        condition.check_in(&self.bucket, dir, key).await?;
+        // A creation takes no lock, so only a link can tell whether the name is still free.
+        let Some(old) = old else {
+            return if self.link(dir, key.name).await? { Ok(()) } else { Err(Errno::NoEntry.into()) };
+        };
+        permissions::take_over(&self.bucket, attr, &old).await?;
+        let transit = transit_name(key.name);
+        if !self.link(dir, &transit).await? {
+            fs.unlink(cred, dir, transit.as_bytes()).await?;
+            fs.link(cred, self.ino, dir, transit.as_bytes()).await?;
+        }
+        let renamed = fs.rename(cred, (dir, transit.as_bytes()), (dir, key.name.as_bytes()), RenameHow::Replace).await;
+        if renamed.is_err() {
+            // The first error is the one to report.
+            let _ = fs.unlink(cred, dir, transit.as_bytes()).await;
+        }
+        Ok(renamed?)
+    }
+}

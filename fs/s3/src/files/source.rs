@@ -1,0 +1,76 @@
+//! An object that is open for reading. It stays readable when its key is replaced or deleted.
+
+use bytes::Bytes;
+use forebay_types::{Errno, FileKind};
+
+use super::{ATTEMPTS, Open};
+use crate::bucket::Bucket;
+use crate::error::{Error, Result, refusal, unless};
+use crate::key::Key;
+use crate::record::{Object, fingerprint};
+
+pub struct Source {
+    pub bucket: Bucket,
+    pub object: Object,
+    /// `None` for a directory and in a snapshot.
+    open: Option<Open>,
+}
+
+pub fn no_such_key() -> Error {
+    refusal!(NoSuchKey, "there is no object with this key")
+}
+
+fn changed() -> Error {
+    refusal!(OperationAborted, "a program has changed the file while it was read: try again")
+}
+
+impl Source {
+    pub async fn open(bucket: &Bucket, key: Key<'_>) -> Result<Self> {
+        let dir = bucket.directory(key.parent).await?.ok_or_else(no_such_key)?;
+        if key.is_directory || bucket.is_snapshot() {
+            let object = bucket.object_in(dir.ino, key).await?.ok_or_else(no_such_key)?;
+            return Ok(Self { bucket: bucket.clone(), object, open: None });
+        }
+        for _ in 0..ATTEMPTS {
+            let found = bucket.lookup(dir.ino, key.name).await?.filter(|attr| attr.kind == FileKind::Regular);
+            let ino = found.ok_or_else(no_such_key)?.ino;
+            // Otherwise it has just been replaced or deleted.
+            if unless(bucket.fs.open(&bucket.cred, ino, true, false).await, &[Errno::NoEntry])?.is_some() {
+                let open = Some(Open::new(&bucket.fs, ino));
+                let attr = bucket.getattr(ino).await?;
+                let record = if attr.xattrs { bucket.record(&attr).await? } else { None };
+                return Ok(Self {
+                    bucket: bucket.clone(),
+                    object: Object { attr, record: record.unwrap_or_default() },
+                    open,
+                });
+            }
+        }
+        Err(Errno::NoEntry.into())
+    }
+
+    /// Closes it now, so that deleting the file frees its space at once.
+    pub async fn close(self) {
+        if let Some(open) = self.open {
+            open.close().await;
+        }
+    }
+
+    /// Reads exactly `len` bytes, which must be few.
+    pub async fn read(&self, offset: u64, len: u64) -> Result<Vec<Bytes>> {
+        let pieces = self.bucket.read(self.object.attr.ino, offset, len as u32).await?;
+        if self.open.is_some() {
+            self.bucket.fs.accessed(self.object.attr.ino);
+        }
+        if pieces.iter().map(|piece| piece.len() as u64).sum::<u64>() == len { Ok(pieces) } else { Err(changed()) }
+    }
+
+    /// Fails if the file has been written since it was opened. What was read may then be of two versions.
+    pub async fn need_unchanged(&self) -> Result<()> {
+        let opened = &self.object.attr;
+        match self.open.is_none() || fingerprint(&self.bucket.getattr(opened.ino).await?) == fingerprint(opened) {
+            true => Ok(()),
+            false => Err(changed()),
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! `CompleteMultipartUpload`: joins the parts by sharing their data.
+//!
+//! A quota counts shared data twice, so each part is deleted as soon as it is joined. A plan is stored first. With it, a
+//! repeated request goes on where a dead gateway has stopped: a part that is gone has been joined.
+
+use std::time::Duration;
+
+use forebay_types::{Errno, LockMode};
+use s3s::{S3Error, dto};
+use serde::{Deserialize, Serialize};
+
+use super::parts::name_of;
+use super::{Upload, VERSION};
+use crate::bucket::Bucket;
+use crate::checksum::{Checksum, etag_of_parts, fields};
+use crate::error::{Error, Result, refusal, unless};
+use crate::files::ATTEMPTS;
+use crate::files::new::NewFile;
+use crate::files::source::Source;
+use crate::key::Key;
+use crate::object::conditions::WriteCondition;
+use crate::object::get::etag;
+use crate::object::put::OBJECT_MAX_BYTES;
+use crate::record::{Object, Record};
+
+/// The file with the plan, in the upload's directory.
+pub(super) const PLAN: &str = "plan";
+const PLAN_MAX_BYTES: u32 = 1 << 20;
+/// The smallest part but the last, as in S3.
+const PART_MIN_BYTES: u64 = 5 << 20;
+/// The most changes of the parts' size that an object's record keeps.
+const RUNS_MAX: usize = 100;
+/// After this long, the reply begins with blanks, so that the client keeps waiting.
+const QUICK: Duration = Duration::from_secs(5);
+
+/// It is stored as JSON.
+#[derive(Serialize, Deserialize)]
+struct Plan {
+    version: u32,
+    /// The number and the size of each part.
+    parts: Vec<(i32, u64)>,
+    /// The object's record.
+    record: Record,
+}
+
+fn invalid_part(number: i32) -> Error {
+    refusal!(InvalidPart, "part {number} is missing, or has another ETag or checksum: upload it again")
+}
+
+fn damaged() -> Error {
+    refusal!(InvalidPart, "a program has changed the files of this upload: abort it, and begin another")
+}
+
+fn runs(sizes: impl Iterator<Item = u64>) -> Vec<(u32, u64)> {
+    let mut runs: Vec<(u32, u64)> = Vec::new();
+    for size in sizes {
+        match runs.last_mut() {
+            Some((count, of)) if *of == size => *count += 1,
+            _ => runs.push((1, size)),
+        }
+    }
+    if runs.len() > RUNS_MAX { Vec::new() } else { runs }
+}
+
+/// The ETag of the object that a list of parts asks for.
+fn etag_of(listed: &[dto::CompletedPart]) -> Option<String> {
+    etag_of_parts(listed.iter().map(|part| part.e_tag.as_ref().map_or("", dto::ETag::value)))
+}
+
+impl Upload {
+    async fn make_plan(&self, listed: &mut [dto::CompletedPart]) -> Result<Plan> {
+        let (stored, count, mut chosen) = (self.stored_parts().await?, listed.len(), Vec::<(i32, &Object)>::new());
+        for (at, given) in listed.iter_mut().enumerate() {
+            let number = given.part_number.unwrap_or_default();
+            if chosen.last().is_some_and(|(previous, _)| *previous >= number) {
+                return Err(refusal!(InvalidPartOrder, "list each part once, in ascending order"));
+            }
+            let is_meant = |part: &&Object| part.record.etag.as_deref() == given.e_tag.as_ref().map(dto::ETag::value);
+            let part = stored.get(&number).filter(is_meant).ok_or_else(|| invalid_part(number))?;
+            Checksum::verify(part.record.checksum.as_ref(), fields!(given)).map_err(|_| invalid_part(number))?;
+            if part.size() < PART_MIN_BYTES && at + 1 < count {
+                return Err(refusal!(
+                    EntityTooSmall,
+                    "part {number} has less than 5 MiB, which only the last may have"
+                ));
+            }
+            chosen.push((number, part));
+        }
+        let sum_of = |part: &Object| Some((part.record.checksum.clone()?.value, part.size()));
+        let checksum = self.terms.algorithm.map(|algorithm| {
+            let sums: Vec<(String, u64)> = chosen.iter().map(|(_, part)| sum_of(part)).collect::<Option<_>>()?;
+            let sums: Vec<(&str, u64)> = sums.iter().map(|(value, size)| (value.as_str(), *size)).collect();
+            Checksum::of_parts(algorithm, self.terms.is_full, &sums)
+        });
+        let parts: Vec<(i32, u64)> = chosen.iter().map(|(number, part)| (*number, part.size())).collect();
+        let record = Record {
+            etag: Some(etag_of(listed).ok_or_else(damaged)?),
+            checksum: checksum.map(|checksum| checksum.ok_or_else(damaged)).transpose()?,
+            upload: Some(self.id.clone()),
+            parts: runs(parts.iter().map(|(_, size)| *size)),
+            ..self.terms.record.clone()
+        };
+        Ok(Plan { version: VERSION, parts, record })
+    }
+
+    /// Returns the stored plan, or checks the request and stores a new one.
+    async fn plan(
+        &self,
+        input: &mut dto::CompleteMultipartUploadInput,
+        listed: &mut [dto::CompletedPart],
+    ) -> Result<Plan> {
+        let Bucket { fs, cred, root, .. } = &self.parts;
+        if let Some(stored) = fs.read_named(cred, root.ino, PLAN.as_bytes(), PLAN_MAX_BYTES).await? {
+            let plan =
+                serde_json::from_slice::<Plan>(&stored).ok().filter(|it| it.version == VERSION).ok_or_else(damaged)?;
+            let other =
+                || refusal!(InvalidPart, "this upload is being completed with other parts: repeat that request");
+            return if plan.record.etag == etag_of(listed) { Ok(plan) } else { Err(other()) };
+        }
+        let plan = self.make_plan(listed).await?;
+        let size: u64 = plan.parts.iter().fold(0, |sum, (_, size)| sum.saturating_add(*size));
+        if size > OBJECT_MAX_BYTES {
+            return Err(refusal!(EntityTooLarge, "an object has at most 5 TiB"));
+        }
+        if input.mpu_object_size.is_some_and(|given| given != size.cast_signed()) {
+            return Err(refusal!(
+                InvalidRequest,
+                "the parts have {size} bytes, and the request announces another size"
+            ));
+        }
+        if input.checksum_type.is_some() && input.checksum_type != self.terms.checksum_type() {
+            return Err(refusal!(InvalidRequest, "the checksum type is not that with which the upload began"));
+        }
+        Checksum::verify(plan.record.checksum.as_ref(), fields!(input))?;
+        let mut file = NewFile::create(&self.parts, "").await?;
+        file.append(serde_json::to_vec(&plan).expect("it has only strings as keys").into()).await?;
+        file.publish(Key::parse(PLAN)?, Record::default(), &WriteCondition::default()).await?;
+        Ok(plan)
+    }
+
+    /// Opens the joined file, or creates it. Also returns its size.
+    async fn open_joined(&self, key: Key<'_>) -> Result<(NewFile, u64)> {
+        let (bucket @ Bucket { fs, cred, .. }, name) = (&self.bucket, self.joined_name());
+        if let Some((_, file)) = self.joined().await? {
+            fs.open(cred, file.ino, true, true).await?;
+            return Ok((NewFile::of(bucket, file.ino), file.size));
+        }
+        for _ in 0..ATTEMPTS {
+            let dir = bucket.lowest_directory(key.parent).await?.ino;
+            let made = fs.create_open(cred, dir, name.as_bytes(), bucket.new_mode(0o666), true).await;
+            // Otherwise the directory has just lost its last entry.
+            if let Some(made) = unless(made, &[Errno::NoEntry])? {
+                return Ok((NewFile::of(bucket, made.attr.ino), 0));
+            }
+        }
+        Err(Errno::NoEntry.into())
+    }
+
+    async fn join(&self, key: Key<'_>, plan: &Plan) -> Result<NewFile> {
+        let (mut file, joined_bytes) = self.open_joined(key).await?;
+        let Bucket { fs, cred, root, .. } = &self.parts;
+        for (number, size) in plan.parts.iter().copied() {
+            let name = name_of(number)?;
+            if self.parts.lookup(root.ino, &name).await?.is_none() {
+                file.end = file.end.checked_add(size).filter(|end| *end <= joined_bytes).ok_or_else(damaged)?;
+                continue;
+            }
+            let part = Source::open(&self.parts, Key::parse(&name)?).await?;
+            if part.object.size() != size || part.object.record.etag.is_none() {
+                return Err(damaged());
+            }
+            file.copy(&part, 0..size, None).await?;
+            file.sync().await?;
+            part.close().await;
+            fs.unlink(cred, root.ino, name.as_bytes()).await?;
+        }
+        if file.end < joined_bytes { Err(damaged()) } else { Ok(file) }
+    }
+}
+
+/// The object of a key, if this upload has made it from these parts.
+async fn made_by(bucket: &Bucket, key: Key<'_>, id: &str, listed: &[dto::CompletedPart]) -> Result<Option<Object>> {
+    let found = unless(bucket.object(key).await, &[Errno::Access])?.flatten();
+    Ok(found.filter(|object| object.record.upload.as_deref() == Some(id) && object.record.etag == etag_of(listed)))
+}
+
+async fn finish(bucket: &Bucket, input: &mut dto::CompleteMultipartUploadInput) -> Result<Object> {
+    let (path, id) = (input.key.clone(), input.upload_id.clone());
+    let key = Key::parse(&path)?;
+    let listed = input.multipart_upload.take().and_then(|all| all.parts).filter(|parts| !parts.is_empty());
+    let mut listed = listed.ok_or_else(|| refusal!(MalformedXML, "the request lists no part"))?;
+    let locked = async {
+        let upload = Upload::find(bucket, &path, &id).await?;
+        upload.lock(LockMode::Exclusive).await.map(|lock| (upload, lock))
+    };
+    let (locked, done) = (locked.await, made_by(bucket, key, &id, &listed).await?);
+    let (upload, _lock) = match locked {
+        Ok(locked) => locked,
+        // The client may have missed the reply to an earlier request.
+        Err(error) => return done.ok_or(error),
+    };
+    let object = match done {
+        Some(object) => object,
+        None => {
+            let condition =
+                WriteCondition { if_match: input.if_match.take(), if_none_match: input.if_none_match.take() };
+            condition.check(bucket, key).await?;
+            let plan = upload.plan(input, &mut listed).await?;
+            upload.join(key, &plan).await?.publish(key, plan.record, &condition).await?
+        }
+    };
+    upload.remove().await?;
+    Ok(object)
+}
+
+async fn reply(
+    bucket: Bucket,
+    mut input: dto::CompleteMultipartUploadInput,
+) -> Result<dto::CompleteMultipartUploadOutput> {
+    let object = finish(&bucket, &mut input).await?;
+    let mut output = dto::CompleteMultipartUploadOutput {
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        e_tag: Some(etag(&object)),
+        checksum_type: object.record.checksum.as_ref().map(|checksum| dto::ChecksumType::from_static(checksum.kind())),
+        ..Default::default()
+    };
+    object.record.checksum.iter().for_each(|checksum| checksum.fill(fields!(output)));
+    Ok(output)
+}
+
+pub async fn complete(
+    bucket: Bucket,
+    input: dto::CompleteMultipartUploadInput,
+) -> Result<dto::CompleteMultipartUploadOutput> {
+    let working = tokio::spawn(reply(bucket, input));
+    let mut ending = Box::pin(async { working.await.map_err(S3Error::internal_error)?.map_err(S3Error::from) });
+    match tokio::time::timeout(QUICK, &mut ending).await {
+        Ok(output) => Ok(output?),
+        Err(_) => Ok(dto::CompleteMultipartUploadOutput { future: Some(ending), ..Default::default() }),
+    }
+}

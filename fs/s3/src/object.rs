@@ -1,0 +1,8 @@
+//! The requests about one object.
+
+pub mod conditions;
+pub mod copy;
+pub mod delete;
+pub mod get;
+pub mod put;
+pub mod tags;

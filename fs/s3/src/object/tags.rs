@@ -1,0 +1,21 @@
+//! The tags of an object.
+
+use s3s::dto::Tag;
+
+use crate::bucket::Bucket;
+use crate::error::Result;
+use crate::files::source::no_such_key;
+use crate::key::Key;
+use crate::record::{Object, Record, check_tags};
+
+pub async fn get(bucket: &Bucket, key: &str) -> Result<Vec<Tag>> {
+    let object = bucket.object(Key::parse(key)?).await?.ok_or_else(no_such_key)?;
+    Ok(object.record.tags.into_iter().map(|(key, value)| Tag { key: Some(key), value: Some(value) }).collect())
+}
+
+/// Needs permission to write the file.
+pub async fn set(bucket: &Bucket, key: &str, tags: Vec<Tag>) -> Result<()> {
+    let tags = check_tags(tags.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())))?;
+    let Object { attr, record } = bucket.object(Key::parse(key)?).await?.ok_or_else(no_such_key)?;
+    bucket.set_record(&attr, &Record { tags, ..record }).await
+}
