@@ -8,6 +8,7 @@ mod address;
 mod admin;
 mod alerts;
 mod audit;
+mod block;
 mod cluster;
 mod confirm;
 mod connect;
@@ -106,6 +107,9 @@ enum Command {
     /// Manage organizations, which own filesystems and credentials within a capacity.
     #[command(subcommand)]
     Org(access::organization::Command),
+    /// Manage the buckets and the keys of the S3 gateway.
+    #[command(subcommand)]
+    S3(access::s3::Command),
     /// Extract, list and delete uploaded snapshots. Needs no cluster.
     #[command(subcommand)]
     Snapshot(uploads::Command),
@@ -125,6 +129,9 @@ enum Command {
     /// Inspect or unmount this node's mount.
     #[command(subcommand)]
     Local(local::Command),
+    /// Use files as block devices, with one writer at a time.
+    #[command(subcommand)]
+    Block(block::Command),
     /// Serve the REST API and the dashboard, and manage their tokens.
     #[command(subcommand)]
     Admin(admin::Command),
@@ -159,6 +166,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
         Command::Dataset(command) => dataset::run(&connection, command, output),
         Command::Workspace(command) => workspace::run(&connection, command, output),
         Command::Local(command) => local::run(&connection, command, output),
+        Command::Block(command) => block::run(command, output).map(|()| 0),
         other => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             let ended: anyhow::Result<u8> = runtime.block_on(async {
@@ -180,12 +188,17 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Fs(command) => fs::run(&connection, command, output).await,
                     Command::Credential(command) => access::credential::run(&connection, command, output).await,
                     Command::Org(command) => access::organization::run(&connection, command, output).await,
+                    Command::S3(command) => access::s3::run(&connection, command, output).await,
                     Command::Snapshot(command) => uploads::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
                     Command::Admin(command) => admin::run(&connection, command, output).await,
                     Command::Dev(arguments) => dev::run(arguments, output).await,
-                    Command::Job(_) | Command::Dataset(_) | Command::Workspace(_) | Command::Local(_) => {
+                    Command::Job(_)
+                    | Command::Dataset(_)
+                    | Command::Workspace(_)
+                    | Command::Local(_)
+                    | Command::Block(_) => {
                         unreachable!("handled without a runtime")
                     }
                 }?;

@@ -1,4 +1,4 @@
-//! The loop device that a `fuseblk` mount needs. The kernel never reads or writes it.
+//! Loop devices. A `fuseblk` mount needs one, which the kernel never reads or writes.
 #![allow(unsafe_code, reason = "the ioctls of loop devices")]
 
 use std::fs::File;
@@ -22,17 +22,36 @@ mod ioctl {
     nix::ioctl_none_bad!(find_free, 0x4C82);
 }
 
-/// A loop device. Once this is dropped, the kernel frees the device when its mount ends.
-struct LoopDevice {
+/// A loop device. Once this is dropped, the kernel frees the device when its last user closes it.
+pub struct LoopDevice {
     path: PathBuf,
-    file: File,
+    /// `None` once it is kept.
+    file: Option<File>,
 }
 
 impl LoopDevice {
-    fn new() -> io::Result<Self> {
-        let open = |path: &Path| File::options().read(true).write(true).open(path);
+    fn of_memory() -> io::Result<Self> {
         let memory = File::from(memfd_create(c"forebay-blkdev", MFdFlags::MFD_CLOEXEC)?);
         memory.set_len(BLOCK_BYTES)?;
+        Self::attach(&memory)
+    }
+
+    /// The device's file in `/dev`.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Leaves the device attached when this process exits.
+    #[must_use]
+    pub fn keep(mut self) -> PathBuf {
+        self.file = None;
+        self.path.clone()
+    }
+
+    /// Attaches a free device to an open file. The device keeps that very open file, with its flags and its locks.
+    pub fn attach(backing: &File) -> io::Result<Self> {
+        let open = |path: &Path| File::options().read(true).write(true).open(path);
         let control = open(Path::new("/dev/loop-control"))?;
         for _ in 0..ATTEMPTS {
             // SAFETY: the ioctl takes no argument.
@@ -40,8 +59,8 @@ impl LoopDevice {
             let path = PathBuf::from(format!("/dev/loop{number}"));
             let file = open(&path)?;
             // SAFETY: the argument is an open descriptor, passed by value.
-            match unsafe { ioctl::attach(file.as_raw_fd(), memory.as_raw_fd()) } {
-                Ok(_) => return Ok(Self { path, file }),
+            match unsafe { ioctl::attach(file.as_raw_fd(), backing.as_raw_fd()) } {
+                Ok(_) => return Ok(Self { path, file: Some(file) }),
                 Err(Errno::EBUSY) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -52,8 +71,9 @@ impl LoopDevice {
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
+        let Some(file) = &self.file else { return };
         // SAFETY: the ioctl takes no argument.
-        if let Err(error) = unsafe { ioctl::detach(self.file.as_raw_fd()) } {
+        if let Err(error) = unsafe { ioctl::detach(file.as_raw_fd()) } {
             tracing::warn!(device = %self.path.display(), %error, "cannot release the loop device; use losetup -d");
         }
     }
@@ -75,7 +95,7 @@ pub(super) fn with_device_at(source: &str, mount: impl FnOnce() -> io::Result<()
     if !Path::new(source).components().all(is_name) || source.ends_with('/') || source.ends_with("/.") {
         return Err(io::Error::other(format!("the source '{source}' must end in a name; remove its last '/'")));
     }
-    let device = LoopDevice::new().map_err(|error| {
+    let device = LoopDevice::of_memory().map_err(|error| {
         io::Error::other(format!("cannot create a loop device: {error}; run modprobe loop as root, or omit blkdev"))
     })?;
     let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join("forebay-blkdev-XXXXXX"))?;

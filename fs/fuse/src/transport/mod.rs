@@ -22,6 +22,7 @@ use nix::errno::Errno;
 use crate::abi::{Encoded, Reply, encode};
 
 pub use backing::{Backing, Backings};
+pub use block::LoopDevice;
 pub use classic::Classic;
 pub use device::{Device, MountFlags, MountSettings};
 
