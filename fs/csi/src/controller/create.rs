@@ -1,0 +1,216 @@
+//! `CreateVolume`. The record is written last, so a volume without one is unfinished and is made again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use forebay_client::Cluster;
+use forebay_types::{Attr, Cred, FileKind, LifetimeClass, Owner, TierId};
+use forebay_wire::meta::{NewNode, SetAttr};
+use forebay_wire::tier::TaskSpec;
+
+use super::copy::Origin;
+use super::{Controller, Record, VERSION, is_block, size_of};
+use crate::id::{VOLUMES, VolumeId, check_name};
+use crate::proto;
+use crate::status::{Result, Status, found, status};
+
+/// The start of the parameters that Kubernetes adds.
+pub const OF_KUBERNETES: &str = "csi.storage.k8s.io/";
+const QUOTA_PATIENCE: Duration = Duration::from_secs(60);
+const QUOTA_POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// The parameters of a StorageClass.
+struct Class {
+    uid: u32,
+    gid: u32,
+    mode: u16,
+    source: Option<String>,
+}
+
+impl Class {
+    fn of(parameters: &BTreeMap<String, String>) -> Result<Self> {
+        let mut class = Self { uid: 0, gid: 0, mode: 0o770, source: None };
+        for (key, value) in parameters {
+            let wrong = |wanted: &str| status!(InvalidArgument, "the class's {key} is {value:?}: write {wanted}");
+            let id = || value.parse().ok().filter(|id| *id != u32::MAX).ok_or_else(|| wrong("a number"));
+            let mode = || u16::from_str_radix(value, 8).ok().filter(|mode| *mode <= 0o7777);
+            match key.as_str() {
+                "uid" => class.uid = id()?,
+                "gid" => class.gid = id()?,
+                "mode" => class.mode = mode().ok_or_else(|| wrong("an octal mode, as in 2770"))?,
+                "source" => class.source = Some(value.clone()),
+                _ if key.starts_with(OF_KUBERNETES) => {}
+                _ => {
+                    return Err(status!(
+                        InvalidArgument,
+                        "the class has the parameter {key:?}: use uid, gid, mode and source"
+                    ));
+                }
+            }
+        }
+        Ok(class)
+    }
+}
+
+/// What a new volume is filled with.
+enum Content {
+    Nothing,
+    Objects(TierId, String),
+    Copy(Origin, Attr),
+}
+
+impl Controller {
+    /// The tier with the longest URL that a source is below, and the rest of the source.
+    async fn locate(&self, url: &str) -> Result<Content> {
+        let map = self.fs.cluster().current_map().await?;
+        let below = |root: &str| url.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+        let tiers = map.tiers.iter().filter(|tier| tier.fs == self.fs.id());
+        let nearest = tiers.filter_map(|tier| Some((tier.id, below(&tier.url)?))).min_by_key(|(_, rest)| rest.len());
+        let outside =
+            || status!(InvalidArgument, "{url} is below no cold tier: attach one with 'forebay fs tier attach'");
+        nearest.map(|(tier, rest)| Content::Objects(tier, rest.trim_start_matches('/').into())).ok_or_else(outside)
+    }
+
+    async fn find_content(&self, class: &Class, source: &proto::ContentSource) -> Result<Content> {
+        match (&class.source, &source.snapshot, &source.volume) {
+            (None, None, None) => Ok(Content::Nothing),
+            (Some(url), None, None) => self.locate(url).await,
+            (None, None, Some(volume)) => {
+                Ok(Content::Copy(Origin::Live, self.find(&VolumeId::parse(&volume.id)?).await?))
+            }
+            (None, Some(snapshot), None) => {
+                let unknown = || status!(NotFound, "{:?} is not the id of a snapshot", snapshot.id);
+                let (name, volume) = snapshot.id.split_once(':').ok_or_else(unknown)?;
+                let reader = self.fs.snapshot(self.fs.cluster().find_snapshot(self.fs.id(), name).await?.id);
+                let mut top = reader.getattr(self.fs.root()).await?;
+                for name in VolumeId::parse(volume)?.path().split_terminator('/') {
+                    top = reader.lookup(&Cred::ROOT, top.ino, name.as_bytes()).await?;
+                }
+                Ok(Content::Copy(Origin::Snapshot(reader), top))
+            }
+            _ => Err(status!(InvalidArgument, "a volume has one source: use a class without one for a clone")),
+        }
+    }
+
+    async fn run(&self, task: TaskSpec) -> Result<()> {
+        Ok(self.fs.cluster().run_task(Cluster::new_task_id()?, task, |_| {}).await.map(drop)?)
+    }
+
+    async fn fill(&self, volume: &Attr, class: &Class, content: Content) -> Result<()> {
+        let (fs, &Class { uid, gid, .. }) = (self.fs.id(), class);
+        let mode = if volume.kind == FileKind::Directory { class.mode } else { 0o600 };
+        let owned = SetAttr { uid: Some(uid), gid: Some(gid), mode: Some(mode), ..SetAttr::default() };
+        match content {
+            Content::Nothing => {}
+            Content::Copy(origin, top) => return origin.copy(&self.fs, top, volume.ino).await,
+            Content::Objects(tier, prefix) => {
+                let dataset = SetAttr { class: Some(LifetimeClass::Dataset), ..SetAttr::default() };
+                self.fs.set(&Cred::ROOT, volume.ino, dataset).await?;
+                let (into, mode, [include, exclude]) = (volume.ino, class.mode & 0o666, Default::default());
+                self.run(TaskSpec::Import {
+                    fs,
+                    into,
+                    tier,
+                    prefix,
+                    uid,
+                    gid,
+                    mode,
+                    sealed: false,
+                    as_user: None,
+                    include,
+                    exclude,
+                })
+                .await?;
+                self.run(TaskSpec::Recall { fs, root: volume.ino, range: None }).await?;
+            }
+        }
+        Ok(self.fs.set(&Cred::ROOT, volume.ino, owned).await.map(drop)?)
+    }
+
+    /// Waits until every shard enforces a new volume's quota. Its content may have passed the limit before that.
+    async fn need_within_quota(&self, volume: &Attr, size_bytes: u64) -> Result<()> {
+        let until = Instant::now() + QUOTA_PATIENCE;
+        while Instant::now() < until {
+            let (used, is_in_force) = self.fs.quota().usage(&[Owner::Directory(volume.ino)]).await?[0];
+            if used.bytes > size_bytes {
+                return Err(status!(ResourceExhausted, "its source has {} bytes: claim at least that", used.bytes));
+            }
+            if is_in_force {
+                return Ok(());
+            }
+            // The shards do not announce that they have got a quota.
+            tokio::time::sleep(QUOTA_POLL_EVERY).await;
+        }
+        Err(status!(Unavailable, "its quota has not reached every metadata shard: see 'forebay status'"))
+    }
+
+    pub(super) async fn create(self: Arc<Self>, request: proto::CreateVolume) -> Result<proto::CreatedVolume> {
+        let (name, class, root) = (check_name(&request.name)?, Class::of(&request.parameters)?, Cred::ROOT);
+        let (is_image, size_bytes) =
+            (is_block(&request.volume_capabilities)?, size_of(request.capacity_range.as_ref())?);
+        if !request.mutable_parameters.is_empty() || (is_image && class.source.is_some()) {
+            return Err(status!(
+                InvalidArgument,
+                "there are no VolumeAttributesClasses, and a block volume has no source URL"
+            ));
+        }
+        let origin = request.content_source.clone().unwrap_or_default();
+        let source = origin
+            .snapshot
+            .clone()
+            .or(origin.volume.clone())
+            .map(|it| it.id)
+            .or(class.source.clone())
+            .unwrap_or_default();
+        let reply = |size_bytes: u64| {
+            let (capacity_bytes, content_source) = (size_bytes.cast_signed(), request.content_source.clone());
+            Ok(proto::CreatedVolume {
+                volume: Some(proto::Volume { capacity_bytes, volume_id: name.into(), content_source }),
+            })
+        };
+        let volumes = self.fs.make_dir(&root, self.fs.root(), VOLUMES.as_bytes(), 0o755).await?.ino;
+        if let Some(present) = found(self.fs.lookup(&root, volumes, name.as_bytes()).await)? {
+            let limit = request.capacity_range.as_ref().map_or(0, |range| range.limit_bytes.cast_unsigned());
+            let fits = |bytes: u64| bytes >= size_bytes && (limit == 0 || bytes <= limit);
+            match self.record(&present).await? {
+                Some(record)
+                    if fits(record.size_bytes)
+                        && record.source == source
+                        && (present.kind == FileKind::Regular) == is_image =>
+                {
+                    return reply(record.size_bytes);
+                }
+                Some(_) => return Err(status!(AlreadyExists, "it exists with another size, source or volumeMode")),
+                None => self.discard(name).await?,
+            }
+        }
+        let content = self.find_content(&class, &origin).await?;
+        if let Content::Copy(_, top) = &content {
+            if (top.kind == FileKind::Regular) != is_image {
+                return Err(status!(InvalidArgument, "its source has the other volumeMode"));
+            }
+            if is_image && top.size > size_bytes {
+                return Err(status!(OutOfRange, "its source has {} bytes: claim at least that", top.size));
+            }
+        }
+        let volume = match is_image {
+            true => self.fs.create(&root, volumes, name.as_bytes(), NewNode::File, 0o600, true).await?.attr,
+            false => self.fs.mkdir(&root, volumes, name.as_bytes(), 0o700).await?,
+        };
+        let finished = async {
+            self.set_size(&volume, size_bytes).await?;
+            self.fill(&volume, &class, content).await?;
+            if !is_image {
+                self.need_within_quota(&volume, size_bytes).await?;
+            }
+            self.set_record(&volume, &Record { version: VERSION, size_bytes, source }).await
+        };
+        if let Err::<(), Status>(status) = finished.await {
+            // Kubernetes deletes no volume whose creation has failed. The first error is the one to report.
+            let _ = self.discard(name).await;
+            return Err(status);
+        }
+        reply(size_bytes)
+    }
+}

@@ -1,0 +1,6 @@
+apiVersion: v2
+name: forebay
+description: Volumes in a Forebay filesystem
+type: application
+version: 0.3.0
+appVersion: 0.3.0

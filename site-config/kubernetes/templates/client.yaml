@@ -1,0 +1,42 @@
+{{- if .Values.client.enabled }}
+{{- $name := printf "%s-client" .Release.Name }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ $name }}
+spec:
+  # Replacing a client interrupts every pod of its node.
+  updateStrategy: {type: OnDelete}
+  selector:
+    matchLabels: {app: {{ $name }}}
+  template:
+    metadata:
+      labels: {app: {{ $name }}}
+    spec:
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      # The client reads the supplementary groups of its callers from /proc.
+      hostPID: true
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      terminationGracePeriodSeconds: 120
+      containers:
+        - name: client
+          image: {{ .Values.image | quote }}
+          command:
+            - sh
+            - -c
+            - 'stat -f "$1" >/dev/null 2>&1 || umount --lazy "$1" 2>/dev/null; mkdir -p "$1"; exec forebay-client --foreground "$0" "$1" -o "$2"'
+            - {{ printf "%s/%s" (join "," .Values.hosts) .Values.filesystem | quote }}
+            - {{ .Values.mount | quote }}
+            - {{ printf "key=/etc/forebay/secret/key,datasets=none,%s" .Values.client.options | quote }}
+          securityContext: {privileged: true}
+          volumeMounts:
+            - {name: mounts, mountPath: {{ dir .Values.mount | quote }}, mountPropagation: Bidirectional}
+            - {name: key, mountPath: /etc/forebay/secret, readOnly: true}
+      volumes:
+        - {name: mounts, hostPath: {path: {{ dir .Values.mount | quote }}, type: DirectoryOrCreate}}
+        - {name: key, secret: {secretName: {{ .Values.client.secret | quote }}, defaultMode: 256}}
+{{- end }}
