@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::error::SiteError;
-use crate::{IoLimit, Ldap, LdapRole, SiteConfig, Workspaces};
+use crate::{Gateways, IoLimit, Ldap, LdapRole, S3, Share, SiteConfig, Workspaces};
 
 /// The further sections of `site.toml`, with defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -20,10 +20,17 @@ pub struct Additions {
     pub ldap_role: Vec<LdapRole>,
     /// `[[io_limit]]`
     pub io_limit: Vec<IoLimit>,
+    /// `[s3]`
+    pub s3: S3,
+    /// `[[share]]`
+    pub share: Vec<Share>,
+    /// `[gateways]`
+    pub gateways: Gateways,
 }
 
 impl Additions {
-    pub(crate) const SECTIONS: [&'static str; 4] = ["workspace", "ldap", "ldap_role", "io_limit"];
+    pub(crate) const SECTIONS: [&'static str; 7] =
+        ["workspace", "ldap", "ldap_role", "io_limit", "s3", "share", "gateways"];
 
     /// Reads and checks the `site.toml` at `path`, and returns these sections.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
@@ -48,6 +55,10 @@ impl Additions {
         found.extend(self.ldap.impossible(!self.ldap_role.is_empty()).map(within("ldap")));
         found.extend(self.ldap_role.iter().filter_map(LdapRole::impossible).map(within("ldap_role")));
         found.extend(self.io_limit.iter().filter_map(IoLimit::impossible).map(within("io_limit")));
+        found.extend(self.s3.impossible().map(within("s3")));
+        let of_shares = self.share.iter().enumerate().filter_map(|(at, share)| share.impossible(&self.share[..at]));
+        found.extend(of_shares.map(within("share")));
+        found.extend(self.gateways.impossible().map(within("gateways")));
         found
     }
 }

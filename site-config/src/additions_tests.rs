@@ -40,3 +40,42 @@ fn a_value_that_cannot_work_is_named() {
         assert!(error.contains(said), "{sections}: {error}");
     }
 }
+
+#[test]
+fn a_gateway_setting_that_cannot_work_is_named() {
+    let share = |name: &str, path: &str| format!("[[share]]\nname = '{name}'\npath = '{path}'\nclients = ['*']\n");
+    let plain = share("a", "/a");
+    let sound = format!("[s3]\nlisten = '[::]:7480'\n{plain}protocols = ['NFS', 'smb']\n{}", share("b", "/b c/"));
+    assert!(parse(&sound).unwrap().share[0].has_smb());
+    for (sections, said) in [
+        ("[s3]\nlisten = '7480'".to_owned(), "0.0.0.0:7480"),
+        ("[s3]\numask = '777'".to_owned(), "000 to 077"),
+        ("[s3]\nnew_buckets = 'scratch/../a'".to_owned(), "scratch/buckets"),
+        ("[s3]\ndomain = 's3.example.org:443'".to_owned(), "without a port"),
+        ("[gateways]\naddress = '10.0.0.9'".to_owned(), "eth0"),
+        ("[gateways]\nhosts = ['10.0.0.9']\naddress = '10.0.0.9'\ninterface = 'e'".to_owned(), "unused address"),
+        (share("Global", "/a"), "reserves"),
+        (share("a]", "/a"), "plain name"),
+        (share("a", "a"), "from the filesystem's root"),
+        (share("a", "/a/../b"), "from the filesystem's root"),
+        (share("a", "/%U"), "misread"),
+        (format!("{plain}{}", share("A", "/b")), "two shares"),
+        (format!("{plain}{}", share("b", "/a/")), "only once"),
+        (plain.replace("'*'", "'h(rw)'"), "list of clients"),
+        (plain.replace("'*'", "'10.0.0.0/33'"), "list of clients"),
+        (plain.replace("'*'", "'10.0.0.300'"), "list of clients"),
+        (format!("{plain}protocols = []"), "is empty"),
+        (format!("{plain}protocols = ['smb']\nsecurity = 'krb5'"), "only to NFS"),
+    ] {
+        let error = parse(&sections).unwrap_err();
+        assert!(error.contains(said), "{sections}: {error}");
+    }
+}
+
+#[test]
+fn the_settings_that_differ_from_the_defaults_are_listed() {
+    let found = parse("[s3]\numask = '027'\n[[io_limit]]\noperations = 500").unwrap().differences();
+    let mut keys: Vec<_> = found.iter().map(|it| (it.key.as_str(), it.default.as_str())).collect();
+    keys.sort_unstable();
+    assert_eq!(keys, [("io_limit", None), ("s3.umask", Some("022"))]);
+}

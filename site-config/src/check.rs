@@ -346,6 +346,32 @@ pub fn differences(config: &SiteConfig) -> Vec<Difference> {
     found
 }
 
+impl Additions {
+    /// Like [`differences`], for these sections. A list of entries is one setting.
+    #[must_use]
+    pub fn differences(&self) -> Vec<Difference> {
+        let [known, effective] = [&Self::default(), self].map(|it| serde_json::to_value(it).unwrap_or_default());
+        let mut found = Vec::new();
+        for (section, value) in effective.as_object().into_iter().flatten() {
+            let settings = match value.as_object() {
+                Some(keys) => {
+                    keys.iter().map(|(key, it)| (format!("{section}.{key}"), &known[section][key], it)).collect()
+                }
+                None => vec![(section.clone(), &known[section], value)],
+            };
+            for (key, default, value) in settings.into_iter().filter(|(_, default, value)| default != value) {
+                let is_empty = default.as_str() == Some("") || default.as_array().is_some_and(Vec::is_empty);
+                found.push(Difference {
+                    key,
+                    default: if is_empty { Value::Null } else { default.clone() },
+                    value: value.clone(),
+                });
+            }
+        }
+        found
+    }
+}
+
 #[cfg(test)]
 #[path = "check_tests.rs"]
 mod tests;

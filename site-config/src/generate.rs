@@ -2,20 +2,24 @@
 //!
 //! These functions only produce text. The caller is responsible for finding the installed Slurm's version.
 
+mod balancers;
 mod containers;
 mod lua;
 mod merge;
 mod monitoring;
+mod shares;
 mod systemd;
 
 use crate::schema::{SiteConfig, Socket};
 use crate::value::SlurmVersion;
 
-pub use containers::{apptainer, enroot};
+pub use balancers::{haproxy, keepalived};
+pub use containers::{apptainer, enroot, helm_values};
 pub use lua::{burst_buffer, job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
-pub use monitoring::{grafana, prometheus};
-pub use systemd::{Unit, systemd};
+pub use monitoring::{grafana, prometheus, prometheus_with_gateways};
+pub use shares::{exports, nfs_conf, nfs_sysctl, smb_conf};
+pub use systemd::{Unit, gateway_units, systemd};
 
 /// The first Slurm release with separate timeouts for Prolog and Epilog.
 const SEPARATE_TIMEOUTS: SlurmVersion = SlurmVersion::Release(25, 5);

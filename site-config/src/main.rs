@@ -12,9 +12,9 @@ use anyhow::{Context, bail};
 use clap::{Parser, Subcommand, ValueEnum};
 use forebay_program::console;
 use forebay_site_config::generate::SitePolicy;
-use forebay_site_config::{SiteConfig, SiteError, differences, generate};
+use forebay_site_config::{Additions, SiteConfig, SiteError, differences, generate};
 
-use crate::command::{doctor, init, install, removal, slurm};
+use crate::command::{bootstrap, doctor, init, install, removal, slurm};
 
 /// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
@@ -35,6 +35,11 @@ enum Task {
     /// A file that changes is kept as FILE.forebay-old. slurm.conf and a job_submit.lua of your own are never edited,
     /// and no service is started: the remaining steps are printed.
     Install(install::Arguments),
+    /// Make this machine a storage host of a new cluster. Run it on every peer, in any order and as often as you like.
+    ///
+    /// It writes site.toml, starts forebayd and waits for the cluster. The first peer creates the cluster, the filesystem
+    /// and its tier. What exists already is left as it is. The cluster key must be installed.
+    Bootstrap(Box<bootstrap::Arguments>),
     /// Report errors in site.toml (file:line:column), or list the settings that differ from the defaults.
     Check {
         #[command(flatten)]
@@ -49,7 +54,9 @@ enum Task {
     /// plugstack.conf. job_submit: job_submit.lua, to install beside slurm.conf. job_submit_module: the same as a module
     /// for a site's own job_submit.lua. systemd: units, each after a comment with its name. apptainer: bind lines for
     /// apptainer.conf. enroot: a file for /etc/enroot/mounts.d. prometheus: scrape settings and alert rules. grafana:
-    /// a dashboard. burst_buffer and burst_buffer.conf: the two files beside slurm.conf that gate=bb needs.
+    /// a dashboard. burst_buffer and burst_buffer.conf: the two files beside slurm.conf that gate=bb needs. haproxy and
+    /// keepalived: several gateways behind one address. exports, nfs.conf and smb.conf: the shares. helm-values: values for
+    /// the Kubernetes chart.
     Gen {
         /// What to generate.
         what: Artifact,
@@ -133,6 +140,18 @@ enum Artifact {
     Prometheus,
     #[value(name = "grafana")]
     Grafana,
+    #[value(name = "haproxy")]
+    Haproxy,
+    #[value(name = "keepalived")]
+    Keepalived,
+    #[value(name = "exports")]
+    Exports,
+    #[value(name = "nfs.conf")]
+    NfsConf,
+    #[value(name = "smb.conf")]
+    SmbConf,
+    #[value(name = "helm-values")]
+    HelmValues,
 }
 
 fn main() -> ExitCode {
@@ -140,6 +159,7 @@ fn main() -> ExitCode {
     let outcome = match Arguments::try_parse().unwrap_or_else(|error| console::exit_for_usage(&error)).command {
         Task::Init(arguments) => init::run(&arguments),
         Task::Install(arguments) => install::run(&arguments),
+        Task::Bootstrap(arguments) => bootstrap::run(&arguments),
         Task::Check { source, json } => check(&source.path(), json),
         Task::Gen { what, source, dir, merge, json } => produce(what, &source.path(), dir.as_deref(), &merge, json),
         Task::CheckRemoval { source } => match removal::check(&source.path()) {
@@ -183,6 +203,8 @@ fn warnings(config: &SiteConfig) -> Vec<String> {
 
 fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path);
+    let added = Additions::load(path).map(|additions| additions.differences()).unwrap_or_default();
+    let differences = |config: &SiteConfig| [differences(config), added.clone()].concat();
     if json {
         let report = match &config {
             Ok(config) => {
@@ -216,7 +238,8 @@ fn examine(path: &Path, roles: Vec<doctor::Role>, json: bool) -> anyhow::Result<
 }
 
 fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json: bool) -> anyhow::Result<()> {
-    let config = SiteConfig::load(path)?;
+    let (config, additions) = (SiteConfig::load(path)?, Additions::load(path)?);
+    let (shares, missing) = (&additions.share, |reason| anyhow::anyhow!("{}: {reason}", path.display()));
     if dir.is_some() && !matches!(what, Artifact::Systemd | Artifact::Prometheus | Artifact::Grafana) {
         bail!("--dir applies only to systemd, prometheus and grafana; redirect other output with > FILE");
     }
@@ -238,11 +261,28 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::Prometheus if !config.metrics.enabled => {
             bail!("{}: no daemon serves metrics; set enabled = true in [metrics]", path.display())
         }
-        Artifact::Prometheus => generate::prometheus(&config),
+        Artifact::Prometheus => generate::prometheus_with_gateways(&config, &additions),
+        Artifact::Haproxy => vec![("haproxy.cfg".to_owned(), generate::haproxy(&additions).map_err(missing)?)],
+        Artifact::Keepalived => {
+            vec![("keepalived.conf".to_owned(), generate::keepalived(&config, &additions).map_err(missing)?)]
+        }
+        Artifact::Exports | Artifact::NfsConf if !shares.iter().any(|share| share.has_nfs()) => {
+            return Err(missing("no [[share]] has the protocol nfs"));
+        }
+        Artifact::Exports => vec![("forebay.exports".to_owned(), generate::exports(&config, shares))],
+        Artifact::NfsConf => vec![("forebay.conf".to_owned(), generate::nfs_conf(&config, shares))],
+        Artifact::SmbConf if !shares.iter().any(|share| share.has_smb()) => {
+            return Err(missing("no [[share]] has the protocol smb"));
+        }
+        Artifact::SmbConf => vec![("forebay.conf".to_owned(), generate::smb_conf(&config, shares))],
+        Artifact::HelmValues => vec![("values.yaml".to_owned(), generate::helm_values(&config))],
         Artifact::Grafana => vec![("forebay-dashboard.json".to_owned(), generate::grafana(&config))],
         Artifact::Systemd => {
             let site = std::path::absolute(path).context("the path of site.toml")?;
-            let units = generate::systemd(&config, &site.to_string_lossy());
+            let mut units = generate::systemd(&config, &site.to_string_lossy());
+            // The other units of a gateway replace or extend some, so only `install` writes them.
+            let of_gateways = generate::gateway_units(&config, &additions, &site.to_string_lossy());
+            units.extend(of_gateways.into_iter().filter(|unit| unit.name == "forebay-s3.service"));
             let titled = |unit: generate::Unit| {
                 let title = format!("# {}: {}, by `forebay-site gen systemd`\n", unit.name, unit.hosts);
                 (unit.name, title + &unit.content)

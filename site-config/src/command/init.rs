@@ -14,19 +14,25 @@ const DEFAULT_PORT: u16 = 7440;
 pub struct Arguments {
     /// Slurm's ClusterName.
     #[arg(long, value_name = "NAME")]
-    cluster: String,
+    pub cluster: String,
     /// Some of the storage hosts, separated by commas. The default port is 7440.
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', required = true)]
-    hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// The filesystem that compute nodes mount.
     #[arg(long, value_name = "NAME", default_value = "scratch")]
-    filesystem: String,
+    pub filesystem: String,
     /// The file to write [default: $FOREBAY_SITE, or /etc/forebay/site.toml].
     #[arg(long, value_name = "FILE")]
-    file: Option<std::path::PathBuf>,
+    pub file: Option<std::path::PathBuf>,
 }
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    let path = write(arguments)?;
+    crate::print(&format!("wrote {}; review it, then run `forebay-site install`\n", path.display()))
+}
+
+/// Writes the file, and returns its path.
+pub fn write(arguments: &Arguments) -> anyhow::Result<std::path::PathBuf> {
     let path = arguments.file.clone().unwrap_or_else(SiteConfig::default_path);
     let text = starting_file(arguments);
     SiteConfig::parse(&text, &path).context("nothing was written; correct --cluster, --hosts or --filesystem")?;
@@ -43,16 +49,17 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     // Every user's `forebay job` reads the file, whatever root's umask is.
     file.set_permissions(Permissions::from_mode(0o644)).with_context(cannot_write)?;
     file.write_all(text.as_bytes()).with_context(cannot_write)?;
-    crate::print(&format!("wrote {}; review it, then run `forebay-site install`\n", path.display()))
+    Ok(path)
+}
+
+/// Returns `HOST:PORT`.
+pub fn with_port(host: &str) -> String {
+    if host.contains(':') && !host.ends_with(']') { host.into() } else { format!("{host}:{DEFAULT_PORT}") }
 }
 
 /// Returns the example file with the site's values, and with its sample access rules as comments.
 fn starting_file(arguments: &Arguments) -> String {
-    let with_port = |host: &String| match host.contains(':') && !host.ends_with(']') {
-        true => host.clone(),
-        false => format!("{host}:{DEFAULT_PORT}"),
-    };
-    let hosts: Vec<String> = arguments.hosts.iter().map(with_port).collect();
+    let hosts: Vec<String> = arguments.hosts.iter().map(|host| with_port(host)).collect();
     let values: [(&str, toml::Value); 4] = [
         ("name = ", arguments.cluster.as_str().into()),
         ("hosts = ", hosts.into()),

@@ -1,5 +1,6 @@
 //! The parts of `forebay-site` that inspect or change this host: its programs, files and sockets.
 
+pub mod bootstrap;
 pub mod doctor;
 pub mod init;
 pub mod install;

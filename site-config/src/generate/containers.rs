@@ -37,3 +37,12 @@ pub fn enroot(config: &SiteConfig) -> String {
 {lines}"
     )
 }
+
+/// The values of the Helm chart that come from `site.toml`.
+#[must_use]
+pub fn helm_values(config: &SiteConfig) -> String {
+    // JSON is valid YAML, and quotes any name.
+    let hosts: serde_json::Value = config.storage.hosts.iter().map(ToString::to_string).collect();
+    let (filesystem, mount) = (serde_json::json!(config.storage.filesystem), serde_json::json!(config.node.mount));
+    format!("# By `forebay-site gen helm-values`.\nhosts: {hosts}\nfilesystem: {filesystem}\nmount: {mount}\n")
+}

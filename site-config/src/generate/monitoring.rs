@@ -1,7 +1,10 @@
 //! Generates Prometheus's scrape settings and alert rules, and a Grafana dashboard.
 
+use std::net::IpAddr;
+
 use serde_json::{Value, json};
 
+use crate::Additions;
 use crate::schema::SiteConfig;
 
 /// The threshold of `forebay alerts` for space that is nearly full.
@@ -45,6 +48,16 @@ const PANELS: [[&str; 4]; 17] = [
 /// Returns the names and contents of Prometheus's files.
 #[must_use]
 pub fn prometheus(config: &SiteConfig) -> Vec<(String, String)> {
+    prometheus_with_gateways(config, &Additions::default())
+}
+
+/// [`prometheus`] that also scrapes the S3 gateways, if the site has any.
+#[must_use]
+pub fn prometheus_with_gateways(config: &SiteConfig, additions: &Additions) -> Vec<(String, String)> {
+    let in_url = |host: &IpAddr| if host.is_ipv6() { format!("[{host}]") } else { host.to_string() };
+    let gateways: Vec<String> = additions.gateways.hosts.iter().map(in_url).collect();
+    let gateways = gateways.iter().map(String::as_str).collect();
+    let s3 = additions.s3.address().map(|_| ("s3", additions.s3.metrics_port, gateways));
     let metrics = &config.metrics;
     let mut hosts: Vec<&str> = config.storage.hosts.iter().map(|endpoint| endpoint.host.as_str()).collect();
     hosts.sort_unstable();
@@ -57,11 +70,12 @@ rule_files: [forebay-rules.yml]
 scrape_configs:
 "
     .to_owned();
-    for (role, port, known) in [
+    let daemons = [
         ("host", metrics.host_port, hosts),
         ("client", metrics.client_port, vec![]),
         ("stager", metrics.stager_port, stager),
-    ] {
+    ];
+    for (role, port, known) in daemons.into_iter().chain(s3) {
         // JSON is valid YAML, and quotes any name.
         let targets: Value = known.iter().map(|host| format!("{host}:{port}")).collect();
         let cluster = json!(config.cluster.name);

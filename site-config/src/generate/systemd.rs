@@ -4,6 +4,8 @@
 //! `forebay-local.service`, then the mount and the stager. `forebayd` does not name the mount in `Before=`: a mount
 //! without `nofail`, as in an older unit or in fstab, precedes `remote-fs.target`, and the order would be a cycle.
 
+use super::balancers::share_services;
+use crate::Additions;
 use crate::schema::SiteConfig;
 
 /// One file below `/etc/systemd/system`.
@@ -24,6 +26,58 @@ pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
     units.extend(config.admin.is_on().then(|| admin(config, site)));
     units.push(local());
     units
+}
+
+/// Returns the units of a gateway. Its mount replaces that of [`systemd`], and a name with a slash is a drop-in.
+#[must_use]
+pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> Vec<Unit> {
+    let mut units = Vec::from_iter(additions.s3.address().map(|_| s3(config, site)));
+    let mut services = share_services(&additions.share);
+    if services.is_empty() {
+        return units;
+    }
+    let mut exported = config.clone();
+    exported.mount.options += if config.mount.options.is_empty() { "export" } else { ",export" };
+    let mount = Unit { hosts: "gateways", ..mount(&exported) };
+    if services.contains(&"nfs-server") {
+        services.extend(["nfsdcld", "nfs-mountd"]);
+    }
+    // With a dead mount they would return errors. While they are stopped, their clients wait.
+    let content = format!("[Unit]\nBindsTo={0}\nAfter={0}\n", mount.name);
+    let bind =
+        |name| Unit { name: format!("{name}.service.d/forebay.conf"), content: content.clone(), hosts: "gateways" };
+    units.extend(services.into_iter().map(bind));
+    units.push(mount);
+    units
+}
+
+fn s3(config: &SiteConfig, site: &str) -> Unit {
+    let (bin, variable) = (config.paths.bin.display(), SiteConfig::PATH_VARIABLE);
+    let content = format!(
+        "\
+[Unit]
+Description=Forebay S3 gateway
+After=network-online.target nss-user-lookup.target forebay-local.service
+Wants=network-online.target
+# The gateway exits if the storage hosts are down when it starts, and must come back with them.
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+Environment={variable}={site}
+ExecStart={bin}/forebay-s3
+Restart=always
+RestartSec=2
+LimitNOFILE=65536
+NoNewPrivileges=yes
+ProtectSystem=strict
+TimeoutStopSec=40
+
+[Install]
+WantedBy=multi-user.target
+"
+    );
+    Unit { name: "forebay-s3.service".to_owned(), content, hosts: "gateways" }
 }
 
 fn forebayd(config: &SiteConfig) -> Unit {

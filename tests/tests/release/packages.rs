@@ -33,6 +33,9 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/lib/systemd/system/forebay-local.service",
         "/usr/share/man/man1/forebay-cluster-create.1.gz",
         "/usr/share/bash-completion/completions/forebay-site",
+        "/usr/lib/systemd/system/forebay-s3.service",
+        "/usr/share/forebay/kubernetes/templates/node.yaml",
+        "/usr/share/forebay/deploy/cloudformation.yaml",
         "/etc/logrotate.d/forebay-client",
         "/var/lib/forebay",
     ] {
@@ -42,7 +45,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
 
 #[test]
 fn every_program_names_its_commit_and_protocol() {
-    for suffix in ["", "d", "-client", "-site", "-stagerd", "-prolog", "-epilog"] {
+    for suffix in ["", "d", "-client", "-site", "-stagerd", "-prolog", "-epilog", "-s3", "-csi"] {
         let name = format!("forebay{suffix}");
         let said = run(Command::new(paths::built(&name).unwrap()).arg("--version"));
         let start = format!("{name} {} (commit ", env!("CARGO_PKG_VERSION"));
@@ -64,7 +67,8 @@ fn long_rpm_packages_and_the_tarball_are_complete() {
 
 #[test]
 fn programs_need_no_newer_library_than_rhel_9_has() {
-    let programs = ["", "d", "-client", "-site", "-stagerd", "-prolog", "-epilog"].map(|end| format!("forebay{end}"));
+    let programs = ["", "d", "-client", "-site", "-stagerd", "-prolog", "-epilog", "-s3", "-csi"]
+        .map(|end| format!("forebay{end}"));
     let libraries = ["forebay_verbs", "forebay_bypass", "spank_forebay"].map(|name| format!("lib{name}.so"));
     for name in programs.iter().chain(&libraries) {
         let headers = run(Command::new("objdump").arg("--private-headers").arg(paths::built(name).unwrap()));

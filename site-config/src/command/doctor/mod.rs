@@ -2,6 +2,7 @@
 //!
 //! It changes nothing. Which checks run depends on whether this host is Slurm's controller, a compute node, or neither.
 
+mod gateway;
 mod scheduler;
 mod services;
 
@@ -24,6 +25,8 @@ pub enum Role {
     Node,
     /// Only submits jobs.
     Login,
+    /// Serves S3, NFS or SMB. It needs no Slurm.
+    Gateway,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -90,6 +93,12 @@ impl Report {
 /// Runs the checks for `roles`, or for the roles that Slurm gives this host if that is empty. `file` is `site.toml`.
 pub fn examine(config: &SiteConfig, file: &Path, roles: Vec<Role>) -> Report {
     let mut report = Report { ok: true, roles, findings: Vec::new() };
+    if report.roles.contains(&Role::Gateway) {
+        gateway::check(config, file, &mut report);
+        if report.roles.len() == 1 {
+            return report;
+        }
+    }
     scheduler::check(config, &mut report);
     let (is_controller, is_node) = (report.roles.contains(&Role::Controller), report.roles.contains(&Role::Node));
     if is_node {

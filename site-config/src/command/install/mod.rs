@@ -6,8 +6,8 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use forebay_site_config::SiteConfig;
 use forebay_site_config::generate::{self, SitePolicy, SlurmSettings};
+use forebay_site_config::{Additions, SiteConfig};
 
 use self::change::{Change, read};
 use super::slurm::{self, below};
@@ -48,23 +48,28 @@ enum Role {
     Node,
     /// A login node: plugstack.conf.
     Login,
+    /// A gateway: the unit of forebay-s3, and for shares the mount and the settings of nfsd and Samba.
+    Gateway,
 }
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let root = arguments.root.canonicalize().with_context(|| format!("--root {}", arguments.root.display()))?;
     let file = arguments.file.clone().unwrap_or_else(|| below(&root, &SiteConfig::default_path()));
-    let config = SiteConfig::load(&file)?;
+    let (config, additions) = (SiteConfig::load(&file)?, Additions::load(&file)?);
     // The units name site.toml by its path in the running system.
     let file = std::path::absolute(&file).context("the path of site.toml")?;
     let site = file.strip_prefix(&root).map_or_else(|_| file.clone(), |inside| Path::new("/").join(inside));
 
     let mut plan = Plan { root: &root, config: &config, changes: Vec::new(), steps: Vec::new() };
-    plan.units(&arguments.role, &site)?;
+    plan.units(&arguments.role, &additions, &site)?;
+    if arguments.role.contains(&Role::Gateway) {
+        plan.shares(&additions)?;
+    }
     if arguments.role.contains(&Role::Controller) {
         plan.slurm_conf(if arguments.keep_policy { SitePolicy::Keep } else { SitePolicy::Extend })?;
         plan.submit_script()?;
     }
-    if arguments.role.iter().any(|role| *role != Role::Storage) {
+    if arguments.role.iter().any(|role| !matches!(role, Role::Storage | Role::Gateway)) {
         plan.plugstack()?;
     }
 
@@ -115,17 +120,27 @@ impl Plan<'_> {
         Ok(())
     }
 
-    fn units(&mut self, roles: &[Role], site: &Path) -> anyhow::Result<()> {
-        for unit in generate::systemd(self.config, &site.to_string_lossy()) {
+    fn units(&mut self, roles: &[Role], additions: &Additions, site: &Path) -> anyhow::Result<()> {
+        let site = site.to_string_lossy();
+        let is_used = |unit: &generate::Unit| {
             let users: &[Role] = match unit.name.as_str() {
                 "forebayd@.service" => &[Role::Storage],
-                "forebay-local.service" => &[Role::Storage, Role::Node],
+                "forebay-local.service" => &[Role::Storage, Role::Node, Role::Gateway],
                 name if name.ends_with(".mount") => &[Role::Node],
                 _ => &[Role::Controller],
             };
-            if !users.iter().any(|role| roles.contains(role)) {
-                continue;
+            users.iter().any(|role| roles.contains(role))
+        };
+        let mut units: Vec<_> = generate::systemd(self.config, &site).into_iter().filter(is_used).collect();
+        if roles.contains(&Role::Gateway) {
+            let own = generate::gateway_units(self.config, additions, &site);
+            if own.is_empty() {
+                bail!("{site} gives a gateway nothing to serve: set [s3] listen, or add a [[share]]");
             }
+            units.retain(|unit| own.iter().all(|other| other.name != unit.name));
+            units.extend(own);
+        }
+        for unit in units {
             // A copy of the packaged unit would hide the unit of the next release.
             let path = Path::new(SITE_UNITS).join(&unit.name);
             let packaged = read(self.root, &Path::new(PACKAGED_UNITS).join(&unit.name))?;
@@ -136,6 +151,36 @@ impl Plan<'_> {
             // A unit that cannot be enabled is started by another.
             let step = unit.content.contains("[Install]").then_some(step);
             self.put(&path, format!("# Written by `forebay-site install`.\n{}", unit.content), step)?;
+        }
+        Ok(())
+    }
+
+    /// A file of a protocol that no share has any longer is emptied, so that nothing stays exported.
+    fn shares(&mut self, additions: &Additions) -> anyhow::Result<()> {
+        let (config, shares, exists) =
+            (self.config, &additions.share, |path: &str| below(self.root, Path::new(path)).exists());
+        let (exports, samba) = ("/etc/exports.d/forebay.exports", "/etc/samba/forebay.conf");
+        let has_nfs = shares.iter().any(|share| share.has_nfs());
+        let (needs_exports, needs_samba) =
+            (has_nfs || exists(exports), shares.iter().any(|it| it.has_smb()) || exists(samba));
+        if needs_exports {
+            self.put(Path::new(exports), generate::exports(config, shares), Some("exportfs -ra".into()))?;
+        }
+        if has_nfs {
+            let restart = "systemctl daemon-reload, then restart nfs-server".to_owned();
+            self.put(
+                Path::new("/etc/sysctl.d/60-forebay.conf"),
+                generate::nfs_sysctl(),
+                Some("sysctl --system".into()),
+            )?;
+            self.put(Path::new("/etc/nfs.conf.d/forebay.conf"), generate::nfs_conf(config, shares), Some(restart))?;
+        }
+        if needs_samba {
+            if !read(self.root, Path::new("/etc/samba/smb.conf"))?.is_some_and(|text| text.contains(samba)) {
+                self.steps.push(format!("add `include = {samba}` at the end of /etc/samba/smb.conf"));
+            }
+            let restart = "systemctl daemon-reload, then restart smbd".to_owned();
+            self.put(Path::new(samba), generate::smb_conf(config, shares), Some(restart))?;
         }
         Ok(())
     }

@@ -1,0 +1,124 @@
+//! The steps on this machine: its drives, and its systemd units.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use forebay_site_config::generate;
+
+use super::{Run, warn_unapplied};
+use crate::command::program;
+
+const OPTIONS_FILE: &str = "/etc/forebay/forebayd-main.env";
+const UNITS: &str = "/etc/systemd/system";
+
+/// Whether systemd passes a word on as it is.
+fn is_plain(word: &str) -> bool {
+    word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+:".contains(it))
+}
+
+/// Returns the values of `--drive`: the block devices that a pattern matches, or one new file with its size.
+pub fn find_drives(pattern: &Path) -> anyhow::Result<Vec<String>> {
+    let has_size =
+        |text: &&str| text.rsplit_once(':').is_some_and(|(_, size)| forebay_directive::parse_size_bytes(size).is_ok());
+    if let Some(file) = pattern.to_str().filter(has_size).filter(|text| text.starts_with('/') && is_plain(text)) {
+        return Ok(vec![file.to_owned()]);
+    }
+    let (Some(dir), Some(name)) = (pattern.parent().filter(|dir| dir.is_absolute()), pattern.file_name()) else {
+        bail!("--drives {} is not an absolute path", pattern.display());
+    };
+    let mut find = Command::new("find");
+    find.arg("-H").arg(dir).args(["-mindepth", "1", "-maxdepth", "1", "-name"]).arg(name);
+    let mut paths: Vec<PathBuf> =
+        program::run(&mut find).map_err(|error| anyhow!("--drives: {error}"))?.lines().map(Into::into).collect();
+    paths.sort();
+    // udev gives one device several names.
+    let mut drives = BTreeMap::new();
+    for path in paths {
+        let (shown, real) =
+            (path.display(), path.canonicalize().with_context(|| format!("--drives: {}", path.display()))?);
+        ensure!(path.to_str().is_some_and(is_plain), "--drives: systemd would misread {shown}: use another name of it");
+        ensure!(
+            real.metadata()?.file_type().is_block_device(),
+            "--drives: {shown} is no block device: narrow the pattern"
+        );
+        drives.entry(real).or_insert(shown.to_string());
+    }
+    ensure!(!drives.is_empty(), "--drives {} matches nothing on this machine: correct the pattern", pattern.display());
+    Ok(drives.into_values().collect())
+}
+
+fn systemctl(words: &[&str]) -> anyhow::Result<()> {
+    let done = Command::new("systemctl").args(words).output().context("cannot run systemctl")?;
+    let said = program::one_line(&String::from_utf8_lossy(&done.stderr));
+    ensure!(done.status.success(), "systemctl {} failed: {said}", words.join(" "));
+    Ok(())
+}
+
+impl Run<'_> {
+    /// Writes a file unless it exists. An administrator may have changed it.
+    fn create(&mut self, path: &Path, content: &str) -> anyhow::Result<()> {
+        if path.exists() {
+            return Ok(());
+        }
+        let partial = path.with_extension("partial");
+        let written = std::fs::write(&partial, content).and_then(|()| std::fs::rename(&partial, path));
+        written.with_context(|| format!("cannot write {}", path.display()))?;
+        self.changed(format_args!("wrote {}", path.display()))
+    }
+
+    fn start(&mut self, unit: &str) -> anyhow::Result<()> {
+        if systemctl(&["is-active", "--quiet", unit]).is_ok() {
+            return Ok(());
+        }
+        systemctl(&["daemon-reload"])?;
+        systemctl(&["enable", "--now", unit])?;
+        self.changed(format_args!("started {unit}"))
+    }
+
+    pub(super) fn start_daemon(&mut self, drives: &[String]) -> anyhow::Result<()> {
+        let (host, port) = self.own.rsplit_once(':').unwrap_or_default();
+        let listen = format!("{}:{port}", if host.starts_with('[') { "[::]" } else { "0.0.0.0" });
+        let drives: String = drives.iter().map(|drive| format!(" --drive {drive}")).collect();
+        self.create(Path::new(OPTIONS_FILE), &format!("FOREBAYD_OPTIONS=--listen {listen}{drives}\n"))?;
+        if std::fs::read_to_string(OPTIONS_FILE).is_ok_and(|options| !options.contains(&drives)) {
+            warn_unapplied("--drives", format_args!("{OPTIONS_FILE} has others; see 'forebay cluster drive add'"));
+        }
+        self.start("forebayd@main.service")
+    }
+
+    pub(super) fn start_mount(&mut self) -> anyhow::Result<()> {
+        let units = generate::systemd(&self.config, "");
+        let unit = units.iter().find(|unit| unit.name.ends_with(".mount")).context("there is no mount unit")?;
+        self.create(&Path::new(UNITS).join(&unit.name), &unit.content)?;
+        self.start(&unit.name)
+    }
+
+    pub(super) fn start_uploads(&mut self, every_s: u64) -> anyhow::Result<()> {
+        let (forebay, fs) = (super::cluster::command_line()?, &self.given.filesystem);
+        let forebay = forebay.display();
+        let service = format!(
+            "\
+[Unit]
+Description=Upload a snapshot of Forebay's filesystem {fs}
+
+[Service]
+Type=oneshot
+ExecStart=/bin/sh -c 'name=upload-$$(date -u +%%Y%%m%%d-%%H%%M%%S); {forebay} fs snapshot create {fs} $$name || exit; \
+{forebay} fs snapshot upload {fs} $$name --tier cold; status=$$?; {forebay} fs snapshot delete {fs} $$name; exit $$status'
+"
+        );
+        let timer = format!(
+            "[Timer]\nOnActiveSec={every_s}\nOnUnitInactiveSec={every_s}\n\n[Install]\nWantedBy=timers.target\n"
+        );
+        self.create(&Path::new(UNITS).join("forebay-upload.service"), &service)?;
+        self.create(&Path::new(UNITS).join("forebay-upload.timer"), &timer)?;
+        self.start("forebay-upload.timer")
+    }
+}
+
+#[cfg(test)]
+#[path = "host_tests.rs"]
+mod tests;
