@@ -23,6 +23,7 @@ pub mod failover;
 pub mod files;
 pub mod fio;
 pub mod fuse;
+pub mod gateways;
 pub mod jobs;
 pub mod mounts;
 pub mod nodes;
@@ -49,8 +50,8 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, NODES, PACKING, SCALE,
-    SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
+    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, JOBS, NODES,
+    PACKING, SCALE, SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -173,6 +174,9 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, snapshots::measure(&ours, options.entries)?);
         ours.end()?;
+    }
+    if options.wants(GATEWAYS) {
+        add(report, Ours::LABEL, gateways::measure()?);
     }
     if options.wants(SECURITY) {
         add(report, Ours::LABEL, security::measure()?);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 25] = [
+pub const GROUPS: [&str; 26] = [
     "seq",
     "rand",
     "sync",
@@ -26,6 +26,7 @@ pub const GROUPS: [&str; 25] = [
     JOBS,
     ACCOUNTING,
     SECURITY,
+    GATEWAYS,
     SNAPSHOTS,
     STAGING,
     STAGING_RATES,
@@ -56,6 +57,8 @@ pub const JOBS: &str = "jobs";
 pub const ACCOUNTING: &str = "accounting";
 /// The cost of TLS. Runs only when selected by name.
 pub const SECURITY: &str = "security";
+/// The cost of S3, SMB and block devices. Runs only when selected by name.
+pub const GATEWAYS: &str = "gateways";
 /// The time that a snapshot takes. Runs only when selected by name.
 pub const SNAPSHOTS: &str = "snapshots";
 /// Staging from and to an S3 server: the next three groups together. They run only when selected by name.
@@ -67,13 +70,14 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 11] = [
+pub const APART: [&str; 12] = [
     NODES,
     DIRECTORY,
     BYPASS,
     JOBS,
     ACCOUNTING,
     SECURITY,
+    GATEWAYS,
     SNAPSHOTS,
     STAGING,
     STAGING_RATES,

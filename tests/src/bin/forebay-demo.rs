@@ -8,12 +8,14 @@ use forebay_tests::demo::{self, Options};
 const USAGE: &str = "\
 usage: forebay-demo [--slurm VERSION] [--s3] [--secure] [--json FILE] [--keep]
        forebay-demo --burst [--slurm VERSION] [--s3] [--json FILE]
+       forebay-demo --gateways
        forebay-demo --rdma [--json FILE]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Demo {
     Training,
     Burst,
+    Gateways,
     Rdma,
 }
 
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
     let outcome = match chosen {
         Demo::Training => demo::run(&options),
         Demo::Burst => demo::burst::run(&options),
+        Demo::Gateways => demo::gateways::run(),
         Demo::Rdma => demo::rdma::run(options.json.as_deref()),
     };
     match outcome {
@@ -45,18 +48,23 @@ fn main() -> ExitCode {
 
 /// Returns the options, and the demo that they choose.
 fn parse(mut args: impl Iterator<Item = String>) -> Result<(Options, Demo), String> {
-    let (mut options, mut rdma, mut burst) = (Options::default(), false, false);
+    let (mut options, mut rdma, mut burst, mut gateways) = (Options::default(), false, false, false);
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--slurm" => options.slurm = Some(args.next().ok_or("--slurm needs a version, such as 24.11")?),
             "--rdma" => rdma = true,
             "--burst" => burst = true,
+            "--gateways" => gateways = true,
             "--s3" => options.s3 = true,
             "--secure" => options.secure = true,
             "--keep" => options.keep = true,
             "--json" => options.json = Some(PathBuf::from(args.next().ok_or("--json needs a file")?)),
             other => return Err(format!("unknown argument {other}")),
         }
+    }
+    let has_others = options.slurm.is_some() || options.s3 || options.secure || options.keep || options.json.is_some();
+    if gateways && (rdma || burst || has_others) {
+        return Err("--gateways is a demo of its own: give no other option with it".to_owned());
     }
     if rdma && (burst || options.slurm.is_some() || options.s3 || options.secure || options.keep) {
         return Err("--rdma runs no Slurm and no cold tier: only --json can be given with it".to_owned());
@@ -70,6 +78,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<(Options, Demo), Stri
     let chosen = match (rdma, burst) {
         (true, _) => Demo::Rdma,
         (_, true) => Demo::Burst,
+        _ if gateways => Demo::Gateways,
         _ => Demo::Training,
     };
     Ok((options, chosen))

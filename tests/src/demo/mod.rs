@@ -7,6 +7,7 @@
 pub mod burst;
 pub mod cold;
 pub mod dataset;
+pub mod gateways;
 pub mod interrupt;
 pub mod job;
 pub mod rdma;

@@ -90,6 +90,11 @@ impl Store {
         Ok(store)
     }
 
+    /// The flags and the URL with which `curl` reaches a route's bucket.
+    pub fn for_curl(&self, route: Route) -> String {
+        format!("--user {ACCESS_KEY}:{SECRET_KEY} {}/{}", self.endpoint(route), route.name)
+    }
+
     fn endpoint(&self, route: Route) -> String {
         format!("http://{}:{}", self.node.address(), route.port)
     }

@@ -7,6 +7,7 @@
 mod checks;
 mod copies;
 mod files;
+mod gateway;
 mod processes;
 mod tiering;
 
@@ -32,6 +33,9 @@ const OPERATIONS: &[Operation] = &[
     (Run::rename, 2),
     (Run::remove, 2),
     (Run::copy_as_root, 3),
+    (Run::put_object, 3),
+    (Run::upload_parts, 1),
+    (Run::get_object, 2),
     (Run::import, 2),
     (Run::export, 3),
     (Run::evict, 5),
@@ -100,6 +104,7 @@ impl Run {
             lab,
         };
         run.shell(0, "chmod 777 $COLD; attach; mkdir $M/data");
+        run.add_bucket();
         run
     }
 

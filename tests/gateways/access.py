@@ -1,0 +1,200 @@
+"""A key can do what its user can, within its buckets, its organization and the gateway's export rule."""
+
+import os
+import subprocess
+from urllib.parse import urlsplit
+
+import harness
+from boto3.s3.transfer import TransferConfig
+from harness import (
+    ALICE,
+    BOB,
+    MOUNT,
+    SHARED,
+    Gateway,
+    code_of,
+    data,
+    fb,
+    fb_refuses,
+    new_bucket,
+    prepare,
+    read,
+    refused,
+    run,
+    sh,
+    tree,
+    until,
+)
+
+PARTS = TransferConfig(multipart_threshold=1)
+sh(f"echo team:x:3000:alice,bob >>/etc/group; echo 127.0.0.1 named.s3.lab >>/etc/hosts; mkdir -m 1777 {MOUNT}/buckets")
+alice_key, bob_key = prepare()
+gateway = Gateway(7480, "--new-buckets", "demo/buckets", "--domain", "s3.lab")
+alice, bob = gateway.client(alice_key), gateway.client(bob_key)
+
+
+def keys(s3, bucket, **more):
+    return [found["Key"] for found in s3.list_objects_v2(Bucket=bucket, **more).get("Contents", [])]
+
+
+def check_a_private_file_stays_private_after_its_owner_has_read_it():
+    directory, body = new_bucket("shared", mode=0o1777), data(1, 100_000)
+    secret = {"Bucket": "shared", "Key": "secret"}
+    etag = alice.put_object(**secret, Body=body)["ETag"]
+    (directory / "secret").chmod(0o600)
+    fb("fs snapshot create demo first")
+    fb("s3 bucket add earlier demo/shared --snapshot first")
+    for bucket in ("shared", "earlier"):
+        source = {"Bucket": bucket, "Key": "secret"}
+        assert read(alice, bucket, "secret") == body
+        refused("AccessDenied", bob.get_object, **source)
+        refused("403", bob.head_object, **source)
+        refused("AccessDenied", bob.get_object_tagging, **source)
+        refused("AccessDenied", bob.copy_object, Bucket="shared", Key="mine", CopySource=source)
+        upload = bob.create_multipart_upload(Bucket="shared", Key="mine")["UploadId"]
+        refused("AccessDenied", bob.upload_part_copy, Bucket="shared", Key="mine", UploadId=upload, PartNumber=1, CopySource=source)
+        refused("NoSuchUpload", alice.abort_multipart_upload, Bucket="shared", Key="mine", UploadId=upload)
+        assert "Uploads" not in alice.list_multipart_uploads(Bucket="shared")
+        bob.abort_multipart_upload(Bucket="shared", Key="mine", UploadId=upload)
+        assert bob.list_objects_v2(Bucket=bucket)["Contents"][0]["ETag"] != etag, "an MD5 would confirm a guess"
+    refused("AccessDenied", bob.put_object, **secret)
+    refused("AccessDenied", bob.delete_object, **secret)
+    alice.put_object(**secret, Body=b"new")
+    refused("AccessDenied", bob.get_object, **secret)
+    assert tree(directory) == ["secret"] and read(alice, "earlier", "secret") == body
+    refused("AccessDenied", alice.put_object, Bucket="earlier", Key="x")
+    alice.copy_object(**secret, CopySource={"Bucket": "earlier", "Key": "secret"})
+    assert read(alice, "shared", "secret") == body
+    fb("fs snapshot delete demo first")
+    until("the snapshot is gone", lambda: code_of(alice.list_objects_v2, Bucket="earlier") == "NoSuchBucket")
+
+
+def check_an_overwrite_opens_a_file_to_nobody_whom_it_refused():
+    directory = new_bucket("replaced")
+    sh(f"cd {directory}; chown alice:team .; chmod 2775 .")
+    refusals = {
+        "acl": "chmod 755 acl; setfacl -m u:bob:- acl",
+        "group": "chgrp alice group; chmod 640 group",
+        "mask": "chmod 600 mask; setfacl -m u:root:r mask",
+        "foreign-group": "chgrp root foreign-group; chmod 640 foreign-group",
+        "foreign-acl": "chown root foreign-acl; setfacl -m u:bob:- foreign-acl",
+    }
+    for key, refusal in refusals.items():
+        where = {"Bucket": "replaced", "Key": key}
+        alice.put_object(**where, Body=b"old")
+        sh(f"cd {directory}; {refusal}")
+        before = sh(f"getfacl -p {directory}/{key}")
+        alice.copy_object(**where, CopySource=where, MetadataDirective="REPLACE")
+        refused("AccessDenied", bob.get_object, **where)
+        alice.put_object(**where, Body=b"new")
+        refused("AccessDenied", bob.get_object, **where)
+        assert read(alice, "replaced", key) == b"new"
+        assert key.startswith("foreign") or sh(f"getfacl -p {directory}/{key}") == before
+    alice.put_object(Bucket="replaced", Key="open", Body=b"old")
+    bob.put_object(Bucket="replaced", Key="open", Body=b"new")
+    assert read(alice, "replaced", "open") == b"new"
+
+
+def check_groups_and_acls_of_directories_decide():
+    directory = new_bucket("project")
+    sh(f"cd {directory}; install -d -o alice -g team -m 2770 team; install -d -o alice -m 700 closed; touch closed/x")
+    sh(f"cd {directory}; install -d -o alice -m 700 listed; setfacl -m u:bob:rwx -m d:u:alice:rw- listed")
+    for key in ("team/a/b", "listed/c"):
+        bob.put_object(Bucket="project", Key=key, Body=b"x")
+        assert read(alice, "project", key) == b"x"
+    bob.upload_file("/etc/passwd", "project", "team/parts", Config=PARTS)
+    assert [(directory / name).stat().st_gid for name in ("team/a/b", "team/parts")] == [3000, 3000]
+    assert keys(bob, "project") == ["listed/c", "team/a/b", "team/parts"]
+    refused("AccessDenied", bob.list_objects_v2, Bucket="project", Prefix="closed/")
+    refused("AccessDenied", bob.get_object, Bucket="project", Key="closed/x")
+    refused("AccessDenied", bob.put_object, Bucket="project", Key="top")
+    refused("AccessDenied", bob.create_multipart_upload, Bucket="project", Key="top")
+    fb("s3 bucket add inner demo/project/closed")
+    refused("AccessDenied", bob.list_objects_v2, Bucket="inner")
+
+
+def check_a_key_is_confined_expires_and_can_be_revoked():
+    new_bucket("named")
+    alice.put_object(Bucket="named", Key="k", Body=b"x")
+    key = fb("s3 key create --user alice --bucket named --ro")
+    confined, brief = gateway.client(key), gateway.client(fb("s3 key create --user alice --expires 1s"))
+    assert read(confined, "named", "k") == b"x" and len(confined.list_buckets()["Buckets"]) == 1
+    refused("AccessDenied", confined.put_object, Bucket="named", Key="k")
+    refused("AccessDenied", confined.list_objects_v2, Bucket="project")
+    writer = gateway.client(fb("s3 key create --user alice --bucket named"))
+    refused("AccessDenied", writer.copy_object, Bucket="named", Key="c", CopySource="shared/secret")
+    refused("SignatureDoesNotMatch", gateway.client({**key, "secret": "x" * 40}).list_buckets)
+    refused("AccessDenied", gateway.client(fb("s3 key create --user 4242")).list_buckets)
+    assert gateway.send("GET", "/named/k")[0] == 403
+    fb(f"s3 key revoke {key['id']}")
+    for client in (confined, brief):
+        until("the key is refused", lambda client=client: code_of(client.list_buckets) == "InvalidAccessKeyId")
+    for shown in (str(fb("s3 key list")), str(fb("events")), gateway.log.read_text()):
+        assert alice_key["secret"] not in shown and key["secret"] not in shown
+    fb_refuses("s3 key create --user root", "cannot act as root")
+    fb_refuses("s3 bucket add named demo", "exists")
+    fb_refuses("s3 bucket add Named demo", "not a bucket name")
+    fb_refuses("s3 bucket add other demo/none", "demo/none")
+    fb_refuses("s3 bucket add other demo/named/..", "plain path")
+
+
+def check_presigned_urls_and_host_names():
+    url = urlsplit(alice.generate_presigned_url("put_object", {"Bucket": "named", "Key": "given"}))
+    assert gateway.send("PUT", f"{url.path}?{url.query}", b"", {"x-amz-copy-source": "shared/secret"})[0] == 403
+    assert gateway.send("PUT", f"{url.path}?{url.query}", b"sent")[0] == 200
+    by_name = harness.client("https://s3.lab:7480", alice_key, s3={"addressing_style": "virtual"})
+    assert read(by_name, "named", "given") == b"sent"
+
+
+def check_users_create_private_buckets():
+    bob.create_bucket(Bucket="of-bob")
+    bob.put_object(Bucket="of-bob", Key="a/b")
+    refused("BucketAlreadyExists", alice.create_bucket, Bucket="of-bob")
+    refused("AccessDenied", alice.list_objects_v2, Bucket="of-bob")
+    assert ["of-bob" in str(s3.list_buckets()["Buckets"]) for s3 in (alice, bob)] == [False, True]
+    assert (MOUNT / "buckets/of-bob/a/b").stat().st_uid == BOB
+    refused("BucketNotEmpty", bob.delete_bucket, Bucket="of-bob")
+    refused("AccessDenied", alice.delete_bucket, Bucket="named")
+    bob.delete_object(Bucket="of-bob", Key="a/b")
+    bob.create_multipart_upload(Bucket="of-bob", Key="unfinished")
+    bob.delete_bucket(Bucket="of-bob")
+    assert tree(MOUNT / "buckets") == []
+
+
+def check_organizations_have_their_own_buckets_keys_and_gateways():
+    admin, serving, node = (SHARED / f"{name}.key" for name in ("admin", "serving", "node"))
+    fb("org create lab --capacity 1GiB")
+    fb(f"credential create lab-admin --role org-admin --org lab --file {admin}")
+    fb("fs create lab --capacity 100MiB", key=admin)
+    fb(f"credential create lab-gateway --role gateway --fs lab --file {serving}", key=admin)
+    fb("s3 bucket add of-lab lab", key=admin)
+    key = fb("s3 key create --user alice", key=admin)
+    assert [found["id"] for found in fb("s3 key list", key=admin)] == [key["id"]]
+    fb_refuses("s3 bucket remove named", "bucket 'named'", key=admin)
+    fb_refuses(f"s3 key revoke {alice_key['id']}", "own organization", key=admin)
+    fb_refuses("s3 key create --user alice --org root", "own organization", key=admin)
+    fb_refuses("fs show none", "there are: lab", key=admin)
+    theirs = Gateway(7481, key=serving)
+    assert keys(theirs.client(key), "of-lab") == []
+    refused("NoSuchBucket", theirs.client(key).list_objects_v2, Bucket="named")
+    refused("NoSuchBucket", alice.list_objects_v2, Bucket="of-lab")
+    refused("InvalidAccessKeyId", theirs.client(alice_key).list_buckets)
+    refused("InvalidAccessKeyId", gateway.client(key).list_buckets)
+    fb("s3 bucket remove of-lab", key=admin)
+    until("the gateway lets go", lambda: harness.forebay("fs delete lab --yes", key=admin).returncode == 0)
+    theirs.stop()
+    fb(f"credential create nodes --role node --fs demo --file {node}")
+    command = ["forebay-s3", "--hosts", os.environ["HOSTS"], "--key", node, "--listen", "127.0.0.1:7482", "--plain-http"]
+    assert "--role gateway" in subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stderr
+
+
+def check_the_export_rule_applies():
+    first = fb("fs access list demo")[0]["rule"]
+    fb(f"fs access add demo --credential gateway --ro --path /named --users {ALICE} --before {first}")
+    until("bob is refused", lambda: code_of(bob.list_objects_v2, Bucket="named") == "AccessDenied")
+    assert read(alice, "named", "k") == b"x"
+    refused("AccessDenied", alice.put_object, Bucket="named", Key="k")
+    refused("AccessDenied", alice.list_objects_v2, Bucket="project")
+
+
+run(globals())

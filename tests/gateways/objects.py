@@ -1,0 +1,189 @@
+"""Objects and files are the same thing."""
+
+import contextlib
+import hashlib
+import http.client
+import os
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
+
+from harness import (
+    ALICE,
+    KIB,
+    MIB,
+    Gateway,
+    code_of,
+    counted,
+    data,
+    fb,
+    new_bucket,
+    prepare,
+    read,
+    refused,
+    run,
+    sh,
+    tree,
+    until,
+)
+
+alice, _ = prepare()
+first, second = Gateway(7480, "--metrics", "127.0.0.1:9443"), Gateway(7481, tls=False)
+s3, other = first.client(alice), second.client(alice)
+
+
+def etag(bucket, key):
+    return s3.head_object(Bucket=bucket, Key=key)["ETag"]
+
+
+def check_every_size_is_the_same_on_a_mount_and_on_another_gateway():
+    directory = new_bucket("sizes")
+    for size in (0, 1, 16 * KIB + 1, MIB, 9 * MIB + 7):
+        body, key = data(size, size), f"a b/é+%&/{size}"
+        for writer, reader in ((s3, other), (other, s3)):
+            assert writer.put_object(Bucket="sizes", Key=key, Body=body)["ETag"] == f'"{hashlib.md5(body).hexdigest()}"'
+            assert read(reader, "sizes", key) == body == (directory / key).read_bytes()
+        found = (directory / key).stat()
+        assert (found.st_uid, found.st_gid, found.st_mode & 0o777, found.st_nlink) == (ALICE, ALICE, 0o644, 1)
+    for wanted, part in (("0-0", slice(0, 1)), (f"{MIB - 1}-", slice(MIB - 1, None)), ("-5", slice(-5, None))):
+        assert read(s3, "sizes", key, Range=f"bytes={wanted}") == body[part]
+    refused("InvalidRange", s3.get_object, Bucket="sizes", Key=key, Range=f"bytes={size}-")
+    assert len(tree(directory)) == 7
+
+
+def check_headers_tags_and_checksums_are_kept_and_copied():
+    new_bucket("headers")
+    place, body = {"Bucket": "headers", "Key": "k"}, data(1, 3 * MIB)
+    given = {"ContentType": "text/csv", "CacheControl": "no-cache", "Metadata": {"mtime": "12.5"}}
+    put = s3.put_object(**place, Body=body, Tagging="a=b&c=d%20e", ChecksumAlgorithm="SHA256", **given)
+    before = counted("chunk_written_bytes")
+    s3.copy_object(Bucket="headers", Key="d/copy", CopySource=place)
+    assert counted("chunk_written_bytes") - before < MIB
+    for key in ("k", "d/copy"):
+        found = other.get_object(Bucket="headers", Key=key, ChecksumMode="ENABLED")
+        assert found["Body"].read() == body and given.items() <= found.items()
+        assert (found["ETag"], found["ChecksumSHA256"]) == (put["ETag"], put["ChecksumSHA256"])
+        assert s3.get_object_tagging(Bucket="headers", Key=key)["TagSet"][1] == {"Key": "c", "Value": "d e"}
+    s3.copy_object(**place, CopySource=place, MetadataDirective="REPLACE", Metadata={"new": "1"})
+    assert s3.head_object(**place)["Metadata"] == {"new": "1"} and read(s3, "headers", "k") == body
+    assert s3.get_object(**place, ResponseContentType="a/b")["ContentType"] == "a/b"
+    refused("304", s3.get_object, **place, IfNoneMatch=put["ETag"])
+    refused("PreconditionFailed", s3.get_object, **place, IfMatch='"0"')
+
+
+def check_only_a_change_of_the_data_changes_the_etag():
+    directory = new_bucket("etags")
+    fb(f"fs tier attach demo cold file://{os.environ['COLD']}")
+    s3.put_object(Bucket="etags", Key="put", Body=data(2, MIB), ContentEncoding="gzip")
+    sh(f"head -c 1M /dev/urandom >{directory}/written", ALICE)
+    for name in ("put", "written"):
+        before, content = etag("etags", name), (directory / name).read_bytes()
+        assert before.endswith('-1"') == (name == "written")
+        (directory / name).chmod(0o640)
+        fb(f"fs evict demo /etags/{name}")
+        assert etag("etags", name) == before and read(other, "etags", name) == content and etag("etags", name) == before
+        sh(f"printf x | dd of={directory}/{name} conv=notrunc status=none", ALICE)
+        changed = s3.head_object(Bucket="etags", Key=name)
+        assert changed["ETag"] != before and changed["ETag"].endswith('-1"') and "ContentEncoding" not in changed
+        assert changed["ETag"] in [found["ETag"] for found in s3.list_objects_v2(Bucket="etags")["Contents"]]
+
+
+def check_directories_come_and_go_with_their_keys():
+    directory = new_bucket("dirs")
+    sh(f"mkdir {directory}/made; ln -s /etc {directory}/link", ALICE)
+    for key in ("a/b/c", "kept/", "kept/x", "made/x"):
+        s3.put_object(Bucket="dirs", Key=key)
+    for key in ("a/b", "a/b/c/d", "a/b/c/", "link/passwd", "link"):
+        refused("ObjectNameConflict", s3.put_object, Bucket="dirs", Key=key)
+    for key in ("a/", "a", "a/b/c/d", "made/", "link", "link/passwd"):
+        refused("NoSuchKey", s3.get_object, Bucket="dirs", Key=key)
+    refused("InvalidArgument", s3.put_object, Bucket="dirs", Key="data/", Body=b"x")
+    s3.delete_objects(Bucket="dirs", Delete={"Objects": [{"Key": key} for key in ("a/b/c", "kept/x", "made/x", "no/such")]})
+    assert tree(directory) == ["kept", "link", "made"] and read(s3, "dirs", "kept/") == b""
+    s3.put_object(Bucket="dirs", Key="kept/y")
+    s3.delete_object(Bucket="dirs", Key="kept/")
+    refused("404", s3.head_object, Bucket="dirs", Key="kept/")
+    s3.delete_object(Bucket="dirs", Key="kept/y")
+    assert tree(directory) == ["link", "made"]
+
+
+def check_a_put_succeeds_while_others_remove_its_directories():
+    directory = new_bucket("churn")
+
+    def churn(number):
+        for _ in range(6):
+            (s3, other)[number % 2].put_object(Bucket="churn", Key=f"a/b/{number}", Body=b"x")
+            (s3, other)[number % 2].delete_object(Bucket="churn", Key=f"a/b/{number}")
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(churn, range(4)))
+    assert tree(directory) == []
+
+
+def check_one_of_16_conditional_puts_wins():
+    directory, condition = new_bucket("race"), {"IfNoneMatch": "*"}
+    for turn in range(3):
+        bodies = [b"%d of %d" % (number, turn) for number in range(16)]
+        with ThreadPoolExecutor(16) as pool:
+            calls = [((s3, other)[number % 2].put_object, body) for number, body in enumerate(bodies)]
+            tasks = [pool.submit(code_of, put, Bucket="race", Key="d/k", Body=body, **condition) for put, body in calls]
+        codes = [task.result() for task in tasks]
+        assert sorted(codes) == ["PreconditionFailed"] * 15 + ["ok"], codes
+        assert read(s3, "race", "d/k") == bodies[codes.index("ok")]
+        condition = {"IfMatch": etag("race", "d/k")}
+    refused("NoSuchKey", s3.put_object, Bucket="race", Key="e/k", **condition)
+    refused("PreconditionFailed", s3.delete_object, Bucket="race", Key="d/k", IfMatch='"0"')
+    assert tree(directory) == ["d", "d/k"]
+
+
+def check_a_get_survives_a_replacement_and_is_cut_by_a_change_in_place():
+    directory, body = new_bucket("reads"), data(3, 24 * MIB)
+    for is_in_place in (False, True):
+        other.put_object(Bucket="reads", Key="k", Body=body)
+        with contextlib.closing(second.connect()) as connection:
+            connection.request("GET", "/reads/k", headers=second.signed(alice, "GET", "/reads/k"))
+            reply = connection.getresponse()
+            if is_in_place:
+                sh(f"printf x | dd of={directory}/k conv=notrunc status=none", ALICE)
+            else:
+                s3.put_object(Bucket="reads", Key="k", Body=b"new")
+            try:
+                assert reply.read() == body and not is_in_place
+            except http.client.IncompleteRead:
+                assert is_in_place
+
+
+def check_a_bad_request_gets_its_error_and_leaves_nothing():
+    directory, body = new_bucket("bad"), data(4, MIB)
+    place = {"Bucket": "bad", "Key": "d/k", "Body": body}
+    refused("BadDigest", s3.put_object, **place, ContentMD5="AAAAAAAAAAAAAAAAAAAAAA==")
+    refused("BadDigest", s3.put_object, **place, ChecksumCRC32="AAAAAA==")
+    refused("NotImplemented", s3.put_object, **place, ServerSideEncryption="AES256")
+    refused("MetadataTooLarge", s3.put_object, **place, Metadata={"a": "x" * 9000})
+    refused("NotImplemented", s3.put_bucket_versioning, Bucket="bad", VersioningConfiguration={"Status": "Enabled"})
+    refused("NoSuchBucket", s3.put_object, Bucket="none", Key="k")
+    for key in ("a//b", "n" * 256, ".forebay-s3/x"):
+        refused("InvalidArgument", s3.put_object, Bucket="bad", Key=key)
+    for path in ("/bad/../alice/x", "/bad/a/./b", "/bad/a%00b"):
+        assert second.send("PUT", path, b"", second.signed(alice, "PUT", path))[0] == 400, path
+    headers = second.signed(alice, "PUT", "/bad/d/k", body)
+    assert b"XAmzContentSHA256Mismatch" in second.send("PUT", "/bad/d/k", b"x" + body[1:], headers)[1]
+    assert b"EntityTooLarge" in second.send("PUT", "/bad/d/k", None, {**headers, "Content-Length": str(6 << 40)})[1]
+    with contextlib.closing(second.connect()) as connection:
+        connection.request("PUT", "/bad/d/k", body[: 512 * KIB], {**headers, "Content-Length": str(MIB)})
+        connection.sock.shutdown(1)
+        connection.sock.recv(1)
+    fb("fs quota set demo --path /bad --hard-limit 4MiB")
+    refused("QuotaExceeded", s3.put_object, Bucket="bad", Key="d/k", Body=data(5, 20 * MIB))
+    assert tree(directory) == []
+    until("the quota is free again", lambda: code_of(s3.put_object, **place) == "ok")
+
+
+def check_top_and_the_metrics_show_the_work():
+    until("top shows the user", lambda: read(s3, "sizes", "a b/é+%&/1") and "s3@c1" in str(fb("top --by node")))
+    assert "alice" in str(fb("top --by user"))
+    with urlopen("http://127.0.0.1:9443/metrics") as reply:
+        page = reply.read().decode()
+    assert "forebay_s3_ready 1" in page and 'forebay_s3_requests_total{status="404"}' in page, page
+
+
+run(globals())

@@ -1,0 +1,139 @@
+"""Multipart uploads."""
+
+import base64
+import hashlib
+import os
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import (
+    MIB,
+    Gateway,
+    code_of,
+    counted,
+    data,
+    fb,
+    new_bucket,
+    prepare,
+    read,
+    refused,
+    run,
+    tree,
+    until,
+)
+
+alice, _ = prepare()
+first, second = Gateway(7480), Gateway(7481, tls=False)
+s3, other = first.client(alice), second.client(alice)
+PART = 5 * MIB + 12345
+
+
+def upload(bucket, key, bodies, **terms):
+    """Uploads parts through both gateways, and returns the arguments that complete the upload."""
+    place = {"Bucket": bucket, "Key": key}
+    place["UploadId"] = s3.create_multipart_upload(**place, **terms)["UploadId"]
+
+    def send(number):
+        reply = (s3, other)[number % 2].upload_part(**place, PartNumber=number + 1, Body=bodies[number])
+        return {"PartNumber": number + 1, "ETag": reply["ETag"]}
+
+    with ThreadPoolExecutor(4) as pool:
+        return {**place, "MultipartUpload": {"Parts": list(pool.map(send, range(len(bodies))))}}
+
+
+def place_of(arguments):
+    return {name: arguments[name] for name in ("Bucket", "Key", "UploadId")}
+
+
+def moved_bytes():
+    return counted("chunk_written_bytes") + counted("chunk_read_bytes")
+
+
+def check_four_fifths_of_a_quota_are_joined_without_a_copy():
+    directory, bodies = new_bucket("quota"), [data(number, PART) for number in range(16)]
+    fb("fs quota set demo --path /quota --hard-limit 101MiB")
+    arguments = upload("quota", "a/b", bodies, ContentType="x/y")
+    assert "Contents" not in s3.list_objects_v2(Bucket="quota")
+    before = moved_bytes()
+    etag = other.complete_multipart_upload(**arguments)["ETag"]
+    assert moved_bytes() - before < 0.05 * 16 * PART
+    assert etag == '"' + hashlib.md5(b"".join(hashlib.md5(body).digest() for body in bodies)).hexdigest() + '-16"'
+    assert tree(directory) == ["a", "a/b"] and (directory / "a/b").read_bytes() == b"".join(bodies)
+    assert s3.complete_multipart_upload(**arguments)["ETag"] == etag, "a client may have missed the reply"
+    part = s3.get_object(Bucket="quota", Key="a/b", PartNumber=3)
+    assert (part["Body"].read(), part["PartsCount"], part["ContentType"]) == (bodies[2], 16, "x/y")
+    s3.delete_object(Bucket="quota", Key="a/b")
+
+
+def check_wrong_lists_of_parts_leave_the_upload_usable():
+    directory, bodies = new_bucket("lists"), [data(1, PART), b"small", b"last"]
+    arguments = upload("lists", "k", bodies, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")
+    place, (one, two, three) = place_of(arguments), arguments["MultipartUpload"]["Parts"]
+    for code, parts in (
+        ("EntityTooSmall", [one, two, three]),
+        ("InvalidPartOrder", [one, one]),
+        ("InvalidPart", [{**one, "ETag": two["ETag"]}]),
+        ("InvalidPart", [one, {**two, "PartNumber": 9}]),
+    ):
+        refused(code, s3.complete_multipart_upload, **place, MultipartUpload={"Parts": parts})
+    chosen = {"MultipartUpload": {"Parts": [one, three]}}
+    refused("BadDigest", s3.complete_multipart_upload, **place, **chosen, ChecksumCRC32="AAAAAA==")
+    refused("InvalidArgument", s3.upload_part, **place, PartNumber=10001)
+    refused("NoSuchUpload", s3.upload_part, **{**place, "UploadId": "../../alice"}, PartNumber=1)
+    refused("NoSuchUpload", s3.list_parts, **{**place, "Key": "other"})
+    assert [part["Size"] for part in s3.list_parts(**place, PartNumberMarker=1)["Parts"]] == [5, 4]
+    s3.put_object(Bucket="lists", Key="k")
+    refused("PreconditionFailed", s3.complete_multipart_upload, **place, **chosen, IfNoneMatch="*")
+    crc = base64.b64encode(zlib.crc32(bodies[0] + bodies[2]).to_bytes(4)).decode()
+    s3.complete_multipart_upload(**place, **chosen, ChecksumCRC32=crc)
+    assert read(other, "lists", "k", ChecksumMode="ENABLED") == bodies[0] + bodies[2] and tree(directory) == ["k"]
+
+
+def check_parts_are_copied_from_objects():
+    directory, whole = new_bucket("copies"), read(s3, "lists", "k")
+    (directory / "inner").mkdir(mode=0o777)
+    (directory / "inner").chmod(0o777)
+    fb("fs quota set demo --path /copies/inner --hard-limit 1GiB")
+    place = place_of(upload("copies", "inner/k", []))
+    parts = []
+    for number, last in ((1, 5 * MIB), (2, 9)):
+        reply = s3.upload_part_copy(**place, PartNumber=number, CopySource="lists/k", CopySourceRange=f"bytes=1-{last}")
+        parts.append({"PartNumber": number, "ETag": reply["CopyPartResult"]["ETag"]})
+    s3.complete_multipart_upload(**place, MultipartUpload={"Parts": parts})
+    assert read(other, "copies", "inner/k") == whole[1 : 5 * MIB + 1] + whole[1:10]
+
+
+def check_another_gateway_goes_on_where_a_dead_one_has_stopped():
+    directory, bodies = new_bucket("resumed"), [data(number, PART) for number in range(4)]
+    (directory / "inner").mkdir()
+    (directory / "inner").chmod(0o777)
+    # The quota stops the gateway between two parts.
+    fb("fs quota set demo --path /resumed/inner --hard-limit 12MiB")
+    arguments = upload("resumed", "inner/k", bodies)
+    refused("QuotaExceeded", other.complete_multipart_upload, **arguments)
+    assert 0 < len(s3.list_parts(**place_of(arguments))["Parts"]) < 4
+    refused("InvalidRequest", s3.upload_part, **place_of(arguments), PartNumber=1)
+    second.kill()
+    assert "Contents" not in s3.list_objects_v2(Bucket="resumed")
+    fb("fs quota set demo --path /resumed/inner --hard-limit 1GiB")
+    until("the new limit applies", lambda: code_of(s3.complete_multipart_upload, **arguments) == "ok")
+    assert read(s3, "resumed", "inner/k") == b"".join(bodies) and tree(directory) == ["inner", "inner/k"]
+    second.start()
+
+
+def check_aborted_and_idle_uploads_leave_nothing():
+    directory = new_bucket("idle")
+    aborted, idle, recent = (place_of(upload("idle", key, [b"x"])) for key in ("a", "b/c", "d"))
+    found = s3.list_multipart_uploads(Bucket="idle", Delimiter="/", KeyMarker="a")
+    assert ([entry["Key"] for entry in found["Uploads"]], found["CommonPrefixes"]) == (["d"], [{"Prefix": "b/"}])
+    s3.abort_multipart_upload(**aborted)
+    refused("NoSuchUpload", s3.upload_part, **aborted, PartNumber=2)
+    os.utime(directory / ".forebay-s3" / idle["UploadId"], (0, 0))
+    second.stop()
+    second.start()
+    until("the idle upload is gone", lambda: len(os.listdir(directory / ".forebay-s3")) == 1)
+    s3.abort_multipart_upload(**recent)
+    assert tree(directory) == []
+
+
+run(globals())

@@ -1,0 +1,127 @@
+//! `forebay-csi`. The tests make the calls of Kubernetes's sidecars themselves.
+
+use std::process::Command;
+
+use forebay_tests::Cluster;
+
+use super::*;
+
+/// The controller has a credential of the role stager.
+const START: &str = r#"
+. $T/csi.sh; V=$M/volumes; fb credential create csi --role stager --fs demo --file $T/csi.key >/dev/null
+start_controller --key $T/csi.key
+"#;
+
+const NODE: &str = r#"
+P=/run/pods/kubernetes.io~csi; start_plugin node
+publish() { csi Node/NodePublishVolume Publish Empty "volume_id: '$1' target_path: '$P/$2' volume_capability ${4:-$DIRECTORY} ${3:-}"; }
+unpublish() { csi Node/NodeUnpublishVolume Published Empty "volume_id: '$1' path: '$P/$2'"; }
+statistics() { csi Node/NodeGetVolumeStats Published Statistics "volume_id: '$1' path: '$P/$2'"; }
+"#;
+
+fn check(script: &str) {
+    let at = Mounted::start(1, &settings()).unwrap();
+    at.lab.expect_anything_logged();
+    share_scripts(&at.lab);
+    run(&at, 0, &format!("{START}{script}"), SOON);
+    at.cluster.ask(&["fsck", "demo"]).unwrap();
+}
+
+#[test]
+fn the_controller_creates_expands_clones_and_deletes_volumes() {
+    check(
+        r#"
+says 'name: "csi.forebay"' csi Identity/GetPluginInfo Empty PluginInfo; says true csi Identity/Probe Empty Probed
+for _ in 1 2; do says 'capacity_bytes: 33554432 volume_id: "a"' create a 32; start_controller --key $T/csi.key; done
+test "$(stat -c %U:%a $V/a) $(size_of $V/a)" = 'alice:770 32'
+refused 'status: 6' create a 64; refused 'status: 3.*colour' create b 1 'parameters {key: "colour" value: "red"}'
+refused 'status: 3' create b 1 '' '{block {} access_mode {type: 5}}'; refused 'status: 12' csi Controller/ListVolumes Empty Empty
+for id in .. ../alice a/.. .trash /alice/../..; do refused 'status: 3' create $id 1; refused 'status: 3' delete $id; done
+# The first call waits for the leases of the controller that was killed.
+for _ in 1 2; do within 60 says 67108864 expand a 64; done; says 67108864 expand a 1; test $(size_of $V/a) = 64
+mkdir $M/alice; refused 'status: 5' expand none 64; refused 'static volume' expand /alice 64
+
+cd $V/a; noise d/large 6M; noise d/small 100; ln d/large link; ln -s /etc symlink; mkfifo pipe; truncate -s 9M sparse
+chown -R bob d; chmod 4750 d/small; setfacl -m u:alice:r,d:u:alice:rx d; setfattr -n user.a -v b d/large; cd /
+facts() { cd $V/$1; find . -printf '%p %y %U %G %m %n %T@ %l\n' | sort; getfattr -hRd -m '^(user|system)' d; cat link d/small sparse | cksum; }
+create clone 32 'content_source {volume {id: "a"}}'; diff <(facts a) <(facts clone)
+refused 'status: 8' create small 1 'content_source {volume {id: "a"}}'; test ! -e $V/small
+snapshot() { csi Controller/CreateSnapshot CreateSnapshot CreatedSnapshot 'source_volume_id: "a" name: "first"'; }
+refused 'snapshots are off' snapshot; start_controller --key $KEY --snapshots
+for _ in 1 2; do within 60 says 'snapshot_id: "first:a"' snapshot; done
+for _ in 1 2; do within 60 delete a; delete /alice; done; test ! -e $V/a -a -d $M/alice
+create restored 32 'content_source {snapshot {id: "first:a"}}'; diff <(facts clone) <(facts restored)
+for _ in 1 2; do csi Controller/DeleteSnapshot Id Empty 'id: "first:a"'; done
+refused 'status: 5' create late 32 'content_source {snapshot {id: "first:a"}}'
+delete clone; delete restored; is_empty() { test -z "$(find $V -mindepth 1 ! -name .trash)"; }; within 60 is_empty
+within 20 says 'no limits' fb fs quota list demo"#,
+    );
+}
+
+#[test]
+fn a_claim_on_a_dataset_succeeds_only_when_the_data_is_hot() {
+    check(
+        r#"
+mkdir $COLD/store; noise $COLD/store/set/d/large 8M; noise $COLD/store/set/small 1K
+(umask 077; printf '[default]\naws_access_key_id=id\naws_secret_access_key=secret\n' >$T/keys)
+forebay-s3-server --root $COLD --listen 0.0.0.0:9000 --access-key id --secret-key secret </dev/null &>/dev/null & store=$!
+within 60 fb fs tier attach demo cold s3://store --endpoint http://c1:9000 --credentials $T/keys &>/dev/null
+from() { create $1 $2 "parameters {key: 'source' value: '$3'}"; }
+refused 'no cold tier' from b 32 s3://other/set/; refused 'status: 5' from b 32 s3://store/none/; test ! -e $V/b
+kill -STOP $store; refused 'status: 10.*still being filled' from a 32 s3://store/set/; refused 'status: 10' delete a
+start_controller --key $T/csi.key; kill -CONT $store; within 120 from a 32 s3://store/set/
+kill -KILL $store; diff -r $COLD/store/set $V/a; test $(stat -c %U $V/a/d/large) = alice"#,
+    );
+}
+
+#[test]
+fn the_node_binds_volumes_and_heals_them_after_a_restart_of_the_client() {
+    let script = r#"
+create a 32; ln -s /etc $V/a/link; echo old >$V/a/file; sync -f $M; fb fs snapshot create demo first
+for _ in 1 2; do publish a writer; publish a reader 'readonly: true'; start_plugin node; done
+publish /.snapshots/first/volumes/a earlier; test $(grep -c $P /proc/self/mountinfo) = 3
+echo new >$P/writer/file; sync $P/writer/file; test "$(cat $P/{reader,earlier}/file | xargs)" = 'new old'
+refused Read-only touch $P/reader/other; refused 'status: 6' publish a reader; says 'total: 33554432' statistics a writer
+for id in /volumes/a/link /volumes/a/link/ssl /volumes/../.. ../..; do refused 'status: 3' publish $id bad; done
+refused 'status: 5' publish none bad; refused 'status: 3' publish a bad '' '{mount {mount_flags: "suid"}}'
+while_down() { says 'abnormal: true' statistics a writer; refused 'no Forebay client serves' publish a bad; }
+for _ in 1 2; do restart_client while_down; for name in writer reader earlier; do within 60 ls $P/$name/file; done; done
+touch $P/writer/other; refused Read-only touch $P/reader/other
+for _ in 1 2; do for name in writer reader earlier; do unpublish a $name; done; done
+test -z "$(grep $P /proc/self/mountinfo; ls $P)"; test -e $V/a/other"#;
+    check(&format!("{NODE}{script}"));
+}
+
+#[test]
+fn pods_of_a_node_share_the_loop_device_of_a_block_volume() {
+    if !std::path::Path::new("/dev/loop-control").exists() {
+        return forebay_skip::skipped("loop-device", "this kernel has no loop devices");
+    }
+    // The name is unique on the machine, whose loop devices all labs see.
+    let script = r#"
+BLOCK='{block {} access_mode {type: 1}}' id=disk-$SRANDOM; mkdir -p $P; noise $T/data 4M; create $id 8 '' "$BLOCK"
+trap 'losetup -nlO NAME -j $V/$id | xargs -r losetup -d' EXIT
+for name in first second first; do publish $id $name '' "$BLOCK"; done; test $(losetup -j $V/$id | wc -l) = 1
+dd if=$T/data of=$P/first conv=fsync status=none; cmp -n 4M $T/data $P/second; cmp -n 4M $T/data $V/$id
+says 'node_expansion_required: true' expand $id 16; csi Node/NodeExpandVolume Published Expanded "volume_id: '$id' path: '$P/first'"
+test $(blockdev --getsize64 $P/second) = $((16 << 20)); unpublish $id first; cmp -n 4M $T/data $P/second
+for _ in 1 2; do unpublish $id second; done; is_free() { test -z "$(losetup -j $V/$id)"; }; within 10 is_free
+create copy 16 "content_source {volume {id: '$id'}}" "$BLOCK"; cmp $V/$id $V/copy"#;
+    check(&format!("{NODE}{script}"));
+}
+
+#[test]
+fn long_pods_on_a_real_kubelet_share_a_volume() {
+    let tools = paths::build_dir().join("kubernetes");
+    assert!(tools.exists(), "run tests/kubernetes first");
+    let lab =
+        Lab::builder().storage_hosts(3).node("c1").bind("kubernetes", tools.canonicalize().unwrap()).start().unwrap();
+    lab.expect_anything_logged();
+    let (cluster, node) = (Cluster::start(&lab, &settings()).unwrap(), lab.node("c1"));
+    cluster.mount(&node).unwrap();
+    share_scripts(&lab);
+    let chart = paths::workspace().join("site-config/kubernetes");
+    assert!(Command::new("cp").arg("-r").arg(chart).arg(lab.shared().join("chart")).status().unwrap().success());
+    let checks = ". $T/kubernetes.sh; start_kubernetes; check_chart; start_plugin node; register_plugin; check_pods";
+    script::run(&cluster, &node, &format!("{START}{checks}"), 2 * SOON).unwrap_or_else(|error| panic!("{error}"));
+}

@@ -1,0 +1,77 @@
+//! Samba and the kernel's NFS server, with the files that `forebay-site install` writes.
+
+use std::process::Command;
+
+use super::*;
+
+/// Makes the first client a gateway with the share `team`, and starts Samba.
+const SAMBA: &str = r#"
+echo team:x:3000:alice,bob >>/etc/group; install -d -g team -m 2770 "$M/our team"
+cat >/etc/forebay/site.toml <<END
+schema = 1
+cluster.name = "lab"
+storage = { hosts = ["${HOSTS%%,*}"], filesystem = "demo" }
+bypass.dataset_mount = "none"
+[[share]]
+name = "team"
+path = "/our team"
+protocols = ["smb"]
+clients = ["127.0.0.0/8"]
+END
+mkdir -p /run/samba/state /etc/samba
+{ echo [global]; printf '%s = /run/samba/state\n' {lock,state,cache,pid}\ directory private\ dir ncalrpc\ dir
+  echo "log file = $LOG/samba.txt"; echo 'load printers = no'; } >/etc/samba/smb.conf
+says 'add .include = /etc/samba/forebay.conf' forebay-site install --role gateway --yes
+refused 'lacks the option export' forebay-site doctor --role gateway
+echo 'include = /etc/samba/forebay.conf' >>/etc/samba/smb.conf
+mount_export() { mount -t forebay $HOSTS/demo $M -o "$(sed -n 's/^Options=//p' /etc/systemd/system/mnt-forebay.mount),log=/dev/null"; }
+umount $M; mount_export; forebay-site doctor --role gateway
+for user in alice bob root; do printf 'pw\npw\n' | smbpasswd -s -a $user >/dev/null; done
+smb() { smbclient //127.0.0.1/team -U $1%pw -c "$2"; }
+smbd -D </dev/null &>/dev/null; within 60 smb alice ls >/dev/null
+mount_fs demo /mnt/other; O="/mnt/other/our team"
+"#;
+
+#[test]
+fn samba_serves_the_files_of_other_nodes_and_their_snapshots() {
+    let at = Mounted::start(1, &settings()).unwrap();
+    at.lab.expect_anything_logged();
+    let checks = r#"
+noise $T/data 5M; smb alice "put $T/data f"; cmp $T/data "$O/f"; test "$(stat -c %U:%G "$O/f")" = alice:team
+fb fs snapshot create demo every-hour-20260102-150000
+echo changed >"$O/f"; smb bob "get f $T/new"; test "$(cat $T/new)" = changed
+within 20 smb bob "get @GMT-2026.01.02-15.00.00/f $T/old"; cmp $T/data $T/old
+setfacl -m u:bob:- "$O/f"; refused ACCESS_DENIED smb bob "get f $T/new"; refused ACCESS_DENIED smb root ls
+refused ACCESS_DENIED smbclient //$(getent hosts c1 | cut -d ' ' -f 1)/team -U alice%pw -c ls
+install -d -o alice "$O/q"; fb fs quota set demo --path '/our team/q' --hard-limit 4MiB; refused DISK_FULL smb alice "put $T/data q/f"
+smb alice "$(printf 'mkdir d%d;' $(seq 30))"; pkill -KILL -f "demo $M "
+within 60 ls "$O" >/dev/null; test $(ls -d "$O"/d* | wc -l) = 30"#;
+    run(&at, 0, &format!("{SAMBA}{checks}"), SOON);
+}
+
+#[test]
+fn long_samba_passes_the_same_torture_tests_as_on_a_local_filesystem() {
+    let at = Mounted::start(1, &settings()).unwrap();
+    let checks = r#"
+install -d -g team -m 2770 /run/lab/disk/local
+sed 's/^.team./[local]/; s|path = .*|path = /run/lab/disk/local|; /shadow/d' /etc/samba/forebay.conf >>/etc/samba/smb.conf
+for share in team local; do
+    { smbtorture //127.0.0.1/$share -U alice%pw smb2.{connect,read,rw,lock,rename,sharemode} 2>&1 || true; } | grep ^success: >$T/$share
+done
+wc -l $T/team $T/local; test $(wc -l <$T/team) -ge 30; diff $T/team $T/local"#;
+    print!("{}", run(&at, 0, &format!("{SAMBA}{checks}"), 3 * SOON));
+}
+
+#[test]
+fn long_nfsd_in_a_guest_keeps_permissions_handles_and_acknowledged_changes() {
+    let (guest, programs) = (paths::workspace().join("tests/guest"), paths::built("forebayd").unwrap());
+    let mut command = Command::new(guest.join("run"));
+    let output = command
+        .args(["--timeout", "1500", "--"])
+        .arg(guest.join("nfs"))
+        .arg(programs.parent().unwrap())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("all checks have passed"), "{said}");
+}
