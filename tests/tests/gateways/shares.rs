@@ -75,3 +75,22 @@ fn long_nfsd_in_a_guest_keeps_permissions_handles_and_acknowledged_changes() {
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("all checks have passed"), "{said}");
 }
+
+#[test]
+fn long_keepalived_accepts_its_generated_settings() {
+    let lab = Lab::builder().storage_hosts(0).node("gateway").start().unwrap();
+    let check = r#"
+mkdir -m 755 /etc/programs; install /bin/true /etc/programs/forebay; ip link add outside type veth
+cat >/etc/site.toml <<END
+schema = 1
+cluster.name = "lab"
+storage = { hosts = ["s1:7440"], filesystem = "demo" }
+paths.bin = "/etc/programs"
+s3.listen = "0.0.0.0:7480"
+share = [{ name = "all", path = "/", protocols = ["nfs", "smb"], clients = ["*"] }]
+gateways = { hosts = ["10.0.0.21", "10.0.0.22"], address = "10.0.0.100", interface = "outside" }
+END
+forebay-site gen keepalived --file /etc/site.toml >/etc/keepalived.conf; keepalived --config-test -f /etc/keepalived.conf"#;
+    let done = lab.node("gateway").command("/bin/bash").args(["-euc", check]).deadline(SOON).output().unwrap();
+    assert!(done.status.success(), "{}{}", done.stdout, done.stderr);
+}
