@@ -49,7 +49,7 @@ impl Ldap {
             url if !url.starts_with("ldaps://") && !url.starts_with("ldap://") => {
                 ("url", "this is not the URL of a directory", "write it as in \"ldaps://ldap.example.org\"")
             }
-            _ if !has_roles => ("url", "no group has a role, so nobody could sign in", "add an [[ldap_role]] entry"),
+            _ if !has_roles => ("url", "no group has a role, so no user could sign in", "add an [[ldap_role]] entry"),
             _ if self.user_base.is_empty() => {
                 ("user_base", "it is missing", "write it as in \"ou=people,dc=example,dc=org\"")
             }

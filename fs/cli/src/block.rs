@@ -1,7 +1,7 @@
 //! `forebay block`: sparse files as block devices.
 //!
 //! A loop device does its I/O through an open file that holds an exclusive lock. So no other node can attach the image,
-//! and a node that has lost the lock in an outage gets `EIO`. `nbdkit` opens its file anew for each client, so it serves
+//! and a node that has lost the lock in an outage gets `EIO`. `nbdkit` opens its file again for each client, so it serves
 //! such a loop device.
 
 use std::fs::{File, TryLockError};
@@ -171,7 +171,7 @@ fn open_locked(path: &Path, read_only: bool) -> anyhow::Result<File> {
     loop {
         match if read_only { file.try_lock_shared() } else { file.try_lock() } {
             Ok(()) => return Ok(file),
-            // A lock that waits could not be given up.
+            // A blocking `flock` has no timeout, so this polls.
             Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(LOCK_PATIENCE / 20),
             Err(TryLockError::WouldBlock) => {
                 bail!("it is attached or served, here or on another node: detach it there, or stop its server")

@@ -22,7 +22,7 @@ use crate::status::{Result, Status, status};
 const GET_VOLUME_STATS: i32 = 2;
 const EXPAND_VOLUME: i32 = 3;
 const VOLUME_CONDITION: i32 = 4;
-/// The access modes in which nobody writes.
+/// The read-only access modes.
 const READERS_ONLY: [i32; 2] = [2, 3];
 const UNIT_BYTES: i32 = 1;
 const UNIT_INODES: i32 = 2;

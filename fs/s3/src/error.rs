@@ -78,7 +78,7 @@ impl From<Error> for S3Error {
                 "objects are files, so a name cannot be both an object and a prefix before '/': choose another key",
             ),
             (Errno::NoEntry | Errno::Exists | Errno::CrossDevice, _) => {
-                with(S3ErrorCode::OperationAborted, "somebody else is changing this key's directory: try again")
+                with(S3ErrorCode::OperationAborted, "another client is changing this key's directory: try again")
             }
             (Errno::TooBig, _) => with(S3ErrorCode::EntityTooLarge, "the object is larger than a file can be"),
             (errno, _) => {

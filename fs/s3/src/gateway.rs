@@ -72,6 +72,7 @@ impl Gateway {
     async fn report_usage(self: Arc<Self>, node: String) {
         let mut since = Instant::now();
         loop {
+            // The hosts compute rates from periodic reports, as they do for mounts.
             tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
             let recent_ms = std::mem::replace(&mut since, Instant::now()).elapsed().as_millis() as u64;
             for rows in self.usage.changes(&node, recent_ms).chunks(ROWS_PER_MESSAGE) {
@@ -83,6 +84,7 @@ impl Gateway {
     async fn sweep_uploads(self: Arc<Self>) {
         loop {
             crate::multipart::sweep::run(&self).await;
+            // An upload becomes idle without any event.
             tokio::time::sleep(SWEEP_EVERY).await;
         }
     }

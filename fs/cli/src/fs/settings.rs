@@ -186,6 +186,7 @@ async fn store_capacity(fs: &Filesystem, capacity: Option<u64>) -> anyhow::Resul
         }
         let applied = async {
             while fs.cluster().filesystem_capacity(fs.id()).await?.map(|(bytes, _)| bytes) != capacity {
+                // A host applies the new capacity in the background, and does not announce it.
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok::<_, ClientError>(())

@@ -46,7 +46,7 @@ impl Controller {
         for entry in fs.list(&root, trash.ino).await? {
             // First, because only the directory tells which quota it had.
             found(fs.quota().update(QuotaChange::Unset { owner: Owner::Directory(entry.ino) }).await)?;
-            // The host removes only what the top's owner could. Nobody can move a foreign tree into a directory quota.
+            // The host removes only what the top's owner could. A user cannot move a tree into a directory quota.
             fs.set(&root, entry.ino, SetAttr { uid: Some(0), ..SetAttr::default() }).await?;
             let task =
                 TaskSpec::Remove { fs: fs.id(), parent: trash.ino, name: String::from_utf8_lossy(&entry.name).into() };
@@ -61,6 +61,7 @@ impl Controller {
                 Ok(()) => self.has_trash.notified().await,
                 Err(status) => {
                     tracing::warn!(reason = status.message, "cannot empty /{VOLUMES}/{TRASH}; retrying");
+                    // No event says that the hosts work again.
                     tokio::time::sleep(RETRY_EVERY).await;
                 }
             }

@@ -10,7 +10,7 @@ use forebay_fuse::Errno;
 use forebay_fuse::abi::Handle;
 
 /// The thread of an error that a call on another descriptor has got.
-const NOBODY: u32 = u32::MAX;
+const NO_THREAD: u32 = u32::MAX;
 
 /// For each open file with such an error: the thread whose `close` has got it, and the error.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl CloseErrors {
         if let Err(errno @ (Errno::EDQUOT | Errno::ENOSPC)) = result {
             // Under the lock, so that no entry is added after its release.
             let mut errors = self.lock();
-            errors.extend(others().into_iter().map(|other| (other.0, (NOBODY, errno))));
+            errors.extend(others().into_iter().map(|other| (other.0, (NO_THREAD, errno))));
         }
         result
     }

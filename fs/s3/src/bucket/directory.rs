@@ -75,7 +75,7 @@ impl Caller {
         }
         match place.lookup(place.root.ino, name).await? {
             Some(found) if found.kind == FileKind::Directory && found.uid == place.cred.uid => Ok(()),
-            _ => Err(refusal!(BucketAlreadyExists, "somebody else has the name '{name}': choose another")),
+            _ => Err(refusal!(BucketAlreadyExists, "another user has the name '{name}': choose another")),
         }
     }
 

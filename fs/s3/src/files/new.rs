@@ -26,7 +26,7 @@ pub struct NewFile {
 }
 
 /// The name that a file has between its link and the rename that replaces `name`. It is used under the lock of `name`,
-/// so whoever holds that lock next removes what a dead gateway has left.
+/// so the next request with that lock removes what a dead gateway has left.
 pub fn transit_name(name: &str) -> String {
     format!("{HIDDEN}-{}", hex(&blake3::hash(name.as_bytes()).as_bytes()[..16]))
 }

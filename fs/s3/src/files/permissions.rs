@@ -1,4 +1,4 @@
-//! The permissions of a file that replaces another. It must be open to nobody whom the old one refused.
+//! The permissions of a file that replaces another. It must refuse every user whom the old one refused.
 
 use forebay_types::{Attr, Errno};
 use forebay_wire::meta::{SetAttr, XattrWhen};
@@ -10,7 +10,7 @@ const ACL: &[u8] = b"system.posix_acl_access";
 const OWNER_BITS: u16 = 0o700;
 
 /// Gives the user's new file the group, the ACL and the mode of their old one. What another user has chosen for a file
-/// only takes rights away, because anybody who can write the directory can put a file at a key.
+/// only takes rights away, because any user who can write the directory can put a file at a key.
 pub async fn take_over(bucket: &Bucket, new: &Attr, old: &Attr) -> Result<()> {
     let (Bucket { fs, cred, .. }, is_own) = (bucket, old.uid == new.uid);
     let (new_acl, old_acl) = (bucket.xattr(new.ino, ACL).await?, bucket.xattr(old.ino, ACL).await?);

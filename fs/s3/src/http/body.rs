@@ -39,6 +39,7 @@ impl Body for Watched {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) else {
+            // A timeout: a client that stops sending must not keep its connection and its file.
             ready!(self.stall.get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_TIME))).as_mut().poll(context));
             return Poll::Ready(Some(Err(io::Error::other("the client has sent nothing for 60 s"))));
         };
