@@ -32,6 +32,8 @@ use crate::{socket, tls};
 
 /// How long a closing connection waits for the peer to read the last data sent.
 const LINGER: Duration = Duration::from_secs(1);
+/// How long a credential may take to connect again. An idle mount renews its session every 10 s.
+const RECONNECT_TIME: Duration = Duration::from_secs(15);
 /// Pause after a failed accept, as when descriptors have run out. Nothing signals when one is free again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -279,7 +281,12 @@ async fn serve(
             true
         }
         // A credential learns the host's keys in the handshake.
-        () = keys_changed, if credential.is_some() => true,
+        () = keys_changed, if credential.is_some() => {
+            // Until it has had time to connect again, it may know only the old key, which must not be retired.
+            let counted = line.shared.key.retired(&key, &line.peer.name);
+            tokio::spawn(timeout(RECONNECT_TIME, counted));
+            true
+        }
         reason = line.shared.handler.until_expelled(&line.peer) => {
             tracing::debug!(addr = %line.peer.addr, name = line.peer.name, reason, "connection closed");
             true

@@ -157,3 +157,15 @@ async fn a_credential_learns_the_next_host_key_and_forgets_the_retired_one() {
     let error = identity(&impostor, &credential).await.unwrap_err();
     assert!(matches!(error, NetError::Auth { failure: AuthFailure::UnknownHost, .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_credential_that_has_not_connected_again_still_counts_as_using_the_old_key() {
+    let (credential, held) = (key().new_credential("node").unwrap(), key());
+    let server = serve(held.clone(), &credential, Ok(1), true).await;
+    let connector = Connector::new(credential, Role::Client, "idle");
+    let connection = connector.connect(&server.local_addr().to_string()).await.unwrap();
+    connection.call(Service::Cluster, Vec::new(), Bytes::new(), LONG).await.unwrap();
+    held.replace(vec![[8; 32], [7; 32]]);
+    tokio::time::timeout(LONG, connection.closed()).await.unwrap();
+    assert_eq!(held.status().keys[1].peers, ["idle"]);
+}
