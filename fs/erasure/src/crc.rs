@@ -1,6 +1,10 @@
 //! CRC32C (CRC-32/ISCSI), one per block of [`BLOCK_BYTES`]. The same values are used on drives, on the wire and in
 //! memory.
 
+#[cfg(target_arch = "x86_64")]
+#[allow(unsafe_code, reason = "the CRC instruction needs a processor feature")]
+mod interleaved;
+
 use forebay_types::limits::BLOCK_BYTES;
 
 /// CRC32C of `bytes`.
@@ -12,7 +16,11 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 /// CRC32C of each block; the last one may be short.
 #[must_use]
 pub fn block_crcs(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks(BLOCK_BYTES).map(crc32c).collect()
+    let mut crcs = Vec::with_capacity(bytes.len().div_ceil(BLOCK_BYTES));
+    #[cfg(target_arch = "x86_64")]
+    interleaved::push_leading(bytes, &mut crcs);
+    crcs.extend(bytes[crcs.len() * BLOCK_BYTES..].chunks(BLOCK_BYTES).map(crc32c));
+    crcs
 }
 
 /// A block does not match its CRC.
@@ -28,16 +36,11 @@ pub struct Mismatch {
 /// # Errors
 /// The first block that differs.
 pub fn verify(bytes: &[u8], crcs: &[u32]) -> Result<(), Mismatch> {
-    let blocks = bytes.len().div_ceil(BLOCK_BYTES);
-    for (i, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
-        if crcs.get(i) != Some(&crc32c(block)) {
-            return Err(Mismatch { block: i as u32 });
-        }
+    let found = block_crcs(bytes);
+    if found == crcs {
+        return Ok(());
     }
-    if crcs.len() != blocks {
-        return Err(Mismatch { block: blocks as u32 });
-    }
-    Ok(())
+    Err(Mismatch { block: found.iter().zip(crcs).take_while(|(found, given)| found == given).count() as u32 })
 }
 
 #[cfg(test)]

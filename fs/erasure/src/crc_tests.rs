@@ -27,3 +27,18 @@ fn a_missing_or_left_over_crc_is_a_mismatch() {
     assert_eq!(verify(&bytes, &crcs[..1]), Err(Mismatch { block: 1 }));
     assert_eq!(verify(&bytes[..BLOCK_BYTES], &crcs), Err(Mismatch { block: 1 }));
 }
+
+#[test]
+fn every_length_and_alignment_gives_the_checksums_of_single_blocks() {
+    let bytes: Vec<u8> = (0..20 * BLOCK_BYTES as u32).map(|n| (n.wrapping_mul(0x9e37_79b9) >> 24) as u8).collect();
+    for (start, blocks, more) in [(0, 0, 0), (0, 7, 0), (0, 8, 0), (1, 8, 1), (3, 16, 0), (0, 19, 100)] {
+        let mut part = bytes[start..start + blocks * BLOCK_BYTES + more].to_vec();
+        let crcs: Vec<u32> = part.chunks(BLOCK_BYTES).map(crc32c).collect();
+        assert_eq!((&block_crcs(&part), verify(&part, &crcs)), (&crcs, Ok(())));
+        for block in 0..blocks {
+            part[block * BLOCK_BYTES + 77] ^= 4;
+            assert_eq!(verify(&part, &crcs), Err(Mismatch { block: block as u32 }));
+            part[block * BLOCK_BYTES + 77] ^= 4;
+        }
+    }
+}

@@ -10,7 +10,7 @@
 //! * Parity depends only on geometry and data, so every member of a cluster computes the same bytes.
 //! * The caller verifies chunks before passing them to [`Codec::reconstruct`], because the code cannot detect
 //!   corruption.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod codec;
 pub mod compress;
