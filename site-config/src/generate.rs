@@ -19,7 +19,7 @@ pub use lua::{burst_buffer, job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
 pub use monitoring::{grafana, prometheus, prometheus_with_gateways};
 pub use shares::{exports, nfs_conf, nfs_sysctl, smb_conf};
-pub use systemd::{Unit, gateway_units, systemd};
+pub use systemd::{Unit, block_unit, gateway_units, systemd};
 
 /// The first Slurm release with separate timeouts for Prolog and Epilog.
 const SEPARATE_TIMEOUTS: SlurmVersion = SlurmVersion::Release(25, 5);

@@ -283,6 +283,7 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
             // The other units of a gateway replace or extend some, so only `install` writes them.
             let of_gateways = generate::gateway_units(&config, &additions, &site.to_string_lossy());
             units.extend(of_gateways.into_iter().filter(|unit| unit.name == "forebay-s3.service"));
+            units.push(generate::block_unit(&config));
             let titled = |unit: generate::Unit| {
                 let title = format!("# {}: {}, by `forebay-site gen systemd`\n", unit.name, unit.hosts);
                 (unit.name, title + &unit.content)

@@ -4,6 +4,8 @@
 //! and a node that has lost the lock in an outage gets `EIO`. `nbdkit` opens its file again for each client, so it serves
 //! such a loop device.
 
+mod metrics;
+
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -86,6 +88,21 @@ pub enum Command {
         /// Serve it read-only.
         #[arg(long)]
         ro: bool,
+        /// Where to serve Prometheus metrics.
+        #[arg(long, value_name = "IP:PORT")]
+        metrics: Option<SocketAddr>,
+    },
+    /// Serve the metrics of `serve`, until the standard input ends.
+    #[command(hide = true)]
+    Metrics {
+        /// The image.
+        path: PathBuf,
+        /// Its loop device.
+        #[arg(long)]
+        device: PathBuf,
+        /// Where to listen.
+        #[arg(long)]
+        listen: SocketAddr,
     },
 }
 
@@ -100,6 +117,7 @@ pub fn run(command: Command, output: &Output) -> anyhow::Result<()> {
     | Command::Delete { path }
     | Command::Attach { path, .. }
     | Command::Detach { path }
+    | Command::Metrics { path, .. }
     | Command::Serve { path, .. }) = &command;
     let path = path.clone();
     act(command, output).with_context(|| format!("image {}", path.display()))
@@ -141,7 +159,8 @@ fn act(command: Command, output: &Output) -> anyhow::Result<()> {
             let devices = detach(&path)?;
             output.print_line(&json!({ "devices": devices }), || format!("detached {}", devices.join(", ")));
         }
-        Command::Serve { path, listen, tls_psk, ro } => return serve(&path, listen, &tls_psk, ro),
+        Command::Serve { path, listen, tls_psk, ro, metrics } => return serve(&path, (listen, metrics), &tls_psk, ro),
+        Command::Metrics { path, device, listen } => return metrics::serve(&path, &device, listen),
     }
     Ok(())
 }
@@ -250,10 +269,17 @@ fn cipher_settings() -> anyhow::Result<Option<File>> {
 }
 
 /// Becomes `nbdkit`. The device, and so the lock, goes when that ends.
-fn serve(path: &Path, listen: SocketAddr, keys: &Path, read_only: bool) -> anyhow::Result<()> {
+fn serve(
+    path: &Path,
+    (listen, metrics): (SocketAddr, Option<SocketAddr>),
+    keys: &Path,
+    read_only: bool,
+) -> anyhow::Result<()> {
     let mode = keys.metadata().with_context(|| format!("--tls-psk {}", keys.display()))?.mode();
     ensure!(mode & 0o077 == 0, "other users can access the keys: chmod 600 {}", keys.display());
     let (device, read_only) = attach(path, read_only)?;
+    let to_child = metrics.map(|address| metrics::start(path, device.path(), address)).transpose()?;
+    to_child.iter().try_for_each(|pipe| fcntl(pipe, FcntlArg::F_SETFD(FdFlag::empty())).map(drop))?;
     let (held, served) = (File::open(device.path())?, device.path().to_owned());
     fcntl(&held, FcntlArg::F_SETFD(FdFlag::empty()))?;
     drop(device);

@@ -51,6 +51,35 @@ pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> 
     units
 }
 
+/// Returns the template unit that serves one block image over NBD.
+#[must_use]
+pub fn block_unit(config: &SiteConfig) -> Unit {
+    let (bin, mount) = (config.paths.bin.display(), mount(config).name);
+    let content = format!(
+        "\
+[Unit]
+Description=Forebay NBD server %i
+# Its device returns errors once the client has gone.
+BindsTo={mount}
+After={mount}
+# A server that has died on another node keeps the image's lock until its session ends.
+StartLimitIntervalSec=0
+
+[Service]
+# It sets IMAGE, LISTEN and TLS_PSK, and may set OPTIONS; see `forebay block serve --help`.
+EnvironmentFile=/etc/forebay/block-%i.env
+ExecStart={bin}/forebay block serve ${{IMAGE}} --listen ${{LISTEN}} --tls-psk ${{TLS_PSK}} $OPTIONS
+Restart=always
+RestartSec=2
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=multi-user.target {mount}
+"
+    );
+    Unit { name: "forebay-block@.service".to_owned(), content, hosts: "gateways, one instance per image" }
+}
+
 fn s3(config: &SiteConfig, site: &str) -> Unit {
     let (bin, variable) = (config.paths.bin.display(), SiteConfig::PATH_VARIABLE);
     let content = format!(

@@ -93,14 +93,22 @@ fn nbd_admits_one_client_with_a_key() {
         0,
         r#"
 (umask 077; echo "alice:$(openssl rand -hex 32)" >$T/keys; echo "alice:$(openssl rand -hex 32)" >$T/wrong)
-forebay block serve $I --listen 127.0.0.1:10809 --tls-psk $T/keys 2>$LOG/nbdkit.txt & server=$!
+# As systemd would run the unit.
+write_site; mkdir -p /run/units; forebay-site gen systemd --dir /run/units >/dev/null
+doctor() { forebay-site doctor --role gateway; }
+printf 'IMAGE="%s"\r\nLISTEN=127.0.0.1:10809\r\n' $I >/etc/forebay/block-db.env; refused 'does not set TLS_PSK' doctor
+printf 'TLS_PSK=%s\nOPTIONS="--metrics 127.0.0.1:9450"\n' $T/keys >>/etc/forebay/block-db.env
+refused 'systemctl start forebay-block@db' doctor
+(. <(tr -d '\r' </etc/forebay/block-db.env); eval "exec $(sed -n 's|^ExecStart=.*/||p' /run/units/forebay-block@.service)") 2>$LOG/nbdkit.txt &
+server=$!; within 60 says 'is served at' doctor
 url() { echo "nbds://alice@127.0.0.1/?tls-psk-file=$T/$1"; }
 within 60 nbdinfo --size $(url keys) >/dev/null 2>&1
 refused . nbdinfo nbd://127.0.0.1; refused . nbdinfo $(url wrong); refused 'is attached' forebay block attach $I
 refused 'is served' forebay block detach $I; echo text >$M/text; refused 'use rm' forebay block delete $M/text
 within 60 nbdcopy --flush $T/data $(url keys); cmp -n 20M $T/data $I
+metrics() { curl -sf http://127.0.0.1:9450/metrics; }; says 'io_bytes_total{image=".*disk.img",operation="write"} 20971520' metrics
 # The first client waits for its reader.
 nbdcopy $(url keys) - | { head -c 1 >/dev/null; refused . nbdinfo --size $(url keys); touch $T/refused; } || true
-test -e $T/refused; kill -KILL $server; within 60 forebay block delete $I"#,
+test -e $T/refused; kill -KILL $server; within 60 forebay block delete $I; within 60 says ^gone eval "metrics >/dev/null || echo gone""#,
     );
 }

@@ -125,3 +125,22 @@ fn long_pods_on_a_real_kubelet_share_a_volume() {
     let checks = ". $T/kubernetes.sh; start_kubernetes; check_chart; start_plugin node; register_plugin; check_pods";
     script::run(&cluster, &node, &format!("{START}{checks}"), 2 * SOON).unwrap_or_else(|error| panic!("{error}"));
 }
+
+#[test]
+fn the_doctor_names_what_a_node_lacks() {
+    check(
+        r#"
+write_site; K=/run/kubelet; mkdir -p $K/plugins $K/plugins_registry
+(exec -a kubelet python3 -c 'import signal; signal.pause()' --root-dir=$K </dev/null &>/dev/null &)
+doctor() { forebay-site doctor --role kubernetes; }
+within 60 says "$K/plugins has no driver" doctor
+mkdir $K/plugins/csi.forebay; refused 'does not answer' doctor
+(forebay-csi node --endpoint unix://$K/plugins/csi.forebay/csi.sock --mount $M </dev/null &>/dev/null &)
+within 60 says 'is not registered' doctor
+# The doctor only connects to the registrar, so a second plugin stands in for it.
+(forebay-csi node --endpoint unix://$K/plugins_registry/csi.forebay-reg.sock --mount $M </dev/null &>/dev/null &)
+mount --make-private $(findmnt -no TARGET --target /mnt); refused 'not on a shared mount' doctor
+mount --make-shared $(findmnt -no TARGET --target /mnt); within 60 says 'failed: 0' doctor
+umount $M; refused 'is not mounted' doctor"#,
+    );
+}

@@ -12,6 +12,11 @@ use forebay_tests::{ClusterSettings, Lab, Mounted, paths, script};
 
 const SOON: Duration = Duration::from_secs(300);
 
+/// Defines `write_site`, which writes the least `site.toml` for the lab's cluster.
+const WRITE_SITE: &str = r#"
+write_site() { printf 'schema = 1\ncluster.name = "lab"\nstorage = { hosts = ["%s"], filesystem = "demo" }\n' ${HOSTS%%,*} >/etc/forebay/site.toml; }
+"#;
+
 fn settings() -> ClusterSettings {
     ClusterSettings { code: "2+1".into(), hosts: 3, shards: 4, drive_mib: 512, ..ClusterSettings::default() }
 }
@@ -19,7 +24,8 @@ fn settings() -> ClusterSettings {
 /// Runs an administrator's script on a client.
 #[track_caller]
 fn run(at: &Mounted, place: usize, text: &str, deadline: Duration) -> String {
-    script::run(&at.cluster, at.client(place), text, deadline).unwrap_or_else(|error| panic!("{error}"))
+    script::run(&at.cluster, at.client(place), &format!("{WRITE_SITE}{text}"), deadline)
+        .unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Copies `tests/gateways` into the lab's shared folder.

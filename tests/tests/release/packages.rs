@@ -34,6 +34,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/share/man/man1/forebay-cluster-create.1.gz",
         "/usr/share/bash-completion/completions/forebay-site",
         "/usr/lib/systemd/system/forebay-s3.service",
+        "/usr/lib/systemd/system/forebay-block@.service",
         "/usr/share/forebay/kubernetes/templates/node.yaml",
         "/usr/share/forebay/deploy/cloudformation.yaml",
         "/etc/logrotate.d/forebay-client",

@@ -1,4 +1,4 @@
-//! Checks of a gateway: the S3 server, and the mount and the servers of the shares.
+//! Checks of a gateway: the S3 and NBD servers, and the mount and the servers of the shares.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -6,24 +6,28 @@ use std::process::Command;
 
 use forebay_site_config::{Additions, S3, Share, SiteConfig, generate};
 
-use super::{Report, check_key, services};
+use super::{Report, block, check_key, services};
 use crate::command::program;
 
 const INSTALL: &str = "forebay-site install --role gateway";
 
 pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
+    let images = block::instances();
     let additions = match Additions::load(file) {
-        Ok(additions) if additions.s3.address().is_some() || !additions.share.is_empty() => additions,
+        Ok(additions) if additions.s3.address().is_some() || !additions.share.is_empty() || !images.is_empty() => {
+            additions
+        }
         _ => {
             return report.fail(
                 "gateway",
                 "site.toml gives it nothing to serve",
-                "set [s3] listen, or add a [[share]]",
+                "set [s3] listen, add a [[share]], or write /etc/forebay/block-NAME.env",
             );
         }
     };
     check_key(&config.storage.key_file, report);
     check_s3(&additions.s3, report);
+    block::check(config, &images, report);
     if additions.share.is_empty() {
         return;
     }

@@ -2,7 +2,9 @@
 //!
 //! It changes nothing. Which checks run depends on whether this host is Slurm's controller, a compute node, or neither.
 
+mod block;
 mod gateway;
+mod kubernetes;
 mod scheduler;
 mod services;
 
@@ -25,8 +27,10 @@ pub enum Role {
     Node,
     /// Only submits jobs.
     Login,
-    /// Serves S3, NFS or SMB. It needs no Slurm.
+    /// Serves S3, NFS, SMB or NBD. It needs no Slurm.
     Gateway,
+    /// Runs pods with Forebay volumes. It needs no Slurm.
+    Kubernetes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -95,9 +99,12 @@ pub fn examine(config: &SiteConfig, file: &Path, roles: Vec<Role>) -> Report {
     let mut report = Report { ok: true, roles, findings: Vec::new() };
     if report.roles.contains(&Role::Gateway) {
         gateway::check(config, file, &mut report);
-        if report.roles.len() == 1 {
-            return report;
-        }
+    }
+    if report.roles.contains(&Role::Kubernetes) {
+        kubernetes::check(config, &mut report);
+    }
+    if !report.roles.is_empty() && report.roles.iter().all(|role| matches!(role, Role::Gateway | Role::Kubernetes)) {
+        return report;
     }
     scheduler::check(config, &mut report);
     let (is_controller, is_node) = (report.roles.contains(&Role::Controller), report.roles.contains(&Role::Node));
