@@ -33,6 +33,8 @@ pub trait Inspect: Send + Sync {
     async fn capacity(&self) -> Result<(u64, u64), FsError>;
     /// Returns the I/O counts that mounts have reported, and whether some may be missing.
     async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError>;
+    /// The bytes that deduplication has saved in those rows of [`Self::activity`] that have these ids.
+    async fn deduplicated_bytes(&self, rows: Vec<u64>) -> u64;
     /// Whether the cluster requires TLS, as far as that is known.
     async fn is_enforced(&self) -> bool;
     /// Sets or removes a user's own keys for a URL, if there is a `change`. Returns the URLs that have the user's keys.

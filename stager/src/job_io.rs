@@ -90,6 +90,10 @@ pub(crate) fn text(io: &JobIo) -> String {
         }
         out.push('\n');
     }
+    if io.deduplicated_bytes > 0 {
+        let (saved, written) = (short_size(io.deduplicated_bytes), short_size(total.write.bytes));
+        let _ = writeln!(out, " io   deduplication saved {saved} of {written}");
+    }
     let (others, time) = (total.metadata_operations, seconds(total.metadata_time_us));
     let _ = writeln!(out, " io   {others} other requests, {time:.1}s");
     if io.incomplete {

@@ -342,7 +342,13 @@ impl Service {
     async fn job_io(&self, job: u32, uid: Option<u32>, staged_bytes: u64) -> Option<Box<JobIo>> {
         let query = ActivityQuery { job: Some(job), uid, within_ms: None };
         let (rows, incomplete) = self.inspector.as_ref()?.activity(query).await.ok()?;
-        job_io::summarize(job, &rows, incomplete, staged_bytes).map(Box::new)
+        let mut io = job_io::summarize(job, &rows, incomplete, staged_bytes)?;
+        let written = rows.iter().filter(|row| row.uid == io.uid && row.total.write.bytes > 0);
+        let written: Vec<u64> = written.map(|row| row.id).collect();
+        if !written.is_empty() {
+            io.deduplicated_bytes = self.inspector.as_ref()?.deduplicated_bytes(written).await;
+        }
+        Some(Box::new(io))
     }
 
     fn inspector(&self) -> Result<&dyn Inspect, FsError> {

@@ -289,6 +289,12 @@ pub struct Usage {
     pub cold_bytes: u64,
     /// Bytes that compression saves.
     pub saved_bytes: u64,
+    /// Which writes share equal blocks.
+    pub dedup: forebay_wire::meta::dedup::DedupMode,
+    /// Written bytes that deduplication found stored already. Deleting files does not lower it.
+    pub deduplicated_bytes: u64,
+    /// Blocks in the deduplication index.
+    pub indexed_blocks: u64,
     /// Number of files and directories.
     pub used_files: u64,
     /// The filesystem's capacity, which limits `hot_bytes`; absent if it has none.

@@ -12,7 +12,7 @@
  * @typedef {{ whole: boolean, degraded_stripes: number, unreadable_groups: number,
  *   rebuild: Rebuild | null }} Redundancy
  * @typedef {{ used_bytes: number, hot_bytes: number, cold_bytes: number, used_files: number,
- *   capacity_bytes?: number | null }} Usage
+ *   capacity_bytes?: number | null, dedup?: string, deduplicated_bytes?: number }} Usage
  * @typedef {{ name: string, usage: Usage | null, error: string | null }} Filesystem
  * @typedef {{ filesystem: string, name: string, url: string, reachable: boolean | null }} Tier
  * @typedef {{ job: number, name: string, phase: string, outgoing: boolean, done_bytes: number, total_bytes: number,

@@ -199,6 +199,8 @@ export function showTiers({ filesystems, tiers, error }, organizations) {
           element("span", "dot cold", "Cold only", element("b", "", bytes(cold))),
         ),
       );
+      const { dedup = "off", deduplicated_bytes: saved = 0 } = usage;
+      if (dedup !== "off" || saved > 0) item.append(element("p", "", `Deduplication (${dedup}) saved ${bytes(saved)}`));
     } else {
       item.append(clipped("p", error ?? "Not measured yet"));
     }

@@ -25,6 +25,7 @@ use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeCla
 use forebay_wire::access::{ROOT, RuleOwner};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
+use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::tier::TaskSpec;
 
 use crate::connect::Connection;
@@ -57,6 +58,10 @@ pub enum Command {
         /// Limit on its hot data, such as 10TiB, or none. It cannot be less than the hot data that it has.
         #[arg(long, value_name = "SIZE", group = "change", value_parser = settings::parse_capacity)]
         capacity: Option<settings::Capacity>,
+        /// Which writes share equal blocks from now on: off, user or filesystem. With filesystem, a user can confirm a
+        /// guess at another user's data by how fast it is written.
+        #[arg(long, value_name = "SCOPE", group = "change")]
+        dedup: Option<DedupMode>,
     },
     /// Delete a filesystem and all its files. It must not be mounted.
     Delete(delete::Arguments),
@@ -162,8 +167,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Create { name, compression, new } => {
             settings::create(connection, name, (compression, new), output).await
         }
-        Command::Update { name, compression, capacity } => {
-            settings::update(connection, name, (compression, capacity), output).await
+        Command::Update { name, compression, capacity, dedup } => {
+            settings::update(connection, name, (compression, capacity, dedup), output).await
         }
         Command::Delete(arguments) => delete::run(connection, arguments, output).await,
         Command::Show { name } => show::run(connection, &name, output).await,
@@ -246,6 +251,8 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
         }
         let mut heading =
             ["NAME", "USED", "SAVED", "FILES", "COMPRESSION", "HOT", "COLD", "CAPACITY"].map(str::to_owned).to_vec();
+        let has_dedup = all.iter().any(|(_, usage)| usage.dedup != DedupMode::Off || usage.deduplicated_bytes > 0);
+        heading.extend(["DEDUP", "DEDUPLICATED"].map(str::to_owned).into_iter().filter(|_| has_dedup));
         heading.extend(["ORG", "GROUP", "ENCRYPTED"].map(str::to_owned).into_iter().filter(|_| has_owners));
         let rows = all.iter().map(|(entry, usage)| {
             let (used, saved, files) =
@@ -254,6 +261,7 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
             let capacity = usage.capacity_bytes.map_or("-".into(), bytes);
             let mut row =
                 vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold, capacity];
+            row.extend([usage.dedup.to_string(), bytes(usage.deduplicated_bytes)].into_iter().filter(|_| has_dedup));
             let Owner { organization, group, encrypted } = Owner::of(&policy, entry.id);
             let more = [organization, group, encrypted.map(|is_it| if is_it { "yes" } else { "no" }.to_owned())];
             row.extend(more.map(|cell| cell.unwrap_or("-".into())).into_iter().filter(|_| has_owners));

@@ -22,6 +22,11 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(2);
 impl Cluster {
     /// Reports rows of one mount, and returns whether any host took them.
     pub async fn report_activity(&self, rows: Vec<ActivityRow>) -> bool {
+        self.report_activity_with(rows, Vec::new()).await
+    }
+
+    /// [`Self::report_activity`] with the bytes that deduplication has saved in some of the rows, by their ids.
+    pub async fn report_activity_with(&self, rows: Vec<ActivityRow>, deduplicated: Vec<(u64, u64)>) -> bool {
         let (Some(map), Some(first)) = (self.known_map(), rows.first()) else { return false };
         let mut hosts: Vec<_> = map.hosts.iter().collect();
         // Each node prefers its own hosts, and keeps them when others come and go.
@@ -31,8 +36,12 @@ impl Cluster {
             (host.state == HostState::Down, hasher.finish())
         });
         let (request, mut copies, mut attempts) = (ClusterRequest::ReportActivity(rows), 0, 0);
+        let savings = (!deduplicated.is_empty()).then_some(ClusterRequest::ReportDeduplicated(deduplicated));
         for host in hosts {
-            let reply = call_cluster(&self.peer(&host.address), &request, HOST_TIMEOUT).await;
+            let mut reply = call_cluster(&self.peer(&host.address), &request, HOST_TIMEOUT).await;
+            if let (Ok(ClusterReply::Done { .. }), Some(savings)) = (&reply, &savings) {
+                reply = call_cluster(&self.peer(&host.address), savings, HOST_TIMEOUT).await;
+            }
             copies += usize::from(matches!(reply, Ok(ClusterReply::Done { .. })));
             attempts += usize::from(!matches!(reply, Err(NetError::Unsupported { .. })));
             if copies == COPIES || attempts == ATTEMPTS {
@@ -40,6 +49,24 @@ impl Cluster {
             }
         }
         copies > 0
+    }
+
+    /// The bytes that deduplication has saved in rows from [`Self::activity`], as far as the hosts that answer know.
+    pub async fn deduplicated_bytes(&self, rows: Vec<u64>) -> u64 {
+        let Some(map) = self.known_map() else { return 0 };
+        let mut calls = JoinSet::new();
+        for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
+            let (peer, request) = (self.peer(&host.address), ClusterRequest::Deduplicated(rows.clone()));
+            calls.spawn(async move { call_cluster(&peer, &request, HOST_TIMEOUT).await });
+        }
+        let mut latest = BTreeMap::<u64, u64>::new();
+        for reply in calls.join_all().await {
+            let Ok(ClusterReply::Deduplicated(found)) = reply else { continue };
+            for (id, bytes) in found {
+                latest.entry(id).and_modify(|known| *known = bytes.max(*known)).or_insert(bytes);
+            }
+        }
+        latest.into_values().fold(0, u64::saturating_add)
     }
 
     /// Asks every host of the known map. Returns the latest copy of each row, and the names of the hosts that did not

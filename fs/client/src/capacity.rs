@@ -39,7 +39,12 @@ impl Cluster {
         Ok(Some((capacity_bytes, used_bytes)))
     }
 
-    async fn read_without_session(&self, fs: FsId, shard: ShardId, op: ReadOp) -> Result<MetaReply, ClientError> {
+    pub(crate) async fn read_without_session(
+        &self,
+        fs: FsId,
+        shard: ShardId,
+        op: ReadOp,
+    ) -> Result<MetaReply, ClientError> {
         let mut attempts = RetryBudget::new(self.options().timeout);
         let call = MetaCall::Read { fs, session: NO_SESSION, cred: Cred::ROOT, op };
         let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };

@@ -10,6 +10,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
+use crate::dedup::Authors;
 use crate::extent_budget::ExtentBudget;
 use crate::extent_cache::ExtentCache;
 use crate::write::{CloseQueue, MergeQueue, Prewritten, RangeWrites};
@@ -61,20 +62,21 @@ pub(crate) struct FileState {
     pub opens: u32,
 }
 
-/// The attribute changes that a write causes.
+/// The attribute changes that writes cause, and who has made the writes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Touch {
     /// When the last byte was written.
     pub at: Option<Timestamp>,
     /// Whether an unprivileged caller wrote, which clears the set-id bits.
     pub drop_privileges: bool,
+    pub authors: Authors,
 }
 
 impl Touch {
     /// Merges two sets of changes.
     pub fn and(self, other: Self) -> Self {
         let drop_privileges = self.drop_privileges || other.drop_privileges;
-        Self { at: self.at.max(other.at), drop_privileges }
+        Self { at: self.at.max(other.at), drop_privileges, authors: other.authors.and(self.authors) }
     }
 }
 

@@ -10,6 +10,7 @@ use forebay_wire::meta::MutateOp;
 use forebay_wire::node::ReadCacheStatus;
 
 use crate::busy_directories::BusyDirectories;
+use crate::dedup::Deduplicator;
 use crate::file::Files;
 use crate::leases::Leases;
 use crate::list_prefetch::ListPrefetchState;
@@ -36,6 +37,7 @@ pub struct Filesystem {
     pub(crate) shards: Shards,
     pub(crate) stripes: Stripes,
     pub(crate) pool: Arc<StripePool>,
+    pub(crate) dedup: Arc<Deduplicator>,
     pub(crate) files: Arc<Files>,
     pub(crate) ahead: Arc<Ahead>,
     pub(crate) listings: Arc<ListPrefetchState>,
@@ -84,19 +86,22 @@ impl Filesystem {
         let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
         let background = Arc::new(Background { tasks: std::sync::Mutex::default() });
         let key = session.is_encrypted.then(|| crate::encryption::LazyKey::new(id));
+        let shards = Shards {
+            cluster: cluster.clone(),
+            session,
+            fs: id,
+            opens: Arc::default(),
+            leases: Arc::new(Leases::new(cluster.options())),
+            files: files.clone(),
+            locks: Arc::default(),
+            freed: Arc::default(),
+            accesses: Arc::default(),
+        };
+        let stripes = Stripes::new(cluster.clone()).with_key(key);
         let this = Self {
-            shards: Shards {
-                cluster: cluster.clone(),
-                session,
-                fs: id,
-                opens: Arc::default(),
-                leases: Arc::new(Leases::new(cluster.options())),
-                files: files.clone(),
-                locks: Arc::default(),
-                freed: Arc::default(),
-                accesses: Arc::default(),
-            },
-            stripes: Stripes::new(cluster.clone()).with_key(key),
+            dedup: Arc::new(Deduplicator::new(shards.clone(), stripes.clone())),
+            shards,
+            stripes,
             pool: Arc::default(),
             files,
             ahead: Arc::default(),
@@ -125,6 +130,7 @@ impl Filesystem {
         this.spawn(this.clone().trim_read_around());
         this.spawn(this.clone().trim_read_ahead());
         this.spawn(this.clone().follow_export_rule());
+        this.spawn(this.dedup.sender());
         Ok(this)
     }
 

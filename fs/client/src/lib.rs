@@ -26,6 +26,7 @@ mod attributes;
 mod busy_directories;
 mod capacity;
 mod cluster;
+mod dedup;
 mod delegation;
 mod deprecated;
 mod encryption;
@@ -78,6 +79,7 @@ mod task;
 mod write;
 
 pub use cluster::{ClientOptions, Cluster};
+pub use dedup::Author;
 pub use error::ClientError;
 pub use export_rule::ExportStatus;
 pub use file::wall_clock;

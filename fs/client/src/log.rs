@@ -283,7 +283,7 @@ impl Shards {
         self.send_log_in_background().await
     }
 
-    async fn send_log_in_background(&self) -> Result<(), ClientError> {
+    pub(crate) async fn send_log_in_background(&self) -> Result<(), ClientError> {
         let delegations = self.delegations();
         let until = delegations.look(forebay_cache::DelegationCache::logged);
         let is_sent = || delegations.look(forebay_cache::DelegationCache::sent) >= until;

@@ -11,12 +11,14 @@ mod repack;
 use bytes::Bytes;
 use forebay_cache::WriteBuffer;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, limits};
+use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::meta::{MutateOp, NewContent, NewNode};
 
 pub use exchange_all::SmallFile;
 
 use crate::ClientError;
 use crate::cluster::RetryBudget;
+use crate::dedup::{Author, Claim};
 use crate::filesystem::Filesystem;
 use crate::namespace::{self, NewEntry};
 use crate::pool::UncommittedStripe;
@@ -128,6 +130,36 @@ impl MoverOps<'_> {
         Ok(ready)
     }
 
+    /// [`Self::write_stripes`] for data from a cold tier, which is deduplicated like a write of the file's owner.
+    pub async fn write_recalled(
+        self,
+        ino: InodeId,
+        class: LifetimeClass,
+        file_offset: u64,
+        data: Bytes,
+    ) -> Result<Written, ClientError> {
+        if !self.fs.dedup.is_on() {
+            return self.write_stripes(ino, class, file_offset, data).await;
+        }
+        let mut buffer = WriteBuffer::default();
+        buffer.write(file_offset, data);
+        let full = usize::from(self.fs.shards.cluster.map().await?.geometry.data) * limits::CHUNK_MAX_BYTES;
+        let parts = self.fs.write_new_blocks(ino, class, (self.author_of_recall(ino).await, &buffer), full).await?;
+        let mut ready = Written::default();
+        parts.into_iter().for_each(|part| ready.extend(part));
+        ready.extents.sort_by_key(|extent| extent.range.offset);
+        Ok(ready)
+    }
+
+    /// The owner of a file, if deduplication depends on it. Root owns files that any user can have staged.
+    async fn author_of_recall(self, ino: InodeId) -> Option<Author> {
+        if self.fs.dedup.mode() != DedupMode::User {
+            return None;
+        }
+        let uid = self.fs.getattr(ino).await.ok()?.uid;
+        (uid != 0).then(|| Author::new(uid, 0))
+    }
+
     /// Replaces the extents `expect` with others that hold the same data, and returns the new attributes.
     /// [`Errno::Again`] if the map no longer matches `expect`. `xattr` is the name and value of an extended attribute
     /// to set with the exchange, unless the file has no space for another one.
@@ -138,7 +170,7 @@ impl MoverOps<'_> {
         replace: Written,
         xattr: Option<(Bytes, Bytes)>,
     ) -> Result<Attr, ClientError> {
-        let Written { extents, receipts, stripes } = replace;
+        let Written { extents, receipts, stripes, claims } = replace;
         let op = MutateOp::Exchange { ino, expect, replace: extents, receipts, xattr };
         let reply = match self.fs.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
             // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
@@ -150,6 +182,7 @@ impl MoverOps<'_> {
             reply => reply?,
         };
         stripes.into_iter().for_each(UncommittedStripe::named);
+        claims.into_iter().for_each(Claim::committed);
         let attr = namespace::expect_attr(reply)?;
         if let Some(file) = self.fs.files.find(ino) {
             file.lock().known.clear();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use forebay_types::{OpId, SessionId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::meta::dedup::DedupMode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -30,6 +31,8 @@ struct State {
     has_ended: bool,
     /// Whether a new session follows one that has ended.
     is_replaced: bool,
+    /// The filesystem's setting at the last renewal.
+    dedup: DedupMode,
 }
 
 #[derive(Default)]
@@ -49,12 +52,15 @@ impl Session {
     pub async fn open(cluster: &Cluster, client: &str, fs: &str) -> Result<Self, ClientError> {
         cluster.current_level().await?;
         let request = ClusterRequest::OpenSession { client: client.into(), fs: fs.into() };
-        let (id, timeout_ms, is_encrypted) = match cluster.ask(&request).await? {
-            ClusterReply::Session { session, timeout_ms } => (session, timeout_ms, false),
-            ClusterReply::EncryptedSession { session, timeout_ms } => (session, timeout_ms, true),
+        let (id, timeout_ms, is_encrypted, dedup) = match cluster.ask(&request).await? {
+            ClusterReply::Session { session, timeout_ms } => (session, timeout_ms, false, DedupMode::Off),
+            ClusterReply::EncryptedSession { session, timeout_ms } => (session, timeout_ms, true, DedupMode::Off),
+            ClusterReply::DedupSession { session, timeout_ms, is_encrypted, mode } => {
+                (session, timeout_ms, is_encrypted, mode)
+            }
             _ => return Err(ClientError::UnexpectedReply { what: "OpenSession" }),
         };
-        let state = watch::Sender::new(State { id, has_ended: false, is_replaced: false });
+        let state = watch::Sender::new(State { id, has_ended: false, is_replaced: false, dedup });
         let renewal_interval = Duration::from_millis(timeout_ms / 3);
         let renewal = Mutex::new(tokio::spawn(renew(cluster.clone(), id, renewal_interval, state.clone())));
         Ok(Self { cluster: cluster.clone(), state, numbers: Mutex::default(), renewal_interval, renewal, is_encrypted })
@@ -62,6 +68,10 @@ impl Session {
 
     pub fn id(&self) -> SessionId {
         self.state.borrow().id
+    }
+
+    pub fn dedup(&self) -> DedupMode {
+        self.state.borrow().dedup
     }
 
     /// Fails if the session has ended.
@@ -162,8 +172,12 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: 
     loop {
         timer.tick().await;
         match cluster.ask_within(&ClusterRequest::RenewSession { session }, interval).await {
-            // Also learn of hosts that went down or came back, and of a finished upgrade.
-            Ok(_) => drop(tokio::join!(cluster.refresh(), tokio::time::timeout(interval / 2, cluster.current_level()))),
+            Ok(reply) => {
+                let dedup = if let ClusterReply::DedupSession { mode, .. } = reply { mode } else { DedupMode::Off };
+                state.send_if_modified(|state| std::mem::replace(&mut state.dedup, dedup) != dedup);
+                // Also learn of hosts that went down or came back, and of a finished upgrade.
+                drop(tokio::join!(cluster.refresh(), tokio::time::timeout(interval / 2, cluster.current_level())));
+            }
             Err(ClientError::Cluster(ClusterError::SessionEnded { .. })) => {
                 tracing::error!(%session, "the cluster has ended this client's session");
                 return mark_ended(&state, session);

@@ -11,6 +11,7 @@ mod snapshot_flush;
 mod stream;
 mod stripes;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,7 @@ pub(crate) use stream::Prewritten;
 pub use stripes::Written;
 
 use crate::cluster::RetryBudget;
+use crate::dedup::{Author, Authors, Claim, block_start};
 use crate::file::{File, FileState, Touch, wall_clock};
 use crate::filesystem::Filesystem;
 use crate::pool::UncommittedStripe;
@@ -70,6 +72,17 @@ impl Filesystem {
 
     /// [`Self::write`] on behalf of one of several writers.
     pub async fn write_as(&self, writer: Writer, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.write_by((writer, None), ino, offset, data).await
+    }
+
+    /// [`Self::write_as`] that names the author. Deduplication by user leaves out data that has none.
+    pub async fn write_by(
+        &self,
+        (writer, author): (Writer, Option<Author>),
+        ino: InodeId,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<(), ClientError> {
         let file = self.files.get(ino);
         if writer.unprivileged {
             file.lock().touch.drop_privileges = true;
@@ -92,16 +105,29 @@ impl Filesystem {
                 }
                 self.admit_range(ino, state, range).then_some(offset)
             };
-            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), place, &data)? {
+            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), place, (author, &data))? {
                 return self.flush_if_over_limit(&file, dirty).await;
             }
         }
-        self.write_through((&file, locks_lost), offset, data).await
+        self.write_through((&file, locks_lost), offset, (author, data)).await
     }
 
     /// Appends data at the end of the file, wherever other nodes have moved it. Returns the offset of the data.
     pub async fn append(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
+        self.append_by((Writer::default(), None), ino, data).await
+    }
+
+    /// [`Self::append`] that names the writer and the author, as [`Self::write_by`] does.
+    pub async fn append_by(
+        &self,
+        (writer, author): (Writer, Option<Author>),
+        ino: InodeId,
+        data: Bytes,
+    ) -> Result<u64, ClientError> {
         let file = self.files.get(ino);
+        if writer.unprivileged {
+            file.lock().touch.drop_privileges = true;
+        }
         let locks_lost = file.times_lock_lost();
         self.admit_write(ino, data.len()).await?;
         file.until_merged().await;
@@ -114,7 +140,7 @@ impl Filesystem {
                 at = state.local_size(attr.size);
                 Some(at)
             };
-            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), end, &data)? {
+            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), end, (author, &data))? {
                 self.flush_if_over_limit(&file, dirty).await?;
                 return Ok(at);
             }
@@ -127,8 +153,7 @@ impl Filesystem {
 
     /// [`Self::append`] for an unprivileged caller, which clears the set-id bits.
     pub async fn append_unprivileged(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
-        self.files.get(ino).lock().touch.drop_privileges = true;
-        self.append(ino, data).await
+        self.append_by((Writer { id: 0, unprivileged: true }, None), ino, data).await
     }
 
     /// Requests the exclusive lease, which allows write-back. The shard may refuse.
@@ -143,7 +168,7 @@ impl Filesystem {
         &self,
         (file, locks_lost): (&File, u64),
         place: impl FnOnce(&mut FileState) -> Option<u64>,
-        data: &Bytes,
+        (author, data): (Option<Author>, &Bytes),
     ) -> Result<Option<u64>, ClientError> {
         let mut state = file.lock();
         let Some(offset) = place(&mut state) else { return Ok(None) };
@@ -152,14 +177,15 @@ impl Filesystem {
             return state.error.take().map_or(Ok(None), Err);
         }
         check_end(offset, data.len())?;
-        Ok(Some(self.buffer_data(&mut state, offset, data.clone())))
+        Ok(Some(self.buffer_data(&mut state, offset, (author, data.clone()))))
     }
 
     /// Buffers data, and returns the memory used by the file's unsent data.
-    fn buffer_data(&self, state: &mut FileState, offset: u64, data: Bytes) -> u64 {
+    fn buffer_data(&self, state: &mut FileState, offset: u64, (author, data): (Option<Author>, Bytes)) -> u64 {
         let before = state.dirty.bytes();
         state.dirty.write(offset, data);
         state.touch.at = Some(wall_clock());
+        state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));
         let after = state.dirty.bytes();
         state.dirty_since.get_or_insert_with(Instant::now);
         self.files.add_dirty(after);
@@ -172,7 +198,7 @@ impl Filesystem {
         &self,
         (file, locks_lost): (&Arc<File>, u64),
         offset: u64,
-        data: Bytes,
+        data: (Option<Author>, Bytes),
     ) -> Result<(), ClientError> {
         let _one_at_a_time = file.flush_lock.lock().await;
         {
@@ -269,7 +295,9 @@ impl Filesystem {
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
         self.shards.log_all_accesses().await;
         self.send_accesses().await;
-        first.and(self.sync_names().await)
+        let synced = first.and(self.sync_names().await);
+        self.dedup.send_now().await;
+        synced
     }
 
     /// [`Self::sync_all`] on behalf of a caller that is not the writer. The error of a file that is still open is
@@ -296,7 +324,9 @@ impl Filesystem {
             error.filter(|error| reports_limits || !state.is_over_limit(error)).map_or(Ok(()), Err)
         });
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
-        first.and(self.sync_names().await)
+        let synced = first.and(self.sync_names().await);
+        self.dedup.send_now().await;
+        synced
     }
 
     /// Dirty bytes of all files.
@@ -346,11 +376,28 @@ impl Filesystem {
         if self.was_removed(&file).await {
             self.files.drop_dirty(file.ino);
         }
-        if let Err(error) = self.flush_file(&file).await {
+        let flush = async {
+            let _one_at_a_time = file.flush_lock.lock().await;
+            let end = self.end_of_background_flush(&mut file.lock());
+            self.ignore_removed(&file, self.flush_below(&file, end).await)
+        };
+        if let Err(error) = flush.await {
             tracing::warn!(%error, ino = %file.ino, "write-back failed, will be tried again");
             file.lock().error = Some(error);
         }
         self.files.forget(file.ino);
+    }
+
+    /// Where a flush ends that no caller waits for. With deduplication, it leaves the block that is still being written,
+    /// which then counts as new.
+    fn end_of_background_flush(&self, state: &mut FileState) -> u64 {
+        let (first, end) =
+            (state.dirty.pieces().next().map_or(0, |(offset, _)| offset), block_start(state.dirty.end()));
+        if !self.dedup.is_on() || state.opens == 0 || first >= end {
+            return u64::MAX;
+        }
+        state.dirty_since = Some(Instant::now());
+        end
     }
 
     /// Whether a closed file whose write-back failed has been removed.
@@ -459,13 +506,9 @@ impl Filesystem {
         let file = flush_batch.file;
         let map = self.shards.cluster.map().await?;
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let (reused, parts) = match prewritten {
-            Some(prewritten) => {
-                let mut rest = (*flush_batch.buffer).clone();
-                (prewritten.reuse(file, &mut rest), self.pack(&rest, full))
-            }
-            None => (Vec::new(), self.pack(&flush_batch.buffer, full)),
-        };
+        let mut rest = Cow::Borrowed(&*flush_batch.buffer);
+        let reused = prewritten.map(|prewritten| prewritten.reuse(file, rest.to_mut())).unwrap_or_default();
+        let parts = self.pack(&rest, full);
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
         // Only stripes have a lifetime class, so inline data needs no RPC for it.
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
@@ -473,7 +516,14 @@ impl Filesystem {
         // release the file from the mirror while its data is in flight.
         let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty());
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
-        let (written, let_go) = tokio::join!(self.write_parts(file.ino, class, parts), let_go);
+        let write = async {
+            if has_stripes && self.dedup.is_on() {
+                Box::pin(self.write_new_blocks(file.ino, class, (flush_batch.touch.authors.only(), &rest), full)).await
+            } else {
+                self.write_parts(file.ino, class, parts).await
+            }
+        };
+        let (written, let_go) = tokio::join!(write, let_go);
         let_go?;
         let mut ready = Written::default();
         for part in reused.into_iter().chain(written?) {
@@ -487,12 +537,13 @@ impl Filesystem {
 
     async fn commit(&self, flush_batch: &FlushBatch<'_>, ready: Written) -> Result<(), ClientError> {
         if ready.extents.is_empty() {
+            ready.claims.into_iter().for_each(Claim::committed);
             return Ok(());
         }
         let size_at_least = ready.extents.iter().map(|extent| extent.range.end()).max().unwrap_or(0);
-        let Written { mut extents, receipts, stripes } = ready;
+        let Written { mut extents, receipts, stripes, claims } = ready;
         extents.sort_by_key(|extent| extent.range.offset);
-        let (ino, behind, Touch { at, drop_privileges }) =
+        let (ino, behind, Touch { at, drop_privileges, .. }) =
             (flush_batch.file.ino, flush_batch.behind, flush_batch.touch);
         let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
         let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
@@ -500,6 +551,7 @@ impl Filesystem {
         flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
         let reply = reply?;
         stripes.into_iter().for_each(UncommittedStripe::named);
+        claims.into_iter().for_each(Claim::committed);
         namespace::expect_attr(reply).map(drop)
     }
 

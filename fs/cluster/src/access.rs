@@ -2,6 +2,7 @@
 //!
 //! Every change raises the map's epoch, which makes the hosts fetch the policy.
 
+pub(crate) mod dedup;
 mod keys;
 mod organizations;
 mod rights;
@@ -20,6 +21,7 @@ use forebay_wire::access::{
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::compat::V20;
 use forebay_wire::level::Level;
+use forebay_wire::meta::dedup::DedupMode;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::keys::USER_TIERS;
@@ -70,6 +72,7 @@ pub(crate) struct Access {
     groups: BTreeMap<u32, FsGroup>,
     user_tiers: BTreeMap<TierId, UserTierRecord>,
     s3: s3::S3Records,
+    dedup: BTreeMap<FsId, DedupMode>,
     state: State,
 }
 
@@ -91,6 +94,7 @@ impl Access {
             groups: GROUPS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id, it)).collect(),
             user_tiers: USER_TIERS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.tier.id, it)).collect(),
             s3: s3::S3Records::load(kv)?,
+            dedup: dedup::DEDUP_MODES.load(kv, |_| Some(()))?.into_iter().map(|((), it)| it).collect(),
             state: STATE.get(kv, b"")?.map(|(state, _)| state).unwrap_or_default(),
         })
     }
@@ -127,6 +131,7 @@ impl Access {
 
     pub fn remove_filesystem(&mut self, fs: FsId, stores: &mut Batch) {
         self.s3.remove_buckets_of(fs, stores);
+        self.set_dedup(fs, DedupMode::Off, stores);
         if self.exports.remove(&fs).is_some() {
             EXPORTS.delete(stores, &fs.0.to_be_bytes());
         }
@@ -154,9 +159,11 @@ impl Access {
 }
 
 impl Cluster {
-    /// Writes the record of a new filesystem. A clone has the stripes, the owner and the keys of its source.
+    /// Writes the record of a new filesystem. A clone has the stripes, owner, keys and deduplication of its source.
     pub(crate) fn tag_filesystem(&mut self, fs: FsId, source: Option<FsId>, stores: &mut Batch) {
         if self.level() >= Level::THREE {
+            let mode = source.map(|source| self.access.dedup(source)).unwrap_or_default();
+            self.access.set_dedup(fs, mode, stores);
             let source = source.map(|source| self.access.exports_of(source));
             let (mut read_set, ownership, keys) =
                 source.map(|it| (it.read_set, it.ownership, it.keys)).unwrap_or_default();
@@ -174,7 +181,8 @@ impl Cluster {
         let filesystems = self.map.filesystems.iter().map(|entry| {
             let Exports { fs: id, read_set, rules, ownership, keys } = self.access.exports_of(entry.id);
             let tiers = self.map.tiers.iter().filter(|tier| tier.fs == id).map(|tier| tier.id).collect();
-            FsAccess { id, name: entry.given_name().into(), read_set, tiers, rules, ownership, keys }
+            let dedup = self.access.dedup(id);
+            FsAccess { id, name: entry.given_name().into(), read_set, tiers, rules, ownership, keys, dedup }
         });
         let mut filesystems: Vec<FsAccess> = filesystems.collect();
         filesystems.sort_by_key(|fs| fs.id);
@@ -229,6 +237,11 @@ impl Cluster {
             AccessChange::AddKey { fs, key } => self.access.add_key(fs, key, stores).map(|()| 0)?,
             AccessChange::SetUserKeys { tier, uid, prefix, keys } => {
                 self.set_user_keys(tier, (uid, prefix), keys, stores)?.0
+            }
+            AccessChange::SetDedup { fs, mode } => {
+                let fs = self.filesystem(&fs)?;
+                self.access.set_dedup(fs, mode, stores);
+                0
             }
             AccessChange::S3(change) => self.change_s3(&change, own, stores).map(|()| 0)?,
         };

@@ -316,6 +316,8 @@ impl Cluster {
             | ClusterRequest::PrepareLevel(_)
             | ClusterRequest::ReportActivity(_)
             | ClusterRequest::Activity(_)
+            | ClusterRequest::ReportDeduplicated(_)
+            | ClusterRequest::Deduplicated(_)
             | ClusterRequest::Scrub { .. } => Err(ClusterError::Invalid {
                 reason: "this request is served by each host, not the cluster group".into(),
             }),

@@ -95,7 +95,7 @@ impl Cluster {
         let is_encrypted = self.map.filesystem(&fs).is_some_and(|entry| self.access.is_encrypted(entry.id));
         let session = self.sessions.open(now_ms, credential, (client, fs), stores);
         let granted = self.grant_session(session, caller == Caller::Host, stores);
-        Ok(if is_encrypted {
+        Ok(if is_encrypted && matches!(granted, ClusterReply::Session { .. }) {
             ClusterReply::EncryptedSession { session, timeout_ms: SESSION_TIMEOUT_MS }
         } else {
             granted
@@ -115,7 +115,7 @@ impl Cluster {
         if is_host && self.level() >= Level::TWO {
             self.sessions.mark_of_host(session, stores);
         }
-        ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS }
+        self.dedup_session(session).unwrap_or(ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS })
     }
 
     pub(crate) fn delete_fs(

@@ -241,5 +241,6 @@ fn golden_bytes() {
     check(&mut golden, &crate::events::AUDIENCES);
     check(&mut golden, &crate::access::s3::BUCKETS);
     check(&mut golden, &crate::access::s3::S3_KEYS);
+    check(&mut golden, &crate::access::dedup::DEDUP_MODES);
     golden.finish();
 }

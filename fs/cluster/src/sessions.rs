@@ -103,6 +103,11 @@ impl Sessions {
         }
     }
 
+    /// The name of a session's filesystem.
+    pub fn filesystem_of(&self, id: SessionId) -> Option<&str> {
+        self.live.get(&id).map(|live| live.stored.fs.as_str())
+    }
+
     /// The client names of a filesystem's sessions, except those of storage hosts.
     pub fn clients_of<'a>(&'a self, fs: &'a str) -> impl Iterator<Item = &'a str> {
         let of_clients = self.live.values().filter(move |live| live.stored.fs == fs && !live.is_of_host);

@@ -399,6 +399,7 @@ impl DelegatedTree {
             | ReadOp::FrozenInodes { .. }
             | ReadOp::FrozenLookup { .. }
             | ReadOp::Snapshot(_)
+            | ReadOp::Dedup(_)
             | ReadOp::Fsck(_) => false,
         };
         if !here {

@@ -8,6 +8,7 @@
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|
+//! | `@` | session 8, stripe 16, number 8 | empty: the session has [pinned](crate::pins) the stripe |
 //! | `A` | | index and term of the last entry applied (8 + 8 bytes) |
 //! | `B` | | the group's members, as consensus encodes them |
 //! | `C` | | counters |
@@ -37,7 +38,10 @@
 //! | `b` | stripe 16, borrower 2, number 8 | cross-shard reference (loan) to the stripe, stored by both shards |
 //! | `c` | any | state of the cluster group (shard 0), opaque to this crate |
 //! | `d` | fs 4 | empty: the filesystem is deleted, or is being deleted |
+//! | `e` | fs 4 | the filesystem's deduplication totals |
+//! | `h` | fs 4, hash 32 | [hint](crate::dedup) that says where a block is stored |
 //! | `s` | fs 4 | the filesystem's snapshots, its pause and its cursors |
+//! | `t` | | empty: the shard has allocated tagged stripes |
 //! | `v` | `D`, `I`, `K` or `X`, the rest of that row's key, 0, until 4 | a [version](crate::snapshot) of the row; empty if there was none |
 //!
 //! The versions of an extent are in `E`, under [`FsId::history`] and with the same suffix as in `v`. There a hole means
@@ -77,6 +81,10 @@ pub(crate) fn slot_in_use(shard: ShardId) -> Key {
     key
 }
 
+/// The table of pins. It sorts before the stripes, which fsck checks against it.
+pub(crate) const PINS: u8 = b'@';
+/// The table of the deduplication index.
+pub(crate) const HINTS: u8 = b'h';
 /// The table of inode records.
 pub(crate) const INODES: u8 = b'I';
 /// The table of cross-shard stripe references.
@@ -213,6 +221,24 @@ impl Keys {
         let start = self.table(table, &[&pg.0.to_be_bytes()]);
         let end = after(&start);
         (start, end)
+    }
+    pub fn pin(self, session: SessionId, stripe: StripeId, number: u64) -> Key {
+        self.table(PINS, &[&session.0.to_be_bytes(), &stripe.to_bytes(), &number.to_be_bytes()])
+    }
+    /// All pins that a session has on a stripe.
+    pub fn pins_of(self, session: SessionId, stripe: StripeId) -> Range {
+        let start = self.table(PINS, &[&session.0.to_be_bytes(), &stripe.to_bytes()]);
+        let end = after(&start);
+        (start, end)
+    }
+    pub fn hint(self, fs: FsId, hash: &[u8; 32]) -> Key {
+        self.table(HINTS, &[&fs.0.to_be_bytes(), hash])
+    }
+    pub fn dedup_totals(self, fs: FsId) -> Key {
+        self.table(b'e', &[&fs.0.to_be_bytes()])
+    }
+    pub fn has_tagged(self) -> Key {
+        self.table(b't', &[])
     }
     pub fn txn(self, number: u64) -> Key {
         self.table(b'T', &[&number.to_be_bytes()])
@@ -359,6 +385,11 @@ pub(crate) fn slot_of(key: &[u8]) -> (PgId, u8) {
 pub(crate) fn stripe_of(key: &[u8]) -> StripeId {
     let tail = key.len().saturating_sub(16);
     StripeId::from_bytes(key[tail..].try_into().unwrap_or_default())
+}
+
+/// The stripe in a key of the pin table, with or without the shard's prefix.
+pub(crate) fn stripe_of_pin(key: &[u8]) -> StripeId {
+    stripe_of(&key[..key.len().saturating_sub(8)])
 }
 
 /// The stripe in a key of the loan table.

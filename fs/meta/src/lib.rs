@@ -50,6 +50,7 @@
 
 mod access;
 mod acl;
+mod dedup;
 mod delegated_tree;
 mod dir;
 mod entry;
@@ -63,6 +64,7 @@ pub mod listing;
 mod loans;
 mod name;
 mod ops;
+mod pins;
 mod placement;
 mod quota;
 mod ragged;
@@ -88,6 +90,7 @@ mod txn;
 
 pub use access::mode_permits;
 pub use acl::plain_mode;
+pub use dedup::IndexRow;
 pub use delegated_tree::{DelegatedTree, LocalRun};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
 pub use error::ShardError;

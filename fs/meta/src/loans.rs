@@ -1,4 +1,4 @@
-//! Cross-shard stripe references (*loans*), which `copy_file_range` creates between shards.
+//! Cross-shard stripe references (*loans*), which `copy_file_range` and deduplication create between shards.
 //!
 //! The *borrower* keeps a record of the stripe and counts its live bytes as for its own stripes. The *lender*, the
 //! shard that allocated the stripe, keeps it live until all loans are returned, and alone rebuilds, scrubs and erases

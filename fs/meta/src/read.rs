@@ -70,6 +70,8 @@ impl Reader<'_> {
                 self.readdir(*part, (*after, *below), *limit, *with_attrs, held, true)
             }
             ReadOp::ReadSorted { part, from, limit, xattr } => sorted::page(self, *part, from, *limit, xattr),
+            ReadOp::Dedup(_) if self.cred.uid != 0 => Err(Errno::NotPermitted.into()),
+            ReadOp::Dedup(read) => crate::dedup::read(&self.tx, self.fs, read),
             ReadOp::Layout { dir } => match self.inode(*dir)?.split() {
                 Some(split) => Ok(MetaReply::Layout(Box::new(split.layout()))),
                 None => Ok(MetaReply::Done),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use forebay_types::{
     Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, Space, Timestamp,
 };
+use forebay_wire::meta::dedup::{DedupTotals, Hint};
 use forebay_wire::meta::{Loan, MetaReply, QuotaState, TxnId};
 use forebay_wire::stored::{self, Extensions, FormatError, Tag};
 use serde::de::DeserializeOwned;
@@ -53,8 +54,10 @@ impl Record for BudgetRecord {}
 impl Record for Bytes {}
 impl Record for CookieRecord {}
 impl Record for Counters {}
+impl Record for DedupTotals {}
 impl Record for Dentry {}
 impl Record for ExtentRecord {}
+impl Record for Hint {}
 impl Record for Loan {}
 impl Record for MetaReply {}
 impl Record for QuotaState {}

@@ -16,6 +16,7 @@ use forebay_wire::meta::MetaError;
 use crate::error::Fault;
 use crate::key;
 use crate::loans;
+use crate::pins;
 use crate::record::{StripeRecord, StripeState};
 use crate::slots;
 use crate::tx::Tx;
@@ -61,11 +62,15 @@ pub(crate) fn allocate(
         stripes.push(stripe);
     }
     tx.put_counters(&counters);
+    if tag.0 != 0 && tx.get_raw(&tx.keys.has_tagged())?.is_none() {
+        tx.put_raw(tx.keys.has_tagged(), Vec::new());
+    }
     Ok(stripes)
 }
 
 /// Validates the stripes that a commit's extents reference and makes them live. Each must have been allocated here by
-/// the session, and be durable already or according to the receipts, whose MACs `prepare` verified.
+/// the session, and be durable already or according to the receipts, whose MACs `prepare` verified. A stripe that the
+/// session has [pinned](crate::pins) is live already.
 pub(crate) fn admit(tx: &mut Tx<'_>, id: OpId, extents: &[Extent], receipts: &[Receipt]) -> Result<(), Fault> {
     if tx.is_copy {
         return Ok(());
@@ -86,12 +91,14 @@ pub(crate) fn admit(tx: &mut Tx<'_>, id: OpId, extents: &[Extent], receipts: &[R
 }
 
 fn admit_one(tx: &mut Tx<'_>, id: OpId, stripe: StripeId, at: &StripeRef, receipts: &[Receipt]) -> Result<(), Fault> {
-    let Some(mut record) = tx.stripe(stripe)?.filter(|_| stripe.shard() == tx.me) else {
-        return Err(Errno::Invalid.into());
-    };
+    let Some(mut record) = tx.stripe(stripe)? else { return Err(Errno::Invalid.into()) };
     let known = record.chunk_bytes == 0 || record.chunk_bytes == at.chunk_bytes;
-    if record.session != id.session || record.geometry != at.geometry || !known {
+    if record.geometry != at.geometry || !known {
         return Err(Errno::Invalid.into());
+    }
+    if stripe.shard() != tx.me || record.session != id.session {
+        let is_pinned = record.state == StripeState::Live && pins::is_pinned(tx, id.session, stripe)?;
+        return if is_pinned { Ok(()) } else { Err(Errno::Invalid.into()) };
     }
     match record.state {
         StripeState::Live => return Ok(()),

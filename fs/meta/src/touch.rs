@@ -97,6 +97,7 @@ pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
         | PeerAction::MoveDone { .. }
         | PeerAction::MakePart { .. }
         | PeerAction::Lend { .. }
+        | PeerAction::LendWhole { .. }
         | PeerAction::Return { .. }
         | PeerAction::Moved { .. } => None,
     }

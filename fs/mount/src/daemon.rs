@@ -237,19 +237,18 @@ async fn serve(
     });
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
     ready();
-    let (accounting, filesystem) = (session.traffic.accounting.get().cloned(), &request.source.filesystem);
+    let accounting = session.traffic.accounting.get().cloned();
     if let Some(address) = request.options.metrics {
         tokio::spawn(crate::metrics::serve(address, fs.clone(), accounting.clone()));
     }
-    let reports = accounting
-        .clone()
-        .map(|accounting| tokio::spawn(accounting.keep_reporting(cluster.clone(), name.clone(), filesystem.clone())));
+    let reports =
+        accounting.clone().map(|accounting| tokio::spawn(accounting.keep_reporting(fs.clone(), name.clone())));
     let mut mount = Mount { fs, session, datasets: datasets.ok(), timeout: request.options.timeout };
     let end = mount.until_end(&mut stop, &mut stop_requests).await;
     if let Some((reports, accounting)) = reports.zip(accounting) {
         reports.abort();
         // The last counts are lost if the hosts do not answer in time.
-        let _ = timeout(LAST_REPORT_TIME, accounting.report(&cluster, &name, filesystem)).await;
+        let _ = timeout(LAST_REPORT_TIME, accounting.report(&mount.fs, &name)).await;
     }
     let result = mount.finish(end).await;
     if let Some(node) = node {

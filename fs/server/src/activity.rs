@@ -12,8 +12,8 @@ const DROPPED_ROWS: usize = MAX_ROWS / 16;
 /// How long a row is shown after its last report: 7 days.
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Rows by their id, each with the time of its last report.
-type Rows = HashMap<u64, (u64, ActivityRow)>;
+/// Rows by their id, each with the time of its last report and the bytes that deduplication has saved.
+type Rows = HashMap<u64, (u64, ActivityRow, u64)>;
 
 /// A bounded table of rows.
 #[derive(Default)]
@@ -27,14 +27,29 @@ impl ActivityTable {
         let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
         for mut row in reported {
             match rows.get(&row.id) {
-                Some((_, known)) if known.total.operations() >= row.total.operations() => continue,
+                Some((_, known, _)) if known.total.operations() >= row.total.operations() => continue,
                 None if rows.len() >= MAX_ROWS => make_room(&mut rows, now_ms),
                 _ => {}
             }
             shorten(&mut row.node);
             shorten(&mut row.filesystem);
-            rows.insert(row.id, (now_ms, row));
+            let saved_bytes = rows.get(&row.id).map_or(0, |(.., saved_bytes)| *saved_bytes);
+            rows.insert(row.id, (now_ms, row, saved_bytes));
         }
+    }
+
+    /// Stores the bytes that deduplication has saved in rows that are in the table.
+    pub fn record_deduplicated(&self, saved: &[(u64, u64)]) {
+        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        for &(id, bytes) in saved {
+            rows.entry(id).and_modify(|(.., known)| *known = bytes.max(*known));
+        }
+    }
+
+    /// Returns those of the rows in which deduplication has saved bytes, with the bytes.
+    pub fn deduplicated(&self, ids: &[u64]) -> Vec<(u64, u64)> {
+        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        ids.iter().filter_map(|id| Some((*id, rows.get(id)?.2))).filter(|(_, bytes)| *bytes > 0).collect()
     }
 
     /// Returns the rows that match, the latest first.
@@ -43,7 +58,7 @@ impl ActivityTable {
         let oldest_ms = query.within_ms.unwrap_or(KEEP_MS).min(KEEP_MS);
         let mut found: Vec<_> = rows
             .values()
-            .map(|(at_ms, row)| (now_ms.saturating_sub(*at_ms), row))
+            .map(|(at_ms, row, _)| (now_ms.saturating_sub(*at_ms), row))
             .filter(|(age_ms, row)| *age_ms <= oldest_ms && query.uid.is_none_or(|uid| uid == row.uid))
             .filter(|(_, row)| query.job.is_none() || query.job == row.job)
             .collect();
@@ -64,8 +79,9 @@ fn shorten(name: &mut String) {
 /// Drops expired rows, then the oldest rows of the users who have the most. So one user's many jobs do not push out
 /// those of others.
 fn make_room(rows: &mut Rows, now_ms: u64) {
-    rows.retain(|_, (at_ms, _)| now_ms.saturating_sub(*at_ms) <= KEEP_MS);
-    let mut all: Vec<_> = rows.values().map(|(at_ms, row)| (row.uid, now_ms.saturating_sub(*at_ms), row.id)).collect();
+    rows.retain(|_, (at_ms, ..)| now_ms.saturating_sub(*at_ms) <= KEEP_MS);
+    let mut all: Vec<_> =
+        rows.values().map(|(at_ms, row, _)| (row.uid, now_ms.saturating_sub(*at_ms), row.id)).collect();
     all.sort_unstable();
     let users = all.chunk_by(|one, other| one.0 == other.0);
     let mut ranked: Vec<_> =

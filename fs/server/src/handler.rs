@@ -117,6 +117,11 @@ impl Inner {
                 ClusterReply::Done { epoch: self.member().map_or(Epoch::default(), |member| member.map.get().epoch) }
             }
             ClusterRequest::Activity(query) => ClusterReply::Activity(self.activity.select(self.clock.millis(), query)),
+            ClusterRequest::ReportDeduplicated(saved) => {
+                self.activity.record_deduplicated(&saved);
+                ClusterReply::Done { epoch: self.member().map_or(Epoch::default(), |member| member.map.get().epoch) }
+            }
+            ClusterRequest::Deduplicated(ids) => ClusterReply::Deduplicated(self.activity.deduplicated(&ids)),
             ClusterRequest::Join { map, you } => match self.join(*map, you, None).await {
                 Ok(epoch) => ClusterReply::Done { epoch },
                 Err(error) => ClusterReply::Error(error),
@@ -329,7 +334,7 @@ impl Member {
         {
             return ClusterReply::Error(error);
         }
-        let reply = self.group.handle(request, caller(peer)).await;
+        let reply = self.group.handle(request, caller(peer)).await.for_version(peer.version);
         match &reply {
             &ClusterReply::EncryptedSession { session, .. } if peer.version < forebay_wire::compat::V20 => {
                 self.group.handle(ClusterRequest::CloseSession { session }, Caller::Host).await;

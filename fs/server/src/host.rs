@@ -407,6 +407,7 @@ impl Inner {
         tasks.spawn(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run());
         tasks.spawn(crate::tiering::run(member.clone(), self.config.name.clone()));
         tasks.spawn(member.clone().share_quotas());
+        tasks.spawn(member.clone().sweep_hints());
         tasks.spawn(member.group.clone().run());
         tasks.spawn(crate::snapshots::run(member.clone()));
         tasks.spawn(member.metadata.clone().lapse());

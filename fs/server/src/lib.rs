@@ -18,6 +18,7 @@ mod clock;
 mod cluster_service;
 mod counters;
 mod damage;
+mod dedup;
 mod drives;
 mod found;
 mod garbage;

@@ -8,8 +8,10 @@ use forebay_net::metrics::{MetricsListener, Page};
 use forebay_types::{FsId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::HostState;
+use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::metrics as names;
 use forebay_wire::stats::{self, Operation};
+use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 
 use crate::host::Inner;
@@ -51,6 +53,7 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
     page.add(names::HOST_TIME_SECONDS, &[], counts.get(stats::WALL_CLOCK_MS) as f64 / 1000.0);
     let Some(member) = host.member() else { return page };
     let capacities = member.capacities.borrow().clone();
+    let (client, policy) = (member.client.clone(), member.access.policy());
     // In its own task, so that a scrape that ends early cannot interrupt the cluster group.
     let status = tokio::spawn(async move { member.group.handle(ClusterRequest::Status, Caller::Host).await });
     if let Ok(Ok(ClusterReply::Status(status))) = timeout(STATUS_TIMEOUT, status).await {
@@ -59,6 +62,13 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
             let Some(fs) = status.map.filesystems.iter().find(|fs| fs.id == id) else { continue };
             page.add(names::FILESYSTEM_CAPACITY_BYTES, &[("filesystem", fs.name.as_str())], capacity_bytes);
             page.add(names::FILESYSTEM_USED_BYTES, &[("filesystem", fs.name.as_str())], used_bytes);
+        }
+        let deduplicating = policy.filesystems.iter().filter(|fs| fs.dedup != DedupMode::Off);
+        let totals =
+            deduplicating.map(|fs| timeout(STATUS_TIMEOUT, client.dedup_totals(fs.id)).map(move |it| (fs, it)));
+        for (fs, totals) in futures::future::join_all(totals.collect::<Vec<_>>()).await {
+            let Ok(Ok(totals)) = totals else { continue };
+            page.add(names::FILESYSTEM_DEDUPLICATED_BYTES, &[("filesystem", fs.name.as_str())], totals.saved_bytes);
         }
         for (name, bytes) in cold.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             page.add(names::CLUSTER_COLD_BYTES, &[("filesystem", name.as_str())], bytes);

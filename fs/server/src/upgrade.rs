@@ -125,7 +125,9 @@ impl Member {
     /// Notes what the state machine's reply to `peer` says about levels.
     pub(crate) async fn note_reply(&self, peer: &PeerInfo, reply: &ClusterReply) {
         match reply {
-            ClusterReply::Session { session, .. } | ClusterReply::EncryptedSession { session, .. } => {
+            ClusterReply::Session { session, .. }
+            | ClusterReply::EncryptedSession { session, .. }
+            | ClusterReply::DedupSession { session, .. } => {
                 self.group.inform(|core| core.note_protocol(*session, peer.version)).await;
             }
             ClusterReply::Level(status) => self.client.learn_level(status.level),

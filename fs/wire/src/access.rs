@@ -17,6 +17,7 @@ pub use self::network::Network;
 pub use self::organization::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
 pub use self::s3::{Bucket, S3Catalog, S3Change, S3Key, check_bucket_name};
 pub use self::user_tier::{UserKeys, UserTier, site_tier, user_tier_id};
+use crate::meta::dedup::DedupMode;
 
 /// The highest id of a credential. A session id has room for 24 bits.
 pub const MAX_CREDENTIAL_ID: u32 = (1 << 24) - 1;
@@ -146,6 +147,8 @@ pub struct FsAccess {
     pub ownership: Ownership,
     /// Empty unless it is encrypted. Its own key comes first, and then that of an upload which it reads.
     pub keys: Vec<WrappedKey>,
+    /// Which of its writes share equal blocks.
+    pub dedup: DedupMode,
 }
 
 /// What has a list of export rules, by name.
@@ -376,6 +379,13 @@ pub enum AccessChange {
     },
     /// Change the buckets or the keys of the S3 gateway.
     S3(Box<S3Change>),
+    /// Change which of a filesystem's future writes share equal blocks.
+    SetDedup {
+        /// The filesystem's name.
+        fs: String,
+        /// The new setting.
+        mode: DedupMode,
+    },
 }
 
 #[cfg(test)]

@@ -166,6 +166,9 @@ pub struct JobIo {
     pub nodes: std::collections::BTreeMap<String, IoCounts>,
     /// Whether a part may be missing, because hosts did not answer or left rows out.
     pub incomplete: bool,
+    /// The written bytes that deduplication found stored already.
+    #[serde(default)]
+    pub deduplicated_bytes: u64,
     /// What could make the job faster.
     pub advice: Vec<Advice>,
 }

@@ -199,6 +199,10 @@ pub enum ClusterRequest {
         /// Whether to include the secrets. The cluster key then gets only what the organization root has.
         secrets: bool,
     },
+    /// The bytes that deduplication has saved in rows of an earlier [`Self::ReportActivity`], by the rows' ids.
+    ReportDeduplicated(Vec<(u64, u64)>),
+    /// Get those bytes for rows that [`Self::Activity`] has returned. Returns [`ClusterReply::Deduplicated`].
+    Deduplicated(Vec<u64>),
 }
 
 /// An administrative change to the cluster.
@@ -471,6 +475,19 @@ pub enum ClusterReply {
     DataKeys(DataKeys),
     /// Reply to [`ClusterRequest::S3Catalog`]; `None` if the caller has the current one.
     S3Catalog(Option<Box<S3Catalog>>),
+    /// A session was opened or renewed on a filesystem that deduplicates. Older clients get one of the other replies.
+    DedupSession {
+        /// Its id.
+        session: SessionId,
+        /// It ends this long after the last renewal, in milliseconds.
+        timeout_ms: u64,
+        /// Whether the filesystem is encrypted.
+        is_encrypted: bool,
+        /// The filesystem's setting.
+        mode: crate::meta::dedup::DedupMode,
+    },
+    /// The ids of those requested rows in which deduplication has saved bytes, each with the bytes.
+    Deduplicated(Vec<(u64, u64)>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

@@ -79,6 +79,7 @@ impl Request for ClusterRequest {
             Self::HostReport | Self::FullScrub | Self::Recover(_) => V20,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => V20,
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => V20,
+            Self::ReportDeduplicated(_) | Self::Deduplicated(_) => V20,
         }
     }
 }
@@ -130,6 +131,7 @@ impl Request for MetaRequest {
             MetaCall::Mutate(mutation) => mutation.op.min_version(),
             MetaCall::Peer(step) => step.action.min_version(),
             MetaCall::Stripes(StripeCall::Gone { .. } | StripeCall::Live { .. } | StripeCall::Lost { .. }) => V18,
+            MetaCall::Stripes(StripeCall::Users { .. }) => V20,
         }
     }
 }
@@ -165,7 +167,7 @@ impl Request for ReadOp {
             | Self::Movable { .. } => V18,
             Self::WriteLease { .. } | Self::Class { .. } => V19,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
-            Self::Permissions { .. } | Self::ReadSorted { .. } => V20,
+            Self::Permissions { .. } | Self::ReadSorted { .. } | Self::Dedup(_) => V20,
         }
     }
 }
@@ -211,7 +213,7 @@ impl Request for MutateOp {
             | Self::Share(_) => V18,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
-            Self::AllocateTaggedStripes { .. } => V20,
+            Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => V20,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }
@@ -240,6 +242,7 @@ impl Request for PeerAction {
             | Self::Moved { .. }
             | Self::Lend { .. }
             | Self::Return { .. } => V18,
+            Self::LendWhole { .. } => V20,
         }
     }
 }

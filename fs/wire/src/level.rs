@@ -113,6 +113,8 @@ impl ClusterRequest {
             // Newer requests that store nothing, or that belong to the upgrade itself.
             Self::StoreSettings { .. }
             | Self::ReportActivity(_)
+            | Self::ReportDeduplicated(_)
+            | Self::Deduplicated(_)
             | Self::Activity(_)
             | Self::Events(_)
             | Self::Level { .. }
@@ -192,7 +194,7 @@ impl MutateOp {
             | Self::Share(_) => Level::ONE,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
-            Self::AllocateTaggedStripes { .. } => Level::THREE,
+            Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => Level::THREE,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }
@@ -241,6 +243,7 @@ impl PeerAction {
             | Self::Moved { .. }
             | Self::Lend { .. }
             | Self::Return { .. } => Level::ONE,
+            Self::LendWhole { .. } => Level::THREE,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! stores the reply until the client acknowledges it, so a retry is safe. [`MetaCall::Peer`] carries the numbered,
 //! idempotent steps of cross-shard transactions.
 
+pub mod dedup;
 mod fsck;
 mod inodes;
 mod mutate;
@@ -123,6 +124,11 @@ pub enum StripeCall {
         drive: DriveId,
         /// Stripe and chunk index, at most [`forebay_types::limits::STRIPES_PER_QUESTION`].
         chunks: Vec<(StripeId, u8)>,
+    },
+    /// Get the references to stripes. Returns [`dedup::DedupReply::Users`].
+    Users {
+        /// The stripes, at most [`forebay_types::limits::STRIPES_PER_QUESTION`].
+        stripes: Vec<StripeId>,
     },
 }
 

@@ -81,6 +81,10 @@ impl Inspect for ForebayFs {
         Ok((found.rows, found.truncated || silent.len() > 1))
     }
 
+    async fn deduplicated_bytes(&self, rows: Vec<u64>) -> u64 {
+        self.cluster.deduplicated_bytes(rows).await
+    }
+
     async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError> {
         let (Found { files, bytes, left_out, .. }, unmatched) = self.surveyed(&at, user, filter, write).await?;
         Ok(Survey { files, bytes, unmatched, left_out })

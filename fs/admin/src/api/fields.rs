@@ -85,7 +85,7 @@ pub const RULE: &[Field] = &[
 ];
 pub const REWRAP: &[Field] =
     &[Field { is_operand: true, ..list("filesystems", "Their names; all encrypted ones by default") }];
-pub const CHANGED_FS: &[Field] = &[COMPRESSION, CAPACITY];
+pub const CHANGED_FS: &[Field] = &[COMPRESSION, CAPACITY, text("dedup", "off, user or filesystem")];
 pub const DELETED_FS: &[Field] = &[
     switch("yes", "Confirm that all its files are lost; the request fails without this"),
     switch("keep_objects", "Leave its evicted objects in the cold tiers"),

@@ -78,6 +78,9 @@ pub struct UpdatedFilesystem {
     /// The limit on its hot data; null for none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity_bytes: Option<Option<u64>>,
+    /// Which writes share equal blocks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dedup: Option<forebay_wire::meta::dedup::DedupMode>,
 }
 
 /// A filesystem that was deleted.

@@ -136,7 +136,7 @@ pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<Usage, Cl
 impl Usage {
     /// Measures the usage of an open filesystem. The hot bytes are those that are charged to users.
     pub async fn of(fs: &forebay_client::Filesystem) -> Result<Self, ClientError> {
-        let all = fs.usage().await?;
+        let (all, dedup) = tokio::try_join!(fs.usage(), fs.cluster().dedup_totals(fs.id()))?;
         let owners = fs.quota().owners().await?;
         let users = owners.iter().filter(|(owner, _)| matches!(owner, Owner::User(_)));
         let hot_bytes = users.map(|(_, used)| used.bytes).sum::<u64>().min(all.bytes);
@@ -145,6 +145,9 @@ impl Usage {
             hot_bytes,
             cold_bytes: all.bytes - hot_bytes,
             saved_bytes: all.saved_bytes,
+            dedup: fs.dedup_mode(),
+            deduplicated_bytes: dedup.saved_bytes,
+            indexed_blocks: dedup.hints,
             used_files: all.inodes,
             capacity_bytes: fs.quota().capacity().await?,
         })

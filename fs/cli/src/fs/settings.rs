@@ -1,4 +1,4 @@
-//! `forebay fs create` and `forebay fs update`: a filesystem's owner, compression and capacity.
+//! `forebay fs create` and `forebay fs update`: a filesystem's owner, compression, capacity and deduplication.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use forebay_types::{Compression, FsId, Owner};
 use forebay_wire::access::{AccessChange, NewFilesystem};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::level::Level;
+use forebay_wire::meta::dedup::DedupMode;
 
 use crate::connect::Connection;
 use crate::error::UsageError;
@@ -136,11 +137,14 @@ pub async fn create(
 pub async fn update(
     connection: &Connection,
     name: String,
-    (compression, capacity): (Option<Compression>, Option<Capacity>),
+    (compression, capacity, dedup): (Option<Compression>, Option<Capacity>, Option<DedupMode>),
     output: &Output,
 ) -> anyhow::Result<()> {
     let (mut value, mut lines) =
-        (UpdatedFilesystem { name: name.clone(), compression: None, capacity_bytes: None }, Vec::new());
+        (UpdatedFilesystem { name: name.clone(), compression: None, capacity_bytes: None, dedup }, Vec::new());
+    if dedup.is_some() {
+        connection.cluster()?.require_level(Level::THREE, "deduplication").await?;
+    }
     // The capacity comes first, so that its refusal leaves everything unchanged.
     if let Some(Capacity(capacity)) = capacity {
         set_capacity(connection, &name, capacity).await?;
@@ -157,6 +161,16 @@ pub async fn update(
             Compression::None => format!("new data in '{name}' is not compressed"),
             _ => format!("new data in '{name}' is compressed with {compression}"),
         });
+    }
+    if let Some(mode) = dedup {
+        let change = AccessChange::SetDedup { fs: name.clone(), mode };
+        connection.cluster()?.administer(AdminRequest::Access(change)).await?;
+        let what = match mode {
+            DedupMode::Off => "is not deduplicated",
+            DedupMode::User => "is deduplicated for each user",
+            DedupMode::Filesystem => "is deduplicated across all users",
+        };
+        lines.push(format!("new data in '{name}' {what}; mounted nodes follow within 10 s"));
     }
     output.print(&value, || lines.join("\n"));
     Ok(())

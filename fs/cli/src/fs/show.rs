@@ -39,6 +39,12 @@ pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow
             format!("filesystem   {name} (id {})", fs.id),
             format!("used         {used} in {} files: {hot} hot, {cold} cold", usage.used_files),
             format!("compression  {}, {} saved", fs.compression, bytes(usage.saved_bytes)),
+            format!(
+                "dedup        {}, {} saved, {} blocks in the index",
+                usage.dedup,
+                bytes(usage.deduplicated_bytes),
+                usage.indexed_blocks
+            ),
             format!("clients      {} sessions", fs.sessions),
         ];
         let Owner { organization, group, encrypted } = &value.owner;

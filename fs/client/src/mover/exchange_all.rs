@@ -1,7 +1,7 @@
 //! Writes several small files into a shared stripe and exchanges their extents with one mutation.
 
 use bytes::Bytes;
-use forebay_cache::{Run, build_stripe};
+use forebay_cache::{Run, WriteBuffer, build_stripe};
 use forebay_types::{ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, Location, ShardId, limits};
 use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileExchange, MutateOp};
@@ -9,6 +9,7 @@ use forebay_wire::meta::{FileExchange, MutateOp};
 use super::MoverOps;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
+use crate::dedup::Claim;
 use crate::pool::UncommittedStripe;
 
 /// After this many stripes found their drives full, the filesystem counts as full.
@@ -34,6 +35,7 @@ struct SharedStripes {
     extents: Vec<Vec<Extent>>,
     receipts: Vec<Receipt>,
     stripes: Vec<UncommittedStripe>,
+    claims: Vec<Claim>,
 }
 
 impl MoverOps<'_> {
@@ -48,10 +50,12 @@ impl MoverOps<'_> {
         if files.len() > limits::FILES_PER_COMMIT || !files.iter().all(is_valid) {
             return Err(Errno::Invalid.into());
         }
-        let SharedStripes { extents, receipts, stripes } = match inline(files).filter(|_| !self.fs.is_encrypted()) {
-            Some(extents) => SharedStripes { extents, ..SharedStripes::default() },
-            None => self.write_shared_stripes(shard, class, files).await?,
-        };
+        let SharedStripes { extents, receipts, stripes, claims } =
+            match inline(files).filter(|_| !self.fs.is_encrypted()) {
+                Some(extents) => SharedStripes { extents, ..SharedStripes::default() },
+                None if self.fs.dedup.is_on() => self.write_unknown_files(shard, class, files).await?,
+                None => self.write_shared_stripes(shard, class, files).await?,
+            };
         let exchanges = files.iter().zip(extents).map(|(file, replace)| FileExchange {
             ino: file.ino,
             expect: file.expect.clone(),
@@ -69,10 +73,40 @@ impl MoverOps<'_> {
             reply => reply?,
         };
         stripes.into_iter().for_each(UncommittedStripe::named);
+        claims.into_iter().for_each(Claim::committed);
         for cached in files.iter().filter_map(|file| self.fs.files.find(file.ino)) {
             cached.lock().known.clear();
         }
         Ok(())
+    }
+
+    /// [`Self::write_shared_stripes`] for the files that deduplication does not find. Each is at most one block.
+    async fn write_unknown_files(
+        self,
+        shard: ShardId,
+        class: LifetimeClass,
+        files: &[SmallFile],
+    ) -> Result<SharedStripes, ClientError> {
+        let (mut buffers, mut authors) = (Vec::new(), Vec::new());
+        for file in files {
+            let mut buffer = WriteBuffer::default();
+            buffer.write(0, file.data.clone());
+            buffers.push(buffer);
+            authors.push(self.author_of_recall(file.ino));
+        }
+        let all: Vec<_> = futures::future::join_all(authors).await.into_iter().zip(&buffers).collect();
+        let lookups = self.fs.dedup.look_up(shard, &all).await;
+        let unknown = files.iter().zip(&lookups).filter(|(_, lookup)| !lookup.rest.is_empty());
+        let unknown: Vec<SmallFile> = unknown.map(|(file, _)| file.clone()).collect();
+        let mut written = self.write_shared_stripes(shard, class, &unknown).await?;
+        let mut of_unknown = std::mem::take(&mut written.extents).into_iter();
+        for lookup in lookups {
+            let new = if lookup.rest.is_empty() { Vec::new() } else { of_unknown.next().unwrap_or_default() };
+            let (found, claim) = lookup.finish(&new);
+            written.extents.push([found, new].concat());
+            written.claims.extend(claim);
+        }
+        Ok(written)
     }
 
     /// Writes whole files into as many stripes as they need; stripes are narrower while hosts are down. A stripe that

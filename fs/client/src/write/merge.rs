@@ -228,7 +228,7 @@ impl Filesystem {
             let mut state = file.lock();
             file.check_locks(locks_lost)?;
             for (offset, run) in batch.iter().flat_map(Patch::runs) {
-                self.buffer_data(&mut state, offset, run);
+                self.buffer_data(&mut state, offset, (None, run));
             }
         }
         self.flush_file(file).await
@@ -263,7 +263,7 @@ impl Filesystem {
             state.unstored(span).read(offset, &mut data);
             let inside = batch.iter().filter(|patch| (span.offset..span.end()).contains(&patch.offset));
             inside.for_each(|patch| patch.apply(offset, &mut data));
-            unsent = self.buffer_data(&mut state, offset, data.into());
+            unsent = self.buffer_data(&mut state, offset, (None, data.into()));
         }
         Ok(Some(unsent))
     }

@@ -30,7 +30,7 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         check_end(offset, data.len())?;
         let file = self.files.get(ino);
-        let dirty = self.buffer_data(&mut file.lock(), offset, data);
+        let dirty = self.buffer_data(&mut file.lock(), offset, (None, data));
         if self.must_throttle(dirty) {
             return self.flush_until(file, let_go).await;
         }

@@ -9,22 +9,36 @@
 
 use std::sync::Arc;
 
-use forebay_cache::{BuiltStripe, Packed, Run, pack};
-use forebay_types::limits;
+use bytes::Bytes;
+use forebay_cache::{BuiltStripe, Packed, Run, WriteBuffer, pack};
+use forebay_types::{Extent, LifetimeClass, ShardId, StripeId, limits};
+use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileBytes, MutateOp};
 use tokio::sync::MutexGuard;
 
 use super::flush_batch::FlushBatch;
 use super::stripes::build_fitting_stripe;
 use crate::ClientError;
+use crate::dedup::{Claim, Lookup};
 use crate::file::File;
 use crate::filesystem::Filesystem;
+use crate::pool::UncommittedStripe;
 
 /// A file with more runs than this is not written into a shared stripe.
 const MAX_RUNS: usize = 16;
 
 /// A file's data and its flush lock. The lock is dropped after the data.
 type Held<'a> = (FlushBatch<'a>, MutexGuard<'a, ()>);
+
+/// A durable stripe that no file references yet.
+struct SharedStripe {
+    id: StripeId,
+    data: Bytes,
+    /// The extents of each file that has data in it.
+    extents: Vec<Vec<Extent>>,
+    receipts: Vec<Receipt>,
+    guard: UncommittedStripe,
+}
 
 impl Filesystem {
     /// Writes back those closed files of one shard that can share a stripe. The others stay dirty.
@@ -47,49 +61,90 @@ impl Filesystem {
         let is_little = !self.is_encrypted()
             && held.iter().map(|(flush_batch, _)| flush_batch.buffer.bytes()).sum::<u64>() <= limits::INLINE_MAX as u64;
         let Some(class) = class.filter(|_| held.len() > 1 && !is_little) else { return Ok(()) };
-        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
-        let (stripe, geometry, unnamed) = self.pool.take(&self.shards, shard, class).await?;
-        let mut room = u64::from(geometry.data) * limits::CHUNK_MAX_BYTES as u64;
-        held.retain(|(flush_batch, _)| {
-            let fits = flush_batch.buffer.bytes() <= room && flush_batch.buffer.bytes() >= self.least_stripe_bytes();
-            room -= if fits { flush_batch.buffer.bytes() } else { 0 };
-            fits
-        });
-        let all: Vec<Vec<Run>> = held.iter().map(|(flush_batch, _)| runs(flush_batch)).collect();
-        if held.is_empty() || all.iter().any(|runs| runs.len() > MAX_RUNS) {
-            return Ok(());
+        let dirty: Vec<_> = held.iter().map(|(batch, _)| (batch.touch.authors.only(), &*batch.buffer)).collect();
+        let lookups = self.dedup.look_up(shard, &dirty).await;
+        let mut held: Vec<(Held<'_>, Lookup)> = held.into_iter().zip(lookups).collect();
+        let stripe = self.write_unknown_data(shard, class, &mut held).await?;
+        let (mut written, receipts, stripe) = match stripe {
+            Some(SharedStripe { extents, receipts, id, data, guard }) => {
+                (extents.into_iter(), receipts, Some((id, data, guard)))
+            }
+            None => (Vec::new().into_iter(), Vec::new(), None),
+        };
+        let (mut there, mut files, mut claims) = (Vec::new(), Vec::new(), Vec::new());
+        for ((flush_batch, lock), lookup) in held {
+            let written = if lookup.rest.is_empty() { Some(Vec::new()) } else { written.next() };
+            // A file that was removed meanwhile must not keep the others from being committed.
+            let is_here = flush_batch.is_valid() && self.shards.leases.delegations.has_file(flush_batch.file.ino);
+            let Some(written) = written.filter(|_| is_here) else {
+                // The data must be dirty again before the lock is free.
+                drop(flush_batch);
+                continue;
+            };
+            let (mut extents, claim) = lookup.finish(&written);
+            extents.extend(written);
+            extents.sort_by_key(|extent| extent.range.offset);
+            files.push(FileBytes {
+                ino: flush_batch.file.ino,
+                size_at_least: flush_batch.buffer.end(),
+                extents,
+                touch: flush_batch.touch.at,
+                drop_privileges: flush_batch.touch.drop_privileges,
+            });
+            claims.extend(claim);
+            there.push((flush_batch, lock));
         }
-        let BuiltStripe { layout, data, extents } = build_fitting_stripe(stripe, geometry, &all, codec)?;
-        let receipts = match self.stripes.write(stripe, layout, data.clone()).await {
-            Ok(receipts) => receipts,
-            Err(failure) => return Err(unnamed.refused(failure)),
+        let uses_stripe = |id: &StripeId| {
+            let mut extents = files.iter().flat_map(|file: &FileBytes| &file.extents);
+            extents.any(|extent| extent.location.stripe().is_some_and(|at| at.stripe == *id))
         };
-        // A file that was removed meanwhile must not keep the others from being committed.
-        let is_here = |flush_batch: &FlushBatch<'_>| {
-            flush_batch.is_valid() && self.shards.leases.delegations.has_file(flush_batch.file.ino)
-        };
-        let (there, extents): (Vec<Held<'_>>, Vec<_>) =
-            held.into_iter().zip(extents).filter(|((flush_batch, _), _)| is_here(flush_batch)).unzip();
-        let files = there.iter().zip(extents).map(|((flush_batch, _), extents)| FileBytes {
-            ino: flush_batch.file.ino,
-            size_at_least: flush_batch.buffer.end(),
-            extents,
-            touch: flush_batch.touch.at,
-            drop_privileges: flush_batch.touch.drop_privileges,
-        });
-        if self.shards.run_local(&MutateOp::CommitAll { files: files.collect(), receipts }).await? {
-            unnamed.named();
-            if there.iter().all(|(flush_batch, _)| flush_batch.buffer.bytes() <= limits::INLINE_MAX as u64) {
-                self.read_around.keep(stripe, 0, vec![data]);
+        let stripe = stripe.filter(|(id, ..)| uses_stripe(id));
+        if self.shards.run_local(&MutateOp::CommitAll { files, receipts }).await? {
+            claims.into_iter().for_each(Claim::committed);
+            if let Some((id, data, guard)) = stripe {
+                guard.named();
+                if there.iter().all(|(flush_batch, _)| flush_batch.buffer.bytes() <= limits::INLINE_MAX as u64) {
+                    self.read_around.keep(id, 0, vec![data]);
+                }
             }
             there.into_iter().for_each(|(flush_batch, _lock)| flush_batch.done());
         }
         Ok(())
     }
+
+    /// Writes the data that deduplication has not found into one stripe, and lets go of the files that do not fit.
+    /// Returns `None` if it has written nothing.
+    async fn write_unknown_data(
+        &self,
+        shard: ShardId,
+        class: LifetimeClass,
+        held: &mut Vec<(Held<'_>, Lookup)>,
+    ) -> Result<Option<SharedStripe>, ClientError> {
+        if held.iter().all(|(_, lookup)| lookup.rest.is_empty()) {
+            return Ok(None);
+        }
+        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let (id, geometry, guard) = self.pool.take(&self.shards, shard, class).await?;
+        let mut room = u64::from(geometry.data) * limits::CHUNK_MAX_BYTES as u64;
+        held.retain(|(_, Lookup { rest, .. })| {
+            let fits = rest.is_empty() || (self.least_stripe_bytes()..=room).contains(&rest.bytes());
+            room -= if fits { rest.bytes() } else { 0 };
+            fits
+        });
+        let all: Vec<Vec<Run>> = held.iter().map(|(_, it)| runs(&it.rest)).filter(|runs| !runs.is_empty()).collect();
+        if all.is_empty() || all.iter().any(|runs| runs.len() > MAX_RUNS) {
+            return Ok(None);
+        }
+        let BuiltStripe { layout, data, extents } = build_fitting_stripe(id, geometry, &all, codec)?;
+        match self.stripes.write(id, layout, data.clone()).await {
+            Ok(receipts) => Ok(Some(SharedStripe { id, data, extents, receipts, guard })),
+            Err(failure) => Err(guard.refused(failure)),
+        }
+    }
 }
 
-fn runs(flush_batch: &FlushBatch<'_>) -> Vec<Run> {
-    let parts = pack(&flush_batch.buffer, usize::MAX).into_iter();
+fn runs(data: &WriteBuffer) -> Vec<Run> {
+    let parts = pack(data, usize::MAX).into_iter();
     parts
         .flat_map(|part| match part {
             Packed::Inline(runs) | Packed::Stripe(runs) => runs,

@@ -18,6 +18,7 @@ use super::run_bounded::task_result;
 use super::stripes::BATCHES_AT_ONCE;
 use super::{FLUSH_AT_BYTES, Written};
 use crate::ClientError;
+use crate::dedup::{Author, block_start};
 use crate::file::{File, FileState};
 use crate::filesystem::Filesystem;
 
@@ -95,11 +96,11 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         let stripe_bytes = usize::from(self.shards.cluster.map().await?.geometry.data) * limits::CHUNK_MAX_BYTES;
         let (end, class) = {
-            let state = file.lock();
+            let mut state = file.lock();
             match &state.prewritten {
                 Some(prewritten) => (prewritten.end, prewritten.class),
                 None if next_batch(&state, 0, (CHUNKS_PER_BATCH * stripe_bytes) as u64).is_some() => (0, None),
-                None => (u64::MAX, None),
+                None => (self.end_of_background_flush(&mut state), None),
             }
         };
         let flush_batch = self.take_dirty(file, end);
@@ -154,15 +155,20 @@ impl Filesystem {
         loop {
             while left > 0 && in_flight.len() < BATCHES_AT_ONCE {
                 let mut state = file.lock();
-                let Some(data) = next_batch(&state, done.end, batch_bytes) else {
+                let Some(mut data) = next_batch(&state, done.end, batch_bytes) else {
                     // With enough data but a gap in it, looking again after every write would be wasted.
                     left = if state.unsent_bytes() >= 2 * batch_bytes { 0 } else { left };
                     break;
                 };
+                // A batch holds at least one block's worth, so some of it is left.
+                if self.dedup.is_on() {
+                    data.truncate(block_start(data.end()));
+                }
                 state.prewritten_bytes += data.memory_bytes();
+                let author = state.touch.authors.only();
                 drop(state);
                 (done.end, left) = (data.end(), left - 1);
-                in_flight.spawn(self.clone().prewrite_batch(file.ino, class, data, stripe_bytes));
+                in_flight.spawn(self.clone().prewrite_batch(file.ino, class, (author, data), stripe_bytes));
             }
             drop(started.take());
             let has_lease_capacity = left > 0 && in_flight.len() < BATCHES_AT_ONCE;
@@ -180,10 +186,10 @@ impl Filesystem {
         self,
         ino: InodeId,
         class: LifetimeClass,
-        data: WriteBuffer,
+        (author, data): (Option<Author>, WriteBuffer),
         stripe_bytes: usize,
     ) -> Result<Batch, ClientError> {
-        let stripes = self.write_parts(ino, class, self.pack(&data, stripe_bytes)).await?;
+        let stripes = self.write_new_blocks(ino, class, (author, &data), stripe_bytes).await?;
         Ok(Batch { data, stripes })
     }
 }

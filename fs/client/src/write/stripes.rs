@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forebay_cache::{BuiltStripe, Packed, Run, build_stripe, build_stripe_pieces, join};
+use forebay_cache::{BuiltStripe, Packed, Run, WriteBuffer, build_stripe, build_stripe_pieces, join};
 use forebay_direct::BufferPool;
 use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
@@ -11,6 +11,7 @@ use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
 use super::run_bounded::run_bounded;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
+use crate::dedup::{Author, Claim};
 use crate::filesystem::Filesystem;
 use crate::pool::UncommittedStripe;
 
@@ -29,6 +30,8 @@ pub struct Written {
     /// Receipts that prove the stripes durable.
     pub(crate) receipts: Vec<Receipt>,
     pub(crate) stripes: Vec<UncommittedStripe>,
+    /// What deduplication holds for the extents that it has found, and does after the commit.
+    pub(crate) claims: Vec<Claim>,
 }
 
 impl Written {
@@ -36,6 +39,7 @@ impl Written {
         self.extents.extend(more.extents);
         self.receipts.extend(more.receipts);
         self.stripes.extend(more.stripes);
+        self.claims.extend(more.claims);
     }
 }
 
@@ -92,6 +96,22 @@ impl Filesystem {
         Ok(run_bounded(jobs(parts), BATCHES_AT_ONCE, write).await?.into_iter().flatten().collect())
     }
 
+    /// [`Self::write_parts`] for the data that deduplication does not find. The last result has the rest, and must be
+    /// committed last.
+    pub(crate) async fn write_new_blocks(
+        &self,
+        ino: InodeId,
+        class: LifetimeClass,
+        data: (Option<Author>, &WriteBuffer),
+        stripe_bytes: usize,
+    ) -> Result<Vec<Written>, ClientError> {
+        let lookup = self.dedup.look_up(ino.shard(), &[data]).await.remove(0);
+        let mut written = self.write_parts(ino, class, self.pack(&lookup.rest, stripe_bytes)).await?;
+        let (extents, claim) = lookup.finish(written.iter().flat_map(|part| &part.extents));
+        written.push(Written { extents, claims: claim.into_iter().collect(), ..Written::default() });
+        Ok(written)
+    }
+
     async fn write_job(&self, ino: InodeId, class: LifetimeClass, job: Job) -> Result<Vec<Written>, ClientError> {
         let retries = Retries { attempts: RetryBudget::new(self.shards.cluster.options().timeout), full: 0 };
         match job {
@@ -138,6 +158,7 @@ impl Filesystem {
                         extents: extents.into_iter().flatten().collect(),
                         receipts,
                         stripes: vec![stripe],
+                        claims: Vec::new(),
                     });
                     left.extend((!later.is_empty()).then_some((later, None)));
                 }

@@ -36,7 +36,7 @@ fn object_of(request: &AdminRequest) -> String {
         C::RevokeCredential { name } => named("credential", name),
         C::AddRule { owner, .. } | C::RemoveRule { owner, .. } => owner.to_string(),
         C::UpdateGroup { name, .. } | C::DeleteGroup { name } => named("group", name),
-        C::SetCapacity { fs, .. } => named("filesystem", fs),
+        C::SetCapacity { fs, .. } | C::SetDedup { fs, .. } => named("filesystem", fs),
         C::SetUserKeys { tier, .. } => tier.to_string(),
         C::S3(change) => match &**change {
             S3Change::AddBucket(bucket) => named("filesystem", &bucket.fs),
@@ -116,7 +116,7 @@ impl Cluster {
             C::UpdateGroup { name, .. } | C::DeleteGroup { name } => {
                 Subject::Organization(access.group(name).ok().map(|group| group.organization))
             }
-            C::SetCapacity { fs, .. } => Subject::Organization(self.owner_by_name(fs)),
+            C::SetCapacity { fs, .. } | C::SetDedup { fs, .. } => Subject::Organization(self.owner_by_name(fs)),
             C::S3(change) => Subject::Organization(self.owner_of_s3_change(change, own)),
             C::SetUserKeys { tier, .. } => {
                 Subject::UserKeys(self.map.tiers.iter().find(|it| it.id == *tier).and_then(|it| self.owner(it.fs)))

@@ -46,6 +46,7 @@ pub(crate) fn describe(change: &AccessChange) -> String {
         C::SetCapacity { fs, capacity_bytes } => {
             format!("set the capacity of filesystem '{fs}' to {}", size(*capacity_bytes))
         }
+        C::SetDedup { fs, mode } => format!("set the deduplication of filesystem '{fs}' to {mode}"),
         C::Rewrap { fs, .. } => format!("wrapped the key of filesystem '{fs}' with the current master key"),
         C::AddKey { fs, key } => format!("gave {fs} the key {} of an upload", key.id),
         C::SetUserKeys { tier, uid, prefix, keys } => {

@@ -1,6 +1,6 @@
 //! Checks a snapshot of one shard in a single pass over its rows.
 //!
-//! Rows arrive in the order of their table letters: dentries (`D`) and extents (`E`) before their inodes (`I`), then
+//! Rows arrive in the order of their table letters: pins (`@`), dentries (`D`) and extents (`E`) before their inodes (`I`), then
 //! cookies (`K`), degraded stripes (`L`), transaction locks (`M`, `N`), orphans (`O`), stripes (`S`), transactions
 //! (`T`), owners (`V`) and cross-shard stripe references (`b`). The totals that an inode is checked against are
 //! therefore complete when it is read. Dentries are emitted as they are read.
@@ -57,8 +57,9 @@ impl<'a> Row<'a> {
         // In a version's key, the letter of its row's table precedes the filesystem.
         let at = if key.first() == Some(&key::VERSIONS) { 2 } else { 1 };
         let fs = FsId(key.get(at..at + 4).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes));
-        // Inode 0 puts the rows of quotas and snapshots in the first slice.
-        let is_first = matches!(key.first(), Some(b'V' | b'W' | b'Y' | &key::SNAPSHOTS)) || versions::is_version(key);
+        // Inode 0 puts the rows of quotas, snapshots and hints in the first slice.
+        let is_first = matches!(key.first(), Some(b'V' | b'W' | b'Y' | &key::SNAPSHOTS | &key::HINTS))
+            || versions::is_version(key);
         let ino = if is_first { 0 } else { key::number(key, 5) };
         Self { key, fs, ino: InodeId(ino), rest: key.get(13..).unwrap_or_default(), value }
     }
@@ -215,6 +216,10 @@ impl<'a> Check<'a> {
             return true;
         }
         match table {
+            key::PINS => self.space.pin(row),
+            key::HINTS if here && self.scope.part.is_first() && crate::dedup::sound(row.key, row.value).is_none() => {
+                self.misplaced(row);
+            }
             b'C' => self.counters = self.read(row),
             b'D' if here => self.name(row),
             b'E' => {

@@ -33,7 +33,9 @@ impl<K: Kv> Shard<K> {
         }
         let records = self.transactions()?.into_iter().filter_map(|(_, record)| record);
         for (_, action) in records.flat_map(|record| record.round.asks) {
-            if let PeerAction::Lend { loans } | PeerAction::Return { loans } = action {
+            if let PeerAction::Lend { loans } | PeerAction::LendWhole { loans, .. } | PeerAction::Return { loans } =
+                action
+            {
                 seen.under_way.extend(loans.into_iter().filter(|loan| asked.contains(loan)));
             }
         }

@@ -100,6 +100,13 @@ impl Space {
         }
     }
 
+    pub fn pin(&mut self, row: &Row<'_>) {
+        let stripe = key::stripe_of_pin(row.key);
+        if self.has(stripe) {
+            *self.live.entry(stripe).or_default() += 1;
+        }
+    }
+
     pub fn usage_said(&mut self, fs: FsId, said: Counts) {
         self.said.insert(fs, said);
     }

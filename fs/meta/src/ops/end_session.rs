@@ -1,4 +1,4 @@
-//! Ends a session: drops its stored replies and uncommitted stripes, and rejects its later requests.
+//! Ends a session: drops its stored replies, pins and uncommitted stripes, and rejects its later requests.
 
 use forebay_types::{Errno, SessionId};
 use forebay_wire::meta::{MetaReply, Mutation};
@@ -6,7 +6,7 @@ use forebay_wire::meta::{MetaReply, Mutation};
 use crate::entry::Effect;
 use crate::error::Fault;
 use crate::tx::Tx;
-use crate::{session, stripes};
+use crate::{pins, session, stripes};
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ended: SessionId) -> Result<MetaReply, Fault> {
     if m.cred.uid != 0 && m.id.session != ended {
@@ -18,6 +18,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ended: SessionId) -> Result<M
         tx.put(tx.keys.session(ended), &record);
         tx.delete_all(&tx.keys.of_session(b'P', ended))?;
         stripes::abandon(tx, ended)?;
+        pins::abandon(tx, ended)?;
     }
     tx.effects.push(Effect::SessionEnded { session: ended });
     Ok(MetaReply::Done)

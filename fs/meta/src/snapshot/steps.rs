@@ -31,6 +31,7 @@ pub(crate) fn refusal(tx: &Tx<'_>, m: &Mutation) -> Option<MetaError> {
             | MutateOp::AllocateStripes { .. }
             | MutateOp::AllocateTaggedStripes { .. }
             | MutateOp::GiveUpStripes { .. }
+            | MutateOp::Dedup(_)
             | MutateOp::ReserveInodes { .. }
     );
     (changes_rows && tx.snapshots.pause(m.fs) == Some(Pause::Everything)).then_some(MetaError::Busy)

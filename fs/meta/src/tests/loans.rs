@@ -12,10 +12,10 @@ use super::world::World;
 use crate::key;
 
 const ROOT: Cred = Cred::ROOT;
-const PIECE: u64 = 100;
+pub(super) const PIECE: u64 = 100;
 
 /// Three shards with an empty file each.
-fn world(seed: u64) -> (World, [InodeId; 3]) {
+pub(super) fn world(seed: u64) -> (World, [InodeId; 3]) {
     let mut world = World::new(3, seed);
     let dirs: Vec<InodeId> = (0..16).map(|n| world.mkdir(&ROOT, InodeId::ROOT, &format!("d{n}"), 0o755)).collect();
     let files = [0, 1, 2].map(|shard| {
@@ -26,7 +26,7 @@ fn world(seed: u64) -> (World, [InodeId; 3]) {
 }
 
 /// Writes a piece of a file into a new stripe.
-fn write(world: &mut World, ino: InodeId, offset: u64) -> StripeId {
+pub(super) fn write(world: &mut World, ino: InodeId, offset: u64) -> StripeId {
     let allocate = MutateOp::AllocateStripes { count: 1, class: LifetimeClass::Job };
     let MetaReply::Stripes { stripes, .. } = world.ok(&ROOT, ino.shard(), allocate) else { panic!("no stripes") };
     let extents = vec![extent(offset, PIECE, stripe_at(stripes[0], 0))];
@@ -45,12 +45,12 @@ fn copy(world: &mut World, from: InodeId, range: ByteRange, to: InodeId) -> u64 
     bytes
 }
 
-fn cut(world: &mut World, ino: InodeId, size: u64) {
+pub(super) fn cut(world: &mut World, ino: InodeId, size: u64) {
     world.ok(&ROOT, ino.shard(), MutateOp::SetAttr { ino, set: SetAttr { size: Some(size), ..SetAttr::default() } });
 }
 
 /// The live stripes. Asserts that only the owning shard lists each for rebuild and scrub.
-fn live(world: &World) -> BTreeSet<StripeId> {
+pub(super) fn live(world: &World) -> BTreeSet<StripeId> {
     let mut all = BTreeSet::new();
     for host in &world.hosts {
         for facts in host.shard.stripes_of(PgId(0), None, usize::MAX).unwrap().0 {
@@ -67,7 +67,7 @@ fn named(world: &mut World, files: [InodeId; 3]) -> BTreeSet<StripeId> {
 }
 
 /// Asserts that, once quiescent, exactly the referenced stripes are live.
-fn assert_exact(world: &mut World, files: [InodeId; 3]) {
+pub(super) fn assert_exact(world: &mut World, files: [InodeId; 3]) {
     world.settle();
     assert_eq!(live(world), named(world, files));
     assert_clean(world);

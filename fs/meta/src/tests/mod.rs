@@ -5,6 +5,7 @@ mod bytes;
 mod capacity;
 mod clocks;
 mod commits;
+mod dedup;
 mod delegation;
 mod errnos;
 mod frozen;

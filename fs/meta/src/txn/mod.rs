@@ -51,6 +51,7 @@ pub(crate) enum Plan {
     Moved(moved::Moved),
     LetGo(let_go::LetGo),
     Borrow(Box<borrow::Borrow>),
+    Pin(Box<crate::pins::PinTxn>),
 }
 
 /// What a transaction does next.
@@ -244,7 +245,7 @@ pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, Sh
         Plan::Spread(plan) => plan.inodes(),
         Plan::Link(plan) => vec![plan.ino],
         Plan::Rename(plan) => plan.inodes(),
-        Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) => Vec::new(),
+        Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) | Plan::Pin(_) => Vec::new(),
     };
     let of_steps = record.round.asks.iter().flat_map(|(_, action)| match action {
         PeerAction::DropLink { ino, .. } | PeerAction::SetPart { ino, .. } => vec![*ino],
@@ -268,6 +269,7 @@ fn directories(record: &TxnRecord) -> Vec<InodeId> {
         | Plan::Split(_)
         | Plan::Spread(_)
         | Plan::LetGo(_)
+        | Plan::Pin(_)
         | Plan::Borrow(_) => Vec::new(),
     }
 }
@@ -291,6 +293,7 @@ fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, replies: &[MetaReply]) -> Re
         Plan::Spread(plan) => plan.answered(tx, fs, reply),
         Plan::Moved(plan) => Ok(plan.answered()),
         Plan::Borrow(plan) => plan.answered(tx, fs, reply),
+        Plan::Pin(plan) => plan.answered(tx, &replies),
         Plan::LetGo(plan) => Ok(plan.answered()),
     }
 }

@@ -128,6 +128,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             split::set_part(tx, fs, *ino, facts, *mtime).map(|()| MetaReply::Done)
         }
         PeerAction::Lend { loans } => loans::lend(tx, loans).map(|()| MetaReply::Done),
+        PeerAction::LendWhole { loans, borrowed } => crate::pins::lend_whole(tx, loans, borrowed),
         PeerAction::Return { loans } => loans::drop_returned(tx, loans).map(|()| MetaReply::Done),
         PeerAction::TakeNames { dir } => split::take_names(tx, fs, *dir).map(|()| MetaReply::Done),
         PeerAction::GiveNames { part, names } => split::give_names(tx, fs, *part, names).map(|()| MetaReply::Done),

@@ -29,7 +29,7 @@ pub struct JobCounts {
 }
 
 #[derive(Debug)]
-struct Account {
+pub(super) struct Account {
     id: u64,
     counts: IoCounts,
     /// The counts at the last report.
@@ -37,6 +37,16 @@ struct Account {
     /// The number of operations in the last report that a host took.
     delivered: u64,
     changed: Instant,
+    /// The written bytes that deduplication has found.
+    pub deduplicated_bytes: u64,
+    /// How many of those a host knows of.
+    delivered_deduplicated_bytes: u64,
+}
+
+impl Account {
+    fn is_due(&self) -> bool {
+        self.delivered < self.counts.operations() || self.delivered_deduplicated_bytes < self.deduplicated_bytes
+    }
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +59,7 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    pub fn add(&mut self, job: Option<u32>, uid: u32, counts: &IoCounts, now: Instant) {
+    pub fn add(&mut self, job: Option<u32>, uid: u32, counts: &IoCounts, now: Instant) -> &mut Account {
         let mut key = (uid, job);
         let is_new = |key: (u32, Option<u32>)| !self.table.contains_key(&key);
         let is_full = self.table.len() >= MAX_ACCOUNTS;
@@ -59,11 +69,20 @@ impl Accounts {
         }
         let account = self.table.entry(key).or_insert_with(|| {
             let (id, none) = (RandomState::new().hash_one(key), IoCounts::default());
-            Account { id, counts: none, reported: none, delivered: 0, changed: now }
+            Account {
+                id,
+                counts: none,
+                reported: none,
+                delivered: 0,
+                changed: now,
+                deduplicated_bytes: 0,
+                delivered_deduplicated_bytes: 0,
+            }
         });
         account.counts.add(counts);
         account.changed = now;
         self.total.add(counts);
+        account
     }
 
     pub fn list(&self) -> Vec<JobCounts> {
@@ -73,10 +92,9 @@ impl Accounts {
     /// Drops idle accounts, and returns a row for each one that the hosts lack.
     pub fn changes(&mut self, now: Instant, node: &str, filesystem: &str) -> Vec<ActivityRow> {
         let idle_time = if self.table.len() > JOBS_PER_USER / 2 { CROWDED_IDLE_TIME } else { IDLE_TIME };
-        let is_due = |account: &Account| account.delivered < account.counts.operations();
-        self.table.retain(|_, account| is_due(account) || now.saturating_duration_since(account.changed) < idle_time);
+        self.table.retain(|_, account| account.is_due() || now.saturating_duration_since(account.changed) < idle_time);
         let elapsed_ms = self.last_report.replace(now).map_or(0, |last| (now - last).as_millis() as u64);
-        let due = self.table.iter_mut().filter(|(_, account)| is_due(account));
+        let due = self.table.iter_mut().filter(|(_, account)| account.is_due());
         due.map(|(&(uid, job), account)| ActivityRow {
             id: account.id,
             node: node.into(),
@@ -89,6 +107,22 @@ impl Accounts {
             age_ms: 0,
         })
         .collect()
+    }
+
+    /// The deduplicated bytes of the accounts that the hosts lack, by the ids of their rows.
+    pub fn deduplicated(&self) -> Vec<(u64, u64)> {
+        let due = self.table.values().filter(|account| account.is_due() && account.deduplicated_bytes > 0);
+        due.map(|account| (account.id, account.deduplicated_bytes)).collect()
+    }
+
+    /// Records that a host has a result of [`Self::deduplicated`].
+    pub fn delivered_deduplicated(&mut self, sent: &[(u64, u64)]) {
+        let sent = BTreeMap::from_iter(sent.iter().copied());
+        for account in self.table.values_mut() {
+            if let Some(bytes) = sent.get(&account.id) {
+                account.delivered_deduplicated_bytes = *bytes;
+            }
+        }
     }
 
     /// Records that a host has these accounts, each given by its job and user and with its number of operations.

@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use forebay_client::Cluster;
+use forebay_client::{Author, Filesystem};
 use forebay_wire::activity::{IoCounts, REPORT_INTERVAL_MS};
 use forebay_wire::stats::{LATENCY_BOUNDS_US, Latencies, Operation};
 use rustc_hash::FxHashMap;
@@ -57,6 +57,8 @@ pub(crate) enum Work {
 struct Thread {
     /// What has not moved to an account yet.
     counts: IoCounts,
+    /// The same for the bytes that deduplication has saved.
+    deduplicated_bytes: u64,
     job: Option<u32>,
     /// Whether the first lookup has ended.
     is_known: bool,
@@ -130,17 +132,27 @@ impl Accounting {
         record(&mut counts, path, work, time_us);
         if is_full {
             drop(shard);
-            return lock(&self.accounts).add(None, key.1, &counts, Instant::now());
+            lock(&self.accounts).add(None, key.1, &counts, Instant::now());
+            return;
         }
         let (now, group) = (Instant::now(), jobs::group_of(key.0).map(|group| (group, key.1)));
         let guess = group.and_then(|group| lock(&self.groups).guess(group, now));
         let (is_guess, is_known) = (guess.is_some(), guess.is_some() || key.0 == 0);
-        shard.threads.insert(key, Thread { counts, job: guess.flatten(), is_known, is_guess, since: now });
+        shard.threads.insert(
+            key,
+            Thread { counts, deduplicated_bytes: 0, job: guess.flatten(), is_known, is_guess, since: now },
+        );
         drop(shard);
         if !is_known {
             // A short command may exit before its lookup, and then its parent is asked.
             self.queue((key, jobs::parent_of(key.0), group));
         }
+    }
+
+    /// Counts bytes that a thread wrote and deduplication found. A thread that has been forgotten has no known job.
+    fn count_deduplicated(&self, author: Author, bytes: u64) {
+        let key = (author.thread, author.uid);
+        self.shard(key.0).threads.entry(key).and_modify(|thread| thread.deduplicated_bytes += bytes);
     }
 
     fn queue(&self, lookup: Lookup) {
@@ -154,7 +166,7 @@ impl Accounting {
         for shard in &self.shards {
             lock(shard).threads.retain(|key, thread| {
                 let waited = now.saturating_duration_since(thread.since);
-                if thread.counts.operations() == 0 {
+                if thread.counts.operations() == 0 && thread.deduplicated_bytes == 0 {
                     return waited < IDLE_TIME;
                 }
                 let is_alive = || jobs::group_of(key.0).is_some();
@@ -162,7 +174,8 @@ impl Accounting {
                     (thread.is_known, thread.since) = (false, now);
                     self.queue((*key, None, None));
                 } else if thread.is_known || waited >= LOOKUP_TIME {
-                    accounts.add(thread.job, key.1, &std::mem::take(&mut thread.counts), now);
+                    accounts.add(thread.job, key.1, &std::mem::take(&mut thread.counts), now).deduplicated_bytes +=
+                        std::mem::take(&mut thread.deduplicated_bytes);
                     thread.since = now;
                     // Slurm opens a task's output files before the task has its environment.
                     if thread.job.is_none() && is_alive() {
@@ -201,20 +214,26 @@ impl Accounting {
     }
 
     /// Sends the accounts that have changed to the hosts. What no host takes is sent again with the next report.
-    pub(crate) async fn report(&self, cluster: &Cluster, node: &str, filesystem: &str) {
+    pub(crate) async fn report(&self, fs: &Filesystem, node: &str) {
+        fs.take_deduplicated().into_iter().for_each(|(author, bytes)| self.count_deduplicated(author, bytes));
         let now = Instant::now();
-        let rows = self.collect(now).changes(now, node, filesystem);
+        let (rows, deduplicated) = {
+            let mut accounts = self.collect(now);
+            (accounts.changes(now, node, fs.name()), accounts.deduplicated())
+        };
         let sent: Vec<_> = rows.iter().map(|row| ((row.job, row.uid), row.total.operations())).collect();
-        if cluster.report_activity(rows).await {
-            lock(&self.accounts).delivered(&sent);
+        if fs.cluster().report_activity_with(rows, deduplicated.clone()).await {
+            let mut accounts = lock(&self.accounts);
+            accounts.delivered(&sent);
+            accounts.delivered_deduplicated(&deduplicated);
         }
     }
 
     /// Reports at every interval, until the future is dropped.
-    pub(crate) async fn keep_reporting(self: Arc<Self>, cluster: Cluster, node: String, filesystem: String) {
+    pub(crate) async fn keep_reporting(self: Arc<Self>, fs: Filesystem, node: String) {
         loop {
             tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
-            self.report(&cluster, &node, &filesystem).await;
+            self.report(&fs, &node).await;
         }
     }
 }

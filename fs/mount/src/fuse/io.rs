@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_client::{Allocation, Writer};
+use forebay_client::{Allocation, Author, Writer};
 use forebay_fuse::Context;
 use forebay_fuse::abi::{Caller, WriteRequest};
 use forebay_types::{Attr, ByteRange, Errno, InodeId};
@@ -131,18 +131,15 @@ impl Ops {
     /// Passes an application's write to the client.
     async fn put(&self, at: &Context, ino: InodeId, write: WriteRequest, pages: &InUse) -> Outcome<()> {
         let WriteRequest { handle, offset, data, flags, kill_privileges, .. } = write;
+        let author = Author::new(at.caller().uid, at.caller().pid);
+        let by = (Writer { id: handle.0, unprivileged: kill_privileges }, Some(author));
         if flags.cast_signed() & nix::libc::O_APPEND == 0 {
-            return self.fs.write_as(Writer { id: handle.0, unprivileged: kill_privileges }, ino, offset, data).await;
+            return self.fs.write_by(by, ino, offset, data).await;
         }
         // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
         let pending_invalidation = self.kernel.pages.pending_invalidation(ino);
         at.hold(pending_invalidation.clone());
-        let place = if kill_privileges {
-            self.fs.append_unprivileged(ino, data).await?
-        } else {
-            self.fs.append(ino, data).await?
-        };
-        if place != offset {
+        if self.fs.append_by(by, ino, data).await? != offset {
             pages.confirms(pending_invalidation);
         }
         Ok(())

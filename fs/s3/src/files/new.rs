@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use bytes::Bytes;
+use forebay_client::{Author, Writer};
 use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId, LockMode};
 use forebay_wire::meta::RenameHow;
 
@@ -52,7 +53,8 @@ impl NewFile {
 
     pub async fn append(&mut self, data: Bytes) -> Result<()> {
         let (began, len) = (Instant::now(), data.len() as u64);
-        self.bucket.fs.write(self.ino, self.end, data).await?;
+        let author = Author::new(self.bucket.cred.uid, 0);
+        self.bucket.fs.write_by((Writer::default(), Some(author)), self.ino, self.end, data).await?;
         self.bucket.account.count_write(len, began);
         self.end += len;
         Ok(())

@@ -13,6 +13,7 @@ use forebay_wire::cluster::{AdminRequest, ClusterRequest};
 use forebay_wire::lease::LeaseRequest;
 use forebay_wire::lock::LockRequest;
 use forebay_wire::map::FsEntry;
+use forebay_wire::meta::dedup::{DedupOp, DedupRead};
 use forebay_wire::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, QuotaChange, ReadOp, SnapshotRead};
 use forebay_wire::snapshot::SnapshotNote;
 use forebay_wire::tier::{TaskSpec, TierRequest};
@@ -214,6 +215,8 @@ impl<'a> Principal<'a> {
             C::OpenSession { fs, .. } | C::MountRule { fs } => self.named(fs).map(drop),
             C::RenewSession { session } | C::CloseSession { session } => self.own(*session),
             C::ReportActivity(rows) => rows.iter().try_for_each(|row| self.named(&row.filesystem).map(drop)),
+            // The ids of rows are random, so only those who may report or read the rows have them.
+            C::ReportDeduplicated(_) | C::Deduplicated(_) => Ok(()),
             C::DataKeys { fs, .. } => self.readable(*fs).map(drop),
             C::Activity(_) | C::RecordEvent { .. } | C::AccessPolicy { .. } if self.is_admin() => Ok(()),
             C::AccessPolicy { .. } => self.stager(self.exports(), "inspect the cluster").map(drop),
@@ -277,6 +280,7 @@ impl<'a> Principal<'a> {
                 | C::UpdateGroup { .. }
                 | C::DeleteGroup { .. }
                 | C::SetCapacity { .. }
+                | C::SetDedup { .. }
                 | C::S3(_),
             ) => self.admin("change the cluster"),
             A::AttachTier(_)
@@ -357,6 +361,7 @@ impl<'a> Principal<'a> {
             | R::FrozenInodes { .. }
             | R::FrozenLookup { .. } => (false, false),
             R::Close { .. } | R::CloseAll { .. } | R::OpenNext { .. } | R::Fsck(FsckRead::FreesSpace) => (false, true),
+            R::Dedup(read) => (matches!(read, DedupRead::Find(_)), false),
             R::Open { write, .. } => (*write, true),
             R::Register { exclusive, .. } => (!exclusive.is_empty(), true),
             R::Exclusive { .. } | R::WriteLease { .. } | R::Delegate { .. } | R::Adopt { .. } => (true, true),
@@ -366,8 +371,8 @@ impl<'a> Principal<'a> {
             R::Fsck(_) | R::Snapshot(_) => return self.never("scan a filesystem's inodes"),
             R::Above { .. } | R::Movable { .. } => return self.never("act as a storage host"),
         };
-        // A read of a snapshot or of a capacity names no session.
-        let needs_none = fs.is_snapshot() || matches!(op, R::Quotas { .. } | R::OwnerUsage { .. });
+        // A read of a snapshot, of a capacity or of the deduplication index names no session.
+        let needs_none = fs.is_snapshot() || matches!(op, R::Quotas { .. } | R::OwnerUsage { .. } | R::Dedup(_));
         if uses_session || !needs_none || session != SessionId(0) {
             self.own(session)?;
         }
@@ -434,6 +439,14 @@ impl<'a> Principal<'a> {
             }
             M::Share(shared) => self.extents(writable()?, &shared.extents),
             M::GiveUpStripes { stripes, .. } => self.stripes(writable()?, stripes.iter().copied()),
+            M::Dedup(DedupOp::Pin { stripes, .. }) => self.stripes(writable()?, stripes.iter().map(|it| it.stripe)),
+            // Its rule may have become read-only since it took the pins.
+            M::Dedup(DedupOp::Unpin { saved_bytes: 0, .. }) => self.readable(id).map(drop),
+            M::Dedup(DedupOp::Unpin { .. }) => writable().map(drop),
+            M::Dedup(DedupOp::Publish(hints)) => {
+                let fs = writable()?;
+                hints.iter().try_for_each(|hint| self.extents(fs, &hint.extents))
+            }
             M::SetXattr { name, .. } | M::RemoveXattr { name, .. } => writable().and_then(|_| self.xattr(id, name)),
             M::Logged { ops } => {
                 writable()?;
@@ -456,6 +469,7 @@ impl<'a> Principal<'a> {
             | M::ExchangeAll { .. }
             | M::CreateAll { .. }
             | M::ShareHotCopy(_)
+            | M::Dedup(DedupOp::Forget(_))
             | M::Snapshot(_) => self.never("act as a storage host"),
             M::Purge { .. } => self.admin("delete a filesystem").and(writable()).map(drop),
             M::Repair(_) => self.never("repair a filesystem"),

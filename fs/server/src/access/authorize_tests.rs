@@ -31,6 +31,7 @@ fn policy(role: CredentialRole, rules: &[ExportRule]) -> AccessPolicy {
         rules: rules.to_vec(),
         ownership: Default::default(),
         keys: Vec::new(),
+        dedup: Default::default(),
     };
     AccessPolicy { credentials: vec![credential], filesystems: (0..256).map(fs).collect(), ..AccessPolicy::default() }
 }
@@ -92,6 +93,7 @@ fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
 fn each_role_and_rule_allows_exactly_its_requests() {
     let mut expected = names(&[
         ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
+        ("cluster", "ReportDeduplicated Deduplicated"),
         ("lease", "Poll Give Offer Withdraw"),
         ("tier", "Poll Cancel LeftOut"),
     ]);
@@ -115,7 +117,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
-        ("read", "Open ReadSorted"),
+        ("read", "Open ReadSorted Dedup"),
         ("mutate", "EndSession"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
@@ -130,7 +132,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
         ),
         ("mutate", "CopyRange Accessed AccessedAll ReserveInodes AllocateStripes AllocateTaggedStripes GiveUpStripes"),
-        ("mutate", "Commit CommitAll Share"),
+        ("mutate", "Commit CommitAll Share Dedup"),
     ];
     check(&writes, CredentialRole::Node, &[rule(false)]);
     assert_eq!(allowed(CredentialRole::Gateway, &[rule(false)]), allowed(CredentialRole::Node, &[rule(false)]));
@@ -153,7 +155,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "access",
             "CreateCredential RevokeCredential AddRule RemoveRule CreateGroup UpdateGroup DeleteGroup SetCapacity",
         ),
-        ("access", "S3"),
+        ("access", "S3 SetDedup"),
         ("read", "Snapshot"),
         ("mutate", "Purge"),
         ("task", "Upload ReleaseTier Collect"),

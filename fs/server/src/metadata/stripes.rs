@@ -2,6 +2,7 @@
 
 use forebay_meta::{Input, ShardError};
 use forebay_types::{DriveId, Errno, PgId, ShardId, StripeId, limits};
+use forebay_wire::meta::dedup::DedupReply;
 use forebay_wire::meta::{LiveStripe, MetaError, MetaReply, StripeCall};
 
 use super::{AnyShard, Metadata};
@@ -17,6 +18,7 @@ impl Metadata {
             StripeCall::Gone { stripes } => self.gone(shard, stripes).await,
             StripeCall::Live { pg, after } => self.live(shard, pg, after).await,
             StripeCall::Lost { drive, chunks } => self.lost(shard, drive, chunks).await,
+            StripeCall::Users { stripes } => self.users(shard, stripes).await,
         }
     }
 
@@ -39,6 +41,16 @@ impl Metadata {
             Ok(Ok(gone)) => MetaReply::Gone(gone.into_iter().collect()),
             Ok(Err(error)) => storage(&error),
             Err(_) => MetaReply::Error(MetaError::Busy),
+        }
+    }
+
+    async fn users(&self, shard: ShardId, stripes: Vec<StripeId>) -> MetaReply {
+        if stripes.len() > limits::STRIPES_PER_QUESTION {
+            return MetaReply::Error(Errno::Invalid.into());
+        }
+        match self.read_led(shard, |shard| shard.users_of(&stripes)).await {
+            None => self.not_served(shard, self.leader(shard)),
+            Some(users) => users.map_or_else(MetaReply::Error, |users| MetaReply::Dedup(DedupReply::Users(users))),
         }
     }
 

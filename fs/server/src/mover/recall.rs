@@ -249,7 +249,7 @@ async fn fetch(
     let data = read_cold(subject, part.range, &part.object).await?;
     drop(slot);
     let _writing = stores.writes.acquire().await;
-    let written = fs.mover().write_stripes(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
+    let written = fs.mover().write_recalled(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
     let written = match written {
         Ok(written) => written,
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),

@@ -13,6 +13,8 @@ use forebay_cache::repack::neighbours;
 use forebay_client::{ClientError, Filesystem};
 use forebay_meta::{ExtentsOf, ShardError, SparseStripes};
 use forebay_types::{Errno, Extent, FsId, InodeId, ShardId, StripeId, limits};
+use forebay_wire::level::Level;
+use forebay_wire::meta::dedup::StripeUsers;
 
 use super::Packer;
 
@@ -51,6 +53,7 @@ impl Packer {
         let is_encrypted =
             |stripe: &StripeId| policy.filesystem(FsId(stripe.tag())).is_some_and(|fs| !fs.keys.is_empty());
         found.retain(|stripe, (_, live)| *live >= least_bytes || !is_encrypted(stripe));
+        self.leave_out_shared(shard, &mut found).await;
         let before = std::mem::replace(&mut look.found, found);
         let same = look.found.iter().filter(|(stripe, now)| before.get(stripe) == Some(*now));
         let (mut sparse, mut won) = (BTreeSet::new(), 0);
@@ -68,6 +71,16 @@ impl Packer {
         tracing::debug!(%shard, stripes = sparse.len(), won, "compacting sparse stripes");
         self.empty(shard, &sparse).await;
         true
+    }
+
+    /// Leaves out the borrowed stripes that another shard references too. Compacting those would undo their sharing.
+    async fn leave_out_shared(&self, shard: ShardId, found: &mut BTreeMap<StripeId, (u64, u64)>) {
+        if self.member.client.level() < Level::THREE {
+            return;
+        }
+        let users = self.member.users_of(found.keys().copied().filter(|it| it.shard() != shard).collect()).await;
+        let is_alone = |users: &Option<StripeUsers>| users.is_some_and(|it| it.live_bytes == 0 && it.borrowers <= 1);
+        found.retain(|stripe, _| stripe.shard() == shard || users.get(stripe).is_some_and(is_alone));
     }
 
     /// An encrypted filesystem has no inline data. With less than this, the smallest stripe would be sparse again.

@@ -15,6 +15,7 @@ mod codes;
 mod coherence;
 mod compression;
 mod copies;
+mod dedup;
 mod delegation;
 mod delegation_faults;
 mod drives;

@@ -1,9 +1,24 @@
-//! Converts the errors in a reply to the nearest ones that an older version has.
+//! Converts a reply, or the errors in it, to the nearest that an older version has.
 
 use forebay_types::Errno;
 
-use super::V19;
+use super::{V19, V20};
+use crate::cluster::ClusterReply;
 use crate::tier::{Progress, TaskState, TierError, TierReply};
+
+impl ClusterReply {
+    /// The reply as a connection of `version` can carry it. A session on an encrypted filesystem has no such form.
+    #[must_use]
+    pub fn for_version(self, version: u16) -> Self {
+        match self {
+            Self::DedupSession { session, timeout_ms, is_encrypted, .. } if version < V20 => match is_encrypted {
+                true => Self::EncryptedSession { session, timeout_ms },
+                false => Self::Session { session, timeout_ms },
+            },
+            reply => reply,
+        }
+    }
+}
 
 impl TierReply {
     /// The reply as a connection of `version` can carry it.

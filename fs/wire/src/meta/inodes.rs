@@ -43,6 +43,7 @@ impl ReadOp {
             // A directory's position in the tree is not confidential.
             | Self::Above { .. }
             | Self::Snapshot(_)
+            | Self::Dedup(_)
             | Self::Fsck(_) => None,
         }
     }
@@ -85,6 +86,7 @@ impl MutateOp {
             | Self::ReserveInodes { .. }
             | Self::Purge { .. }
             | Self::Snapshot(_)
+            | Self::Dedup(_)
             | Self::Logged { .. }
             | Self::Quota(_) => Vec::new(),
         }

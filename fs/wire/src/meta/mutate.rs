@@ -301,6 +301,8 @@ pub enum MutateOp {
         /// Their lifetime class.
         class: LifetimeClass,
     },
+    /// A step of deduplication.
+    Dedup(super::dedup::DedupOp),
 }
 
 /// One entry of [`MutateOp::CreateTree`].

@@ -269,4 +269,12 @@ pub enum PeerAction {
         /// At most [`forebay_types::limits::EXTENTS_PER_COPY`].
         loans: Vec<Loan>,
     },
+    /// [`Self::Lend`] that leaves out dead and degraded stripes. Returns the others as
+    /// [`DedupReply::Pinned`](super::dedup::DedupReply::Pinned).
+    LendWhole {
+        /// The references to take.
+        loans: Vec<Loan>,
+        /// Stripes that the source has borrowed already, and that are only checked.
+        borrowed: Vec<super::dedup::StripeShape>,
+    },
 }

@@ -273,6 +273,8 @@ pub enum ReadOp {
         /// The extended attribute to return with each entry; it must be in the `user` namespace.
         xattr: Bytes,
     },
+    /// A read of the deduplication index.
+    Dedup(super::dedup::DedupRead),
 }
 
 /// Describes the entries that a session still has cached from an ended delegation.

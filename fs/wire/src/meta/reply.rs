@@ -171,6 +171,8 @@ pub enum MetaReply {
         /// The other partitions, if this is a split directory.
         others: Vec<InodeId>,
     },
+    /// A reply about deduplication.
+    Dedup(super::dedup::DedupReply),
 }
 
 /// An entry of a listing by name.

@@ -20,7 +20,8 @@ use crate::txn;
 
 /// Gap to leave above the highest id in use. Ids in it may have been handed out before the counter was lost.
 const SKIPPED: u64 = 1 << 20;
-/// The gap for stripes in a shard that has tagged ones. An id that is used twice would repeat its key stream.
+/// The gap for stripes in a shard that has had tagged ones. An id that is used twice would repeat its key stream, and
+/// an old deduplication hint would name the new data.
 const SKIPPED_TAGGED: u64 = 1 << 32;
 
 pub(super) fn usage(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
@@ -64,7 +65,7 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
         inode = inode.max(if counter < 1 << 40 { counter } else { 0 });
         Ok(())
     })?;
-    let mut stripe_gap = SKIPPED;
+    let mut stripe_gap = if tx.get_raw(&tx.keys.has_tagged())?.is_some() { SKIPPED_TAGGED } else { SKIPPED };
     each(tx, &tx.keys.all(b'S'), &mut |key, _| {
         let id = key::stripe_of(key);
         if id.tag() != 0 {
@@ -106,7 +107,7 @@ pub(super) fn loans(tx: &mut Tx<'_>, all: &[Loan]) -> Result<(), Fault> {
     stripes(tx, &all.iter().map(|loan| loan.stripe).collect::<Vec<_>>())
 }
 
-/// For each stripe, the bytes that extents reference and the shape that they record for it.
+/// For each stripe, the bytes that extents and pins reference, and the shape that they record for it.
 type StripeReferences = BTreeMap<StripeId, (u64, Option<StripeShape>)>;
 /// A stripe's shape: its erasure code and chunk size.
 type StripeShape = (Geometry, u32);
@@ -123,6 +124,10 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
         }
         Ok(())
     })?;
+    let pins = tx.scan(&tx.keys.all(key::PINS), usize::MAX)?;
+    for (pin, _) in &pins {
+        named.entry(key::stripe_of_pin(pin)).and_modify(|(live, _)| *live += 1);
+    }
     let mut listings: BTreeMap<StripeId, BTreeSet<Key>> = BTreeMap::new();
     for table in [b'G', b'L', b'U'] {
         each(tx, &tx.keys.all(table), &mut |key, _| {
@@ -140,6 +145,13 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
         } else {
             listings.into_iter().for_each(|listing| tx.delete(listing));
             borrowed_stripe(tx, stripe, (live, how))?;
+        }
+    }
+    // A pin alone does not say enough about its stripe to rebuild a lost record.
+    for (pin, _) in pins {
+        let stripe = key::stripe_of_pin(&pin);
+        if stripes.contains(&stripe) && tx.get_raw(&tx.keys.stripe(stripe))?.is_none() {
+            tx.delete(pin);
         }
     }
     Ok(())

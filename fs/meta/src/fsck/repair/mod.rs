@@ -117,6 +117,7 @@ fn row(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Fault> {
     match key.first() {
         Some(b'C') => accounts::counters(tx),
         Some(b'F' | b'V') => accounts::usage(tx, key::fs_of(&whole)),
+        Some(&key::HINTS) => crate::dedup::add_totals(tx, key::fs_of(&whole), 0, -1),
         Some(b'S') => accounts::stripes(tx, &[key::stripe_of(&whole)]),
         _ => Ok(()),
     }
@@ -141,6 +142,7 @@ fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
         Some(b'V') => reads::<Space>(value) && key::owner_at(key.get(5..).unwrap_or_default()).is_some(),
         Some(b'W') => reads::<BudgetRecord>(value),
         Some(b'Y') => reads::<QuotaState>(value),
+        Some(&key::HINTS) => crate::dedup::sound(key, value).is_some(),
         Some(&key::LOANS) => super::loans::sound(tx.me, key, value).is_some(),
         Some(b'T') => {
             let number = key::number(key, 1);

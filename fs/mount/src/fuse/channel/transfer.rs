@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request, THEN_CACHED};
-use forebay_client::{ClientError, Writer};
+use forebay_client::{Author, ClientError, Writer};
 use forebay_direct::BufferPool;
 use forebay_fuse::abi::{Handle, NodeId};
 use forebay_types::ByteRange;
@@ -96,7 +96,8 @@ impl Channel {
         self.endpoint.copy_out(piece.buffer as usize, &mut copy.unfilled()[..len]);
         copy.advance(len);
         let writer = Writer { id: handle.0, unprivileged: self.uid != 0 };
-        let write = pin!(ops.fs.write_as(writer, ino, piece.offset, copy.freeze()));
+        let author = Author::new(self.uid, self.pid);
+        let write = pin!(ops.fs.write_by((writer, Some(author)), ino, piece.offset, copy.freeze()));
         // This is for capabilities. A set-id file that was not refused above has no mode cached in the kernel.
         Ok(ops.change_content(ino, None, write).await?)
     }
