@@ -11,7 +11,8 @@
 //!   and moves replicas. [`run_bytes`] uses unreplicated shards instead, and [`run_crashed`] crashes at one chosen
 //!   effect boundary.
 //!
-//! [`run_snapshots`] and [`run_whole_snapshots`] add filesystem snapshots to each.
+//! [`run_snapshots`] and [`run_whole_snapshots`] add filesystem snapshots to each, and [`run_deduplicated`] adds
+//! deduplication to the latter.
 //!
 //! The I/O shells are modelled, not run: `host` models `server`'s `metadata`, and `client` models the `client` crate.
 //! When a rule in a shell changes, its model must follow. Each file names the code that it models.
@@ -39,8 +40,8 @@ mod workload;
 mod world;
 
 pub use bytes::{
-    Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole,
-    run_whole_snapshots,
+    Victims, run_bytes, run_crashed, run_deduplicated, run_sound, run_unbuffered, run_uncopied, run_unshared,
+    run_whole, run_whole_snapshots,
 };
 pub use check::{Rule, Violation};
 pub use faults::InjectedBug;

@@ -517,6 +517,7 @@ impl World {
             reclaimed_range_writes: self.history.records.iter().filter(|write| write.ranged && write.reclaimed).count(),
             logged_reservations: self.history.logged_reservations(),
             snapshots: self.watch.snapshots.taken.len(),
+            shared_blocks: 0,
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
@@ -547,6 +548,8 @@ pub struct Outcome {
     pub logged_reservations: usize,
     /// Snapshots taken.
     pub snapshots: usize,
+    /// Blocks that deduplication has committed without writing them.
+    pub shared_blocks: u64,
     /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_snapshots,
-    run_sound, run_unbuffered, run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten, run_whole,
-    run_whole_snapshots, run_wrong_clocks,
+    Outcome, run, run_bytes, run_deduplicated, run_killed, run_lookups, run_names, run_reservations, run_shared_file,
+    run_snapshots, run_sound, run_unbuffered, run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten,
+    run_whole, run_whole_snapshots, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
@@ -608,6 +608,18 @@ fn snapshots_keep_their_data() {
     assert!(taken > 0, "no snapshot was taken");
 }
 
+#[test]
+fn deduplication_loses_no_data_and_leaks_no_stripe() {
+    let mut shared = 0;
+    for seed in 1..=4 {
+        let _replay = Replay(seed, "deduplication_loses_no_data_and_leaks_no_stripe");
+        let outcome = run_deduplicated(seed);
+        shared += outcome.shared_blocks;
+        clean(seed, outcome);
+    }
+    assert!(shared > 20, "only {shared} blocks were shared");
+}
+
 /// Runs seeds taken from the clock for `FOREBAY_SIM_SECONDS` (default 60), or only the seed `FOREBAY_SIM_SEED`.
 fn fresh_seeds(check: fn(u64) -> u64) {
     if let Ok(seed) = std::env::var("FOREBAY_SIM_SEED") {
@@ -642,4 +654,12 @@ fn long_fresh_seeds_of_bytes() {
 #[test]
 fn long_fresh_seeds_of_snapshots() {
     fresh_seeds(check_snapshots);
+}
+
+#[test]
+fn long_fresh_seeds_of_deduplication() {
+    fresh_seeds(|seed| {
+        let _replay = Replay(seed, "long_fresh_seeds_of_deduplication");
+        clean(seed, run_deduplicated(seed))
+    });
 }

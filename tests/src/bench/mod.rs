@@ -17,6 +17,7 @@ pub mod accounting;
 pub mod bypass;
 pub mod cost;
 pub mod cross_node;
+pub mod dedup;
 pub mod degraded;
 pub mod directory;
 pub mod failover;
@@ -50,7 +51,7 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, JOBS, NODES,
+    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, JOBS, NODES,
     PACKING, SCALE, SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
@@ -177,6 +178,9 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
     }
     if options.wants(GATEWAYS) {
         add(report, Ours::LABEL, gateways::measure()?);
+    }
+    if options.wants(DEDUP) {
+        add(report, Ours::LABEL, dedup::measure()?);
     }
     if options.wants(SECURITY) {
         add(report, Ours::LABEL, security::measure()?);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 26] = [
+pub const GROUPS: [&str; 27] = [
     "seq",
     "rand",
     "sync",
@@ -26,6 +26,7 @@ pub const GROUPS: [&str; 26] = [
     JOBS,
     ACCOUNTING,
     SECURITY,
+    DEDUP,
     GATEWAYS,
     SNAPSHOTS,
     STAGING,
@@ -57,6 +58,8 @@ pub const JOBS: &str = "jobs";
 pub const ACCOUNTING: &str = "accounting";
 /// The cost of TLS. Runs only when selected by name.
 pub const SECURITY: &str = "security";
+/// Writes of unique and of duplicate data with deduplication. Runs only when selected by name.
+pub const DEDUP: &str = "dedup";
 /// The cost of S3, SMB and block devices. Runs only when selected by name.
 pub const GATEWAYS: &str = "gateways";
 /// The time that a snapshot takes. Runs only when selected by name.
@@ -70,13 +73,14 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 12] = [
+pub const APART: [&str; 13] = [
     NODES,
     DIRECTORY,
     BYPASS,
     JOBS,
     ACCOUNTING,
     SECURITY,
+    DEDUP,
     GATEWAYS,
     SNAPSHOTS,
     STAGING,

@@ -23,7 +23,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     let at = Mounted::start(1, &ClusterSettings { metrics: true, ..ClusterSettings::default() }).unwrap();
     let (node, here) = (at.client(0), at.client(0).address());
     let shell = |script: &str| node.shell(&User::root(), &format!("cd {DIR}; {script}")).unwrap();
-    at.cluster.ask(&["fs", "update", at.cluster.filesystem(), "--capacity", "1GiB"]).unwrap();
+    at.cluster.ask(&["fs", "update", at.cluster.filesystem(), "--capacity", "1GiB", "--dedup", "user"]).unwrap();
     at.cluster.unmount(node).unwrap();
     at.cluster.mount_command(node, &format!(",metrics={here}:9441")).run().unwrap();
     let site = format!(
@@ -55,6 +55,9 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     let write =
         format!("dd if=/dev/urandom of={MOUNT}/f bs=1M count=4 iflag=fullblock conv=fsync && sleep 0.5; exit $?");
     node.command("/bin/bash").args(["-c", &write]).env("SLURM_JOB_ID", "41").run().unwrap();
+    let is_indexed = || at.cluster.ask(&["fs", "show", "demo"]).is_ok_and(|fs| fs["indexed_blocks"] == 4);
+    wait::until_true("the file's hints", SOON, is_indexed).unwrap();
+    shell(&format!("dd if={MOUNT}/f of={MOUNT}/copy bs=1M iflag=fullblock conv=fsync"));
 
     stager.wait_log("serving metrics", SOON).unwrap();
     let hosts = at.cluster.hosts().iter().map(|host| format!("{}:9440", host.address()));
@@ -77,6 +80,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
         "sum(forebay_host_io_bytes_total{operation='write'}) >= 6 * 1048576",
         "forebay_client_latency_seconds_bucket{operation='write',le='+Inf'} >= 4",
         "forebay_job_io_bytes_total{slurm_job='41',operation='write'} == 4 * 1048576",
+        "forebay_filesystem_deduplicated_bytes_total{filesystem='demo'} == 4 * 1048576",
     ];
     for wanted in names.into_iter().chain(values) {
         wait::until_true(wanted, SOON, || query(wanted).is_ok_and(|found| found.contains("=>"))).unwrap();

@@ -2,6 +2,7 @@
 
 mod bypass;
 mod datasets;
+mod dedup;
 mod export_rules;
 mod large_jobs;
 mod mpi;

@@ -289,7 +289,21 @@ fn upgrade_from(release: Release) {
         at.remount(place).unwrap();
         at.run(place, &verify).unwrap();
     }
+    assert_old_client_reads_shared_blocks(&at);
     at.check_sound().unwrap();
+}
+
+/// The old client mounts a filesystem that deduplicates, and reads a copy whose original is gone.
+fn assert_old_client_reads_shared_blocks(at: &Mounted) {
+    let name = at.cluster.filesystem();
+    ask(at, &format!("fs update {name} --dedup user"));
+    (0..2).for_each(|place| at.remount(place).unwrap());
+    at.run(1, &format!("head -c 5000K /dev/urandom | tee {}/data >original", paths::SHARED)).unwrap();
+    at.remount(1).unwrap();
+    at.run(1, &format!("mkdir copies; cat {}/data | cat >copies/f; rm original", paths::SHARED)).unwrap();
+    at.remount(1).unwrap();
+    assert_eq!(ask(at, &format!("fs show {name}"))["deduplicated_bytes"], 5000 << 10);
+    at.run(0, &format!("cmp copies/f {}/data", paths::SHARED)).unwrap();
 }
 
 #[test]

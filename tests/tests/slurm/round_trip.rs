@@ -38,6 +38,7 @@ impl Stage {
         s3.attach(&cluster).unwrap();
         cold_folder(&lab.cold(), "dir").unwrap();
         cluster.ask(&["fs", "tier", "attach", "demo", "dir", DIR]).unwrap();
+        cluster.ask(&["fs", "update", "demo", "--dedup", "user"]).unwrap();
         let more = SiteSettings { site_toml: RULES.into(), ..Default::default() };
         Self { site: Site::start_with(&lab, &cluster, &more).unwrap(), _s3: s3, cluster, lab }
     }
@@ -92,7 +93,23 @@ fn what_goes_out_comes_back() {
     an_export_is_imported_again(&at);
     a_directory_tier_survives_a_restore(&at);
     a_source_that_is_a_link_obeys_the_access_rules(&at);
+    the_report_shows_what_deduplication_saved(&at);
     at.site.assert_none_drained().unwrap();
+}
+
+fn the_report_shows_what_deduplication_saved(at: &Stage) {
+    let dd = "dd if=<(seq 1000000) bs=1M count=4 iflag=fullblock conv=fsync status=none";
+    let blocks = || at.cluster.ask(&["fs", "show", "demo"]).unwrap()["indexed_blocks"].as_u64().unwrap();
+    // The directory is not a job's own, so the first copy outlives its job.
+    at.on_mount("install -d -o alice copies");
+    let write = |name| at.submit(&[], &format!("{dd} of=/mnt/forebay/copies/{name}"), &[]);
+    let before = blocks();
+    write("first");
+    forebay_tests::wait::until_true("four hints", SOON, || blocks() >= before + 4).unwrap();
+    let job = write("second");
+    let report = || at.forebay(&User::alice(), &format!("job report {job}")).1;
+    let is_shown = forebay_tests::wait::until_true("the saving", SOON, || report().contains("saved 4.0M of 4.0M"));
+    assert!(is_shown.is_ok(), "{}", report());
 }
 
 /// Checks that the owner of a job that used the mount sees its I/O, and that another user does not.

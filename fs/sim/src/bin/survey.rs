@@ -1,14 +1,16 @@
-//! `survey [bytes|copies|killed|snapshots|snapshot-bytes] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1),
+//! `survey [bytes|copies|killed|snapshots|snapshot-bytes|dedup] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1),
 //! and reports every failure instead of stopping at the first.
 //!
 //! By default it runs the metadata simulation. `bytes` selects the data-path simulation, `copies` the same with
 //! unreplicated shards, and `killed` a simulation whose only faults are killed daemons. `snapshots` and
-//! `snapshot-bytes` add snapshots to the two simulations.
+//! `snapshot-bytes` add snapshots to the two simulations, and `dedup` adds deduplication to the latter.
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 
-use forebay_sim::{Outcome, run, run_bytes, run_killed, run_snapshots, run_whole, run_whole_snapshots};
+use forebay_sim::{
+    Outcome, run, run_bytes, run_deduplicated, run_killed, run_snapshots, run_whole, run_whole_snapshots,
+};
 
 fn main() -> ExitCode {
     let mut args: Vec<String> = std::env::args().skip(1).collect();
@@ -18,6 +20,7 @@ fn main() -> ExitCode {
         Some("killed") => run_killed,
         Some("snapshots") => |seed| run_snapshots(seed, None),
         Some("snapshot-bytes") => run_whole_snapshots,
+        Some("dedup") => run_deduplicated,
         _ => |seed| run(seed, None),
     };
     args.drain(..usize::from(args.first().is_some_and(|arg| arg.parse::<u64>().is_err())));
@@ -27,7 +30,7 @@ fn main() -> ExitCode {
         Some([first]) => (*first, 100),
         Some([first, count]) => (*first, *count),
         _ => {
-            eprintln!("usage: survey [bytes|copies|killed|snapshots|snapshot-bytes] [FIRST [COUNT]]");
+            eprintln!("usage: survey [bytes|copies|killed|snapshots|snapshot-bytes|dedup] [FIRST [COUNT]]");
             return ExitCode::FAILURE;
         }
     };

@@ -40,6 +40,9 @@ fn unfinished(shard: &AnyShard) -> Option<String> {
     if let Some(stripe) = shard.garbage(END_OF_TIME, 1).expect("store failed").first() {
         return Some(format!("{stripe} is garbage"));
     }
+    if shard.has_pins().expect("store failed") {
+        return Some(format!("{} has pins", shard.id()));
+    }
     let count = shard.degraded_count().expect("store failed");
     (count > 0).then(|| format!("{count} stripes of {} lack chunks: {:?}", shard.id(), shard.lacking(None, 1)))
 }

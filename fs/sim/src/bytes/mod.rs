@@ -16,6 +16,7 @@ mod boundaries;
 mod buffers;
 mod check;
 mod contact;
+mod dedup;
 mod device;
 mod drive;
 mod group;
@@ -124,6 +125,12 @@ pub fn run_whole_snapshots(seed: u64) -> Outcome {
     run_in(World::new(seed, None, FeatureLevel::Snapshots))
 }
 
+/// [`run_whole_snapshots`] with deduplication.
+#[must_use]
+pub fn run_deduplicated(seed: u64) -> Outcome {
+    run_in(World::new(seed, None, FeatureLevel::Dedup))
+}
+
 /// A short [`run_whole`] whose only fault is a crash at the given effect boundary, counted from 0. Returns `None` if
 /// the run has fewer boundaries.
 #[must_use]
@@ -212,6 +219,7 @@ fn run_in(world: Rc<World>) -> Outcome {
         prefetched_names: 0,
         logged_reservations: 0,
         snapshots: snapshots.taken.get(),
+        shared_blocks: world.duplicates.shared.get(),
         events: world.tasks.count.get(),
         virtual_ms: world.tasks.now() / MS,
         longest_ms: 0,

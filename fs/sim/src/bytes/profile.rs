@@ -32,6 +32,8 @@ pub(super) enum FeatureLevel {
     Copies,
     /// Filesystem snapshots.
     Snapshots,
+    /// Deduplication.
+    Dedup,
 }
 
 /// The cluster shape, workload and fault rates of a run. Times are in nanoseconds; a mean interval of 0 disables that
@@ -108,6 +110,8 @@ pub(super) struct FaultProfile {
     pub boundary_mean: u64,
     /// Mean interval between snapshots.
     pub snapshot_mean: u64,
+    /// Whether programs write each other's data again, by pinning its stripes.
+    pub deduplicates: bool,
     /// A crash scheduled from the start, after this many boundaries.
     pub crash_after: Option<(u64, Victims)>,
 }
@@ -188,6 +192,7 @@ impl FaultProfile {
             copies: false,
             boundary_mean: 0,
             snapshot_mean: 0,
+            deduplicates: false,
             crash_after: None,
         }
     }
@@ -204,6 +209,7 @@ impl FaultProfile {
         }
         let mut rng = Rng::new(seed.rotate_left(24));
         let all = Self { copies: rng.chance(600), boundary_mean: sometimes(&mut rng, 3_000, 20_000) * MS, ..all };
+        let all = Self { deduplicates: reach >= FeatureLevel::Dedup, ..all };
         if reach >= FeatureLevel::Snapshots { all.with_snapshots() } else { all }
     }
 

@@ -124,6 +124,8 @@ impl Program {
             match self.random_below(20) {
                 0..=2 if count < FILES => self.create().await,
                 _ if count == 0 => self.create().await,
+                6..=8 | 14 | 15 if self.world().profile.deduplicates => self.write_duplicate().await,
+                4 | 5 if self.world().profile.deduplicates => self.write().await,
                 0..=8 if self.world().profile.buffers && self.random_below(4) > 0 => self.write_behind().await,
                 0..=8 => self.write().await,
                 9 if self.world().profile.shares && self.random_below(2) == 0 => self.write_together().await,
@@ -275,12 +277,13 @@ impl Program {
         loop {
             let put = self.put(ino.shard(), vec![run(range, data.clone())]).await;
             let Some(Put { stripe, extents, receipts }) = put else { return };
-            match self.commit(ino, extents, receipts).await {
+            match self.commit(ino, extents.clone(), receipts).await {
                 // A slot has moved since the write, so the stripe must be rewritten.
                 MetaReply::Error(MetaError::NotDurable { .. }) => {
                     self.mutate(ino.shard(), MutateOp::GiveUpStripes { stripes: vec![stripe], settled: false }).await;
                 }
                 MetaReply::Error(error) => return self.violated(format!("{stripe} was not committed: {error}")),
+                _ if self.world().profile.deduplicates => return self.publish(data, &extents).await,
                 _ => return,
             }
         }

@@ -68,6 +68,7 @@ pub(super) struct World {
     /// The sessions of defragmenting hosts, and how many are working now.
     pub packers: RefCell<Vec<SessionId>>,
     pub packing: Cell<u32>,
+    pub duplicates: super::dedup::Duplicates,
     numbers: Cell<u64>,
 }
 
@@ -129,6 +130,7 @@ impl World {
             calm: Cell::new(false),
             packers: RefCell::default(),
             packing: Cell::new(0),
+            duplicates: Default::default(),
             numbers: Cell::new(1 << 32),
         });
         let map = Rc::new(map);

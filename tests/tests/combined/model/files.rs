@@ -44,6 +44,18 @@ impl Run {
         path
     }
 
+    /// Writes the contents of a large file twice more, so that deduplication finds at least the last copy.
+    pub(super) fn write_duplicate(&mut self) {
+        let large = self.live.iter().filter(|(_, data)| data.len() > 20_000).map(|(path, _)| path.clone()).collect();
+        let Some(from) = self.pick(large) else { return };
+        for _ in 0..2 {
+            let (node, to) = (self.below(2), format!("{}/{}", self.directory(), self.new_name("f")));
+            let copy = format!("dd if={from} of={to} bs=1M conv=fsync status=none; forebay local sync");
+            self.shell(node, &format!("cd $M/data; {copy}"));
+            self.live.insert(to, self.live[&from].clone());
+        }
+    }
+
     pub(super) fn store_mapped(&mut self) {
         let path = self.file();
         let (node, step, byte) = (self.below(2), 1 + self.below(5000), self.below(256));

@@ -33,6 +33,7 @@ const OPERATIONS: &[Operation] = &[
     (Run::rename, 2),
     (Run::remove, 2),
     (Run::copy_as_root, 3),
+    (Run::write_duplicate, 5),
     (Run::put_object, 3),
     (Run::upload_parts, 1),
     (Run::get_object, 2),
@@ -86,6 +87,7 @@ impl Run {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
         lab.expect_anything_logged();
         let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, encrypt, ..small() }).unwrap();
+        cluster.ask(&["fs", "update", "demo", "--dedup", if encrypt { "user" } else { "filesystem" }]).unwrap();
         let site = Site::start(&lab, &cluster).unwrap();
         let (live, snapshots, others, uploads, sources) = Default::default();
         let (numbers, nodes) = (Numbers(seed), ["n1", "n2"].map(|name| lab.node(name)));
@@ -174,6 +176,7 @@ fn run(rounds: u32, encrypt: bool) {
         run.round();
         run.check_everything();
     }
+    run.shell(0, r#"test $(field 'j["deduplicated_bytes"]' fs show demo) -gt 0"#);
     run.delete_everything();
 }
 
