@@ -1,5 +1,13 @@
 //! `forebay cluster`.
 
+pub(crate) mod address;
+pub(crate) mod drive;
+pub(crate) mod host;
+pub(crate) mod key;
+pub(crate) mod recover;
+pub(crate) mod settings;
+pub(crate) mod upgrade;
+
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
@@ -15,7 +23,6 @@ use serde_json::json;
 use crate::connect::Connection;
 use crate::error::UsageError;
 use crate::output::Output;
-use crate::{drive, host, settings};
 
 /// Timeout for a request to one host, which allocates its drives while it joins.
 const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
@@ -29,7 +36,7 @@ pub enum Command {
     },
     /// Rotate the cluster key while everything runs.
     #[command(subcommand)]
-    Key(crate::key::Command),
+    Key(crate::cluster::key::Command),
     /// Require TLS on every connection, or stop requiring it.
     #[command(subcommand)]
     Auth(crate::access::auth::Command),
@@ -41,11 +48,11 @@ pub enum Command {
     Drive(drive::Command),
     /// Show or finish a rolling upgrade.
     #[command(subcommand)]
-    Upgrade(crate::upgrade::Command),
+    Upgrade(crate::cluster::upgrade::Command),
     /// Show or change the settings for rebuild, scrub, balancing and defragmentation.
     Set(settings::Wanted),
     /// Bring back a cluster whose hosts have lost their metadata, from the replicas that survive.
-    Recover(crate::recover::Arguments),
+    Recover(crate::cluster::recover::Arguments),
     /// Create a cluster from hosts that run forebayd. Run it again to resume after a failure.
     Create {
         /// The cluster's name.
@@ -73,12 +80,12 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             output.print_line(&json!({ "key_file": file }), text);
             Ok(())
         }
-        Command::Key(command) => crate::key::run(connection, command, output).await,
+        Command::Key(command) => crate::cluster::key::run(connection, command, output).await,
         Command::Auth(command) => crate::access::auth::run(connection, command, output).await,
         Command::Host(command) => host::run(connection, command, output).await,
         Command::Drive(command) => drive::run(connection, command, output).await,
-        Command::Upgrade(command) => crate::upgrade::run(connection, command, output).await,
-        Command::Recover(arguments) => crate::recover::run(connection, arguments, output).await,
+        Command::Upgrade(command) => crate::cluster::upgrade::run(connection, command, output).await,
+        Command::Recover(arguments) => crate::cluster::recover::run(connection, arguments, output).await,
         Command::Set(wanted) => settings::run(connection, wanted, output).await,
         Command::Create { name, ec, shards, members } => {
             let cluster = cluster_of(connection, &members)?;

@@ -4,7 +4,9 @@ mod clone;
 mod collect;
 mod delete;
 mod download;
+pub(crate) mod export;
 mod location;
+pub(crate) mod quota;
 mod rewrap;
 pub(crate) mod settings;
 mod show;
@@ -12,6 +14,7 @@ mod snapshot;
 mod snapshot_schedule;
 pub(crate) mod snapshot_tiers;
 pub(crate) mod snapshot_wait;
+pub(crate) mod tier;
 mod upload;
 
 use anyhow::Context;
@@ -28,12 +31,11 @@ use forebay_wire::meta::SetAttr;
 use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::tier::TaskSpec;
 
+use self::export::Patterns;
+use self::tier::policy;
 use crate::connect::Connection;
 use crate::error::UsageError;
-use crate::export::{self, Patterns};
 use crate::output::{Output, bytes, table};
-use crate::quota;
-use crate::tier::{self, policy};
 
 #[derive(Subcommand)]
 pub enum Command {

@@ -10,8 +10,8 @@ use forebay_wire::stager::{Amendment, OutRequest, StagerReply, StagerRequest, Wa
 use forebay_wire::store::{Secret, StoreAuth};
 
 use crate::connect::Connection;
+use crate::fs::tier::credentials;
 use crate::output::Output;
-use crate::tier::credentials;
 
 /// How long `job gate --wait` waits, and how often it asks. Slurm runs it again.
 const GATE_WAIT: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(1));
@@ -144,7 +144,8 @@ impl KeysCommand {
             Self::List => return Ok(StagerRequest::ListKeys),
             Self::Remove { url } => return Ok(StagerRequest::SetKeys { url, keys: None }),
         };
-        let unusable = |reason: String| crate::tier::invalid(format!("credentials file {} {reason}", file.display()));
+        let unusable =
+            |reason: String| crate::fs::tier::invalid(format!("credentials file {} {reason}", file.display()));
         let parsed =
             credentials::read_text(&file, true).and_then(|text| credentials::parse(&text, profile.as_deref(), None));
         let StoreAuth::Keys { access_key, secret_key, session_token } = parsed.map_err(unusable)?.auth else {

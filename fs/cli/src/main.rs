@@ -4,9 +4,7 @@
 //! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
 
 mod access;
-mod address;
 mod admin;
-mod alerts;
 mod audit;
 mod block;
 mod cluster;
@@ -15,30 +13,19 @@ mod connect;
 mod dataset;
 mod dev;
 mod diags;
-mod drive;
 mod error;
 mod events;
 mod exit;
-mod export;
 mod fs;
 mod fsck;
-mod host;
 mod job;
-mod key;
 mod local;
 mod output;
 mod progress;
-mod quota;
-mod rates;
-mod recover;
-mod redundancy;
 mod scrub;
-mod settings;
 mod stats;
 mod status;
-mod tier;
 mod top;
-mod upgrade;
 mod uploads;
 mod workspace;
 
@@ -75,7 +62,7 @@ enum Command {
         check: bool,
     },
     /// List what is wrong now, each with its cause and remedy.
-    Alerts(alerts::Arguments),
+    Alerts(status::alerts::Arguments),
     /// Show what has happened in the cluster, and who made each change.
     Events(events::Arguments),
     /// Write a support bundle. It contains no secrets.
@@ -87,7 +74,7 @@ enum Command {
         verbose: bool,
         /// Show current rates instead of counters.
         #[arg(long, conflicts_with = "verbose")]
-        category: Option<rates::Category>,
+        category: Option<stats::rates::Category>,
         /// How long to measure the rates [default: 2].
         #[arg(long, value_name = "SECONDS", requires = "category", conflicts_with = "verbose")]
         #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
@@ -171,18 +158,18 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             let ended: anyhow::Result<u8> = runtime.block_on(async {
                 match other {
-                    Command::Status { check: true, .. } => return Ok(alerts::check(&connection, output).await),
-                    Command::Alerts(arguments) => alerts::run(&connection, arguments, output).await,
+                    Command::Status { check: true, .. } => return Ok(status::alerts::check(&connection, output).await),
+                    Command::Alerts(arguments) => status::alerts::run(&connection, arguments, output).await,
                     Command::Events(arguments) => events::run(&connection, arguments, output).await,
                     Command::Diags(arguments) => diags::run(&connection, arguments, output).await,
                     Command::Status { verbose, .. } => status::run(&connection, verbose, output).await,
                     Command::Stats { category: Some(category), interval, .. } => {
-                        rates::run(&connection, category, interval.unwrap_or(2), output).await
+                        stats::rates::run(&connection, category, interval.unwrap_or(2), output).await
                     }
                     Command::Stats { verbose, .. } => stats::run(&connection, verbose, output).await,
                     Command::Top(arguments) => top::run(&connection, arguments, output).await,
-                    Command::Cluster(cluster::Command::Host(host::Command::OkToStop { name })) => {
-                        return upgrade::ok_to_stop(&connection, &name, output).await;
+                    Command::Cluster(cluster::Command::Host(cluster::host::Command::OkToStop { name })) => {
+                        return cluster::upgrade::ok_to_stop(&connection, &name, output).await;
                     }
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,

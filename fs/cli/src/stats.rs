@@ -1,5 +1,7 @@
 //! `forebay stats`: the hosts' counters since they started, with totals and ratios.
 
+pub(crate) mod rates;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! `forebay status`.
 
+pub(crate) mod alerts;
+pub(crate) mod redundancy;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,7 +17,6 @@ use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
-use crate::redundancy;
 
 /// How long to wait for the versions and capacities. A host that has just died still counts as up.
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,7 +71,7 @@ async fn capacities(cluster: &Cluster, map: &ClusterMap) -> Capacities {
 /// Returns the line that shows what the hosts run, and the cluster's level.
 fn versions(level: Option<Level>, hosts: &[HostVersion]) -> String {
     let mut counts = BTreeMap::<String, usize>::new();
-    hosts.iter().for_each(|host| *counts.entry(crate::upgrade::release(host)).or_default() += 1);
+    hosts.iter().for_each(|host| *counts.entry(crate::cluster::upgrade::release(host)).or_default() += 1);
     let list: Vec<String> = counts.iter().map(|(release, count)| format!("{release} on {count}")).collect();
     let level = match level {
         Some(level) if level < Level::NEWEST => {

@@ -18,8 +18,8 @@ use forebay_wire::tier::TierError;
 use serde_json::json;
 
 use crate::connect::Connection;
+use crate::fs::tier::{StoreFlags, invalid};
 use crate::output::{Output, bytes, table};
-use crate::tier::{StoreFlags, invalid};
 
 /// How long a download waits for a look at the manifest. Only the storage hosts need to reach the store.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);

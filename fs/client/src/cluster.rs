@@ -1,5 +1,10 @@
 //! The client's view of the cluster: the cluster map, the connections, and RPCs to the cluster group.
 
+pub(crate) mod level;
+pub(crate) mod policy;
+pub(crate) mod redirect;
+pub(crate) mod route;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -11,8 +16,8 @@ use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterReq
 use forebay_wire::map::{ClusterMap, HostState};
 use tokio::time::Instant;
 
+use self::redirect::Redirects;
 use crate::ClientError;
-use crate::redirect::Redirects;
 
 /// The default number of connections to a host for chunks. One more carries all other requests.
 const CHUNK_CONNECTIONS: usize = 2;
@@ -71,7 +76,7 @@ pub struct Cluster {
 struct Shared {
     connector: Connector,
     key: ClusterKey,
-    access: crate::policy::AccessCache,
+    access: crate::cluster::policy::AccessCache,
     seeds: Vec<String>,
     map: RwLock<Option<Arc<ClusterMap>>>,
     peers: Mutex<HashMap<String, Peer>>,
@@ -210,7 +215,7 @@ impl Cluster {
         &self.shared.key
     }
 
-    pub(crate) fn access_cache(&self) -> &crate::policy::AccessCache {
+    pub(crate) fn access_cache(&self) -> &crate::cluster::policy::AccessCache {
         &self.shared.access
     }
 
@@ -352,7 +357,7 @@ impl Cluster {
     /// Sends a change to the cluster group. It is applied once however often it is retried, and a lost reply is sent
     /// again.
     pub async fn administer(&self, request: AdminRequest) -> Result<ClusterReply, ClientError> {
-        self.ask(&ClusterRequest::Admin { id: crate::task::random_id()?, request }).await
+        self.ask(&ClusterRequest::Admin { id: crate::admin::task::random_id()?, request }).await
     }
 
     /// The current map from the cluster group, which includes every acknowledged change. A map from any other host

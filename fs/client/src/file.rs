@@ -1,5 +1,9 @@
 //! Per-file client state: dirty data, cached extents and open counts.
 
+pub(crate) mod locks;
+pub(crate) mod opens;
+pub(crate) mod shape;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::dedup::Authors;
-use crate::extent_budget::ExtentBudget;
-use crate::extent_cache::ExtentCache;
+use crate::read::extent_budget::ExtentBudget;
+use crate::read::extent_cache::ExtentCache;
 use crate::write::{CloseQueue, MergeQueue, Prewritten, RangeWrites};
 
 /// The file table is split by inode into this many maps, each with its own lock.

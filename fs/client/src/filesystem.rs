@@ -9,22 +9,22 @@ use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterS
 use forebay_wire::meta::MutateOp;
 use forebay_wire::node::ReadCacheStatus;
 
-use crate::busy_directories::BusyDirectories;
 use crate::dedup::Deduplicator;
 use crate::file::Files;
 use crate::leases::Leases;
-use crate::list_prefetch::ListPrefetchState;
-use crate::name_prefetch::NamePrefetchState;
-use crate::open_prefetch::Ahead;
-use crate::pool::StripePool;
-use crate::read_ahead::{Blocks, ReadAhead};
-use crate::read_around::ReadAroundCache;
-use crate::read_cache::ReadCache;
+use crate::namespace::busy_directories::BusyDirectories;
+use crate::prefetch::files::Ahead;
+use crate::prefetch::listings::ListPrefetchState;
+use crate::prefetch::names::NamePrefetchState;
+use crate::prefetch::stats::StatPrefetchState;
+use crate::read::ahead::{Blocks, ReadAhead};
+use crate::read::around::ReadAroundCache;
+use crate::read::node_cache::ReadCache;
 use crate::session::Session;
 use crate::shard::Shards;
 use crate::space::CachedSpace;
-use crate::stat_prefetch::StatPrefetchState;
 use crate::stripe::Stripes;
+use crate::stripe::pool::StripePool;
 use crate::{ClientError, Cluster};
 
 /// Cached extents may take a quarter as much memory as dirty data, and at least this much.
@@ -49,7 +49,7 @@ pub struct Filesystem {
     pub(crate) read_around: Arc<ReadAroundCache>,
     pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
     pub(crate) cached_space: Arc<CachedSpace>,
-    pub(crate) unreserved: Arc<crate::reserved::Unreserved>,
+    pub(crate) unreserved: Arc<crate::space::reserved::Unreserved>,
     pub(crate) export: Option<tokio::sync::watch::Sender<crate::ExportStatus>>,
     name: Arc<str>,
     background: Arc<Background>,
@@ -75,7 +75,7 @@ impl Filesystem {
     /// Opens a session on the named filesystem. `client` is this node's display name.
     pub async fn mount(cluster: &Cluster, name: &str, client: &str) -> Result<Self, ClientError> {
         // First, because a credential's map lacks the filesystems that are not exported to it.
-        let rule = crate::export_rule::fetch(cluster, name).await?;
+        let rule = crate::session::export_rule::fetch(cluster, name).await?;
         let mut id = Self::find(cluster, name).await?;
         let session = Arc::new(Session::open(cluster, client, name).await?);
         if cluster.level() >= forebay_wire::level::Level::TWO {
@@ -85,7 +85,7 @@ impl Filesystem {
         }
         let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
         let background = Arc::new(Background { tasks: std::sync::Mutex::default() });
-        let key = session.is_encrypted.then(|| crate::encryption::LazyKey::new(id));
+        let key = session.is_encrypted.then(|| crate::stripe::encryption::LazyKey::new(id));
         let shards = Shards {
             cluster: cluster.clone(),
             session,

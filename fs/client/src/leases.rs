@@ -27,9 +27,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::cluster::ClientOptions;
-use crate::delegation::Delegations;
 use crate::filesystem::Filesystem;
-use crate::parts::PartitionMap;
+use crate::log::delegation::Delegations;
+use crate::namespace::parts::PartitionMap;
 
 /// The client uses only this part of a lease's duration, to allow for clock drift.
 const USABLE_LEASE: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);

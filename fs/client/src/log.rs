@@ -1,6 +1,7 @@
 //! The I/O side of delegation: requesting delegations, sending the operation log, falling back to the shard, and
 //! releasing delegations. The policy is in [`forebay_cache::DelegationCache`].
 
+pub(crate) mod delegation;
 mod round;
 
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use forebay_types::{Cred, InodeId, Owner, ShardId, limits};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp};
 use tokio::time::Instant;
 
+use self::delegation::{Delegations, FreezeGuard, InFlight};
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::delegation::{Delegations, FreezeGuard, InFlight};
+use crate::file::opens::heard;
 use crate::filesystem::Filesystem;
-use crate::opens::heard;
 use crate::session::SequenceGuard;
 use crate::shard::{Fence, Shards};
 

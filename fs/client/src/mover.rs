@@ -21,9 +21,9 @@ use crate::cluster::RetryBudget;
 use crate::dedup::{Author, Claim};
 use crate::filesystem::Filesystem;
 use crate::namespace::{self, NewEntry};
-use crate::pool::UncommittedStripe;
 use crate::read::joined;
 use crate::stripe::ReadError;
+use crate::stripe::pool::UncommittedStripe;
 use crate::write::Written;
 
 /// The calls that import files and relocate their data. Obtained from [`Filesystem::mover`].

@@ -1,6 +1,13 @@
 //! Namespace operations. Each is one RPC to the responsible shard, plus one for the attributes if the inode is on
 //! another shard.
 
+pub(crate) mod accesses;
+pub(crate) mod attributes;
+pub(crate) mod busy_directories;
+pub(crate) mod parts;
+pub(crate) mod path;
+pub(crate) mod sorted;
+
 use bytes::Bytes;
 use forebay_cache::{EntrySource, MAX_PREFETCH_ENTRIES};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, NewMode};
@@ -251,7 +258,7 @@ impl Filesystem {
         self.make_in_burst(cred, parent, name, op).await.map(|(entry, _)| entry)
     }
 
-    /// [`Self::make_in`] that also returns whether the entry continues a [burst](crate::busy_directories) of new files.
+    /// [`Self::make_in`] that also returns whether the entry continues a [burst](crate::namespace::busy_directories) of new files.
     async fn make_in_burst(
         &self,
         cred: &Cred,

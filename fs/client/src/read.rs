@@ -1,5 +1,12 @@
 //! The read path: dirty data first, then the locations in the extent map.
 
+pub(crate) mod ahead;
+pub(crate) mod around;
+pub(crate) mod extent_budget;
+pub(crate) mod extent_cache;
+pub(crate) mod frozen;
+pub(crate) mod node_cache;
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -11,9 +18,9 @@ use forebay_wire::meta::{MetaReply, ReadOp};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError};
 use futures::StreamExt;
 
+use self::extent_cache::KnownExtents;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::extent_cache::KnownExtents;
 use crate::file::File;
 use crate::filesystem::Filesystem;
 use crate::stripe::ReadError;
@@ -415,7 +422,7 @@ impl Filesystem {
         }
         let spec = TaskSpec::Recall { fs: self.id(), root: file.ino, range: Some(fetched) };
         tracing::debug!(ino = %file.ino, ?fetched, "recalling for a read");
-        let (task, is_full) = (crate::task::random_id()?, tokio::sync::Notify::new());
+        let (task, is_full) = (crate::admin::task::random_id()?, tokio::sync::Notify::new());
         let watch = |progress: &Progress| {
             if let TaskState::Retrying(error) | TaskState::Failed(error) = &progress.state
                 && matches!(error, TierError::Filesystem { errno: Errno::NoSpace, .. })

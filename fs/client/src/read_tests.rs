@@ -10,7 +10,7 @@ use forebay_wire::meta::{MetaAnswer, MetaCall, MetaRequest};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};
 
 use super::*;
-use crate::extent_cache::tests::attr;
+use crate::read::extent_cache::tests::attr;
 use crate::shard::tests::{cluster_answer, cluster_of};
 
 const CONTENT: &[u8] = b"what was cold";

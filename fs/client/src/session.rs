@@ -1,5 +1,8 @@
-//! The client's session: renewed in the background, and closed at the end. A mount [replaces](crate::reopen) one that
+//! The client's session: renewed in the background, and closed at the end. A mount [replaces](crate::session::reopen) one that
 //! the cluster has ended.
+
+pub(crate) mod export_rule;
+pub(crate) mod reopen;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -7,14 +7,14 @@ use forebay_net::call_meta;
 use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
 use forebay_wire::meta::{LeaseReclaim, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
 
-use crate::accesses::Accesses;
 use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
+use crate::file::locks::Locks;
+use crate::file::opens::Opens;
 use crate::file::{File, Files};
-use crate::freed::{self, FreedSpace};
 use crate::leases::Leases;
-use crate::locks::Locks;
-use crate::opens::Opens;
+use crate::namespace::accesses::Accesses;
 use crate::session::Session;
+use crate::space::freed::{self, FreedSpace};
 use crate::{ClientError, Cluster};
 
 /// The reason given when an RPC times out waiting for the operation log.

@@ -1,5 +1,8 @@
 //! Free space and usage (`statfs`).
 
+pub(crate) mod freed;
+pub(crate) mod reserved;
+
 use std::time::Duration;
 
 use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs, limits};

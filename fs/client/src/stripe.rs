@@ -3,7 +3,9 @@
 //! While a slot moves to another drive, its chunk may be on the new drive, on the previous one, or on neither. They are
 //! tried in that order, and a chunk missing from both does not mean that the stripe was deleted.
 
+pub(crate) mod encryption;
 mod hedge;
+pub(crate) mod pool;
 mod put;
 
 use std::ops::Range;
@@ -44,7 +46,7 @@ pub(crate) struct Stripes {
     pub batch_slots: Arc<Semaphore>,
     uses_spare: bool,
     /// Present if whole stripes are written encrypted.
-    pub key: Option<Arc<crate::encryption::LazyKey>>,
+    pub key: Option<Arc<crate::stripe::encryption::LazyKey>>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -95,7 +97,7 @@ impl Stripes {
     }
 
     /// Sets the key of the filesystem.
-    pub fn with_key(self, key: Option<crate::encryption::LazyKey>) -> Self {
+    pub fn with_key(self, key: Option<crate::stripe::encryption::LazyKey>) -> Self {
         Self { key: key.map(Arc::new), ..self }
     }
 

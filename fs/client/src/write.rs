@@ -36,8 +36,8 @@ use crate::cluster::RetryBudget;
 use crate::dedup::{Author, Authors, Claim, block_start};
 use crate::file::{File, FileState, Touch, wall_clock};
 use crate::filesystem::Filesystem;
-use crate::pool::UncommittedStripe;
 use crate::shard::Fence;
+use crate::stripe::pool::UncommittedStripe;
 use crate::{ClientError, namespace};
 
 /// Write-back of a file starts at this many dirty bytes.

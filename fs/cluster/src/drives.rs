@@ -1,5 +1,9 @@
 //! Adding, draining and removing drives, including the check that a removal loses no data.
 
+pub(crate) mod balance;
+pub(crate) mod health;
+pub(crate) mod spare_capacity;
+
 use std::collections::BTreeSet;
 
 use forebay_env::Batch;

@@ -2,6 +2,8 @@
 //!
 //! An event joins the batch of the change that it describes, so both are committed or neither is.
 
+pub(crate) mod event_text;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use forebay_env::{Batch, Kv, KvError};

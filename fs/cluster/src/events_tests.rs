@@ -5,7 +5,7 @@ use forebay_wire::event::{EventCategory, EventSeverity};
 use forebay_wire::map::ClusterMap;
 
 use super::*;
-use crate::event_text::MapSummary;
+use crate::events::event_text::MapSummary;
 use crate::{Cluster, HOST_TIMEOUT_MS};
 
 const ALL: EventQuery = EventQuery {

@@ -4,8 +4,8 @@ use forebay_types::{DriveId, Epoch, Geometry, HostId, ShardId, limits};
 use forebay_wire::cluster::{ClusterError, Formation, FormingHost};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, Settings, ShardEntry};
 
+use crate::hosts::replicas::{self, MembershipState};
 use crate::placement;
-use crate::replicas::{self, MembershipState};
 
 /// Validates `formation` and returns the new cluster's first map.
 pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {

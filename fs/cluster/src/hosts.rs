@@ -1,5 +1,10 @@
 //! Adding, draining and removing hosts, and moving metadata replicas accordingly.
 
+pub(crate) mod addresses;
+pub(crate) mod latency;
+pub(crate) mod replicas;
+pub(crate) mod slow;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::{Batch, Kv, KvError};
@@ -7,10 +12,10 @@ use forebay_types::{DriveId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, FormingHost, ReplicaStatus, UnwantedReplica};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState};
 
+use self::replicas::{MembershipState, missing_hosts, next_move};
 use crate::Cluster;
 use crate::form::{check_name, replica_count};
 use crate::placement::{geometry_for, regroup};
-use crate::replicas::{MembershipState, missing_hosts, next_move};
 
 /// Maximum number of Raft groups that change membership at once.
 pub(crate) const MOVES_AT_ONCE: usize = 2;

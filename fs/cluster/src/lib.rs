@@ -5,16 +5,14 @@
 //! threads: callers pass in milliseconds of a monotonic clock, and get back a batch of writes to store.
 //!
 //! * [`placement`] lays out placement groups.
-//! * `rebuild` reassigns the slots of lost drives, and `balance` moves slots from fuller drives to emptier ones.
-//! * `urgency` orders rebuild work by urgency, and [`Throttle`] limits its rate.
-//! * `events` keeps the event log, and `event_text` describes changes for it.
-//! * `snapshots` keeps the catalog of filesystem snapshots, and `schedules` adds to it at intervals.
+//! * `hosts` adds and removes hosts, and places metadata replicas. From their [`LatencyStats`], it finds those that should
+//!   not lead shards.
+//! * `drives` adds and removes drives, judges their health, balances their fill, and checks the spare capacity.
+//! * `rebuild` reassigns the slots of lost drives and orders the work, whose rate a [`Throttle`] limits.
+//! * `events` keeps the event log.
+//! * `snapshots` keeps the catalog of filesystem snapshots, and their schedules.
 //! * `access` keeps the credentials and export rules.
 //! * `upgrade` keeps the cluster's level.
-//! * `replicas` places metadata replicas.
-//! * [`LatencyStats`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
-//!   drives that new stripes should avoid.
-//! * `spare_capacity` checks whether one host's data could be rebuilt on the others.
 //!
 //! Invariants:
 //!
@@ -28,41 +26,30 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod addresses;
 mod answers;
-mod balance;
 mod cluster;
 mod drives;
-mod event_text;
 mod events;
 mod filesystems;
 mod form;
-mod health;
 mod hosts;
-mod latency;
 pub mod placement;
 mod rebuild;
 mod records;
 pub mod recovery;
-mod replicas;
-mod schedules;
 mod sessions;
-mod slow;
 mod snapshots;
-mod spare_capacity;
-mod throttle;
 mod tiers;
 mod upgrade;
-mod urgency;
 
-pub use addresses::check_addresses;
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
+pub use drives::spare_capacity::{RebuildShortfall, no_room};
 pub use form::{check_name, form, replica_count};
-pub use latency::LatencyStats;
+pub use hosts::addresses::check_addresses;
+pub use hosts::latency::LatencyStats;
+pub use hosts::replicas::{metadata_is_fully_replicated, missing_hosts};
+pub use rebuild::throttle::Throttle;
+pub use rebuild::urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};
 pub use records::{Table, form_at};
-pub use replicas::{metadata_is_fully_replicated, missing_hosts};
 pub use sessions::SESSION_TIMEOUT_MS;
 pub use snapshots::UPLOAD_JOB;
-pub use spare_capacity::{RebuildShortfall, no_room};
-pub use throttle::Throttle;
-pub use urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};

@@ -8,6 +8,9 @@
 //! new drive; see [`finish`]. If the new drive turns out to be full, [`redirect`] moves the slot to another drive, or
 //! back.
 
+pub(crate) mod throttle;
+pub(crate) mod urgency;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_types::{DriveId, Epoch, HostId, PgId, ShardId};

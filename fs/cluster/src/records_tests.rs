@@ -14,8 +14,8 @@ use crate::Cluster;
 use crate::answers::ANSWERS;
 use crate::cluster::MAP;
 use crate::events::EVENTS;
-use crate::schedules::SCHEDULES;
 use crate::sessions::SESSIONS;
+use crate::snapshots::schedules::SCHEDULES;
 use crate::snapshots::{COPIES, HOLDS, SNAPSHOTS};
 use crate::tiers::{CREDENTIALS, DETACHED, SETTINGS};
 

@@ -3,6 +3,8 @@
 //! A request only records what is wanted. The leader's coordinator does the work on the shards, and reports its end
 //! with a [`SnapshotNote`].
 
+pub(crate) mod schedules;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_env::{Batch, Kv, KvError};
@@ -13,11 +15,11 @@ use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use forebay_wire::map::FsEntry;
 use forebay_wire::snapshot::{CopyJob, SnapshotAdmin, SnapshotCatalog, SnapshotEntry, SnapshotNote, SnapshotState};
 
+use self::schedules::Schedules;
 use crate::cluster::Cluster;
-use crate::event_text::{CLUSTER_ACTOR, filesystem_name, snapshot_name};
+use crate::events::event_text::{CLUSTER_ACTOR, filesystem_name, snapshot_name};
 use crate::form::check_name;
 use crate::records::Table;
-use crate::schedules::Schedules;
 
 /// Key of the next id of a snapshot or copy.
 const NEXT_KEY: &[u8] = b"c/next-snapshot";

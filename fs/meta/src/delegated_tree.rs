@@ -31,13 +31,14 @@ use forebay_wire::meta::{
 use crate::error::{Fault, ShardError};
 use crate::key::{Keys, StatePrefix};
 use crate::leader::open::OpenTable;
+use crate::namespace::{acl, dir};
 use crate::ops::{self, logged::is_loggable};
 use crate::read::Reader;
 use crate::record::{CookieRecord, Dentry, Inode, decode, encode};
 use crate::session::Outcome;
 use crate::store::Store;
 use crate::tx::Tx;
-use crate::{acl, dir, key, quota};
+use crate::{key, quota};
 use rows::Rows;
 
 /// How many formerly delegated directories keep their entries in the copy.

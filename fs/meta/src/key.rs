@@ -8,7 +8,7 @@
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|
-//! | `@` | session 8, stripe 16, number 8 | empty: the session has [pinned](crate::pins) the stripe |
+//! | `@` | session 8, stripe 16, number 8 | empty: the session has [pinned](crate::data::pins) the stripe |
 //! | `A` | | index and term of the last entry applied (8 + 8 bytes) |
 //! | `B` | | the group's members, as consensus encodes them |
 //! | `C` | | counters |
@@ -39,7 +39,7 @@
 //! | `c` | any | state of the cluster group (shard 0), opaque to this crate |
 //! | `d` | fs 4 | empty: the filesystem is deleted, or is being deleted |
 //! | `e` | fs 4 | the filesystem's deduplication totals |
-//! | `h` | fs 4, hash 32 | [hint](crate::dedup) that says where a block is stored |
+//! | `h` | fs 4, hash 32 | [hint](crate::data::dedup) that says where a block is stored |
 //! | `s` | fs 4 | the filesystem's snapshots, its pause and its cursors |
 //! | `t` | | empty: the shard has allocated tagged stripes |
 //! | `v` | `D`, `I`, `K` or `X`, the rest of that row's key, 0, until 4 | a [version](crate::snapshot) of the row; empty if there was none |

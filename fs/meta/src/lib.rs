@@ -48,49 +48,36 @@
 //! [`Placement`]).
 #![forbid(unsafe_code)]
 
-mod access;
-mod acl;
-mod dedup;
+mod data;
 mod delegated_tree;
-mod dir;
 mod entry;
 mod error;
-mod extents;
-mod frozen;
 pub mod fsck;
 mod key;
 mod leader;
 pub mod listing;
-mod loans;
-mod name;
+mod namespace;
 mod ops;
-mod pins;
-mod placement;
 mod quota;
-mod ragged;
 mod read;
-mod receipt;
 mod record;
 mod recovery;
-mod reservation;
 mod session;
 mod shard;
-mod slots;
 mod snapshot;
 mod snapshot_receiver;
-mod sorted;
-mod sparse;
-mod split;
 mod store;
-mod stripes;
 pub mod touch;
-mod tree;
 mod tx;
 mod txn;
 
-pub use access::mode_permits;
-pub use acl::plain_mode;
-pub use dedup::IndexRow;
+pub use data::dedup::IndexRow;
+pub use data::placement::Placement;
+pub use data::ragged::{FragmentedFile, FragmentedPage, MIN_EXTENTS, SMALL_BYTES};
+pub use data::receipt::ReceiptKey;
+pub use data::slots::{SlotDrives, StripeFacts};
+pub use data::sparse::{ExtentPlace, ExtentsOf, SparseStripes};
+pub use data::stripes::ERASE_GRACE_SECS;
 pub use delegated_tree::{DelegatedTree, LocalRun};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
 pub use error::ShardError;
@@ -104,17 +91,13 @@ pub use leader::lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePrio
 pub use leader::lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
 pub use leader::open::OpenTable;
 pub use leader::txn_driver::{Progress, TxnDriver};
-pub use placement::Placement;
+pub use namespace::access::mode_permits;
+pub use namespace::acl::plain_mode;
+pub use namespace::split::{SPLIT_WINDOW, parts_of};
 pub use quota::share::{Decision, decide};
-pub use ragged::{FragmentedFile, FragmentedPage, MIN_EXTENTS, SMALL_BYTES};
-pub use receipt::ReceiptKey;
 pub use shard::{Export, Shard, ShardConfig};
-pub use slots::{SlotDrives, StripeFacts};
 pub use snapshot::{CutDriver, CutProgress};
 pub use snapshot_receiver::{RaftSnapshotReceiver, erase, forget};
-pub use sparse::{ExtentPlace, ExtentsOf, SparseStripes};
-pub use split::{SPLIT_WINDOW, parts_of};
-pub use stripes::ERASE_GRACE_SECS;
 pub use txn::Round;
 
 #[cfg(test)]

@@ -7,19 +7,20 @@ use forebay_types::{
 };
 use forebay_wire::meta::{CachedEntries, Delegated, DirEntry, MetaError, MetaReply, OpenedFile, ReadOp};
 
-use crate::access::{self, READ, SEARCH, WRITE};
-use crate::acl;
+use crate::data::extents;
 use crate::error::Fault;
 use crate::key;
 use crate::leader::open::OpenTable;
-use crate::name::{self, NameKind};
+use crate::namespace::access::{self, READ, SEARCH, WRITE};
+use crate::namespace::acl;
+use crate::namespace::name::{self, NameKind};
+use crate::namespace::{dir, frozen, sorted, tree};
 use crate::ops::xattr::{self, Space};
 use crate::quota;
 use crate::record::{CookieRecord, Inode, decode, encode};
 use crate::shard::{Shard, has_extents};
 use crate::snapshot::{self, View};
 use crate::tx::Tx;
-use crate::{dir, extents, frozen, sorted, tree};
 
 /// The maximum bytes of inline data in one reply.
 pub(crate) const INLINE_PER_REPLY: u64 = 1 << 20;
@@ -71,7 +72,7 @@ impl Reader<'_> {
             }
             ReadOp::ReadSorted { part, from, limit, xattr } => sorted::page(self, *part, from, *limit, xattr),
             ReadOp::Dedup(_) if self.cred.uid != 0 => Err(Errno::NotPermitted.into()),
-            ReadOp::Dedup(read) => crate::dedup::read(&self.tx, self.fs, read),
+            ReadOp::Dedup(read) => crate::data::dedup::read(&self.tx, self.fs, read),
             ReadOp::Layout { dir } => match self.inode(*dir)?.split() {
                 Some(split) => Ok(MetaReply::Layout(Box::new(split.layout()))),
                 None => Ok(MetaReply::Done),
@@ -100,7 +101,7 @@ impl Reader<'_> {
                 let usage = self.tx.usage(self.fs)?;
                 Ok(MetaReply::Statfs(Statfs {
                     total_bytes: usage.bytes,
-                    free_bytes: crate::reservation::total(&self.tx)?,
+                    free_bytes: crate::data::reservation::total(&self.tx)?,
                     used_inodes: usage.inodes,
                     free_inodes: None,
                     saved_bytes: usage.saved_bytes,

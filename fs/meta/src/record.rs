@@ -13,11 +13,11 @@ use forebay_wire::stored::{self, Extensions, FormatError, Tag};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::data::reservation::Reservation;
 use crate::error::ShardError;
+use crate::namespace::split::Names;
 use crate::quota::BudgetRecord;
-use crate::reservation::Reservation;
 use crate::snapshot::SnapshotState;
-use crate::split::Names;
 use crate::txn::{Plan, Round};
 
 /// The inode is frozen. It has no value.
@@ -135,7 +135,7 @@ pub(crate) struct Inode {
     pub extents: u64,
     /// Whether its only extent is known to be inline and at offset 0, so that it can be deleted without being read.
     pub inline: bool,
-    /// Whether it is listed as [fragmented](crate::ragged).
+    /// Whether it is listed as [fragmented](crate::data::ragged).
     pub ragged: bool,
     /// The size of its `listxattr` result, in which each name ends in a NUL.
     pub xattr_list_bytes: u32,
@@ -176,7 +176,7 @@ pub(crate) struct ExtentRecord {
     pub location: Location,
 }
 
-/// A file that is listed as [fragmented](crate::ragged).
+/// A file that is listed as [fragmented](crate::data::ragged).
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub(crate) struct FragmentedRecord {
     /// Its extent count after the last defragmentation; 0 if none has been tried.
@@ -221,7 +221,7 @@ pub(crate) struct StripeRecord {
     pub live_bytes: u64,
     /// One bit per chunk that is not proven to be on its slot's drive. Set by the first commit.
     pub missing: u64,
-    /// The number of [cross-shard references](crate::loans) to it recorded here.
+    /// The number of [cross-shard references](crate::data::loans) to it recorded here.
     pub loans: u32,
 }
 

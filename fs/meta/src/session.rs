@@ -3,13 +3,13 @@
 use forebay_types::{Errno, Geometry, OpId, PgId, SessionId};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
 
+use crate::data::stripes;
 use crate::entry::Effect;
 use crate::error::Fault;
 use crate::ops;
 use crate::quota;
 use crate::record::{ReplyRecord, SessionRecord};
 use crate::snapshot::steps;
-use crate::stripes;
 use crate::tx::Tx;
 
 /// Up to this many acknowledged replies are deleted by key, whether or not they exist, because a scan takes longer.

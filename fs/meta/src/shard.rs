@@ -4,18 +4,20 @@ use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId};
 
+use crate::data::placement::Placement;
+use crate::data::receipt::ReceiptKey;
+use crate::data::{ragged, slots, stripes};
 use crate::entry::{Applied, Entry, Input};
 use crate::error::{Fault, ShardError};
 use crate::fsck::Watch;
 use crate::key::{self, Keys, StatePrefix};
 use crate::leader::open::OpenTable;
-use crate::placement::Placement;
+use crate::namespace::split;
 use crate::quota::{self, Enforce};
-use crate::receipt::ReceiptKey;
 use crate::record::{Dentry, Inode, SessionRecord, SlotRecord, TxnRecord, decode};
 use crate::snapshot::{Snapshots, versions};
 use crate::tx::Tx;
-use crate::{ops, ragged, session, slots, split, stripes, txn};
+use crate::{ops, session, txn};
 
 /// The settings of a shard that are not part of its replicated state.
 #[derive(Clone, Debug)]

@@ -10,13 +10,13 @@ use forebay_env::{Batch, Key, KvError, Pair};
 use forebay_types::{FsId, InodeId, OpId, SessionId, ShardId, Space, StripeId, Timestamp, limits};
 use forebay_wire::meta::MetaError;
 
+use crate::data::ragged;
 use crate::entry::Effect;
 use crate::error::{Fault, ShardError};
 use crate::key::{self, Keys, Range};
-use crate::ragged;
+use crate::namespace::split::SPLIT_WINDOW;
 use crate::record::{Counters, Inode, Record, StripeRecord, decode, encode};
 use crate::snapshot::Snapshots;
-use crate::split::SPLIT_WINDOW;
 use crate::store::Store;
 
 /// From this many rows on, one scan from the first to the last may be cheaper than a lookup for each.

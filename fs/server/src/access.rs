@@ -175,7 +175,7 @@ impl Member {
             let mut batch = Batch::default();
             MODE.put(&mut batch, b"", &new.mode);
             // A full disk must not keep a revocation from taking effect.
-            if let Err(error) = crate::store::write(&*self.kv, batch, Durability::Flushed) {
+            if let Err(error) = crate::host::store::write(&*self.kv, batch, Durability::Flushed) {
                 tracing::error!(%error, "cannot store the authentication mode; a restart begins with the old one");
             }
             tracing::info!(mode = ?new.mode, "the authentication mode has changed");

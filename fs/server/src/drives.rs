@@ -4,6 +4,10 @@
 //! chunks according to one epoch of the map. It skips a drive that has seen a put or a listing from a later epoch, so
 //! that a chunk that was acknowledged or listed under a newer map is never erased.
 
+pub(crate) mod damage;
+pub(crate) mod found;
+pub(crate) mod new_drive;
+pub(crate) mod reconcile;
 mod replacement;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +28,8 @@ use forebay_wire::chunk::{
 use forebay_wire::map::DriveEntry;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
-use crate::damage::Damage;
-use crate::peers::SharedMap;
+use self::damage::Damage;
+use crate::cluster::peers::SharedMap;
 
 /// Key prefix of the drives' indexes in the host's store.
 const INDEX_PREFIX: &[u8] = b"d/";

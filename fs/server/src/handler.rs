@@ -22,8 +22,8 @@ use forebay_wire::stats::Operation;
 use forebay_wire::tier::{TierError, TierReply, TierRequest};
 
 use crate::access::{Refusal, Request};
+use crate::host::identity::{DriveSpec, KnownDrive};
 use crate::host::{Inner, Member};
-use crate::identity::{DriveSpec, KnownDrive};
 
 #[async_trait::async_trait]
 impl Handler for Inner {

@@ -1,5 +1,9 @@
 //! A host's lifecycle: start, join a cluster, serve, stop.
 
+pub(crate) mod clock;
+pub(crate) mod identity;
+pub(crate) mod store;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -20,20 +24,20 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::clock::Clock;
+use self::identity::{DriveSpec, KnownDrive, Membership};
 use crate::access::Access;
-use crate::activity::ActivityTable;
-use crate::clock::Clock;
-use crate::cluster_service::ClusterGroup;
-use crate::counters::{self, Counters};
+use crate::cluster::peers::SharedMap;
+use crate::cluster::service::ClusterGroup;
 use crate::drives::Drives;
-use crate::found;
-use crate::identity::{self, DriveSpec, KnownDrive, Membership};
+use crate::drives::found;
 use crate::keyring::Keyring;
 use crate::master_key::MasterKey;
 use crate::metadata::{self, Metadata, Setup};
+use crate::monitoring::activity::ActivityTable;
+use crate::monitoring::counters::{self, Counters};
 use crate::mover::Mover;
 use crate::packer::Packer;
-use crate::peers::SharedMap;
 use crate::rebuild::{Rebuilder, Rebuilds};
 use crate::scrub::{Scrubber, Scrubs};
 
@@ -167,7 +171,7 @@ impl Host {
     /// Starts a host: opens its store and drives and, if it is in a cluster, serves what the map assigns to it.
     pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
-        let kv = Arc::new(crate::store::open(&config.dir)?);
+        let kv = Arc::new(crate::host::store::open(&config.dir)?);
         let recovery = config.dir.join(found::RECOVERY_FILE);
         if recovery.exists() {
             found::take_back(&*kv, &config.drives)?;
@@ -221,7 +225,7 @@ impl Host {
 
     /// Serves Prometheus metrics until the host stops.
     pub fn serve_metrics(&self, listener: forebay_net::metrics::MetricsListener) {
-        let serving = crate::metrics::serve(self.inner.clone(), listener);
+        let serving = crate::monitoring::metrics::serve(self.inner.clone(), listener);
         self.inner.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(serving);
     }
 
@@ -291,11 +295,11 @@ impl Inner {
         let mut batch = identity::membership_batch(you, &map);
         let storage = |error: KvError| ClusterError::Storage { reason: error.reason };
         if let Some(level) = new {
-            crate::store::migrate(&*self.kv, level).map_err(storage)?;
-            crate::store::put_cluster_level(&mut batch, level);
+            crate::host::store::migrate(&*self.kv, level).map_err(storage)?;
+            crate::host::store::put_cluster_level(&mut batch, level);
             batch.writes.extend(metadata::first_batch(&map, you, level).writes);
         }
-        crate::store::write(&*self.kv, batch, Durability::Flushed).map_err(storage)?;
+        crate::host::store::write(&*self.kv, batch, Durability::Flushed).map_err(storage)?;
         let epoch = map.epoch;
         self.become_member(Membership { host: you, map }).await.map_err(|error| invalid(error.to_string()))?;
         Ok(epoch)
@@ -309,7 +313,7 @@ impl Inner {
             return Err(refused(format!("it is at the address of {host}: see 'forebay cluster host set-address'")));
         };
         let (kv, map) = (self.kv.clone(), member.map.get());
-        let prepared = tokio::task::spawn_blocking(move || crate::new_drive::prepare(&*kv, &map, &spec)).await;
+        let prepared = tokio::task::spawn_blocking(move || crate::drives::new_drive::prepare(&*kv, &map, &spec)).await;
         let drive = prepared.unwrap_or_else(|error| Err(error.to_string())).map_err(refused)?;
         let stored = identity::load_drives(&*self.kv).map_err(|error| refused(error.reason))?;
         self.known_drives.send_replace(stored);
@@ -328,7 +332,7 @@ impl Inner {
         let options = ClientOptions { leases: false, ..ClientOptions::default() };
         let client = Client::new(seeds, key, Role::Host, name, options);
         client.learn((*shared.get()).clone());
-        client.learn_level(crate::store::cluster_level(&*self.kv)?);
+        client.learn_level(crate::host::store::cluster_level(&*self.kv)?);
         // For rebuilds and movers. Other hosts may not have started yet, so no link to them can be required.
         let outgoing = if self.rdma_mode == RdmaMode::Off { RdmaMode::Off } else { RdmaMode::Auto };
         client.use_rdma(outgoing).await.expect("only a required RDMA can fail");
@@ -409,7 +413,7 @@ impl Inner {
         tasks.spawn(member.clone().share_quotas());
         tasks.spawn(member.clone().sweep_hints());
         tasks.spawn(member.group.clone().run());
-        tasks.spawn(crate::snapshots::run(member.clone()));
+        tasks.spawn(crate::cluster::snapshots::run(member.clone()));
         tasks.spawn(member.metadata.clone().lapse());
         let metadata = member.metadata.clone();
         tasks.spawn(async move {

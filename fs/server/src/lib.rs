@@ -13,41 +13,23 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod activity;
-mod clock;
-mod cluster_service;
-mod counters;
-mod damage;
+mod cluster;
 mod dedup;
 mod drives;
-mod found;
 mod garbage;
 mod handler;
-mod heartbeat;
 mod host;
-mod identity;
 mod keyring;
 pub mod master_key;
 mod metadata;
-mod metrics;
+mod monitoring;
 pub mod mover;
-mod new_drive;
 mod packer;
-mod paths;
-mod peers;
-mod placement;
-mod quota;
 mod rebuild;
-mod reconcile;
-mod recovery;
-mod report;
 mod scrub;
-mod snapshots;
-mod store;
 mod tiering;
-mod upgrade;
 pub mod uploads;
 
 pub use forebay_meta::DEFAULT_MAX_LEASES;
+pub use host::identity::DriveSpec;
 pub use host::{Host, HostConfig, HostError};
-pub use identity::DriveSpec;

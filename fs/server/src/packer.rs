@@ -24,8 +24,8 @@ use forebay_meta::{FragmentedFile, Input};
 use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
 use futures::StreamExt;
 
-use crate::counters::Counters;
 use crate::host::Member;
+use crate::monitoring::counters::Counters;
 use crate::mover::Stores;
 
 /// Interval between checks of the shards.

@@ -1,7 +1,7 @@
 //! Scrub: checks that every live chunk on this host's drives is present and matches its checksums.
 //!
 //! The shards list the live stripes of each placement group, page by page; other chunks do not matter. A corrupt or
-//! missing chunk is reported to its shard at once and rebuilt ([`crate::damage`]). The rate is limited by a cluster
+//! missing chunk is reported to its shard at once and rebuilt ([`crate::drives::damage`]). The rate is limited by a cluster
 //! setting, and reduced while drives are busy ([`Throttle`]). The time of the last scrub is persisted in the host's store.
 //! An interrupted scrub starts over.
 //!
@@ -167,7 +167,7 @@ impl Scrubber {
         let mut batch = Batch::default();
         LAST_REPORT.put(&mut batch, b"", &report);
         LAST_FINDINGS.put(&mut batch, b"", &findings);
-        if let Err(error) = crate::store::write(&*self.member.kv, batch, Durability::Flushed) {
+        if let Err(error) = crate::host::store::write(&*self.member.kv, batch, Durability::Flushed) {
             tracing::warn!(%error, "cannot save the scrub time: the scrub will run again when the host restarts");
         }
         *self.member.scrubs.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;

@@ -2,13 +2,14 @@
 
 use forebay_directive::{Conflict, Output};
 
-use crate::core::comment;
+use crate::core::attach;
 use crate::core::effect::{Action, CloneSource, ControlFile, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
 use crate::core::record::{InputRecord, OutputRecord, Record};
-use crate::core::{attach, status};
+use crate::core::user::comment;
+use crate::core::user::status;
 
 /// Name of an output's manifest, below the output's prefix.
 pub const MANIFEST: &str = "_forebay_manifest.json";
@@ -81,7 +82,7 @@ pub(crate) fn action_of(
             text: comment::merge(&record.seen.admin_comment, &comment::of(record, live, policy, now)),
             job: reference,
         },
-        Slot::Notice(channel) => Action::Notify(super::notice::due(record, channel, live, policy, now)?),
+        Slot::Notice(channel) => Action::Notify(super::user::notice::due(record, channel, live, policy, now)?),
         Slot::Nodes => Action::ReadNodes { job, restart: record.attempt },
         Slot::DropHold(index) => {
             let input = record.inputs.get(index as usize)?;

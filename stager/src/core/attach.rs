@@ -11,7 +11,7 @@ use crate::core::ids::Millis;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{InputRecord, OutputRecord, Record, Stage};
-use crate::core::status::printable;
+use crate::core::user::status::printable;
 use crate::fs::CLONED_INPUTS;
 
 /// A phase that no job is waiting to see reaches the control files only after it has lasted this long.

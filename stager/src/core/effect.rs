@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::datasets::DatasetEffect;
 use crate::core::ids::JobKey;
-use crate::core::notice::{Channel, Notice};
 use crate::core::options::WorkspaceRecord;
 use crate::core::record::Record;
-use crate::core::slurm_job::SlurmJob;
+use crate::core::slurm::slurm_job::SlurmJob;
+use crate::core::user::notice::{Channel, Notice};
 use crate::fs::{CLONED_INPUTS, DATASETS_FROM_INPUT, SNAPSHOTS_FROM_INPUT};
 
 /// Identifies one effect of one job. A job has at most one effect in flight per slot.

@@ -7,7 +7,7 @@ use forebay_wire::tier::Progress;
 
 use crate::core::effect::{Probed, Slot};
 use crate::core::ids::{JobKey, Millis};
-use crate::core::slurm_job::SlurmJob;
+use crate::core::slurm::slurm_job::SlurmJob;
 
 /// Places in the transfer queue are counted up to here; exact ones would cost a scan of the queue for every job in it.
 const QUEUE_PLACE_MAX: usize = 100;

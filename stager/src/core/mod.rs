@@ -12,36 +12,19 @@
 //! * At most [`Policy::max_transfers`] transfers are in flight.
 
 mod actions;
-mod amend;
 mod answers;
 mod attach;
-mod comment;
-mod copies;
 pub mod datasets;
-mod dependencies;
 mod effect;
-mod forgotten;
-mod holds;
 mod ids;
-mod inputs;
-mod job_list;
 mod live;
-mod notice;
 mod options;
-mod paths;
-mod plan;
 mod policy;
 mod reconciler;
 mod record;
-mod release;
-mod relief;
-mod requests;
-mod reused;
-mod run;
-mod slurm_job;
-mod stage_in;
-mod stage_out;
-mod status;
+mod slurm;
+mod stages;
+mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,23 +33,23 @@ use forebay_wire::tier::Progress;
 
 pub use actions::{MANIFEST, export_prefix};
 pub use attach::{AttachDocument, environment};
-pub use comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_duration, short_size};
-pub use copies::{CloneState, CopyRecord, CopyStatus};
 pub use effect::{
     Action, Answer, CloneSource, ControlFile, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed,
     ScratchDir, Slot, ViewSpec, Work,
 };
 pub use ids::{JobKey, Millis, TaskKind, dataset_id, task_id};
-pub use notice::{Channel, Notice, UserRecord};
 pub use options::{JobOptions, WorkspaceRecord};
-pub use paths::add_report;
-pub use plan::{MARK, read_directives, substitutions, user_problem};
 pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
-pub use relief::{Eviction, Pushback};
-pub use slurm_job::{Ending, SlurmJob, SlurmState};
-pub use stage_out::{NO_PATH, selects};
-pub use status::printable;
+pub use slurm::slurm_job::{Ending, SlurmJob, SlurmState};
+pub use stages::copies::{CloneState, CopyRecord, CopyStatus};
+pub use stages::plan::{MARK, read_directives, substitutions, user_problem};
+pub use stages::relief::{Eviction, Pushback};
+pub use stages::stage_out::{NO_PATH, selects};
+pub use user::comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_duration, short_size};
+pub use user::notice::{Channel, Notice, UserRecord};
+pub use user::paths::add_report;
+pub use user::status::printable;
 
 use datasets::{Catalog, DatasetInput, Entry};
 use live::VolatileState;
@@ -283,13 +266,13 @@ impl Core {
     /// Returns a record's status, as `forebay job status` shows it.
     #[must_use]
     pub fn status(&self, record: &Record, now: Millis) -> JobStatus {
-        status::job_status(record, &self.live, &self.policy, now)
+        user::status::job_status(record, &self.live, &self.policy, now)
     }
 
     /// Returns a record's report, as `forebay job report` shows it.
     #[must_use]
     pub fn report(&self, record: &Record, now: Millis) -> JobReport {
-        status::report(record, &self.live, &self.policy, now)
+        user::status::report(record, &self.live, &self.policy, now)
     }
 
     /// Panics if an invariant of the core is violated.

@@ -3,7 +3,7 @@
 use forebay_directive::{StagingRequest, mark};
 use serde::{Deserialize, Serialize};
 
-use crate::core::slurm_job::SlurmJob;
+use crate::core::slurm::slurm_job::SlurmJob;
 
 /// What a job asks for, apart from scratch directories, inputs and outputs.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
@@ -55,7 +55,7 @@ impl WorkspaceRecord {
 impl JobOptions {
     pub(super) fn of(request: &StagingRequest, job: &SlurmJob, script: &str) -> Self {
         Self {
-            is_plain: super::plan::is_plain_dependant(job),
+            is_plain: super::stages::plan::is_plain_dependant(job),
             burst_buffer: request.burst_buffer && script.lines().any(|line| line == mark::BURST_BUFFER),
             tmpdir: request.tmpdir,
             chdir: request.chdir,

@@ -12,9 +12,9 @@ use crate::core::datasets::Catalog;
 use crate::core::effect::{ControlFile, Effect, EffectId, Slot};
 use crate::core::ids::Millis;
 use crate::core::live::VolatileState;
-use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
 use crate::core::record::{HISTORY_MAX, Record, Retry, Stage};
+use crate::core::stages::plan::user_problem;
 
 /// One reconciliation pass over a record, with the state that it needs.
 pub(crate) struct Reconciler<'a> {

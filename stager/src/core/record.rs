@@ -12,12 +12,12 @@ use forebay_wire::stager::{InputSnapshot, JobPhase, Problem};
 use forebay_wire::tier::LeftOut;
 use serde::{Deserialize, Serialize};
 
-use crate::core::copies::CopyRecord;
 use crate::core::effect::{InputLink, Probed, ScratchDir, Slot, ViewSpec};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::options::JobOptions;
-use crate::core::relief::{Eviction, Pushback};
-use crate::core::slurm_job::{Ending, SlurmJob};
+use crate::core::slurm::slurm_job::{Ending, SlurmJob};
+use crate::core::stages::copies::CopyRecord;
+use crate::core::stages::relief::{Eviction, Pushback};
 
 /// Version of the record's format in the journal.
 pub const RECORD_VERSION: u8 = 1;

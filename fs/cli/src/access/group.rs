@@ -62,7 +62,7 @@ pub struct Defaults {
 struct Age(Option<u64>);
 
 fn parse_age(text: &str) -> Result<Age, String> {
-    if text == "never" { Ok(Age(None)) } else { crate::tier::policy::age_s(text).map(Some).map(Age) }
+    if text == "never" { Ok(Age(None)) } else { crate::fs::tier::policy::age_s(text).map(Some).map(Age) }
 }
 
 impl Defaults {

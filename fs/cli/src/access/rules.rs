@@ -7,8 +7,8 @@ use nix::unistd::{Group, User};
 
 use crate::connect::Connection;
 use crate::error::UsageError;
+use crate::fs::quota::number;
 use crate::output::{Output, table};
-use crate::quota::number;
 
 #[derive(Subcommand)]
 pub enum Command {

@@ -117,7 +117,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 id: format!("FB{}", random(18)?.to_ascii_uppercase()),
                 secret: Secret(random(40)?),
                 organization: 0,
-                uid: crate::quota::number("user", &user, uid)?,
+                uid: crate::fs::quota::number("user", &user, uid)?,
                 buckets: bucket,
                 read_only: ro,
                 created_s: now_s,

@@ -103,7 +103,7 @@ async fn finish(cluster: &Cluster, entry: &FsEntry, arguments: &Arguments) -> an
     let tiers: Vec<_> = map.tiers.iter().filter(|tier| tier.fs == entry.id && !arguments.keep_objects).collect();
     let release = async || {
         for tier in &tiers {
-            crate::tier::release(cluster, tier).await.context(OBJECTS_REMAIN)?;
+            crate::fs::tier::release(cluster, tier).await.context(OBJECTS_REMAIN)?;
         }
         anyhow::Ok(())
     };

@@ -10,8 +10,8 @@ use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec};
 
 use crate::connect::Connection;
+use crate::fs::tier::{self, NewTier, StoreFlags, invalid};
 use crate::output::{Output, bytes};
-use crate::tier::{self, NewTier, StoreFlags, invalid};
 use crate::uploads::Upload;
 
 /// The name of the tier through which the filesystem reads the upload.

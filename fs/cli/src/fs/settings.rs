@@ -68,7 +68,7 @@ impl New {
         let differs = |wanted: &Option<String>, found: &Option<String>| wanted.is_some() && wanted != found;
         if differs(&self.org, &has.0) || differs(&self.group, &has.1) || (self.encrypt && has.2 != Some(true)) {
             let cause = "exists with another organization, group or encryption";
-            return Err(crate::tier::invalid(format!("filesystem '{name}' {cause}: choose another name")));
+            return Err(crate::fs::tier::invalid(format!("filesystem '{name}' {cause}: choose another name")));
         }
         Ok(())
     }

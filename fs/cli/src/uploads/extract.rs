@@ -18,8 +18,8 @@ use forebay_tier::upload::{Kind, Node, Time, Tree};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use serde_json::json;
 
+use crate::fs::tier::invalid;
 use crate::output::{Output, bytes};
-use crate::tier::invalid;
 
 pub async fn run(repository: &Repository, dir: &Path, output: &Output) -> anyhow::Result<()> {
     let manifest = repository.manifest().await.map_err(ClientError::Tier)?;

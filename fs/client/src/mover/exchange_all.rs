@@ -10,7 +10,7 @@ use super::MoverOps;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::dedup::Claim;
-use crate::pool::UncommittedStripe;
+use crate::stripe::pool::UncommittedStripe;
 
 /// After this many stripes found their drives full, the filesystem counts as full.
 const FULL_STRIPES: u32 = 3;

@@ -11,7 +11,7 @@ use forebay_wire::tier::{TierReply, TierRequest};
 use crate::ClientError;
 use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
 use crate::filesystem::Filesystem;
-use crate::read_ahead::Source;
+use crate::read::ahead::Source;
 use crate::shard::Shards;
 
 impl Shards {
@@ -89,7 +89,7 @@ impl Filesystem {
                 None => TierRequest::ReadCold { object, len: wanted as u32 },
             };
             // A new id for each attempt spreads the reads over the hosts, and avoids one that cannot reach the store.
-            match self.cluster().ask_mover(crate::task::random_id()?, &request).await? {
+            match self.cluster().ask_mover(crate::admin::task::random_id()?, &request).await? {
                 TierReply::Data(data) if data.len() as u64 == wanted => {
                     pieces.push(data);
                     done += wanted;

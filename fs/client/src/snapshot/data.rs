@@ -9,10 +9,10 @@ use forebay_types::{ByteRange, Errno, Extent, InodeId, Location};
 use super::SnapshotReader;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::extent_budget::ExtentBudget;
-use crate::extent_cache::{ExtentCache, KnownExtents};
+use crate::read::ahead::Keep;
+use crate::read::extent_budget::ExtentBudget;
+use crate::read::extent_cache::{ExtentCache, KnownExtents};
 use crate::read::{ahead, joined};
-use crate::read_ahead::Keep;
 use crate::stripe::ReadError;
 
 /// Memory for one reader's cached extents.

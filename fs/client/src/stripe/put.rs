@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Stripes;
 use crate::ClientError;
-use crate::encryption::append_ciphered;
+use crate::stripe::encryption::append_ciphered;
 
 /// One chunk that was sent and is not durable.
 #[derive(Clone)]

@@ -4,7 +4,7 @@
 //! All files of a stripe are committed by one entry in the operation log. So either all of them reference the stripe or
 //! none does, whatever happens to individual files later.
 //!
-//! A stripe of very small files stays in the [read-around cache](crate::read_around). Unpacked or compiled files are usually
+//! A stripe of very small files stays in the [read-around cache](crate::read::around). Unpacked or compiled files are usually
 //! read next, and the kernel does not cache partly written pages.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::ClientError;
 use crate::dedup::{Claim, Lookup};
 use crate::file::File;
 use crate::filesystem::Filesystem;
-use crate::pool::UncommittedStripe;
+use crate::stripe::pool::UncommittedStripe;
 
 /// A file with more runs than this is not written into a shared stripe.
 const MAX_RUNS: usize = 16;

@@ -13,7 +13,7 @@ use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::dedup::{Author, Claim};
 use crate::filesystem::Filesystem;
-use crate::pool::UncommittedStripe;
+use crate::stripe::pool::UncommittedStripe;
 
 /// Batches of one file in flight at once: 32 stripes.
 pub(super) const BATCHES_AT_ONCE: usize = 8;

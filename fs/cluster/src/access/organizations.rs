@@ -12,7 +12,7 @@ use forebay_wire::map::FsEntry;
 use super::text::size;
 use super::{Access, Exports, STATE, invalid};
 use crate::cluster::Cluster;
-use crate::event_text::filesystem_name;
+use crate::events::event_text::filesystem_name;
 use crate::filesystems::some_clients;
 use crate::form::check_name;
 use crate::records::Table;

@@ -17,12 +17,12 @@ use super::owners::Owners;
 use super::space::Space;
 use crate::error::ShardError;
 use crate::key::{self, Keys, StatePrefix};
-use crate::name::{self, NameKind};
+use crate::namespace::name::{self, NameKind};
+use crate::namespace::split::Names;
 use crate::quota::BudgetRecord;
 use crate::record::{Counters, Dentry, FragmentedRecord, Inode, Record, SlotRecord, TxnRecord, decode};
 use crate::shard::Export;
 use crate::snapshot::{SnapshotState, versions};
-use crate::split::Names;
 
 /// Approximate number of entries, inodes and findings per page.
 const PAGE_ROWS: usize = 4096;
@@ -217,7 +217,9 @@ impl<'a> Check<'a> {
         }
         match table {
             key::PINS => self.space.pin(row),
-            key::HINTS if here && self.scope.part.is_first() && crate::dedup::sound(row.key, row.value).is_none() => {
+            key::HINTS
+                if here && self.scope.part.is_first() && crate::data::dedup::sound(row.key, row.value).is_none() =>
+            {
                 self.misplaced(row);
             }
             b'C' => self.counters = self.read(row),

@@ -1,4 +1,4 @@
-//! Checks that both shards of a [cross-shard stripe reference](crate::loans) have a record of it.
+//! Checks that both shards of a [cross-shard stripe reference](crate::data::loans) have a record of it.
 //!
 //! A reference that the scan found in only one shard may just have been acquired or returned, so both shards are
 //! queried twice more. Each reference is acquired once and returned once. If one shard has neither a record nor a

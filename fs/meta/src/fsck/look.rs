@@ -8,9 +8,9 @@ use forebay_types::{FsId, InodeId, Timestamp};
 use forebay_wire::meta::{FsckHold, FsckRead, FsckSeen, Held, InodeFacts, PartFacts, SplitFacts, SplitOf, TxnId};
 
 use crate::error::ShardError;
+use crate::namespace::split::{Names, Part};
 use crate::record::{Inode, Record, TxnRecord, decode};
 use crate::shard::Shard;
-use crate::split::{Names, Part};
 use crate::tx::Tx;
 use crate::txn;
 

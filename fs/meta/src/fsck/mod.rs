@@ -28,8 +28,8 @@ use forebay_types::{FileKind, FsId, InodeId, Timestamp};
 use forebay_wire::meta::{Finding, FsckPage, Held, InodeFacts, NameFacts, Part, SplitOf};
 
 use crate::error::{Fault, ShardError};
+use crate::namespace::split;
 use crate::shard::Shard;
-use crate::split;
 
 pub use driver::{Answer, FsckDriver, FsckRequest, Summary};
 pub use examine::Scope;

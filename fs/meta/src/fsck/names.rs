@@ -6,10 +6,10 @@ use forebay_types::{FileKind, FsId, InodeId};
 use forebay_wire::meta::{Finding, Quantity};
 
 use super::examine::Row;
-use crate::dir::FIRST_COOKIE;
 use crate::key;
+use crate::namespace::dir::FIRST_COOKIE;
+use crate::namespace::split::{self, Names};
 use crate::record::{CookieRecord, Dentry, Inode};
-use crate::split::{self, Names};
 
 /// Totals over one directory's entries.
 #[derive(Default)]

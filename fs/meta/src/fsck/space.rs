@@ -7,10 +7,10 @@ use forebay_types::{FsId, InodeId, Location, SessionId, ShardId, Space as Counts
 use forebay_wire::meta::{Finding, Loan, Part, Quantity};
 
 use super::examine::Row;
-use crate::extents;
+use crate::data::extents;
+use crate::data::ragged;
 use crate::key::{self, Keys, StatePrefix};
 use crate::quota;
-use crate::ragged;
 use crate::record::{ExtentRecord, Inode, StripeRecord, StripeState};
 use crate::shard::has_extents;
 

@@ -14,13 +14,14 @@ use forebay_env::{Key, Kv};
 use forebay_types::{DriveId, StripeId, Timestamp};
 use forebay_wire::meta::MetaError;
 
+use crate::data::slots;
+use crate::data::stripes::ERASE_GRACE_SECS;
 use crate::entry::Input;
 use crate::error::Fault;
 use crate::record::{StripeRecord, StripeState};
 use crate::shard::Shard;
-use crate::stripes::ERASE_GRACE_SECS;
 use crate::tx::Tx;
-use crate::{key, session, slots};
+use crate::{key, session};
 
 const GRACE_NS: u64 = ERASE_GRACE_SECS as u64 * 1_000_000_000;
 /// A sweep starts over after this many pages, which bounds its memory.

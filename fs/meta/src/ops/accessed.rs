@@ -6,9 +6,9 @@
 use forebay_types::{InodeId, Timestamp, limits};
 use forebay_wire::meta::{MetaReply, Mutation};
 
-use crate::access::{self, READ};
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::access::{self, READ};
+use crate::namespace::dir;
 use crate::tx::Tx;
 
 /// Updates each file independently and ignores refusals, because access times are best effort.

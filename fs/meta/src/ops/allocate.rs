@@ -3,8 +3,8 @@
 use forebay_types::{FsId, Geometry, LifetimeClass, PgId};
 use forebay_wire::meta::{MetaReply, Mutation};
 
+use crate::data::stripes;
 use crate::error::Fault;
-use crate::stripes;
 use crate::tx::Tx;
 
 pub(super) fn apply(

@@ -4,12 +4,13 @@ use forebay_types::{ByteRange, Errno, Extent, InodeId, Location, Timestamp, limi
 use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileBytes, MetaReply, Mutation};
 
-use crate::access::{self, WRITE};
+use crate::data::{extents, stripes};
 use crate::error::Fault;
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::dir;
 use crate::record::Inode;
 use crate::shard::has_extents;
 use crate::tx::Tx;
-use crate::{dir, extents, stripes};
 
 pub(super) struct New<'a> {
     pub extents: &'a [Extent],

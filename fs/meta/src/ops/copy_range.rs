@@ -7,12 +7,13 @@ use forebay_types::{ByteRange, Errno, InodeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation, SharedBytes};
 
 use super::{commit, share};
-use crate::access::{self, READ};
+use crate::data::extents;
 use crate::error::Fault;
+use crate::namespace::access::{self, READ};
+use crate::namespace::dir;
 use crate::record::Inode;
 use crate::shard::has_extents;
 use crate::tx::Tx;
-use crate::{dir, extents};
 
 /// The source and destination of a copy.
 #[derive(Clone, Copy)]

@@ -5,14 +5,14 @@ use forebay_types::{Errno, FileKind, InodeId, NewMode, limits};
 use forebay_wire::meta::{MetaReply, Mutation, NewContent, NewFile, NewNode};
 
 use super::commit;
-use crate::access::{self, WRITE};
-use crate::dir::{self, NewInode};
+use crate::data::{extents, stripes};
 use crate::entry::Effect;
 use crate::error::Fault;
-use crate::name::{self, NameKind};
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::dir::{self, NewInode};
+use crate::namespace::name::{self, NameKind};
 use crate::record::Inode;
 use crate::tx::Tx;
-use crate::{extents, stripes};
 
 pub(super) struct New<'a> {
     pub parent: InodeId,

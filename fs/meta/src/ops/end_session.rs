@@ -3,10 +3,11 @@
 use forebay_types::{Errno, SessionId};
 use forebay_wire::meta::{MetaReply, Mutation};
 
+use crate::data::{pins, stripes};
 use crate::entry::Effect;
 use crate::error::Fault;
+use crate::session;
 use crate::tx::Tx;
-use crate::{pins, session, stripes};
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ended: SessionId) -> Result<MetaReply, Fault> {
     if m.cred.uid != 0 && m.id.session != ended {

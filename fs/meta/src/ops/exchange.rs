@@ -6,9 +6,9 @@ use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileExchange, MetaError, MetaReply, Mutation, XattrWhen};
 
 use super::{commit, xattr};
+use crate::data::{extents, stripes};
 use crate::error::Fault;
 use crate::tx::Tx;
-use crate::{extents, stripes};
 
 /// The expected and the new extents of a file.
 pub(super) struct Swap<'a> {

@@ -4,9 +4,10 @@ use forebay_types::{ByteRange, Errno, InodeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation};
 
 use super::commit;
+use crate::data::{extents, reservation};
 use crate::error::Fault;
+use crate::namespace::access;
 use crate::tx::Tx;
-use crate::{access, extents, reservation};
 
 /// The arguments of an `fallocate` call.
 #[derive(Clone, Copy)]

@@ -3,8 +3,8 @@
 use forebay_types::{Errno, StripeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation};
 
+use crate::data::stripes;
 use crate::error::Fault;
-use crate::stripes;
 use crate::tx::Tx;
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, given_up: &[StripeId], settled: bool) -> Result<MetaReply, Fault> {

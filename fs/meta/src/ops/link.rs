@@ -4,12 +4,12 @@ use bytes::Bytes;
 use forebay_types::{Errno, InodeId};
 use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
 
-use crate::access::{self, WRITE};
 use crate::error::Fault;
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::{dir, name};
 use crate::session::Outcome;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, link::Link, peer};
-use crate::{dir, name};
 
 pub(super) fn apply(
     tx: &mut Tx<'_>,

@@ -7,10 +7,11 @@ use forebay_types::{Errno, InodeId};
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation};
 
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::session::Outcome;
 use crate::tx::{MANY, NEIGHBOURS, Tx};
 use crate::txn::let_go;
-use crate::{dir, key, quota};
+use crate::{key, quota};
 
 /// How far a client's estimate of the shard's time may be ahead. Clocks drift, and differ between leaders. Within this
 /// limit the replay uses the client's timestamp, so that both sides end with the same rows.

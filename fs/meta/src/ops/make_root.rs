@@ -3,9 +3,9 @@
 use forebay_types::{Errno, FileKind, InodeId, LifetimeClass};
 use forebay_wire::meta::{MetaReply, Mutation};
 
-use crate::access::Inherited;
-use crate::dir::{self, NewInode};
 use crate::error::Fault;
+use crate::namespace::access::Inherited;
+use crate::namespace::dir::{self, NewInode};
 use crate::tx::Tx;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation) -> Result<MetaReply, Fault> {

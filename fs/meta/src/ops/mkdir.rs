@@ -4,10 +4,10 @@ use bytes::Bytes;
 use forebay_types::{FileKind, InodeId, NewMode};
 use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
 
-use crate::access::{self, Inherited, WRITE};
-use crate::dir::{self, NewInode};
 use crate::error::Fault;
-use crate::name;
+use crate::namespace::access::{self, Inherited, WRITE};
+use crate::namespace::dir::{self, NewInode};
+use crate::namespace::name;
 use crate::session::Outcome;
 use crate::shard::shard_of_directory;
 use crate::tx::Tx;

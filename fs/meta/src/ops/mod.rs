@@ -94,7 +94,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::ReserveInodes { count } => reserve::apply(tx, *count),
         MutateOp::Logged { ops } => logged::apply(tx, m, ops),
         MutateOp::Quota(change) => return quota::apply(tx, m, change),
-        MutateOp::Dedup(op) => return crate::dedup::apply(tx, m, op),
+        MutateOp::Dedup(op) => return crate::data::dedup::apply(tx, m, op),
         MutateOp::Purge { from } => purge::apply(tx, m, from.as_deref()),
         MutateOp::Repair(repair) => fsck::repair::apply(tx, m, repair),
         MutateOp::Snapshot(op) => snapshot::steps::apply(tx, m, *op),

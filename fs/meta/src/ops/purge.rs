@@ -10,9 +10,9 @@ use forebay_env::Key;
 use forebay_types::{Errno, FsId};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
 
+use crate::data::stripes;
 use crate::error::Fault;
 use crate::record::{ExtentRecord, TxnRecord, decode};
-use crate::stripes;
 use crate::tx::Tx;
 
 /// The tables whose keys begin with a filesystem. Those that make work for background tasks come first, and the usage

@@ -3,8 +3,8 @@
 use forebay_types::{Errno, FileKind, FsId, InodeId, OverSince, Owner};
 use forebay_wire::meta::{Budget, MetaReply, Mutation, QuotaChange, QuotaState};
 
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::quota::{self, BudgetRecord};
 use crate::session::Outcome;
 use crate::tx::Tx;

@@ -3,8 +3,8 @@
 use forebay_types::{FsId, InodeId};
 use forebay_wire::meta::MetaReply;
 
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::tx::Tx;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<MetaReply, Fault> {

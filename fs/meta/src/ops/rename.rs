@@ -5,15 +5,15 @@ use bytes::Bytes;
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId};
 use forebay_wire::meta::{MetaError, MetaReply, Mutation, RenameHow};
 
-use crate::access::{self, WRITE};
-use crate::dir;
 use crate::error::Fault;
-use crate::name::{self, NameKind};
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::dir;
+use crate::namespace::name::{self, NameKind};
+use crate::namespace::split::Names;
+use crate::namespace::tree;
 use crate::quota;
 use crate::record::Dentry;
 use crate::session::Outcome;
-use crate::split::Names;
-use crate::tree;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, closing::expected_parts, moved::Moved, rename::Rename};
 

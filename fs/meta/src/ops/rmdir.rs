@@ -4,12 +4,12 @@ use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
 use forebay_wire::meta::{MetaError, MetaReply, Mutation};
 
-use crate::access::{self, WRITE};
-use crate::dir;
 use crate::error::Fault;
-use crate::name::{self, NameKind};
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::dir;
+use crate::namespace::name::{self, NameKind};
+use crate::namespace::split::Names;
 use crate::session::Outcome;
-use crate::split::Names;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, closing::expected_parts, rmdir::Rmdir};
 

@@ -3,14 +3,15 @@
 use forebay_types::{ByteRange, Errno, InodeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation, SetAttr, SetTime};
 
-use crate::access::{self, SETGID, WRITE};
+use crate::data::extents;
 use crate::error::Fault;
+use crate::namespace::access::{self, SETGID, WRITE};
+use crate::namespace::{dir, frozen};
 use crate::record::Inode;
 use crate::session::Outcome;
 use crate::shard::has_extents;
 use crate::tx::Tx;
 use crate::txn::spread;
-use crate::{dir, extents, frozen};
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, set: &SetAttr) -> Result<Outcome, Fault> {
     let mut inode = dir::need_inode(tx, m.fs, ino)?;
@@ -31,7 +32,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, set: &SetAttr) 
     }
     if let Some(mode) = set.mode {
         let mut mode = mode & 0o7777;
-        if m.cred.uid != 0 && !crate::access::may_use_group(&m.cred, inode.attr.gid) {
+        if m.cred.uid != 0 && !crate::namespace::access::may_use_group(&m.cred, inode.attr.gid) {
             mode &= !SETGID;
         }
         inode.attr.mode = mode;
@@ -60,10 +61,9 @@ fn check(tx: &Tx<'_>, m: &Mutation, inode: &Inode, set: &SetAttr) -> Result<(), 
     if !root && set.uid.is_some_and(|uid| !owner || uid != inode.attr.uid) {
         return Err(Errno::NotPermitted);
     }
-    if set
-        .gid
-        .is_some_and(|gid| !root && !(owner && (gid == inode.attr.gid || crate::access::may_use_group(cred, gid))))
-    {
+    if set.gid.is_some_and(|gid| {
+        !root && !(owner && (gid == inode.attr.gid || crate::namespace::access::may_use_group(cred, gid)))
+    }) {
         return Err(Errno::NotPermitted);
     }
     if set.mode.is_some() && !owner {
@@ -104,7 +104,7 @@ fn resize(tx: &mut Tx<'_>, m: &Mutation, inode: &mut Inode, size: u64) -> Result
         inode.attr.truncations = inode.attr.truncations.wrapping_add(1);
     }
     if size <= inode.attr.size {
-        crate::reservation::release(tx, m.fs, inode, ByteRange::between(size, u64::MAX))?;
+        crate::data::reservation::release(tx, m.fs, inode, ByteRange::between(size, u64::MAX))?;
     }
     inode.attr.size = size;
     inode.attr.mtime = tx.now;

@@ -7,12 +7,13 @@ use forebay_types::{Errno, FsId, Location, StripeRef, limits};
 use forebay_wire::meta::{Loan, MetaReply, Mutation, PeerAction, SharedBytes};
 
 use super::commit;
+use crate::data::{extents, stripes};
 use crate::error::Fault;
+use crate::namespace::access;
 use crate::record::Inode;
 use crate::session::Outcome;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, borrow::Borrow};
-use crate::{access, extents, stripes};
 
 /// `is_hot_copy` allows an immutable destination, if only cold data is replaced.
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes, is_hot_copy: bool) -> Result<Outcome, Fault> {

@@ -3,10 +3,10 @@
 use forebay_types::{FileKind, InodeId, NewMode};
 use forebay_wire::meta::{MetaReply, Mutation};
 
-use crate::access::{self, WRITE};
-use crate::dir::{self, NewInode};
 use crate::entry::Effect;
 use crate::error::Fault;
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::dir::{self, NewInode};
 use crate::tx::Tx;
 
 pub(super) fn apply(

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
 use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
 
-use crate::access::{self, WRITE};
-use crate::dir;
 use crate::error::Fault;
-use crate::name::{self, NameKind};
+use crate::namespace::access::{self, WRITE};
+use crate::namespace::dir;
+use crate::namespace::name::{self, NameKind};
 use crate::session::Outcome;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, unlink::Unlink};

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, frozen, limits};
 use forebay_wire::meta::{MetaReply, Mutation, XattrWhen};
 
-use crate::access::{self, CAPABILITY, SETGID, STICKY, WRITE};
-use crate::acl;
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::access::{self, CAPABILITY, SETGID, STICKY, WRITE};
+use crate::namespace::acl;
+use crate::namespace::dir;
 use crate::record::Inode;
 use crate::session::Outcome;
 use crate::tx::Tx;
@@ -105,7 +105,7 @@ pub(super) fn set(
     }
     if name == frozen::XATTR {
         need_change(&inode, &m.cred, name)?;
-        crate::frozen::freeze(tx, m.fs, &mut inode)?;
+        crate::namespace::frozen::freeze(tx, m.fs, &mut inode)?;
         put(tx, m, &mut inode, (name, &Bytes::from_static(b"1")), when)?;
     } else {
         put(tx, m, &mut inode, (name, value), when)?;

@@ -6,12 +6,13 @@ use forebay_wire::meta::{MetaReply, ReadOp, SnapshotInode, SnapshotRead, Snapsho
 
 use super::versions::{self, PAGE_BYTES};
 use super::{View, space};
+use crate::data::extents;
 use crate::error::Fault;
+use crate::key;
 use crate::leader::open::OpenTable;
 use crate::read::Reader;
 use crate::record::{Inode, decode};
 use crate::tx::Tx;
-use crate::{extents, key};
 
 /// A page of inodes has at most this many that are unchanged and as many that have versions.
 const INODE_ROWS: usize = 512;

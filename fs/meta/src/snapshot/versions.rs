@@ -8,11 +8,11 @@ use forebay_env::{Key, KvError, Pair};
 use forebay_types::{FsId, Location};
 
 use super::SnapshotState;
+use crate::data::stripes;
 use crate::error::Fault;
 use crate::key::{self, Keys, Range, VERSIONS};
 use crate::record::{CookieRecord, Dentry, ExtentRecord, Inode, decode, encode};
 use crate::store::Store;
-use crate::stripes;
 use crate::tx::Tx;
 
 /// The tables whose rows have versions.

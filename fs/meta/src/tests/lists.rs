@@ -5,7 +5,7 @@ use forebay_types::{Acl, Cred, Errno, InodeId, NewMode, ShardId};
 use forebay_wire::meta::{MetaReply, MutateOp, NewNode, ReadOp, SetAttr, XattrWhen};
 
 use super::world::{World, entry, make};
-use crate::acl::{ACCESS, DEFAULT, encode};
+use crate::namespace::acl::{ACCESS, DEFAULT, encode};
 
 const S0: ShardId = ShardId(0);
 const TOP: InodeId = InodeId::ROOT;
@@ -20,7 +20,7 @@ fn set(ino: InodeId, name: &'static [u8], acl: &Acl) -> MutateOp {
 
 fn get(world: &mut World, ino: InodeId, name: &'static [u8]) -> Result<Acl, Errno> {
     match world.read(&Cred::ROOT, ino.shard(), &ReadOp::GetXattr { ino, name: Bytes::from_static(name) })? {
-        MetaReply::Bytes(bytes) => Ok(crate::acl::decode(&bytes).unwrap().unwrap()),
+        MetaReply::Bytes(bytes) => Ok(crate::namespace::acl::decode(&bytes).unwrap().unwrap()),
         other => panic!("{other:?}"),
     }
 }

@@ -5,7 +5,7 @@ use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, SetAttr};
 
 use super::bytes::{allocate, commit, extent, receipts, stripe_at};
 use super::world::{FS, World};
-use crate::ragged::is_fragmented;
+use crate::data::ragged::is_fragmented;
 use crate::record::Inode;
 use crate::{FragmentedFile, Input, MIN_EXTENTS, SMALL_BYTES};
 

@@ -13,9 +13,9 @@ use forebay_wire::meta::{
     Layout, MetaCall, MetaError, MetaReply, MutateOp, Mutation, NewNode, PeerAction, PeerStep, QuotaChange, ReadOp,
 };
 
-use crate::access::Inherited;
-use crate::dir::{self, NewInode};
 use crate::key::{Keys, StatePrefix};
+use crate::namespace::access::Inherited;
+use crate::namespace::dir::{self, NewInode};
 use crate::record::Inode;
 use crate::touch::directory_of;
 use crate::tx::Tx;

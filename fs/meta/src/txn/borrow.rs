@@ -1,4 +1,4 @@
-//! Cross-shard copy: takes [references](crate::loans) on the stripes at their owning shard, then maps the extents into
+//! Cross-shard copy: takes [references](crate::data::loans) on the stripes at their owning shard, then maps the extents into
 //! the file here.
 //!
 //! The file is not locked meanwhile. If it has changed by then, the copy fails with `Busy` and must be retried, because
@@ -9,10 +9,12 @@ use forebay_wire::meta::{Loan, MetaError, MetaReply, SharedBytes};
 use serde::{Deserialize, Serialize};
 
 use super::Next;
+use crate::data::loans;
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::ops::share;
+use crate::quota;
 use crate::tx::Tx;
-use crate::{dir, loans, quota};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Borrow {

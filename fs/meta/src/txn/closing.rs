@@ -8,7 +8,7 @@ use forebay_wire::meta::{MetaReply, PeerAction};
 use serde::{Deserialize, Serialize};
 
 use super::ShardAction;
-use crate::split::parts_of;
+use crate::namespace::split::parts_of;
 use crate::tx::Tx;
 
 /// Returns `ino`, followed by those partitions in the client's hint that are plausible for it.

@@ -1,7 +1,7 @@
 //! Background transactions that release references held in other shards. No client waits for them.
 //!
 //! They drop the links of remote files that a client unlinked in a delegated directory, batched per log entry. They
-//! also return [cross-shard stripe references](crate::loans).
+//! also return [cross-shard stripe references](crate::data::loans).
 
 use std::collections::BTreeMap;
 

@@ -6,8 +6,8 @@ use forebay_wire::meta::MetaReply;
 use serde::{Deserialize, Serialize};
 
 use super::Next;
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::tx::Tx;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

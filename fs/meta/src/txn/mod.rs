@@ -51,7 +51,7 @@ pub(crate) enum Plan {
     Moved(moved::Moved),
     LetGo(let_go::LetGo),
     Borrow(Box<borrow::Borrow>),
-    Pin(Box<crate::pins::PinTxn>),
+    Pin(Box<crate::data::pins::PinTxn>),
 }
 
 /// What a transaction does next.

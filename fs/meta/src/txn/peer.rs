@@ -9,16 +9,16 @@ use forebay_types::{Attr, Errno, FileKind, FsId, InodeId, limits};
 use forebay_wire::meta::{Look, MetaError, MetaReply, NewName, PeerAction, PeerStep, RenameHow, TxnId};
 
 use super::waits_for;
-use crate::access::{self, Inherited};
-use crate::dir::{self, NewInode};
+use crate::data::loans;
 use crate::error::Fault;
 use crate::key;
-use crate::loans;
-use crate::name::{self, NameKind};
+use crate::namespace::access::{self, Inherited};
+use crate::namespace::dir::{self, NewInode};
+use crate::namespace::name::{self, NameKind};
+use crate::namespace::split;
+use crate::namespace::tree;
 use crate::ops::rename::{Place, RenameTarget, check_arrival};
 use crate::quota::{self, Enforce};
-use crate::split;
-use crate::tree;
 use crate::tx::Tx;
 
 /// Executes a step, or returns its stored reply if it has run before.
@@ -128,7 +128,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             split::set_part(tx, fs, *ino, facts, *mtime).map(|()| MetaReply::Done)
         }
         PeerAction::Lend { loans } => loans::lend(tx, loans).map(|()| MetaReply::Done),
-        PeerAction::LendWhole { loans, borrowed } => crate::pins::lend_whole(tx, loans, borrowed),
+        PeerAction::LendWhole { loans, borrowed } => crate::data::pins::lend_whole(tx, loans, borrowed),
         PeerAction::Return { loans } => loans::drop_returned(tx, loans).map(|()| MetaReply::Done),
         PeerAction::TakeNames { dir } => split::take_names(tx, fs, *dir).map(|()| MetaReply::Done),
         PeerAction::GiveNames { part, names } => split::give_names(tx, fs, *part, names).map(|()| MetaReply::Done),

@@ -1,6 +1,6 @@
 //! Cross-shard rename, in three sequential commits.
 //!
-//! 1. Lock the old name, and [mark](crate::tree) a directory as moving. Then read from other shards ([`Look`]) to
+//! 1. Lock the old name, and [mark](crate::namespace::tree) a directory as moving. Then read from other shards ([`Look`]) to
 //!    check sticky-bit ownership, and that no directory becomes its own ancestor.
 //! 2. Create the new entry, or reserve it while [closing](super::closing) a directory there. Nothing can fail later.
 //! 3. Remove the old entry. Concurrently, insert a reserved name, update the moved inode, and drop the replaced one.
@@ -13,7 +13,7 @@
 //! `Check`](PeerAction::Check), so each stored reply records it. Two leaders may reach different verdicts. But a move
 //! that one found valid stays valid while the marks exist, so any step that succeeded decides for all.
 //!
-//! Entries are in directory partitions ([`crate::split`]), while parent pointers refer to the directory itself
+//! Entries are in directory partitions ([`crate::namespace::split`]), while parent pointers refer to the directory itself
 //! (`home`). Steps for this shard are sent in the same way as steps for others.
 
 use std::collections::BTreeSet;
@@ -26,10 +26,10 @@ use serde::{Deserialize, Serialize};
 use super::closing::Closing;
 use super::{Next, ShardAction};
 use crate::error::Fault;
+use crate::namespace::{access, dir, tree};
 use crate::ops::rename::RenameTarget;
 use crate::record::Inode;
 use crate::tx::Tx;
-use crate::{access, dir, tree};
 
 /// The replies that the rename is waiting for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::closing::Closing;
 use super::{Next, ShardAction};
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::tx::Tx;
 
 /// The replies that the rmdir is waiting for.

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Next;
 use crate::error::{Fault, ShardError};
+use crate::namespace::split::{self, Names};
 use crate::record::Inode;
-use crate::split::{self, Names};
 use crate::tx::Tx;
 
 /// The step that the split is waiting for, with the index of its partition.

@@ -5,8 +5,8 @@ use forebay_wire::meta::{MetaReply, Mutation, PartFacts, PeerAction};
 use serde::{Deserialize, Serialize};
 
 use super::{Next, Plan};
-use crate::dir;
 use crate::error::Fault;
+use crate::namespace::dir;
 use crate::session::Outcome;
 use crate::tx::Tx;
 use crate::txn;

@@ -24,9 +24,9 @@ use super::outbox::Outbox;
 use super::replica::{FollowUp, Replica, Waiter, answer};
 use super::transport::Transport;
 use super::{Crowded, OnLeadership, Table, read_lock, transfer};
-use crate::clock::Clock;
-use crate::peers::SharedMap;
-use crate::placement::MapPlacement;
+use crate::cluster::peers::SharedMap;
+use crate::host::clock::Clock;
+use crate::metadata::placement::MapPlacement;
 
 /// Maximum work items per iteration.
 const BATCH: usize = 512;
@@ -463,8 +463,9 @@ impl Driver {
         drop(shard);
         if let Some(map) = map.filter(|map| map.epoch > self.map.epoch()) {
             // No flush: this is only a cache for the next start, and the group's state is authoritative.
-            crate::identity::store_map(&*self.kv, &map, Durability::Buffered).map_err(|error| error.to_string())?;
-            crate::peers::log_changes(&self.map.get(), &map);
+            crate::host::identity::store_map(&*self.kv, &map, Durability::Buffered)
+                .map_err(|error| error.to_string())?;
+            crate::cluster::peers::log_changes(&self.map.get(), &map);
             self.map.learn(&map);
             self.client.learn(map);
         }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::locks::ShardLocks;
 use super::waiters::{Topic, Waiters};
 use super::{Metadata, ReplicaHandle};
-use crate::clock::Clock;
+use crate::host::clock::Clock;
 
 /// Interval between checks for expired leases.
 pub(super) const LAPSE_INTERVAL: Duration = Duration::from_millis(250);

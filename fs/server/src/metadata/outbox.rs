@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::driver::Work;
 use super::{ReplicaHandle, read_lock};
-use crate::clock::Clock;
+use crate::host::clock::Clock;
 
 /// Timeout of one RPC.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -22,8 +22,8 @@ use super::lead::LeaderLease;
 use super::leases::{LeaseAccount, SharedLeaderState};
 use super::wants::QuotaDemands;
 use super::{AnyShard, CONTENDED_SPLIT_DIVISOR, read_lock};
-use crate::clock::Clock;
-use crate::placement::MapPlacement;
+use crate::host::clock::Clock;
+use crate::metadata::placement::MapPlacement;
 
 /// Applied entries kept in the log for replicas that are behind.
 const LOG_KEPT: u64 = 8192;

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::driver::Work;
 use super::pulse::LatencyStats;
-use crate::peers::SharedMap;
+use crate::cluster::peers::SharedMap;
 
 /// Maximum frames queued per host.
 const QUEUE: usize = 256;

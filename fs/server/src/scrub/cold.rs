@@ -15,8 +15,8 @@ use forebay_wire::tier::TierError;
 use futures::future::{FutureExt, join_all};
 
 use super::Scrubber;
+use crate::metadata::paths;
 use crate::mover::{Stores, read_object};
-use crate::paths;
 
 /// Extents that are checked concurrently.
 const CONCURRENCY: usize = 16;

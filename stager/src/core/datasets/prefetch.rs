@@ -5,11 +5,11 @@ use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 
 use super::{Catalog, Dataset, DatasetAction, Prefetch, Target, too_large};
-use crate::core::comment::short_size;
 use crate::core::effect::{Effect, Probed};
 use crate::core::ids::Millis;
-use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
+use crate::core::stages::plan::user_problem;
+use crate::core::user::comment::short_size;
 
 /// Pause before a source that could not be reached is listed again.
 const RETRY_MS: Millis = 10_000;

@@ -11,8 +11,8 @@ use crate::core::Core;
 use crate::core::effect::Effect;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::record::{Record, Release, Stage};
-use crate::core::relief::{Eviction, Pushback};
-use crate::core::slurm_job::SlurmState;
+use crate::core::slurm::slurm_job::SlurmState;
+use crate::core::stages::relief::{Eviction, Pushback};
 
 /// Maximum number of scratch directories that are evicted at once.
 const SCRATCH_AT_ONCE: usize = 4;

@@ -10,7 +10,7 @@ use crate::core::effect::Effect;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::live::JOBS_AT_ONCE;
 use crate::core::record::{InputRecord, Record, Stage};
-use crate::core::slurm_job::SlurmState;
+use crate::core::slurm::slurm_job::SlurmState;
 
 /// A pass reads every active job and dataset. For this many of them, the next pass waits one millisecond longer.
 const ENTRIES_PER_MS: usize = 20;

@@ -12,13 +12,13 @@ use forebay_wire::stager::Problem;
 use super::schedule::{Demands, Rank};
 use super::{Catalog, Dataset, DatasetAction, Residency, Target};
 use crate::core::Core;
-use crate::core::comment::short_size;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::live::JOBS_AT_ONCE;
-use crate::core::plan::user_problem;
 use crate::core::record::{Record, Stage};
-use crate::core::relief::Pushback;
+use crate::core::stages::plan::user_problem;
+use crate::core::stages::relief::Pushback;
+use crate::core::user::comment::short_size;
 
 /// Interval between measurements while jobs are active, and otherwise.
 const MEASURE_MS: (Millis, Millis) = (2_000, 10_000);

@@ -15,9 +15,9 @@ use crate::core::Core;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::Millis;
 use crate::core::live::JOBS_AT_ONCE;
-use crate::core::plan::user_problem;
 use crate::core::record::{InputRecord, OutputRecord, OutputState, Record, Stage};
-use crate::core::slurm_job::SlurmState;
+use crate::core::slurm::slurm_job::SlurmState;
+use crate::core::stages::plan::user_problem;
 
 /// The error code of a job whose parent has not delivered.
 pub(crate) const UPSTREAM: &str = "E-IN-UPSTREAM";

@@ -7,14 +7,14 @@ use forebay_types::{Errno, FsId, Geometry, InodeId, Owner, SessionId, Space, Str
 use forebay_wire::meta::Loan;
 
 use super::{each, readable};
+use crate::data::loans;
+use crate::data::slots;
+use crate::data::stripes::{self, ERASE_GRACE_SECS};
 use crate::error::Fault;
 use crate::fsck::owners::count;
 use crate::key;
-use crate::loans;
 use crate::quota;
 use crate::record::{Counters, ExtentRecord, Inode, StripeRecord, StripeState, decode, encode};
-use crate::slots;
-use crate::stripes::{self, ERASE_GRACE_SECS};
 use crate::tx::Tx;
 use crate::txn;
 

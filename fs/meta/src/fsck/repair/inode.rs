@@ -6,15 +6,15 @@ use bytes::Bytes;
 use forebay_types::{ByteRange, Extent, FileKind, FsId, InodeId, Location, limits};
 
 use super::{each, inode_of, replacement_inode};
-use crate::dir::FIRST_COOKIE;
+use crate::data::extents::is_inline;
+use crate::data::ragged::is_fragmented;
 use crate::error::Fault;
-use crate::extents::is_inline;
 use crate::fsck::examine::belongs;
 use crate::fsck::space::is_sound;
 use crate::key;
-use crate::name::{self, NameKind};
+use crate::namespace::dir::FIRST_COOKIE;
+use crate::namespace::name::{self, NameKind};
 use crate::ops::xattr;
-use crate::ragged::is_fragmented;
 use crate::record::{CookieRecord, Dentry, ExtentRecord, Inode, decode};
 use crate::shard::has_extents;
 use crate::tx::Tx;
@@ -188,7 +188,7 @@ fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, Extent
     for Extent { range, location } in cut {
         tx.put(tx.keys.extent(fs, ino, range.offset), &ExtentRecord { len: range.len, location });
     }
-    crate::reservation::recount(&mut inode.reservation, &kept);
+    crate::data::reservation::recount(&mut inode.reservation, &kept);
     let allocated = allocated.saturating_add(inode.reservation.unused_bytes);
     (inode.attr.allocated_bytes, inode.attr.cold_bytes) = (allocated, cold);
     (inode.extents, inode.attr.saved_bytes, inode.inline) = (count, saved, inline);

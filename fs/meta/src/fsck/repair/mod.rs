@@ -13,18 +13,18 @@ use forebay_types::{Errno, FileKind, FsId, InodeId, LifetimeClass, Space};
 use forebay_wire::meta::{Held, MetaReply, Mutation, QuotaState, Repair, TxnId};
 
 use super::look::{holder, readable};
-use crate::access::Inherited;
-use crate::dir::{self, NewInode};
 use crate::entry::Effect;
 use crate::error::{Fault, ShardError};
 use crate::key::{self, Range};
+use crate::namespace::access::Inherited;
+use crate::namespace::dir::{self, NewInode};
+use crate::namespace::split::Names;
 use crate::quota::BudgetRecord;
 use crate::record::{
     CookieRecord, Counters, Dentry, ExtentRecord, FragmentedRecord, Inode, Record, SlotRecord, StripeRecord, TxnRecord,
     decode,
 };
 use crate::snapshot::versions;
-use crate::split::Names;
 use crate::tx::Tx;
 
 /// Rows read at a time.
@@ -117,7 +117,7 @@ fn row(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Fault> {
     match key.first() {
         Some(b'C') => accounts::counters(tx),
         Some(b'F' | b'V') => accounts::usage(tx, key::fs_of(&whole)),
-        Some(&key::HINTS) => crate::dedup::add_totals(tx, key::fs_of(&whole), 0, -1),
+        Some(&key::HINTS) => crate::data::dedup::add_totals(tx, key::fs_of(&whole), 0, -1),
         Some(b'S') => accounts::stripes(tx, &[key::stripe_of(&whole)]),
         _ => Ok(()),
     }
@@ -142,7 +142,7 @@ fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
         Some(b'V') => reads::<Space>(value) && key::owner_at(key.get(5..).unwrap_or_default()).is_some(),
         Some(b'W') => reads::<BudgetRecord>(value),
         Some(b'Y') => reads::<QuotaState>(value),
-        Some(&key::HINTS) => crate::dedup::sound(key, value).is_some(),
+        Some(&key::HINTS) => crate::data::dedup::sound(key, value).is_some(),
         Some(&key::LOANS) => super::loans::sound(tx.me, key, value).is_some(),
         Some(b'T') => {
             let number = key::number(key, 1);

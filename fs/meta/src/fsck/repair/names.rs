@@ -6,11 +6,11 @@ use forebay_wire::meta::PartFacts;
 use forebay_wire::meta::split::FIRST_PART_COOKIE;
 
 use super::{each, inode_of};
-use crate::dir;
 use crate::error::Fault;
 use crate::fsck::look::readable;
+use crate::namespace::dir;
+use crate::namespace::split::{self, Names, Part};
 use crate::record::{CookieRecord, Dentry, Inode, decode};
-use crate::split::{self, Names, Part};
 use crate::tx::Tx;
 
 /// The inode, unless it has changed since it was judged.

@@ -1,5 +1,5 @@
 //! The reads that precede a rename step. They check ownership for sticky directories, that the caller may move each
-//! directory, and that no directory becomes its own ancestor ([`crate::tree`]).
+//! directory, and that no directory becomes its own ancestor ([`crate::namespace::tree`]).
 //!
 //! Each shard returns as much of the path to the root as it stores. Where the path leaves a shard, the parent's shards
 //! are asked whether the child is marked as moving. The child's move may have finished between those two reads, so at

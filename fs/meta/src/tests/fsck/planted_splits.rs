@@ -5,8 +5,8 @@ use forebay_types::{FileKind, InodeId, ShardId};
 use forebay_wire::meta::{DirEntry, Finding, FsckHold, Held};
 
 use super::{ROOT, assert_clean, assert_repaired};
+use crate::namespace::split::Names;
 use crate::record::{CookieRecord, Counters, Dentry, Inode, TxnRecord, decode};
-use crate::split::Names;
 use crate::tests::world::{FS, World};
 
 /// The split threshold, in entries.

@@ -99,7 +99,7 @@ fn permission_changes_reach_all_partitions() {
     let list: &[u8] =
         &[2, 0, 0, 0, 1, 0, 7, 0, 0xff, 0xff, 0xff, 0xff, 4, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 32, 0, 0, 0];
     let list = Bytes::from([list, &[0xff, 0xff, 0xff, 0xff]].concat());
-    let (name, when) = (Bytes::from_static(crate::acl::DEFAULT), XattrWhen::Always);
+    let (name, when) = (Bytes::from_static(crate::namespace::acl::DEFAULT), XattrWhen::Always);
     world.ok(&USER, dir.shard(), MutateOp::SetXattr { ino: dir, name, value: list, when });
     for n in 0..20 {
         let ino = world.make_file(&USER, dir, &format!("l{n}")).unwrap();

@@ -60,7 +60,7 @@ impl<'a> Source<'a> {
                 data => return data,
             };
         let ino = upload::ino_of(file);
-        let mut paths = crate::paths::find(&self.work.filesystem().await?, Some(id), [ino].into()).await;
+        let mut paths = crate::metadata::paths::find(&self.work.filesystem().await?, Some(id), [ino].into()).await;
         let reason = format!(
             "cannot be read ({cause}): put the object back and upload again, or remove the file, delete this upload and \
              upload a new snapshot; 'forebay scrub' lists all such files"

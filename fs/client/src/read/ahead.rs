@@ -1,0 +1,222 @@
+//! Read-ahead: fetches the data that sequential readers will want next.
+//!
+//! A caller announces each read before it makes it. [`readers`] finds the stream that the read continues, and the bytes
+//! ahead of it are fetched into [`blocks`], where every read looks first. A block is dropped as soon as it has been read,
+//! so its memory goes back to the buffer pool while the processor still caches it.
+
+mod blocks;
+mod readers;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeId, StripeRef, limits};
+use tokio::sync::Notify;
+
+use self::blocks::Block;
+pub(crate) use self::blocks::{Blocks, Source};
+use self::readers::{Held, Readers};
+use crate::cluster::RetryBudget;
+use crate::filesystem::Filesystem;
+use crate::read::around::stored_range;
+
+/// Smaller reads are not announced: the kernel merges those of a stream.
+const MIN_READ_BYTES: u64 = 32 << 10;
+/// A reader that has been idle for one to two times this long loses its blocks.
+const IDLE: Duration = Duration::from_secs(1);
+/// The same when memory is short.
+const IDLE_WHEN_FULL: Duration = Duration::from_millis(100);
+/// How long a read waits for the extents ahead of it.
+const EXTENTS_PATIENCE: Duration = Duration::from_millis(200);
+/// Parts of a stripe are fetched in one piece, gaps included, if that is at most this many times their size.
+const MAX_SPAN_FACTOR: u64 = 2;
+
+/// How long the bytes of a read stay in memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keep {
+    UntilRead,
+    /// The kernel is about to ask for them too, to fill its page cache.
+    UntilReadTwice,
+}
+
+impl Keep {
+    pub fn of(is_read_twice: bool) -> Self {
+        if is_read_twice { Self::UntilReadTwice } else { Self::UntilRead }
+    }
+}
+
+/// Keeps prefetched data in memory until it is dropped.
+#[derive(Default)]
+#[must_use = "the data may be dropped before it is read"]
+pub struct Prefetched(Vec<Arc<Block>>);
+
+impl Prefetched {
+    /// Waits until each fetch has ended, successfully or not.
+    pub async fn fetched(&self) {
+        for block in &self.0 {
+            block.data.wait().await;
+        }
+    }
+}
+
+/// The sequential readers of a client.
+#[derive(Default)]
+pub(crate) struct ReadAhead {
+    /// How far ahead of one reader data is fetched.
+    window_bytes: AtomicU64,
+    readers: Mutex<Readers>,
+    /// Signals that there are readers or blocks.
+    is_active: Notify,
+}
+
+impl ReadAhead {
+    fn readers(&self) -> MutexGuard<'_, Readers> {
+        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Filesystem {
+    /// Sets how far the client reads ahead of the reads that are [announced](Self::read_ahead_of). The default is 0.
+    pub fn set_read_ahead(&self, bytes: u64) {
+        self.read_ahead.window_bytes.store(bytes, Relaxed);
+    }
+
+    /// Announces a read, and fetches ahead of it if it continues earlier ones. Hold the result until the read has ended.
+    /// With `is_read_twice`, the read's own bytes stay in memory for a second read that follows at once.
+    pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange, is_read_twice: bool) -> Prefetched {
+        // Without a lease, the extents ahead would cost an RPC each time.
+        let Some(attr) = (read.len >= MIN_READ_BYTES).then(|| self.shards.leases.attr(ino)).flatten() else {
+            return Prefetched::default();
+        };
+        let extents = async |wanted| {
+            let file = self.files.get(ino);
+            let known = tokio::time::timeout(EXTENTS_PATIENCE, self.extents(&file, wanted)).await.ok()?.ok()?;
+            // Other cold data is about to be recalled.
+            let reads_through = file.lock().reads_through;
+            Some(known.parts(wanted).filter(|part| reads_through || stored_range(part).is_some()).collect())
+        };
+        Box::pin(self.prefetch((ino, attr.size), read, Keep::of(is_read_twice), extents)).await
+    }
+
+    /// [`Self::read_ahead_of`] for a file of `size` bytes, with a function that finds the clipped extents of a range.
+    pub(crate) async fn prefetch(
+        &self,
+        (ino, size): (InodeId, u64),
+        read: ByteRange,
+        keep: Keep,
+        extents: impl AsyncFnOnce(ByteRange) -> Option<Vec<Extent>>,
+    ) -> Prefetched {
+        let (window, file) = (self.read_ahead.window_bytes.load(Relaxed), (self.id(), ino));
+        let is_whole_file = read.offset == 0 && read.end() >= size && keep == Keep::UntilRead;
+        if window == 0 || read.len < MIN_READ_BYTES || is_whole_file {
+            return Prefetched::default();
+        }
+        let (id, wanted) = {
+            let mut readers = self.read_ahead.readers();
+            let budget = (self.cluster().options().dirty_limit_bytes / 2).max(2 * window);
+            if self.blocks.bytes() >= budget {
+                readers.expire(IDLE_WHEN_FULL);
+            }
+            let (has_room, reader) = (self.blocks.bytes() < budget, readers.at(file, read.offset));
+            let wanted =
+                reader.stream.advance(read, if has_room { window } else { 0 }, has_room && keep != Keep::UntilRead);
+            match wanted.map(|wanted| ByteRange::between(wanted.offset, wanted.end().min(size))) {
+                Some(wanted) if !wanted.is_empty() => (reader.id, wanted),
+                _ => return self.while_active(reader.consume(read)),
+            }
+        };
+        let (mut held, reads) = (Vec::new(), if keep == Keep::UntilRead { 1 } else { 2 });
+        for part in extents(wanted).await.unwrap_or_default() {
+            self.fetch_part(ino, &part, |range, block| held.push(Held { range, unread: range.len * reads, block }));
+        }
+        let mut readers = self.read_ahead.readers();
+        let Some(reader) = readers.with_id(file, id) else { return self.while_active(Vec::new()) };
+        reader.held.extend(held);
+        self.while_active(reader.consume(read))
+    }
+
+    fn while_active(&self, blocks: Vec<Arc<Block>>) -> Prefetched {
+        self.read_ahead.is_active.notify_one();
+        Prefetched(blocks)
+    }
+
+    /// Starts fetching an extent, and passes each of its blocks to `hold`, with the bytes of the file that it is for.
+    fn fetch_part(&self, ino: InodeId, part: &Extent, mut hold: impl FnMut(ByteRange, Arc<Block>)) {
+        if let Some((at, len)) = stored_range(part) {
+            self.stripe_blocks(at, len).into_iter().for_each(|block| hold(part.range, block));
+        } else if let Location::Object(object) = &part.location {
+            for done in (0..part.range.len).step_by(limits::COLD_READ_BYTES as usize) {
+                let range = ByteRange::new(
+                    part.range.offset + done,
+                    (part.range.len - done).min(limits::COLD_READ_BYTES.into()),
+                );
+                hold(
+                    range,
+                    self.object_block(ObjectRef { offset: object.offset + done, ..object.clone() }, ino, range),
+                );
+            }
+        }
+    }
+
+    /// The blocks with these bytes of a stripe. Starts fetching them unless another reader has.
+    fn stripe_blocks(&self, at: StripeRef, len: u32) -> Vec<Arc<Block>> {
+        let (source, range) = (Source::Stripe(at.stripe), u64::from(at.offset)..u64::from(at.offset + len));
+        self.blocks.covering(&source, range.clone()).unwrap_or_else(|| {
+            let block = self.blocks.add(source, range);
+            let (this, fetched) = (self.clone(), block.clone());
+            tokio::spawn(async move { drop(fetched.data.set(this.fetch_ahead(at, len).await)) });
+            vec![block]
+        })
+    }
+
+    fn object_block(&self, object: ObjectRef, ino: InodeId, range: ByteRange) -> Arc<Block> {
+        let (place, len) = (Some((ino, range.offset)), range.len);
+        let block = self.blocks.add(Source::of_object(&object), object.offset..object.offset + len);
+        let (this, fetched) = (self.clone(), block.clone());
+        tokio::spawn(async move {
+            let data = this.fetch_from_tier((&object, place), len, &mut RetryBudget::new(Duration::ZERO)).await;
+            drop(fetched.data.set(data.ok()));
+        });
+        block
+    }
+
+    /// Starts fetching the hot data of these extents, with one request for all that share a stripe.
+    pub(crate) fn prefetch_stripes<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
+        let mut by_stripe: BTreeMap<StripeId, Vec<(StripeRef, u32)>> = BTreeMap::new();
+        extents.filter_map(stored_range).for_each(|part| by_stripe.entry(part.0.stripe).or_default().push(part));
+        let mut blocks = Vec::new();
+        for mut parts in by_stripe.into_values() {
+            parts.sort_unstable_by_key(|(at, _)| at.offset);
+            let (first, end) = (parts[0].0, parts.iter().map(|(at, len)| at.offset + len).max().unwrap_or(0));
+            let wanted: u64 = parts.iter().map(|(_, len)| u64::from(*len)).sum();
+            if u64::from(end - first.offset) <= MAX_SPAN_FACTOR * wanted {
+                parts = vec![(first, end - first.offset)];
+            }
+            blocks.extend(parts.into_iter().flat_map(|(at, len)| self.stripe_blocks(at, len)));
+        }
+        self.while_active(blocks)
+    }
+
+    /// Drops what was read ahead in a file that is no longer open.
+    pub(crate) fn end_read_ahead(&self, ino: InodeId) {
+        if self.read_ahead.window_bytes.load(Relaxed) > 0 {
+            self.read_ahead.readers().forget((self.id(), ino));
+        }
+    }
+
+    /// Background task that frees the blocks of idle readers.
+    pub(crate) async fn trim_read_ahead(self) {
+        loop {
+            self.read_ahead.is_active.notified().await;
+            let mut is_active = true;
+            while is_active {
+                // No event signals that a reader has stopped, so wait on a timer.
+                tokio::time::sleep(IDLE).await;
+                is_active = self.read_ahead.readers().expire(IDLE);
+                is_active |= self.blocks.prune();
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Reads stripe data from the nearest source: the read-around cache, read-ahead, the node's read cache, or the drives.
+
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_cache::{ReadAround, StrideDetector, join, part};
+use forebay_direct::BufferPool;
+use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::ClientError;
+use crate::cluster::RetryBudget;
+use crate::filesystem::Filesystem;
+use crate::read::ahead::Source;
+use crate::stripe::{ReadError, Stripes};
+
+/// Unused read-around data is evicted after one to two times this interval.
+const KEPT_FOR: Duration = Duration::from_secs(30);
+
+/// Timeout for a widened read or a prefetch. A hung drive must not stall a reader that needs none of its data.
+const TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The read-around cache ([`ReadAround`]) and the stride detector, shared between tasks.
+pub(crate) struct ReadAroundCache {
+    core: Mutex<ReadAround>,
+    strides: Mutex<StrideDetector>,
+    /// Signals that the cache holds data.
+    some: Notify,
+    /// Signals that a prefetch finished or failed.
+    news: Notify,
+}
+
+impl ReadAroundCache {
+    /// Creates a cache of at most `most_bytes`.
+    pub fn new(most_bytes: u64) -> Self {
+        Self {
+            core: Mutex::new(ReadAround::new(most_bytes)),
+            strides: Mutex::default(),
+            some: Notify::new(),
+            news: Notify::new(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ReadAround> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Caches consecutive pieces of a stripe from `start` on. Copies them out of the buffer pool, which they would
+    /// drain.
+    pub fn keep(&self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
+        let pieces = pieces.into_iter().map(|piece| BufferPool::global().copy_out(piece)).collect();
+        self.lock().keep(stripe, start, pieces);
+        self.some.notify_one();
+    }
+
+    /// An extent's data, if it is cached.
+    pub fn cached_data(&self, extent: &Extent) -> Option<Bytes> {
+        let Location::Stripe(at) = extent.location else { return None };
+        let found = self.lock().find(at.stripe, &(at.offset..at.offset + extent.range.len as u32));
+        found.map(join)
+    }
+
+    /// Returns cached stripe data, waiting briefly for a prefetch in flight.
+    async fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            // Subscribe before checking, so that no notification is missed.
+            let news = self.news.notified();
+            {
+                let mut core = self.lock();
+                let found = core.find(stripe, wanted);
+                if found.is_some() || !core.is_prefetching(stripe, wanted) {
+                    return found;
+                }
+            }
+            timeout_at(until, news).await.ok()?;
+        }
+    }
+}
+
+/// The bytes of a stripe that hold an extent's data, compressed or not.
+pub(crate) fn stored_range(extent: &Extent) -> Option<(StripeRef, u32)> {
+    match &extent.location {
+        Location::Stripe(at) => Some((*at, extent.range.len as u32)),
+        Location::Compressed(frame) => {
+            let stored = frame.window(extent.range.len as u32).stored;
+            Some((StripeRef { offset: stored.start, ..frame.at }, stored.len() as u32))
+        }
+        Location::Hole | Location::Inline(_) | Location::Object(_) => None,
+    }
+}
+
+impl Filesystem {
+    /// Reads `len` bytes of a stripe, as consecutive pieces.
+    pub(crate) async fn fetch_stored(
+        &self,
+        at: StripeRef,
+        len: u32,
+        attempts: &mut RetryBudget,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let wanted = at.offset..at.offset + len;
+        if let Some(pieces) = self.read_around.find(at.stripe, &wanted).await {
+            return Ok(pieces);
+        }
+        if let Some(pieces) = self.blocks.find(&Source::Stripe(at.stripe), wanted.start.into()..wanted.end.into()).await
+        {
+            return Ok(pieces);
+        }
+        if let Some(kept) = self.fetch_from_read_cache(at, len).await {
+            return Ok(vec![kept]);
+        }
+        let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
+        let range = self.read_around.lock().widen(at.stripe, data_bytes, wanted.clone());
+        if range != wanted {
+            // No retries: the wanted range may be readable even if the whole region is not.
+            let (once, all) = (&mut RetryBudget::new(Duration::ZERO), StripeRef { offset: range.start, ..at });
+            let read = self.fetch_from_drives(&self.stripes, all, range.end - range.start, once);
+            if let Ok(Ok(pieces)) = timeout(TIMEOUT, read).await {
+                let from = (wanted.start - range.start) as usize;
+                let found = part(&pieces, from..from + len as usize)
+                    .ok_or(ReadError::Failed(ClientError::UnexpectedReply { what: "a stripe's bytes" }))?;
+                self.read_around.keep(at.stripe, range.start, pieces);
+                return Ok(vec![found]);
+            }
+        }
+        self.fetch_from_drives(&self.stripes, at, len, attempts).await
+    }
+
+    async fn fetch_from_read_cache(&self, at: StripeRef, len: u32) -> Option<Bytes> {
+        let stored = self.read_cache.get()?.read(at.stripe, at.offset..at.offset + len).await?;
+        self.stripes.decrypt(at, vec![stored]).await.ok()?.pop()
+    }
+
+    /// Makes one attempt to read stripe data ahead of a reader.
+    pub(crate) async fn fetch_ahead(&self, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
+        let cached = self.read_around.lock().find(at.stripe, &(at.offset..at.offset + len));
+        if cached.is_some() {
+            return cached;
+        }
+        match self.fetch_from_read_cache(at, len).await {
+            Some(kept) => Some(vec![kept]),
+            None => {
+                let once = &mut RetryBudget::new(Duration::ZERO);
+                self.fetch_from_drives(&self.stripes.reading_ahead(), at, len, once).await.ok()
+            }
+        }
+    }
+
+    /// Records a read through `handle`, and starts prefetches if the reads are strided.
+    pub fn reads(&self, handle: u64, ino: InodeId, wanted: ByteRange) {
+        if self.shards.cluster.options().read_around_bytes == 0 {
+            return;
+        }
+        let next = self.read_around.strides.lock().unwrap_or_else(PoisonError::into_inner).reads(handle, wanted);
+        for range in next {
+            tokio::spawn(self.clone().prefetch_record(ino, range));
+        }
+    }
+
+    /// Bytes of read-around and prefetched data in memory.
+    #[must_use]
+    pub fn read_around_usage(&self) -> u64 {
+        self.read_around.lock().bytes()
+    }
+
+    async fn prefetch_record(self, ino: InodeId, range: ByteRange) {
+        // A file that is being read is in the table.
+        let Some(file) = self.files.find(ino) else { return };
+        let known = match self.extents(&file, range).await {
+            Ok(known) => known,
+            Err(error) => return tracing::debug!(%ino, ?range, %error, "read prefetch failed"),
+        };
+        for part in known.parts(range) {
+            let Some((at, len)) = stored_range(&part) else { continue };
+            if self.read_around.lock().expect(at.stripe, at.offset) {
+                self.run_prefetch(at, len).await;
+            }
+        }
+    }
+
+    /// Runs an announced prefetch.
+    async fn run_prefetch(&self, at: StripeRef, len: u32) {
+        let attempts = &mut RetryBudget::new(Duration::ZERO);
+        match timeout(TIMEOUT, self.fetch_from_drives(&self.stripes, at, len, attempts)).await {
+            Ok(Ok(pieces)) => self.read_around.keep(at.stripe, at.offset, pieces),
+            // A reader that needs the data fetches it itself and reports the error.
+            _ => self.read_around.lock().abort_prefetch(at.stripe, at.offset),
+        }
+        self.read_around.news.notify_waiters();
+    }
+
+    /// Reads stripe data from the drives, as consecutive pieces, and offers it to the node's read cache.
+    async fn fetch_from_drives(
+        &self,
+        stripes: &Stripes,
+        at: StripeRef,
+        len: u32,
+        attempts: &mut RetryBudget,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let pieces = stripes.read(at, len, attempts).await?;
+        if let Some(cache) = self.read_cache.get() {
+            let mut start = at.offset;
+            for piece in &pieces {
+                cache.offer(at.stripe, start, piece);
+                start += piece.len() as u32;
+            }
+        }
+        stripes.decrypt(at, pieces).await.map_err(ReadError::Failed)
+    }
+
+    /// Background task that frees unused read-around data.
+    pub(crate) async fn trim_read_around(self) {
+        loop {
+            self.read_around.some.notified().await;
+            while self.read_around.lock().bytes() > 0 {
+                // No event signals that data went unused, so wait on a timer.
+                tokio::time::sleep(KEPT_FOR).await;
+                self.read_around.lock().sweep();
+            }
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! A host's part in the cluster group, and what it coordinates while it leads that group.
+
+pub(crate) mod heartbeat;
+pub(crate) mod peers;
+pub(crate) mod quota;
+pub(crate) mod recovery;
+pub(crate) mod service;
+pub(crate) mod snapshots;
+pub(crate) mod upgrade;

@@ -1,0 +1,292 @@
+//! Delivery while a job runs: `forebay job out`, and `every=`.
+//!
+//! The files are first cloned, which shares their data, so that the job can change them at once. The clone is then
+//! exported and removed. Each copy is one more output of the record, so it is retried, parked and reported like the
+//! others. Outputs to the same place are exported in the order in which they were taken.
+
+use forebay_directive::{Conflict, Output, Scratch, ScratchPath, Uri, ValueError, When};
+use forebay_wire::stager::{OutRequest, OutputStatus, Problem, Refusal};
+use serde::{Deserialize, Serialize};
+
+use crate::core::Core;
+use crate::core::datasets::overlap;
+use crate::core::effect::{Effect, Slot};
+use crate::core::ids::{JobKey, Millis};
+use crate::core::reconciler::Reconciler;
+use crate::core::record::{OutputRecord, OutputState, Record, Stage};
+use crate::core::stages::plan::substitutions;
+use crate::core::stages::stage_out::NO_PATH;
+use crate::core::user::status;
+
+/// The most copies in a record. The oldest one that is over makes room for a new one.
+const COPIES_MAX: usize = 32;
+
+/// What an output that is a copy has beyond an `out` line.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct CopyRecord {
+    /// Numbers the job's copies, and names the clone.
+    pub serial: u32,
+    /// The `out` line that has the same destination. The two may replace each other's objects.
+    pub line: Option<u32>,
+    /// Whether that line's `every=` asked for it.
+    pub is_periodic: bool,
+    /// When it was requested.
+    pub at_ms: Millis,
+    /// The state of its clone.
+    pub clone: CloneState,
+}
+
+/// The state of a copy's clone.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum CloneState {
+    /// It does not exist yet.
+    Wanted,
+    /// It exists.
+    Made,
+    /// It is no longer needed, and has been removed.
+    Removed,
+}
+
+/// How far a copy has come.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopyStatus {
+    /// Whether the job may change the files again.
+    pub is_cloned: bool,
+    /// Whether it has been delivered or has failed.
+    pub is_over: bool,
+    /// What users see of it.
+    pub output: OutputStatus,
+}
+
+fn without_code(error: ValueError) -> String {
+    format!("{}; {}", error.text, error.remedy)
+}
+
+impl OutputRecord {
+    pub(in crate::core) fn is_periodic_copy(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.is_periodic)
+    }
+
+    /// Whether it is a copy that needs nothing more.
+    fn is_spent_copy(&self) -> bool {
+        let is_given_up = self.state == OutputState::Dropped && self.is_periodic_copy();
+        self.copy.is_some() && (matches!(self.state, OutputState::Committed | OutputState::Skipped) || is_given_up)
+    }
+
+    fn has_clone(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.clone == CloneState::Made)
+    }
+
+    /// Orders the outputs by when their files were taken.
+    fn serial(&self) -> u32 {
+        self.copy.as_ref().map_or(u32::MAX, |copy| copy.serial)
+    }
+}
+
+impl Record {
+    /// Whether a copy has failed, and can be retried although the job is still running.
+    pub(in crate::core) fn has_failed_copy(&self) -> bool {
+        let has_failed = |output: &OutputRecord| matches!(output.state, OutputState::Parked | OutputState::Dropped);
+        self.outputs.iter().any(|output| output.copy.is_some() && !output.is_periodic_copy() && has_failed(output))
+    }
+
+    /// Returns the index that the next copy gets, if there is room for one.
+    fn free_index(&self) -> Option<usize> {
+        let copies = || self.outputs.iter().enumerate().filter(|(_, output)| output.copy.is_some());
+        if copies().count() < COPIES_MAX {
+            return Some(self.outputs.len());
+        }
+        let is_free =
+            |output: &OutputRecord| output.is_spent_copy() && !output.has_clone() && !output.is_periodic_copy();
+        copies().filter(|(_, output)| is_free(output)).min_by_key(|(_, output)| output.serial()).map(|(at, _)| at)
+    }
+
+    /// Splits what `forebay job out` names into a scratch directory and a path below it.
+    fn scratch_path(&self, text: &str) -> Result<(String, String), String> {
+        let in_view = text.strip_prefix('/').and(text.split_once(&format!("/job/{}/", self.key.job)));
+        let (scratch, path) = match in_view {
+            Some((_, below)) => {
+                let (scratch, path) = below.split_once('/').unwrap_or((below, ""));
+                (scratch.to_owned(), path.to_owned())
+            }
+            None if text.starts_with('/') => return Err("it is not in the job's scratch".into()),
+            None => {
+                let parsed = ScratchPath::parse(text).map_err(without_code)?;
+                let path = parsed.resolve(&substitutions(&self.seen)).map_err(|error| error.to_string())?;
+                (Scratch::directory(parsed.scratch()), path)
+            }
+        };
+        let is_own = [Output::DROP_BOX, crate::fs::CLONED_INPUTS].contains(&scratch.as_str());
+        if is_own || self.scratch.iter().any(|dir| dir.name == scratch) {
+            return Ok((scratch, path));
+        }
+        Err(format!("the job has no scratch directory '{scratch}'"))
+    }
+
+    /// Builds the output that a request stands for.
+    fn requested_copy(&self, request: &OutRequest) -> Result<OutputRecord, Refusal> {
+        let invalid = |what: &str, reason: String| Refusal {
+            exit_code: 2,
+            code: "E-DIR-VALUE".into(),
+            text: format!("{what:?}: {reason}"),
+        };
+        let (scratch, path) = self.scratch_path(&request.path).map_err(|reason| invalid(&request.path, reason))?;
+        let uri = Uri::parse(&request.destination).map_err(without_code);
+        let uri = uri.and_then(|uri| uri.resolve(&substitutions(&self.seen)).map_err(|error| error.to_string()));
+        let uri = uri.map_err(|reason| invalid(&request.destination, reason))?.to_string();
+        let conflict = if request.overwrite { Conflict::Overwrite } else { Conflict::Fail };
+        let mut output = OutputRecord::new(scratch, path, uri, When::Always);
+        // A caller who waits learns of a mistake while the job can still correct it.
+        output.required = !request.wait;
+        (output.conflict, output.exclude) = (conflict, self.tmpdir_patterns(&output));
+        Ok(output)
+    }
+
+    /// Makes `output` the job's newest copy, at `index`.
+    fn put_copy(&mut self, index: usize, mut output: OutputRecord, is_periodic: bool, now: Millis) {
+        self.copies += 1;
+        let line = self.outputs.iter().position(|line| line.copy.is_none() && line.uri == output.uri);
+        let line = line.map(|line| line as u32);
+        output.copy =
+            Some(CopyRecord { serial: self.copies, line, is_periodic, at_ms: now, clone: CloneState::Wanted });
+        output.state = OutputState::Selected;
+        self.retries.retain(|retry| retry.slot.output() != Some(index as u32));
+        match self.outputs.get_mut(index) {
+            Some(old) => *old = output,
+            None => self.outputs.push(output),
+        }
+    }
+
+    /// Ends the failed copies that a delivered output has made obsolete. A retry would put older files in its place.
+    pub(in crate::core) fn supersede_copies(&mut self, index: usize) {
+        let Some(newer) = self.outputs.get(index).cloned() else { return };
+        let place = |output: &OutputRecord| (output.scratch.clone(), output.path.trim_end_matches('/').to_owned());
+        for older in self.outputs.iter_mut().filter(|older| older.serial() < newer.serial() && older.uri == newer.uri) {
+            let has_failed = matches!(older.state, OutputState::Parked | OutputState::Dropped);
+            if has_failed && (place(older) == place(&newer) || !older.has_clone()) {
+                (older.state, older.problem) = (OutputState::Skipped, None);
+            }
+        }
+    }
+}
+
+impl Core {
+    /// Checks that a copy can be taken now, and returns the number that it will have.
+    pub fn may_copy(&self, record: &Record, request: &OutRequest) -> Result<u32, Refusal> {
+        let job = record.key.job;
+        let refusal = |code: &str, text: String| Refusal { exit_code: 2, code: code.into(), text };
+        if !(Stage::Ready..=Stage::Running).contains(&record.stage) || !record.view {
+            let text = format!("job {job} is not running with a scratch; after its end, use: forebay job redirect");
+            return Err(refusal("E-JOB-IDLE", text));
+        }
+        record.requested_copy(request)?;
+        if record.free_index().is_none() {
+            let text = format!("job {job} has {COPIES_MAX} undelivered copies; see: forebay job status {job}");
+            return Err(Refusal { exit_code: 6, ..refusal("E-OUT-BUSY", text) });
+        }
+        Ok(record.copies + 1)
+    }
+
+    pub(in crate::core) fn copy(&mut self, now: Millis, key: &JobKey, request: &OutRequest, effects: &mut Vec<Effect>) {
+        if self.records.get(key).is_none_or(|record| self.may_copy(record, request).is_err()) {
+            return;
+        }
+        self.touch(now, key, effects, |Reconciler { record, .. }| {
+            if let (Ok(output), Some(index)) = (record.requested_copy(request), record.free_index()) {
+                record.put_copy(index, output, false, now);
+            }
+        });
+    }
+
+    /// Returns how far a copy has come; `None` if the record no longer has it.
+    #[must_use]
+    pub fn copy_status(&self, record: &Record, serial: u32) -> Option<CopyStatus> {
+        let index = record.outputs.iter().position(|output| output.serial() == serial)?;
+        let output = &record.outputs[index];
+        Some(CopyStatus {
+            is_cloned: output.copy.as_ref()?.clone != CloneState::Wanted,
+            is_over: output.state != OutputState::Selected,
+            output: status::output_status(record, &self.live, index),
+        })
+    }
+}
+
+impl Reconciler<'_> {
+    /// Takes the periodic copies that are due, and advances all copies.
+    pub(in crate::core) fn copies(&mut self) {
+        let is_moving = self.is_replaced() && self.record.owns_job_id_view();
+        if !self.record.view || self.record.stage > Stage::Outgoing || is_moving {
+            return;
+        }
+        for index in 0..self.record.outputs.len() {
+            self.copy_if_due(index);
+        }
+        for index in 0..self.record.outputs.len() {
+            let output = &self.record.outputs[index];
+            if output.is_spent_copy() && output.has_clone() {
+                self.want(Slot::RemoveClone(index as u32));
+            } else if output.copy.is_some() && output.state == OutputState::Selected {
+                self.want_export(index);
+            }
+        }
+    }
+
+    /// Requests the next step of a selected output.
+    pub(in crate::core) fn want_export(&mut self, index: usize) {
+        let output = &self.record.outputs[index];
+        if output.copy.as_ref().is_some_and(|copy| copy.clone != CloneState::Made) {
+            return self.want(Slot::Clone(index as u32));
+        }
+        let goes_first = |other: &OutputRecord| {
+            other.state == OutputState::Selected && other.serial() < output.serial() && overlap(&other.uri, &output.uri)
+        };
+        if !self.record.outputs.iter().any(goes_first) {
+            self.want(Slot::Export(index as u32));
+        }
+    }
+
+    /// Each line with `every=` has one periodic copy at a time. The next is taken when that one is over.
+    fn copy_if_due(&mut self, line: usize) {
+        let record = &*self.record;
+        let Some(every_ms) = record.outputs[line].every_ms.filter(|_| record.stage == Stage::Running) else { return };
+        let is_of_line = |output: &OutputRecord| {
+            output.copy.as_ref().is_some_and(|copy| copy.is_periodic && copy.line == Some(line as u32))
+        };
+        let index = record.outputs.iter().position(is_of_line).unwrap_or(record.outputs.len());
+        let last = record.outputs.get(index);
+        let is_busy = self.live.running(&record.key).iter().any(|(slot, _)| slot.output() == Some(index as u32));
+        if is_busy || last.is_some_and(|last| !last.is_spent_copy() || last.has_clone()) {
+            return;
+        }
+        let taken_ms = last.and_then(|last| last.copy.as_ref()).map_or(0, |copy| copy.at_ms);
+        let due_ms = taken_ms.max(record.since_ms).saturating_add(every_ms);
+        if self.now < due_ms {
+            return self.wake_at(due_ms);
+        }
+        // An earlier failure stays visible until a copy succeeds.
+        let problem = last.and_then(|last| last.problem.clone());
+        let copy =
+            OutputRecord { every_ms: None, probed: None, required: false, problem, ..record.outputs[line].clone() };
+        self.record.put_copy(index, copy, true, self.now);
+    }
+
+    pub(in crate::core) fn set_clone(&mut self, index: u32, state: CloneState) {
+        if let Some(copy) = self.record.outputs.get_mut(index as usize).and_then(|output| output.copy.as_mut()) {
+            copy.clone = state;
+        }
+    }
+
+    /// Handles files that cannot be cloned. There is nothing to park.
+    pub(in crate::core) fn clone_refused(&mut self, index: u32, problem: Problem) {
+        let Some(output) = self.record.outputs.get_mut(index as usize) else { return };
+        (output.state, output.problem) = match output.is_periodic_copy() && problem.code == NO_PATH {
+            // The job has not written its first checkpoint yet.
+            true => (OutputState::Skipped, None),
+            false => (OutputState::Dropped, Some(problem)),
+        };
+    }
+}
+
+#[cfg(test)]
+#[path = "copies_tests.rs"]
+mod tests;

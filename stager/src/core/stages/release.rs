@@ -1,0 +1,47 @@
+//! The last stages: dropping holds, removing the view and deleting the record. No other module removes a job's data.
+
+use crate::core::effect::{Effect, Slot};
+use crate::core::reconciler::Reconciler;
+use crate::core::record::{InputRecord, Stage};
+
+impl Reconciler<'_> {
+    /// Drops the job's hold on an input's dataset or snapshot, once no effect in flight can set the hold again.
+    pub(in crate::core) fn want_drop(&mut self, index: u32) {
+        let Some(input) = self.record.inputs.get(index as usize) else { return };
+        if input.may_hold() && !self.live.runs(&self.record.key, Slot::Dataset(index)) {
+            self.want(Slot::DropHold(index));
+        }
+    }
+
+    pub(in crate::core) fn releasing(&mut self) {
+        for index in 0..self.record.inputs.len() as u32 {
+            self.want_drop(index);
+        }
+        if self.record.inputs.iter().any(InputRecord::may_hold) {
+            return;
+        }
+        if !self.view_can_stay() {
+            return;
+        }
+        let remove_at = self.record.remove_at_ms.unwrap_or(self.now);
+        if self.now < remove_at {
+            return self.wake_at(remove_at);
+        }
+        if !self.record.view_begun {
+            return self.enter(Stage::Closed);
+        }
+        // A release in flight could still start the job, which would then need its view.
+        let needs = |slot: &Slot| slot.uses_view() || *slot == Slot::Release;
+        if !self.live.running(&self.record.key).iter().any(|(slot, _)| needs(slot)) {
+            self.want(Slot::Remove);
+        }
+    }
+
+    pub(in crate::core) fn closed(&mut self) {
+        let over_at = self.record.since_ms.saturating_add(self.policy.closed_keep_ms);
+        if self.now < over_at {
+            return self.wake_at(over_at);
+        }
+        self.effects.push(Effect::Forget(self.record.key.clone()));
+    }
+}

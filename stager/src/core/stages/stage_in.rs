@@ -1,0 +1,165 @@
+//! Stage-in: the stages `Resolving`, `Admitted`, `Staging` and `Ready`.
+
+use forebay_directive::OnError;
+use forebay_types::FsId;
+use forebay_wire::stager::Problem;
+
+use crate::core::effect::Slot;
+use crate::core::ids::dataset_id;
+use crate::core::reconciler::Reconciler;
+use crate::core::record::{InputRecord, Stage};
+use crate::core::stages::plan::user_problem;
+use crate::core::stages::relief::Pushback;
+
+impl Reconciler<'_> {
+    /// Whether staging is paused, because it waits for the user, for other jobs or for old holds to be dropped. Also enforces the
+    /// stage-in timeout.
+    fn is_paused(&mut self) -> bool {
+        if self.record.withdrawn {
+            for index in 0..self.record.inputs.len() as u32 {
+                self.want_drop(index);
+            }
+        }
+        if self.record.restage && !self.drop_for_restage() {
+            return true;
+        }
+        if self.record.blocked.is_some() {
+            if self.record.on_error == OnError::Cancel && !self.record.withdrawn {
+                self.want(Slot::CancelJob);
+            }
+            return true;
+        }
+        if self.record.stage == Stage::Resolving && !self.record.upstream_done {
+            return true;
+        }
+        let late_at = self.record.wait_since_ms.saturating_add(self.record.wait_ms);
+        if self.now < late_at {
+            self.wake_at(late_at);
+            return false;
+        }
+        let text = format!("data was not staged within {} s", self.record.wait_ms / 1000);
+        let remedy = format!("forebay job retry {} restarts the wait", self.record.key.job);
+        self.input_refused(Slot::View, user_problem("E-STAGE-LATE", text, remedy));
+        self.record.blocked.is_some()
+    }
+
+    /// Drops the holds of previously staged inputs. Once all are dropped, resets the inputs and returns true.
+    fn drop_for_restage(&mut self) -> bool {
+        for index in 0..self.record.inputs.len() as u32 {
+            self.want_drop(index);
+        }
+        if self.record.inputs.iter().any(InputRecord::may_hold) {
+            return false;
+        }
+        self.record.restage = false;
+        self.reset_inputs();
+        true
+    }
+
+    /// Handles a permanent stage-in failure. Blocks the job, unless its error policy lets it start without the input.
+    pub fn input_refused(&mut self, slot: Slot, problem: Problem) {
+        if self.record.on_error != OnError::Start {
+            self.record.blocked = Some(problem);
+            return;
+        }
+        let index = match slot {
+            Slot::Probe(index) | Slot::Dataset(index) | Slot::Import(index) | Slot::Recall(index) => Some(index),
+            Slot::CloneInput(index) => Some(index),
+            _ => None,
+        };
+        match index.and_then(|index| self.record.inputs.get_mut(index as usize)) {
+            Some(input) => input.skipped = Some(problem),
+            None if problem.code == "E-STAGE-LATE" => {
+                for input in self.record.inputs.iter_mut().filter(|input| !input.hot) {
+                    input.wait_hot = false;
+                    input.skipped = input.imported.is_none().then(|| problem.clone());
+                }
+                self.record.wait_ms = u64::MAX;
+            }
+            None => self.record.blocked = Some(problem),
+        }
+    }
+
+    pub(in crate::core) fn resolving(&mut self) {
+        if self.is_paused() {
+            return;
+        }
+        if self.record.options.is_plain {
+            self.settle_hold();
+            return self.enter(Stage::Ready);
+        }
+        for index in 0..self.record.options.workspaces.len() {
+            if self.record.options.workspaces[index].path.is_none() {
+                self.want(Slot::Workspace(index as u32));
+            }
+        }
+        for index in 0..self.record.inputs.len() {
+            let input = &self.record.inputs[index];
+            if input.probed.is_none() && input.skipped.is_none() {
+                self.want_probe(index);
+            }
+        }
+        for index in 0..self.record.outputs.len() {
+            if self.record.outputs[index].probed.is_none() {
+                self.want(Slot::ProbeOut(index as u32));
+            }
+        }
+        let inputs_known = self.record.inputs.iter().all(|i| i.probed.is_some() || i.skipped.is_some());
+        let waits_for_id = self.live.waits_for_id.contains(&self.record.key);
+        let workspaces_known = self.record.options.workspaces.iter().all(|workspace| workspace.path.is_some());
+        if inputs_known
+            && workspaces_known
+            && !waits_for_id
+            && self.record.outputs.iter().all(|output| output.probed.is_some())
+        {
+            let uid = self.record.seen.uid;
+            for input in &mut self.record.inputs {
+                input.snapshot = input.probed_snapshot().map(|snapshot| FsId(FsId::FIRST_SNAPSHOT.0 | snapshot.id));
+                let staged = input.probed.as_ref().filter(|probed| probed.snapshot.is_none());
+                let pin = staged.map(|probed| probed.pin.clone());
+                input.dataset = pin.map(|pin| dataset_id(uid, &input.uri, &input.include, &input.exclude, &pin));
+            }
+            self.record.view_begun = true;
+            self.enter(Stage::Admitted);
+        }
+    }
+
+    pub(in crate::core) fn admitted(&mut self) {
+        if self.is_paused() {
+            return;
+        }
+        self.want_holds();
+        if !self.record.inputs.iter().all(|input| input.inode.is_some() || input.skipped.is_some()) {
+            return;
+        }
+        if !self.record.view {
+            return self.want(Slot::View);
+        }
+        self.enter(Stage::Staging);
+    }
+
+    pub(in crate::core) fn staging(&mut self) {
+        if self.is_paused() {
+            return;
+        }
+        let staged = (0..self.record.inputs.len()).filter(|index| self.take_dataset_state(*index)).count();
+        if staged == self.record.inputs.len() && self.record.reserved && self.record.blocked.is_none() {
+            self.settle_hold();
+            return self.enter(Stage::Ready);
+        }
+        self.release_to_burst_buffer();
+    }
+
+    /// Releases the job in Slurm, but only after `attach.json` allows nodes to attach.
+    pub(in crate::core) fn ready(&mut self) {
+        if self.record.held && self.record.pushback != Pushback::Holding && self.attach_is_written() {
+            self.want_release();
+        }
+    }
+
+    /// Cancels a wanted hold. It may already have taken effect, so it is treated as a hold that must be released.
+    pub(in crate::core) fn settle_hold(&mut self) {
+        self.record.held |= self.record.hold_wanted;
+        self.record.hold_wanted = false;
+    }
+}

@@ -1,0 +1,205 @@
+//! Stage-out: selects the outputs of a job that has ended, and delivers or parks them.
+//!
+//! A scratch is removed before its `keep` time only if every output is committed, every node has flushed, and
+//! `$FOREBAY_OUT` holds nothing that no output names. That last check runs as one more output at the end of the list,
+//! so that it is retried, parked and reported like the others; it leaves the list once it finds nothing.
+
+use forebay_directive::{Conflict, Output, When};
+use forebay_wire::stager::Problem;
+
+use crate::core::reconciler::Reconciler;
+use crate::core::record::{OutputRecord, OutputState, Stage};
+use crate::core::slurm::slurm_job::Ending;
+use crate::core::stages::plan::user_problem;
+
+/// Error code for an output whose path does not exist.
+pub const NO_PATH: &str = "E-OUT-NOPATH";
+
+/// Whether an output with this `when` is exported after this ending.
+#[must_use]
+pub fn selects(when: When, ending: Ending) -> bool {
+    match when {
+        When::Always => ending != Ending::Requeue,
+        When::Success => ending == Ending::Success,
+        When::Fail => matches!(ending, Ending::Fail | Ending::Cancelled | Ending::Unknown),
+        When::Timeout => ending == Ending::Timeout,
+        When::Requeue => ending == Ending::Requeue,
+    }
+}
+
+impl OutputRecord {
+    /// Whether this stands for the check of `$FOREBAY_OUT` and not for an `out` line.
+    #[must_use]
+    pub fn is_drop_box_check(&self) -> bool {
+        self.uri.is_empty()
+    }
+
+    fn drop_box_check() -> Self {
+        let check = Self::new(Output::DROP_BOX.into(), String::new(), String::new(), When::Always);
+        Self { marker: String::new(), state: OutputState::Selected, ..check }
+    }
+
+    /// Returns an output with the defaults of an `out` line.
+    pub(in crate::core) fn new(scratch: String, path: String, uri: String, when: When) -> Self {
+        Self {
+            scratch,
+            path,
+            uri,
+            when,
+            conflict: Conflict::Fail,
+            required: true,
+            marker: Output::DEFAULT_MARKER.into(),
+            include: Vec::new(),
+            exclude: Vec::new(),
+            left_out: Vec::new(),
+            probed: None,
+            state: OutputState::Waiting,
+            committed: None,
+            saved_bytes: 0,
+            problem: None,
+            every_ms: None,
+            redirected_from: None,
+            copy: None,
+        }
+    }
+}
+
+impl Reconciler<'_> {
+    /// Selects outputs by how the attempt ended.
+    pub(in crate::core) fn sealed(&mut self) {
+        let ending = self.record.ending.unwrap_or(Ending::Unknown);
+        let has_view = self.record.view;
+        self.record.drop_box_checked = false;
+        self.record.user.discarded = None;
+        let close_error = self.record.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
+        let unflushed = self.record.nodes.iter().find(|node| !node.detached);
+        let cause = close_error.map(|error| format!("a close failed in the job: {error}")).or_else(|| {
+            unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
+        });
+        let incomplete = cause.filter(|_| ending == Ending::Success).map(|cause| {
+            let text = format!("a file may be cut short, because {cause}");
+            user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
+        });
+        for output in self.record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
+            let chosen = has_view && output.probed.is_some() && selects(output.when, ending);
+            output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
+            if chosen && incomplete.is_some() {
+                output.state = if output.required { OutputState::Parked } else { OutputState::Dropped };
+                output.problem.clone_from(&incomplete);
+            }
+        }
+        self.enter(Stage::Outgoing);
+    }
+
+    pub(in crate::core) fn outgoing(&mut self) {
+        if !self.view_can_stay() {
+            return;
+        }
+        self.plan_drop_box_check();
+        // Release 0.1.0 recorded a missing path as `Nothing`, which was reported as a success.
+        for output in self.record.outputs.iter_mut().filter(|output| output.state == OutputState::Nothing) {
+            output.state = OutputState::Dropped;
+        }
+        for index in 0..self.record.outputs.len() {
+            if self.record.outputs[index].state == OutputState::Selected {
+                self.want_export(index);
+            }
+        }
+        if self.record.outputs.iter().any(|output| output.state == OutputState::Selected) {
+            self.record.parked_ms = None;
+            return;
+        }
+        if self.record.outputs.iter().any(|output| output.state == OutputState::Parked) {
+            let since = *self.record.parked_ms.get_or_insert(self.now);
+            let over_at =
+                since.saturating_add(self.policy.keep_parked_ms).max(self.record.user.keep_until_ms.unwrap_or(0));
+            if self.now < over_at {
+                return self.wake_at(over_at);
+            }
+            for output in self.record.outputs.iter_mut().filter(|output| output.state == OutputState::Parked) {
+                output.state = OutputState::Dropped;
+            }
+        }
+        self.record.parked_ms = None;
+        match self.record.next_attempt {
+            Some(next) => self.begin_attempt(next),
+            None => self.finish(),
+        }
+    }
+
+    /// Appends the check of `$FOREBAY_OUT` to the outputs, if it is needed.
+    fn plan_drop_box_check(&mut self) {
+        let record = &mut *self.record;
+        if record.next_attempt.is_some() {
+            // The next attempt continues with the same view.
+            return record.outputs.retain(|output| !output.is_drop_box_check());
+        }
+        let is_scratch = record.scratch.iter().any(|scratch| scratch.name == Output::DROP_BOX);
+        let is_listed = record.outputs.iter().any(|output| output.scratch == Output::DROP_BOX && output.copy.is_none());
+        if record.view && !record.drop_box_checked && !is_scratch && !is_listed {
+            record.outputs.push(OutputRecord::drop_box_check());
+        }
+    }
+
+    /// Enters `Done` once all outputs are settled, and decides how long the scratch is kept.
+    fn finish(&mut self) {
+        let record = &self.record;
+        let is_obsolete = |output: &OutputRecord| output.copy.is_some() && output.state == OutputState::Skipped;
+        let committed =
+            record.outputs.iter().all(|output| output.state == OutputState::Committed || is_obsolete(output));
+        // A node that missed its flush budget may still write files that the exports do not contain.
+        let flushed = record.nodes.iter().all(|node| node.detached);
+        let all_out = record.outputs.iter().any(|output| output.copy.is_none()) && committed && flushed;
+        let keep_ms = if record.is_discarded() {
+            0
+        } else if record.ending == Some(Ending::Unknown) {
+            record.keep_s.saturating_mul(1000).max(self.policy.keep_parked_ms)
+        } else if all_out && !record.keep_claimed {
+            0
+        } else {
+            record.keep_s.saturating_mul(1000)
+        };
+        self.record.remove_at_ms = Some(self.now.saturating_add(keep_ms)).max(self.record.user.keep_until_ms);
+        self.record.retries.clear();
+        self.enter(Stage::Done);
+    }
+
+    /// Handles an output that cannot be delivered until its user or the operator fixes something.
+    pub(in crate::core) fn output_refused(&mut self, index: u32, mut problem: Problem) {
+        if problem.code == NO_PATH {
+            return self.output_nothing(index);
+        }
+        if let Some(output) = self.record.outputs.get_mut(index as usize) {
+            let is_requested = output.copy.is_some() && !output.is_periodic_copy();
+            let parks = output.required || (is_requested && problem.code == "E-STAGE-GIVEUP");
+            output.state = if parks { OutputState::Parked } else { OutputState::Dropped };
+            if is_requested && problem.code == "E-OUT-EXISTS" {
+                problem.remedy = "remove it, or add --overwrite".into();
+            }
+            output.problem = Some(problem);
+        }
+    }
+
+    /// The job left nothing at an output's path. That is a failure, and the scratch stays for its `keep` time. It is not
+    /// parked: a job that crashed before its first checkpoint would hold space for weeks, and block its own requeue.
+    pub(in crate::core) fn output_nothing(&mut self, index: u32) {
+        let job = self.record.key.job;
+        let Some(output) = self.record.outputs.get_mut(index as usize) else { return };
+        if output.is_drop_box_check() {
+            self.record.outputs.pop();
+            self.record.drop_box_checked = true;
+            return;
+        }
+        let hint = if output.path.contains(['*', '?', '[']) { " (wildcards are not expanded)" } else { "" };
+        let has_patterns = !(output.include.is_empty() && output.exclude.is_empty());
+        let or_empty = if has_patterns { ", or include= and exclude= select none of its files" } else { "" };
+        let text = format!("{}:{} does not exist{hint}{or_empty}", output.scratch, output.path);
+        let remedy = format!("move the results to that path while the scratch is kept, then: forebay job retry {job}");
+        output.problem = Some(user_problem(NO_PATH, text, remedy));
+        output.state = OutputState::Dropped;
+    }
+}
+
+#[cfg(test)]
+#[path = "stage_out_tests.rs"]
+mod tests;
