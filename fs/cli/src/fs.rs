@@ -61,7 +61,7 @@ pub enum Command {
         #[arg(long, value_name = "SIZE", group = "change", value_parser = settings::parse_capacity)]
         capacity: Option<settings::Capacity>,
         /// Which writes share equal blocks from now on: off, user or filesystem. With filesystem, a user can confirm a
-        /// guess at another user's data by how fast it is written.
+        /// guess at another user's data.
         #[arg(long, value_name = "SCOPE", group = "change")]
         dedup: Option<DedupMode>,
     },

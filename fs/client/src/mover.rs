@@ -18,7 +18,7 @@ pub use exchange_all::SmallFile;
 
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::dedup::{Author, Claim};
+use crate::dedup::Claim;
 use crate::filesystem::Filesystem;
 use crate::namespace::{self, NewEntry};
 use crate::read::joined;
@@ -130,7 +130,8 @@ impl MoverOps<'_> {
         Ok(ready)
     }
 
-    /// [`Self::write_stripes`] for data from a cold tier, which is deduplicated like a write of the file's owner.
+    /// [`Self::write_stripes`] for data from a cold tier, which is deduplicated unless that is done by user: any user
+    /// who could once write the file may have chosen the data.
     pub async fn write_recalled(
         self,
         ino: InodeId,
@@ -138,26 +139,21 @@ impl MoverOps<'_> {
         file_offset: u64,
         data: Bytes,
     ) -> Result<Written, ClientError> {
-        if !self.fs.dedup.is_on() {
+        if !self.deduplicates_recalls() {
             return self.write_stripes(ino, class, file_offset, data).await;
         }
         let mut buffer = WriteBuffer::default();
         buffer.write(file_offset, data);
         let full = usize::from(self.fs.shards.cluster.map().await?.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let parts = self.fs.write_new_blocks(ino, class, (self.author_of_recall(ino).await, &buffer), full).await?;
+        let parts = self.fs.write_new_blocks(ino, class, (None, &buffer), full).await?;
         let mut ready = Written::default();
         parts.into_iter().for_each(|part| ready.extend(part));
         ready.extents.sort_by_key(|extent| extent.range.offset);
         Ok(ready)
     }
 
-    /// The owner of a file, if deduplication depends on it. Root owns files that any user can have staged.
-    async fn author_of_recall(self, ino: InodeId) -> Option<Author> {
-        if self.fs.dedup.mode() != DedupMode::User {
-            return None;
-        }
-        let uid = self.fs.getattr(ino).await.ok()?.uid;
-        (uid != 0).then(|| Author::new(uid, 0))
+    fn deduplicates_recalls(self) -> bool {
+        self.fs.dedup.mode() == DedupMode::Filesystem
     }
 
     /// Replaces the extents `expect` with others that hold the same data, and returns the new attributes.

@@ -168,7 +168,7 @@ pub async fn update(
         let what = match mode {
             DedupMode::Off => "is not deduplicated",
             DedupMode::User => "is deduplicated for each user",
-            DedupMode::Filesystem => "is deduplicated across all users",
+            DedupMode::Filesystem => "is deduplicated across all users, who can confirm guesses at each other's data",
         };
         lines.push(format!("new data in '{name}' {what}; mounted nodes follow within 10 s"));
     }

@@ -53,7 +53,7 @@ impl MoverOps<'_> {
         let SharedStripes { extents, receipts, stripes, claims } =
             match inline(files).filter(|_| !self.fs.is_encrypted()) {
                 Some(extents) => SharedStripes { extents, ..SharedStripes::default() },
-                None if self.fs.dedup.is_on() => self.write_unknown_files(shard, class, files).await?,
+                None if self.deduplicates_recalls() => self.write_unknown_files(shard, class, files).await?,
                 None => self.write_shared_stripes(shard, class, files).await?,
             };
         let exchanges = files.iter().zip(extents).map(|(file, replace)| FileExchange {
@@ -87,14 +87,13 @@ impl MoverOps<'_> {
         class: LifetimeClass,
         files: &[SmallFile],
     ) -> Result<SharedStripes, ClientError> {
-        let (mut buffers, mut authors) = (Vec::new(), Vec::new());
+        let mut buffers = Vec::new();
         for file in files {
             let mut buffer = WriteBuffer::default();
             buffer.write(0, file.data.clone());
             buffers.push(buffer);
-            authors.push(self.author_of_recall(file.ino));
         }
-        let all: Vec<_> = futures::future::join_all(authors).await.into_iter().zip(&buffers).collect();
+        let all: Vec<_> = buffers.iter().map(|buffer| (None, buffer)).collect();
         let lookups = self.fs.dedup.look_up(shard, &all).await;
         let unknown = files.iter().zip(&lookups).filter(|(_, lookup)| !lookup.rest.is_empty());
         let unknown: Vec<SmallFile> = unknown.map(|(file, _)| file.clone()).collect();

@@ -151,31 +151,46 @@ async fn a_mounted_client_follows_the_switch_and_off_empties_the_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recalls_share_blocks_and_evicting_one_copy_keeps_the_other() {
-    let (bed, fs) = start(Plan::THREE, DedupMode::User).await;
+    let sent = recall_twice(DedupMode::Filesystem).await;
+    assert!(sent[0] > 3 * MIB as u64 && sent[1] == 0, "{sent:?}");
+}
+
+/// Another user may have written a guess into the owner's file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recalls_share_nothing_if_the_scope_is_the_user() {
+    let sent = recall_twice(DedupMode::User).await;
+    assert!(sent.iter().all(|bytes| *bytes > 3 * MIB as u64), "{sent:?}");
+}
+
+/// Recalls the same objects into two directories of one user, and returns the bytes that each recall sends.
+async fn recall_twice(mode: DedupMode) -> Vec<u64> {
+    let (bed, fs) = start(Plan::THREE, mode).await;
     let (tier, cold) = bed.attach_cold().await;
     let files: Vec<_> = (0..12).map(|n| (format!("f{n}"), pattern(if n < 2 { MIB } else { 100 << 10 }, n))).collect();
     std::fs::create_dir(cold.join("set")).unwrap();
     files.iter().for_each(|(name, data)| std::fs::write(cold.join("set").join(name), data).unwrap());
     let run = async |spec| fs.cluster().run_task(Cluster::new_task_id().unwrap(), spec, |_| {}).await.unwrap();
     let (mut dirs, mut sent) = (Vec::new(), Vec::new());
-    for (shard, uid) in [(0, 1000), (1, 1000), (2, 1001)] {
+    let (uid, expected_hints) = (1000, if mode == DedupMode::User { 0 } else { files.len() as u64 });
+    for shard in 0..2 {
         let (into, before) = (directory_of(&fs, ShardId(shard)).await, total(&bed, stats::CHUNK_WRITTEN_BYTES).await);
         let (prefix, include, exclude) = ("set/".into(), Vec::new(), Vec::new());
         let (gid, mode, sealed, as_user) = (100, 0o440, false, None);
         run(TaskSpec::Import { fs: fs.id(), into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude })
             .await;
         run(TaskSpec::Recall { fs: fs.id(), root: into, range: None }).await;
-        until("the hints are published", SOON, async || hints(&fs).await >= files.len() as u64).await;
+        until("the hints are published", SOON, async || hints(&fs).await == expected_hints).await;
         sent.push(total(&bed, stats::CHUNK_WRITTEN_BYTES).await - before);
         dirs.push(into);
     }
-    assert!(sent[1] == 0 && sent[0] > 3 * MIB as u64 && sent[2] > 3 * MIB as u64, "{sent:?}");
     run(TaskSpec::Evict { fs: fs.id(), root: dirs[0], tier, range: None }).await;
     std::fs::remove_dir_all(cold.join("set")).unwrap();
     for (name, data) in &files {
         assert!(read(&fs, dirs[1], name).await == data, "{name}");
     }
+    assert!(mode != DedupMode::User || hints(&fs).await == 0);
     bed.assert_sound().await;
+    sent
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
