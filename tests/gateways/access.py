@@ -95,6 +95,24 @@ def check_an_overwrite_opens_a_file_to_nobody_whom_it_refused():
     assert read(alice, "replaced", "open") == b"new"
 
 
+def check_a_directory_with_settings_of_its_own_outlives_its_objects():
+    directory = new_bucket("pruned", mode=0o1777)
+    changes = ["acl", "bucket", "default", "group", "mode", "quota"]
+    for name in [*changes, "old/moved", "plain"]:
+        alice.put_object(Bucket="pruned", Key=f"{name}/x", Body=b"x")
+    sh(f"cd {directory}; chmod 700 mode; chgrp team group; setfacl -m u:bob:- acl; setfacl -m d:o::- default")
+    sh(f"cd {directory}; mv old/moved .; rmdir old; cp -a plain copy")
+    fb("fs quota set demo --path /pruned/quota --hard-limit 10MiB")
+    fb("s3 bucket add nested demo/pruned/bucket")
+    assert keys(alice, "nested") == ["x"]
+    for name in [*changes, "moved", "copy", "plain"]:
+        alice.delete_object(Bucket="pruned", Key=f"{name}/x")
+    assert tree(directory) == sorted([*changes, "moved", "copy"])
+    for name in ("acl", "default", "mode"):
+        alice.put_object(Bucket="pruned", Key=f"{name}/y", Body=b"y")
+        refused("AccessDenied", bob.get_object, Bucket="pruned", Key=f"{name}/y")
+
+
 def check_groups_and_acls_of_directories_decide():
     directory = new_bucket("project")
     sh(f"cd {directory}; install -d -o alice -g team -m 2770 team; install -d -o alice -m 700 closed; touch closed/x")

@@ -44,6 +44,8 @@ pub struct Bucket {
     pub root: Attr,
     pub account: Account,
     umask: u16,
+    /// The path of its directory in the filesystem, and all buckets as of the request.
+    place: (Arc<str>, Arc<access::S3Catalog>),
 }
 
 pub fn no_such_bucket(name: &str) -> Error {
@@ -126,7 +128,8 @@ impl Bucket {
         };
         let Some(root) = root else { return Ok(None) };
         let account = gateway.usage.account(&entry.fs, cred.uid);
-        let top = Self { fs, snapshot, cred, root, account, umask: gateway.umask };
+        let place = (entry.path.as_str().into(), gateway.catalog.get()?);
+        let top = Self { fs, snapshot, cred, root, account, umask: gateway.umask, place };
         Ok(top.directory(&entry.path).await?.map(|root| Self { root, ..top }))
     }
 
@@ -138,6 +141,13 @@ impl Bucket {
     /// A directory below it, as a bucket of its own.
     pub fn below(&self, root: Attr) -> Self {
         Self { root, ..self.clone() }
+    }
+
+    /// Whether an administrator has added a bucket for a directory below this one.
+    pub fn has_bucket_at(&self, path: &str) -> bool {
+        let (top, catalog) = &self.place;
+        let path = format!("{top}/{path}");
+        catalog.buckets.iter().any(|it| it.fs == self.fs.name() && it.path == path.trim_start_matches('/'))
     }
 
     pub fn is_snapshot(&self) -> bool {

@@ -34,6 +34,9 @@ pub struct Record {
     /// For a directory: a PUT of a key below it has created it, so it is no object and goes with its last entry.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_implicit: bool,
+    /// For an implicit directory: a hash of its place and permissions. It stays once they have changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,8 +58,8 @@ fn is_stored(name: &str) -> bool {
 }
 
 impl Record {
-    pub fn implicit() -> Self {
-        Self { is_implicit: true, ..Self::default() }
+    pub fn implicit(settings: String) -> Self {
+        Self { is_implicit: true, settings: Some(settings), ..Self::default() }
     }
 
     /// The headers and the tags of a request.

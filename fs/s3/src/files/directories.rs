@@ -4,6 +4,7 @@ use forebay_types::{Attr, Errno, FileKind, InodeId};
 use forebay_wire::meta::XattrWhen;
 
 use crate::bucket::Bucket;
+use crate::checksum::hex;
 use crate::error::{Result, unless};
 use crate::key::names;
 use crate::record::{Record, XATTR};
@@ -18,6 +19,18 @@ impl Bucket {
         Ok(self.fs.setxattr(&self.cred, attr.ino, XATTR, &record.encode(attr), XattrWhen::Always).await?)
     }
 
+    /// Hashes what a directory would lose if it were removed and created again.
+    pub async fn settings_of(&self, parent: InodeId, dir: &Attr) -> Result<String> {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&forebay_wire::encode(&(parent, dir.ino, dir.mode, dir.uid, dir.gid)));
+        let mut names = self.fs.listxattr(&self.cred, dir.ino).await?;
+        names.sort();
+        for name in names.iter().filter(|name| *name != XATTR) {
+            hasher.update(&forebay_wire::encode(&(name, self.xattr(dir.ino, name).await?)));
+        }
+        Ok(hex(&hasher.finalize().as_bytes()[..16]))
+    }
+
     /// Returns a subdirectory, and creates it as an implicit one if it is missing.
     pub async fn make_directory(&self, parent: InodeId, name: &str) -> Result<Attr> {
         let found = match self.lookup(parent, name).await? {
@@ -28,7 +41,7 @@ impl Bucket {
             )? {
                 Some(made) => {
                     // A PUT of the directory's own key may have been faster.
-                    let mark = Record::implicit().encode(&made);
+                    let mark = Record::implicit(self.settings_of(parent, &made).await?).encode(&made);
                     unless(
                         self.fs.setxattr(&self.cred, made.ino, XATTR, &mark, XattrWhen::Absent).await,
                         &[Errno::Exists],
@@ -50,17 +63,27 @@ impl Bucket {
         Ok(dir)
     }
 
-    /// Removes the implicit directories of a path that are empty, from the lowest up. `dirs` is from [`Self::walk`].
+    /// Whether a directory is implicit and empty, and has got no permissions, quota or bucket of its own since.
+    async fn is_unneeded(&self, path: &str, parent: InodeId, dir: &Attr) -> Result<bool> {
+        let Some(Record { is_implicit: true, settings: Some(settings), .. }) = self.record(dir).await? else {
+            return Ok(false);
+        };
+        // A listing of one name is cheaper than a removal that fails.
+        Ok(self.list(dir, b"", 1).await?.entries.is_empty()
+            && !self.has_bucket_at(path)
+            && self.settings_of(parent, dir).await? == settings
+            && self.fs.quota().of_directory(dir.ino).await?.is_none())
+    }
+
+    /// Removes the unneeded directories of a path, from the lowest up. `dirs` is from [`Self::walk`].
     pub async fn prune(&self, path: &str, dirs: &[Attr]) -> Result<()> {
         const STAYS: [Errno; 4] = [Errno::NotEmpty, Errno::NoEntry, Errno::Access, Errno::NotPermitted];
         let names: Vec<&str> = names(path).collect();
         for at in (1..dirs.len()).rev() {
-            let record = unless(self.record(&dirs[at]).await, &STAYS)?.flatten();
-            // A listing of one name is cheaper than a removal that fails.
-            let is_unneeded = record.is_some_and(|record| record.is_implicit)
-                && unless(self.list(&dirs[at], b"", 1).await, &STAYS)?.is_some_and(|page| page.entries.is_empty());
             let (parent, name) = (dirs[at - 1].ino, names[at - 1].as_bytes());
-            if !is_unneeded || unless(self.fs.rmdir(&self.cred, parent, name).await, &STAYS)?.is_none() {
+            if unless(self.is_unneeded(&names[..at].join("/"), parent, &dirs[at]).await, &STAYS)? != Some(true)
+                || unless(self.fs.rmdir(&self.cred, parent, name).await, &STAYS)?.is_none()
+            {
                 break;
             }
         }

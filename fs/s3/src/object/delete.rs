@@ -41,7 +41,7 @@ pub async fn delete(bucket: &Bucket, key: &str, if_match: Option<ETagCondition>)
         (Some(found), true) if found.kind == FileKind::Directory => {
             let removed = unless(fs.rmdir(cred, dir, key.name.as_bytes()).await, &[Errno::NotEmpty, Errno::NoEntry])?;
             if removed.is_none() && bucket.object_in(dir, key).await?.is_some() {
-                bucket.set_record(&found, &Record::implicit()).await?;
+                bucket.set_record(&found, &Record::implicit(bucket.settings_of(dir, &found).await?)).await?;
                 // Its last entry may have gone meanwhile.
                 unless(fs.rmdir(cred, dir, key.name.as_bytes()).await, &[Errno::NotEmpty, Errno::NoEntry])?;
             }
