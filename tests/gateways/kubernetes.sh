@@ -94,6 +94,7 @@ check_chart() {
     helm lint "$T/chart" -f values.yaml --set image=localhost/shell:1
     helm template lab "$T/chart" -f values.yaml --set image=localhost/shell:1,client.enabled=true,controller.snapshots=true >all.yaml
     refused quotes helm template lab "$T/chart" -f values.yaml --set image=x,storageClasses.a.mode=504
+    refused 'directly below' helm template lab "$T/chart" -f values.yaml --set image=x,mount=/scratch
     says '^reclaimPolicy: "Retain"' helm template lab "$T/chart" -f values.yaml --set image=x,storageClasses.a.reclaimPolicy=Retain
     kubectl apply --dry-run=server -f all.yaml
     helm template lab "$T/chart" -f values.yaml --set image=localhost/shell:1 --show-only templates/driver.yaml | kubectl apply -f -

@@ -26,6 +26,8 @@ use crate::status::{Result, Status, found, status};
 
 /// The attribute that makes a directory or an image a finished volume. Only root and the stager's role can write it.
 const XATTR: &[u8] = b"trusted.forebay-csi";
+/// The attribute that a volume gets before its content.
+const BEGUN_XATTR: &[u8] = b"trusted.forebay-csi-begun";
 const VERSION: u32 = 1;
 /// The numbers of the calls that it has, in the specification.
 const CREATE_DELETE_VOLUME: i32 = 1;
@@ -126,6 +128,17 @@ impl Controller {
         record
             .map(Some)
             .ok_or_else(|| status!(FailedPrecondition, "a newer release has created it: upgrade the plugin"))
+    }
+
+    /// Whether the controller has created an entry of the volumes' directory. It may have died before it could mark it.
+    async fn has_created(&self, entry: &Attr) -> Result<bool> {
+        let names = self.fs.listxattr(&Cred::ROOT, entry.ino).await?;
+        Ok(match entry.kind {
+            _ if names.iter().any(|name| name == XATTR || name == BEGUN_XATTR) => true,
+            _ if entry.uid != 0 => false,
+            FileKind::Directory => self.fs.list(&Cred::ROOT, entry.ino).await?.is_empty(),
+            kind => kind == FileKind::Regular && entry.size == 0,
+        })
     }
 
     async fn set_record(&self, volume: &Attr, record: &Record) -> Result<()> {

@@ -131,7 +131,10 @@ impl Node {
             proto::Usage { unit, total, available, used: total - available }
         };
         let usage = match block::is_device(&mounted) {
-            true => self.image_size(&id).map(|size| vec![one(UNIT_BYTES, size, 0)]).map_err(|status| status.message),
+            true => block::need_working(&target)
+                .and_then(|()| self.image_size(&id))
+                .map(|size| vec![one(UNIT_BYTES, size, 0)])
+                .map_err(|status| status.message),
             false => statvfs(&target)
                 .map_err(|errno| format!("the node's Forebay client does not serve it: {errno}"))
                 .map(|found| {

@@ -1,3 +1,6 @@
+{{- if eq (dir (clean .Values.mount)) "/" }}
+{{- fail "mount may not be directly below /, because the pods mount the directory above it: use /mnt/forebay" }}
+{{- end }}
 {{- $name := printf "%s-node" .Release.Name }}
 {{- $sockets := printf "%s/plugins/%s" .Values.kubeletDirectory .Values.driver }}
 apiVersion: apps/v1

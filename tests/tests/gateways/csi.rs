@@ -40,6 +40,8 @@ for id in .. ../alice a/.. .trash /alice/../..; do refused 'status: 3' create $i
 # The first call waits for the leases of the controller that was killed.
 for _ in 1 2; do within 60 says 67108864 expand a 64; done; says 67108864 expand a 1; test $(size_of $V/a) = 64
 mkdir $M/alice; refused 'status: 5' expand none 64; refused 'static volume' expand /alice 64
+noise $V/other/f 10; refused 'status: 6.*other data' create other 8; refused 'other data' delete other; rm $V/other/f
+create other 8; delete other
 
 cd $V/a; noise d/large 6M; noise d/small 100; ln d/large link; ln -s /etc symlink; mkfifo pipe; truncate -s 9M sparse
 chown -R bob d; chmod 4750 d/small; setfacl -m u:alice:r,d:u:alice:rx d; setfattr -n user.a -v b d/large; cd /
@@ -106,7 +108,10 @@ dd if=$T/data of=$P/first conv=fsync status=none; cmp -n 4M $T/data $P/second; c
 says 'node_expansion_required: true' expand $id 16; csi Node/NodeExpandVolume Published Expanded "volume_id: '$id' path: '$P/first'"
 test $(blockdev --getsize64 $P/second) = $((16 << 20)); unpublish $id first; cmp -n 4M $T/data $P/second
 for _ in 1 2; do unpublish $id second; done; is_free() { test -z "$(losetup -j $V/$id)"; }; within 10 is_free
-create copy 16 "content_source {volume {id: '$id'}}" "$BLOCK"; cmp $V/$id $V/copy"#;
+create copy 16 "content_source {volume {id: '$id'}}" "$BLOCK"; cmp $V/$id $V/copy
+publish $id first '' "$BLOCK"; says 'it works' statistics $id first
+restart_client true; says 'abnormal: true.*delete its pods' statistics $id first; refused 'delete its pods' publish $id first '' "$BLOCK"
+within 60 unpublish $id first; within 60 publish $id first '' "$BLOCK"; cmp -n 4M $T/data $P/first; unpublish $id first"#;
     check(&format!("{NODE}{script}"));
 }
 

@@ -1,4 +1,4 @@
-//! `CreateVolume`. The record is written last, so a volume without one is unfinished and is made again.
+//! `CreateVolume`. The record is written last, so a volume that was begun and has none is made again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
 use forebay_types::{Attr, Cred, FileKind, LifetimeClass, Owner, TierId};
-use forebay_wire::meta::{NewNode, SetAttr};
+use forebay_wire::meta::{NewNode, SetAttr, XattrWhen};
 use forebay_wire::tier::TaskSpec;
 
 use super::copy::Origin;
-use super::{Controller, Record, VERSION, is_block, size_of};
+use super::{BEGUN_XATTR, Controller, Record, VERSION, is_block, size_of};
 use crate::id::{VOLUMES, VolumeId, check_name};
 use crate::proto;
 use crate::status::{Result, Status, found, status};
@@ -199,6 +199,7 @@ impl Controller {
             false => self.fs.mkdir(&root, volumes, name.as_bytes(), 0o700).await?,
         };
         let finished = async {
+            self.fs.setxattr(&root, volume.ino, BEGUN_XATTR, b"1", XattrWhen::Always).await?;
             self.set_size(&volume, size_bytes).await?;
             self.fill(&volume, &class, content).await?;
             if !is_image {

@@ -11,7 +11,7 @@ use forebay_wire::tier::TaskSpec;
 use super::Controller;
 use crate::id::{VOLUMES, VolumeId};
 use crate::proto;
-use crate::status::{Result, found};
+use crate::status::{Result, found, status};
 
 /// In the directory of the volumes. No volume can have this name.
 const TRASH: &str = ".trash";
@@ -30,6 +30,9 @@ impl Controller {
         let (fs, root, name) = (&self.fs, Cred::ROOT, name.as_bytes());
         let Some(volumes) = found(fs.resolve(&root, VOLUMES).await)? else { return Ok(()) };
         let Some(volume) = found(fs.lookup(&root, volumes.ino, name).await)? else { return Ok(()) };
+        if !self.has_created(&volume).await? {
+            return Err(status!(AlreadyExists, "/{VOLUMES} has other data under this name: move it away"));
+        }
         if volume.kind != FileKind::Directory {
             return Ok(fs.unlink(&root, volumes.ino, name).await?);
         }

@@ -2,6 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -49,6 +51,19 @@ pub fn is_device(entry: &MountEntry) -> bool {
         && !entry.fstype.starts_with("fuse")
 }
 
+/// Reads from a published device, past the page cache.
+pub fn need_working(device: &Path) -> Result<()> {
+    #[repr(align(4096))]
+    struct Block([u8; 4096]);
+    let opened = File::options().read(true).custom_flags(OFlag::O_DIRECT.bits()).open(device);
+    opened.and_then(|mut file| file.read(&mut Block([0; 4096]).0)).map(drop).map_err(|error| {
+        status!(
+            FailedPrecondition,
+            "its device has lost the node's Forebay client: {error}: delete its pods on this node"
+        )
+    })
+}
+
 impl Node {
     pub(super) fn image_size(&self, id: &VolumeId) -> Result<u64> {
         self.live_mount()?;
@@ -64,8 +79,13 @@ impl Node {
         self.image_size(id)?;
         if let Some(present) = mounted_at(target)? {
             let is_it = devices_of(&image).iter().any(|(device, _)| device.file_name() == present.root.file_name());
-            return if is_it { Ok(()) } else { Err(status!(AlreadyExists, "{} has another volume", target.display())) };
+            return if is_it {
+                need_working(target)
+            } else {
+                Err(status!(AlreadyExists, "{} has another volume", target.display()))
+            };
         }
+        // The file comes before the device, so that the call which unpublishes it knows of both.
         File::create(target).map_err(failed(format!("create {}", target.display())))?;
         let attached = run("losetup", &["--list", "--noheadings", "--output", "NAME", "--associated"], &image)?;
         let is_live = |device: &PathBuf| attached.split_whitespace().any(|name| Path::new(name) == device);
