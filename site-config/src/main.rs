@@ -292,6 +292,7 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         }
     };
     if let Some(dir) = dir {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         for (name, content) in &files {
             let target = dir.join(name);
             std::fs::write(&target, content).with_context(|| format!("cannot write {}", target.display()))?;

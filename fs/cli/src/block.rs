@@ -11,7 +11,6 @@ use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command as Program;
 use std::time::{Duration, Instant};
@@ -92,18 +91,6 @@ pub enum Command {
         #[arg(long, value_name = "IP:PORT")]
         metrics: Option<SocketAddr>,
     },
-    /// Serve the metrics of `serve`, until the standard input ends.
-    #[command(hide = true)]
-    Metrics {
-        /// The image.
-        path: PathBuf,
-        /// Its loop device.
-        #[arg(long)]
-        device: PathBuf,
-        /// Where to listen.
-        #[arg(long)]
-        listen: SocketAddr,
-    },
 }
 
 fn size(text: &str) -> Result<u64, String> {
@@ -117,7 +104,6 @@ pub fn run(command: Command, output: &Output) -> anyhow::Result<()> {
     | Command::Delete { path }
     | Command::Attach { path, .. }
     | Command::Detach { path }
-    | Command::Metrics { path, .. }
     | Command::Serve { path, .. }) = &command;
     let path = path.clone();
     act(command, output).with_context(|| format!("image {}", path.display()))
@@ -160,7 +146,6 @@ fn act(command: Command, output: &Output) -> anyhow::Result<()> {
             output.print_line(&json!({ "devices": devices }), || format!("detached {}", devices.join(", ")));
         }
         Command::Serve { path, listen, tls_psk, ro, metrics } => return serve(&path, (listen, metrics), &tls_psk, ro),
-        Command::Metrics { path, device, listen } => return metrics::serve(&path, &device, listen),
     }
     Ok(())
 }
@@ -268,7 +253,8 @@ fn cipher_settings() -> anyhow::Result<Option<File>> {
     Ok(Some(file))
 }
 
-/// Becomes `nbdkit`. The device, and so the lock, goes when that ends.
+/// Runs `nbdkit`. The device, and so the lock, goes when that ends. It is a child, because Debian 12's build ends with its
+/// parent in any case, which would be the caller's shell.
 fn serve(
     path: &Path,
     (listen, metrics): (SocketAddr, Option<SocketAddr>),
@@ -278,15 +264,14 @@ fn serve(
     let mode = keys.metadata().with_context(|| format!("--tls-psk {}", keys.display()))?.mode();
     ensure!(mode & 0o077 == 0, "other users can access the keys: chmod 600 {}", keys.display());
     let (device, read_only) = attach(path, read_only)?;
-    let to_child = metrics.map(|address| metrics::start(path, device.path(), address)).transpose()?;
-    to_child.iter().try_for_each(|pipe| fcntl(pipe, FcntlArg::F_SETFD(FdFlag::empty())).map(drop))?;
+    metrics.map(|address| metrics::start(path, device.path(), address)).transpose()?;
     let (held, served) = (File::open(device.path())?, device.path().to_owned());
     fcntl(&held, FcntlArg::F_SETFD(FdFlag::empty()))?;
     drop(device);
     let mut nbdkit = Program::new("nbdkit");
     let ciphers = cipher_settings().context("cannot choose the ciphers")?;
     nbdkit.envs(ciphers.as_ref().map(|file| (GNUTLS_VARIABLE, format!("/proc/self/fd/{}", file.as_raw_fd()))));
-    nbdkit.args(["--foreground", "--tls=require", "--tls-psk"]).arg(std::path::absolute(keys)?);
+    nbdkit.args(["--foreground", "--exit-with-parent", "--tls=require", "--tls-psk"]).arg(std::path::absolute(keys)?);
     nbdkit.args(["--ipaddr", &listen.ip().to_string(), "--port", &listen.port().to_string()]);
     match read_only {
         true => nbdkit.args(["--readonly", "file"]).arg(served),
@@ -295,5 +280,7 @@ fn serve(
             .arg(served)
             .args(["limit=1", "multi-conn-mode=disable"]),
     };
-    Err(nbdkit.exec()).context("cannot run nbdkit; install the package nbdkit")
+    let status = nbdkit.status().context("cannot run nbdkit; install the package nbdkit")?;
+    ensure!(status.success(), "nbdkit has ended with {status}");
+    Ok(())
 }

@@ -94,13 +94,15 @@ fn nbd_admits_one_client_with_a_key() {
         r#"
 (umask 077; echo "alice:$(openssl rand -hex 32)" >$T/keys; echo "alice:$(openssl rand -hex 32)" >$T/wrong)
 # As systemd would run the unit.
-write_site; mkdir -p /run/units; forebay-site gen systemd --dir /run/units >/dev/null
+write_site; forebay-site gen systemd --dir /run/units >/dev/null
 doctor() { forebay-site doctor --role gateway; }
 printf 'IMAGE="%s"\r\nLISTEN=127.0.0.1:10809\r\n' $I >/etc/forebay/block-db.env; refused 'does not set TLS_PSK' doctor
 printf 'TLS_PSK=%s\nOPTIONS="--metrics 127.0.0.1:9450"\n' $T/keys >>/etc/forebay/block-db.env
 refused 'systemctl start forebay-block@db' doctor
-(. <(tr -d '\r' </etc/forebay/block-db.env); eval "exec $(sed -n 's|^ExecStart=.*/||p' /run/units/forebay-block@.service)") 2>$LOG/nbdkit.txt &
-server=$!; within 60 says 'is served at' doctor
+serve() { . <(tr -d '\r' </etc/forebay/block-db.env); eval "exec $(sed -n 's|^ExecStart=.*/||p' /run/units/forebay-block@.service)"; }
+# The server outlives the shell that has started it.
+(serve 2>$LOG/nbdkit.txt & echo $! >$T/pid; within 60 says 'is served at' doctor); server=$(cat $T/pid)
+forebay block create $I.2 1MiB; sed "s|$I|$I.2|" /etc/forebay/block-db.env >/etc/forebay/block-2.env; refused 'its own port' doctor
 url() { echo "nbds://alice@127.0.0.1/?tls-psk-file=$T/$1"; }
 within 60 nbdinfo --size $(url keys) >/dev/null 2>&1
 refused . nbdinfo nbd://127.0.0.1; refused . nbdinfo $(url wrong); refused 'is attached' forebay block attach $I

@@ -65,6 +65,11 @@ fn check_instance(config: &SiteConfig, name: &str) -> Result<String, (String, St
             format!("systemctl start forebay-block@{name}, and see its log"),
         ));
     }
+    let devices = program::run(Command::new("losetup").args(["--list", "--noheadings", "--associated"]).arg(image));
+    if devices.is_ok_and(|listed| listed.trim().is_empty()) {
+        let text = format!("the server at {address} does not have {}, or has lost its mount", image.display());
+        return Err((text, format!("give each image its own port, and systemctl restart forebay-block@{name}")));
+    }
     Ok(format!("{} is served at {address}", image.display()))
 }
 
