@@ -112,10 +112,12 @@ fb fs snapshot create demo first >/dev/null; field 'j["locator"]' fs snapshot up
     let refusals = shell(&nodes[1], refused);
     assert!(refusals.contains("0 addresses of this machine") && refusals.contains("matches nothing"), "{refusals}");
     let other = "bootstrap() { forebay-site bootstrap --peers 10.250.0.11 --drives /drive:1G \"$@\" 2>&1 || true; }; \
-                 bootstrap; bootstrap --ec 1+0 --tier s3://other --download s3://home/none";
+                 bootstrap; bootstrap --ec 1+0 --tier s3://other --download s3://home/none --upload-every 2m \
+                 --peers 10.250.0.99; bootstrap --ec 1+0 --tier s3://other -- --regoin x";
     let said = shell(&nodes[0], other);
-    for part in ["needs 6 peers", "--ec is not", "--tier is not", "--drives is not", "--download is not"] {
-        assert!(said.contains(part), "{said}");
+    assert!(said.contains("needs 6 peers") && said.contains("the flags after --"), "{said}");
+    for flag in ["--ec", "--tier", "--drives", "--download", "--upload-every", "--peers"] {
+        assert!(said.contains(&format!("{flag} is not applied")), "{said}");
     }
 }
 

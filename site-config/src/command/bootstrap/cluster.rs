@@ -28,6 +28,12 @@ fn forebay(words: &[&str], more: &[String]) -> anyhow::Result<Value> {
     Ok(serde_json::from_slice(&done.stdout).unwrap_or_default())
 }
 
+/// Lets the command line parse the store's flags, and nothing more.
+pub fn check_store_flags(flags: &[String]) -> anyhow::Result<()> {
+    let words = [flags, &["--help".into()]].concat();
+    forebay(&["fs", "tier", "attach", "name", "cold", "url"], &words).map(drop).context("the flags after --")
+}
+
 fn has(list: &Value, is_it: impl Fn(&Value) -> bool) -> bool {
     list.as_array().is_some_and(|all| all.iter().any(is_it))
 }
@@ -63,6 +69,9 @@ impl Run<'_> {
         let exists = has(&status["filesystems"], |fs| fs["name"] == *given.filesystem);
         if let Some(code) = status["geometry"].as_str().filter(|code| *code != given.ec.to_string()) {
             warn_unapplied("--ec", format_args!("the cluster was created with {code}"));
+        }
+        for peer in self.peers.iter().filter(|peer| !has(&status["hosts"], |host| host["address"] == **peer)) {
+            warn_unapplied("--peers", format_args!("{peer} is no host of the cluster; see 'forebay cluster host add'"));
         }
         let is_attached = |url: &String| has(&status["tiers"], |tier| tier["url"] == url.trim_end_matches('/'));
         if !self.missing_tier(status) && given.tier.as_ref().is_some_and(|url| !is_attached(url)) {

@@ -114,7 +114,11 @@ ExecStart=/bin/sh -c 'name=upload-$$(date -u +%%Y%%m%%d-%%H%%M%%S); {forebay} fs
             "[Timer]\nOnActiveSec={every_s}\nOnUnitInactiveSec={every_s}\n\n[Install]\nWantedBy=timers.target\n"
         );
         self.create(&Path::new(UNITS).join("forebay-upload.service"), &service)?;
-        self.create(&Path::new(UNITS).join("forebay-upload.timer"), &timer)?;
+        let path = Path::new(UNITS).join("forebay-upload.timer");
+        self.create(&path, &timer)?;
+        if std::fs::read_to_string(&path).is_ok_and(|found| !found.contains(&format!("InactiveSec={every_s}\n"))) {
+            warn_unapplied("--upload-every", format_args!("{} has another interval; edit it", path.display()));
+        }
         self.start("forebay-upload.timer")
     }
 }

@@ -96,6 +96,9 @@ pub fn run(given: &Arguments) -> anyhow::Result<()> {
     ensure!(own.len() == 1, "--peers has {} addresses of this machine: list each storage host once", own.len());
     let (ec, needed) = (given.ec, given.ec.width().max(2 * usize::from(given.ec.parity) + 1));
     ensure!(peers.len() >= needed, "--ec {ec} needs {needed} peers: list more, or choose a smaller code");
+    if !given.store_flags.is_empty() {
+        cluster::check_store_flags(&given.store_flags)?;
+    }
     let (own, path, drives) = (own[0].clone(), SiteConfig::default_path(), host::find_drives(&given.drives)?);
     let is_new = !path.exists();
     if is_new {

@@ -26,3 +26,8 @@
   retries: 17280
   delay: 5
   changed_when: "forebay_result is finished and 'changes: 0' not in forebay_result.stdout | default('')"
+
+- name: Show its warnings
+  ansible.builtin.debug:
+    msg: "{{ forebay_result.stderr_lines }}"
+  when: forebay_result.stderr | default('') | length > 0
