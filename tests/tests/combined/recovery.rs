@@ -114,8 +114,11 @@ fn host_reports_a_full_metadata_disk_and_returns_when_it_is_freed() {
         format!("mv {meta} {meta}.old; mkdir {meta}; mount -t tmpfs -o size=200M x {meta}; cp -a {meta}.old/. {meta}");
     host.shell(&User::root(), &script).unwrap();
     at.cluster.restart(&["s1"]).unwrap();
-    let leave =
-        |kib: u32| format!("fallocate -l $(($(df --output=avail -k {meta} | tail -n 1) - {kib}))K {meta}/other-{kib}");
+    // The host may take space between the two commands.
+    let leave = |kib: u32| {
+        let size = format!("$(($(df --output=avail -k {meta} | tail -n 1) - {kib}))K");
+        format!("leave() {{ fallocate -l {size} {meta}/other-{kib}; }}; within 30 leave")
+    };
     run_on(&at.cluster, &host, &leave(4000));
     run(&at, "within 60 says 'metadata-disk.*s1|s1.*metadata disk' fb alerts");
     run_on(&at.cluster, &host, &leave(0));
