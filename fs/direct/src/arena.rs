@@ -175,6 +175,11 @@ fn map(len: NonZeroUsize) -> Option<NonNull<u8>> {
     let base = unsafe { mmap_anonymous(None, len, access, MapFlags::MAP_PRIVATE | MapFlags::MAP_NORESERVE) }.ok()?;
     // SAFETY: the advice changes no content. It keeps users' data out of core dumps.
     let _ = unsafe { madvise(base, len.get(), MmapAdvise::MADV_DONTDUMP) };
+    // Huge pages save page faults and TLB misses. A process that moves little data stays below them.
+    if let Some(rest) = len.get().checked_sub(TRIM_UNIT_BYTES) {
+        // SAFETY: the range lies in the mapping, and the advice changes no content.
+        let _ = unsafe { madvise(base.byte_add(TRIM_UNIT_BYTES), rest, MmapAdvise::MADV_HUGEPAGE) };
+    }
     Some(base.cast())
 }
 
