@@ -141,8 +141,13 @@ impl Warmer {
     /// Has the kernel read files into its page cache, several at a time.
     fn read_through_kernel(&self, batch: &Batch, wanted: &Weak<Warming>) {
         let mut in_flight = VecDeque::new();
-        // Reading the last byte of a piece waits for it. The job's own read reports an error.
-        let wait = |(open, end): (Rc<File>, u64)| drop(open.read_at(&mut [0], end - 1));
+        // The job's own calls report an error.
+        let wait = |(open, end): (Rc<File>, u64)| {
+            // Reading the last byte of a piece waits for it.
+            let _ = open.read_at(&mut [0], end - 1);
+            // Its READ has expired the kernel's attributes, so the job's first `fstat` would ask the daemon.
+            let _ = Rc::into_inner(open).map(|last| last.metadata());
+        };
         for (path, file) in batch {
             let Ok(open) = File::open(path).map(Rc::new) else { continue };
             for offset in (0..file.attr.size).step_by(PIECE_BYTES as usize).take_while(|_| wanted.strong_count() > 0) {
