@@ -40,9 +40,10 @@ ours() { echo --user $(cat $T/key) http://127.0.0.1:7480/bench/file; }
 smb() { smbclient //127.0.0.1/d -U alice%pw -c "$1" 2>/dev/null; }
 image() { test -e $F || forebay block create $F 1G >/dev/null; }
 on_loop() { image; exec 3<$(forebay block attach $F); forebay block detach $F >/dev/null; dd "$@" bs=1M status=none; }
+is_free() { test -z "$(losetup -j $F)"; }
 on_nbd() {
     image; forebay block serve $F --listen 127.0.0.1:10809 --tls-psk $T/keys 2>/dev/null &
-    within 60 nbdcopy --flush "$@" 2>/dev/null; kill $!; wait
+    within 60 nbdcopy --flush "$@" 2>/dev/null; kill $!; wait; within 20 is_free
 }
 "#;
 
