@@ -2,11 +2,14 @@
 //! answered.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow::{self, Break, Continue};
 
 use forebay_env::Kv;
 use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
 use forebay_wire::lease::{leased_inode, permissions_of};
-use forebay_wire::meta::{Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp, SnapshotRead};
+use forebay_wire::meta::{
+    DirEntry, Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp, SnapshotRead, SortedEntry,
+};
 
 use crate::error::ShardError;
 use crate::leader::held_replies::LeaderLeases;
@@ -88,18 +91,8 @@ pub fn try_read<K: Kv>(
         ReadOp::Close { ino, .. } => table.revoke_ranges((by.fs, *ino), by.session, now),
         _ => {}
     }
-    // For `Delegate`, skip the downgrade: the current holder's lease is revoked completely below.
-    if let Some(ino) = revealed_inode(op).filter(|ino| here(ino) && !matches!(op, ReadOp::Delegate { .. })) {
-        let inode = (by.fs, ino);
-        let may = match op {
-            // A session that is releasing its lease on a file may wait for page reads in flight, and so for this reply.
-            // It does not wait for reads that need the next lease (`must`), so those can be held.
-            ReadOp::Extents { must, .. } if table.is_being_revoked(inode, by.session) => !must,
-            _ => table.may_read(inode, by.session, now),
-        };
-        if !may {
-            return Ok(None);
-        }
+    if !may_reveal(shard, table, now, by, op) {
+        return Ok(None);
     }
     let mut op = op;
     let unknown;
@@ -109,36 +102,8 @@ pub fn try_read<K: Kv>(
         unknown = ReadOp::Delegate { dir: *dir, known: None };
         op = &unknown;
     }
-    if let ReadOp::Delegate { dir, .. } = op
-        && here(dir)
-    {
-        match shard.may_delegate(by.fs, *dir) {
-            Ok(parent) if table.is_moving((by.fs, parent)) => return Ok(None),
-            Ok(_) => {}
-            Err(error) => return Ok(Some(MetaReply::Error(error).into())),
-        }
-        match table.exclusive((by.fs, *dir), by.session, LeasePriority::TimeSliced, now) {
-            Exclusive::Granted => {}
-            Exclusive::Wait => return Ok(None),
-            Exclusive::Refused => return Ok(Some(MetaReply::Error(Errno::Again.into()).into())),
-        }
-    }
-    if let ReadOp::Adopt { inodes } = op {
-        let wanted = inodes.iter().filter(|ino| here(ino));
-        // Request all the leases before waiting, so that their revocations run concurrently.
-        let asked: Vec<Exclusive> =
-            wanted.map(|ino| table.exclusive((by.fs, *ino), by.session, LeasePriority::UnlessContended, now)).collect();
-        if asked.contains(&Exclusive::Wait) {
-            return Ok(None);
-        }
-    }
-    if let ReadOp::Exclusive { ino, must } = op
-        && here(ino)
-    {
-        let priority = if *must { LeasePriority::Required } else { LeasePriority::UnlessContended };
-        if table.exclusive((by.fs, *ino), by.session, priority, now) == Exclusive::Wait {
-            return Ok(None);
-        }
+    if let Break(answer) = take_exclusive(shard, table, now, by, op) {
+        return Ok(answer);
     }
     if let ReadOp::GetAttrs { inodes } = op {
         let of_here = inodes.iter().copied().filter(here);
@@ -159,108 +124,73 @@ pub fn try_read<K: Kv>(
         }
     }
     let mut grants = GrantBuilder { shard, table, now, fs: by.fs, to: by.session, grants: Vec::new() };
-    match (&mut reply, op) {
-        (MetaReply::Entry { ino, attr: attr @ Some(_), .. }, ReadOp::Lookup { parent, .. }) => {
-            if !grants.table.may_read((by.fs, *ino), by.session, now) {
-                return Ok(None);
-            }
-            grants.shared(*parent)?;
-            grants.shared_as(*ino, attr.as_ref())?;
-            // Omit the attributes if the requester itself may have newer, unflushed ones; it gets them separately.
-            *attr = attr.take().filter(|_| grants.table.is_complete((by.fs, *ino), by.session, now));
-        }
-        (
-            MetaReply::Entry { .. } | MetaReply::Error(MetaError::Posix(Errno::NoEntry)),
-            ReadOp::Lookup { parent, .. },
-        ) => grants.shared(*parent)?,
-        (MetaReply::Error(_), _) => {}
-        (MetaReply::Entries { entries, .. }, ReadOp::ReadDir { dir, .. } | ReadOp::ReadPart { part: dir, .. }) => {
-            grants.shared(*dir)?;
-            for entry in entries {
-                let inode = (by.fs, entry.ino);
-                // Omit attributes that another session may not have flushed; the client requests them separately. Start
-                // the revocations for all files of the page now. A subdirectory stays delegated until a client reads it
-                // directly.
-                let is_directory = entry.kind == FileKind::Directory;
-                entry.attr = entry.attr.take().filter(|_| match is_directory {
-                    true => grants.table.is_current(inode, by.session, now),
-                    false => grants.table.may_read(inode, by.session, now),
-                });
-                if entry.attr.is_some() {
-                    grants.shared_as(entry.ino, entry.attr.as_ref())?;
-                }
-                entry.attr = entry.attr.take().filter(|_| grants.table.is_complete(inode, by.session, now));
-            }
-        }
-        (MetaReply::Sorted { entries, .. }, _) => {
-            for entry in entries.iter_mut().filter(|entry| entry.attr.is_some()) {
-                let inode = (by.fs, entry.ino);
-                let is_flushed = match entry.kind {
-                    FileKind::Directory => grants.table.is_current(inode, by.session, now),
-                    _ => grants.table.may_read(inode, by.session, now),
-                };
-                if !is_flushed || !grants.table.is_complete(inode, by.session, now) {
-                    (entry.attr, entry.xattr) = (None, None);
-                }
-            }
-        }
-        (MetaReply::Opened(files), ReadOp::OpenNext { dir, .. }) => {
-            grants.shared(*dir)?;
-            let mut given = Vec::with_capacity(files.len());
-            for file in std::mem::take(files) {
-                let ino = file.attr.ino;
-                if grants.shared_as(ino, Some(&file.attr))? && opens.open_ahead((by.fs, ino), by.session) {
-                    given.push(file);
-                }
-            }
-            *files = given;
-        }
-        (MetaReply::Attr(attr), ReadOp::Open { ino, write: true, .. }) if attr.kind == FileKind::Regular => {
-            grants.exclusive(*ino)?;
-        }
-        (MetaReply::Delegated(delegated), ReadOp::Delegate { dir, .. }) => {
-            (delegated.now, delegated.era) = (wall, grants.table.era());
-            grants.exclusive(*dir)?;
-        }
-        (_, ReadOp::GetAttrs { inodes }) => {
-            for ino in inodes.iter().take(limits::INODES_PER_STAT) {
-                grants.shared(*ino)?;
-            }
-        }
-        (MetaReply::Adopted(files), _) => {
-            let mut given = Vec::new();
-            for (ino, record) in std::mem::take(files) {
-                if grants.exclusive_or_nothing(ino)? {
-                    given.push((ino, record));
-                }
-            }
-            *files = given;
-        }
-        (
-            _,
-            ReadOp::Close { .. } | ReadOp::CloseAll { .. } | ReadOp::Statfs | ReadOp::Register { .. } | ReadOp::Fsck(_),
-        ) => {}
-        (MetaReply::Extents { attr, .. }, ReadOp::Extents { ino, must: true, .. }) => {
-            let mode = grants.table.share_contended((by.fs, *ino), by.session, now);
-            grants.add_as(*ino, Some(attr), mode)?;
-        }
-        (MetaReply::Attr(attr), ReadOp::Permissions { dir }) if attr.kind == FileKind::Directory && here(dir) => {
-            grants.shared_as(*dir, Some(attr))?;
-            if grants.table.share_permissions((by.fs, *dir), by.session, now) {
-                grants.push(Attr { ino: permissions_of(*dir), ..*attr }, LeaseMode::Shared, None);
-            }
-        }
-        (MetaReply::Attr(attr) | MetaReply::Extents { attr, .. }, _) if revealed_inode(op) == Some(attr.ino) => {
-            grants.shared_as(attr.ino, Some(attr))?;
-        }
-        _ => {
-            if let Some(ino) = revealed_inode(op) {
-                grants.shared(ino)?;
-            }
-        }
+    if let (MetaReply::Entry { ino, attr: Some(_), .. }, ReadOp::Lookup { .. }) = (&reply, op)
+        && !grants.table.may_read((by.fs, *ino), by.session, now)
+    {
+        return Ok(None);
     }
+    grants.for_reply(&mut reply, op, opens, wall)?;
     let grants = grants.grants;
     Ok(Some(MetaAnswer { reply, grants, stale: Vec::new() }))
+}
+
+/// Whether the requester may see the inode that `op` reveals. If not, the conflicting lease is being revoked.
+fn may_reveal<K: Kv>(shard: &Shard<K>, table: &mut LeaseTable, now: u64, by: Requester<'_>, op: &ReadOp) -> bool {
+    let here = |ino: &InodeId| ino.shard() == shard.id();
+    // For `Delegate`, skip the downgrade: the current holder's lease is revoked completely instead.
+    if let Some(ino) = revealed_inode(op).filter(|ino| here(ino) && !matches!(op, ReadOp::Delegate { .. })) {
+        let inode = (by.fs, ino);
+        return match op {
+            // A session that is releasing its lease on a file may wait for page reads in flight, and so for this reply.
+            // It does not wait for reads that need the next lease (`must`), so those can be held.
+            ReadOp::Extents { must, .. } if table.is_being_revoked(inode, by.session) => !must,
+            _ => table.may_read(inode, by.session, now),
+        };
+    }
+    true
+}
+
+/// Takes the exclusive leases that `op` asks for. It breaks with a refusal, or with `None` if the read must wait.
+fn take_exclusive<K: Kv>(
+    shard: &Shard<K>,
+    table: &mut LeaseTable,
+    now: u64,
+    by: Requester<'_>,
+    op: &ReadOp,
+) -> ControlFlow<Option<MetaAnswer>> {
+    let here = |ino: &InodeId| ino.shard() == shard.id();
+    if let ReadOp::Delegate { dir, .. } = op
+        && here(dir)
+    {
+        match shard.may_delegate(by.fs, *dir) {
+            Ok(parent) if table.is_moving((by.fs, parent)) => return Break(None),
+            Ok(_) => {}
+            Err(error) => return Break(Some(MetaReply::Error(error).into())),
+        }
+        match table.exclusive((by.fs, *dir), by.session, LeasePriority::TimeSliced, now) {
+            Exclusive::Granted => {}
+            Exclusive::Wait => return Break(None),
+            Exclusive::Refused => return Break(Some(MetaReply::Error(Errno::Again.into()).into())),
+        }
+    }
+    if let ReadOp::Adopt { inodes } = op {
+        let wanted = inodes.iter().filter(|ino| here(ino));
+        // Request all the leases before waiting, so that their revocations run concurrently.
+        let asked: Vec<Exclusive> =
+            wanted.map(|ino| table.exclusive((by.fs, *ino), by.session, LeasePriority::UnlessContended, now)).collect();
+        if asked.contains(&Exclusive::Wait) {
+            return Break(None);
+        }
+    }
+    if let ReadOp::Exclusive { ino, must } = op
+        && here(ino)
+    {
+        let priority = if *must { LeasePriority::Required } else { LeasePriority::UnlessContended };
+        if table.exclusive((by.fs, *ino), by.session, priority, now) == Exclusive::Wait {
+            return Break(None);
+        }
+    }
+    Continue(())
 }
 
 /// What the leader must remember of a mutation to build its reply after it is applied.
@@ -439,5 +369,128 @@ impl<K: Kv> GrantBuilder<'_, K> {
             return Ok(());
         }
         self.shared(ino)
+    }
+}
+
+impl<K: Kv> GrantBuilder<'_, K> {
+    /// Grants the leases that go with the reply to a read, and removes from the reply what the requester may not keep.
+    fn for_reply(
+        &mut self,
+        reply: &mut MetaReply,
+        op: &ReadOp,
+        opens: &mut OpenTable,
+        wall: Timestamp,
+    ) -> Result<(), ShardError> {
+        match (&mut *reply, op) {
+            (MetaReply::Entry { ino, attr: attr @ Some(_), .. }, ReadOp::Lookup { parent, .. }) => {
+                self.shared(*parent)?;
+                self.shared_as(*ino, attr.as_ref())?;
+                // Omit the attributes if the requester itself may have newer, unflushed ones; it gets them separately.
+                *attr = attr.take().filter(|_| self.table.is_complete((self.fs, *ino), self.to, self.now));
+            }
+            (
+                MetaReply::Entry { .. } | MetaReply::Error(MetaError::Posix(Errno::NoEntry)),
+                ReadOp::Lookup { parent, .. },
+            ) => self.shared(*parent)?,
+            (MetaReply::Error(_), _) => {}
+            (MetaReply::Entries { entries, .. }, ReadOp::ReadDir { dir, .. } | ReadOp::ReadPart { part: dir, .. }) => {
+                self.shared(*dir)?;
+                self.for_listing(entries)?;
+            }
+            (MetaReply::Sorted { entries, .. }, _) => self.omit_unflushed(entries),
+            (MetaReply::Opened(files), ReadOp::OpenNext { dir, .. }) => {
+                self.shared(*dir)?;
+                let mut given = Vec::with_capacity(files.len());
+                for file in std::mem::take(files) {
+                    let ino = file.attr.ino;
+                    if self.shared_as(ino, Some(&file.attr))? && opens.open_ahead((self.fs, ino), self.to) {
+                        given.push(file);
+                    }
+                }
+                *files = given;
+            }
+            (MetaReply::Attr(attr), ReadOp::Open { ino, write: true, .. }) if attr.kind == FileKind::Regular => {
+                self.exclusive(*ino)?;
+            }
+            (MetaReply::Delegated(delegated), ReadOp::Delegate { dir, .. }) => {
+                (delegated.now, delegated.era) = (wall, self.table.era());
+                self.exclusive(*dir)?;
+            }
+            (_, ReadOp::GetAttrs { inodes }) => {
+                for ino in inodes.iter().take(limits::INODES_PER_STAT) {
+                    self.shared(*ino)?;
+                }
+            }
+            (MetaReply::Adopted(files), _) => {
+                let mut given = Vec::new();
+                for (ino, record) in std::mem::take(files) {
+                    if self.exclusive_or_nothing(ino)? {
+                        given.push((ino, record));
+                    }
+                }
+                *files = given;
+            }
+            (
+                _,
+                ReadOp::Close { .. }
+                | ReadOp::CloseAll { .. }
+                | ReadOp::Statfs
+                | ReadOp::Register { .. }
+                | ReadOp::Fsck(_),
+            ) => {}
+            (MetaReply::Extents { attr, .. }, ReadOp::Extents { ino, must: true, .. }) => {
+                let mode = self.table.share_contended((self.fs, *ino), self.to, self.now);
+                self.add_as(*ino, Some(attr), mode)?;
+            }
+            (MetaReply::Attr(attr), ReadOp::Permissions { dir })
+                if attr.kind == FileKind::Directory && dir.shard() == self.shard.id() =>
+            {
+                self.shared_as(*dir, Some(attr))?;
+                if self.table.share_permissions((self.fs, *dir), self.to, self.now) {
+                    self.push(Attr { ino: permissions_of(*dir), ..*attr }, LeaseMode::Shared, None);
+                }
+            }
+            (MetaReply::Attr(attr) | MetaReply::Extents { attr, .. }, _) if revealed_inode(op) == Some(attr.ino) => {
+                self.shared_as(attr.ino, Some(attr))?;
+            }
+            _ => {
+                if let Some(ino) = revealed_inode(op) {
+                    self.shared(ino)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn for_listing(&mut self, entries: &mut [DirEntry]) -> Result<(), ShardError> {
+        for entry in entries {
+            let inode = (self.fs, entry.ino);
+            // Omit attributes that another session may not have flushed; the client requests them separately. Start
+            // the revocations for all files of the page now. A subdirectory stays delegated until a client reads it
+            // directly.
+            let is_directory = entry.kind == FileKind::Directory;
+            entry.attr = entry.attr.take().filter(|_| match is_directory {
+                true => self.table.is_current(inode, self.to, self.now),
+                false => self.table.may_read(inode, self.to, self.now),
+            });
+            if entry.attr.is_some() {
+                self.shared_as(entry.ino, entry.attr.as_ref())?;
+            }
+            entry.attr = entry.attr.take().filter(|_| self.table.is_complete(inode, self.to, self.now));
+        }
+        Ok(())
+    }
+
+    fn omit_unflushed(&mut self, entries: &mut [SortedEntry]) {
+        for entry in entries.iter_mut().filter(|entry| entry.attr.is_some()) {
+            let inode = (self.fs, entry.ino);
+            let is_flushed = match entry.kind {
+                FileKind::Directory => self.table.is_current(inode, self.to, self.now),
+                _ => self.table.may_read(inode, self.to, self.now),
+            };
+            if !is_flushed || !self.table.is_complete(inode, self.to, self.now) {
+                (entry.attr, entry.xattr) = (None, None);
+            }
+        }
     }
 }
