@@ -17,7 +17,8 @@ use crate::ClientError;
 use crate::dedup::Authors;
 use crate::read::extent_budget::ExtentBudget;
 use crate::read::extent_cache::ExtentCache;
-use crate::write::{CloseQueue, MergeQueue, Prewritten, RangeWrites};
+use crate::write::{MergeQueue, RangeWrites};
+use crate::write_back::{CloseQueue, Prewritten};
 
 /// The file table is split by inode into this many maps, each with its own lock.
 const TABLE_SHARDS: usize = 32;

@@ -13,10 +13,7 @@ use crate::dedup::Deduplicator;
 use crate::file::Files;
 use crate::leases::Leases;
 use crate::namespace::busy_directories::BusyDirectories;
-use crate::prefetch::files::Ahead;
-use crate::prefetch::listings::ListPrefetchState;
-use crate::prefetch::names::NamePrefetchState;
-use crate::prefetch::stats::StatPrefetchState;
+use crate::prefetch::PrefetchState;
 use crate::read::ahead::{Blocks, ReadAhead};
 use crate::read::around::ReadAroundCache;
 use crate::read::node_cache::ReadCache;
@@ -24,7 +21,7 @@ use crate::session::Session;
 use crate::shard::Shards;
 use crate::space::CachedSpace;
 use crate::stripe::Stripes;
-use crate::stripe::pool::StripePool;
+use crate::write_back::WriteBack;
 use crate::{ClientError, Cluster};
 
 /// Cached extents may take a quarter as much memory as dirty data, and at least this much.
@@ -36,13 +33,10 @@ const MIN_EXTENT_BYTES: u64 = 64 << 20;
 pub struct Filesystem {
     pub(crate) shards: Shards,
     pub(crate) stripes: Stripes,
-    pub(crate) pool: Arc<StripePool>,
+    pub(crate) write_back: Arc<WriteBack>,
     pub(crate) dedup: Arc<Deduplicator>,
     pub(crate) files: Arc<Files>,
-    pub(crate) ahead: Arc<Ahead>,
-    pub(crate) listings: Arc<ListPrefetchState>,
-    pub(crate) names: Arc<NamePrefetchState>,
-    pub(crate) stats: Arc<StatPrefetchState>,
+    pub(crate) prefetch: Arc<PrefetchState>,
     pub(crate) busy: Arc<BusyDirectories>,
     pub(crate) read_ahead: Arc<ReadAhead>,
     pub(crate) blocks: Arc<Blocks>,
@@ -98,31 +92,38 @@ impl Filesystem {
             accesses: Arc::default(),
         };
         let stripes = Stripes::new(cluster.clone()).with_key(key);
-        let this = Self {
+        let write_back = WriteBack {
+            shards: shards.clone(),
+            stripes: stripes.clone(),
+            files: files.clone(),
+            pool: Arc::default(),
             dedup: Arc::new(Deduplicator::new(shards.clone(), stripes.clone())),
+            read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
+            cached_space: Arc::default(),
+        };
+        let this = Self {
+            dedup: write_back.dedup.clone(),
             shards,
             stripes,
-            pool: Arc::default(),
             files,
-            ahead: Arc::default(),
-            listings: Arc::default(),
-            names: Arc::default(),
-            stats: Arc::default(),
+            prefetch: Arc::default(),
             busy: Arc::default(),
             read_ahead: Arc::default(),
             blocks: Arc::default(),
-            read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
+            read_around: write_back.read_around.clone(),
             read_cache: Arc::default(),
-            cached_space: Arc::default(),
+            cached_space: write_back.cached_space.clone(),
+            write_back: Arc::new(write_back),
             unreserved: Arc::default(),
             export: rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule))),
             name: name.into(),
             background,
         };
-        this.spawn(this.clone().write_back_old());
+        this.spawn(WriteBack::clone(&this.write_back).run_timer());
         this.spawn(this.clone().run_lease_renewal());
         this.spawn(this.clone().run_lease_eviction());
-        this.spawn(this.clone().run_log_sender());
+        let shards = this.shards.clone();
+        this.spawn(async move { shards.log().run().await });
         this.spawn(this.clone().run_access_sender());
         this.spawn(this.clone().end_kept_accesses());
         this.spawn(this.clone().flush_expired_closes());
@@ -142,7 +143,9 @@ impl Filesystem {
     /// Lets writes use the spare space that is reserved for rebuilds. For work that frees space.
     #[must_use]
     pub fn using_spare(self) -> Self {
-        Self { stripes: self.stripes.using_spare(), ..self }
+        let stripes = self.stripes.using_spare();
+        let write_back = Arc::new(WriteBack { stripes: stripes.clone(), ..WriteBack::clone(&self.write_back) });
+        Self { stripes, write_back, ..self }
     }
 
     /// A handle whose reads go to a snapshot. It shares the caches of stripe data, and nothing that is cached by inode.
@@ -159,13 +162,13 @@ impl Filesystem {
             freed: Arc::default(),
             accesses: Arc::default(),
         };
+        let write_back =
+            WriteBack { shards: shards.clone(), files: files.clone(), ..WriteBack::clone(&self.write_back) };
         Self {
             shards,
             files,
-            ahead: Arc::default(),
-            listings: Arc::default(),
-            names: Arc::default(),
-            stats: Arc::default(),
+            write_back: Arc::new(write_back),
+            prefetch: Arc::default(),
             busy: Arc::default(),
             ..self.clone()
         }

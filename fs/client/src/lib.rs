@@ -41,6 +41,7 @@ mod snapshot;
 mod space;
 mod stripe;
 mod write;
+mod write_back;
 
 pub use admin::fsck::{Checker, Summary};
 pub use admin::quota::Quotas;
@@ -62,7 +63,8 @@ pub use read::ahead::Prefetched;
 pub use read::frozen::{FrozenPage, FrozenReader};
 pub use session::export_rule::ExportStatus;
 pub use snapshot::SnapshotReader;
-pub use write::{Writer, Written};
+pub use write::Writer;
+pub use write_back::Written;
 
 /// Former name of [`InvalidationListener`].
 #[deprecated(note = "use `InvalidationListener`")]

@@ -1,27 +1,23 @@
-//! The I/O side of delegation: requesting delegations, sending the operation log, falling back to the shard, and
-//! releasing delegations. The policy is in [`forebay_cache::DelegationCache`].
+//! The I/O side of delegation: requesting delegations, falling back to the shard, and releasing delegations.
+//! [`sender`] sends the operation log. The policy is in [`forebay_cache::DelegationCache`].
 
 pub(crate) mod delegation;
 mod round;
+mod sender;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_cache::{Batch, BatchOutcome, LocalResult};
+use forebay_cache::LocalResult;
 use forebay_types::{Cred, InodeId, Owner, ShardId, limits};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp};
-use tokio::time::Instant;
 
 use self::delegation::{Delegations, FreezeGuard, InFlight};
 use crate::ClientError;
-use crate::cluster::RetryBudget;
 use crate::file::opens::heard;
 use crate::filesystem::Filesystem;
-use crate::session::SequenceGuard;
-use crate::shard::{Fence, Shards};
+use crate::shard::Shards;
 
-/// Pause before retrying a log that could not be sent.
-const SEND_PAUSE: Duration = Duration::from_secs(1);
 /// How often to try releasing a file at a point when it has no unsent operations, before freezing its mirror.
 const RELEASE_TRIES: u32 = 3;
 /// Longest wait for a delegation that other clients must release first. The client can go on without it.
@@ -116,7 +112,7 @@ impl Shards {
                 LocalResult::Answer(reply) => return Ok(Some(reply)),
                 LocalResult::Sealed => drop(news.changed().await),
                 LocalResult::NeedsNumbers => Box::pin(self.reserve_numbers(first.shard())).await?,
-                LocalResult::Full => Box::pin(self.shorten_log()).await?,
+                LocalResult::Full => Box::pin(self.log().shorten()).await?,
                 LocalResult::Nothing | LocalResult::AfterSending => match self.delegations().is_wanted(op) {
                     Some(dir) if !asked && !self.leases.parts.is_being_split(dir) => {
                         asked = true;
@@ -143,7 +139,7 @@ impl Shards {
             match self.delegations().run(self.leases.is_valid(shard), &Cred::ROOT, op) {
                 LocalResult::Answer(reply) => return Ok(!matches!(reply, MetaReply::Error(_))),
                 LocalResult::Sealed => drop(news.changed().await),
-                LocalResult::Full => self.shorten_log().await?,
+                LocalResult::Full => self.log().shorten().await?,
                 LocalResult::Nothing | LocalResult::AfterSending | LocalResult::NeedsNumbers => return Ok(false),
             }
         }
@@ -195,7 +191,7 @@ impl Shards {
         let delegations = self.delegations();
         let (seals, in_flight, send_first) = delegations.begin_fallback(op);
         if send_first {
-            self.send_log().await?;
+            self.log().send().await?;
         }
         if seals.is_empty() {
             return Ok(ServerFallback { shards: self.clone(), in_flight, seals, directories: Vec::new() });
@@ -278,75 +274,6 @@ impl Shards {
         MetaCall::Mutate(Box::new(Mutation { fs: self.fs, id, acknowledged_below, cred: cred.clone(), op }))
     }
 
-    /// Sends all operations logged before this call, on behalf of a waiting caller.
-    pub(crate) async fn send_log(&self) -> Result<(), ClientError> {
-        self.delegations().note_awaited();
-        self.send_log_in_background().await
-    }
-
-    pub(crate) async fn send_log_in_background(&self) -> Result<(), ClientError> {
-        let delegations = self.delegations();
-        let until = delegations.look(forebay_cache::DelegationCache::logged);
-        let is_sent = || delegations.look(forebay_cache::DelegationCache::sent) >= until;
-        while !is_sent() {
-            let _one_at_a_time = delegations.sending.lock().await;
-            if !is_sent() {
-                self.send_round().await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Sends one round, so that a caller that found the log full can continue.
-    async fn shorten_log(&self) -> Result<(), ClientError> {
-        let _one_at_a_time = self.delegations().sending.lock().await;
-        self.send_round().await
-    }
-
-    /// Sends one round of batches. The caller must hold the `sending` lock.
-    async fn send_round(&self) -> Result<(), ClientError> {
-        let batches = self.delegations().next_batches(|| self.session.number())?;
-        let backup = self.submit_backup(&batches).await?;
-        let sent = batches.into_iter().map(|(shard, batch, number)| self.send_batch(shard, batch, number));
-        futures::future::try_join_all(sent).await?;
-        if let Some(backup) = backup {
-            backup.withdraw();
-        }
-        Ok(())
-    }
-
-    async fn send_batch(&self, shard: ShardId, batch: Batch, number: Arc<SequenceGuard>) -> Result<(), ClientError> {
-        let call = self.mutation(number.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops });
-        let attempts = RetryBudget::new(self.cluster.options().timeout);
-        let fence = Fence::Batch { shard, number: batch.number };
-        let mut answer = match self.call_in(attempts, shard, call, Some(fence)).await {
-            // The batch was lost while in flight, and that was already reported.
-            Err(ClientError::DelegationLost { ops: 0 }) => return Ok(()),
-            answer => answer?,
-        };
-        self.leases.lock().retain_learned(&mut answer);
-        let (sent, all) = self.delegations().answered(shard, batch.number, &answer);
-        match sent {
-            // `ops: 0` means that the batch was lost while in flight, and that was already reported.
-            BatchOutcome::Done | BatchOutcome::Lost { ops: 0 } => Ok(()),
-            BatchOutcome::Lost { ops } => {
-                tracing::error!(%shard, ops, "lost a delegation with unsent operations");
-                self.invalidate_inodes(all);
-                self.reset_registration(shard);
-                Err(ClientError::DelegationLost { ops })
-            }
-            BatchOutcome::Refused { failed, reason } => {
-                tracing::error!(%shard, failed, %reason, "the shard rejected logged operations");
-                // The mirror has diverged from the shard.
-                self.invalidate_inodes(all);
-                let refused = ClientError::LogRefused { shard, failed, reason };
-                self.delegations().note_refused(refused.clone());
-                Err(refused)
-            }
-            BatchOutcome::Odd => Err(ClientError::UnexpectedReply { what: "a log" }),
-        }
-    }
-
     /// Drops and invalidates a shard's delegated directories, because other clients may have accessed them.
     pub(crate) fn lose_delegations(&self, shard: ShardId) {
         let lost = self.delegations().lose(shard);
@@ -393,7 +320,7 @@ impl Shards {
         for _ in 0..RELEASE_TRIES {
             let (last, sent) = self.delegations().look(|mirrors| (mirrors.last_of(ino), mirrors.sent()));
             if last > sent {
-                self.send_log().await?;
+                self.log().send().await?;
             }
             if !self.delegations().has_file(ino) {
                 // Do not wait for the turn: its holder may be an open that waits for this flush.
@@ -447,7 +374,7 @@ impl Shards {
         // The shard still has an inode that was removed locally, and must see the removal before it does anything with
         // it.
         if seal.is_some() || self.delegations().look(|mirrors| mirrors.is_gone(ino)) {
-            self.send_log().await?;
+            self.log().send().await?;
         }
         if seal.is_none() {
             return Ok(());
@@ -464,7 +391,7 @@ impl Shards {
 impl Filesystem {
     /// Sends all operations logged in delegated directories before this call. Reports any lost operations, once.
     pub async fn sync_names(&self) -> Result<(), ClientError> {
-        let sent = self.shards.send_log().await;
+        let sent = self.shards.log().send().await;
         self.shards.leases.delegations.take_lost().map_or(sent, Err)
     }
 
@@ -478,43 +405,5 @@ impl Filesystem {
     #[must_use]
     pub fn operations_not_sent(&self) -> u64 {
         self.shards.leases.delegations.look(forebay_cache::DelegationCache::pending)
-    }
-
-    /// Background task that sends the log when it is old or long.
-    pub(crate) async fn run_log_sender(self) {
-        let delegations = &self.shards.leases.delegations;
-        loop {
-            self.shards.query_owner_limits();
-            match delegations.when_due() {
-                None => delegations.due.notified().await,
-                Some(due) if Instant::now() < due => {
-                    tokio::select! {
-                        () = tokio::time::sleep_until(due) => {}
-                        () = delegations.due.notified() => {}
-                    }
-                }
-                Some(_) => {
-                    if let Err(error) = self.shards.send_log_in_background().await {
-                        tracing::warn!(%error, "cannot send the operation log; will retry");
-                        tokio::time::sleep_until(Instant::now() + SEND_PAUSE).await;
-                    }
-                    self.shrink_delegation_cache().await;
-                }
-            }
-        }
-    }
-
-    /// Shrinks oversized mirrors by reducing files to their attributes, or by releasing files and directories.
-    async fn shrink_delegation_cache(&self) {
-        let delegations = &self.shards.leases.delegations;
-        for of_shard in delegations.evict().chunk_by(|one, next| one.shard() == next.shard()) {
-            // Freeze the mirror, or a busy application would force the log to be sent for each inode.
-            let _still = of_shard.iter().find_map(|ino| delegations.seal(*ino));
-            for ino in of_shard {
-                if let Err(error) = self.shards.return_lease(*ino).await {
-                    return tracing::debug!(%error, "cannot shrink the delegation cache");
-                }
-            }
-        }
     }
 }

@@ -24,7 +24,7 @@ use crate::namespace::{self, NewEntry};
 use crate::read::joined;
 use crate::stripe::ReadError;
 use crate::stripe::pool::UncommittedStripe;
-use crate::write::Written;
+use crate::write_back::Written;
 
 /// The calls that import files and relocate their data. Obtained from [`Filesystem::mover`].
 #[derive(Clone, Copy)]
@@ -121,7 +121,8 @@ impl MoverOps<'_> {
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
         let mut ready = Written::default();
         self.fs
-            .write_parts(ino, class, self.fs.pack(&buffer, full))
+            .write_back
+            .write_parts(ino, class, self.fs.write_back.pack(&buffer, full))
             .await?
             .into_iter()
             .for_each(|part| ready.extend(part));
@@ -145,7 +146,7 @@ impl MoverOps<'_> {
         let mut buffer = WriteBuffer::default();
         buffer.write(file_offset, data);
         let full = usize::from(self.fs.shards.cluster.map().await?.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let parts = self.fs.write_new_blocks(ino, class, (None, &buffer), full).await?;
+        let parts = self.fs.write_back.write_new_blocks(ino, class, (None, &buffer), full).await?;
         let mut ready = Written::default();
         parts.into_iter().for_each(|part| ready.extend(part));
         ready.extents.sort_by_key(|extent| extent.range.offset);

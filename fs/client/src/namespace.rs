@@ -60,9 +60,9 @@ impl Filesystem {
     async fn lookup_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
         let name = Bytes::copy_from_slice(name);
         if self.may_skip_search_check(cred) {
-            match self.cached_or_prefetched_name(cred, parent, &name).await {
+            match self.prefetcher().cached_or_prefetched_name(cred, parent, &name).await {
                 Some(Some((ino, kind))) => {
-                    self.note_found(parent, &name, (ino, kind));
+                    self.prefetcher().note_found(parent, &name, (ino, kind));
                     match self.getattr(ino).await {
                         // Another node is replacing the entry, and the revocation is about to arrive.
                         Err(ClientError::Posix(Errno::NoEntry)) => {}
@@ -98,9 +98,9 @@ impl Filesystem {
         }
         self.shards.leases.lookup_hints().note(parent, name, target.flatten().map(|(ino, _)| ino));
         if let Some(Some(found)) = target {
-            self.note_found(parent, name, found);
+            self.prefetcher().note_found(parent, name, found);
             if let Some(version) = dir {
-                self.names.lock().found(parent, version, found);
+                self.prefetch.names.lock().found(parent, version, found);
             }
         }
         match reply {
@@ -177,7 +177,7 @@ impl Filesystem {
         if let Some(attr) = self.attr_in_burst(ino).await {
             return self.whole(self.with_access(attr?)).await;
         }
-        if let Some(attr) = self.stat_in_batch(ino).await {
+        if let Some(attr) = self.prefetcher().stat_in_batch(ino).await {
             return self.whole(self.with_local_changes(attr)).await;
         }
         // If the file is closed meanwhile, its state may be dropped before the reply arrives, and the reply may predate
@@ -212,13 +212,13 @@ impl Filesystem {
         if after == 0
             && with_attrs
             && limit >= MAX_PREFETCH_ENTRIES
-            && let Some(page) = self.prefetched_listing(cred, dir).await
+            && let Some(page) = self.prefetcher().prefetched_listing(cred, dir).await
         {
             return Ok(page);
         }
         let (entries, end) = self.list_parts(cred, dir, after, limit, with_attrs).await?;
-        self.listings.lock().listed(&entries);
-        self.stats.lock().listed(&entries);
+        self.prefetch.listings.lock().listed(&entries);
+        self.prefetch.stats.lock().listed(&entries);
         Ok((entries, end))
     }
 
@@ -413,7 +413,7 @@ impl Filesystem {
         let moved = leases.name(from.0, from.1).flatten();
         let here = leases.delegations.look(|mirrors| mirrors.find(from.0, from.1));
         if let Some(ino) = moved.map(|(ino, _)| ino).or(here) {
-            self.settle_closed(ino).await?;
+            self.write_back.settle_closed(ino).await?;
         }
         let (known_to, expected) = (leases.name(to.0, to.1), leases.expected(to.0, to.1));
         let (from_change, to_change) = (leases.change(from.0, from.1), leases.change(to.0, to.1));

@@ -1,6 +1,49 @@
-//! Metadata prefetch. The predictors of `forebay_cache` choose what to fetch, and these modules send the RPCs.
+//! Metadata prefetch. The predictors of `forebay_cache` choose what to fetch, and [`Prefetcher`] sends the RPCs.
 
-pub(crate) mod files;
-pub(crate) mod listings;
-pub(crate) mod names;
+mod files;
+mod listings;
+mod names;
 pub(crate) mod stats;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use forebay_cache::{ListPrefetcher, NamePrefetcher, OpenPrefetcher, StatPrefetcher};
+use tokio::sync::Notify;
+
+use crate::filesystem::Filesystem;
+
+/// A predictor, shared between tasks.
+#[derive(Default)]
+pub(crate) struct Predictor<T> {
+    core: Mutex<T>,
+    /// Signals that one of its prefetches has ended.
+    ended: Notify,
+}
+
+impl<T> Predictor<T> {
+    pub fn lock(&self) -> MutexGuard<'_, T> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The predictors of a filesystem, or of one of its snapshots.
+#[derive(Default)]
+pub(crate) struct PrefetchState {
+    pub files: Predictor<OpenPrefetcher>,
+    pub listings: Predictor<ListPrefetcher>,
+    pub names: Predictor<NamePrefetcher>,
+    pub stats: Predictor<StatPrefetcher>,
+}
+
+/// Prefetches through a filesystem's session, into its caches.
+#[derive(Clone, Copy)]
+pub(crate) struct Prefetcher<'a> {
+    fs: &'a Filesystem,
+    state: &'a PrefetchState,
+}
+
+impl Filesystem {
+    pub(crate) fn prefetcher(&self) -> Prefetcher<'_> {
+        Prefetcher { fs: self, state: &self.prefetch }
+    }
+}

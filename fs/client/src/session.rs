@@ -182,7 +182,8 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: 
                 drop(tokio::join!(cluster.refresh(), tokio::time::timeout(interval / 2, cluster.current_level())));
             }
             Err(ClientError::Cluster(ClusterError::SessionEnded { .. })) => {
-                tracing::error!(%session, "the cluster has ended this client's session");
+                // A restore or a deletion does so on purpose. The callers report what fails because of it.
+                tracing::warn!(%session, "the cluster has ended this client's session");
                 return mark_ended(&state, session);
             }
             Err(error) => tracing::info!(%error, %session, "session renewal failed; retrying"),

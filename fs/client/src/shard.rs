@@ -123,7 +123,7 @@ impl Shards {
         }
         match here {
             LocalResult::Answer(reply) => return Ok(reply.into()),
-            LocalResult::AfterSending => attempts.within(UNSENT, Box::pin(self.send_log())).await?,
+            LocalResult::AfterSending => attempts.within(UNSENT, Box::pin(self.log().send())).await?,
             _ => {}
         }
         if let ReadOp::Open { ino, .. } = op {

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
+use crate::shard::Shards;
 
 /// How long free space is cached. Many programs call `statfs` on every open (MPI-IO does, to detect the filesystem
 /// type), and it queries all shards and the cluster group. Hosts report drive usage no more often than this.
@@ -26,6 +27,32 @@ pub(crate) struct CachedSpace {
     /// The unreserved bytes of the drives, less this client's small reservations since.
     unreserved: Mutex<Option<(Instant, u64)>>,
     is_freeing: Mutex<Option<(Instant, bool)>>,
+}
+
+impl CachedSpace {
+    /// Whether the hosts are about to erase deleted data. A shard that does not answer soon counts as having none.
+    pub(crate) async fn is_being_freed(&self, shards: &Shards) -> bool {
+        // Concurrent callers share one query.
+        let mut known = self.is_freeing.lock().await;
+        if let Some((at, is_freeing)) = *known
+            && at.elapsed() < SPACE_TTL
+        {
+            return is_freeing;
+        }
+        let Ok(map) = shards.cluster.map().await else { return false };
+        let ask = |shard| {
+            let op = ReadOp::Fsck(FsckRead::FreesSpace);
+            let call = MetaCall::Read { fs: shards.fs, session: shards.session.id(), cred: Cred::ROOT, op };
+            shards.call_in(RetryBudget::new(5 * SPACE_TTL), shard, call, None)
+        };
+        let answers = futures::future::join_all(map.shards.iter().map(|shard| ask(shard.id))).await;
+        let is_freeing = answers
+            .into_iter()
+            .flatten()
+            .any(|answer| matches!(answer.reply, MetaReply::Fsck(reply) if *reply == FsckReply::FreesSpace(true)));
+        *known = Some((Instant::now(), is_freeing));
+        is_freeing
+    }
 }
 
 impl Filesystem {
@@ -101,30 +128,6 @@ impl Filesystem {
         if !was_drawn {
             *self.cached_space.unreserved.lock().await = None;
         }
-    }
-
-    /// Whether the hosts are about to erase deleted data. A shard that does not answer soon counts as having none.
-    pub(crate) async fn is_space_being_freed(&self) -> bool {
-        // Concurrent callers share one query.
-        let mut known = self.cached_space.is_freeing.lock().await;
-        if let Some((at, is_freeing)) = *known
-            && at.elapsed() < SPACE_TTL
-        {
-            return is_freeing;
-        }
-        let Ok(map) = self.shards.cluster.map().await else { return false };
-        let ask = |shard| {
-            let op = ReadOp::Fsck(FsckRead::FreesSpace);
-            let call = MetaCall::Read { fs: self.id(), session: self.session(), cred: Cred::ROOT, op };
-            self.shards.call_in(RetryBudget::new(5 * SPACE_TTL), shard, call, None)
-        };
-        let answers = futures::future::join_all(map.shards.iter().map(|shard| ask(shard.id))).await;
-        let is_freeing = answers
-            .into_iter()
-            .flatten()
-            .any(|answer| matches!(answer.reply, MetaReply::Fsck(reply) if *reply == FsckReply::FreesSpace(true)));
-        *known = Some((Instant::now(), is_freeing));
-        is_freeing
     }
 
     /// The space and inodes used by files, and the bytes saved by compression.

@@ -96,7 +96,7 @@ impl Outbox {
         let _one_at_a_time = self.sending.lock().await;
         let batch = std::mem::take(&mut *lock(&self.unsent));
         // A commit that is still in the operation log needs its pins.
-        if !batch.is_empty() && shards.send_log_in_background().await.is_err() {
+        if !batch.is_empty() && shards.log().send_in_background().await.is_err() {
             for (shard, Unsent { pins, saved_bytes, hints }) in batch {
                 self.add(shard, |unsent| unsent.pins.extend(pins));
                 self.count_saved(shard, None, saved_bytes);

@@ -153,9 +153,9 @@ impl Filesystem {
         let is_known = opens.lock().open(ino, write);
         if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {
             self.opened(ino);
-            let sequel = self.ahead.lock().used(ino);
+            let sequel = self.prefetch.files.lock().used(ino);
             if let Some(sequel) = sequel {
-                self.open_next(sequel);
+                self.prefetcher().open_next(sequel);
             }
             return Ok(());
         }
@@ -174,9 +174,13 @@ impl Filesystem {
         self.opened(ino);
         self.learn_extents(ino, 0, reply);
         // Opening a delegated file needs no RPC, so it triggers no prefetch.
-        let next = if read && !write && self.may_defer_close(ino) { self.ahead.lock().opened(ino, cred) } else { None };
+        let next = if read && !write && self.may_defer_close(ino) {
+            self.prefetch.files.lock().opened(ino, cred)
+        } else {
+            None
+        };
         if let Some(next) = next {
-            self.open_next(next);
+            self.prefetcher().open_next(next);
         }
         Ok(())
     }
@@ -185,8 +189,8 @@ impl Filesystem {
     /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
         self.until_merged(ino).await;
-        let follows = self.may_write_after_close(ino);
-        let mut flushed = if follows { Ok(()) } else { self.settle(ino).await };
+        let follows = self.write_back.may_write_after_close(ino);
+        let mut flushed = if follows { Ok(()) } else { self.write_back.settle(ino).await };
         self.report_access(ino).await;
         if let Some(file) = self.files.find(ino) {
             let mut state = file.lock();
@@ -197,7 +201,7 @@ impl Filesystem {
             }
             drop(state);
             if follows {
-                self.queue_after_close(file);
+                self.write_back.queue_after_close(file);
             }
         }
         let _turn = self.shards.opens.turn(ino).await;
@@ -253,9 +257,9 @@ impl Filesystem {
             let _ = tokio::time::timeout(DEFERRED_CLOSE_INTERVAL, self.shards.opens.crowded.notified()).await;
             let now = self.shards.leases.now();
             self.shards.flush_deferred_closes(|opens| opens.flush_expired_closes(now));
-            let unheard = self.ahead.lock().unheard();
+            let unheard = self.prefetch.files.lock().unheard();
             if let Some(unheard) = unheard {
-                self.open_next(unheard);
+                self.prefetcher().open_next(unheard);
             }
         }
     }

@@ -8,6 +8,7 @@ use forebay_wire::meta::{MetaReply, MutateOp, SetAttr, SharedBytes};
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::namespace::expect_attr;
+use crate::write_back::TO_END;
 
 /// Smaller ranges are copied instead of shared if sharing would take more than one commit. The copy is written back
 /// after `close` in a shared stripe, so the caller does not wait.
@@ -34,7 +35,7 @@ impl Filesystem {
         let file = self.files.get(ino);
         file.until_merged().await;
         let _one_at_a_time = self.lock_whole(&file).await;
-        self.flush_below(&file, size).await?;
+        self.write_back.flush_locked(&file, size).await?;
         file.lock().cuts_begun += 1;
         let op = MutateOp::SetAttr { ino, set };
         let attr = expect_attr(self.shards.mutate(ino.shard(), cred, op).await?)?;
@@ -93,7 +94,7 @@ impl Filesystem {
         let file = self.files.get(ino);
         file.until_merged().await;
         let _one_at_a_time = self.lock_whole(&file).await;
-        self.flush_locked(&file).await?;
+        self.write_back.flush_locked(&file, TO_END).await?;
         let op = match reserves {
             true => MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes },
             false => MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges },
@@ -145,10 +146,10 @@ impl Filesystem {
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
         tokio::join!(first.until_merged(), second.until_merged());
         let _first = self.lock_whole(&first).await;
-        self.flush_locked(&first).await?;
+        self.write_back.flush_locked(&first, TO_END).await?;
         let _second = if from == to { None } else { Some(self.lock_whole(&second).await) };
         if from != to {
-            self.flush_locked(&second).await?;
+            self.write_back.flush_locked(&second, TO_END).await?;
         }
         let op = if is_apart {
             // The source's shard can share only stripes that it knows of.
@@ -199,7 +200,7 @@ impl Filesystem {
     /// as one). `ENXIO` where there is none.
     pub async fn seek(&self, ino: InodeId, offset: u64, hole: bool) -> Result<u64, ClientError> {
         self.until_merged(ino).await;
-        self.settle(ino).await?;
+        self.write_back.settle(ino).await?;
         let (file, mut at) = (self.files.get(ino), offset);
         loop {
             let rest = ByteRange::between(at, u64::MAX);

@@ -59,7 +59,7 @@ impl Filesystem {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
             if ino == InodeId::FLUSH {
                 // After any other answer, the leader revokes this session's leases one by one.
-                let is_flushed = Box::pin(this.flush_for_snapshot(shard)).await;
+                let is_flushed = Box::pin(this.write_back.flush_for_snapshot(shard)).await;
                 let keep = if is_flushed { Some(LeaseMode::Exclusive) } else { keep };
                 return ReleasedLease { fs, ino, keep, number: revocation };
             }
@@ -147,7 +147,7 @@ impl Filesystem {
 
     /// Flushes a file before other clients get access to it. A failure is stored for the writer.
     pub(crate) async fn settle_for_others(&self, ino: InodeId) {
-        let Err(error) = self.settle(ino).await else { return };
+        let Err(error) = self.write_back.settle(ino).await else { return };
         tracing::warn!(%ino, %error, "released a lease before dirty data was written back");
         if let Some(file) = self.files.find(ino) {
             file.lock().error = Some(error);

@@ -12,10 +12,10 @@ use forebay_types::{Cred, OpId, ShardId};
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use forebay_wire::meta::{MetaRequest, MutateOp};
 
+use super::sender::OperationLog;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::session::SequenceGuard;
-use crate::shard::Shards;
 
 /// Timeout for the host, which only has to store the round in memory.
 const WAIT: Duration = Duration::from_millis(500);
@@ -36,30 +36,33 @@ impl RoundBackup {
     }
 }
 
-impl Shards {
+impl OperationLog<'_> {
     /// Stores a backup of a round on a host, unless it has only one batch. If no host accepts it, the round goes
     /// without.
     pub(super) async fn submit_backup(
-        &self,
+        self,
         batches: &[(ShardId, Batch, Arc<SequenceGuard>)],
     ) -> Result<Option<RoundBackup>, ClientError> {
         let [(_, _, first), _, ..] = batches else { return Ok(None) };
-        let (map, attempts) = (self.cluster.map().await?, RetryBudget::new(self.cluster.options().timeout));
+        let (map, attempts) =
+            (self.shards.cluster.map().await?, RetryBudget::new(self.shards.cluster.options().timeout));
         let mut parts = Vec::with_capacity(batches.len());
         for &(shard, ref batch, ref name) in batches {
-            if self.leases.lock().number(shard) == 0 {
-                self.ensure_registered(shard, 0, &attempts).await?;
+            if self.shards.leases.lock().number(shard) == 0 {
+                self.shards.ensure_registered(shard, 0, &attempts).await?;
             }
             // Read the number before checking the batch: a lost batch must not go out under a later registration.
-            let number = self.leases.lock().number(shard);
+            let number = self.shards.leases.lock().number(shard);
             if self.delegations().look(|mirrors| mirrors.is_in_flight(shard, batch.number)) {
-                let call = self.mutation(name.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops.clone() });
+                let call = self.shards.mutation(name.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops.clone() });
                 parts.push(MetaRequest { shard, epoch: map.epoch, number, call });
             }
         }
         let request = LeaseRequest::BackupSubmit { round: first.id, parts };
         for (shard, ..) in batches.iter().take(TRIES) {
-            let Some(host) = self.cluster.leader(&map, *shard).map(|host| self.cluster.peer(&host.address)) else {
+            let Some(host) =
+                self.shards.cluster.leader(&map, *shard).map(|host| self.shards.cluster.peer(&host.address))
+            else {
                 continue;
             };
             match call_lease(&host, &request, WAIT).await {

@@ -120,7 +120,7 @@ impl MoverOps<'_> {
         let codec = self.fs.shards.cluster.map().await?.compression(self.fs.id()).codec();
         let (mut written, mut full) = (SharedStripes::default(), 0);
         while written.extents.len() < files.len() {
-            let (id, geometry, stripe) = self.fs.pool.take(&self.fs.shards, shard, class).await?;
+            let (id, geometry, stripe) = self.fs.write_back.pool.take(&self.fs.shards, shard, class).await?;
             let runs = runs_within(&files[written.extents.len()..], usize::from(geometry.data));
             let built = build_stripe(id, geometry, &runs, codec).map_err(|error| {
                 tracing::error!(%error, "cannot build a stripe");

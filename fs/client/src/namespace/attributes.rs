@@ -16,13 +16,13 @@ impl Filesystem {
         let file = self.files.find(ino);
         let stays = match &file {
             Some(file) => {
-                self.wait_ahead_of_rename(file).await;
-                self.bytes_may_stay(file, &set).await
+                self.write_back.wait_ahead_of_rename(file).await;
+                self.write_back.bytes_may_stay(file, &set).await
             }
             None => None,
         };
         if stays.is_none() {
-            self.settle(ino).await?;
+            self.write_back.settle(ino).await?;
         }
         let sets_mtime = set.mtime.is_some();
         if set.atime.is_some()
@@ -93,7 +93,7 @@ impl Filesystem {
         self.may_change_xattr(name)?;
         if name == b"security.capability" {
             // A later commit of earlier writes would remove it again.
-            self.settle(ino).await?;
+            self.write_back.settle(ino).await?;
         }
         let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
         let op = MutateOp::SetXattr { ino, name, value, when };

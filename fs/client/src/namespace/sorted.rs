@@ -58,7 +58,7 @@ impl Filesystem {
         limit: u32,
         xattr: &[u8],
     ) -> Result<SortedPage, ClientError> {
-        self.shards.send_log().await?;
+        self.shards.log().send().await?;
         // A quarter more than an even share, because the merge ends with the partition that is densest here.
         let limit = if dir.parts == 0 { limit } else { (limit / u32::from(dir.parts)).saturating_mul(5) / 4 + 8 };
         let (from, xattr) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(xattr));

@@ -1,59 +1,48 @@
-//! Open prefetch: sends the RPCs for the files that [`OpenPrefetcher`] chooses.
+//! Open prefetch: sends the RPCs for the files that [`forebay_cache::OpenPrefetcher`] chooses.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{EntrySource, OpenPrefetchRequest, OpenPrefetcher};
+use forebay_cache::{EntrySource, OpenPrefetchRequest};
 use forebay_types::{FileKind, InodeId};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, OpenedFile, ReadOp};
 
+use super::Prefetcher;
 use crate::cluster::RetryBudget;
-use crate::filesystem::Filesystem;
 
 /// Timeout of a prefetch.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// The open prefetch state, shared between tasks.
-#[derive(Default)]
-pub(crate) struct Ahead(Mutex<OpenPrefetcher>);
-
-impl Ahead {
-    pub fn lock(&self) -> MutexGuard<'_, OpenPrefetcher> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Filesystem {
+impl Prefetcher<'_> {
     /// Records a lookup result, because the application may open the file next.
-    pub(crate) fn note_found(&self, dir: InodeId, name: &Bytes, (ino, kind): (InodeId, FileKind)) {
+    pub(crate) fn note_found(self, dir: InodeId, name: &Bytes, (ino, kind): (InodeId, FileKind)) {
         if kind == FileKind::Regular {
-            self.ahead.lock().found(dir, name, ino);
+            self.state.files.lock().found(dir, name, ino);
         }
     }
 
     /// Starts a prefetch in the background.
-    pub(crate) fn open_next(&self, next: OpenPrefetchRequest) {
-        let this = self.clone();
+    pub(crate) fn open_next(self, next: OpenPrefetchRequest) {
+        let fs = self.fs.clone();
         tokio::spawn(async move {
             let mut next = Some(next);
             while let Some(now) = next {
-                next = this.send_open_prefetch(now).await;
+                next = fs.prefetcher().send_open_prefetch(now).await;
             }
         });
     }
 
     /// Sends a prefetch request and returns the next one, if any.
-    async fn send_open_prefetch(&self, next: OpenPrefetchRequest) -> Option<OpenPrefetchRequest> {
-        let (shard, opens, leases) = (next.dir.shard(), &self.shards.opens, &self.shards.leases);
+    async fn send_open_prefetch(self, next: OpenPrefetchRequest) -> Option<OpenPrefetchRequest> {
+        let (shard, opens, leases) = (next.dir.shard(), &self.fs.shards.opens, &self.fs.shards.leases);
         let known = opens.registrations(shard);
         opens.lock().begin_prefetch();
         let turn = leases.next_attempt();
         let OpenPrefetchRequest { ref cred, dir, ref after, limit, heard } = next;
         let op = ReadOp::OpenNext { dir, after: after.clone(), limit, turn, heard };
-        let call = MetaCall::Read { fs: self.id(), session: self.session(), cred: cred.clone(), op };
+        let call = MetaCall::Read { fs: self.fs.id(), session: self.fs.session(), cred: cred.clone(), op };
         // No retries: with a repeated sequence number, the shard could not tell which reply the client received.
-        let answer = self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await;
+        let answer = self.fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await;
         let files = match answer {
             Ok(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
                 if let Some(grant) = grants.iter().find(|grant| grant.attr.ino == dir) {
@@ -61,7 +50,7 @@ impl Filesystem {
                     leases.learn_names(dir, grant.attr.version, names, EntrySource::Ahead);
                 }
                 if let Some(last) = files.last() {
-                    self.ahead.lock().plan_sequel(&next, turn, files.len(), &last.name);
+                    self.state.files.lock().plan_sequel(&next, turn, files.len(), &last.name);
                 }
                 Some(files)
             }
@@ -74,17 +63,17 @@ impl Filesystem {
         };
         let inodes = files.as_ref().map(|files| files.iter().map(|file| file.attr.ino).collect::<Vec<_>>());
         for OpenedFile { attr, extents, class, .. } in files.into_iter().flatten() {
-            self.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
+            self.fs.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
         }
         self.defer_closes(inodes.iter().flatten().copied(), known).await;
-        self.ahead.lock().ended(&next, turn, inodes.as_deref())
+        self.state.files.lock().ended(&next, turn, inodes.as_deref())
     }
 
     /// Records prefetched files as deferred closes, or closes them on the shard. `known` is the shard's registration
     /// count from before the prefetch.
-    async fn defer_closes(&self, files: impl Iterator<Item = InodeId>, known: u64) {
-        let (opens, leases) = (&self.shards.opens, &self.shards.leases);
-        let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.may_defer_close(ino))).collect();
+    async fn defer_closes(self, files: impl Iterator<Item = InodeId>, known: u64) {
+        let (opens, leases) = (&self.fs.shards.opens, &self.fs.shards.leases);
+        let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.fs.may_defer_close(ino))).collect();
         let (refused, turn) = {
             let mut core = opens.lock();
             // A registration since the prefetch began covers none of these opens. A later one will see them as deferred
@@ -95,8 +84,8 @@ impl Filesystem {
             // Take the sequence number under the lock, so that it precedes any later open.
             (refused, leases.next_attempt())
         };
-        self.note_deferred_close();
-        refused.iter().for_each(|ino| self.files.forget(*ino));
-        self.shards.clone().report_closed(refused, turn).await;
+        self.fs.note_deferred_close();
+        refused.iter().for_each(|ino| self.fs.files.forget(*ino));
+        self.fs.shards.clone().report_closed(refused, turn).await;
     }
 }

@@ -1,16 +1,14 @@
-//! Name prefetch: sends the RPCs for the pages that [`NamePrefetcher`] chooses. The files' attributes follow by
-//! [attribute prefetch](crate::prefetch::stats).
+//! Name prefetch: sends the RPCs for the pages that [`forebay_cache::NamePrefetcher`] chooses. The files'
+//! attributes follow by [attribute prefetch](crate::prefetch::stats).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_cache::{NamePrefetcher, Target};
+use forebay_cache::Target;
 use forebay_types::{Cred, InodeId, LeaseMode};
 use forebay_wire::meta::ReadOp;
-use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::filesystem::Filesystem;
+use super::Prefetcher;
 use crate::leases::AttrPrefetch;
 
 /// Timeout of a prefetch.
@@ -18,24 +16,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a lookup waits for a prefetch in flight before it sends its own RPC.
 const WAIT: Duration = Duration::from_millis(250);
 
-/// The name prefetch state, shared between tasks.
-#[derive(Default)]
-pub(crate) struct NamePrefetchState {
-    core: Mutex<NamePrefetcher>,
-    /// Signals that a prefetch ended.
-    news: Notify,
-}
-
-impl NamePrefetchState {
-    pub fn lock(&self) -> MutexGuard<'_, NamePrefetcher> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Filesystem {
+impl Prefetcher<'_> {
     /// A cached directory entry. After a miss, it may first prefetch more of the directory's entries.
-    pub(crate) async fn cached_or_prefetched_name(&self, cred: &Cred, dir: InodeId, name: &[u8]) -> Option<Target> {
-        let leases = &self.shards.leases;
+    pub(crate) async fn cached_or_prefetched_name(self, cred: &Cred, dir: InodeId, name: &[u8]) -> Option<Target> {
+        let leases = &self.fs.shards.leases;
         let mut cached = leases.name(dir, name);
         // A contended directory has no lease, and a delegated one has all its entries here.
         if cached.is_none() && leases.mode(dir) == Some(LeaseMode::Shared) {
@@ -43,27 +27,29 @@ impl Filesystem {
             cached = leases.name(dir, name);
         }
         if let Some(Some((ino, _))) = cached {
-            self.names.lock().used(dir, ino);
+            self.state.names.lock().used(dir, ino);
         }
         cached
     }
 
     /// Starts a prefetch if one is due, and waits briefly for any in flight.
-    async fn prefetch_names(&self, cred: &Cred, dir: InodeId) {
-        let Some(attr) = self.shards.leases.attr(dir).filter(|_| self.has_lease_capacity(AttrPrefetch::Likely)) else {
+    async fn prefetch_names(self, cred: &Cred, dir: InodeId) {
+        let Some(attr) = self.fs.shards.leases.attr(dir).filter(|_| self.fs.has_lease_capacity(AttrPrefetch::Likely))
+        else {
             return;
         };
-        let page = self.names.lock().missed(dir, attr.version);
+        let page = self.state.names.lock().missed(dir, attr.version);
         if let Some(page) = page {
             // Other callers wait for this page too, so it must survive this caller's cancellation.
-            tokio::spawn(self.clone().name_prefetch(cred.clone(), dir, page));
+            let (fs, cred) = (self.fs.clone(), cred.clone());
+            tokio::spawn(async move { fs.prefetcher().name_prefetch(cred, dir, page).await });
         }
         let until = Instant::now() + WAIT;
         loop {
             // Subscribe before checking, so that no notification is missed.
-            let news = self.names.news.notified();
-            let is_in_flight = self.names.lock().is_in_flight(dir);
-            if !is_in_flight || timeout_at(until, news).await.is_err() {
+            let ended = self.state.names.ended.notified();
+            let is_in_flight = self.state.names.lock().is_in_flight(dir);
+            if !is_in_flight || timeout_at(until, ended).await.is_err() {
                 return;
             }
         }
@@ -71,17 +57,17 @@ impl Filesystem {
 
     /// Lists a page with the caller's credentials, so the shard refuses it if the caller may not read the directory.
     async fn name_prefetch(self, cred: Cred, dir: InodeId, page: ReadOp) {
-        match timeout(TIMEOUT, self.read_entries(&cred, dir, page)).await {
+        match timeout(TIMEOUT, self.fs.read_entries(&cred, dir, page)).await {
             Ok(Ok(((entries, end), Some(version)))) => {
-                self.stats.lock().listed(&entries);
-                self.names.lock().ended(dir, Some((version, &entries, end)));
+                self.state.stats.lock().listed(&entries);
+                self.state.names.lock().ended(dir, Some((version, &entries, end)));
             }
             other => {
                 let error = other.map(Result::err);
                 tracing::debug!(%dir, ?error, "name prefetch cached nothing");
-                self.names.lock().ended(dir, None);
+                self.state.names.lock().ended(dir, None);
             }
         }
-        self.names.news.notify_waiters();
+        self.state.names.ended.notify_waiters();
     }
 }

@@ -1,68 +1,55 @@
-//! Attribute prefetch: sends the RPCs for the inodes that [`StatPrefetcher`] chooses.
+//! Attribute prefetch: sends the RPCs for the inodes that [`forebay_cache::StatPrefetcher`] chooses.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_cache::{MissAction, StatPrefetcher};
+use forebay_cache::MissAction;
 use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::meta::{MetaCall, ReadOp};
-use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use super::Prefetcher;
 use crate::cluster::RetryBudget;
-use crate::filesystem::Filesystem;
 use crate::leases::AttrPrefetch;
 
 /// Timeout of a prefetch. After it, a waiting caller fetches its inode alone.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// The attribute prefetch state, shared between tasks.
-#[derive(Default)]
-pub(crate) struct StatPrefetchState {
-    core: Mutex<StatPrefetcher>,
-    /// Signals that a prefetch ended.
-    news: Notify,
-}
-
-impl StatPrefetchState {
-    pub fn lock(&self) -> MutexGuard<'_, StatPrefetcher> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Filesystem {
+impl Prefetcher<'_> {
     /// Fetches an inode's attributes as part of a prefetch batch. `None` if the caller should fetch them alone.
-    pub(crate) async fn stat_in_batch(&self, ino: InodeId) -> Option<Attr> {
-        if !self.has_lease_capacity(AttrPrefetch::Likely) {
+    pub(crate) async fn stat_in_batch(self, ino: InodeId) -> Option<Attr> {
+        if !self.fs.has_lease_capacity(AttrPrefetch::Likely) {
             return None;
         }
         let until = Instant::now() + WAIT;
         loop {
             // Subscribe before checking, so that no notification is missed.
-            let news = self.stats.news.notified();
-            let missed = self.stats.lock().missed(ino);
+            let ended = self.state.stats.ended.notified();
+            let missed = self.state.stats.lock().missed(ino);
             match missed {
-                MissAction::Alone => return self.shards.leases.attr(ino),
-                MissAction::InFlight => timeout_at(until, news).await.ok()?,
+                MissAction::Alone => return self.fs.shards.leases.attr(ino),
+                MissAction::InFlight => timeout_at(until, ended).await.ok()?,
                 // Other callers wait for this batch too, so it must survive this caller's cancellation.
-                MissAction::Ask(all) => drop(tokio::spawn(self.clone().stat_prefetch(all))),
+                MissAction::Ask(all) => {
+                    let fs = self.fs.clone();
+                    tokio::spawn(async move { fs.prefetcher().stat_prefetch(all).await });
+                }
             }
         }
     }
 
     async fn stat_prefetch(self, inodes: Vec<InodeId>) {
         let Some(shard) = inodes.first().map(|ino| ino.shard()) else { return };
-        let leases = &self.shards.leases;
+        let leases = &self.fs.shards.leases;
         // The shard may be out of date for inodes that are delegated to this client.
         let is_unknown = |ino: &InodeId| leases.attr(*ino).is_none() && !leases.delegations.is_gone(*ino);
         let unknown: Vec<InodeId> = inodes.iter().copied().filter(is_unknown).collect();
         let op = ReadOp::GetAttrs { inodes: unknown };
-        let call = MetaCall::Read { fs: self.id(), session: self.session(), cred: Cred::ROOT, op };
+        let call = MetaCall::Read { fs: self.fs.id(), session: self.fs.session(), cred: Cred::ROOT, op };
         // The attributes arrive in the reply's grants.
-        if let Err(error) = self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
+        if let Err(error) = self.fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
             tracing::debug!(%shard, %error, "attribute prefetch failed");
         }
-        self.stats.lock().ended(&inodes);
-        self.stats.news.notify_waiters();
+        self.state.stats.lock().ended(&inodes);
+        self.state.stats.ended.notify_waiters();
     }
 }

@@ -73,7 +73,7 @@ impl Filesystem {
             held.iter().for_each(|(ino, lock)| self.shards.lose_lock(*ino, lock));
             self.shards.lose_delegations(shard);
         }
-        self.pool.clear();
+        self.write_back.pool.clear();
         for file in self.files.all() {
             // Dropped outside the file's lock.
             let _abandoned = file.lock().take_prewritten();

@@ -150,7 +150,7 @@ impl Filesystem {
                 state.unreported_bytes()
             };
             drop(one_at_a_time);
-            let may_change = unreported > 0 || self.is_space_being_freed().await;
+            let may_change = unreported > 0 || self.cached_space.is_being_freed(&self.shards).await;
             if !may_change || attempts.pause("the free space is reserved for jobs").await.is_err() {
                 return Err(Errno::NoSpace.into());
             }

@@ -4,7 +4,6 @@
 //! scrub without a key. The node's read cache holds what the drives do.
 
 use bytes::Bytes;
-use forebay_cache::{Packed, WriteBuffer, pack};
 use forebay_crypto::{DataKey, StripeCipher};
 use forebay_direct::{BufferPool, PoolBuffer};
 use forebay_types::{FsId, StripeRef};
@@ -46,6 +45,11 @@ impl Stripes {
         Box::pin(key.get_or_try_init(fetch)).await.map(Some)
     }
 
+    /// Whether the data on the drives is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// Turns consecutive pieces of a stripe, as the drives have them, into file data.
     pub async fn decrypt(&self, at: StripeRef, pieces: Vec<Bytes>) -> Result<Vec<Bytes>, ClientError> {
         let Some(key) = self.data_key().await? else { return Ok(pieces) };
@@ -59,20 +63,11 @@ impl Filesystem {
     /// Whether its data is encrypted at rest.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        self.stripes.key.is_some()
+        self.stripes.is_encrypted()
     }
 
     /// Fetches the key of an encrypted filesystem now, instead of with the first read or write.
     pub async fn load_key(&self) -> Result<(), ClientError> {
         self.stripes.data_key().await.map(drop)
-    }
-
-    /// [`pack`] for this filesystem. Metadata is not encrypted, so an encrypted filesystem stores no file data inline.
-    pub(crate) fn pack(&self, buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {
-        let into_stripe = |part| match part {
-            Packed::Inline(runs) if self.is_encrypted() => Packed::Stripe(runs),
-            part => part,
-        };
-        pack(buffer, stripe_bytes).into_iter().map(into_stripe).collect()
     }
 }

@@ -215,7 +215,7 @@ impl Filesystem {
         let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         for _ in 0..TRIES {
             match self.try_merge(file, batch).await {
-                Ok(Some(unsent)) => return self.flush_if_over_limit(file, unsent).await,
+                Ok(Some(unsent)) => return self.write_back.flush_if_over_limit(file, unsent).await,
                 Ok(None) if attempts.pause("other nodes write the file").await.is_ok() => {}
                 Ok(None) => break,
                 Err(error) => {
@@ -228,10 +228,10 @@ impl Filesystem {
             let mut state = file.lock();
             file.check_locks(locks_lost)?;
             for (offset, run) in batch.iter().flat_map(Patch::runs) {
-                self.buffer_data(&mut state, offset, (None, run));
+                self.write_back.buffer_data(&mut state, offset, (None, run));
             }
         }
-        self.flush_file(file).await
+        self.write_back.flush_file(file).await
     }
 
     /// Returns the memory of the file's unsent data, or `None` if the file changed or another node has the lease.
@@ -263,7 +263,7 @@ impl Filesystem {
             state.unstored(span).read(offset, &mut data);
             let inside = batch.iter().filter(|patch| (span.offset..span.end()).contains(&patch.offset));
             inside.for_each(|patch| patch.apply(offset, &mut data));
-            unsent = self.buffer_data(&mut state, offset, (None, data.into()));
+            unsent = self.write_back.buffer_data(&mut state, offset, (None, data.into()));
         }
         Ok(Some(unsent))
     }

@@ -30,15 +30,15 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         check_end(offset, data.len())?;
         let file = self.files.get(ino);
-        let dirty = self.buffer_data(&mut file.lock(), offset, (None, data));
-        if self.must_throttle(dirty) {
+        let dirty = self.write_back.buffer_data(&mut file.lock(), offset, (None, data));
+        if self.write_back.must_throttle(dirty) {
             return self.flush_until(file, let_go).await;
         }
         if self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive) {
-            self.flush_behind(file);
+            self.write_back.flush_behind(file);
             return Ok(());
         }
-        self.flush_if_over_limit(&file, dirty).await
+        self.write_back.flush_if_over_limit(&file, dirty).await
     }
 
     /// Flushes a file, waiting at most until `let_go` completes. A later failure is stored for the next caller.
@@ -46,7 +46,7 @@ impl Filesystem {
         let (tell, told) = oneshot::channel();
         let this = self.clone();
         tokio::spawn(async move {
-            if let Err(Err(error)) = tell.send(this.flush_file(&file).await) {
+            if let Err(Err(error)) = tell.send(this.write_back.flush_file(&file).await) {
                 file.lock().error = Some(error);
             }
         });

@@ -7,13 +7,14 @@
 use std::sync::Arc;
 
 use forebay_cache::WritePatterns;
-use forebay_types::{ByteRange, Cred, InodeId, LeaseMode, LifetimeClass};
+use forebay_types::{ByteRange, Cred, InodeId};
 use forebay_wire::level::Level;
-use forebay_wire::meta::{MetaReply, ReadOp};
+use forebay_wire::meta::ReadOp;
 
 use crate::ClientError;
 use crate::file::{File, FileState};
 use crate::filesystem::Filesystem;
+use crate::shard::Shards;
 
 /// A file's writes under range leases.
 #[derive(Default)]
@@ -41,6 +42,14 @@ pub(crate) struct WholeFile<'a> {
     _suspension: Suspension<'a>,
 }
 
+impl Shards {
+    /// Whether this client takes leases, and every host knows range leases.
+    pub(crate) fn uses_ranges(&self) -> bool {
+        let cluster = &self.cluster;
+        cluster.options().leases && cluster.level() >= Level::TWO
+    }
+}
+
 impl Filesystem {
     /// Whether this client holds a range lease on these bytes, so that no other node reads or changes them without
     /// revoking it.
@@ -48,12 +57,6 @@ impl Filesystem {
     pub fn holds_range(&self, ino: InodeId, range: ByteRange) -> bool {
         let leases = &self.shards.leases;
         leases.lock().holds_range(ino, range, leases.now())
-    }
-
-    /// Whether this client takes leases, and every host knows range leases.
-    fn uses_ranges(&self) -> bool {
-        let cluster = &self.shards.cluster;
-        cluster.options().leases && cluster.level() >= Level::TWO
     }
 
     /// Whether a range lease allows buffering a write. If so, the caller must do that before it unlocks the file.
@@ -67,7 +70,7 @@ impl Filesystem {
     /// these bytes are committed on return.
     pub(super) async fn want_to_write(&self, file: &File, writer: u64, range: ByteRange) -> Result<(), ClientError> {
         let ino = file.ino;
-        if !self.uses_ranges() {
+        if !self.shards.uses_ranges() {
             return self.want_exclusive(ino, false).await;
         }
         let ahead = file.lock().ranges.patterns.ahead(writer);
@@ -83,7 +86,7 @@ impl Filesystem {
             (state.ranges.buffered, state.ranges.flushed)
         };
         if flushed < buffered {
-            Box::pin(self.flush_file(file)).await?;
+            Box::pin(self.write_back.flush_file(file)).await?;
             file.lock().ranges.flushed = buffered;
         }
         Ok(())
@@ -98,16 +101,5 @@ impl Filesystem {
             file.lock().error = Some(error);
         }
         WholeFile { _flush_lock: file.flush_lock.lock().await, _suspension: suspension }
-    }
-
-    /// Asks for the lifetime class of a file that is being flushed, without revoking any range lease.
-    pub(super) async fn class_for_flush(&self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
-        if !self.uses_ranges() || self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive) {
-            return self.mover().lifetime_class(ino).await;
-        }
-        match self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Class { ino }).await? {
-            MetaReply::Extents { class, .. } => Ok(class),
-            _ => Err(ClientError::UnexpectedReply { what: "Class" }),
-        }
     }
 }

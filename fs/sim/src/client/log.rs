@@ -1,5 +1,5 @@
 //! The operation log of delegated directories: kept by the real core, sent in rounds, and reported to the checkers.
-//! Models `send_log` in `client`'s `log.rs`.
+//! Models `OperationLog::send` in `client`'s `log/sender.rs`.
 
 use std::collections::BTreeSet;
 

@@ -4,9 +4,9 @@ use forebay_types::ShardId;
 use futures::StreamExt;
 
 use super::FILES_AT_ONCE;
-use crate::filesystem::Filesystem;
+use super::WriteBack;
 
-impl Filesystem {
+impl WriteBack {
     /// Sends a shard every write and operation that has returned so far, under any kind of lease. Returns whether that
     /// succeeded. Errors are left for the writers' `fsync` to report.
     pub(crate) async fn flush_for_snapshot(&self, shard: ShardId) -> bool {
@@ -21,7 +21,7 @@ impl Filesystem {
         });
         let results: Vec<bool> = flushes.buffer_unordered(FILES_AT_ONCE).collect().await;
         // The log comes last, because a flush in a delegated directory only adds to it.
-        if let Err(error) = self.shards.send_log().await {
+        if let Err(error) = self.shards.log().send().await {
             tracing::warn!(%shard, %error, "cannot send the operation log for a snapshot");
             return false;
         }

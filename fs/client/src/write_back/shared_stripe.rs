@@ -18,10 +18,10 @@ use tokio::sync::MutexGuard;
 
 use super::flush_batch::FlushBatch;
 use super::stripes::build_fitting_stripe;
+use super::{TO_END, WriteBack};
 use crate::ClientError;
 use crate::dedup::{Claim, Lookup};
 use crate::file::File;
-use crate::filesystem::Filesystem;
 use crate::stripe::pool::UncommittedStripe;
 
 /// A file with more runs than this is not written into a shared stripe.
@@ -40,7 +40,7 @@ struct SharedStripe {
     guard: UncommittedStripe,
 }
 
-impl Filesystem {
+impl WriteBack {
     /// Writes back those closed files of one shard that can share a stripe. The others stay dirty.
     pub(super) async fn write_into_shared_stripe(&self, files: &[Arc<File>]) -> Result<(), ClientError> {
         let Some(shard) = files.first().map(|file| file.ino.shard()) else { return Ok(()) };
@@ -53,12 +53,12 @@ impl Filesystem {
             }
             let its = self.class_of(file).await?;
             let flush_batch = self
-                .take_dirty(file, u64::MAX)
+                .take_dirty(file, TO_END)
                 .filter(|flush_batch| flush_batch.behind && *class.get_or_insert(its) == its);
             held.extend(flush_batch.map(|flush_batch| (flush_batch, lock)));
         }
         // Data this small goes inline through the operation log.
-        let is_little = !self.is_encrypted()
+        let is_little = !self.stripes.is_encrypted()
             && held.iter().map(|(flush_batch, _)| flush_batch.buffer.bytes()).sum::<u64>() <= limits::INLINE_MAX as u64;
         let Some(class) = class.filter(|_| held.len() > 1 && !is_little) else { return Ok(()) };
         let dirty: Vec<_> = held.iter().map(|(batch, _)| (batch.touch.authors.only(), &*batch.buffer)).collect();
@@ -123,7 +123,7 @@ impl Filesystem {
         if held.iter().all(|(_, lookup)| lookup.rest.is_empty()) {
             return Ok(None);
         }
-        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let codec = self.shards.cluster.map().await?.compression(self.shards.fs).codec();
         let (id, geometry, guard) = self.pool.take(&self.shards, shard, class).await?;
         let mut room = u64::from(geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         held.retain(|(_, Lookup { rest, .. })| {

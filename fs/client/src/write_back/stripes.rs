@@ -8,11 +8,11 @@ use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
 
+use super::WriteBack;
 use super::run_bounded::run_bounded;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::dedup::{Author, Claim};
-use crate::filesystem::Filesystem;
 use crate::stripe::pool::UncommittedStripe;
 
 /// Batches of one file in flight at once: 32 stripes.
@@ -81,7 +81,7 @@ struct Retries {
     full: u32,
 }
 
-impl Filesystem {
+impl WriteBack {
     /// Writes packed parts of a file concurrently, inline or to stripes.
     pub(crate) async fn write_parts(
         &self,
@@ -133,7 +133,7 @@ impl Filesystem {
         stripes: Vec<Vec<Run>>,
         retries: Retries,
     ) -> Result<Vec<Written>, ClientError> {
-        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let codec = self.shards.cluster.map().await?.compression(self.shards.fs).codec();
         let ids = self.pool.take_batch(&self.shards, ino.shard(), class).await?;
         let (mut stripes, mut batch, mut sent) = (stripes.into_iter(), Vec::new(), Vec::new());
         for ((id, geometry, stripe), runs) in ids.into_iter().zip(&mut stripes) {
@@ -188,7 +188,7 @@ impl Filesystem {
         runs: Vec<Run>,
         mut retries: Retries,
     ) -> Result<Written, ClientError> {
-        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let codec = self.shards.cluster.map().await?.compression(self.shards.fs).codec();
         let mut rest = runs;
         let mut done = Written::default();
         while !rest.is_empty() {
@@ -216,7 +216,7 @@ impl Filesystem {
     async fn before_retry(&self, retries: &mut Retries, error: ClientError) -> Result<(), ClientError> {
         retries.full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
         if retries.full >= FULL_STRIPES {
-            if !Box::pin(self.is_space_being_freed()).await {
+            if !Box::pin(self.cached_space.is_being_freed(&self.shards)).await {
                 return Err(error);
             }
             // The erasure may end during the pause, so several more stripes are tried.

@@ -14,13 +14,13 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::WriteBack;
 use super::run_bounded::task_result;
 use super::stripes::BATCHES_AT_ONCE;
 use super::{FLUSH_AT_BYTES, Written};
 use crate::ClientError;
 use crate::dedup::{Author, block_start};
 use crate::file::{File, FileState};
-use crate::filesystem::Filesystem;
 
 /// Dirty data that is already in stripes, none of which is committed.
 pub(crate) struct Prewritten {
@@ -58,7 +58,7 @@ fn next_batch(state: &FileState, from: u64, bytes: u64) -> Option<WriteBuffer> {
     if state.overwrites { None } else { state.dirty.contiguous(from, bytes) }
 }
 
-impl Filesystem {
+impl WriteBack {
     /// Writes a file back in a task of its own, for as long as much is dirty and no other task waits for the flush
     /// lock. A failure is stored for the writer. The returned channel closes when the first data is in flight.
     pub(super) fn start_write_back(&self, file: Arc<File>, mut lock: OwnedMutexGuard<()>) -> oneshot::Receiver<()> {

@@ -6,13 +6,13 @@ use forebay_cache::WriteBuffer;
 use tokio::time::Instant;
 
 use super::Prewritten;
-use crate::file::{File, Touch};
-use crate::filesystem::Filesystem;
+use super::WriteBack;
+use crate::file::{File, Files, Touch};
 
 /// Data that is being flushed. If this is dropped before the flush has [succeeded](Self::done), as on cancellation, the
 /// data becomes dirty again.
 pub(super) struct FlushBatch<'a> {
-    fs: &'a Filesystem,
+    files: &'a Files,
     pub file: &'a Arc<File>,
     pub buffer: Arc<WriteBuffer>,
     pub touch: Touch,
@@ -25,7 +25,7 @@ pub(super) struct FlushBatch<'a> {
     done: bool,
 }
 
-impl Filesystem {
+impl WriteBack {
     /// Takes a file's dirty data before offset `end`, if there is any. The caller holds the flush lock.
     pub(super) fn take_dirty<'a>(&'a self, file: &'a Arc<File>, end: u64) -> Option<FlushBatch<'a>> {
         let mut state = file.lock();
@@ -41,7 +41,7 @@ impl Filesystem {
             state.drop_dirty();
         }
         let (touch, lost) = (state.flushing_touch, file.times_lost());
-        Some(FlushBatch { fs: self, file, buffer, touch, behind, lost, prewritten, done: false })
+        Some(FlushBatch { files: &self.files, file, buffer, touch, behind, lost, prewritten, done: false })
     }
 }
 
@@ -58,7 +58,7 @@ impl FlushBatch<'_> {
         state.known.clear();
         state.flushing = None;
         state.flushing_touch = Touch::default();
-        self.fs.files.sub_dirty(self.buffer.bytes());
+        self.files.sub_dirty(self.buffer.bytes());
     }
 }
 
@@ -72,13 +72,13 @@ impl Drop for FlushBatch<'_> {
         let touch = std::mem::take(&mut state.flushing_touch);
         if !self.is_valid() {
             // Discard the data, because other clients may have written since.
-            self.fs.files.sub_dirty(self.buffer.bytes());
+            self.files.sub_dirty(self.buffer.bytes());
             return;
         }
         state.touch = state.touch.and(touch);
         let (before, older) = (state.dirty.bytes(), self.buffer.bytes());
         state.dirty.restore_unflushed((*self.buffer).clone());
-        self.fs.files.sub_dirty(before + older - state.dirty.bytes());
+        self.files.sub_dirty(before + older - state.dirty.bytes());
         state.dirty_since.get_or_insert_with(Instant::now);
     }
 }

@@ -19,9 +19,9 @@ use futures::StreamExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::WriteBack;
 use crate::ClientError;
 use crate::file::File;
-use crate::filesystem::Filesystem;
 
 /// Less data is cheaper to store in the directory's operation log than in a stripe, however many files share that.
 const MIN_BYTES: u64 = 1 << 10;
@@ -180,31 +180,18 @@ impl CloseQueue {
     }
 }
 
-impl Filesystem {
-    /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
-    /// which starts at [`Self::release`]. Reports an earlier write-back error, once.
-    pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
-        self.until_merged(ino).await;
-        if !self.may_write_after_close(ino) {
-            return self.flush(ino).await;
-        }
-        // Throttle an application that outruns the drives. Waiting for the queue costs less than flushing each file
-        // alone.
+impl WriteBack {
+    /// Throttles an application that outruns the drives. Waiting for the queue costs less than flushing each file alone.
+    pub(crate) async fn wait_for_close_queue(&self) {
         let mut news = self.files.close_queue.news.subscribe();
         while self.files.close_queue.bytes() > self.max_queued_bytes() / 2
             && tokio::time::timeout(TIMEOUT, news.changed()).await.is_ok()
         {}
-        let earlier = self.files.find(ino).and_then(|file| {
-            let mut state = file.lock();
-            state.closed_dirty = true;
-            state.error.take()
-        });
-        earlier.map_or(Ok(()), Err)
     }
 
     /// The least data of a closed file that goes into a stripe.
     pub(super) fn least_stripe_bytes(&self) -> u64 {
-        if self.is_encrypted() { 1 } else { MIN_BYTES }
+        if self.stripes.is_encrypted() { 1 } else { MIN_BYTES }
     }
 
     fn max_queued_bytes(&self) -> u64 {
@@ -335,5 +322,5 @@ impl Filesystem {
 }
 
 #[cfg(test)]
-#[path = "behind_tests.rs"]
+#[path = "close_queue_tests.rs"]
 mod tests;

@@ -1,0 +1,233 @@
+//! Write-back: takes a file's dirty data to the drives, and commits it to the metadata.
+//!
+//! A file has one flush at a time, under its flush lock. A flush starts when a caller needs the data stored, when much is
+//! dirty ([`buffering`], [`stream`]), when the data is old ([`timer`]), after `close` ([`close_queue`]) and before a
+//! snapshot. [`WriteBack`] has the methods for all of them.
+
+mod buffering;
+mod close_queue;
+mod flush_batch;
+mod run_bounded;
+mod shared_stripe;
+mod snapshot_flush;
+mod stream;
+mod stripes;
+mod timer;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use forebay_cache::{Packed, WriteBuffer, pack};
+use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, LifetimeClass, limits};
+use forebay_wire::meta::{MetaReply, MutateOp, ReadOp};
+
+pub(crate) use self::close_queue::CloseQueue;
+use self::flush_batch::FlushBatch;
+pub(crate) use self::stream::Prewritten;
+pub use self::stripes::Written;
+use crate::cluster::RetryBudget;
+use crate::dedup::{Claim, Deduplicator};
+use crate::file::{File, Files, Touch};
+use crate::read::around::ReadAroundCache;
+use crate::shard::{Fence, Shards};
+use crate::space::CachedSpace;
+use crate::stripe::Stripes;
+use crate::stripe::pool::{StripePool, UncommittedStripe};
+use crate::{ClientError, namespace};
+
+/// Write-back of a file starts at this many dirty bytes.
+const FLUSH_AT_BYTES: u64 = 8 << 20;
+
+/// Number of files flushed concurrently in a bulk write-back.
+pub(crate) const FILES_AT_ONCE: usize = 16;
+
+/// As the end of a flush: all of the file's dirty data.
+pub(crate) const TO_END: u64 = u64::MAX;
+
+/// The write-back of one session. It knows nothing of names and reads, so it can run whichever of them waits for it.
+#[derive(Clone)]
+pub(crate) struct WriteBack {
+    pub shards: Shards,
+    pub stripes: Stripes,
+    pub files: Arc<Files>,
+    pub pool: Arc<StripePool>,
+    pub dedup: Arc<Deduplicator>,
+    pub read_around: Arc<ReadAroundCache>,
+    pub cached_space: Arc<CachedSpace>,
+}
+
+impl WriteBack {
+    /// Commits everything written to a file so far. An earlier write-back error is left for [`Self::fsync`] to report.
+    pub(crate) async fn settle(&self, ino: InodeId) -> Result<(), ClientError> {
+        match self.files.find(ino) {
+            Some(file) => self.flush_file(&file).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the flush lock, and writes back all dirty data of a file.
+    pub(crate) async fn flush_file(&self, file: &Arc<File>) -> Result<(), ClientError> {
+        let _one_at_a_time = file.flush_lock.lock().await;
+        self.ignore_removed(file, self.flush_locked(file, TO_END).await)
+    }
+
+    /// The result of a flush, which is success if the file was closed and removed.
+    fn ignore_removed(&self, file: &File, flushed: Result<(), ClientError>) -> Result<(), ClientError> {
+        match flushed {
+            // The file was removed before or during the flush, so its data is not needed.
+            Err(ClientError::Posix(Errno::NoEntry)) if file.lock().opens == 0 => {
+                self.files.drop_dirty(file.ino);
+                Ok(())
+            }
+            flushed => flushed,
+        }
+    }
+
+    /// Writes back a file's dirty data before offset `end`. The caller holds its flush lock.
+    pub(crate) async fn flush_locked(&self, file: &Arc<File>, end: u64) -> Result<(), ClientError> {
+        // Boxed to keep this future small, because most closed files have nothing to flush.
+        match self.take_dirty(file, end) {
+            Some(flush_batch) => Box::pin(self.flush_taken(file, flush_batch)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn flush_taken(&self, file: &File, mut flush_batch: FlushBatch<'_>) -> Result<(), ClientError> {
+        let mut prewritten = flush_batch.prewritten.take();
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        let result = loop {
+            match self.write_back(&flush_batch, prewritten.take()).await {
+                // Slots moved to other drives during the write.
+                Err(error @ ClientError::NotDurable { .. }) => {
+                    if attempts.pause(&error).await.is_err() {
+                        break Err(error);
+                    }
+                    attempts.refresh(&self.shards.cluster).await;
+                }
+                ended => break ended,
+            }
+        };
+        match &result {
+            Ok(()) => flush_batch.done(),
+            // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
+            Err(error) if file.lock().is_over_limit(error) => {
+                tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
+                // Whichever call has caused this flush, and before the flush lock admits the writer's `close`.
+                let mut state = file.lock();
+                if state.opens > 0 {
+                    state.error = Some(error.clone());
+                }
+                drop(state);
+                flush_batch.done();
+            }
+            Err(_) => {}
+        }
+        result
+    }
+
+    async fn write_back(
+        &self,
+        flush_batch: &FlushBatch<'_>,
+        mut prewritten: Option<Prewritten>,
+    ) -> Result<(), ClientError> {
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        loop {
+            match self.write_back_once(flush_batch, prewritten.take()).await {
+                // Space that this client freed may be credited shortly.
+                Err(error)
+                    if self.shards.freed.is_awaited(self.shards.leases.now())
+                        && flush_batch.file.lock().is_over_limit(&error) =>
+                {
+                    attempts.pause(&error).await.map_err(|_| error)?;
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn write_back_once(
+        &self,
+        flush_batch: &FlushBatch<'_>,
+        prewritten: Option<Prewritten>,
+    ) -> Result<(), ClientError> {
+        let file = flush_batch.file;
+        let map = self.shards.cluster.map().await?;
+        let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
+        let mut rest = Cow::Borrowed(&*flush_batch.buffer);
+        let reused = prewritten.map(|prewritten| prewritten.reuse(file, rest.to_mut())).unwrap_or_default();
+        let parts = self.pack(&rest, full);
+        let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
+        // Only stripes have a lifetime class, so inline data needs no RPC for it.
+        let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
+        // If the writer is waiting, stripes are committed directly on the shard, which must know the file first. So
+        // release the file from the mirror while its data is in flight.
+        let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty());
+        let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
+        let write = async {
+            if has_stripes && self.dedup.is_on() {
+                Box::pin(self.write_new_blocks(file.ino, class, (flush_batch.touch.authors.only(), &rest), full)).await
+            } else {
+                self.write_parts(file.ino, class, parts).await
+            }
+        };
+        let (written, let_go) = tokio::join!(write, let_go);
+        let_go?;
+        let mut ready = Written::default();
+        for part in reused.into_iter().chain(written?) {
+            if ready.extents.len() + part.extents.len() > limits::EXTENTS_PER_MESSAGE / 4 {
+                self.commit(flush_batch, std::mem::take(&mut ready)).await?;
+            }
+            ready.extend(part);
+        }
+        self.commit(flush_batch, ready).await
+    }
+
+    async fn commit(&self, flush_batch: &FlushBatch<'_>, ready: Written) -> Result<(), ClientError> {
+        if ready.extents.is_empty() {
+            ready.claims.into_iter().for_each(Claim::committed);
+            return Ok(());
+        }
+        let size_at_least = ready.extents.iter().map(|extent| extent.range.end()).max().unwrap_or(0);
+        let Written { mut extents, receipts, stripes, claims } = ready;
+        extents.sort_by_key(|extent| extent.range.offset);
+        let (ino, behind, Touch { at, drop_privileges, .. }) =
+            (flush_batch.file.ino, flush_batch.behind, flush_batch.touch);
+        let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
+        let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
+        let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await;
+        flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
+        let reply = reply?;
+        stripes.into_iter().for_each(UncommittedStripe::named);
+        claims.into_iter().for_each(Claim::committed);
+        namespace::expect_attr(reply).map(drop)
+    }
+
+    async fn class_of(&self, file: &Arc<File>) -> Result<LifetimeClass, ClientError> {
+        if let Some((_, class)) = file.lock().known.file() {
+            return Ok(*class);
+        }
+        self.class_for_flush(file.ino).await
+    }
+
+    /// Asks for the lifetime class of a file that is being flushed, without revoking any range lease.
+    async fn class_for_flush(&self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
+        let op = if !self.shards.uses_ranges() || self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive) {
+            ReadOp::Extents { ino, range: ByteRange::new(0, 1), must: false }
+        } else {
+            ReadOp::Class { ino }
+        };
+        match self.shards.read(ino.shard(), &Cred::ROOT, op).await? {
+            MetaReply::Extents { class, .. } => Ok(class),
+            _ => Err(ClientError::UnexpectedReply { what: "Class" }),
+        }
+    }
+
+    /// [`pack`] for this filesystem. Metadata is not encrypted, so an encrypted filesystem stores no file data inline.
+    pub(crate) fn pack(&self, buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {
+        let into_stripe = |part| match part {
+            Packed::Inline(runs) if self.stripes.is_encrypted() => Packed::Stripe(runs),
+            part => part,
+        };
+        pack(buffer, stripe_bytes).into_iter().map(into_stripe).collect()
+    }
+}

@@ -1,0 +1,87 @@
+//! Takes data into the buffers, and makes writers wait while too much of it is dirty.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{FLUSH_AT_BYTES, TO_END, WriteBack};
+use crate::ClientError;
+use crate::dedup::{Author, Authors};
+use crate::file::{File, FileState, wall_clock};
+
+/// A writer waits while its file has 1/`FILE_PART_OF_DIRTY_LIMIT` of the node's dirty limit unsent, clamped to the
+/// bounds below.
+const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
+
+const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
+
+impl WriteBack {
+    /// Buffers data, and returns the memory used by the file's unsent data.
+    pub(crate) fn buffer_data(
+        &self,
+        state: &mut FileState,
+        offset: u64,
+        (author, data): (Option<Author>, Bytes),
+    ) -> u64 {
+        let before = state.dirty.bytes();
+        state.dirty.write(offset, data);
+        state.touch.at = Some(wall_clock());
+        state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));
+        let after = state.dirty.bytes();
+        state.dirty_since.get_or_insert_with(Instant::now);
+        self.files.add_dirty(after);
+        self.files.sub_dirty(before);
+        state.unsent_bytes()
+    }
+
+    /// Starts a write-back once a file has enough `unsent` bytes, and waits for it if there are too many.
+    pub(crate) async fn flush_if_over_limit(&self, file: &Arc<File>, unsent: u64) -> Result<(), ClientError> {
+        if self.is_over_dirty_limit() {
+            return file.reported(self.flush_file(file).await);
+        }
+        if unsent >= self.file_dirty_limit_bytes() {
+            file.dirtied.notify_one();
+            let lock = file.flush_lock.clone().lock_owned().await;
+            if file.lock().error.is_some() {
+                // If write-back keeps failing, report the error to the writer instead of buffering more.
+                return file.reported(self.ignore_removed(file, self.flush_locked(file, TO_END).await));
+            }
+            // The channel closes once the first data is in flight. Until then the next write would still be over the
+            // limit.
+            let _ = self.start_write_back(file.clone(), lock).await;
+        } else if unsent >= FLUSH_AT_BYTES
+            && let Ok(lock) = file.flush_lock.clone().try_lock_owned()
+        {
+            drop(self.start_write_back(file.clone(), lock));
+        } else if unsent >= FLUSH_AT_BYTES / 2 {
+            file.dirtied.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Unsent bytes of one file at which its writer waits.
+    pub(super) fn file_dirty_limit_bytes(&self) -> u64 {
+        let (least, most) = FILE_DIRTY_LIMIT_BYTES;
+        (self.shards.cluster.options().dirty_limit_bytes / FILE_PART_OF_DIRTY_LIMIT).clamp(least, most)
+    }
+
+    fn is_over_dirty_limit(&self) -> bool {
+        self.files.dirty_bytes() > self.shards.cluster.options().dirty_limit_bytes
+    }
+
+    /// Whether the writer of a file with `unsent` bytes has to wait.
+    pub(crate) fn must_throttle(&self, unsent: u64) -> bool {
+        unsent >= self.file_dirty_limit_bytes() || self.is_over_dirty_limit()
+    }
+
+    /// Flushes a file in the background. A failure is stored and reported to the writer later.
+    pub(crate) fn flush_behind(&self, file: Arc<File>) {
+        let this = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = this.flush_file(&file).await {
+                file.lock().error = Some(error);
+            }
+        });
+    }
+}
