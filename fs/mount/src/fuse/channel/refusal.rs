@@ -22,7 +22,7 @@ pub(in crate::fuse) enum Refusal {
     Malformed { uid: u32, problem: Malformed },
     #[error("uid {uid} overran a ring, and the channel was closed")]
     Overrun { uid: u32 },
-    #[error("inode {0} is not bound to the channel with that access")]
+    #[error("inode {0} was closed, or is not open for that kind of access, so the call used the kernel")]
     NotBound(InodeId),
     #[error("inode {0} is open for writing on this node and may have dirty pages, so reads use the kernel")]
     OpenForWriting(InodeId),
