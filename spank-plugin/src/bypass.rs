@@ -9,6 +9,8 @@ use crate::options::{PluginArgs, UserOptions};
 
 /// The user's opt-out variable: `0` disables the library, even if the job or the site enables it.
 pub const SWITCH: &str = "FOREBAY_BYPASS";
+/// The values with which the library turns itself off.
+const OFF: [&str; 4] = ["0", "off", "no", "false"];
 const PRELOAD: &str = "LD_PRELOAD";
 /// Set once the user has been warned. Later steps of the job inherit it and do not repeat the warning.
 const WARNED: &str = "FOREBAY_WARNED_OF_BYPASS";
@@ -18,7 +20,7 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) {
     if !chosen.bypass && !args.bypass {
         return;
     }
-    let off = host.getenv(SWITCH).as_deref() == Some("0");
+    let off = host.getenv(SWITCH).is_some_and(|value| OFF.iter().any(|off| value.eq_ignore_ascii_case(off)));
     let Some(library) = &args.bypass_library else {
         if !off {
             warn(host, "plugstack.conf names no bypass_library");

@@ -55,7 +55,7 @@ fn missing_library_is_reported_once_and_removed() {
     assert_eq!(host.env[PRELOAD], "/a.so");
     assert_eq!(host.told.len(), 1);
     assert!(host.told[0].contains("node n1: /nonexistent/b.so is missing"), "{:?}", host.told);
-    for mut silent in [Fake { task: 1, ..task(&[]) }, task(&[(SWITCH, "0")])] {
+    for mut silent in [Fake { task: 1, ..task(&[]) }, task(&[(SWITCH, "0")]), task(&[(SWITCH, "Off")])] {
         prepare(&mut silent, &site, &ASKED);
         assert!(silent.told.is_empty() && !silent.env.contains_key(PRELOAD));
     }
