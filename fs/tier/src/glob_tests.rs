@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn matches(pattern: &str, key: &str) -> bool {
-    Glob::parse(pattern).unwrap().matches(key)
+    parse(pattern).unwrap().matches(key)
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn patterns_match_as_documented() {
 #[test]
 fn invalid_pattern_errors_quote_the_pattern() {
     for pattern in ["", "[abc", "[", "[!", "x[a-", &"x".repeat(1025)] {
-        let TierError::Invalid { reason } = Glob::parse(pattern).unwrap_err() else { panic!("{pattern}") };
+        let TierError::Invalid { reason } = parse(pattern).unwrap_err() else { panic!("{pattern}") };
         assert!(reason.contains(&format!("'{pattern}'")), "{reason}");
     }
 }
@@ -62,7 +62,7 @@ proptest! {
 
     #[test]
     fn no_text_makes_it_panic(pattern in "\\PC{0,20}", text in "\\PC{0,20}") {
-        if let Ok(glob) = Glob::parse(&pattern) {
+        if let Ok(glob) = parse(&pattern) {
             let _ = glob.matches(&text);
         }
     }
@@ -71,7 +71,7 @@ proptest! {
 #[test]
 fn patterns_decide_about_whole_directories() {
     let below = |pattern, path| {
-        let glob = Glob::parse(pattern).unwrap();
+        let glob = parse(pattern).unwrap();
         (glob.may_match_below(path), glob.matches_all_below(path))
     };
     assert_eq!(below("private/", "private"), (true, true));
@@ -87,7 +87,7 @@ fn patterns_decide_about_whole_directories() {
 fn the_pattern_for_an_odd_key_matches_it_and_not_its_neighbours() {
     let long = "x".repeat(1024);
     for key in ["a//b", "/a", "a/./b", "Icon\r", "caf\u{FFFD}.txt", "a, [b]*{'c'}", "a", "a//", "/", &long] {
-        let glob = Glob::parse(&pattern_for(key)).unwrap();
+        let glob = parse(&pattern_for(key)).unwrap();
         assert!(glob.matches(key), "{key:?}");
         assert!(!glob.matches("a/b") && !glob.matches("good"), "{key:?}");
     }

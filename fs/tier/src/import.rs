@@ -3,7 +3,7 @@
 use forebay_types::{Attr, ByteRange, Extent, FileKind, Location, ObjectRef, TierId};
 use forebay_wire::tier::TierError;
 
-use crate::glob::Glob;
+use crate::glob::{self, Glob};
 use crate::origin::Origin;
 
 /// Maximum number of include patterns, and of exclude patterns.
@@ -27,7 +27,7 @@ impl Selection {
                 let reason = format!("{} patterns; at most {PATTERNS_MAX} can be given", patterns.len());
                 return Err(TierError::Invalid { reason });
             }
-            patterns.iter().map(|pattern| Glob::parse(pattern)).collect()
+            patterns.iter().map(|pattern| glob::parse(pattern)).collect()
         };
         Ok(Self { include: parse(include)?, exclude: parse(exclude)? })
     }

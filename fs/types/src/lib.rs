@@ -12,12 +12,13 @@ mod device;
 mod errno;
 mod extent;
 pub mod frozen;
+pub mod glob;
 mod ids;
 mod lease;
 pub mod limits;
 mod lock;
 mod quota;
-mod size;
+pub mod size;
 mod time;
 
 pub use acl::{Acl, Perm};

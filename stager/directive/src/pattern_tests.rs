@@ -28,12 +28,6 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
-    fn patterns_match_as_in_the_import(pattern in "([ab*?/!^é-]|\\*\\*/|\\[|\\]){1,7}", path in "[ab/é-]{0,6}") {
-        let imported = forebay_tier::glob::Glob::parse(&pattern).is_ok_and(|glob| glob.matches(&path));
-        prop_assert_eq!(matches(&pattern, &path), imported);
-    }
-
-    #[test]
     fn any_pattern_is_answered(pattern in "[a*?/é]{0,20}", path in "[a/é]{0,40}") {
         let _ = matches(&pattern, &path);
     }

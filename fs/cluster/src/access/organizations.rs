@@ -5,11 +5,11 @@
 
 use forebay_env::Batch;
 use forebay_types::FsId;
+use forebay_types::size::print_size;
 use forebay_wire::access::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::map::FsEntry;
 
-use super::text::size;
 use super::{Access, Exports, STATE, invalid};
 use crate::cluster::Cluster;
 use crate::events::event_text::filesystem_name;
@@ -80,9 +80,9 @@ impl Access {
             return invalid(format!(
                 "organization '{name}' has {} of its {} left, and the filesystem needs {}: shrink or delete another \
                  one, or have the cluster's administrator run 'forebay org update {name} --capacity'",
-                size(left_bytes),
-                size(*capacity_bytes),
-                size(wanted_bytes)
+                print_size(left_bytes),
+                print_size(*capacity_bytes),
+                print_size(wanted_bytes)
             ));
         }
         Ok(())
@@ -103,7 +103,7 @@ impl Access {
         };
         let allocated_bytes = self.allocated_bytes(id, None);
         if capacity_bytes < allocated_bytes {
-            let allocated = size(allocated_bytes);
+            let allocated = print_size(allocated_bytes);
             return invalid(format!("the filesystems of organization '{name}' have {allocated}: shrink them first"));
         }
         let organization = Organization { id, name, capacity_bytes };

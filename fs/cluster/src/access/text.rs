@@ -1,13 +1,7 @@
 //! Describes changes of access for the event log.
 
+use forebay_types::size::print_size;
 use forebay_wire::access::{AccessChange, AuthMode, GroupDefaults, S3Change};
-
-/// A size in the largest unit that divides it.
-pub(super) fn size(bytes: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let power = if bytes == 0 { 0 } else { (bytes.trailing_zeros() as usize / 10).min(units.len() - 1) };
-    format!("{}{}", bytes >> (10 * power), units[power])
-}
 
 fn of_defaults(GroupDefaults { compression, encrypt, move_after_s }: &GroupDefaults) -> String {
     let tiering = move_after_s.map(|seconds| format!(", eviction after {seconds} s")).unwrap_or_default();
@@ -34,17 +28,17 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             format!("required TLS on every connection{}", if *rdma_plain { ", except RDMA links" } else { "" })
         }
         C::SetOrganization { name, capacity_bytes, is_new: true } => {
-            format!("created organization '{name}' with a capacity of {}", size(*capacity_bytes))
+            format!("created organization '{name}' with a capacity of {}", print_size(*capacity_bytes))
         }
         C::SetOrganization { name, capacity_bytes, is_new: false } => {
-            format!("set the capacity of organization '{name}' to {}", size(*capacity_bytes))
+            format!("set the capacity of organization '{name}' to {}", print_size(*capacity_bytes))
         }
         C::DeleteOrganization { name } => format!("deleted organization '{name}', and revoked its credentials"),
         C::CreateGroup { name, defaults, .. } => format!("created group '{name}' with {}", of_defaults(defaults)),
         C::UpdateGroup { name, defaults } => format!("changed group '{name}' to {}", of_defaults(defaults)),
         C::DeleteGroup { name } => format!("deleted group '{name}'"),
         C::SetCapacity { fs, capacity_bytes } => {
-            format!("set the capacity of filesystem '{fs}' to {}", size(*capacity_bytes))
+            format!("set the capacity of filesystem '{fs}' to {}", print_size(*capacity_bytes))
         }
         C::SetDedup { fs, mode } => format!("set the deduplication of filesystem '{fs}' to {mode}"),
         C::Rewrap { fs, .. } => format!("wrapped the key of filesystem '{fs}' with the current master key"),
