@@ -49,6 +49,7 @@ mod row;
 mod scan;
 mod segment_scan;
 mod space;
+mod spec;
 mod superblock;
 mod wanted;
 #[cfg(test)]
@@ -69,5 +70,6 @@ pub use recovery::{CorruptRegion, Recovered, RecoveryReport};
 pub use row::IndexRow;
 pub use scan::Scan;
 pub use segment_scan::{Need, SegmentScan};
+pub use spec::DriveSpec;
 pub use superblock::{SUPERBLOCK_VERSION, Superblock, SuperblockError};
 pub use wanted::BlockSelection;

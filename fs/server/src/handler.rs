@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_cluster::Caller;
+use forebay_drive::DriveSpec;
 use forebay_drive::Superblock;
 use forebay_net::{Handler, PeerInfo, Rejection, Role};
 use forebay_storage::drive;
@@ -22,7 +23,7 @@ use forebay_wire::stats::Operation;
 use forebay_wire::tier::{TierError, TierReply, TierRequest};
 
 use crate::access::{Refusal, Request};
-use crate::host::identity::{DriveSpec, KnownDrive};
+use crate::host::identity::KnownDrive;
 use crate::host::{Inner, Member};
 
 #[async_trait::async_trait]

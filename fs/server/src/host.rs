@@ -10,8 +10,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use forebay_client::{ClientOptions, Cluster as Client};
+use forebay_drive::DriveSpec;
 use forebay_env::{Durability, Kv, KvError};
 use forebay_meta::{ReceiptKey, ShardError};
+use forebay_mover::Mover;
 use forebay_net::{ClusterKey, KeyError, RdmaMode, RdmaPort, RdmaRequired, Role, Server, ServerLimits};
 use forebay_storage::drive::{self, OpenError};
 use forebay_storage::kv::RocksKv;
@@ -25,7 +27,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::clock::Clock;
-use self::identity::{DriveSpec, KnownDrive, Membership};
+use self::identity::{KnownDrive, Membership};
 use crate::access::Access;
 use crate::cluster::peers::SharedMap;
 use crate::cluster::service::ClusterGroup;
@@ -36,7 +38,6 @@ use crate::master_key::MasterKey;
 use crate::metadata::{self, Metadata, Setup};
 use crate::monitoring::activity::ActivityTable;
 use crate::monitoring::counters::{self, Counters};
-use crate::mover::Mover;
 use crate::packer::Packer;
 use crate::rebuild::{Rebuilder, Rebuilds};
 use crate::scrub::{Scrubber, Scrubs};

@@ -3,7 +3,6 @@
 //! A host unwraps every key as soon as it learns of it, so that an outage of the key service stops no mount.
 
 mod changes;
-pub(crate) mod secrets;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

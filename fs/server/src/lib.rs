@@ -2,8 +2,8 @@
 //!
 //! This crate connects the I/O-free logic crates to the network and the drives, and leaves all decisions to them. A
 //! [`Host`] runs the cluster service (with the cluster group's state, if it has shard 0), the metadata shards that the
-//! map assigns to it, its drives and the movers. All hosts run the same code, and the cluster map says which serves
-//! what.
+//! map assigns to it, its drives and a [`forebay_mover::Mover`]. All hosts run the same code, and the cluster map
+//! says which serves what.
 //!
 //! Invariants:
 //!
@@ -23,13 +23,11 @@ mod keyring;
 pub mod master_key;
 mod metadata;
 mod monitoring;
-pub mod mover;
 mod packer;
 mod rebuild;
 mod scrub;
 mod tiering;
-pub mod uploads;
 
+pub use forebay_drive::DriveSpec;
 pub use forebay_meta::DEFAULT_MAX_LEASES;
-pub use host::identity::DriveSpec;
 pub use host::{Host, HostConfig, HostError};

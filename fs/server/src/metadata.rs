@@ -17,7 +17,6 @@ mod leases;
 mod locks;
 mod log_flush;
 mod outbox;
-pub(crate) mod paths;
 pub(crate) mod placement;
 mod pulse;
 mod replica;

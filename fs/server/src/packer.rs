@@ -21,12 +21,12 @@ use forebay_cache::repack::{Part, plan};
 use forebay_client::{ClientError, Filesystem};
 use forebay_cluster::Throttle;
 use forebay_meta::{FragmentedFile, Input};
+use forebay_mover::Stores;
 use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
 use futures::StreamExt;
 
 use crate::host::Member;
 use crate::monitoring::counters::Counters;
-use crate::mover::Stores;
 
 /// Interval between checks of the shards.
 const INTERVAL: Duration = Duration::from_secs(1);

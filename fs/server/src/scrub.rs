@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use forebay_cluster::{Table, Throttle};
 use forebay_drive::ChunkKey;
 use forebay_env::{Batch, Durability, Kv, KvError};
+use forebay_mover::Stores;
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
 use forebay_wire::chunk::ChunkError;
 use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
@@ -27,7 +28,6 @@ use forebay_wire::scrub::{DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, S
 use tokio::sync::Notify;
 
 use crate::host::Member;
-use crate::mover::Stores;
 
 pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
 const LAST_FINDINGS: Table<ScrubFindings> = Table::new("findings of the last scrub", b"h/findings");

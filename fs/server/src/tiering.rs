@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster};
 use forebay_meta::OpenTable;
+use forebay_mover::Stores;
 use forebay_tier::evict::policy::{Policy, Pressure, REPORT_XATTR, Report, XATTR};
 use forebay_types::{Cred, FsId, InodeId, SessionId, ShardId};
 use forebay_wire::level::Level;
@@ -19,7 +20,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Member;
-use crate::mover::Stores;
 
 const SHARD: ShardId = ShardId(0);
 /// Interval between checks for due work.

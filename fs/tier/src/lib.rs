@@ -36,6 +36,7 @@ pub mod pieces;
 pub mod pin;
 pub mod progress;
 pub mod recall;
+pub mod secrets;
 pub mod share;
 pub mod table;
 pub mod upload;

@@ -7,7 +7,7 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 29] = [
+const LIST: [&str; 30] = [
     "types",
     "wire",
     "program",
@@ -29,6 +29,7 @@ const LIST: [&str; 29] = [
     "object",
     "fuse",
     "client",
+    "mover",
     "server",
     "mount",
     "bypass",

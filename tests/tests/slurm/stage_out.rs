@@ -44,7 +44,7 @@ fn files(dir: &Path) -> Vec<String> {
 impl Stage {
     fn start() -> Self {
         let lab = Lab::builder().slurm_nodes(1).storage_hosts(3).node(cold::NODE).start().unwrap();
-        let log = "info,forebay_server::mover=debug".to_owned();
+        let log = "info,forebay_mover=debug".to_owned();
         let settings = ClusterSettings { code: "2+1".into(), hosts: 3, shards: 2, log, ..ClusterSettings::default() };
         let cluster = Cluster::start(&lab, &settings).unwrap();
         let s3 = ColdTier::start(&lab, true).unwrap();

@@ -54,7 +54,7 @@ struct Site {
 impl Site {
     /// Starts everything, and runs `script` in the new directory `/data`.
     fn start(script: &str) -> Self {
-        let (code, log) = ("2+1".to_owned(), "info,forebay_server::mover=debug".to_owned());
+        let (code, log) = ("2+1".to_owned(), "info,forebay_mover=debug".to_owned());
         let settings = ClusterSettings { code, hosts: 3, shards: 2, log, ..ClusterSettings::default() };
         let at = Mounted::start(1, &settings).unwrap();
         at.cold_folder("cold").unwrap();

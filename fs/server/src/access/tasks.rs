@@ -51,7 +51,7 @@ impl Member {
         let who = Principal::of(&policy, credential, peer.addr.ip()).map_err(Refusal::Denied)?;
         match &request {
             TierRequest::Start { spec, .. } => {
-                let export = who.readable(crate::mover::fs_of(spec)).map_err(Refusal::Denied)?;
+                let export = who.readable(forebay_mover::fs_of(spec)).map_err(Refusal::Denied)?;
                 Ok(self.mover.handle(with_id(request, export)).await)
             }
             TierRequest::Poll { .. } | TierRequest::Cancel { .. } | TierRequest::LeftOut { .. } => {

@@ -7,13 +7,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use forebay_drive::DriveSpec;
 use forebay_drive::Superblock;
 use forebay_env::Kv;
 use forebay_storage::drive::{self, NewDrive, OpenError};
 use forebay_types::{DriveId, Uuid};
 
 use crate::host::HostError;
-use crate::host::identity::{self, DriveSpec, KnownDrive};
+use crate::host::identity::{self, KnownDrive};
 
 /// The administrator creates this file in the directory of a host that has lost its metadata and kept its drives.
 pub(crate) const RECOVERY_FILE: &str = "recover";

@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
+use forebay_drive::DriveSpec;
 use forebay_env::Kv;
 use forebay_storage::drive::{self, OpenError};
 use forebay_types::Uuid;
@@ -14,7 +15,7 @@ use forebay_wire::map::ClusterMap;
 
 use crate::drives::found;
 use crate::host::HostError;
-use crate::host::identity::{self, DriveSpec, KnownDrive};
+use crate::host::identity::{self, KnownDrive};
 
 /// Formats the drive and stores it among the host's known drives, so that every later start opens it. A drive that an
 /// interrupted attempt left at the path is returned as it is. An error names the cause and the remedy.

@@ -1,11 +1,10 @@
 //! A host's identity, drives and cluster membership, persisted in its key-value store.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use forebay_cluster::Table;
 use forebay_env::{Batch, Durability, Kv, KvError};
-use forebay_types::{HostId, Uuid, parse_size};
+use forebay_types::{HostId, Uuid};
 use forebay_wire::map::ClusterMap;
 use serde::{Deserialize, Serialize};
 
@@ -13,32 +12,6 @@ const HOST: Table<HostId> = Table::new("host's id", b"h/host");
 /// A copy of the cluster group's map, for the next start.
 const MAP: Table<ClusterMap> = Table::new("host's cluster map", b"h/map");
 const DRIVES: Table<Vec<KnownDrive>> = Table::new("host's list of drives", b"h/drives");
-
-/// A drive named on the command line.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DriveSpec {
-    /// A file or a block device.
-    pub path: PathBuf,
-    /// Size in bytes, or 0 to use the size of the block device.
-    pub size_bytes: u64,
-}
-
-impl FromStr for DriveSpec {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (path, size) = match text.rsplit_once(':') {
-            Some((path, size)) => (path, parse_size(size)?),
-            None => (text, 0),
-        };
-        if path.is_empty() {
-            return Err(format!(
-                "'{text}' names no drive: give PATH:SIZE for a file, as in /data/d1:64GiB, or a device"
-            ));
-        }
-        Ok(Self { path: path.into(), size_bytes: size })
-    }
-}
 
 /// The path, size and identity of a drive that this host has used.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -100,7 +73,3 @@ fn map_batch(map: &ClusterMap) -> Batch {
     MAP.put(&mut batch, b"", map);
     batch
 }
-
-#[cfg(test)]
-#[path = "identity_tests.rs"]
-mod tests;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use forebay_crypto::{DataKey, KEY_BYTES};
 use forebay_net::call_cluster;
+use forebay_tier::secrets;
 use forebay_wire::access::{AccessChange, AccessPolicy, FsAccess, NewFilesystem, WrappedKey};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::level::Level;
@@ -14,7 +15,6 @@ use forebay_wire::map::HostState;
 use forebay_wire::store::StoreOption;
 use futures::future::join_all;
 
-use super::secrets;
 use crate::host::Member;
 
 /// How long another host has to unwrap a new key.

@@ -83,6 +83,8 @@ impl Counters {
         let sum = |count: fn(&DriveStats) -> u64| drives.iter().map(count).sum();
         let uptime_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut counts = vec![(stats::UPTIME_MS, uptime_ms), (stats::MEMORY_BYTES, memory_bytes())];
+        let (open_files, limit) = forebay_program::open_files::usage().unwrap_or_default();
+        counts.extend([(stats::OPEN_FILES, open_files), (stats::OPEN_FILES_LIMIT, limit)]);
         for (service, counted) in Service::ALL.into_iter().zip(&self.requests) {
             counts.extend(stats::requests(service).into_iter().zip(counted.iter().map(now)));
         }

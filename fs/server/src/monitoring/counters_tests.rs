@@ -20,6 +20,7 @@ fn requests_are_counted_by_service_and_role() {
     assert_eq!((told.get(stats::REQUEST_BYTES), told.get(stats::ANSWER_BYTES)), (270, 5));
     assert_eq!((told.get(stats::STORE_PUT_BYTES), told.store_written_bytes()), (1, 9));
     assert_eq!(told.get(stats::STORE_LOG_FLUSHES), 6);
+    assert!((3..told.get(stats::OPEN_FILES_LIMIT)).contains(&told.get(stats::OPEN_FILES)));
     assert!(told.get(stats::MEMORY_BYTES) > 1 << 20, "a process with less than a mebibyte");
 }
 

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_cluster::Caller;
+use forebay_mover::Stores;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_types::{FsId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
@@ -15,7 +16,6 @@ use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 
 use crate::host::Inner;
-use crate::mover::Stores;
 
 /// Longest wait for the cluster's status in a scrape.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_meta::ColdExtent;
+use forebay_mover::paths;
+use forebay_mover::{Stores, read_object};
 use forebay_object::file::with_owner;
 use forebay_tier::evict::key;
 use forebay_types::{FsId, InodeId, ObjectRef, ShardId, TierId};
@@ -15,8 +17,6 @@ use forebay_wire::tier::TierError;
 use futures::future::{FutureExt, join_all};
 
 use super::Scrubber;
-use crate::metadata::paths;
-use crate::mover::{Stores, read_object};
 
 /// Extents that are checked concurrently.
 const CONCURRENCY: usize = 16;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use forebay_mover::Stores;
+use forebay_mover::uploads::Repository;
 use forebay_tier::upload::{Locator, Object};
 use forebay_types::FsId;
 use forebay_wire::map::TierEntry;
@@ -9,8 +11,6 @@ use forebay_wire::scrub::DamageKind;
 use forebay_wire::tier::TierError;
 
 use super::Scrubber;
-use crate::mover::Stores;
-use crate::uploads::Repository;
 
 /// The packs of a repository that have been checked, each with its damage. Uploads share most of them.
 type Checked = BTreeMap<Object, Option<String>>;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_mover::uploads::Repository;
 use forebay_object::Tier;
-use forebay_server::uploads::Repository;
 use forebay_testbed::{Plan, Testbed};
 use forebay_tier::evict::blocks::Encoder;
 use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator, Marker};

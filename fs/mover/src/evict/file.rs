@@ -1,0 +1,173 @@
+//! Evicts one file: points its extents back at its source object, or uploads its parts to objects of their own.
+//!
+//! The file's version or a byte comparison establishes that data still equals the source.
+
+use bytes::Bytes;
+use forebay_client::Filesystem;
+use forebay_object::Tier;
+use forebay_tier::evict::{Copy, Part, copy, hot_bytes, key, plan};
+use forebay_tier::origin::Origin;
+use forebay_tier::pieces::pieces;
+use forebay_types::Extent;
+use forebay_wire::level::Level;
+use forebay_wire::tier::TierError;
+use futures::future::FutureExt;
+use futures::stream::StreamExt;
+
+use super::objects::NewObject;
+use super::{Evictor, Item};
+use crate::recall::{OriginTracker, recorded};
+use crate::task::{FileProgress, Work};
+use crate::transfer::{MAX_ATTEMPTS, Moved, PIECE_BYTES, Subject, each_part, window};
+
+/// Evicts a file, and reports the result to the task.
+pub(super) async fn evict(evictor: &Evictor<'_>, item: Item<'_>) {
+    match evictor.retry(|| attempt(evictor, &item).boxed()).await {
+        Ok(()) => item.counted.finish(),
+        Err(error) => evictor.failed(error),
+    }
+}
+
+/// The state shared by all parts of one file's eviction.
+struct Eviction<'a, 'w> {
+    evictor: &'a Evictor<'w>,
+    subject: Subject<'a>,
+    fs: Filesystem,
+    /// The file's version when its extents were read.
+    version: u64,
+    /// The file's source object, if that object is unchanged.
+    origin: Option<(Origin, Tier, Copy)>,
+    known: &'a OriginTracker,
+    counted: &'a FileProgress<'a>,
+}
+
+/// Evicts the data in the item's range that is currently hot.
+async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError> {
+    let (subject, range, counted) = (item.subject(evictor.work), item.range, &item.counted);
+    let fs = subject.work.filesystem().await?;
+    let origin = source(evictor, subject).await?;
+    let known =
+        OriginTracker::from(origin.as_ref().map(|(origin, _)| origin.clone()).filter(|origin| origin.version != 0));
+    let mut at = range.offset;
+    let mut looks = 0;
+    let mut cold = false;
+    while at < range.end() {
+        let window = window(range, at);
+        let (attr, extents) = subject.look(window).await?;
+        counted.set(at - range.offset + (window.len - hot_bytes(&extents).min(window.len)));
+        let origin = origin.as_ref().map(|(origin, tier)| {
+            let copy = if known.is_at(&attr) { Copy::Known } else { copy(&attr, Some(origin)) };
+            (origin.clone(), tier.clone(), copy)
+        });
+        let eviction =
+            Eviction { evictor, subject, fs: fs.clone(), version: attr.version, origin, known: &known, counted };
+        if !each_part(&plan(&extents), |part| Box::pin(eviction.part(part))).await?.is_empty() {
+            looks += 1;
+            if looks >= MAX_ATTEMPTS {
+                return Err(subject.again());
+            }
+            continue;
+        }
+        at = subject.after(window, &extents, range).await?;
+        cold = at >= attr.size && range.offset == 0;
+        if at >= attr.size {
+            break;
+        }
+    }
+    // A fully cold file needs no origin record, because its extents name the object.
+    if cold { Ok(()) } else { known.record(&subject).await }
+}
+
+/// Returns the object that a file was imported from. An evicted object does not count: once no extent references it,
+/// the collector may delete it at any time.
+pub(super) async fn recorded_source(subject: Subject<'_>) -> Result<Option<Origin>, TierError> {
+    Ok(recorded(&subject).await?.filter(|origin| !key::is_evicted(&origin.key)))
+}
+
+/// Returns the file's source and its tier, if the object still exists unchanged.
+async fn source(evictor: &Evictor<'_>, subject: Subject<'_>) -> Result<Option<(Origin, Tier)>, TierError> {
+    let Some(origin) = recorded_source(subject).await? else { return Ok(None) };
+    // While this session exists, the collector keeps the copy that an export saves before it replaces the source.
+    evictor.session.get(subject.work).await?;
+    still_there(subject.work, origin).await
+}
+
+async fn still_there(work: &Work, origin: Origin) -> Result<Option<(Origin, Tier)>, TierError> {
+    let tier = match work.tier(origin.tier).await {
+        Err(TierError::NoTier { .. }) => return Ok(None),
+        tier => tier?,
+    };
+    // The record came with a clone or a copy, and nothing keeps the other filesystem's tier attached.
+    if work.stores.place_of(origin.tier).await?.0.fs != work.fs {
+        return Ok(None);
+    }
+    let meta = match tier.head(&origin.key).await {
+        Ok(meta) => meta,
+        Err(error) if error.is_transient() => return Err(error),
+        Err(_) => return Ok(None),
+    };
+    let is_same = forebay_object::same_etag(&origin.etag, &meta.etag)
+        || forebay_object::file::is_same_file(&origin.etag, &meta.etag);
+    // An archived object could not be recalled.
+    Ok((is_same && meta.size_bytes == origin.size && !meta.archived).then_some((origin, tier)))
+}
+
+impl Eviction<'_, '_> {
+    async fn part(&self, part: &Part) -> Result<Moved, TierError> {
+        let (attr, moved) = if let Some(origin) = self.equal_source(part).await? {
+            let replace = Extent { range: part.range, location: origin.location(part.range.offset) };
+            (self.subject.exchange(&self.fs, part.expect.clone(), replace.into(), None).await?, 0)
+        } else {
+            let object = self.upload(part).await?;
+            // Keep the object on an error: the exchange may have succeeded, and the extent map would then reference it.
+            let attr = object.exchange(self.subject, part, 0).await?;
+            if attr.is_none() {
+                object.discard().await;
+            }
+            (attr, part.range.len)
+        };
+        let Some(attr) = attr else { return Ok(Moved::LookAgain) };
+        self.known.exchanged(&attr, None);
+        self.counted.add(part.range.len, moved);
+        self.evictor.freed(part);
+        Ok(Moved::Done)
+    }
+
+    /// Returns the file's source, if it has the part's data.
+    async fn equal_source(&self, part: &Part) -> Result<Option<&Origin>, TierError> {
+        Ok(match &self.origin {
+            Some((origin, _, Copy::Known)) => Some(origin),
+            Some((origin, tier, Copy::Likely)) => self.equals(part, origin, tier).await?.then_some(origin),
+            _ => None,
+        })
+    }
+
+    /// Whether a part's hot data equals the origin's.
+    async fn equals(&self, part: &Part, origin: &Origin, tier: &Tier) -> Result<bool, TierError> {
+        let _turn = self.subject.work.stores.up.acquire(origin.tier, part.range.len.min(PIECE_BYTES)).await;
+        for piece in pieces(&part.expect, part.range, PIECE_BYTES) {
+            let range = piece.range;
+            let cold = match tier.get_range(&origin.key, &origin.etag, range).await {
+                Ok(cold) => cold,
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => return Ok(false),
+            };
+            let mut hot = self.subject.bytes(vec![piece]);
+            if hot.next().await.transpose()?.is_none_or(|hot: Bytes| hot != cold) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn upload(&self, part: &Part) -> Result<NewObject<'_>, TierError> {
+        let (Evictor { work, tier, session, .. }, len) = (self.evictor, part.range.len);
+        let _turn = work.stores.up.acquire(*tier, len).await;
+        let data = self.subject.bytes(pieces(&part.expect, part.range, PIECE_BYTES));
+        if work.stores.cluster().level() < Level::TWO {
+            let place = (self.subject.ino, self.version, part.range.offset);
+            return NewObject::upload_plain(work, session, *tier, place, data, len).await;
+        }
+        NewObject::upload(work, session, *tier, data, len).await
+    }
+}

@@ -1,0 +1,220 @@
+//! Chooses an export's destination, and writes its manifest and marker.
+//!
+//! Exports share no lock, so every name is taken with a write that fails if the name exists. An export that finds a
+//! name taken by another tries the next of [`suffixes`]; one that finds its own earlier write continues there.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use forebay_object::{Modes, PutMode, Tier};
+use forebay_tier::export::{Digest, Keys, is_directory, suffixes, with_suffix};
+use forebay_tier::manifest::{Manifest, Marker, READ_MAX_BYTES};
+use forebay_types::{ByteRange, FileKind};
+use forebay_wire::tier::{Conflict, TierError};
+use futures::stream::{self, StreamExt};
+
+use super::source::Source;
+use super::{ExportTarget, digest_of};
+use crate::task::Work;
+
+/// The place that an export writes to.
+pub(super) struct Destination<'a> {
+    work: &'a Work,
+    tier: &'a Tier,
+    to: &'a ExportTarget,
+    pub keys: Keys,
+    /// The first name to try for the manifest.
+    manifest: String,
+    /// The mode of the exported directory; `None` for a single file.
+    directory_mode: Option<u16>,
+}
+
+impl<'a> Destination<'a> {
+    /// Chooses the destination for a source with this name. With [`Conflict::Version`], that is the first free
+    /// version.
+    pub async fn choose(
+        work: &'a Work,
+        tier: &'a Tier,
+        to: &'a ExportTarget,
+        source: &Source<'_>,
+        name: &str,
+    ) -> Result<Self, TierError> {
+        let (kind, directory_mode) = (source.kind(), source.directory_mode());
+        let at = |suffix: &str| {
+            let keys = Keys::for_output(kind, name, &to.prefix, suffix);
+            Self { work, tier, to, keys, manifest: to.manifest.clone(), directory_mode }
+        };
+        if to.conflict != Conflict::Version {
+            let destination = at("");
+            if let Some(user) = &to.as_user {
+                let directory = destination.keys.beside("");
+                work.retry(|| tier.check_access(user, &directory, true)).await?;
+            }
+            return Ok(destination);
+        }
+        let owns_directory = kind == FileKind::Directory || is_directory(&to.prefix);
+        for suffix in suffixes(&to.tag) {
+            let mut version = at(&suffix);
+            if !owns_directory {
+                // The versions of a file share a directory, so each is claimed by a manifest of its own.
+                version.manifest = with_suffix(&to.manifest, &format!(".{}", version.keys.shown("")));
+            }
+            match work.retry(|| version.claim(owns_directory)).await {
+                Ok(()) => return Ok(version),
+                Err(TierError::Exists { .. }) => {}
+                // Another user's directory, or a file, has the name.
+                Err(TierError::Forbidden { .. } | TierError::BadName { .. }) if suffix.is_empty() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(TierError::Exists { url: tier.url(&to.prefix) })
+    }
+
+    /// Reserves a version by writing a claim in place of its manifest. Fails with [`TierError::Exists`] if it is in
+    /// use.
+    async fn claim(&self, owns_directory: bool) -> Result<(), TierError> {
+        let author = self.to.author();
+        let exists = || TierError::Exists { url: self.tier.url(&self.keys.file("")) };
+        if let Some(text) = self.read(&self.manifest).await? {
+            return if author.wrote(&text) { Ok(()) } else { Err(exists()) };
+        }
+        let first = match owns_directory {
+            true => self.tier.list(&self.keys.beside(""), self.to.as_user.as_ref()).next().await,
+            false => Some(self.tier.head(&self.keys.file("")).await),
+        };
+        match first {
+            None | Some(Err(TierError::Missing { .. })) => {}
+            Some(Ok(_)) => return Err(exists()),
+            Some(Err(error)) => return Err(error),
+        }
+        self.put(&self.manifest, &author.claim().into(), PutMode::Create, 0o644).await
+    }
+
+    /// With [`Conflict::Fail`], the paths that another export's manifest lists at this destination.
+    pub async fn files_of_another(&self) -> Result<HashSet<String>, TierError> {
+        if self.to.conflict != Conflict::Fail || self.manifest.is_empty() {
+            return Ok(HashSet::new());
+        }
+        let text = match self.work.retry(|| self.read(&self.manifest)).await {
+            // Another user's private manifest. Writes still fail for the files that exist.
+            Err(TierError::Forbidden { .. }) => None,
+            text => text?,
+        };
+        let Some(text) = text.filter(|text| !self.to.author().wrote(text)) else { return Ok(HashSet::new()) };
+        if self.to.tag.is_empty() {
+            return Err(TierError::Exists { url: self.tier.url(&self.keys.beside(&self.manifest)) });
+        }
+        Ok(Manifest::decode(&text).unwrap_or_default().files.into_iter().map(|file| file.path).collect())
+    }
+
+    /// The manifest that an earlier copy of the same output has left here, such as the last attempt's checkpoint.
+    pub async fn earlier_copy(&self) -> Result<Option<Manifest>, TierError> {
+        if self.to.conflict == Conflict::Overwrite || self.to.id.is_empty() || self.manifest.is_empty() {
+            return Ok(None);
+        }
+        for suffix in suffixes(&self.to.tag).into_iter().take(2) {
+            let name = with_suffix(&self.manifest, &suffix);
+            match self.work.retry(|| self.read(&name)).await {
+                Ok(None) => break,
+                Ok(Some(text)) if self.to.author().wrote(&text) => return Ok(Manifest::decode(&text)),
+                Ok(Some(_)) | Err(TierError::Forbidden { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Writes the manifest with the permission bits `bits`, then the marker.
+    pub async fn commit(&self, mut manifest: Manifest, bits: u16) -> Result<(), TierError> {
+        let (overwrites, untagged) = (self.to.conflict == Conflict::Overwrite, self.to.tag.is_empty());
+        let mut marker = manifest.marker();
+        let text = Bytes::from(manifest.encode());
+        if !self.manifest.is_empty() {
+            let outdated = |old: &[u8]| {
+                overwrites && (untagged || Manifest::decode(old).is_none_or(|old| manifest.outdates(&old)))
+            };
+            let name = self.publish(&self.manifest, &text, bits, &manifest, &outdated).await?;
+            marker.manifest = (name != self.to.manifest).then_some(name);
+        }
+        if !self.to.marker.is_empty() {
+            // A marker belongs to the manifest that it names.
+            let outdated =
+                |old: &[u8]| untagged || Marker::decode(old).map_or(overwrites, |old| old.manifest == marker.manifest);
+            self.publish(&self.to.marker, &marker.encode().into(), 0o644, &manifest, &outdated).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes `text` under the first variant of `name` that is free, this export's own or `outdated`, and not one of the
+    /// `results`. Returns that name.
+    async fn publish(
+        &self,
+        name: &str,
+        text: &Bytes,
+        bits: u16,
+        results: &Manifest,
+        outdated: &(dyn Fn(&[u8]) -> bool + Sync),
+    ) -> Result<String, TierError> {
+        for suffix in suffixes(&self.to.tag) {
+            let name = with_suffix(name, &suffix);
+            if results.files.iter().any(|file| file.path == name) {
+                continue;
+            }
+            let mode = match self.work.retry(|| self.read(&name)).await {
+                Ok(None) => PutMode::Create,
+                Ok(Some(old)) if self.to.author().wrote(&old) || outdated(&old) => PutMode::Overwrite,
+                Ok(Some(_)) => continue,
+                // Another user's private manifest has the name.
+                Err(TierError::Forbidden { .. }) if suffix.is_empty() => continue,
+                Err(error) => return Err(error),
+            };
+            match self.work.retry(|| self.put(&name, text, mode, bits)).await {
+                Ok(()) => return Ok(name),
+                Err(TierError::Exists { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(TierError::Exists { url: self.tier.url(&self.keys.beside(name)) })
+    }
+
+    /// Reads the object `name` in the destination directory. The result is empty if it is too large to be a manifest.
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, TierError> {
+        let key = self.keys.beside(name);
+        let meta = match self.tier.head(&key).await {
+            Err(TierError::Missing { .. }) => return Ok(None),
+            found => found?,
+        };
+        if meta.size_bytes == 0 || meta.size_bytes > READ_MAX_BYTES {
+            return Ok(Some(Bytes::new()));
+        }
+        match self.tier.get_range(&key, &meta.etag, ByteRange::new(0, meta.size_bytes)).await {
+            // Another export has just replaced its claim with its manifest.
+            Err(TierError::Changed { url, .. }) => {
+                Err(TierError::Unavailable { url, reason: "it was replaced while it was read".to_owned() })
+            }
+            text => text.map(Some),
+        }
+    }
+
+    /// Writes the object `name` of the destination directory, and reads it back.
+    async fn put(&self, name: &str, text: &Bytes, mode: PutMode, bits: u16) -> Result<(), TierError> {
+        let key = self.keys.beside(name);
+        let data = stream::iter([Ok(text.clone())]);
+        let modes = Modes { file: bits, directories: Vec::from_iter(self.directory_mode), ..Modes::default() };
+        let (size, user) = (Some(text.len() as u64), self.to.as_user.as_ref());
+        let put = match self.tier.put_with_modes(&key, data, size, mode, user, modes).await {
+            // An earlier request whose reply was lost may have written it.
+            Err(exists @ TierError::Exists { .. }) => {
+                return if self.read(name).await?.as_ref() == Some(text) { Ok(()) } else { Err(exists) };
+            }
+            put => put?,
+        };
+        let mut wanted = Digest::default();
+        wanted.update(text);
+        if digest_of(self.tier, &put).await? != wanted.text() {
+            let reason = "the data read back differs from the data written".to_owned();
+            return Err(TierError::Verify { url: self.tier.url(&key), reason });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,203 @@
+//! Copies one file to its object and verifies the copy. This part of an export runs on any host.
+
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use forebay_client::Filesystem;
+use forebay_object::file::is_same_file;
+use forebay_object::{Modes, ObjectMeta, PutMode, PutOptions, Tier, same_etag};
+use forebay_tier::export::{Digest, READ_BACK_MAX_BYTES, may_read};
+use forebay_tier::manifest::FileEntry;
+use forebay_tier::metadata;
+use forebay_tier::pieces::pieces;
+use forebay_types::{Attr, ByteRange, Errno, Extent, TierId};
+use forebay_wire::tier::{TierError, TierUser};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+
+use super::{cred_of, digest_of};
+use crate::lock;
+use crate::task::{FileProgress, Work};
+use crate::transfer::{PIECE_BYTES, Subject, window};
+
+/// The settings that all files of an export share.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Upload {
+    pub tier: TierId,
+    pub as_user: Option<TierUser>,
+    pub overwrites: bool,
+}
+
+/// A file to copy.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct UploadFile {
+    pub size_bytes: u64,
+    pub attr: Attr,
+    pub key: String,
+    /// Its path in the manifest and in messages.
+    pub shown: String,
+    /// [`Modes::file`].
+    pub mode: u16,
+    /// [`Modes::directories`].
+    pub directories: Vec<u16>,
+    /// [`Modes::group`].
+    pub group: Option<u32>,
+    /// Whether the object is the file's source and equals it. Files may be pinned to it, so it is not written again.
+    #[serde(default)]
+    pub is_unchanged: bool,
+    /// Whether the object is an earlier copy of the same output, and so is replaced.
+    #[serde(default)]
+    pub is_outdated: bool,
+}
+
+/// A copied file's entry in the manifest.
+pub(crate) type Uploaded = FileEntry;
+
+/// Copies a file, and counts it in the task.
+pub(crate) async fn upload(work: &Work, how: &Upload, file: &UploadFile) -> Result<Uploaded, TierError> {
+    let counted = work.found_stored(&file.attr);
+    let tier = work.retry(|| work.tier(how.tier)).await?.as_user(how.as_user.as_ref());
+    let subject = Subject { work, path: &file.shown, ino: file.attr.ino };
+    let copy = Copying { tier: &tier, how, file, subject };
+    copy.check_readable().await?;
+    let (attr, object, blake3) = work.retry(|| copy.attempt(&counted)).await?;
+    counted.finish();
+    let (path, size, etag) = (file.shown.clone(), object.size_bytes, object.etag);
+    Ok(FileEntry { path, size, etag, blake3, mode: attr.mode, mtime: attr.mtime })
+}
+
+/// A copy in progress.
+struct Copying<'a> {
+    tier: &'a Tier,
+    how: &'a Upload,
+    file: &'a UploadFile,
+    subject: Subject<'a>,
+}
+
+impl Copying<'_> {
+    /// Fails unless the user may read the file. Only the filesystem can evaluate an access control list.
+    async fn check_readable(&self) -> Result<(), TierError> {
+        let (user, Subject { work, path, ino }) = (self.how.as_user.as_ref(), self.subject);
+        if self.file.attr.acl {
+            let cred = &cred_of(user);
+            let open = |fs: Filesystem| async move {
+                fs.open(cred, ino, true, false).await?;
+                fs.release(ino).await
+            };
+            return work.retry_on_fs(path, open).await;
+        }
+        if may_read(&self.file.attr, user) {
+            return Ok(());
+        }
+        Err(TierError::Filesystem { path: path.to_owned(), errno: Errno::Access })
+    }
+
+    /// Copies the file as it is now, and verifies the copy. Returns its attributes, its object and its hash.
+    async fn attempt(&self, counted: &FileProgress<'_>) -> Result<(Attr, ObjectMeta, String), TierError> {
+        let UploadFile { size_bytes, key, mode, directories, group, .. } = self.file;
+        let _turn = self.subject.work.stores.up.acquire(self.how.tier, *size_bytes).await;
+        counted.set(0);
+        let (attr, _) = self.subject.look(ByteRange::new(0, 1)).await?;
+        if self.file.is_unchanged {
+            let reason = "it or its file has changed during the export: export again".to_owned();
+            return self.accept(attr, TierError::Verify { url: self.tier.url(key), reason }).await;
+        }
+        let digest = Mutex::new(Digest::default());
+        let data = contents(self.subject, attr)
+            .inspect_ok(|bytes| {
+                lock(&digest).update(bytes);
+                counted.add(bytes.len() as u64, 0);
+            })
+            .boxed();
+        let options = PutOptions {
+            size_hint: Some(attr.size),
+            mode: if self.how.overwrites || self.file.is_outdated { PutMode::Overwrite } else { PutMode::Create },
+            owner: self.how.as_user.clone(),
+            modes: Modes { file: *mode, directories: directories.clone(), group: *group, mtime: Some(attr.mtime) },
+            metadata: metadata::encode(*mode, attr.mtime),
+        };
+        let put = match self.tier.put_with(key, data, options).await {
+            Err(exists @ TierError::Exists { .. }) => return self.accept(attr, exists).await,
+            put => put?,
+        };
+        counted.add(0, attr.size);
+        let digest = lock(&digest).text();
+        match self.verify(&put, attr.size, &digest).await {
+            // A share of a host that was taken for dead may have written the same file.
+            Err(TierError::Changed { url, .. }) => {
+                self.accept(attr, TierError::Verify { url, reason: "another writer has replaced it".to_owned() }).await
+            }
+            verified => verified.map(|()| (attr, put, digest)),
+        }
+    }
+
+    /// Fails with [`TierError::Changed`] if the object is no longer the one that was written.
+    async fn verify(&self, put: &ObjectMeta, size_bytes: u64, digest: &str) -> Result<(), TierError> {
+        let url = || self.tier.url(&put.key);
+        let is_read_back = (1..=READ_BACK_MAX_BYTES).contains(&size_bytes);
+        // An object store checks the ETag, and so the size, with the read.
+        if !(is_read_back && self.tier.is_object_store()) {
+            let there = self.tier.head(&put.key).await?;
+            if there.size_bytes != size_bytes {
+                let reason = format!("it has {} bytes instead of {size_bytes}", there.size_bytes);
+                return Err(TierError::Verify { url: url(), reason });
+            }
+            if !(same_etag(&there.etag, &put.etag) || is_same_file(&there.etag, &put.etag)) {
+                return Err(TierError::Changed { url: url(), expected: put.etag.clone(), found: there.etag });
+            }
+        }
+        if !is_read_back {
+            return Ok(());
+        }
+        match digest_of(self.tier, &ObjectMeta { size_bytes, ..put.clone() }).await {
+            Ok(found) if found == digest => Ok(()),
+            Ok(_) | Err(TierError::Invalid { .. }) => {
+                Err(TierError::Verify { url: url(), reason: "the data read back differs from the data written".into() })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Accepts an existing object if it has the file's contents, which means that an earlier attempt wrote it. Returns
+    /// `refusal` otherwise.
+    async fn accept(&self, attr: Attr, refusal: TierError) -> Result<(Attr, ObjectMeta, String), TierError> {
+        let there = match self.tier.head(&self.file.key).await {
+            // A directory, a symlink or another user's private file has the name.
+            Err(TierError::Missing { .. } | TierError::Forbidden { .. }) => return Err(refusal),
+            there => there?,
+        };
+        if there.size_bytes != attr.size {
+            return Err(refusal);
+        }
+        let mut digest = Digest::default();
+        let mut data = contents(self.subject, attr);
+        while let Some(bytes) = data.next().await {
+            digest.update(&bytes?);
+        }
+        let digest = digest.text();
+        if digest_of(self.tier, &there).await? != digest {
+            return Err(refusal);
+        }
+        Ok((attr, there, digest))
+    }
+}
+
+/// Streams a file's data at the version in `attr`, one window of extents at a time. Fails if the file changes
+/// meanwhile.
+fn contents<'a>(subject: Subject<'a>, attr: Attr) -> BoxStream<'a, Result<Bytes, TierError>> {
+    let whole = ByteRange::new(0, attr.size);
+    stream::try_unfold(0, move |at| async move {
+        if at >= whole.end() {
+            return Ok(None);
+        }
+        let window = window(whole, at);
+        let (now, extents): (Attr, Vec<Extent>) = subject.look(window).await?;
+        if now.version != attr.version {
+            return Err(subject.again());
+        }
+        let bytes = subject.bytes(pieces(&extents, window, PIECE_BYTES));
+        Ok(Some((bytes, window.end())))
+    })
+    .try_flatten()
+    .boxed()
+}

@@ -1,0 +1,305 @@
+//! A host's movers: the tasks that copy data to and from cold tiers.
+//!
+//! [`Mover`] starts, joins, polls and cancels tasks by id, and answers probes. `forebay_tier` decides what to move from
+//! the current state. This module does the I/O, with the host's own filesystem session and the tier's credentials,
+//! which only hosts can get.
+//!
+//! A task reads a file's extent map, moves its parts, and exchanges each part only if the map is unchanged. Otherwise
+//! it reads the map again. Transient errors are retried until the task is cancelled. A permanent error fails the file,
+//! and fails the task once the other files are done.
+//!
+//! A large import, recall or export gives shares of its files to all hosts ([`spread`]). [`uploads`] reads and
+//! writes uploaded snapshots, also without a cluster.
+//!
+//! Invariants:
+//!
+//! * Data is read through the extents that were listed, never from the file's current contents, so an exchange never
+//!   changes what the file contains.
+//! * An object that an extent may be pinned to is saved before it is replaced ([`replaced`]).
+//! * A host's in-flight work is bounded.
+//! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
+#![forbid(unsafe_code)]
+
+mod cold_check;
+mod creates;
+mod download;
+mod error;
+mod evict;
+mod export;
+mod identity;
+mod import;
+mod limiter;
+mod overlap;
+pub mod paths;
+mod probe;
+mod recall;
+mod remove;
+mod replaced;
+mod scan;
+mod spread;
+mod stores;
+mod task;
+mod tiers;
+mod transfer;
+mod upload;
+pub mod uploads;
+mod walk;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use forebay_client::Cluster;
+use forebay_tier::fence::{self, Fences};
+use forebay_tier::progress::Outcome;
+use forebay_tier::table::{Started, TableLimits, TaskTable};
+use forebay_types::{FsId, TaskId, TierId, Uuid};
+use forebay_wire::tier::{Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use tokio::task::JoinSet;
+
+pub use self::evict::read_object;
+use self::evict::read_verified;
+use self::probe::{Probes, Source};
+use self::spread::Shares;
+pub use self::stores::Stores;
+use self::task::{Task, Work};
+
+/// Maximum numbers of running tasks and of remembered finished tasks per host.
+const LIMITS: TableLimits = TableLimits { running: 1024, ended: 4096 };
+/// Maximum time that a poll waits for progress.
+const POLL_MAX: Duration = Duration::from_secs(20);
+
+type Table = Arc<Mutex<TaskTable<Arc<Task>>>>;
+
+/// A host's mover service. Dropping it aborts its tasks.
+pub struct Mover {
+    stores: Arc<Stores>,
+    table: Table,
+    running: Mutex<JoinSet<()>>,
+    probes: Probes,
+    shares: Shares,
+    /// Locked before `table` and `shares`, so that no task starts between setting a fence and counting the running tasks.
+    fences: Mutex<Fences>,
+}
+
+/// A guard that records a task's outcome, even if the task is aborted.
+struct Ending {
+    id: TaskId,
+    task: Arc<Task>,
+    table: Table,
+    outcome: Option<Outcome>,
+}
+
+impl Ending {
+    fn with(mut self, outcome: Outcome) {
+        self.outcome = Some(outcome);
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        let broke_off = || Outcome::Failed(TierError::Invalid { reason: "the mover aborted the task".to_owned() });
+        let progress = self.task.end(self.outcome.take().unwrap_or_else(broke_off));
+        if let TaskState::Failed(error) = &progress.state {
+            tracing::info!(task = %self.id, %error, "task failed");
+        }
+        lock(&self.table).end(self.id, progress.state == TaskState::Done);
+    }
+}
+
+impl Mover {
+    /// Creates the mover service of the host `host_name`. Sessions and tiers are opened on first use.
+    #[must_use]
+    pub fn new(cluster: Cluster, host_name: String) -> Arc<Self> {
+        Arc::new(Self {
+            stores: Arc::new(Stores::new(cluster, format!("mover@{host_name}"))),
+            table: Arc::new(Mutex::new(TaskTable::new(LIMITS))),
+            running: Mutex::default(),
+            probes: Probes::default(),
+            shares: Shares::default(),
+            fences: Mutex::default(),
+        })
+    }
+
+    /// Handles a request.
+    pub async fn handle(&self, request: TierRequest) -> TierReply {
+        let progress = match request {
+            TierRequest::Start { task, spec } => self.start(task, *spec),
+            TierRequest::Poll { task, wait_ms, version } => self.poll(task, wait_ms, version).await,
+            TierRequest::Cancel { task } => self.task(task).map(|task| {
+                task.cancel();
+                task.progress()
+            }),
+            TierRequest::Probe { tier, prefix, as_user, write } => {
+                return self.probe(Source::plain(tier, prefix, as_user, write)).await;
+            }
+            TierRequest::Survey { tier, prefix, as_user, write, include, exclude, links } => {
+                let survey = Some(scan::Filter { include, exclude, links: Some(links) });
+                return self.probe(Source { survey, ..Source::plain(tier, prefix, Some(as_user), write) }).await;
+            }
+            TierRequest::LeftOut { task } => {
+                return self.task(task).map_or_else(TierReply::Error, |task| TierReply::LeftOut(task.left_out()));
+            }
+            TierRequest::Share { share, step } => {
+                return self.share(share, step).await.unwrap_or_else(TierReply::Error);
+            }
+            TierRequest::ReadCold { object, len } | TierRequest::ReadColdOf { object, len, .. } => {
+                let read = evict::read_for_client(&self.stores, &object, len).await;
+                return read.map_or_else(TierReply::Error, TierReply::Data);
+            }
+            TierRequest::Store(request) => {
+                return self.try_store(*request).await.map_or_else(TierReply::Error, TierReply::Tried);
+            }
+            TierRequest::Identity { tier, step } => {
+                let written = identity::write(&self.stores, tier, step).await;
+                return written.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
+            }
+            TierRequest::Fence { fs, tier, token, hold_ms } => {
+                return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
+            }
+        };
+        progress.map_or_else(TierReply::Error, TierReply::Progress)
+    }
+
+    async fn probe(&self, source: Source) -> TierReply {
+        if let Err(error) = lock(&self.fences).admit_probe(self.stores.now_ms(), source.tier) {
+            return TierReply::Error(error);
+        }
+        self.probes.probe(&self.stores, source).await.unwrap_or_else(TierReply::Error)
+    }
+
+    async fn share(&self, id: TaskId, step: ShareStep) -> Result<TierReply, TierError> {
+        match step {
+            ShareStep::Start(spec) => {
+                let fences = lock(&self.fences);
+                spec.tier.map_or(Ok(()), |tier| fences.admit_probe(self.stores.now_ms(), tier))?;
+                self.shares.start(&self.stores, id, *spec)?;
+            }
+            ShareStep::Poll => {}
+            ShareStep::Stop => return self.shares.stop(id).await,
+        }
+        self.shares.poll(id).await
+    }
+
+    async fn fence(&self, fs: FsId, tier: TierId, token: Uuid, hold_ms: u32) -> Result<TierReply, TierError> {
+        if hold_ms == 0 {
+            // The next task must not find a detached tier in this host's copy of the map.
+            self.stores.refresh_map().await?;
+        }
+        let mut fences = lock(&self.fences);
+        let renewed = fences.set(self.stores.now_ms(), token, (fs, tier), hold_ms);
+        let running = lock(&self.table).running_specs().filter(|spec| fence::uses(spec, fs, tier)).count() as u32;
+        // A share may outlive the host of its task.
+        Ok(TierReply::Fenced { running: running.max(self.shares.using(tier).min(1)), renewed })
+    }
+
+    fn start(&self, id: TaskId, spec: TaskSpec) -> Result<Progress, TierError> {
+        let make = |before: Option<&Arc<Task>>| Arc::new(Task::new(before.map_or(0, |task| task.progress().version)));
+        let started = {
+            let fences = lock(&self.fences);
+            fences.admit(self.stores.now_ms(), &spec)?;
+            lock(&self.table).start(id, &spec, make)?
+        };
+        let task = match started {
+            Started::Joined(task) => return Ok(task.progress()),
+            Started::New(task) => task,
+        };
+        tracing::debug!(task = %id, ?spec, "task starts");
+        let ending = Ending { id, task: task.clone(), table: self.table.clone(), outcome: None };
+        let work = Work::new(task.clone(), self.stores.clone(), fs_of(&spec));
+        let mut running = lock(&self.running);
+        while running.try_join_next().is_some() {}
+        running.spawn(async move {
+            let outcome = tokio::select! {
+                biased;
+                () = work.task.cancelled() => Outcome::Cancelled,
+                result = run(&work, spec) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
+            };
+            spread::stop_all(&work).await;
+            ending.with(outcome);
+        });
+        Ok(task.progress())
+    }
+
+    fn task(&self, id: TaskId) -> Result<Arc<Task>, TierError> {
+        lock(&self.table).get(id).cloned()
+    }
+
+    async fn poll(&self, id: TaskId, wait_ms: u32, version: u64) -> Result<Progress, TierError> {
+        let task = self.task(id)?;
+        let wait = Duration::from_millis(wait_ms.into()).min(POLL_MAX);
+        // On a timeout, reply with the unchanged progress.
+        let _ = tokio::time::timeout(wait, task.wait_for_change(version)).await;
+        Ok(task.progress())
+    }
+
+    /// Aborts every task and ends the sessions. The tasks can be restarted on any host.
+    pub async fn shutdown(&self) {
+        let mut running = std::mem::take(&mut *lock(&self.running));
+        running.shutdown().await;
+        self.shares.shutdown().await;
+        self.probes.shutdown().await;
+        self.stores.close().await;
+    }
+}
+
+/// The filesystem on which a task works.
+#[must_use]
+pub fn fs_of(spec: &TaskSpec) -> FsId {
+    match spec {
+        TaskSpec::Import { fs, .. }
+        | TaskSpec::Recall { fs, .. }
+        | TaskSpec::Evict { fs, .. }
+        | TaskSpec::Export { fs, .. }
+        | TaskSpec::ApplyPolicy { fs, .. }
+        | TaskSpec::Collect { fs, .. }
+        | TaskSpec::Upload { fs, .. }
+        | TaskSpec::Download { fs, .. }
+        | TaskSpec::ReleaseTier { fs, .. }
+        | TaskSpec::Remove { fs, .. } => *fs,
+        TaskSpec::Stage(staging) => staging.fs,
+        TaskSpec::Deliver(delivery) => delivery.fs,
+    }
+}
+
+async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
+    if spec.level() > work.stores.cluster().level() {
+        let level = work.stores.cluster().current_level().await.map_err(|error| error::filesystem("", error))?;
+        let allowed = level.require(spec.level(), "this task");
+        allowed.map_err(|refusal| TierError::Invalid { reason: refusal.to_string() })?;
+    }
+    match spec {
+        TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude } => {
+            let staging =
+                Staging { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links: None };
+            import::run(work, staging).await
+        }
+        TaskSpec::Stage(staging) => import::run(work, *staging).await,
+        TaskSpec::Recall { root, range, .. } => {
+            if range.is_none() {
+                evict::note_recall(work, root).await;
+            }
+            recall::run(work, root, range).await
+        }
+        TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
+        TaskSpec::ApplyPolicy { free_bytes, .. } => evict::apply_policy(work, free_bytes).await,
+        TaskSpec::Collect { dry_run, legacy, .. } => evict::collect(work, dry_run, legacy).await,
+        TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
+            let (id, tag) = (String::new(), String::new());
+            let to = export::ExportTarget { tier, prefix, as_user, conflict, manifest, marker, label, id, tag };
+            export::run(work, root, to).await
+        }
+        TaskSpec::Deliver(delivery) => export::deliver(work, *delivery).await,
+        TaskSpec::Remove { parent, name, .. } => remove::run(work, parent, &name).await,
+        TaskSpec::Upload { snapshot, tier, .. } => upload::run(work, snapshot, tier).await,
+        TaskSpec::Download { tier, manifest, .. } => download::run(work, tier, &manifest).await,
+        TaskSpec::ReleaseTier { tier, .. } => identity::release(work, tier).await,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+#[path = "lib_tests.rs"]
+mod tests;

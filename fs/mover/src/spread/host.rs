@@ -1,0 +1,147 @@
+//! Runs the shares that other hosts' tasks give to this host.
+//!
+//! Each request renews a share's lease. A share whose lease expires is stopped and forgotten, so no work continues for
+//! long after its task's host has died.
+
+use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use forebay_tier::progress::Outcome;
+use forebay_types::{TaskId, TierId};
+use forebay_wire::tier::{ShareSpec, TierError, TierReply};
+use futures::future::FutureExt;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::jobs;
+use crate::lock;
+use crate::stores::Stores;
+use crate::task::{Task, Work};
+
+/// How long a share runs, or its results are kept, after the last request.
+pub(super) const LEASE: Duration = Duration::from_secs(5);
+/// How long a request waits for the share to end.
+const POLL: Duration = Duration::from_millis(250);
+/// Most shares that run at once.
+const RUNNING_MAX: u32 = 1024;
+
+struct Share {
+    task: Arc<Task>,
+    tier: Option<TierId>,
+    renewed: Mutex<Instant>,
+    /// The encoded results, once the share has ended.
+    results: watch::Sender<Option<String>>,
+}
+
+impl Share {
+    fn is_running(&self) -> bool {
+        self.results.borrow().is_none()
+    }
+
+    async fn expired(&self) {
+        loop {
+            let until = *lock(&self.renewed) + LEASE;
+            if Instant::now() >= until {
+                return;
+            }
+            tokio::time::sleep_until(until).await;
+        }
+    }
+
+    async fn ended(&self) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.results.subscribe().wait_for(Option::is_some).await;
+    }
+
+    async fn run(&self, work: Work, spec: ShareSpec) {
+        let panicked = |_| Err(TierError::Invalid { reason: "the mover aborted a share of the task".to_owned() });
+        let nothing = || "[]".to_owned();
+        let (outcome, results) = tokio::select! {
+            biased;
+            () = self.task.cancelled() => (Outcome::Cancelled, nothing()),
+            () = self.expired() => (Outcome::Cancelled, nothing()),
+            ran = AssertUnwindSafe(jobs::run(&work, spec)).catch_unwind() => match ran.unwrap_or_else(panicked) {
+                Ok(results) => (Outcome::Finished, results),
+                Err(error) => (Outcome::Failed(error), nothing()),
+            },
+        };
+        // One step for `reply`, which must never see an ended task without its results.
+        self.results.send_modify(|kept| {
+            self.task.end(outcome);
+            *kept = Some(results);
+        });
+    }
+
+    fn reply(&self) -> TierReply {
+        let results = self.results.borrow();
+        TierReply::Share { progress: self.task.progress(), results: results.clone().unwrap_or_default() }
+    }
+}
+
+/// A host's shares. Dropping it aborts them.
+#[derive(Default)]
+pub(crate) struct Shares {
+    known: Arc<Mutex<HashMap<TaskId, Arc<Share>>>>,
+    running: Mutex<JoinSet<()>>,
+}
+
+impl Shares {
+    /// Starts a share, unless it is known already.
+    pub fn start(&self, stores: &Arc<Stores>, id: TaskId, spec: ShareSpec) -> Result<(), TierError> {
+        let mut known = lock(&self.known);
+        if known.contains_key(&id) {
+            return Ok(());
+        }
+        if known.values().filter(|share| share.is_running()).count() >= RUNNING_MAX as usize {
+            return Err(TierError::TooManyTasks { limit: RUNNING_MAX });
+        }
+        let (task, renewed) = (Arc::new(Task::new(0)), Mutex::new(Instant::now()));
+        let work = Work::new(task.clone(), stores.clone(), spec.fs);
+        let share = Arc::new(Share { task, tier: spec.tier, renewed, results: watch::Sender::new(None) });
+        known.insert(id, share.clone());
+        let (mut running, known) = (lock(&self.running), self.known.clone());
+        while running.try_join_next().is_some() {}
+        running.spawn(async move {
+            share.run(work, spec).await;
+            share.expired().await;
+            lock(&known).remove(&id);
+        });
+        Ok(())
+    }
+
+    fn share(&self, id: TaskId) -> Result<Arc<Share>, TierError> {
+        lock(&self.known).get(&id).cloned().ok_or(TierError::NoTask)
+    }
+
+    /// Renews a share's lease, and replies when it has ended or after [`POLL`].
+    pub async fn poll(&self, id: TaskId) -> Result<TierReply, TierError> {
+        let share = self.share(id)?;
+        *lock(&share.renewed) = Instant::now();
+        // On a timeout, reply with the progress.
+        let _ = tokio::time::timeout(POLL, share.ended()).await;
+        Ok(share.reply())
+    }
+
+    /// Stops a share, and replies when it has stopped.
+    pub async fn stop(&self, id: TaskId) -> Result<TierReply, TierError> {
+        let share = self.share(id)?;
+        share.task.cancel();
+        share.ended().await;
+        Ok(share.reply())
+    }
+
+    /// The number of running shares that a fence of this tier would refuse.
+    pub fn using(&self, tier: TierId) -> u32 {
+        lock(&self.known).values().filter(|share| share.tier == Some(tier) && share.is_running()).count() as u32
+    }
+
+    /// Aborts every share. Their tasks redo them elsewhere.
+    pub async fn shutdown(&self) {
+        let mut running = std::mem::take(&mut *lock(&self.running));
+        running.shutdown().await;
+        lock(&self.known).clear();
+    }
+}

@@ -1,0 +1,160 @@
+//! The resources that tasks share: filesystem sessions and cold tiers, each opened on first use.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_crypto::DataKey;
+use forebay_object::Tier;
+use forebay_tier::evict::key;
+use forebay_tier::evict::policy::Retained;
+use forebay_types::{Errno, FsId, SessionId, TierId};
+use forebay_wire::access::site_tier;
+use forebay_wire::map::{ClusterMap, TierEntry};
+use forebay_wire::tier::TierError;
+use tokio::sync::{Mutex, Semaphore};
+
+use super::error;
+use super::limiter::Limiter;
+use super::tiers::Tiers;
+
+/// Data that a host's transfers from cold to hot may hold in memory. Parity and network buffers come on top.
+const DOWN_BYTES: u64 = 64 << 20;
+/// The same for transfers from hot to cold, where each large file holds several parts.
+const UP_BYTES: u64 = 240 << 20;
+/// Recalled parts and batches that a host writes to the drives at once. More would only queue there.
+const WRITES: usize = 8;
+
+/// The open sessions and tiers, and the limits on concurrent transfers.
+pub struct Stores {
+    cluster: Cluster,
+    client: String,
+    mounts: Mutex<HashMap<FsId, Filesystem>>,
+    pub(crate) tiers: Tiers,
+    /// The limits of transfers from cold to hot.
+    pub(crate) down: Limiter,
+    /// The limits of transfers from hot to cold. Separate from `down`, because one direction may have to wait for the
+    /// other.
+    pub(crate) up: Limiter,
+    /// Permits for writing recalled data.
+    pub(crate) writes: Semaphore,
+    /// For each filesystem, what its policy has evicted here and snapshots still hold.
+    pub(crate) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
+    started: Instant,
+}
+
+impl Stores {
+    /// Creates an empty set. `client` is the name of its sessions.
+    #[must_use]
+    pub fn new(cluster: Cluster, client: String) -> Self {
+        Self {
+            tiers: Tiers::new(cluster.clone()),
+            cluster,
+            client,
+            mounts: Mutex::default(),
+            down: Limiter::new(DOWN_BYTES),
+            up: Limiter::new(UP_BYTES),
+            writes: Semaphore::new(WRITES),
+            retained: std::sync::Mutex::default(),
+            started: Instant::now(),
+        }
+    }
+
+    /// Returns this host's session on a filesystem, mounting it if necessary.
+    pub async fn filesystem(&self, id: FsId) -> Result<Filesystem, TierError> {
+        let mut mounts = self.mounts.lock().await;
+        if let Some(mounted) = mounts.get(&id) {
+            return Ok(mounted.clone());
+        }
+        let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
+        let named = |map: &ClusterMap| map.filesystems.iter().find(|fs| fs.id == id).cloned();
+        // A restore may have ended since the known map.
+        let known = named(&*self.cluster.map().await.map_err(explain)?);
+        let entry = match known.filter(|entry| !entry.is_being_restored()) {
+            Some(entry) => entry,
+            None => named(&*self.cluster.current_map().await.map_err(explain)?)
+                .ok_or_else(|| TierError::Invalid { reason: format!("there is no filesystem {id}") })?,
+        };
+        let mounted = Filesystem::mount(&self.cluster, &entry.name, &self.client).await.map_err(explain)?;
+        if mounted.id() != id {
+            mounted.abandon().await;
+            return Err(TierError::Invalid { reason: format!("filesystem {id} has been deleted") });
+        }
+        mounts.insert(id, mounted.clone());
+        Ok(mounted)
+    }
+
+    /// Drops a session that has ended, so that the next caller opens a new one.
+    pub async fn forget(&self, id: FsId, session: SessionId) {
+        let mut mounts = self.mounts.lock().await;
+        if mounts.get(&id).is_some_and(|mounted| mounted.session() == session)
+            && let Some(mounted) = mounts.remove(&id)
+        {
+            tracing::warn!(%id, %session, "the mover's session has ended; opening a new one");
+            tokio::spawn(async move { mounted.abandon().await });
+        }
+    }
+
+    /// Returns an open tier.
+    pub async fn tier(&self, id: TierId) -> Result<Tier, TierError> {
+        self.tiers.get(id).await
+    }
+
+    /// Returns an attached tier, and the directory of its filesystem's objects there.
+    pub(crate) async fn place_of(&self, id: TierId) -> Result<(TierEntry, String), TierError> {
+        // This fetches the map if the tier is newer.
+        self.tier(id).await?;
+        let map = self.map().await?;
+        let entry = map.tiers.iter().find(|tier| tier.id == site_tier(id)).ok_or(TierError::NoTier { tier: id })?;
+        Ok((entry.clone(), key::directory(map.cluster, entry.fs)))
+    }
+
+    /// The keys of an encrypted filesystem, its own first.
+    pub async fn keys(&self, fs: FsId) -> Result<Arc<[DataKey]>, TierError> {
+        self.cluster.data_keys(fs).await.map_err(error::keys)
+    }
+
+    /// [`Self::keys`] as of now. A download adds one.
+    pub(crate) async fn current_keys(&self, fs: FsId) -> Result<Arc<[DataKey]>, TierError> {
+        self.refresh_map().await?;
+        self.cluster.fetch_data_keys(fs).await.map_err(error::keys)
+    }
+
+    /// Milliseconds of a monotonic clock.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    /// The host's connections to the cluster.
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The host's copy of the cluster map.
+    pub async fn map(&self) -> Result<Arc<ClusterMap>, TierError> {
+        self.cluster.map().await.map_err(|error| error::filesystem("", error))
+    }
+
+    /// Fetches the current cluster map.
+    pub async fn refresh_map(&self) -> Result<(), TierError> {
+        self.cluster.current_map().await.map(drop).map_err(|error| error::filesystem("", error))
+    }
+
+    /// The erasure code that new stripes have.
+    pub async fn geometry(&self) -> Result<forebay_types::Geometry, TierError> {
+        Ok(self.map().await?.geometry)
+    }
+
+    /// Ends the sessions.
+    pub async fn close(&self) {
+        for (_, mounted) in self.mounts.lock().await.drain() {
+            mounted.abandon().await;
+        }
+    }
+}
+
+/// Whether an error means that the file has changed and its extent map must be read again.
+pub(crate) fn is_stale_map(error: &ClientError) -> bool {
+    matches!(error, ClientError::Posix(Errno::Again))
+}

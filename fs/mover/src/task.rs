@@ -1,0 +1,230 @@
+//! A mover task's progress and cancellation ([`Task`]), and its access to the filesystem and tiers, with retries
+//! ([`Work`]).
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use forebay_client::{ClientError, Filesystem};
+use forebay_object::Tier;
+use forebay_tier::backoff::Backoff;
+use forebay_tier::progress::{Account, Outcome};
+use forebay_types::{Attr, FsId, TaskId, TierId};
+use forebay_wire::tier::{LeftOut, Progress, TierError};
+use tokio::sync::watch;
+
+use super::spread::RemoteShare;
+use super::stores::Stores;
+use super::{error, lock};
+
+/// The progress and cancellation flag of a task, shared with the requests that poll it.
+pub(crate) struct Task {
+    account: Mutex<Account>,
+    version: watch::Sender<u64>,
+    stop: watch::Sender<bool>,
+    left_out: Mutex<Vec<LeftOut>>,
+}
+
+impl Task {
+    /// Creates a task. `after` is the last progress version of its previous run, or 0 if there was none.
+    pub fn new(after: u64) -> Self {
+        let account = Account::new(after);
+        let version = watch::Sender::new(account.progress().version);
+        Self { account: Mutex::new(account), version, stop: watch::Sender::new(false), left_out: Mutex::default() }
+    }
+
+    pub fn progress(&self) -> Progress {
+        lock(&self.account).progress().clone()
+    }
+
+    /// Updates the progress and wakes the pollers.
+    pub fn change(&self, change: impl FnOnce(&mut Account)) {
+        let mut account = lock(&self.account);
+        change(&mut account);
+        let version = account.progress().version;
+        drop(account);
+        self.version.send_if_modified(|known| {
+            let newer = version > *known;
+            *known = version.max(*known);
+            newer
+        });
+    }
+
+    /// Waits until the progress version differs from `version`.
+    pub async fn wait_for_change(&self, version: u64) {
+        // Cannot fail: `self` owns the sender, so it outlives the wait.
+        let _ = self.version.subscribe().wait_for(|now| *now != version).await;
+    }
+
+    /// The entries that the task has left out.
+    pub fn left_out(&self) -> Vec<LeftOut> {
+        lock(&self.left_out).clone()
+    }
+
+    pub fn set_left_out(&self, left_out: Vec<LeftOut>) {
+        *lock(&self.left_out) = left_out;
+    }
+
+    /// Whether any file has failed.
+    pub fn has_failures(&self) -> bool {
+        lock(&self.account).first_error().is_some()
+    }
+
+    /// Shows the task as retrying after `error`, until the guard is dropped.
+    pub fn retrying(&self, error: TierError) -> Retrying<'_> {
+        self.change(|account| account.begin_retry(error));
+        Retrying(self)
+    }
+
+    pub fn cancel(&self) {
+        self.stop.send_replace(true);
+    }
+
+    pub async fn cancelled(&self) {
+        let _ = self.stop.subscribe().wait_for(|stop| *stop).await;
+    }
+
+    pub fn end(&self, outcome: Outcome) -> Progress {
+        self.change(|account| account.end(outcome));
+        self.progress()
+    }
+}
+
+/// A guard that marks the task as retrying until it is dropped.
+pub(crate) struct Retrying<'a>(&'a Task);
+
+impl Drop for Retrying<'_> {
+    fn drop(&mut self) {
+        self.0.change(Account::end_retry);
+    }
+}
+
+/// The context of a running task: its progress, the shared resources and its filesystem.
+pub(crate) struct Work {
+    pub task: Arc<Task>,
+    pub stores: Arc<Stores>,
+    pub fs: FsId,
+    /// The task's shares that hosts may be running.
+    pub shares: Mutex<HashMap<TaskId, RemoteShare>>,
+}
+
+impl Work {
+    pub fn new(task: Arc<Task>, stores: Arc<Stores>, fs: FsId) -> Self {
+        Self { task, stores, fs, shares: Mutex::default() }
+    }
+
+    /// Returns the session on the task's filesystem.
+    pub async fn filesystem(&self) -> Result<Filesystem, TierError> {
+        self.stores.filesystem(self.fs).await
+    }
+
+    /// Returns an open tier.
+    pub async fn tier(&self, id: TierId) -> Result<Tier, TierError> {
+        self.stores.tier(id).await
+    }
+
+    /// Runs one filesystem operation. Errors name `path`.
+    pub async fn on_fs<T, R>(&self, path: &str, operation: impl FnOnce(Filesystem) -> R) -> Result<T, TierError>
+    where
+        R: Future<Output = Result<T, ClientError>>,
+    {
+        let fs = self.filesystem().await?;
+        let result = operation(fs.clone()).await;
+        match result {
+            Ok(done) => Ok(done),
+            Err(error) => Err(self.explain(&fs, path, error).await),
+        }
+    }
+
+    /// Converts a filesystem error about `path` to a task error, and drops the session if it has ended.
+    pub async fn explain(&self, fs: &Filesystem, path: &str, error: ClientError) -> TierError {
+        if matches!(error, ClientError::SessionEnded) {
+            self.stores.forget(self.fs, fs.session()).await;
+        }
+        error::filesystem(path, error)
+    }
+
+    /// Retries transient errors with backoff until `attempt` succeeds or fails permanently. Meanwhile the task's
+    /// progress shows the error.
+    pub async fn retry<T, R>(&self, mut attempt: impl FnMut() -> R) -> Result<T, TierError>
+    where
+        R: Future<Output = Result<T, TierError>>,
+    {
+        let mut backoff = Backoff::default();
+        let mut _retrying = None;
+        loop {
+            let error = match attempt().await {
+                Err(error) if error.is_transient() => error,
+                done => return done,
+            };
+            tracing::debug!(%error, "will retry");
+            _retrying = Some(self.task.retrying(error));
+            tokio::time::sleep(Duration::from_millis(backoff.failed())).await;
+        }
+    }
+
+    /// Runs a filesystem operation under [`Self::retry`].
+    pub async fn retry_on_fs<T, R>(&self, path: &str, operation: impl Fn(Filesystem) -> R) -> Result<T, TierError>
+    where
+        R: Future<Output = Result<T, ClientError>>,
+    {
+        self.retry(|| self.on_fs(path, &operation)).await
+    }
+
+    /// Adds a file to the task's totals, and returns the handle that tracks its progress.
+    pub fn found(&self, bytes: u64) -> FileProgress<'_> {
+        self.task.change(|account| account.found(bytes));
+        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
+    }
+
+    /// Like [`Self::found`] for a piece of a file that is counted elsewhere. The handle must not be finished.
+    pub fn found_piece(&self, bytes: u64) -> FileProgress<'_> {
+        self.task.change(|account| account.found_piece(bytes));
+        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
+    }
+
+    /// Like [`Self::found`], and also counts the bytes that compression saved on the file.
+    pub fn found_stored(&self, attr: &Attr) -> FileProgress<'_> {
+        self.task.change(|account| account.saved(attr.saved_bytes));
+        self.found(attr.size)
+    }
+
+    /// Records that a file has failed.
+    pub fn failed(&self, error: TierError) {
+        tracing::debug!(%error, "a file failed");
+        self.task.change(|account| account.file_failed(error));
+    }
+}
+
+/// One file's contribution to its task's progress.
+pub(crate) struct FileProgress<'a> {
+    task: &'a Task,
+    bytes: u64,
+    done: AtomicU64,
+}
+
+impl FileProgress<'_> {
+    /// Sets the number of the file's bytes that are done.
+    pub fn set(&self, done: u64) {
+        let now = done.min(self.bytes);
+        self.task.change(|account| account.file_at(self.done.swap(now, Ordering::Relaxed), now));
+    }
+
+    /// Adds `bytes` to the bytes that are done. This task transferred `moved` of them itself.
+    pub fn add(&self, bytes: u64, moved: u64) {
+        self.task.change(|account| {
+            account.moved(moved);
+            let before = self.done.load(Ordering::Relaxed);
+            let now = (before + bytes).min(self.bytes);
+            self.done.store(now, Ordering::Relaxed);
+            account.file_at(before, now);
+        });
+    }
+
+    /// Marks the file as done.
+    pub fn finish(&self) {
+        self.set(self.bytes);
+        self.task.change(Account::file_done);
+    }
+}
