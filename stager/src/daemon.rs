@@ -20,6 +20,7 @@ use crate::audit::{Audit, Change};
 use crate::core::datasets::Target;
 use crate::core::{Action, Core, Effect, EffectId, Input, Millis, Record, Slot, SlurmJob};
 use crate::fs::StagingFs;
+use crate::health::Outage;
 use crate::journal::{Barrier, Journal, JournalError};
 use crate::perform::{Performer, infra};
 use crate::settings::Settings;
@@ -31,8 +32,6 @@ const QUEUE: usize = 1024;
 const AFTER_SPLIT: Duration = Duration::from_millis(500);
 /// Maximum time for which the loop sleeps.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// Polls of Slurm may fail for this long, as during a restart of its controller, before an alert is raised.
-const SLURM_GRACE: Duration = Duration::from_secs(60);
 /// How long events are taken before the journal is written, and users' requests get their turn.
 const TURN: Duration = Duration::from_millis(50);
 /// A long queue is polled less often, so that listing it takes at most this fraction of the time.
@@ -63,17 +62,14 @@ pub struct Handle {
     /// Apart from the replies of effects, of which a long queue has thousands waiting.
     requests: mpsc::Sender<Event>,
     changed: watch::Receiver<u64>,
-    slurm_outage: watch::Receiver<Option<Outage>>,
+    slurm_outage: Arc<Outage>,
 }
-
-/// Since when polls of Slurm have failed, and why the last one did.
-type Outage = (Instant, String);
 
 impl Handle {
     /// Returns why Slurm's job list cannot be read, once that has lasted for a while.
     #[must_use]
     pub fn slurm_error(&self) -> Option<String> {
-        self.slurm_outage.borrow().clone().filter(|(since, _)| since.elapsed() >= SLURM_GRACE).map(|(_, error)| error)
+        self.slurm_outage.error(std::time::Instant::now())
     }
 
     /// Returns a watch channel whose value changes whenever a record may have.
@@ -115,7 +111,7 @@ pub struct Daemon {
     changed: watch::Sender<u64>,
     stops: HashMap<(crate::core::JobKey, Slot), watch::Sender<bool>>,
     dataset_stops: HashMap<Target, watch::Sender<bool>>,
-    slurm_outage: watch::Sender<Option<Outage>>,
+    slurm_outage: Arc<Outage>,
     /// Jobs whose ending the completion hook should record.
     watched: HashSet<u32>,
     /// Final entries of jobs that Slurm no longer lists, to be added to the next list.
@@ -146,9 +142,9 @@ impl Daemon {
             Core::recover(settings.policy, records, clock.now()).with_datasets(journal.load_datasets()?, clock.now());
         let (events, queue) = mpsc::channel(QUEUE);
         let (changed, seen) = watch::channel(0);
-        let slurm_outage = watch::Sender::new(None);
+        let slurm_outage = Arc::<Outage>::default();
         let (asking, requests) = mpsc::channel(QUEUE);
-        let handle = Handle { requests: asking, changed: seen, slurm_outage: slurm_outage.subscribe() };
+        let handle = Handle { requests: asking, changed: seen, slurm_outage: slurm_outage.clone() };
         let performer = Arc::new(Performer::new(slurm.clone(), fs).with_access(access).with_holds(core.records()));
         let (poll, stops) = (settings.poll, HashMap::new());
         let mut watched = HashSet::new();
@@ -277,7 +273,7 @@ impl Daemon {
     fn take_list(&mut self, list: Result<Listing, SlurmError>) {
         match list {
             Ok(listing) => {
-                if self.slurm_outage.send_replace(None).is_some() {
+                if self.slurm_outage.succeeded(std::time::Instant::now()) {
                     tracing::info!("Slurm is responding again");
                 }
                 let jobs = self.complete(listing);
@@ -286,9 +282,7 @@ impl Daemon {
                 self.seek_endings();
             }
             Err(error) => {
-                let since = self.slurm_outage.borrow().as_ref().map(|(since, _)| *since);
-                self.slurm_outage.send_replace(Some((since.unwrap_or_else(Instant::now), error.to_string())));
-                if since.is_none() {
+                if self.slurm_outage.failed(std::time::Instant::now(), error.to_string()) {
                     tracing::warn!(%error, "cannot get Slurm's job list; staging continues, but nothing is released");
                 }
             }

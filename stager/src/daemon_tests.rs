@@ -273,7 +273,8 @@ async fn failing_polls_are_reported_once_they_last_and_until_one_succeeds() {
     let failure = || Err(SlurmError::NotThere { job: "1".into(), reason: "authentication error".into() });
     daemon.take_list(failure());
     assert_eq!(handle.slurm_error(), None);
-    daemon.slurm_outage.send_modify(|outage| outage.as_mut().unwrap().0 -= SLURM_GRACE);
+    daemon.take_list(Ok(Listing::default()));
+    daemon.slurm_outage.failed(std::time::Instant::now() - Duration::from_secs(60), "timeout".into());
     daemon.take_list(failure());
     assert!(handle.slurm_error().unwrap().contains("authentication error"));
     daemon.take_list(Ok(Listing::default()));

@@ -16,6 +16,7 @@ pub mod core;
 pub mod daemon;
 pub mod forebay_fs;
 pub mod fs;
+mod health;
 pub mod inspect;
 mod job_io;
 pub mod journal;

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use crate::access::Use;
 use crate::core::{Action, Answer, CloneSource, JobRef, Probed, Record, WorkspaceRecord, user_problem};
 use crate::fs::{Filter, Found, FsError, Located, StagingDirection, StagingFs, problem_of};
+use crate::health::Outage;
 use crate::slurm::{Slurm, SlurmError};
 use crate::{snapshot_input, workspaces};
 
@@ -46,6 +47,8 @@ pub struct Performer {
     holds: holds::Holds,
     access: Vec<forebay_site_config::AccessRule>,
     batches: batch::Batches,
+    /// A job waits for its release however well all else works.
+    pub(crate) release_outage: Outage,
 }
 
 /// Becomes true when a task in flight should be cancelled.
@@ -102,6 +105,7 @@ impl Performer {
             holds: holds::Holds::default(),
             access: Vec::new(),
             batches: batch::Batches::default(),
+            release_outage: Outage::default(),
         }
     }
 
@@ -190,7 +194,7 @@ impl Performer {
             Action::Release(job) => {
                 let release = |tasks: JobRef| async move {
                     let _slot = self.slurm_slots.acquire().await;
-                    self.fs.has_lease() && self.slurm.release(&tasks).await.is_ok()
+                    self.fs.has_lease() && self.release(&tasks).await.is_ok()
                 };
                 self.batches.join(job, "release", release).await
             }
@@ -204,6 +208,15 @@ impl Performer {
             }
             _ => false,
         }
+    }
+
+    async fn release(&self, job: &JobRef) -> Result<(), SlurmError> {
+        let result = self.slurm.release(job).await;
+        match &result {
+            Ok(()) | Err(SlurmError::NotThere { .. }) => self.release_outage.succeeded(std::time::Instant::now()),
+            Err(error) => self.release_outage.failed(std::time::Instant::now(), error.to_string()),
+        };
+        result
     }
 
     async fn in_slurm(&self, action: Action) -> Result<Answer, Problem> {
@@ -222,7 +235,7 @@ impl Performer {
                 slurm.script(job.job).await.map(Answer::Script).map_err(|error| slurm_problem(&error))
             }
             Action::SplitArray { job, tasks, comment } => unless_gone(slurm.split(job, &tasks, &comment).await),
-            Action::Release(job) => unless_gone(slurm.release(&job).await),
+            Action::Release(job) => unless_gone(self.release(&job).await),
             Action::Notify(notice) => match slurm.notify(&notice).await {
                 Ok(()) | Err(SlurmError::NotThere { .. }) => Ok(Answer::Notified(notice.topic)),
                 Err(error) => Err(infra("E-INFRA-SLURM", error.to_string())),

@@ -25,6 +25,7 @@ use self::slots::Slots;
 use crate::check::Checker;
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::fs::{FsError, StagingDirection, problem_of};
+use crate::health::Probes;
 use crate::inspect::Inspect;
 use crate::job_io;
 use crate::node_faults::NodeFaults;
@@ -76,6 +77,7 @@ struct Service {
     node_faults: Option<Arc<NodeFaults>>,
     workspaces: Option<Arc<Workspaces>>,
     path_rules: Failures,
+    probes: Probes,
 }
 
 fn refused(exit_code: u8, code: &str, text: impl Into<String>) -> StagerReply {
@@ -104,8 +106,11 @@ impl Server {
         }
         let listener = UnixListener::bind(path).map_err(failed)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).map_err(failed)?;
-        let (inspector, node_faults, workspaces, path_rules) = Default::default();
-        Ok(Self { listener, service: Service { handle, performer, inspector, node_faults, workspaces, path_rules } })
+        let (inspector, node_faults, workspaces, path_rules, probes) = Default::default();
+        Ok(Self {
+            listener,
+            service: Service { handle, performer, inspector, node_faults, workspaces, path_rules, probes },
+        })
     }
 
     /// Lets the server answer questions about the filesystem: tiers, quotas, free space and surveys.
@@ -136,9 +141,18 @@ impl Server {
         self
     }
 
-    /// Returns a second server, which answers the same requests on a TCP port.
-    pub async fn on_network(&self, port: u16, munge: Munge) -> std::io::Result<NetworkServer> {
-        NetworkServer::bind(port, munge, self.service.clone()).await
+    /// Lets the server report the free space for the journal in `dir`.
+    #[must_use]
+    pub fn with_journal(mut self, dir: &Path) -> Self {
+        self.service.probes.journal = Some(dir.into());
+        self
+    }
+
+    /// Returns a second server, which answers the same requests on a TCP port. This one reports a failure from then on.
+    pub async fn on_network(&mut self, port: u16, munge: Munge) -> std::io::Result<NetworkServer> {
+        let bound = NetworkServer::bind(port, munge, self.service.clone()).await;
+        self.service.probes.network_error = bound.as_ref().err().map(|error| format!("port {port}: {error}"));
+        bound
     }
 
     /// Serves until dropped.
@@ -253,6 +267,7 @@ impl Service {
                 return StagerReply::Pong {
                     version: env!("CARGO_PKG_VERSION").into(),
                     slurm_error: handle.slurm_error(),
+                    health: self.probes.report(self.performer.release_outage.error(std::time::Instant::now())),
                 };
             }
             StagerRequest::Check { script } => return self.check(&script, uid, gid).await,

@@ -11,12 +11,14 @@ use std::cmp::Reverse;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::status::{Health, Status};
+use crate::status::{Capacity, Health, Status};
 
 /// The hot tier is nearly full from this percentage on. Cached datasets may fill it to 92 % by default.
 pub const NEARLY_FULL_PERCENT: f64 = 93.0;
 /// The hot tier is full from this percentage on.
 pub const FULL_PERCENT: f64 = 98.0;
+/// A daemon's own disk with more free space than this is not reported, however full it is.
+const AMPLE_BYTES: u64 = 16 << 30;
 
 /// How urgent an alert is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
@@ -59,7 +61,7 @@ pub struct Alert {
     pub code: &'static str,
     /// How urgent it is.
     pub severity: Severity,
-    /// What it concerns: a host's name, `drive-3`, `FILESYSTEM/TIER`, `stager` or `cluster`.
+    /// What it concerns: a host's name, `drive-3`, `FILESYSTEM/TIER`, `stager`, `admin` or `cluster`.
     pub subject: String,
     /// What is wrong.
     pub cause: String,
@@ -95,6 +97,14 @@ pub fn health(alerts: &[Alert]) -> Health {
         Some(Severity::Warning) => Health::Warning,
         Some(Severity::Critical) => Health::Critical,
     }
+}
+
+/// Returns the severity and the used percentage of a daemon's own disk, if it is worth an alert.
+fn disk_fullness(total_bytes: u64, free_bytes: u64) -> Option<(Severity, f64)> {
+    let used_bytes = total_bytes.saturating_sub(free_bytes);
+    let percent = Capacity { total_bytes, used_bytes, free_bytes, trend: None }.used_percent();
+    let severity = if percent >= FULL_PERCENT { Severity::Critical } else { Severity::Warning };
+    (total_bytes > 0 && free_bytes <= AMPLE_BYTES && percent >= NEARLY_FULL_PERCENT).then_some((severity, percent))
 }
 
 /// Formats a number with its noun, as in `1 host` and `2 hosts`.

@@ -1,5 +1,6 @@
 use super::*;
 use crate::status::{Capacity, Drive, DriveCondition, Host, Redundancy, Stager, Tier, Trend};
+use forebay_wire::report::StagerHealth;
 use forebay_wire::stats::HostStats;
 
 fn healthy() -> Status {
@@ -41,6 +42,36 @@ fn only(code: &str, verdict: Health, change: impl FnOnce(&mut Status)) -> String
 fn a_healthy_cluster_has_no_alert() {
     assert_eq!(evaluate(&healthy()), []);
     assert_eq!(evaluate(&Status { capacity: Some(space(92, None)), ..healthy() }), []);
+}
+
+#[test]
+fn failed_work_and_scarce_resources_of_daemons_raise_alerts() {
+    use Health::{Critical, Warning};
+    use forebay_wire::stats::{OPEN_FILES, OPEN_FILES_LIMIT};
+    let stager = |code, verdict, health| only(code, verdict, |s| s.stager.as_mut().unwrap().health = health);
+    let (error, well) = (|| Some("denied".to_owned()), StagerHealth::default);
+    assert!(stager("release-failing", Critical, StagerHealth { release_error: error(), ..well() }).ends_with("denied"));
+    stager("stager-port-closed", Warning, StagerHealth { network_error: error(), ..well() });
+    let disk = |gib: u64, free_gib: u64| StagerHealth {
+        journal_disk_bytes: gib << 30,
+        journal_free_bytes: free_gib << 30,
+        ..well()
+    };
+    stager("journal-disk-nearly-full", Warning, disk(100, 5));
+    stager("journal-disk-full", Critical, disk(100, 1));
+    assert_eq!(
+        evaluate(&Status { stager: Some(Stager { health: disk(10_000, 17), ..Stager::default() }), ..healthy() }),
+        []
+    );
+    stager("open-files-high", Warning, StagerHealth { open_files: 80, open_files_limit: 100, ..well() });
+    let counts = vec![(OPEN_FILES.to_owned(), 1000), (OPEN_FILES_LIMIT.to_owned(), 1024)];
+    let cause =
+        only("open-files-high", Warning, |s| s.hosts[1].counters = Some(HostStats { name: "s2".into(), counts }));
+    assert!(cause.starts_with("s2 uses 1000 of its 1024"), "{cause}");
+    only("policy-failing", Warning, |s| {
+        s.filesystems = vec![crate::status::Filesystem { policy_error: error(), ..Default::default() }]
+    });
+    only("webhook-failing", Warning, |s| s.webhook_error = error());
 }
 
 #[test]

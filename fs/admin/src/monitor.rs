@@ -25,6 +25,9 @@ const STEADY_SAMPLES: u32 = 3;
 /// Maximum number of alert events that wait for the cluster to respond.
 const BACKLOG: usize = 1_024;
 
+/// The result of [`crate::webhook::Webhook::failure`].
+type Failure = watch::Receiver<Option<String>>;
+
 /// Returns the time in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
@@ -95,11 +98,17 @@ fn event(severity: Severity, text: String) -> AlertEvent {
 }
 
 /// Samples the cluster forever, and publishes the results to `observed`. `state` is the state directory.
-pub async fn run(cluster: Cluster, stager: Option<StagerClient>, state: PathBuf, observed: watch::Sender<Observed>) {
+pub async fn run(
+    cluster: Cluster,
+    stager: Option<StagerClient>,
+    webhook_failure: Option<Failure>,
+    state: PathBuf,
+    observed: watch::Sender<Observed>,
+) {
     let (events, backlog) = mpsc::channel(BACKLOG);
     let collector = Collector::new(cluster.clone(), stager);
     let file = state.join("monitor.json");
-    tokio::join!(sample(collector, &file, &observed, events), record(&cluster, backlog));
+    tokio::join!(sample(collector, webhook_failure, &file, &observed, events), record(&cluster, backlog));
 }
 
 fn load(file: &Path) -> Saved {
@@ -112,6 +121,7 @@ fn load(file: &Path) -> Saved {
 
 async fn sample(
     mut collector: Collector,
+    webhook_failure: Option<Failure>,
     file: &Path,
     observed: &watch::Sender<Observed>,
     events: mpsc::Sender<AlertEvent>,
@@ -122,8 +132,11 @@ async fn sample(
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let status = collector.collect().await;
-        let due = saved.alerts.update(&alerts::evaluate(&status), status.error.is_none());
+        let mut status = collector.collect().await;
+        status.webhook_error = webhook_failure.as_ref().and_then(|failure| failure.borrow().clone());
+        let active = alerts::evaluate(&status);
+        status.health = alerts::health(&active);
+        let due = saved.alerts.update(&active, status.error.is_none());
         let mut has_changed = !due.is_empty();
         for event in due {
             tracing::info!("{:?}", event.text);

@@ -50,6 +50,8 @@ pub struct Status {
     pub tiers: Vec<Tier>,
     /// The stager; absent if none is configured.
     pub stager: Option<Stager>,
+    /// Why the admin daemon cannot deliver events to the webhook. Only that daemon's own status has it.
+    pub webhook_error: Option<String>,
     /// Number of client sessions.
     pub sessions: usize,
 }
@@ -276,6 +278,8 @@ pub struct Filesystem {
     pub usage: Option<Usage>,
     /// Why the usage could not be measured.
     pub error: Option<String>,
+    /// Why the last pass of its tiering policy has left files hot.
+    pub policy_error: Option<String>,
 }
 
 /// What the files of a filesystem use.

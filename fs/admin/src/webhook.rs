@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Cluster};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::events::{self, Category, Event, Filter, Severity};
 
@@ -76,6 +77,7 @@ pub struct Webhook {
     client: reqwest::Client,
     url: reqwest::Url,
     cursor_file: PathBuf,
+    failure: watch::Sender<Option<String>>,
 }
 
 impl Webhook {
@@ -86,7 +88,12 @@ impl Webhook {
         // A redirect could turn the POST into a GET without the event. Only the configured host may see the URL.
         let client = reqwest::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).no_proxy();
         let client = if url.scheme() == "http" { client.tls_certs_only([]) } else { client };
-        Ok(Self { client: client.build().map_err(WebhookError::Tls)?, url, cursor_file: cursor_file.into() })
+        Ok(Self {
+            client: client.build().map_err(WebhookError::Tls)?,
+            url,
+            cursor_file: cursor_file.into(),
+            failure: watch::Sender::default(),
+        })
     }
 
     /// Like [`Self::new`], with the URL in a file that other users cannot read.
@@ -98,6 +105,12 @@ impl Webhook {
         }
     }
 
+    /// Returns why deliveries fail, once they have done so for as long as a restart of the receiver may take.
+    #[must_use]
+    pub fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.failure.subscribe()
+    }
+
     /// Delivers events until the future is dropped. Failures are logged, and retried with growing pauses.
     pub async fn run(self, cluster: Cluster) {
         self.run_with(cluster, OUTAGE).await;
@@ -106,6 +119,7 @@ impl Webhook {
     /// Like [`Self::run`]. A cluster that is down logs nothing, so after `outage` the receiver is told directly.
     pub async fn run_with(self, cluster: Cluster, outage: Duration) {
         let (mut pause, mut reached, mut is_told, mut name) = (POLL, Instant::now(), false, String::new());
+        let mut failing_since = None;
         loop {
             let delivered = self.deliver(&cluster).await;
             let news = match &delivered {
@@ -125,6 +139,11 @@ impl Webhook {
                 let event = &Event { sequence: 0, time_s, category: Category::Cluster, severity, actor, text };
                 is_told ^= self.post(&Message { cluster: &name, missed: 0, event }).await.is_ok();
             }
+            // A cluster that is down has an alert of its own.
+            let failure = delivered.as_ref().err().filter(|error| !matches!(error, WebhookError::Log(_)));
+            failing_since = failure.and(failing_since.or_else(|| Some(Instant::now())));
+            let is_lasting = failing_since.is_some_and(|since| since.elapsed() >= outage);
+            self.failure.send_replace(failure.filter(|_| is_lasting).map(ToString::to_string));
             match delivered {
                 Ok(()) => pause = POLL,
                 Err(error) => {

@@ -5,6 +5,7 @@
 pub mod console;
 pub mod input;
 mod manuals;
+pub mod open_files;
 pub mod processor;
 pub mod service;
 

@@ -1,6 +1,7 @@
 //! What a host knows about itself and does not send in its heartbeats.
 
 use forebay_types::Uuid;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::scrub::ScrubFindings;
@@ -18,6 +19,24 @@ pub struct HostReport {
     pub rdma_problem: Option<String>,
     /// The first encrypted filesystem whose key it cannot unwrap, and why.
     pub key_problem: Option<String>,
+}
+
+/// What of its work has last failed in the stager, and how full the resources are that can stop it. It is sent as JSON.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default, JsonSchema)]
+#[serde(default)]
+pub struct StagerHealth {
+    /// Why it cannot release jobs, if that has lasted longer than a restart of Slurm's controller does.
+    pub release_error: Option<String>,
+    /// Why it does not listen for commands from other hosts, although it should.
+    pub network_error: Option<String>,
+    /// The size of the filesystem that holds its journal; 0 if it is unknown.
+    pub journal_disk_bytes: u64,
+    /// The free space there.
+    pub journal_free_bytes: u64,
+    /// Its open file descriptors, connections included.
+    pub open_files: u64,
+    /// The limit on those; 0 if it is unknown.
+    pub open_files_limit: u64,
 }
 
 /// The filesystem that holds a metadata store.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::activity::JobIo;
 use crate::meta::QuotaState;
 use crate::node::{FaultClass, PathBytes};
+use crate::report::StagerHealth;
 use crate::tier::LeftOut;
 
 /// Version of this protocol.
@@ -224,6 +225,9 @@ pub enum StagerReply {
         /// Why it cannot read Slurm's job list, if that has lasted longer than a restart of the controller does.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         slurm_error: Option<String>,
+        /// The rest of its report about itself. An older release has none.
+        #[serde(default)]
+        health: StagerHealth,
     },
     /// The request was refused.
     Refused(Refusal),

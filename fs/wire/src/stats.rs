@@ -11,6 +11,10 @@ use crate::frame::Service;
 pub const UPTIME_MS: &str = "uptime_ms";
 /// Resident memory of the process, in bytes; other hosts in the same process included.
 pub const MEMORY_BYTES: &str = "memory_bytes";
+/// Open file descriptors of the process, connections included.
+pub const OPEN_FILES: &str = "open_files";
+/// The limit on those; 0 if it is unknown.
+pub const OPEN_FILES_LIMIT: &str = "open_files_limit";
 /// Bytes of keys and values put into the metadata store: logs of shards, votes, state.
 pub const STORE_PUT_BYTES: &str = "store_put_bytes";
 /// Bytes that the store wrote into its write-ahead log.

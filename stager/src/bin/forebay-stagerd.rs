@@ -124,10 +124,11 @@ async fn serve(
             Err(error) => tracing::error!("[metrics] stager_port: {error}"),
         }
     }
-    let server = Server::bind(socket, handle, daemon.performer())?
+    let mut server = Server::bind(socket, handle, daemon.performer())?
         .with_inspector(fs.clone())
         .with_node_faults(node_faults)
         .with_workspaces(workspaces)
+        .with_journal(&config.store.journal)
         .with_path_rules(failures);
     if config.remote.enabled {
         let port = config.remote.port;

@@ -1,19 +1,30 @@
-//! The rules about filesystems, cold tiers, the stager, clocks and versions.
+//! The rules about filesystems, cold tiers, the stager, the webhook, open files, clocks and versions.
 
 use std::collections::BTreeMap;
 
+use forebay_stager::core::short_size;
+use forebay_wire::report::StagerHealth;
+use forebay_wire::stats;
+
 use super::Severity::{Critical, Warning};
-use super::{Findings, count, some_of};
+use super::{Findings, count, disk_fullness, some_of};
 use crate::status::{Stager, Status, Tier};
 
 /// The largest tolerated difference between a host's clock and the median of all hosts.
 const SKEW_MS: u64 = 2000;
+/// A daemon is close to its limit of open files from this percentage on.
+const OPEN_FILES_PERCENT: f64 = 80.0;
 
 pub(super) fn check(status: &Status, found: &mut Findings) {
     for filesystem in &status.filesystems {
         if let Some(error) = &filesystem.error {
             let cause = format!("filesystem {} does not respond: {error}", filesystem.name);
             found.add(Warning, "filesystem-unresponsive", &filesystem.name, cause, "see 'forebay status -v'");
+        }
+        if let Some(error) = &filesystem.policy_error {
+            let cause = format!("the tiering policy of filesystem {} has left files hot: {error}", filesystem.name);
+            let remedy = "fix that cause; the policy tries again by itself, as 'forebay fs tier policy show' reports";
+            found.add(Warning, "policy-failing", &filesystem.name, cause, remedy);
         }
     }
     for entry in &status.tiers {
@@ -22,6 +33,12 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     if let Some(state) = &status.stager {
         stager(state, found);
     }
+    if let Some(error) = &status.webhook_error {
+        found.add(Warning, "webhook-failing", "admin", error.clone(), "events are kept, and are sent once it works");
+    }
+    for (host, counters) in status.hosts.iter().filter_map(|host| Some((&host.name, host.counters.as_ref()?))) {
+        open_files(host, counters.get(stats::OPEN_FILES), counters.get(stats::OPEN_FILES_LIMIT), found);
+    }
     clocks(status, found);
     versions(status, found);
     shared_key(status, found);
@@ -29,7 +46,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
 
 fn shared_key(status: &Status, found: &mut Findings) {
     let mut counters = status.hosts.iter().filter_map(|host| host.counters.as_ref());
-    if counters.any(|counters| counters.get(forebay_wire::stats::SHARED_CLUSTER_KEYS) > 0) {
+    if counters.any(|counters| counters.get(stats::SHARED_CLUSTER_KEYS) > 0) {
         let cause = "the hosts still accept a cluster key that compute nodes or the stager have had".to_owned();
         let remedy = "give those machines credentials, then rotate the key with 'forebay cluster key'";
         found.add(Warning, "cluster-key-shared", "cluster", cause, remedy);
@@ -58,6 +75,7 @@ fn stager(stager: &Stager, found: &mut Findings) {
         let remedy = "run squeue as root on the stager's host; check slurmctld, munge and [slurm] in site.toml";
         found.add(Critical, "slurm-unreadable", "stager", cause, remedy);
     }
+    stager_health(&stager.health, found);
     if stager.parked_jobs > 0 {
         let mut cause = format!("outputs of {} could not be delivered", count(stager.parked_jobs, "job"));
         if let Some(first) = stager.parked.first() {
@@ -69,6 +87,45 @@ fn stager(stager: &Stager, found: &mut Findings) {
     if stager.blocked_jobs > 0 {
         let cause = format!("a failure of the infrastructure blocks {}", count(stager.blocked_jobs, "job"));
         found.add(Warning, "staging-blocked", "stager", cause, "fix the cause that 'forebay job status' shows");
+    }
+}
+
+fn stager_health(health: &StagerHealth, found: &mut Findings) {
+    if let Some(error) = &health.release_error {
+        let cause = format!("the stager cannot release jobs whose inputs are ready: {error}");
+        let remedy = "run 'scontrol release JOB' as root on the stager's host; check [slurm] scontrol in site.toml";
+        found.add(Critical, "release-failing", "stager", cause, remedy);
+    }
+    if let Some(error) = &health.network_error {
+        let cause = format!("commands on other hosts cannot reach the stager: {error}");
+        found.add(
+            Warning,
+            "stager-port-closed",
+            "stager",
+            cause,
+            "free the port or change [remote] port, and restart the stager",
+        );
+    }
+    if let Some((severity, percent)) = disk_fullness(health.journal_disk_bytes, health.journal_free_bytes) {
+        let code = if severity == Critical { "journal-disk-full" } else { "journal-disk-nearly-full" };
+        let free = short_size(health.journal_free_bytes);
+        let cause = format!("the disk of the stager's journal is {percent:.0} % full, with {free} free");
+        found.add(
+            severity,
+            code,
+            "stager",
+            cause,
+            "free space on the filesystem of [store] journal; the stager stops when it is full",
+        );
+    }
+    open_files("stager", health.open_files, health.open_files_limit, found);
+}
+
+fn open_files(daemon: &str, open: u64, limit: u64, found: &mut Findings) {
+    if limit > 0 && open as f64 >= limit as f64 * OPEN_FILES_PERCENT / 100.0 {
+        let cause =
+            format!("{daemon} uses {open} of its {limit} file descriptors, and accepts no connection beyond them");
+        found.add(Warning, "open-files-high", daemon, cause, "raise LimitNOFILE in its unit, and restart it");
     }
 }
 

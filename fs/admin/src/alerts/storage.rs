@@ -5,14 +5,11 @@ use forebay_wire::report::{HostReport, MetadataDisk};
 use forebay_wire::scrub::DamageKind;
 
 use super::Severity::{Critical, Info, Warning};
-use super::{FULL_PERCENT, Findings, NEARLY_FULL_PERCENT, count};
+use super::{FULL_PERCENT, Findings, NEARLY_FULL_PERCENT, count, disk_fullness};
 use crate::status::{Capacity, Drive, DriveCondition, Filesystem, Host, Redundancy, Status};
 
 /// A steady growth that fills the hot tier within this time is reported before it is nearly full.
 const FILLING_WITHIN_S: u64 = 3600;
-/// A metadata disk with more free space than this is not reported, however full it is.
-const METADATA_AMPLE_BYTES: u64 = 16 << 30;
-
 pub(super) fn check(status: &Status, found: &mut Findings) {
     if let Some(error) = &status.error {
         let remedy = if error.rejected {
@@ -110,18 +107,8 @@ fn metadata_disk(host: &str, disk: &MetadataDisk, found: &mut Findings) {
         let remedy = "if its disk is full, free some space, and it restarts by itself; otherwise see its log";
         found.add(Critical, "metadata-failed", host, format!("host {host} serves no metadata: {failure}"), remedy);
     }
-    let used_bytes = total_bytes.saturating_sub(*free_bytes);
-    let percent =
-        Capacity { total_bytes: *total_bytes, used_bytes, free_bytes: *free_bytes, trend: None }.used_percent();
-    let (severity, code) = if *total_bytes == 0 || *free_bytes > METADATA_AMPLE_BYTES {
-        return;
-    } else if percent >= FULL_PERCENT {
-        (Critical, "metadata-disk-full")
-    } else if percent >= NEARLY_FULL_PERCENT {
-        (Warning, "metadata-disk-nearly-full")
-    } else {
-        return;
-    };
+    let Some((severity, percent)) = disk_fullness(*total_bytes, *free_bytes) else { return };
+    let code = if severity == Critical { "metadata-disk-full" } else { "metadata-disk-nearly-full" };
     let cause = format!(
         "the metadata disk of host {host} is {percent:.0} % full, with {} free at {path}",
         short_size(*free_bytes)

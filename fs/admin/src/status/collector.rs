@@ -109,6 +109,7 @@ impl Details {
         for filesystem in &mut status.filesystems {
             if let Some(known) = self.filesystems.iter().find(|known| known.id == filesystem.id) {
                 (filesystem.usage, filesystem.error) = (known.usage, known.error.clone());
+                filesystem.policy_error.clone_from(&known.policy_error);
             }
         }
         for tier in &mut status.tiers {
@@ -125,7 +126,7 @@ async fn with_usage(cluster: &Cluster, mut filesystem: Filesystem) -> Filesystem
         return filesystem;
     }
     match probe::filesystem_usage(cluster, &filesystem.name).await {
-        Ok(usage) => filesystem.usage = Some(usage),
+        Ok((usage, policy_error)) => (filesystem.usage, filesystem.policy_error) = (Some(usage), policy_error),
         Err(error) => filesystem.error = Some(error.to_string()),
     }
     filesystem

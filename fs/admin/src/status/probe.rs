@@ -5,7 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_client::{ClientError, Cluster};
 use forebay_net::{NetError, call_cluster, call_tier};
-use forebay_types::{Owner, TierId};
+use forebay_tier::evict::policy::{REPORT_XATTR, Report};
+use forebay_types::{Cred, Owner, TierId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::report::HostReport;
 use forebay_wire::stats;
@@ -125,12 +126,17 @@ fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i
     (host_ms > 0 && round_trip <= CLOCK_ROUND_TRIP).then(|| (host_ms as i64).saturating_sub(ours_ms as i64))
 }
 
-/// Measures a filesystem's usage in a session of its own.
-pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<Usage, ClientError> {
+/// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass.
+pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, Option<String>), ClientError> {
     let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, "forebay-status")).await?;
-    let usage = within(DETAIL_TIMEOUT, Usage::of(&fs)).await;
+    let policy_error = async {
+        // A filesystem without a policy has no report.
+        let stored = fs.getxattr(&Cred::ROOT, fs.root(), REPORT_XATTR.as_bytes()).await.ok();
+        Ok(stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error))
+    };
+    let measured = within(DETAIL_TIMEOUT, futures::future::try_join(Usage::of(&fs), policy_error)).await;
     fs.abandon().await;
-    usage
+    measured
 }
 
 impl Usage {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use forebay_stager::client::StagerClient;
+use forebay_wire::report::StagerHealth;
 use forebay_wire::stager::{JobPhase, JobStatus, StagerReply, StagerRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,6 +20,9 @@ pub struct Stager {
     pub error: Option<String>,
     /// Why it cannot read Slurm's job list.
     pub slurm_error: Option<String>,
+    /// The rest of its report about itself.
+    #[serde(flatten)]
+    pub health: StagerHealth,
     /// The version of `forebay-stagerd`.
     pub version: Option<String>,
     /// Number of jobs whose staging is not finished.
@@ -88,6 +92,7 @@ impl Stager {
         Self {
             error: None,
             slurm_error: None,
+            health: StagerHealth::default(),
             version: Some(version),
             active_jobs: jobs.len(),
             blocked_jobs: in_phase(JobPhase::WaitInfra).count(),
@@ -161,8 +166,8 @@ fn request(client: &StagerClient) -> Result<Stager, String> {
         other => other.map_err(|error| error.to_string()),
     };
     match (call(StagerRequest::Ping)?, call(StagerRequest::Status { job: None })?) {
-        (StagerReply::Pong { version, slurm_error }, StagerReply::Jobs(jobs)) => {
-            Ok(Stager { slurm_error, ..Stager::of_jobs(version, jobs) })
+        (StagerReply::Pong { version, slurm_error, health }, StagerReply::Jobs(jobs)) => {
+            Ok(Stager { slurm_error, health, ..Stager::of_jobs(version, jobs) })
         }
         _ => Err("the stager sent an unexpected reply".into()),
     }
