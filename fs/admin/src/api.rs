@@ -1,9 +1,9 @@
 //! The daemon `forebay admin serve`: the REST API, the dashboard, the monitor and the webhook.
 
-mod command;
 mod fields;
 mod handler;
 mod input;
+mod invocation;
 mod ldap;
 mod limits;
 mod openapi;
@@ -25,13 +25,15 @@ use forebay_site_config::Admin;
 use forebay_stager::client::StagerClient;
 use tokio::task::JoinSet;
 
-pub use self::command::Program;
+#[cfg(test)]
+pub(crate) use self::invocation::Request;
 pub use self::ldap::Directory;
 pub use self::route::{Action, Field, Kind, Method, Route, Scope, View};
 pub use self::table::ROUTES;
 pub(crate) use self::tokens::write_private;
 pub use self::tokens::{Role, Token, TokenError, TokenOrganization, Tokens};
 use crate::monitor;
+use crate::operations::ConnectionFlags;
 use crate::webhook::Webhook;
 
 /// The installation that the daemon manages.
@@ -45,8 +47,8 @@ pub struct Target {
     pub stager: Option<(StagerClient, String)>,
     /// Where users sign in, if they can.
     pub directory: Option<Directory>,
-    /// Its command line.
-    pub program: Program,
+    /// How operations reach it.
+    pub flags: ConnectionFlags,
 }
 
 /// A running daemon. Dropping it stops it.
@@ -66,17 +68,20 @@ impl Daemon {
             let router = handler::router(settings, target.clone(), observed);
             tasks.spawn(tls::serve(tokio::net::TcpListener::from_std(listener)?, acceptor, router));
         }
+        let mut webhook_failure = None;
         if !settings.webhook.is_empty() {
             let cursor_file = settings.state.join("webhook.json");
             let webhook = match settings.webhook_file() {
                 Some(file) => Webhook::from_file(file, cursor_file)?,
                 None => Webhook::new(&settings.webhook, cursor_file)?,
             };
+            webhook_failure = Some(webhook.failure());
             tasks.spawn(webhook.run(target.cluster.clone()));
         }
         tasks.spawn(monitor::run(
             target.cluster,
             target.stager.map(|(stager, _)| stager),
+            webhook_failure,
             settings.state.clone(),
             publisher,
         ));

@@ -1,4 +1,4 @@
-//! Typed status, health rules, metrics, the REST API and the dashboard.
+//! Typed status, health rules, metrics, the operations of administrators, the REST API and the dashboard.
 
 pub mod activity;
 pub mod alerts;
@@ -7,6 +7,7 @@ pub mod dashboard;
 pub mod diags;
 pub mod events;
 pub mod monitor;
+pub mod operations;
 pub mod organizations;
 pub mod rates;
 pub mod replies;

@@ -1,4 +1,4 @@
-//! The commands for organizations, groups, credentials, export rules, TLS and S3, and what they share.
+//! The commands for organizations, groups, credentials, export rules, TLS and S3.
 
 pub mod auth;
 pub mod credential;
@@ -7,101 +7,18 @@ pub mod organization;
 pub mod rules;
 pub mod s3;
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use forebay_admin::replies::access::Applied;
-use forebay_client::{ClientError, Cluster};
-use forebay_net::call_cluster;
-use forebay_types::{Epoch, Errno};
-use forebay_wire::access::{AccessChange, AccessPolicy, Denial};
-use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
-use forebay_wire::map::HostEntry;
 
-use crate::connect::Connection;
 use crate::output::Output;
 
-/// How long a host has to confirm a change.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between attempts. A change of the mode closes the connection that asks.
-const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
-
-/// Connects to a cluster whose level has credentials.
-pub(crate) async fn connect(connection: &Connection) -> anyhow::Result<Cluster> {
-    let cluster = connection.cluster()?;
-    cluster.require_level(Level::THREE, "access control").await?;
-    Ok(cluster)
-}
-
-/// Fails if the caller has a credential. The hosts would refuse it too, but less clearly.
-pub(crate) fn need_cluster_key(cluster: &Cluster, what: &str) -> Result<(), ClientError> {
-    let reason = format!("{what} needs the cluster key, and the key file is a credential: give it with --key");
-    let refusal = ClusterError::Denied(Denial { errno: Errno::NotPermitted, reason });
-    if cluster.has_credential() { Err(refusal.into()) } else { Ok(()) }
-}
-
-/// The current policy, as far as the caller may see it.
-pub(crate) async fn policy(cluster: &Cluster) -> Result<Arc<AccessPolicy>, ClientError> {
-    cluster.current_map().await?;
-    cluster.access_policy().await
-}
-
-/// [`policy`] for a command that also works for a node, which sees none of it.
-pub(crate) async fn visible_policy(cluster: &Cluster) -> Result<Arc<AccessPolicy>, ClientError> {
-    match policy(cluster).await {
-        Err(ClientError::Cluster(ClusterError::Denied(_))) => Ok(Arc::default()),
-        policy => policy,
+/// Prints a change of access, with the hosts that may not enforce it yet.
+fn print_applied(output: &Output, applied: &Applied<impl serde::Serialize>, mut text: String) {
+    if !applied.unconfirmed_hosts.is_empty() {
+        text += &format!(
+            "; these hosts have not confirmed it: {}. A host applies it as soon as it reaches the cluster group, and \
+             refuses all credentials after 60 s without that",
+            applied.unconfirmed_hosts.join(", ")
+        );
     }
-}
-
-/// A change that the cluster group has committed.
-struct Changed {
-    /// The credential or the rule.
-    id: u32,
-    /// The hosts that may not enforce it yet.
-    unconfirmed: Vec<String>,
-}
-
-async fn confirms(cluster: &Cluster, host: &HostEntry, epoch: Epoch) -> bool {
-    let (peer, request) = (cluster.peer(&host.address), ClusterRequest::ApplyAccess(epoch));
-    let asking = async {
-        while !matches!(call_cluster(&peer, &request, CONFIRM_TIMEOUT).await, Ok(ClusterReply::Done { .. })) {
-            tokio::time::sleep(CONFIRM_PAUSE).await;
-        }
-    };
-    tokio::time::timeout(CONFIRM_TIMEOUT, asking).await.is_ok()
-}
-
-/// Commits a change, and has every host apply it.
-async fn change(cluster: &Cluster, change: AccessChange) -> Result<Changed, ClientError> {
-    let map = cluster.current_map().await?;
-    let ClusterReply::AccessChanged { id, epoch } = cluster.administer(AdminRequest::Access(change)).await? else {
-        return Err(ClientError::UnexpectedReply { what: "a change of access" });
-    };
-    let ask = |host: &HostEntry| {
-        let (cluster, host) = (cluster.clone(), host.clone());
-        tokio::spawn(async move { confirms(&cluster, &host, epoch).await })
-    };
-    let mut unconfirmed = Vec::new();
-    for (host, call) in map.hosts.iter().zip(map.hosts.iter().map(ask).collect::<Vec<_>>()) {
-        if !call.await.unwrap_or(false) {
-            unconfirmed.push(host.name.clone());
-        }
-    }
-    Ok(Changed { id, unconfirmed })
-}
-
-impl Changed {
-    fn print(&self, output: &Output, change: impl serde::Serialize, mut text: String) {
-        let value = Applied { change, unconfirmed_hosts: self.unconfirmed.clone() };
-        if !self.unconfirmed.is_empty() {
-            text += &format!(
-                "; these hosts have not confirmed it: {}. A host applies it as soon as it reaches the cluster group, and \
-                 refuses all credentials after 60 s without that",
-                self.unconfirmed.join(", ")
-            );
-        }
-        output.print_line(&value, || text);
-    }
+    output.print_line(applied, || text);
 }

@@ -1,18 +1,17 @@
 //! `forebay admin`: the daemon of the REST API and the dashboard, and its tokens.
 
-use std::ffi::OsString;
 use std::net::TcpListener;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use forebay_admin::api::{Daemon, Directory, Program, Role, Target, Token, TokenOrganization, Tokens};
+use forebay_admin::api::{Daemon, Directory, Role, Target, Token, TokenOrganization, Tokens};
+use forebay_admin::operations::Connection;
 use forebay_site_config::{Additions, Admin, SiteConfig};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::connect::Connection;
 use crate::output::{Output, table};
 
 #[derive(Subcommand)]
@@ -80,16 +79,6 @@ fn settings(connection: &Connection) -> anyhow::Result<Admin> {
     Ok(connection.site()?.map(|site| site.admin).unwrap_or_default())
 }
 
-/// Returns this program with the flags of `connection`.
-pub fn program(connection: &Connection) -> Program {
-    let mut flags: Vec<OsString> = connection.hosts.iter().map(|host| format!("--hosts={host}").into()).collect();
-    if let Some(path) = &connection.site {
-        flags.extend([OsString::from("--site"), path.into()]);
-    }
-    // This path stays valid when an upgrade replaces the program's file.
-    Program { path: "/proc/self/exe".into(), flags, key: connection.key.clone() }
-}
-
 /// Prints the address of a trial's dashboard. With `--json` it is added to the object `value`.
 pub fn announce(mut value: Value, url: &str, output: &Output) {
     value["dashboard"] = url.into();
@@ -104,7 +93,7 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let (mut staged, mut directory) = (String::new(), None);
     if let Some(site) = connection.site()? {
-        let additions = Additions::load(connection.site.clone().unwrap_or_else(SiteConfig::default_path))?;
+        let additions = Additions::load(connection.flags.site.clone().unwrap_or_else(SiteConfig::default_path))?;
         directory = (!additions.ldap.url.is_empty())
             .then_some(Directory { settings: additions.ldap, roles: additions.ldap_role });
         staged = site.storage.filesystem;
@@ -112,9 +101,9 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
     let (cluster, key, stager) =
         (connection.cluster()?, connection.cluster_key()?, Some((connection.stager()?, staged)));
     if trial.is_none() {
-        crate::access::need_cluster_key(&cluster, "the admin daemon")?;
+        forebay_admin::operations::access::need_cluster_key(&cluster, "the admin daemon")?;
     }
-    let target = Target { cluster, key, stager, directory, program: program(connection) };
+    let target = Target { cluster, key, stager, directory, flags: connection.flags.clone() };
     let mut daemon = if let Some(dir) = trial {
         let listener = TcpListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         let (daemon, url) = Daemon::start_trial(&dir, listener, target)?;
@@ -142,7 +131,7 @@ async fn token(connection: &Connection, tokens: &Tokens, command: TokenCommand, 
             let mut organization = None;
             if let Some(org) = &org {
                 let cluster = connection.cluster()?;
-                crate::access::need_cluster_key(&cluster, "creating an organization's token")?;
+                forebay_admin::operations::access::need_cluster_key(&cluster, "creating an organization's token")?;
                 organization = Some(TokenOrganization::find(&cluster, org).await?);
             }
             let secret = tokens.create(&name, role, organization)?;

@@ -5,7 +5,7 @@ use forebay_admin::api::{Action, Kind, ROUTES};
 fn every_route_matches_a_command_and_its_flags() {
     let root = crate::Arguments::command();
     for route in ROUTES {
-        let Action::Command(words, _) = route.action else { continue };
+        let Action::Operation { words, .. } = route.action else { continue };
         let (flags, names): (Vec<&str>, Vec<&str>) = words.split(' ').partition(|word| word.starts_with("--"));
         let command = names.iter().fold(&root, |command, name| command.find_subcommand(name).expect(words));
         let own = route.fields().filter(|field| !field.is_operand);

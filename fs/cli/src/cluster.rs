@@ -1,6 +1,5 @@
 //! `forebay cluster`.
 
-pub(crate) mod address;
 pub(crate) mod drive;
 pub(crate) mod host;
 pub(crate) mod key;
@@ -12,20 +11,18 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::UsageError;
+use forebay_admin::operations::cluster::{FORM_TIMEOUT, ask};
 use forebay_client::Cluster;
-use forebay_net::{ClusterKey, call_cluster};
+use forebay_net::ClusterKey;
 use forebay_types::{Epoch, Geometry, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost, Identity};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use serde_json::json;
 
-use crate::connect::Connection;
-use crate::error::UsageError;
 use crate::output::Output;
-
-/// Timeout for a request to one host, which allocates its drives while it joins.
-const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -49,8 +46,7 @@ pub enum Command {
     /// Show or finish a rolling upgrade.
     #[command(subcommand)]
     Upgrade(crate::cluster::upgrade::Command),
-    /// Show or change the settings for rebuild, scrub, balancing and defragmentation.
-    Set(settings::Wanted),
+    Set(forebay_admin::operations::cluster::settings::Configure),
     /// Bring back a cluster whose hosts have lost their metadata, from the replicas that survive.
     Recover(crate::cluster::recover::Arguments),
     /// Create a cluster from hosts that run forebayd. Run it again to resume after a failure.
@@ -66,12 +62,13 @@ pub enum Command {
         #[arg(long, default_value_t = 64)]
         shards: u16,
         /// Addresses of the hosts. The default port is 7440.
-        #[arg(required = true, value_name = "HOST[:PORT]", value_parser = crate::connect::host)]
+        #[arg(required = true, value_name = "HOST[:PORT]", value_parser = forebay_admin::operations::values::host)]
         members: Vec<String>,
     },
 }
 
-pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
+/// Runs the command and returns the exit code.
+pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
     match command {
         Command::Keygen { file } => {
             ClusterKey::generate()?.save(&file)?;
@@ -82,16 +79,16 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }
         Command::Key(command) => crate::cluster::key::run(connection, command, output).await,
         Command::Auth(command) => crate::access::auth::run(connection, command, output).await,
-        Command::Host(command) => host::run(connection, command, output).await,
+        Command::Host(command) => return host::run(connection, command, output).await,
         Command::Drive(command) => drive::run(connection, command, output).await,
         Command::Upgrade(command) => crate::cluster::upgrade::run(connection, command, output).await,
         Command::Recover(arguments) => crate::cluster::recover::run(connection, arguments, output).await,
-        Command::Set(wanted) => settings::run(connection, wanted, output).await,
+        Command::Set(wanted) => settings::run(connection, &wanted, output).await,
         Command::Create { name, ec, shards, members } => {
             let cluster = cluster_of(connection, &members)?;
             let map = create(&cluster, name, ec, shards, members).await?;
             let text = format!("created cluster '{}' with {} hosts", map.name, map.hosts.len());
-            crate::audit::record(&cluster, forebay_admin::events::Category::Cluster, &text).await;
+            connection.record(&cluster, forebay_admin::events::Category::Cluster, &text).await;
             let value = json!({
                 "cluster": map.cluster.to_string(), "name": map.name, "geometry": map.geometry.to_string(),
                 "hosts": map.hosts.len(), "drives": map.drives.len(), "shards": map.shards.len(),
@@ -111,7 +108,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             });
             Ok(())
         }
-    }
+    }?;
+    Ok(0)
 }
 
 /// Replicas of each metadata shard.
@@ -121,16 +119,8 @@ fn replicas(map: &ClusterMap) -> usize {
 
 fn cluster_of(connection: &Connection, members: &[String]) -> anyhow::Result<Cluster> {
     let key = connection.cluster_key()?;
-    let name = crate::connect::client_name();
+    let name = forebay_admin::operations::client_name();
     Ok(Cluster::new(members.to_vec(), key, forebay_net::Role::Client, &name, forebay_client::ClientOptions::default()))
-}
-
-/// Sends a request to one host instead of the cluster group.
-pub(crate) async fn ask(cluster: &Cluster, address: &str, request: &ClusterRequest) -> anyhow::Result<ClusterReply> {
-    match call_cluster(&cluster.peer(address), request, FORM_TIMEOUT).await? {
-        ClusterReply::Error(error) => Err(error.into()),
-        reply => Ok(reply),
-    }
 }
 
 /// Forms a cluster from `members`, which must all be reachable. Also used by `forebay dev`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use forebay_admin::api::{Daemon, Target};
+use forebay_admin::operations::ConnectionFlags;
 use forebay_client::{ClientOptions, Cluster};
 use forebay_mount::daemon::MountRequest;
 use forebay_mount::{MountOptions, MountSource};
@@ -14,7 +15,6 @@ use forebay_types::{Geometry, limits};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use serde_json::json;
 
-use crate::connect::Connection;
 use crate::output::Output;
 
 const HOSTS: usize = 6;
@@ -58,13 +58,12 @@ pub async fn run(arguments: Arguments, output: &Output) -> anyhow::Result<()> {
         };
         value = json!({ "id": fs.0, "name": FS, "compression": compression.to_string() });
     }
-    let program =
-        crate::admin::program(&Connection { hosts: addresses.clone(), key: Some(key_file.clone()), site: None });
+    let flags = ConnectionFlags { hosts: addresses.clone(), key: Some(key_file.clone()), site: None };
     let listener = std::net::TcpListener::bind("127.0.0.1:0").context("cannot listen for the dashboard")?;
     let (admin, url) = Daemon::start_trial(
         &dir.join("admin"),
         listener,
-        Target { cluster, key: ClusterKey::watch(&key_file)?, stager: None, directory: None, program },
+        Target { cluster, key: ClusterKey::watch(&key_file)?, stager: None, directory: None, flags },
     )?;
     crate::admin::announce(value, &url, output);
     let source = MountSource::parse(&format!("{}/{FS}", addresses.join(",")))?;

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
+use forebay_admin::operations::Connection;
 use forebay_admin::{diags, events, status};
 use forebay_stager::client::StagerClient;
 use serde_json::json;
 
-use crate::connect::Connection;
 use crate::output::Output;
 
 /// Number of events in the bundle.

@@ -2,8 +2,8 @@
 
 use chrono::{DateTime, NaiveDate, NaiveTime, Utc};
 use forebay_admin::events::{self, Category, Event, Filter, Severity};
+use forebay_admin::operations::Connection;
 
-use crate::connect::Connection;
 use crate::output::{Output, table};
 
 #[derive(clap::Args)]

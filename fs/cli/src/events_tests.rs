@@ -73,6 +73,27 @@ async fn webhook_error_does_not_show_the_url() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failing_webhook_reports_why_until_it_delivers() {
+    let (world, dir) = (Testbed::start(Plan::THREE).await, tempfile::tempdir().unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let webhook =
+        Webhook::new(&format!("http://{}/SECRET", listener.local_addr().unwrap()), dir.path().join("cursor")).unwrap();
+    let (mut failure, cluster) = (webhook.failure(), world.cluster("admin"));
+    events::record(&cluster, "ann", Category::Job, Severity::Info, "first").await.unwrap();
+    tokio::spawn(webhook.run_with(cluster, Duration::ZERO));
+    let listener = tokio::task::spawn_blocking(move || {
+        drop(listener.accept());
+        listener
+    })
+    .await
+    .unwrap();
+    let error = failure.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    assert!(error.contains("cannot post") && !error.contains("SECRET"), "{error}");
+    std::thread::spawn(move || receive(&listener, "no event has this text"));
+    failure.wait_for(Option::is_none).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn webhook_tells_of_a_cluster_that_is_down() {
     let (dir, silent_host) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let seeds = vec![silent_host.local_addr().unwrap().to_string()];

@@ -1,6 +1,12 @@
 use std::path::PathBuf;
 
-use forebay_types::TierId;
+use forebay_admin::operations::UsageError;
+use forebay_admin::operations::exit::is_unknown_name;
+use forebay_client::ClientError;
+use forebay_net::KeyError;
+use forebay_types::{Errno, TierId};
+use forebay_wire::cluster::ClusterError;
+use forebay_wire::tier::TierError;
 
 use super::*;
 

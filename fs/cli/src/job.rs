@@ -4,13 +4,15 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::job::{Cancel, Discard, JobOperation, Keep, Redirect, Report, Retry, Status};
+use forebay_admin::operations::tier::credentials;
+use forebay_admin::operations::{invalid, values};
 use forebay_stager::client::{ClientError, JobId, Printed, StagerClient, print};
 use forebay_wire::access::UserKeys;
-use forebay_wire::stager::{Amendment, OutRequest, StagerReply, StagerRequest, WaitFor};
+use forebay_wire::stager::{OutRequest, StagerReply, StagerRequest, WaitFor};
 use forebay_wire::store::{Secret, StoreAuth};
 
-use crate::connect::Connection;
-use crate::fs::tier::credentials;
 use crate::output::Output;
 
 /// How long `job gate --wait` waits, and how often it asks. Slurm runs it again.
@@ -23,11 +25,7 @@ pub enum Command {
         /// The script.
         script: PathBuf,
     },
-    /// Show a job's staging status, or that of all your jobs.
-    Status {
-        /// Slurm's job id, or a task as in 1234_7. An array's id shows all its tasks.
-        job: Option<JobId>,
-    },
+    Status(Status),
     /// Wait until a job's inputs are ready, or its outputs are delivered.
     Wait {
         /// Slurm's job id, or a task as in 1234_7. An array's id waits for all its tasks.
@@ -36,7 +34,7 @@ pub enum Command {
         #[arg(long = "for", value_enum, default_value_t = Until::Ready)]
         until: Until,
         /// Longest wait, in seconds.
-        #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value_t = 3600)]
+        #[arg(long, value_name = "SECONDS", value_parser = values::seconds, default_value_t = 3600)]
         timeout: u64,
     },
     /// Deliver files of a running job as they are now. They may be changed as soon as the command has returned.
@@ -67,39 +65,11 @@ pub enum Command {
         #[arg(long)]
         wait: bool,
     },
-    /// Retry failed staging or a parked output after you have fixed the cause.
-    Retry {
-        /// Slurm's job id, or a task as in 1234_7.
-        job: JobId,
-    },
-    /// Stop staging for a job and release its data; nothing that the job wrote is deleted.
-    Cancel {
-        /// Slurm's job id, or a task as in 1234_7.
-        job: JobId,
-    },
-    /// Deliver an undelivered output to another destination.
-    Redirect {
-        /// Slurm's job id, or a task as in 1234_7.
-        job: JobId,
-        /// The new destination, as in an `out` directive.
-        destination: String,
-        /// Which output, if several are undelivered: its path, as in work:results/, or its number from 1.
-        #[arg(long, value_name = "OUTPUT")]
-        out: Option<String>,
-    },
-    /// Give up a job's undelivered outputs and delete its scratch now. This cannot be undone.
-    Discard {
-        /// Slurm's job id, or a task as in 1234_7.
-        job: JobId,
-    },
-    /// Keep a job's scratch and its parked outputs for longer.
-    Keep {
-        /// Slurm's job id, or a task as in 1234_7.
-        job: JobId,
-        /// At least how long from now, such as 12h or 7d.
-        #[arg(long = "for", value_name = "TIME", value_parser = duration)]
-        seconds: u64,
-    },
+    Retry(Retry),
+    Cancel(Cancel),
+    Redirect(Redirect),
+    Discard(Discard),
+    Keep(Keep),
     /// Use your own S3 keys for your jobs' inputs and outputs, in place of the site's.
     #[command(subcommand)]
     Credentials(KeysCommand),
@@ -109,11 +79,7 @@ pub enum Command {
         /// The fault, as JSON.
         report: String,
     },
-    /// Report a job's staging, waiting times and own I/O, with advice.
-    Report {
-        /// Slurm's job id, or a task as in 1234_7.
-        job: JobId,
-    },
+    Report(Report),
 }
 
 #[derive(Subcommand)]
@@ -144,8 +110,7 @@ impl KeysCommand {
             Self::List => return Ok(StagerRequest::ListKeys),
             Self::Remove { url } => return Ok(StagerRequest::SetKeys { url, keys: None }),
         };
-        let unusable =
-            |reason: String| crate::fs::tier::invalid(format!("credentials file {} {reason}", file.display()));
+        let unusable = |reason: String| invalid(format!("credentials file {} {reason}", file.display()));
         let parsed =
             credentials::read_text(&file, true).and_then(|text| credentials::parse(&text, profile.as_deref(), None));
         let StoreAuth::Keys { access_key, secret_key, session_token } = parsed.map_err(unusable)?.auth else {
@@ -195,23 +160,12 @@ fn gate(stager: &StagerClient, job: u32, until: WaitFor, wait: bool) -> Result<S
     }
 }
 
-/// Parses a number of seconds, or a duration with a unit.
-pub fn seconds(text: &str) -> Result<u64, String> {
-    text.parse().or_else(|_| duration(text))
-}
-
-pub fn duration(text: &str) -> Result<u64, String> {
-    forebay_directive::parse_duration_s(text).map_err(|error| error.to_string())
-}
-
 pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
     let stager = connection.stager()?;
     let printed = |reply: StagerReply| print(&reply, None);
-    let amend = |id, amendment| stager.call_for(id, |job| StagerRequest::Amend { job, amendment }).map(printed);
     let printed = match command {
         Command::Check { script } => stager.check(&script),
-        Command::Status { job: None } => stager.status(None),
-        Command::Status { job: Some(job) } => stager.status_of(job),
+        Command::Status(status) => status.send(&stager).map(printed),
         Command::Wait { job, until, timeout } => stager.wait_for(job, until.into(), Duration::from_secs(timeout)),
         Command::Out { path, destination, is_async, overwrite, job } => {
             let (path, wait) = (in_scratch(path), !is_async);
@@ -221,14 +175,12 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
         }
         Command::Credentials(command) => stager.call(command.request()?).map(printed),
         Command::Gate { until, job, wait } => gate(&stager, job, until.into(), wait).map(printed),
-        Command::Retry { job } => stager.call_for(job, |job| StagerRequest::Retry { job }).map(printed),
-        Command::Cancel { job } => stager.call_for(job, |job| StagerRequest::Cancel { job }).map(printed),
-        Command::Report { job } => {
-            stager.call_for(job, |job| StagerRequest::Report { job, io_only: true }).map(printed)
-        }
-        Command::Redirect { job, destination, out } => amend(job, Amendment::Redirect { output: out, destination }),
-        Command::Discard { job } => amend(job, Amendment::Discard),
-        Command::Keep { job, seconds } => amend(job, Amendment::Keep { seconds }),
+        Command::Retry(retry) => retry.send(&stager).map(printed),
+        Command::Cancel(cancel) => cancel.send(&stager).map(printed),
+        Command::Report(report) => report.send(&stager).map(printed),
+        Command::Redirect(redirect) => redirect.send(&stager).map(printed),
+        Command::Discard(discard) => discard.send(&stager).map(printed),
+        Command::Keep(keep) => keep.send(&stager).map(printed),
         Command::NodeFault { report } => match stager.call(StagerRequest::NodeFault(serde_json::from_str(&report)?)) {
             Ok(StagerReply::Verdict(verdict)) => {
                 let json = serde_json::to_string(&verdict)?;

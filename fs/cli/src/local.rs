@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use forebay_admin::operations::Connection;
 use forebay_mount::node::{force_unmount, node_call};
 use forebay_wire::node::{DEFAULT_SOCKET, NodeReply, NodeRequest, NodeStatus};
 use serde_json::json;
 
-use crate::connect::Connection;
 use crate::output::{Output, bytes};
 
 #[derive(Subcommand)]

@@ -5,15 +5,11 @@
 
 mod access;
 mod admin;
-mod audit;
 mod block;
 mod cluster;
-mod confirm;
-mod connect;
 mod dataset;
 mod dev;
 mod diags;
-mod error;
 mod events;
 mod exit;
 mod fs;
@@ -21,10 +17,10 @@ mod fsck;
 mod job;
 mod local;
 mod output;
-mod progress;
 mod scrub;
 mod stats;
 mod status;
+mod terminal;
 mod top;
 mod uploads;
 mod workspace;
@@ -32,17 +28,20 @@ mod workspace;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use forebay_admin::operations::cluster::scrub::Scrub;
+use forebay_admin::operations::filesystem::fsck::Check;
+use forebay_admin::operations::{Connection, ConnectionFlags};
 use forebay_program::processor::{self, Library};
 
-use crate::connect::Connection;
 use crate::output::Output;
+use crate::terminal::Terminal;
 
 /// Forebay: a parallel scratch filesystem for Slurm clusters.
 #[derive(Parser)]
 #[command(name = "forebay", version = forebay_program::version(), propagate_version = true, after_help = exit::HELP)]
 struct Arguments {
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
     /// Print one JSON value instead of text.
     #[arg(long, global = true)]
     json: bool,
@@ -100,10 +99,8 @@ enum Command {
     /// Extract, list and delete uploaded snapshots. Needs no cluster.
     #[command(subcommand)]
     Snapshot(uploads::Command),
-    /// Check a filesystem's metadata while it is in use, and repair it.
-    Fsck(fsck::Arguments),
-    /// Verify the checksums of all chunks on the storage hosts' drives.
-    Scrub(scrub::Wanted),
+    Fsck(Check),
+    Scrub(Scrub),
     /// Check, follow and retry the staging of jobs.
     #[command(subcommand)]
     Job(job::Command),
@@ -147,7 +144,8 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
-    let Arguments { connection, command, .. } = arguments;
+    let Arguments { connection, command, json } = arguments;
+    let connection = Connection::new(connection, Terminal { json });
     match command {
         Command::Job(command) => job::run(&connection, command, output),
         Command::Dataset(command) => dataset::run(&connection, command, output),
@@ -156,7 +154,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
         Command::Block(command) => block::run(command, output).map(|()| 0),
         other => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-            let ended: anyhow::Result<u8> = runtime.block_on(async {
+            runtime.block_on(async {
                 match other {
                     Command::Status { check: true, .. } => return Ok(status::alerts::check(&connection, output).await),
                     Command::Alerts(arguments) => status::alerts::run(&connection, arguments, output).await,
@@ -168,17 +166,14 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                     Command::Stats { verbose, .. } => stats::run(&connection, verbose, output).await,
                     Command::Top(arguments) => top::run(&connection, arguments, output).await,
-                    Command::Cluster(cluster::Command::Host(cluster::host::Command::OkToStop { name })) => {
-                        return cluster::upgrade::ok_to_stop(&connection, &name, output).await;
-                    }
-                    Command::Cluster(command) => cluster::run(&connection, command, output).await,
+                    Command::Cluster(command) => return cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
                     Command::Credential(command) => access::credential::run(&connection, command, output).await,
                     Command::Org(command) => access::organization::run(&connection, command, output).await,
                     Command::S3(command) => access::s3::run(&connection, command, output).await,
                     Command::Snapshot(command) => uploads::run(&connection, command, output).await,
-                    Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
-                    Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
+                    Command::Fsck(check) => return fsck::run(&connection, &check, output).await,
+                    Command::Scrub(scrub) => return scrub::run(&connection, &scrub, output).await,
                     Command::Admin(command) => admin::run(&connection, command, output).await,
                     Command::Dev(arguments) => dev::run(arguments, output).await,
                     Command::Job(_)
@@ -190,8 +185,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                 }?;
                 Ok(0)
-            });
-            ended.inspect(|code| runtime.block_on(audit::record_command(*code)))
+            })
         }
     }
 }

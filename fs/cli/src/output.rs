@@ -3,8 +3,9 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+pub use forebay_admin::operations::bytes;
+use forebay_admin::operations::exit::{is_denied, is_unknown_name};
 use forebay_program::console::{self, printable, printable_json, printable_lines};
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 /// The selected output format.
@@ -35,9 +36,21 @@ impl Output {
         }
     }
 
+    /// Prints the reply of an operation as JSON, or as the text that `text` makes of it.
+    pub fn show<T: Serialize>(&self, reply: T, text: impl FnOnce(&T) -> String) {
+        self.print(&reply, || text(&reply));
+    }
+
     /// Prints a result as JSON or as one line of text, in which line feeds are escaped too.
     pub fn print_line(&self, value: &impl Serialize, text: impl FnOnce() -> String) {
         self.print(value, || printable(&text()));
+    }
+
+    /// Prints the warning of a reply on standard error. With `--json` the reply has it.
+    pub fn warn(&self, warning: Option<String>) {
+        if let Some(warning) = warning.filter(|_| !self.json) {
+            console::message(format_args!("forebay: warning: {warning}"));
+        }
     }
 
     /// Prints a JSON value that is already encoded.
@@ -76,9 +89,9 @@ impl Output {
         }
         if self.json && !self.has_printed.load(Ordering::Relaxed) {
             let mut value = serde_json::json!({ "error": text, "exit_code": code });
-            if crate::exit::is_unknown_name(error) {
+            if is_unknown_name(error) {
                 value["code"] = "E-NAME-UNKNOWN".into();
-            } else if crate::exit::is_denied(error) {
+            } else if is_denied(error) {
                 value["code"] = "E-ACCESS-DENIED".into();
             }
             self.print_json(&value.to_string());
@@ -92,24 +105,6 @@ impl Output {
         console::message(format_args!("forebay: cannot write to standard output: {error}"));
         code.max(1)
     }
-
-    /// Returns a progress bar for bytes. It is shown only on a terminal, and never with `--json`.
-    pub fn progress(&self) -> ProgressBar {
-        if self.json {
-            return ProgressBar::hidden();
-        }
-        let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {msg}");
-        let bar = ProgressBar::new(0);
-        if let Ok(style) = style {
-            bar.set_style(style);
-        }
-        bar
-    }
-}
-
-/// Formats a byte count with binary units.
-pub fn bytes(n: u64) -> String {
-    HumanBytes(n).to_string()
 }
 
 /// Joins lines, and escapes the control characters within each.

@@ -6,6 +6,7 @@ pub(crate) mod redundancy;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use forebay_admin::operations::Connection;
 use forebay_admin::status::{Health, Status};
 use forebay_admin::upgrade::{self, HostVersion};
 use forebay_client::Cluster;
@@ -15,7 +16,6 @@ use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup, ShardEntry};
 use serde_json::{Value, json};
 
-use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 
 /// How long to wait for the versions and capacities. A host that has just died still counts as up.

@@ -6,6 +6,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use forebay_admin::activity::{self, GroupBy, Sample, Usage};
+use forebay_admin::operations::Connection;
 use forebay_admin::rates::{self, HostRates, Latency};
 use forebay_client::Cluster;
 use forebay_net::call_cluster;
@@ -15,7 +16,6 @@ use forebay_wire::stats::HostStats;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 
 /// Timeout for a host's counters, and for a newer map.

@@ -4,43 +4,36 @@ mod extract;
 mod users;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::Context;
 use clap::Subcommand;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::snapshot::download::StoredUpload;
 use forebay_client::ClientError;
-use forebay_object::Tier;
+use forebay_mover::uploads::Repository;
 use forebay_server::master_key::{self, MasterKey};
-use forebay_server::uploads::Repository;
-use forebay_tier::upload::Locator;
-use forebay_wire::store::{StoreAuth, StoreSettings};
 use forebay_wire::tier::TierError;
 use serde_json::json;
 
-use crate::connect::Connection;
-use crate::fs::tier::{StoreFlags, invalid};
 use crate::output::{Output, bytes, table};
-
-/// How long a download waits for a look at the manifest. Only the storage hosts need to reach the store.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Subcommand)]
 pub enum Command {
     /// Restore an upload to a plain directory.
     Extract {
         #[command(flatten)]
-        upload: Box<Upload>,
+        upload: Box<StoredUpload>,
         /// A directory that is empty or does not exist.
         dir: PathBuf,
         #[command(flatten)]
         master: MasterKeyFile,
     },
     /// List the uploads of the same filesystem in the same store.
-    List(Box<Upload>),
+    List(Box<StoredUpload>),
     /// Delete an upload, and the objects that no other upload needs.
     Delete {
         #[command(flatten)]
-        upload: Box<Upload>,
+        upload: Box<StoredUpload>,
         /// Delete it even if a downloaded filesystem needs it. The files that are not recalled there are lost.
         #[arg(long)]
         force: bool,
@@ -72,50 +65,6 @@ impl MasterKeyFile {
         }
         failure
             .map_or(Ok(repository), |error| Err(error).context("the upload is encrypted (--master-key names the key)"))
-    }
-}
-
-/// An upload, and how to reach its store.
-#[derive(clap::Args)]
-pub struct Upload {
-    /// The URL that 'forebay fs snapshot upload' printed.
-    locator: String,
-    #[command(flatten)]
-    pub store: StoreFlags,
-}
-
-impl Upload {
-    pub fn locator(&self) -> anyhow::Result<Locator> {
-        Locator::parse(&self.locator).map_err(|fault| invalid(fault.0))
-    }
-
-    /// Returns the checked settings of the store.
-    pub fn settings(&self) -> anyhow::Result<StoreSettings> {
-        let url = self.locator()?.root;
-        let options = self.store.options(&url, true)?;
-        if url.starts_with("file:") && !options.is_empty() {
-            return Err(invalid(format!("{url} is a directory: leave out the settings of an object store")));
-        }
-        let settings = StoreSettings::default().with(options);
-        forebay_object::remote::check_settings(&url, &settings).map_err(ClientError::Tier)?;
-        Ok(settings)
-    }
-
-    /// Whether this machine can read the manifest, and that has a key. A provider's credentials are only the hosts'.
-    pub async fn is_known_encrypted(&self) -> bool {
-        use StoreAuth as A;
-        let is_of_hosts =
-            |auth| matches!(auth, A::Process { .. } | A::Instance { .. } | A::Container { .. } | A::WebIdentity { .. });
-        let usable = self.settings().ok().filter(|settings| !is_of_hosts(settings.auth.clone()));
-        let Some(repository) = usable.and_then(|_| self.open().ok()) else { return false };
-        let read = tokio::time::timeout(LOOK_TIMEOUT, repository.manifest()).await;
-        matches!(read, Ok(Ok(manifest)) if manifest.key.is_some())
-    }
-
-    fn open(&self) -> anyhow::Result<Repository> {
-        let locator = self.locator()?;
-        let tier = Tier::open_with(&locator.root, &self.settings()?, None).map_err(ClientError::Tier)?;
-        Ok(Repository::new(tier, locator))
     }
 }
 

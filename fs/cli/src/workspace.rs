@@ -1,11 +1,11 @@
 //! `forebay workspace`: directories with a size and a lifetime, through the stager.
 
 use clap::{Args, Subcommand};
+use forebay_admin::operations::Connection;
 use forebay_stager::core::{printable, short_duration};
 use forebay_wire::stager::{StagerReply, StagerRequest};
 use forebay_wire::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
 
-use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
@@ -15,7 +15,7 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
         /// The most that it may hold, as in 500GiB.
-        #[arg(long, value_parser = size)]
+        #[arg(long, value_parser = forebay_admin::operations::values::size)]
         size: u64,
         #[command(flatten)]
         lifetime: Lifetime,
@@ -27,7 +27,7 @@ pub enum Command {
         #[command(flatten)]
         target: Target,
         /// The most that it may hold from now on.
-        #[arg(long, value_parser = size)]
+        #[arg(long, value_parser = forebay_admin::operations::values::size)]
         size: Option<u64>,
         #[command(flatten)]
         lifetime: Lifetime,
@@ -78,12 +78,8 @@ pub struct Target {
 #[derive(Args)]
 pub struct Lifetime {
     /// How long from now it lasts, as in 12h or 30d [default: the site's].
-    #[arg(long = "lifetime", value_name = "DURATION", value_parser = crate::job::duration)]
+    #[arg(long = "lifetime", value_name = "DURATION", value_parser = forebay_admin::operations::values::duration)]
     seconds: Option<u64>,
-}
-
-fn size(text: &str) -> Result<u64, String> {
-    forebay_directive::parse_size_bytes(text).map_err(|error| error.to_string())
 }
 
 fn request(command: Command) -> WorkspaceRequest {

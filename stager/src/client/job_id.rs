@@ -77,7 +77,7 @@ impl StagerClient {
     }
 
     /// `forebay job status ID`. For an array's id it shows every task, the one that has that id first.
-    pub fn status_of(&self, id: JobId) -> Result<Printed, ClientError> {
+    pub fn status_of(&self, id: JobId) -> Result<StagerReply, ClientError> {
         let reply = self.call_for(id, |job| StagerRequest::Status { job: Some(job) })?;
         let names_array =
             matches!(&reply, StagerReply::Jobs(jobs) if jobs.iter().any(|job| job.array_job == Some(id.job)));
@@ -87,9 +87,9 @@ impl StagerClient {
             && !tasks.is_empty()
         {
             tasks.sort_by_key(|task| task.job != id.job);
-            return Ok(print(&StagerReply::Jobs(tasks), None));
+            return Ok(StagerReply::Jobs(tasks));
         }
-        Ok(print(&reply, None))
+        Ok(reply)
     }
 
     /// `forebay job wait`. It may directly follow `sbatch`, before the stager's next poll of Slurm.

@@ -18,8 +18,8 @@ use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::command::Invocation;
 use super::input::Input;
+use super::invocation::{Invocation, Start};
 use super::limits::{BODY_BYTES, COMMANDS, Caller, QUERY_TIME, READ_TIME, RateLimit};
 use super::principals::{Principal, Principals};
 use super::problem::Problem;
@@ -38,8 +38,8 @@ struct Api {
     principals: Principals,
     state: PathBuf,
     rate: RateLimit,
-    queries: Semaphore,
-    changes: Semaphore,
+    queries: Arc<Semaphore>,
+    changes: Arc<Semaphore>,
 }
 
 /// Returns the routes of the API and the dashboard.
@@ -52,8 +52,8 @@ pub fn router(settings: &Admin, target: Target, observed: watch::Receiver<Observ
         tokens: Tokens::at(&settings.tokens),
         state: settings.state.clone(),
         rate: RateLimit::new(settings.requests_per_minute),
-        queries: Semaphore::new(COMMANDS),
-        changes: Semaphore::new(COMMANDS),
+        queries: Arc::new(Semaphore::new(COMMANDS)),
+        changes: Arc::new(Semaphore::new(COMMANDS)),
     });
     let document = Json(Arc::new(openapi::document()));
     let mut router = crate::dashboard::router()
@@ -173,12 +173,12 @@ async fn handle(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
     let body = read_body(body).await?;
     let Query(query) = Query::try_from_uri(&parts.uri).map_err(|error| Problem::invalid(error.body_text()))?;
     let input = Input::read(route, query, &body)?;
-    let words = match route.action {
+    let (words, start) = match route.action {
         Action::View(view) => {
             let caller = (&principal.cluster, token.organization.map(|organization| organization.id));
             return views::show(view, &input, caller, api.observed.clone()).await;
         }
-        Action::Command(words, _) => words,
+        Action::Operation { words, start, .. } => (words, start),
     };
     if api.target.stager.is_none() && (words.starts_with("job ") || words.starts_with("dataset ")) {
         return Err(Problem::unavailable("this installation has no stager, which jobs and datasets need"));
@@ -189,12 +189,12 @@ async fn handle(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
     let invocation = Invocation::new(words, operands, input, &api.state)?;
     let actor = token.actor();
     let result = if route.method == Method::Get {
-        let _permit = api.queries.try_acquire().map_err(|_| busy())?;
+        let permit = api.queries.clone().try_acquire_owned().map_err(|_| busy())?;
         let late = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("the query took over {QUERY_TIME:?}"));
-        timeout(QUERY_TIME, invocation.run(&principal.program, &actor)).await.map_err(late)?
+        timeout(QUERY_TIME, invocation.run(start, principal.flags, actor, permit)).await.map_err(late)?
     } else {
         // In its own task, a change continues if the client disconnects.
-        tokio::spawn(change(api, principal, actor, invocation))
+        tokio::spawn(change(api, principal, actor, (invocation, start)))
             .await
             .map_err(|error| Problem::internal(error.to_string()))?
     };
@@ -206,18 +206,23 @@ fn busy() -> Problem {
 }
 
 /// Makes a change. Its event is recorded first, so that no change is ever without one.
-async fn change(api: Arc<Api>, principal: Principal, actor: String, invocation: Invocation) -> Result<Value, Problem> {
-    let _permit = api.changes.try_acquire().map_err(|_| busy())?;
+async fn change(
+    api: Arc<Api>,
+    principal: Principal,
+    actor: String,
+    (invocation, start): (Invocation, Start),
+) -> Result<Value, Problem> {
+    let permit = api.changes.clone().try_acquire_owned().map_err(|_| busy())?;
     let cluster = &principal.cluster;
     let [requested, failed] = ["requested", "failed"].map(|word| format!("{word}: {}", invocation.description));
     events::record(cluster, &actor, Category::Access, Severity::Info, &requested).await.map_err(|error| {
         Problem::unavailable(format!("nothing was changed, because the event log is unavailable: {error}"))
     })?;
-    let result = invocation.run(&principal.program, &actor).await;
+    let result = invocation.run(start, principal.flags, actor.clone(), permit).await;
     if result.is_err()
         && let Err(error) = events::record(cluster, &actor, Category::Access, Severity::Info, &failed).await
     {
-        tracing::warn!("cannot record that '{}' failed: {error}", invocation.description);
+        tracing::warn!("cannot record the event '{failed}': {error}");
     }
     result
 }

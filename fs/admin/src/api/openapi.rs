@@ -18,7 +18,7 @@ pub fn document() -> Value {
     for route in ROUTES {
         let reply = match route.action {
             Action::View(view) => views::schema(view, &mut generator).to_value(),
-            Action::Command(_, schema) => schema(&mut generator).to_value(),
+            Action::Operation { schema, .. } => schema(&mut generator).to_value(),
         };
         paths[format!("{PREFIX}{}", route.path)][route.method.name().to_lowercase()] =
             operation(route, &reply, &problem);

@@ -11,15 +11,16 @@ use forebay_wire::access::{AccessChange, AccessPolicy, CredentialRole, PublicKey
 use forebay_wire::cluster::AdminRequest;
 use tokio::sync::Mutex;
 
+use super::Target;
 use super::problem::Problem;
 use super::tokens::{TokenOrganization, write_private};
-use super::{Program, Target};
+use crate::operations::ConnectionFlags;
 
 /// Whom a request acts as.
 #[derive(Clone)]
 pub struct Principal {
     pub cluster: Cluster,
-    pub program: Program,
+    pub flags: ConnectionFlags,
 }
 
 /// The daemon's credentials. It creates each on first use, and keeps it in its state directory.
@@ -48,9 +49,9 @@ impl Principals {
 
     /// The principal of a token with this organization.
     pub async fn of(&self, organization: Option<&TokenOrganization>) -> Result<Principal, Problem> {
-        let Target { cluster, program, key, .. } = &self.target;
+        let Target { cluster, flags, key, .. } = &self.target;
         let Some(TokenOrganization { id, name }) = organization else {
-            return Ok(Principal { cluster: cluster.clone(), program: program.clone() });
+            return Ok(Principal { cluster: cluster.clone(), flags: flags.clone() });
         };
         cluster.current_map().await.map_err(unavailable)?;
         let mut known = self.known.lock().await;
@@ -73,7 +74,7 @@ impl Principals {
         let (public_key, seeds) =
             (credential.public_key(), map.hosts.iter().map(|host| host.address.clone()).collect());
         let cluster = Cluster::new(seeds, credential, Role::Client, "api", cluster.options().clone());
-        let principal = Principal { cluster, program: Program { key: Some(path), ..program.clone() } };
+        let principal = Principal { cluster, flags: ConnectionFlags { key: Some(path), ..flags.clone() } };
         known.insert(*id, (public_key, host_line, principal.clone()));
         Ok(principal)
     }

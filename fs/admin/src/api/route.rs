@@ -2,6 +2,7 @@
 
 use schemars::{Schema, SchemaGenerator};
 
+use super::invocation::Start;
 use super::tokens::Role;
 
 /// The start of every route's path.
@@ -51,7 +52,7 @@ pub enum Kind {
     Switch,
     /// An array of strings.
     List,
-    /// The contents of a file. The command gets a private temporary file, and events never show the value.
+    /// The contents of a file. The operation gets a private temporary file, and events never show the value.
     File,
 }
 
@@ -92,8 +93,15 @@ pub enum View {
 pub enum Action {
     /// Return data of the daemon.
     View(View),
-    /// Run `forebay --json` with these words. The function returns the schema of its output.
-    Command(&'static str, fn(&mut SchemaGenerator) -> Schema),
+    /// Run an operation.
+    Operation {
+        /// The equivalent command, with the flags that the route always gives.
+        words: &'static str,
+        /// Runs it.
+        start: Start,
+        /// Returns the schema of its reply.
+        schema: fn(&mut SchemaGenerator) -> Schema,
+    },
 }
 
 /// What a route is about, which decides whether the token of an organization may use it.
@@ -130,7 +138,9 @@ impl Route {
             ["org ", "fsck", "fs tier attach", "fs tier update", "fs tier detach", "fs tier policy"];
         match self.action {
             _ if self.method == Method::Get => Role::ReadOnly,
-            Action::Command(words, _) if OF_CLUSTER_KEY.iter().any(|start| words.starts_with(start)) => Role::Admin,
+            Action::Operation { words, .. } if OF_CLUSTER_KEY.iter().any(|start| words.starts_with(start)) => {
+                Role::Admin
+            }
             _ if self.scope() == Scope::Cluster || self.path.ends_with("/check") => Role::Admin,
             _ => Role::OrgAdmin,
         }

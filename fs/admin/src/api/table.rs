@@ -1,16 +1,19 @@
 //! The table of routes.
 
-use forebay_wire::dataset::DatasetReply;
-use forebay_wire::stager::TierStatus;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::SchemaGenerator;
 
 use super::fields as f;
+use super::invocation::start;
 use super::route::Method::{Delete, Get, Patch, Post, Put};
 use super::route::{Action, Field, Method, Route, View};
-use crate::replies::jobs::{Jobs, Report};
-use crate::replies::{Named, access as a, cluster as c, filesystems as fs, tiers as t};
-use crate::status::Host;
-use crate::upgrade::Upgrade;
+use crate::operations::access::organization::{self, EXISTING, NEW};
+use crate::operations::access::rules::{self, FILESYSTEM, GROUP};
+use crate::operations::access::{credential, group};
+use crate::operations::cluster::{self, drive, host, key, scrub, stats, upgrade};
+use crate::operations::filesystem::{delete, fsck, quota, settings, show};
+use crate::operations::snapshot::{self, clone, download, schedule, upload};
+use crate::operations::tier::{self, attach, policy, transfer};
+use crate::operations::{Operation, dataset, job};
 
 type Fields = &'static [&'static [Field]];
 
@@ -18,15 +21,16 @@ const fn view(path: &'static str, view: View, summary: &'static str, fields: Fie
     Route { method: Get, path, action: Action::View(view), summary, fields }
 }
 
-/// A route that runs a command which prints a `T`.
-const fn run<T: JsonSchema>(
+/// A route that runs an operation. `words` is the equivalent command.
+const fn run<O: Operation + 'static>(
     method: Method,
     path: &'static str,
     words: &'static str,
     summary: &'static str,
     fields: Fields,
 ) -> Route {
-    Route { method, path, action: Action::Command(words, SchemaGenerator::subschema_for::<T>), summary, fields }
+    let action = Action::Operation { words, start: start::<O>, schema: SchemaGenerator::subschema_for::<O::Reply> };
+    Route { method, path, action, summary, fields }
 }
 
 /// Every route that needs a token.
@@ -36,268 +40,274 @@ pub static ROUTES: &[Route] = &[
     view("/events", View::Events, "List events", &[f::EVENTS]),
     view("/history", View::History, "Show recent rates and the capacity trend", &[f::HISTORY]),
     view("/jobs/io", View::JobIo, "Show current I/O by job", &[]),
-    run::<c::Counters>(Get, "/stats", "stats", "Show each host's counters", &[]),
-    run::<c::Settings>(Get, "/settings", "cluster set", "Show the background settings", &[]),
-    run::<c::Settings>(Patch, "/settings", "cluster set", "Change the background settings", &[f::SETTINGS]),
-    run::<Upgrade>(Get, "/upgrade", "cluster upgrade status", "Show the progress of an upgrade", &[]),
-    run::<c::FinishedUpgrade>(
+    run::<stats::Show>(Get, "/stats", "stats", "Show each host's counters", &[]),
+    run::<cluster::settings::Configure>(Get, "/settings", "cluster set", "Show the background settings", &[]),
+    run::<cluster::settings::Configure>(
+        Patch,
+        "/settings",
+        "cluster set",
+        "Change the background settings",
+        &[f::SETTINGS],
+    ),
+    run::<upgrade::Status>(Get, "/upgrade", "cluster upgrade status", "Show the progress of an upgrade", &[]),
+    run::<upgrade::Finish>(
         Post,
         "/upgrade/finish",
         "cluster upgrade finish",
         "Finish an upgrade, which ends rollback",
         &[],
     ),
-    run::<Vec<Host>>(Get, "/hosts", "cluster host list", "List hosts", &[]),
-    run::<Vec<c::HostAddress>>(Post, "/hosts", "cluster host add", "Add running hosts", &[f::NEW_HOSTS]),
-    run::<Vec<c::HostAddress>>(
+    run::<host::List>(Get, "/hosts", "cluster host list", "List hosts", &[]),
+    run::<host::Add>(Post, "/hosts", "cluster host add", "Add running hosts", &[f::NEW_HOSTS]),
+    run::<host::SetAddress>(
         Patch,
         "/hosts",
         "cluster host set-address",
         "Record the new addresses of hosts",
         &[f::NEW_HOSTS],
     ),
-    run::<c::OkToStop>(
+    run::<host::OkToStop>(
         Get,
         "/hosts/{host}/ok-to-stop",
         "cluster host ok-to-stop",
         "Check that a host may be stopped",
         &[],
     ),
-    run::<c::HostDrain>(Put, "/hosts/{host}/drain", "cluster host drain", "Drain a host", &[]),
-    run::<c::HostDrain>(Delete, "/hosts/{host}/drain", "cluster host drain --cancel", "Stop draining a host", &[]),
-    run::<Named>(Delete, "/hosts/{host}", "cluster host remove", "Remove a drained host", &[f::FORCE]),
-    run::<Vec<c::AddedDrive>>(
-        Post,
-        "/hosts/{host}/drives",
-        "cluster drive add",
-        "Add drives to a host",
-        &[f::NEW_DRIVE],
-    ),
-    run::<Vec<c::DriveDetails>>(Get, "/drives", "cluster drive list", "List drives", &[]),
-    run::<c::ChangedDrive>(Put, "/drives/{drive}/drain", "cluster drive drain", "Drain a drive", &[]),
-    run::<c::ChangedDrive>(
-        Delete,
-        "/drives/{drive}/drain",
-        "cluster drive drain --cancel",
-        "Stop draining a drive",
-        &[],
-    ),
-    run::<c::ChangedDrive>(Delete, "/drives/{drive}", "cluster drive remove", "Remove a drained drive", &[f::FORCE]),
-    run::<c::Keys>(Get, "/keys", "cluster key status", "Show the cluster keys in use, by fingerprint", &[]),
-    run::<c::Scrub>(Get, "/scrub", "scrub --status", "Show scrub progress and results", &[]),
-    run::<c::Scrub>(Post, "/scrub", "scrub --no-wait", "Start a scrub", &[]),
-    run::<Vec<fs::ListedFilesystem>>(Get, "/filesystems", "fs list", "List filesystems", &[]),
-    run::<fs::CreatedFilesystem>(Post, "/filesystems", "fs create", "Create a filesystem", &[f::NEW_FS, f::OWNED_FS]),
-    run::<fs::FilesystemDetails>(Get, "/filesystems/{fs}", "fs show", "Show a filesystem", &[]),
-    run::<fs::UpdatedFilesystem>(Patch, "/filesystems/{fs}", "fs update", "Change a filesystem", &[f::CHANGED_FS]),
-    run::<fs::DeletedFilesystem>(
+    run::<host::Drain>(Put, "/hosts/{host}/drain", "cluster host drain", "Drain a host", &[]),
+    run::<host::Drain>(Delete, "/hosts/{host}/drain", "cluster host drain --cancel", "Stop draining a host", &[]),
+    run::<host::Remove>(Delete, "/hosts/{host}", "cluster host remove", "Remove a drained host", &[f::FORCE]),
+    run::<drive::Add>(Post, "/hosts/{host}/drives", "cluster drive add", "Add drives to a host", &[f::NEW_DRIVE]),
+    run::<drive::List>(Get, "/drives", "cluster drive list", "List drives", &[]),
+    run::<drive::Drain>(Put, "/drives/{drive}/drain", "cluster drive drain", "Drain a drive", &[]),
+    run::<drive::Drain>(Delete, "/drives/{drive}/drain", "cluster drive drain --cancel", "Stop draining a drive", &[]),
+    run::<drive::Remove>(Delete, "/drives/{drive}", "cluster drive remove", "Remove a drained drive", &[f::FORCE]),
+    run::<key::Status>(Get, "/keys", "cluster key status", "Show the cluster keys in use, by fingerprint", &[]),
+    run::<scrub::Scrub>(Get, "/scrub", "scrub --status", "Show scrub progress and results", &[]),
+    run::<scrub::Scrub>(Post, "/scrub", "scrub --no-wait", "Start a scrub", &[]),
+    run::<show::List>(Get, "/filesystems", "fs list", "List filesystems", &[]),
+    run::<settings::Create>(Post, "/filesystems", "fs create", "Create a filesystem", &[f::NEW_FS, f::OWNED_FS]),
+    run::<show::Show>(Get, "/filesystems/{fs}", "fs show", "Show a filesystem", &[]),
+    run::<settings::Update>(Patch, "/filesystems/{fs}", "fs update", "Change a filesystem", &[f::CHANGED_FS]),
+    run::<delete::Delete>(
         Delete,
         "/filesystems/{fs}",
         "fs delete",
         "Delete a filesystem and all its files",
         &[f::DELETED_FS],
     ),
-    run::<fs::Fsck>(Post, "/filesystems/{fs}/fsck", "fsck", "Check or repair metadata", &[f::FSCK]),
-    run::<t::Moved>(
+    run::<fsck::Check>(Post, "/filesystems/{fs}/fsck", "fsck", "Check or repair metadata", &[f::FSCK]),
+    run::<transfer::Import>(
         Post,
         "/filesystems/{fs}/import",
         "fs import",
         "Create a file for each object below a URL",
         &[f::IMPORT, f::PATTERNS],
     ),
-    run::<t::Moved>(Post, "/filesystems/{fs}/export", "fs export", "Copy files to a URL", &[f::EXPORT, f::PATTERNS]),
-    run::<t::Moved>(Post, "/filesystems/{fs}/recall", "fs recall", "Copy cold data to the drives", &[f::TARGET]),
-    run::<t::Moved>(Post, "/filesystems/{fs}/evict", "fs evict", "Free the hot copy of data", &[f::TARGET, f::TIER]),
-    run::<t::Collected>(
+    run::<transfer::Export>(
+        Post,
+        "/filesystems/{fs}/export",
+        "fs export",
+        "Copy files to a URL",
+        &[f::EXPORT, f::PATTERNS],
+    ),
+    run::<transfer::Recall>(
+        Post,
+        "/filesystems/{fs}/recall",
+        "fs recall",
+        "Copy cold data to the drives",
+        &[f::TARGET],
+    ),
+    run::<transfer::Evict>(
+        Post,
+        "/filesystems/{fs}/evict",
+        "fs evict",
+        "Free the hot copy of data",
+        &[f::TARGET, f::TIER],
+    ),
+    run::<transfer::Collect>(
         Post,
         "/filesystems/{fs}/collect",
         "fs tier collect",
         "Delete unreferenced evicted objects",
         &[f::COLLECT],
     ),
-    run::<Vec<TierStatus>>(Get, "/filesystems/{fs}/tiers", "fs tier list", "List cold tiers", &[]),
-    run::<t::TriedTier>(
+    run::<tier::List>(Get, "/filesystems/{fs}/tiers", "fs tier list", "List cold tiers", &[]),
+    run::<attach::Attach>(
         Post,
         "/filesystems/{fs}/tiers",
         "fs tier attach",
         "Attach a cold tier",
         &[f::NEW_TIER, f::STORE],
     ),
-    run::<t::TriedTier>(Patch, "/filesystems/{fs}/tiers/{tier}", "fs tier update", "Change a tier", &[f::STORE]),
-    run::<Named>(Delete, "/filesystems/{fs}/tiers/{tier}", "fs tier detach", "Detach a tier", &[f::FORCE]),
-    run::<t::TriedTier>(
+    run::<attach::Update>(Patch, "/filesystems/{fs}/tiers/{tier}", "fs tier update", "Change a tier", &[f::STORE]),
+    run::<tier::Detach>(Delete, "/filesystems/{fs}/tiers/{tier}", "fs tier detach", "Detach a tier", &[f::FORCE]),
+    run::<attach::Check>(
         Post,
         "/filesystems/{fs}/tiers/{tier}/check",
         "fs tier check",
         "Try a tier from every host",
         &[],
     ),
-    run::<Vec<t::TierUsage>>(
+    run::<tier::Usage>(
         Get,
         "/filesystems/{fs}/tier-usage",
         "fs tier usage",
         "Show the data that is only in each tier",
         &[],
     ),
-    run::<Option<t::Policy>>(Get, "/filesystems/{fs}/policy", "fs tier policy show", "Show the tiering policy", &[]),
-    run::<Option<t::Policy>>(
+    run::<policy::Show>(Get, "/filesystems/{fs}/policy", "fs tier policy show", "Show the tiering policy", &[]),
+    run::<policy::Set>(
         Put,
         "/filesystems/{fs}/policy",
         "fs tier policy set",
         "Set the tiering policy",
         &[f::POLICY, f::TIER],
     ),
-    run::<Option<t::Policy>>(
-        Delete,
-        "/filesystems/{fs}/policy",
-        "fs tier policy clear",
-        "Remove the tiering policy",
-        &[],
-    ),
-    run::<Vec<fs::QuotaUsage>>(Get, "/filesystems/{fs}/quotas", "fs quota list", "List quotas and usage", &[f::ALL]),
-    run::<fs::ChangedQuota>(
+    run::<policy::Clear>(Delete, "/filesystems/{fs}/policy", "fs tier policy clear", "Remove the tiering policy", &[]),
+    run::<quota::List>(Get, "/filesystems/{fs}/quotas", "fs quota list", "List quotas and usage", &[f::ALL]),
+    run::<quota::Set>(
         Put,
         "/filesystems/{fs}/quotas",
         "fs quota set",
         "Set the quota of one owner",
         &[f::OWNER, f::QUOTA],
     ),
-    run::<fs::ChangedQuota>(
+    run::<quota::Unset>(
         Delete,
         "/filesystems/{fs}/quotas",
         "fs quota unset",
         "Remove the quota of one owner",
         &[f::OWNER],
     ),
-    run::<Vec<fs::ListedSnapshot>>(Get, "/filesystems/{fs}/snapshots", "fs snapshot list", "List snapshots", &[]),
-    run::<fs::Snapshot>(
+    run::<snapshot::List>(Get, "/filesystems/{fs}/snapshots", "fs snapshot list", "List snapshots", &[]),
+    run::<snapshot::Create>(
         Post,
         "/filesystems/{fs}/snapshots",
         "fs snapshot create",
         "Take a snapshot",
         &[f::NEW_SNAPSHOT],
     ),
-    run::<fs::Snapshot>(
+    run::<snapshot::Delete>(
         Delete,
         "/filesystems/{fs}/snapshots/{snapshot}",
         "fs snapshot delete",
         "Delete a snapshot",
         &[f::HELD],
     ),
-    run::<fs::Snapshot>(
+    run::<snapshot::Restore>(
         Post,
         "/filesystems/{fs}/snapshots/{snapshot}/restore",
         "fs snapshot restore",
         "Return a filesystem to a snapshot",
         &[f::RESTORE],
     ),
-    run::<t::Upload>(
+    run::<upload::Upload>(
         Post,
         "/filesystems/{fs}/snapshots/{snapshot}/upload",
         "fs snapshot upload",
         "Write a snapshot to a cold tier",
         &[f::UPLOAD],
     ),
-    run::<Vec<fs::Schedule>>(
+    run::<schedule::List>(
         Get,
         "/filesystems/{fs}/schedules",
         "fs snapshot schedule list",
         "List snapshot schedules",
         &[],
     ),
-    run::<fs::Schedule>(
+    run::<schedule::Set>(
         Put,
         "/filesystems/{fs}/schedules/{schedule}",
         "fs snapshot schedule set",
         "Set a snapshot schedule",
         &[f::SCHEDULE],
     ),
-    run::<Named>(
+    run::<schedule::Remove>(
         Delete,
         "/filesystems/{fs}/schedules/{schedule}",
         "fs snapshot schedule remove",
         "Remove a snapshot schedule",
         &[],
     ),
-    run::<fs::ClonedFilesystem>(Post, "/clones", "fs clone", "Create a filesystem from a snapshot", &[f::CLONE]),
-    run::<t::Download>(
+    run::<clone::CloneSnapshot>(Post, "/clones", "fs clone", "Create a filesystem from a snapshot", &[f::CLONE]),
+    run::<download::Download>(
         Post,
         "/downloads",
         "fs download",
         "Create a filesystem from an uploaded snapshot",
         &[f::DOWNLOAD, f::STORE, f::OWNED_FS],
     ),
-    run::<a::Rewrapped>(Post, "/rewrap", "fs rewrap", "Wrap data keys with the current master key", &[f::REWRAP]),
+    run::<settings::Rewrap>(Post, "/rewrap", "fs rewrap", "Wrap data keys with the current master key", &[f::REWRAP]),
     view("/organizations", View::Organizations, "List organizations with their capacities and filesystems", &[]),
-    run::<a::OrganizationCapacity>(
+    run::<organization::Set<NEW>>(
         Post,
         "/organizations",
         "org create",
         "Create an organization",
         &[f::NEW_ORGANIZATION, f::ORGANIZATION],
     ),
-    run::<a::OrganizationCapacity>(
+    run::<organization::Set<EXISTING>>(
         Patch,
         "/organizations/{org}",
         "org update",
         "Change its capacity",
         &[f::ORGANIZATION],
     ),
-    run::<a::Applied<Named>>(Delete, "/organizations/{org}", "org delete", "Delete an organization", &[]),
-    run::<Vec<a::Group>>(Get, "/groups", "fs group list", "List filesystem groups", &[]),
-    run::<a::Group>(Post, "/groups", "fs group create", "Create a filesystem group", &[f::NEW_GROUP, f::GROUP]),
-    run::<a::Group>(Patch, "/groups/{group}", "fs group update", "Change a group's defaults", &[f::GROUP]),
-    run::<Named>(Delete, "/groups/{group}", "fs group delete", "Delete an empty group", &[]),
-    run::<Vec<a::Rule>>(Get, "/groups/{group}/rules", "fs group access list", "List a group's export rules", &[]),
-    run::<a::Applied<a::ChangedRule>>(Post, "/groups/{group}/rules", "fs group access add", "Add a rule", &[f::RULE]),
-    run::<a::Applied<a::ChangedRule>>(
-        Delete,
-        "/groups/{group}/rules/{rule}",
-        "fs group access remove",
-        "Remove a rule",
-        &[],
-    ),
-    run::<Vec<a::Rule>>(Get, "/filesystems/{fs}/rules", "fs access list", "List export rules", &[]),
-    run::<a::Applied<a::ChangedRule>>(Post, "/filesystems/{fs}/rules", "fs access add", "Add a rule", &[f::RULE]),
-    run::<a::Applied<a::ChangedRule>>(
+    run::<organization::Delete>(Delete, "/organizations/{org}", "org delete", "Delete an organization", &[]),
+    run::<group::List>(Get, "/groups", "fs group list", "List filesystem groups", &[]),
+    run::<group::Create>(Post, "/groups", "fs group create", "Create a filesystem group", &[f::NEW_GROUP, f::GROUP]),
+    run::<group::Update>(Patch, "/groups/{group}", "fs group update", "Change a group's defaults", &[f::GROUP]),
+    run::<group::Delete>(Delete, "/groups/{group}", "fs group delete", "Delete an empty group", &[]),
+    run::<rules::List<GROUP>>(Get, "/groups/{group}/rules", "fs group access list", "List a group's export rules", &[]),
+    run::<rules::Add<GROUP>>(Post, "/groups/{group}/rules", "fs group access add", "Add a rule", &[f::RULE]),
+    run::<rules::Remove<GROUP>>(Delete, "/groups/{group}/rules/{rule}", "fs group access remove", "Remove a rule", &[]),
+    run::<rules::List<FILESYSTEM>>(Get, "/filesystems/{fs}/rules", "fs access list", "List export rules", &[]),
+    run::<rules::Add<FILESYSTEM>>(Post, "/filesystems/{fs}/rules", "fs access add", "Add a rule", &[f::RULE]),
+    run::<rules::Remove<FILESYSTEM>>(
         Delete,
         "/filesystems/{fs}/rules/{rule}",
         "fs access remove",
         "Remove a rule",
         &[],
     ),
-    run::<Vec<a::Credential>>(Get, "/credentials", "credential list", "List credentials", &[f::REVOKED]),
-    run::<a::Applied<a::NewCredential>>(
+    run::<credential::List>(Get, "/credentials", "credential list", "List credentials", &[f::REVOKED]),
+    run::<credential::Create>(
         Post,
         "/credentials",
         "credential create --print",
         "Create a credential",
         &[f::NEW_CREDENTIAL],
     ),
-    run::<a::Applied<Named>>(Delete, "/credentials/{credential}", "credential revoke", "Revoke a credential", &[]),
-    run::<DatasetReply>(Get, "/datasets", "dataset list", "List datasets", &[f::SOME_DATASET]),
-    run::<DatasetReply>(
+    run::<credential::Revoke>(Delete, "/credentials/{credential}", "credential revoke", "Revoke a credential", &[]),
+    run::<dataset::List>(Get, "/datasets", "dataset list", "List datasets", &[f::SOME_DATASET]),
+    run::<dataset::Prefetch>(
         Post,
         "/datasets/prefetch",
         "dataset prefetch",
         "Stage a source ahead of jobs",
         &[f::PREFETCH, f::PATTERNS],
     ),
-    run::<DatasetReply>(Post, "/datasets/pin", "dataset pin", "Keep a dataset hot", &[f::DATASET]),
-    run::<DatasetReply>(Post, "/datasets/unpin", "dataset unpin", "End a pin or a prefetch", &[f::DATASET]),
-    run::<DatasetReply>(Post, "/datasets/evict", "dataset evict", "Free a dataset's space", &[f::DATASET, f::REMOVE]),
-    run::<Jobs>(Get, "/jobs", "job status", "List the staging of all jobs", &[]),
-    run::<Jobs>(Get, "/jobs/{job}", "job status", "Show a job's staging", &[]),
-    run::<Report>(Get, "/jobs/{job}/report", "job report", "Show a job's report", &[]),
-    run::<Jobs>(Post, "/jobs/{job}/retry", "job retry", "Retry failed staging or a parked output", &[]),
-    run::<Jobs>(Post, "/jobs/{job}/cancel", "job cancel", "Stop a job's transfers", &[]),
-    run::<Jobs>(
+    run::<dataset::Pin>(Post, "/datasets/pin", "dataset pin", "Keep a dataset hot", &[f::DATASET]),
+    run::<dataset::Unpin>(Post, "/datasets/unpin", "dataset unpin", "End a pin or a prefetch", &[f::DATASET]),
+    run::<dataset::Evict>(Post, "/datasets/evict", "dataset evict", "Free a dataset's space", &[f::DATASET, f::REMOVE]),
+    run::<job::Status>(Get, "/jobs", "job status", "List the staging of all jobs", &[]),
+    run::<job::Status>(Get, "/jobs/{job}", "job status", "Show a job's staging", &[]),
+    run::<job::Report>(Get, "/jobs/{job}/report", "job report", "Show a job's report", &[]),
+    run::<job::Retry>(Post, "/jobs/{job}/retry", "job retry", "Retry failed staging or a parked output", &[]),
+    run::<job::Cancel>(Post, "/jobs/{job}/cancel", "job cancel", "Stop a job's transfers", &[]),
+    run::<job::Redirect>(
         Post,
         "/jobs/{job}/redirect",
         "job redirect",
         "Deliver an output to another destination",
         &[f::REDIRECT],
     ),
-    run::<Jobs>(Post, "/jobs/{job}/discard", "job discard", "Give up undelivered outputs and delete the scratch", &[]),
-    run::<Jobs>(Post, "/jobs/{job}/keep", "job keep", "Keep the scratch for longer", &[f::KEEP]),
+    run::<job::Discard>(
+        Post,
+        "/jobs/{job}/discard",
+        "job discard",
+        "Give up undelivered outputs and delete the scratch",
+        &[],
+    ),
+    run::<job::Keep>(Post, "/jobs/{job}/keep", "job keep", "Keep the scratch for longer", &[f::KEEP]),
 ];

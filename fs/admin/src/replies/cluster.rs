@@ -95,6 +95,9 @@ pub struct HostDrain {
     pub draining: bool,
     /// The erasure code of new data; null while too few hosts are up.
     pub writable_geometry: Option<String>,
+    /// Whether too few other hosts are up to take its metadata replicas.
+    #[serde(skip)]
+    pub lacks_hosts: bool,
 }
 
 /// A drive. Its figures are null until its host has reported them.
@@ -171,6 +174,12 @@ pub struct Key {
     pub can_promote: bool,
     /// Whether it is safe to remove it.
     pub can_retire: bool,
+    /// Why it cannot be promoted yet.
+    #[serde(skip)]
+    pub promotion_obstacle: Option<String>,
+    /// Why it cannot be retired yet.
+    #[serde(skip)]
+    pub retirement_obstacle: Option<String>,
 }
 
 /// A host's keys.

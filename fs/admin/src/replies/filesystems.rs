@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::status::{Tier, Usage};
+use crate::status::{Capacity, Tier, Usage};
 
 /// A filesystem in the list.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -46,6 +46,9 @@ pub struct FilesystemDetails {
     pub free_bytes: Option<u64>,
     /// Its cold tiers.
     pub tiers: Vec<Tier>,
+    /// The space that all filesystems share.
+    #[serde(skip)]
+    pub hot_tier: Option<Capacity>,
     /// Whom it belongs to.
     #[serde(flatten)]
     pub owner: super::access::Owner,
@@ -162,6 +165,9 @@ pub struct QuotaUsage {
     pub bytes_over_soft_since: Option<i64>,
     /// The same for files.
     pub files_over_soft_since: Option<i64>,
+    /// Whether a change of its quota has not reached every shard yet.
+    #[serde(skip)]
+    pub is_changing: bool,
 }
 
 /// A quota that was set or removed.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use forebay_wire::store::StoreReport;
 use forebay_wire::tier::LeftOut;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -51,6 +52,9 @@ pub struct TriedTier {
     /// For a new tier: a warning if it has no access rules.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<Option<String>>,
+    /// The results in the order in which the hosts tried them.
+    #[serde(skip)]
+    pub report: StoreReport,
 }
 
 /// The result of one trial.

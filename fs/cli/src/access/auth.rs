@@ -1,11 +1,12 @@
 //! `forebay cluster auth`.
 
 use clap::Subcommand;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::access;
 use forebay_wire::access::{AccessChange, AuthMode};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use serde_json::{Value, json};
 
-use crate::connect::Connection;
 use crate::output::Output;
 
 /// The sessions of hosts that are not named `WORK@HOST`.
@@ -35,7 +36,7 @@ fn describe(mode: AuthMode) -> (Value, &'static str) {
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
-    let cluster = super::connect(connection).await?;
+    let cluster = access::connect(connection).await?;
     connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
     let mode = match command {
         Command::Status => return status(&cluster, output).await,
@@ -43,17 +44,17 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Open => AuthMode::Open,
     };
     let keys = connection.cluster_key()?.fingerprints();
-    let changed = super::change(&cluster, AccessChange::SetMode { mode, keys: keys.clone() }).await?;
+    let changed = access::change(&cluster, AccessChange::SetMode { mode, keys: keys.clone() }).await?;
     let (value, text) = describe(mode);
     let is_shared =
-        mode != AuthMode::Open && super::policy(&cluster).await?.shared_keys.iter().any(|key| keys.contains(key));
+        mode != AuthMode::Open && access::policy(&cluster).await?.shared_keys.iter().any(|key| keys.contains(key));
     let advice = "; nodes have had the cluster key, so rotate it with 'forebay cluster key' once they use credentials";
-    changed.print(output, value, text.to_owned() + if is_shared { advice } else { "" });
+    super::print_applied(output, &changed.applied(value), text.to_owned() + if is_shared { advice } else { "" });
     Ok(())
 }
 
 async fn status(cluster: &forebay_client::Cluster, output: &Output) -> anyhow::Result<()> {
-    let (mut value, text) = describe(super::policy(cluster).await?.mode);
+    let (mut value, text) = describe(access::policy(cluster).await?.mode);
     let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
         return Err(forebay_client::ClientError::UnexpectedReply { what: "Status" }.into());
     };

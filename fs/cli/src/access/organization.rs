@@ -1,58 +1,36 @@
 //! `forebay org`.
 
-use clap::{Args, Subcommand};
-use forebay_admin::replies::Named;
+use clap::Subcommand;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::access::organization::{Delete, EXISTING, List, NEW, Set};
 use forebay_admin::replies::access::{Organization, OrganizationCapacity};
-use forebay_admin::{organizations, status};
-use forebay_wire::access::AccessChange;
-use forebay_wire::cluster::AdminRequest;
 
-use crate::connect::Connection;
-use crate::fs::settings::parse_size;
+use super::print_applied;
 use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
 pub enum Command {
     /// Create an organization.
-    Create(Wanted),
+    Create(Set<NEW>),
     /// Change an organization's capacity.
-    Update(Wanted),
-    /// List the organizations, with their capacities and filesystems. All else is in the organization root.
-    List,
-    /// Delete an organization that has no filesystem. Its groups go too, and its credentials and tokens stop working.
-    Delete {
-        /// Its name.
-        name: String,
-    },
-}
-
-#[derive(Args)]
-pub struct Wanted {
-    /// Its name.
-    name: String,
-    /// The limit on the sum of its filesystems' capacities, such as 100TiB.
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    capacity: u64,
+    Update(Set<EXISTING>),
+    List(List),
+    Delete(Delete),
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
-    let (cluster, is_new) = (super::connect(connection).await?, matches!(command, Command::Create(_)));
+    let show = |it: OrganizationCapacity| {
+        output.print_line(&it, || format!("organization '{}' has a capacity of {}", it.name, bytes(it.capacity_bytes)))
+    };
     match command {
-        Command::Create(Wanted { name, capacity }) | Command::Update(Wanted { name, capacity }) => {
-            let change = AccessChange::SetOrganization { name: name.clone(), capacity_bytes: capacity, is_new };
-            cluster.administer(AdminRequest::Access(change)).await?;
-            let text = format!("organization '{name}' has a capacity of {}", bytes(capacity));
-            output.print_line(&OrganizationCapacity { name, capacity_bytes: capacity }, || text);
-        }
-        Command::List => {
-            let policy = super::policy(&cluster).await?;
-            let all = organizations::list(&policy, &status::collect(&cluster, None).await, None);
-            output.print(&all, || text_of(&all));
-        }
-        Command::Delete { name } => {
-            let changed = super::change(&cluster, AccessChange::DeleteOrganization { name: name.clone() }).await?;
-            changed.print(output, Named { name: name.clone() }, format!("deleted organization '{name}'"));
-        }
+        Command::Create(create) => show(connection.perform(&create).await?),
+        Command::Update(update) => show(connection.perform(&update).await?),
+        Command::List(list) => output.show(connection.perform(&list).await?, |all| text_of(all)),
+        Command::Delete(delete) => print_applied(
+            output,
+            &connection.perform(&delete).await?,
+            format!("deleted organization '{}'", delete.name),
+        ),
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 use anyhow::Context;
 use chrono::DateTime;
 use clap::Subcommand;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::access;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::access::{AccessChange, Bucket, S3Catalog, S3Change, S3Key, check_bucket_name};
@@ -12,7 +14,6 @@ use forebay_wire::store::Secret;
 use nix::unistd::User;
 use serde_json::{Value, json};
 
-use crate::connect::Connection;
 use crate::output::{Output, table};
 
 #[derive(Subcommand)]
@@ -111,13 +112,12 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             output.print_line(&json!({ "name": name }), || format!("removed bucket '{name}'; its files stay"));
         }
         Command::Key(KeyCommand::Create { user, bucket, ro, expires, org }) => {
-            let uid = |name: &str| User::from_name(name).map(|found| found.map(|user| user.uid.as_raw()));
             let now_s = forebay_client::wall_clock().secs;
             let key = S3Key {
                 id: format!("FB{}", random(18)?.to_ascii_uppercase()),
                 secret: Secret(random(40)?),
                 organization: 0,
-                uid: crate::fs::quota::number("user", &user, uid)?,
+                uid: forebay_admin::operations::values::uid(&user)?,
                 buckets: bucket,
                 read_only: ro,
                 created_s: now_s,
@@ -204,7 +204,7 @@ fn list_buckets(buckets: &[Bucket], output: &Output) {
 }
 
 async fn list_keys(cluster: &Cluster, output: &Output) -> anyhow::Result<()> {
-    let (keys, policy) = (catalog(cluster).await?.keys, super::policy(cluster).await?);
+    let (keys, policy) = (catalog(cluster).await?.keys, access::policy(cluster).await?);
     let describe = |key: &S3Key| {
         json!({
             "id": key.id, "uid": key.uid, "organization": policy.organization_name(key.organization), "buckets": key.buckets,

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::UsageError;
 use forebay_client::Cluster;
 use forebay_cluster::recovery::{HostFate, Plan, RunningHost};
 use forebay_net::call_cluster;
@@ -15,8 +17,6 @@ use forebay_wire::recovery::RecoveryStep;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::connect::Connection;
-use crate::error::UsageError;
 use crate::output::Output;
 
 /// Timeout for a request that only reads.
@@ -34,7 +34,7 @@ forebayd with its old name and all its drives. Hosts that do not respond are loc
 If the command is interrupted, run it again.")]
 pub struct Arguments {
     /// Addresses of hosts that are not where the cluster map has them.
-    #[arg(value_name = "HOST[:PORT]", value_parser = crate::connect::host)]
+    #[arg(value_name = "HOST[:PORT]", value_parser = forebay_admin::operations::values::host)]
     members: Vec<String>,
     /// Show what would happen, and change nothing.
     #[arg(long)]
@@ -242,7 +242,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     }
     as_text(&plan).lines().for_each(|line| message!("{line}"));
     let warning = "This cannot be undone. Go on only if the missing metadata will never return.";
-    if !arguments.yes && !crate::confirm::by_name(warning, "cluster", &plan.map.name)? {
+    if !arguments.yes && !crate::terminal::confirm(warning, "cluster", &plan.map.name)? {
         return Err(UsageError::RecoveryNotConfirmed { cluster: plan.map.name }.into());
     }
     let plan = carry_out(&cluster, &plan, &found.hosts).await;

@@ -1,141 +1,78 @@
 //! `forebay fs tier`: cold tiers of filesystems.
 
-mod attach;
-pub mod credentials;
-mod detach;
-mod flags;
 pub mod policy;
-mod profiles;
-mod trial;
-mod usage;
 
 use clap::Subcommand;
-use forebay_admin::replies::Named;
-use forebay_types::TierId;
-use forebay_wire::cluster::AdminRequest;
-use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::tier::attach::{Adopt, Attach, Check, Update};
+use forebay_admin::operations::tier::{Detach, List, Usage};
+use forebay_admin::replies::tiers::TierUsage;
+use forebay_wire::store::{StoreReport, Trial};
 
-pub use self::attach::{NewTier, add};
-pub use self::detach::release;
-pub use self::flags::{StoreFlags, invalid};
-use crate::connect::Connection;
-use crate::error::UsageError;
-use crate::output::{Output, table};
+use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Attach an object store, or a directory that every storage host sees at the same path.
-    Attach {
-        /// The filesystem.
-        fs: String,
-        /// A name for the tier.
-        name: String,
-        /// Its root: s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/directory.
-        url: String,
-        #[command(flatten)]
-        store: Box<StoreFlags>,
-        /// Take the id of a detached tier, which 'forebay fs tier usage' shows [default: the id that this URL had].
-        #[arg(long)]
-        id: Option<u32>,
-    },
-    /// Change the credentials, endpoints or other settings of an object store, while jobs run.
-    Update {
-        /// The filesystem.
-        fs: String,
-        /// The tier's name.
-        name: String,
-        #[command(flatten)]
-        store: Box<StoreFlags>,
-    },
-    /// Try a tier from every storage host, and show what its store supports.
-    Check {
-        /// The filesystem.
-        fs: String,
-        /// The tier's name.
-        name: String,
-    },
-    /// Declare that a tier's URL leads to the right place, although the object that identifies the tier is not there.
-    Adopt {
-        /// Also if none of the tier's evicted data is there.
-        #[arg(long)]
-        force: bool,
-        /// The filesystem.
-        fs: String,
-        /// The tier's name.
-        name: String,
-    },
-    /// Detach a tier that no file, job or transfer needs any more.
-    Detach {
-        /// The filesystem.
-        fs: String,
-        /// The tier's name.
-        name: String,
-        /// Detach it even if it is needed: files with bytes in it are unreadable until it is attached again.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Show how many files have bytes only in each tier, detached tiers included.
-    Usage {
-        /// The filesystem.
-        fs: String,
-    },
-    /// List the tiers of a filesystem.
-    List {
-        /// The filesystem.
-        fs: String,
-    },
+    Attach(Attach),
+    Update(Update),
+    Check(Check),
+    Adopt(Adopt),
+    Detach(Detach),
+    Usage(Usage),
+    List(List),
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
-    if let Command::List { fs } = &command
-        && let Some(StagerReply::Tiers(tiers)) = connection.ask_without_key(fs, StagerRequest::Tiers)?
-    {
-        show(fs, &tiers, output);
-        return Ok(());
-    }
-    let cluster = connection.cluster()?;
     match command {
-        Command::Attach { fs, name, url, store, id } => {
-            let tier = NewTier { fs, name, url, id: id.map(TierId), create: id.is_none() };
-            attach::attach(connection, tier, &store, output).await?;
+        Command::Attach(attach) => {
+            let tier = connection.perform(&attach).await?;
+            output.print(&tier, || text(format!("tier '{}' attached: {}", tier.name, tier.url), &tier.report));
+            output.warn(tier.warning.flatten());
         }
-        Command::Update { fs, name, store } => attach::update(&cluster, &fs, &name, &store, output).await?,
-        Command::Check { fs, name } => attach::check(&cluster, &fs, &name, output).await?,
-        Command::Adopt { fs, name, force } => attach::adopt(&cluster, &fs, &name, force, output).await?,
-        Command::Usage { fs } => {
-            let fs = connection.filesystem(&fs).await?;
-            let shown = usage::show(&fs, output).await;
-            fs.abandon().await;
-            shown?;
+        Command::Update(update) => output.show(connection.perform(&update).await?, |tier| {
+            text(format!("tier '{}' updated: {}", tier.name, tier.url), &tier.report)
+        }),
+        Command::Check(check) => output.show(connection.perform(&check).await?, |tier| {
+            text(format!("tier '{}': {}", tier.name, tier.url), &tier.report)
+        }),
+        Command::Adopt(adopt) => output.show(connection.perform(&adopt).await?, |tier| {
+            text(format!("adopted {} as tier '{}' of filesystem '{}'", tier.url, tier.name, adopt.fs), &tier.report)
+        }),
+        Command::Usage(usage) => output.show(connection.perform(&usage).await?, |tiers| usage_text(&usage.fs, tiers)),
+        Command::Detach(detach) => {
+            output.show(connection.perform(&detach).await?, |tier| format!("tier '{}' detached", tier.name))
         }
-        Command::Detach { fs, name, force } => {
-            if force {
-                cluster.administer(AdminRequest::DetachTier { fs, name: name.clone() }).await?;
-            } else {
-                let fs = connection.filesystem(&fs).await?;
-                let detached = detach::if_unused(&fs, &name).await;
-                fs.abandon().await;
-                detached?;
-            }
-            output.print(&Named { name: name.clone() }, || format!("tier '{name}' detached"));
-        }
-        Command::List { fs } => {
-            let map = cluster.current_map().await?;
-            let Some(entry) = map.filesystem(&fs) else {
-                let have: Vec<&str> = map.filesystems.iter().map(|fs| fs.name.as_str()).collect();
-                return Err(UsageError::UnknownFilesystem { fs, have: have.join(", ") }.into());
-            };
-            let tiers = map.tiers.iter().filter(|tier| tier.fs == entry.id);
-            let tiers = tiers.map(|tier| TierStatus { id: tier.id.0, name: tier.name.clone(), url: tier.url.clone() });
-            show(&fs, &tiers.collect::<Vec<_>>(), output);
-        }
+        Command::List(list) => output.show(connection.perform(&list).await?, |tiers| match &tiers[..] {
+            [] => format!("filesystem '{}' has no cold tier", list.fs),
+            all => table(&all.iter().map(|tier| vec![tier.name.clone(), tier.url.clone()]).collect::<Vec<_>>()),
+        }),
     }
     Ok(())
 }
 
-fn show(fs: &str, tiers: &[TierStatus], output: &Output) {
-    output.print(&tiers, || match tiers {
-        [] => format!("filesystem '{fs}' has no cold tier"),
-        all => table(&all.iter().map(|tier| vec![tier.name.clone(), tier.url.clone()]).collect::<Vec<_>>()),
-    });
+/// Returns a heading and, below it, the report as a table.
+fn text(heading: String, report: &StoreReport) -> String {
+    let row = |name: String, trial: &Trial, (good, bad): (&str, &str)| {
+        vec![name, trial.problem.as_ref().map_or_else(|| good.to_owned(), |problem| format!("{bad}: {problem}"))]
+    };
+    let endpoints = report.endpoints.iter().map(|trial| row(trial.name.clone(), trial, ("up", "DOWN")));
+    let features = report.features.iter().map(|trial| row(trial.name.replace('_', " "), trial, ("yes", "NO")));
+    let rows: Vec<_> = endpoints.chain(features).collect();
+    let heading = forebay_program::console::printable(&heading);
+    if rows.is_empty() { heading } else { format!("{heading}\n{}", table(&rows)) }
+}
+
+fn usage_text(fs: &str, tiers: &[TierUsage]) -> String {
+    let mut rows = vec![["ID", "NAME", "FILES", "BYTES", "EXAMPLE KEY"].map(str::to_owned).to_vec()];
+    for tier in tiers {
+        let name = tier.name.clone().unwrap_or_else(|| "(detached)".into());
+        let key = tier.example_key.as_deref().unwrap_or_default().escape_debug().to_string();
+        rows.push(vec![tier.id.to_string(), name, tier.files.to_string(), bytes(tier.bytes), key]);
+    }
+    let mut text = table(&rows);
+    for TierUsage { id, .. } in tiers.iter().filter(|tier| tier.name.is_none()) {
+        let command = format!("forebay fs tier attach {fs} NAME URL --id {id}");
+        text.push_str(&format!("\nfiles in tier {id} are unreadable until it is attached again: {command}"));
+    }
+    text
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::cluster::stats;
 use forebay_admin::rates::{self, Latency, Load};
 use forebay_wire::stats::HostStats;
 use serde_json::json;
 
-use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
-use crate::stats;
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 pub enum Category {
@@ -22,10 +22,10 @@ pub enum Category {
 
 pub async fn run(connection: &Connection, category: Category, seconds: u64, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
-    let before: Vec<HostStats> = stats::sample(&cluster).await?.into_iter().flat_map(|host| host.said).collect();
+    let before: Vec<HostStats> = stats::sample(&cluster).await?.into_iter().flat_map(|host| host.reply).collect();
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let replies = stats::sample(&cluster).await?;
-    let after: Vec<HostStats> = replies.iter().flat_map(|host| host.said.clone()).collect();
+    let after: Vec<HostStats> = replies.iter().flat_map(|host| host.reply.clone()).collect();
     let rates = rates::between(&before, &after);
     let names = replies.iter().map(|host| host.name.as_str());
     let missing: Vec<_> = names.filter(|name| rates.hosts.iter().all(|host| host.name != *name)).collect();

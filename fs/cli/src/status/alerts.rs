@@ -1,12 +1,12 @@
 //! `forebay alerts` and `forebay status --check`.
 
 use forebay_admin::alerts::{self, Alert, Severity};
+use forebay_admin::operations::Connection;
 use forebay_admin::status::{self, Health, Status};
 use forebay_stager::client::StagerClient;
 use forebay_stager::core::printable;
 use serde_json::json;
 
-use crate::connect::Connection;
 use crate::output::Output;
 
 /// Most causes in the line of `--check`.

@@ -2,6 +2,7 @@
 
 use forebay_admin::status::slots::{lacking, progress, slots};
 use forebay_cluster::{metadata_is_fully_replicated, missing_hosts, no_room, replica_count};
+use forebay_stager::core::short_duration;
 use forebay_types::DriveId;
 use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::map::ClusterMap;
@@ -64,7 +65,7 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
         }
         let (done, total, left) = progress(status, slots.iter().copied());
         let percent = (done * 100).checked_div(total).unwrap_or(0);
-        let left = left.map_or_else(String::new, |seconds| format!(", about {} left", duration(seconds)));
+        let left = left.map_or_else(String::new, |seconds| format!(", about {} left", short_duration(seconds)));
         lines.push(format!(
             "{}: {} of {} done ({percent} %), {}/s{left}",
             what.replace("{}", &slots.len().to_string()),
@@ -85,7 +86,7 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
             WaitsFor::Return { left_ms } => format!(
                 "DEGRADED {drive} is down: its {} slots will be rebuilt on other drives unless it returns within {}",
                 waiting.slots,
-                duration(left_ms.div_ceil(1000))
+                short_duration(left_ms.div_ceil(1000))
             ),
             WaitsFor::Spare => format!(
                 "DEGRADED {drive} has {} slots that cannot be rebuilt: every live host already holds a chunk of the \
@@ -135,14 +136,6 @@ fn name(map: &ClusterMap, drive: DriveId) -> String {
     match map.drive(drive).and_then(|entry| map.host(entry.host)) {
         Some(host) => format!("{drive} of {}", host.name),
         None => format!("{drive} (removed)"),
-    }
-}
-
-fn duration(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds.div_ceil(60)),
-        _ => format!("{} h", seconds.div_ceil(3600)),
     }
 }
 

@@ -12,14 +12,15 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt, 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use forebay_admin::operations::{Frontend, invalid};
 use forebay_client::ClientError;
-use forebay_server::uploads::{PackReader, Repository};
+use forebay_mover::uploads::{PackReader, Repository};
 use forebay_tier::upload::{Kind, Node, Time, Tree};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use serde_json::json;
 
-use crate::fs::tier::invalid;
 use crate::output::{Output, bytes};
+use crate::terminal::Terminal;
 
 pub async fn run(repository: &Repository, dir: &Path, output: &Output) -> anyhow::Result<()> {
     let manifest = repository.manifest().await.map_err(ClientError::Tier)?;
@@ -45,7 +46,7 @@ pub async fn run(repository: &Repository, dir: &Path, output: &Output) -> anyhow
         first.get_or_insert(error);
     };
     let (mut inodes, mut packs) = (repository.inodes(&manifest.layers), repository.packs());
-    let (bar, mut files, mut written) = (output.progress(), 0_u64, 0_u64);
+    let (bar, mut files, mut written) = (Terminal { json: output.is_json() }.progress_bar(), 0_u64, 0_u64);
     bar.set_length(manifest.bytes);
     while let Some(node) = inodes.next_file(&tree).await.map_err(ClientError::Tier)? {
         if !is_root && matches!(node.inode.kind, Kind::CharDevice | Kind::BlockDevice) {

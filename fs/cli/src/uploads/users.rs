@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_mover::uploads::Repository;
 use forebay_program::console::printable;
-use forebay_server::uploads::Repository;
 use forebay_tier::evict::key;
 use forebay_wire::tier::TierError;
 
-use crate::connect::Connection;
-use crate::error::UsageError;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::UsageError;
 
 /// How long to wait for the cluster, which may no longer exist.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(8);

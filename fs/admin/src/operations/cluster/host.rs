@@ -1,0 +1,167 @@
+//! Lists, adds, drains and removes storage hosts.
+
+use anyhow::{Context, bail};
+use clap::Args;
+use forebay_client::Cluster;
+use forebay_cluster::missing_hosts;
+use forebay_types::{HostId, Uuid};
+use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, FormingHost};
+
+use super::{ask, change, host_named};
+use crate::operations::{Connection, Operation, UsageError, values};
+use crate::replies::cluster::{HostAddress, HostDrain};
+use crate::replies::{Named, cluster as replies};
+use crate::status;
+use crate::status::Host;
+
+/// List the hosts with their state, space, version and clock offset.
+#[derive(Args)]
+pub struct List {}
+
+impl Operation for List {
+    type Reply = Vec<Host>;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let cluster = connection.cluster()?;
+        cluster.map().await?;
+        let status = status::collect_hosts(&cluster).await;
+        if let Some(error) = &status.error {
+            tracing::warn!("the cluster does not report its state, so only direct replies count: {}", error.reason);
+        }
+        Ok(status.hosts)
+    }
+}
+
+/// Add hosts to the cluster. Each must run forebayd with the cluster key and an empty directory. Run it again to
+/// resume after a failure.
+///
+/// Metadata replicas move to a new host two shards at a time, and new stripes are spread over all hosts. Existing
+/// data moves when balancing or a rebuild needs it (see 'forebay cluster set').
+#[derive(Args)]
+pub struct Add {
+    /// Addresses of the hosts. The default port is 7440.
+    #[arg(required = true, value_name = "HOST[:PORT]", value_parser = values::host)]
+    pub members: Vec<String>,
+}
+
+impl Operation for Add {
+    type Reply = Vec<HostAddress>;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let (cluster, mut added) = (connection.cluster()?, Vec::new());
+        for address in &self.members {
+            let (id, name) = add(&cluster, address).await.with_context(|| format!("host {address}"))?;
+            added.push(HostAddress { id: id.0, name, address: address.clone() });
+        }
+        Ok(added)
+    }
+}
+
+/// Adds a host to the map, and then sends it a `Join` request.
+async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String)> {
+    let ClusterReply::Identity(identity) = ask(cluster, address, &ClusterRequest::Identify).await? else {
+        bail!("unexpected reply from the host to Identify");
+    };
+    let map = cluster.current_map().await?;
+    let name = identity.name.clone();
+    if identity.cluster != Uuid::NIL && identity.cluster != map.cluster {
+        let cluster = identity.cluster.to_string();
+        return Err(UsageError::HostTaken { name, address: address.into(), cluster }.into());
+    }
+    if identity.cluster == map.cluster && map.host(identity.host).is_none() {
+        // The host was removed earlier. Its data is obsolete, and its id is never reused.
+        return Err(UsageError::HostTaken { name, address: address.into(), cluster: map.name.clone() }.into());
+    }
+    let host = FormingHost { name: name.clone(), address: address.into(), drives: identity.drives };
+    let ClusterReply::Host { host, .. } = cluster.administer(AdminRequest::AddHost(host)).await? else {
+        bail!("unexpected reply from the cluster to AddHost");
+    };
+    let map = cluster.current_map().await?;
+    ask(cluster, address, &ClusterRequest::Join { map: Box::new((*map).clone()), you: host }).await?;
+    Ok((host, name))
+}
+
+/// Record the new addresses of hosts. Each must already answer at its new address, where it is identified.
+///
+/// A host keeps its id, drives and metadata replicas. If several hosts have moved, give them all in one command.
+#[derive(Args)]
+pub struct SetAddress {
+    /// The new addresses. The default port is 7440.
+    #[arg(required = true, value_name = "HOST[:PORT]", value_parser = values::host)]
+    pub addresses: Vec<String>,
+}
+
+impl Operation for SetAddress {
+    type Reply = Vec<HostAddress>;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        super::address::record(connection, self.addresses.clone()).await
+    }
+}
+
+/// Check that a host can be stopped now without interrupting service. Exits with 1 and the reasons if not.
+///
+/// Without the host, every metadata shard must keep a majority that has caught up, and all data must stay readable
+/// and writable.
+#[derive(Args)]
+pub struct OkToStop {
+    /// The host's name.
+    pub name: String,
+}
+
+impl Operation for OkToStop {
+    type Reply = replies::OkToStop;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let cluster = connection.cluster()?;
+        let host = host_named(&*cluster.current_map().await?, &self.name)?.id;
+        let reasons = crate::upgrade::reasons_not_to_stop(&cluster, host).await?;
+        Ok(replies::OkToStop { name: self.name.clone(), ok: reasons.is_empty(), reasons })
+    }
+}
+
+/// Stop writing to a host and move its metadata replicas and chunks to other hosts. 'forebay status' shows the
+/// progress.
+///
+/// Its data stays readable while it moves. If every other host already holds a chunk of the same stripes, the drain
+/// cannot finish: add a host first.
+#[derive(Args)]
+pub struct Drain {
+    /// The host's name.
+    pub name: String,
+    /// Stop draining it.
+    #[arg(long)]
+    pub cancel: bool,
+}
+
+impl Operation for Drain {
+    type Reply = HostDrain;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let (cluster, draining) = (connection.cluster()?, !self.cancel);
+        change(&cluster, AdminRequest::DrainHost { name: self.name.clone(), drain: draining }, "a host change").await?;
+        let map = cluster.current_map().await?;
+        let writable_geometry = map.groups.iter().find(|group| group.writable).map(|group| group.geometry.to_string());
+        Ok(HostDrain { name: self.name.clone(), draining, writable_geometry, lacks_hosts: missing_hosts(&map) > 0 })
+    }
+}
+
+/// Remove a drained host from the cluster. Fails while data is left on it.
+#[derive(Args)]
+pub struct Remove {
+    /// The host's name.
+    pub name: String,
+    /// Abandon its chunks if all data can be read without them. They are rebuilt once another host can take them.
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl Operation for Remove {
+    type Reply = Named;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let request = AdminRequest::RemoveHost { name: self.name.clone(), force: self.force };
+        change(&connection.cluster()?, request, "a host change").await?;
+        Ok(Named { name: self.name.clone() })
+    }
+}

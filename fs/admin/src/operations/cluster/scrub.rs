@@ -1,0 +1,172 @@
+//! Asks the hosts to verify their drives, the metadata replicas and the cold data, and collects the results.
+
+use std::time::Duration;
+
+use clap::Args;
+use forebay_client::Cluster;
+use forebay_net::{NetError, call_cluster};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::scrub::{ScrubFindings, ScrubReport, ScrubStatus};
+use futures::future::join_all;
+
+use crate::events::Category;
+use crate::operations::{Connection, Operation};
+use crate::replies::cluster as replies;
+
+/// Timeout for a host's reply.
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval between status requests.
+const POLL: Duration = Duration::from_millis(500);
+
+/// The command stops waiting for a host after more than this many consecutive failed requests.
+const MISSES_MAX: u32 = 20;
+
+/// Verify the checksums of all chunks on the storage hosts' drives.
+#[derive(Args, Clone, Copy)]
+#[command(after_help = "\
+Hosts also scrub on a schedule ('forebay cluster set --scrub-every'). A corrupt or missing chunk is rebuilt from the
+rest of its stripe; 'forebay status' shows stripes that still await repair as LACKING. A metadata replica that the
+majority contradicts is replaced. Files whose cold data or upload is damaged are listed.
+Exit codes: 0 no problems; 1 something was damaged, missing or skipped; for the others see 'forebay --help'.")]
+pub struct Scrub {
+    /// Show the last scrub's results and the current one's progress, without starting one.
+    #[arg(long)]
+    pub status: bool,
+    /// Start a scrub and return without waiting for it.
+    #[arg(long, conflicts_with = "status")]
+    pub no_wait: bool,
+    /// Only check that evicted and uploaded objects exist, as a scheduled scrub does, without downloading them.
+    #[arg(long, conflicts_with = "status")]
+    pub no_cold_reads: bool,
+}
+
+struct Host {
+    name: String,
+    address: String,
+    reply: Result<ScrubStatus, String>,
+    /// Of its last scrub.
+    findings: ScrubFindings,
+}
+
+impl Operation for Scrub {
+    type Reply = replies::Scrub;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let cluster = connection.cluster()?;
+        let map = cluster.refresh().await?;
+        let hosts =
+            join_all(map.hosts.iter().map(|host| one(cluster.clone(), host.name.clone(), host.address.clone(), *self)))
+                .await;
+        let clean = self.no_wait || hosts.iter().all(is_clean);
+        Ok(replies::Scrub { clean, hosts: hosts.iter().map(host_reply).collect() })
+    }
+
+    fn event(&self) -> Option<Category> {
+        (!self.status).then_some(Category::Drive)
+    }
+}
+
+/// Tracks a requested scrub on one host until it ends. There is no deadline while the host replies: the duration
+/// depends on its scrub rate, and the user can interrupt the command.
+#[derive(Default)]
+struct Watch {
+    /// The host's count of ended scrubs once this one is over; `None` until the host has confirmed the request.
+    until: Option<u64>,
+    misses: u32,
+}
+
+impl Watch {
+    /// Whether the next request must ask the host to start a scrub.
+    fn begins(&self) -> bool {
+        self.until.is_none()
+    }
+
+    /// Processes a reply, and returns whether the wait is over.
+    fn on_reply(&mut self, reply: &Result<ScrubStatus, String>) -> bool {
+        let Ok(status) = reply else {
+            self.misses += 1;
+            return self.misses > MISSES_MAX;
+        };
+        self.misses = 0;
+        match self.until {
+            Some(until) if status.ended >= until => return true,
+            // The host has restarted and lost the scrub, so request it again.
+            Some(_) if status.current.is_none() => self.until = None,
+            Some(_) => {}
+            None => self.until = Some(status.ended + 1),
+        }
+        false
+    }
+}
+
+async fn one(cluster: Cluster, name: String, address: String, wanted: Scrub) -> Host {
+    let mut watch = Watch::default();
+    let mut reply = loop {
+        let reply = ask(&cluster, &address, !wanted.status && watch.begins(), !wanted.no_cold_reads).await;
+        if wanted.status || wanted.no_wait || watch.on_reply(&reply) {
+            break reply;
+        }
+        tokio::time::sleep(POLL).await;
+    };
+    let mut findings = ScrubFindings::default();
+    if reply.is_ok() {
+        match crate::status::host_report(&cluster, &address).await {
+            Ok(report) => findings = report.map(|report| report.findings).unwrap_or_default(),
+            Err(error) => reply = Err(error.to_string()),
+        }
+    }
+    Host { name, address, reply, findings }
+}
+
+async fn ask(cluster: &Cluster, address: &str, begin: bool, is_full: bool) -> Result<ScrubStatus, String> {
+    let (peer, plain) = (cluster.peer(address), ClusterRequest::Scrub { begin });
+    let request = if begin && is_full { &ClusterRequest::FullScrub } else { &plain };
+    let reply = match call_cluster(&peer, request, HOST_TIMEOUT).await {
+        Err(NetError::Unsupported { .. }) => call_cluster(&peer, &plain, HOST_TIMEOUT).await,
+        reply => reply,
+    };
+    match reply {
+        Ok(ClusterReply::Scrub(status)) => Ok(*status),
+        Ok(ClusterReply::Error(error)) => Err(error.to_string()),
+        Ok(other) => Err(format!("unexpected reply to Scrub: {other:?}")),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn is_clean(host: &Host) -> bool {
+    let clean = |report: &ScrubReport| report.damaged == 0 && report.absent == 0 && report.left_out.is_empty();
+    host.findings.damage.is_empty() && host.reply.as_ref().is_ok_and(|reply| reply.last.as_ref().is_none_or(clean))
+}
+
+fn pass_reply(report: &ScrubReport) -> replies::ScrubPass {
+    let ScrubReport { begun_s, took_ms, chunks, bytes, damaged, absent, left_out } = report.clone();
+    replies::ScrubPass { begun_s, took_ms, chunks, bytes, damaged, absent, left_out }
+}
+
+fn findings_reply(findings: &ScrubFindings) -> replies::ScrubFindings {
+    let ScrubFindings { shards, cold_extents, uploads, damage } = findings.clone();
+    let damage = damage.into_iter().map(|damage| replies::ScrubDamage {
+        code: damage.kind.code().into(),
+        count: damage.count,
+        examples: damage.examples,
+        remedy: damage.kind.remedy().into(),
+    });
+    replies::ScrubFindings { shards, cold_extents, uploads, damage: damage.collect() }
+}
+
+fn host_reply(host: &Host) -> replies::HostScrub {
+    let reply = host.reply.as_ref().ok();
+    replies::HostScrub {
+        name: host.name.clone(),
+        address: host.address.clone(),
+        last: reply.map(|reply| reply.last.as_ref().map(pass_reply)),
+        current: reply.map(|reply| reply.current.as_ref().map(pass_reply)),
+        findings: reply.map(|_| findings_reply(&host.findings)),
+        error: host.reply.as_ref().err().cloned(),
+    }
+}
+
+#[cfg(test)]
+#[path = "scrub_tests.rs"]
+mod tests;

@@ -1,0 +1,8 @@
+//! Operations on filesystems and their quotas.
+
+pub(crate) mod capacity;
+pub mod delete;
+pub mod fsck;
+pub mod quota;
+pub mod settings;
+pub mod show;

@@ -1,0 +1,193 @@
+//! Takes, lists, deletes and restores snapshots.
+
+pub mod clone;
+pub mod download;
+pub mod schedule;
+pub mod upload;
+mod wait;
+
+use std::time::Duration;
+
+use clap::Args;
+use forebay_client::{ClientError, Cluster};
+use forebay_types::{Cred, Errno, FsId, InodeId};
+use forebay_wire::cluster::ClusterError;
+use forebay_wire::level::Level;
+use forebay_wire::snapshot::{DIRECTORY, SnapshotEntry, SnapshotState};
+use tokio::time::sleep;
+
+pub(crate) use self::wait::WaitExpired;
+use self::wait::{Wait, with_notice};
+use crate::operations::{Connection, Operation, UsageError};
+use crate::replies::filesystems::{ListedSnapshot, Snapshot};
+
+/// How long a mount may still show a deleted snapshot.
+const MOUNT_CACHE: Duration = Duration::from_secs(1);
+
+/// Take a snapshot. Mounts show it read-only under .snapshots/NAME.
+#[derive(Args)]
+pub struct Create {
+    /// The filesystem.
+    pub fs: String,
+    /// The snapshot's name.
+    pub name: String,
+}
+
+impl Operation for Create {
+    type Reply = Snapshot;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let Self { fs, name } = self;
+        let (cluster, id) = connect(connection, fs).await?;
+        need_free_directory_name(connection, fs).await?;
+        let what = format!("snapshot '{name}'");
+        let entry = with_notice(&cluster, &what, cluster.create_snapshot(id, name), &*connection.frontend)
+            .await
+            .map_err(with_remedy(fs))?;
+        Ok(describe(fs, &entry))
+    }
+}
+
+/// List snapshots, with the space that each one alone holds.
+#[derive(Args)]
+pub struct List {
+    /// The filesystem.
+    pub fs: String,
+}
+
+impl Operation for List {
+    type Reply = Vec<ListedSnapshot>;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let (cluster, id) = connect(connection, &self.fs).await?;
+        let space = connection.with_filesystem(&self.fs, async |fs| Ok(fs.snapshot_space().await?)).await?;
+        let catalog = cluster.snapshots(id).await?;
+        let listed = catalog.snapshots.iter().map(|entry| ListedSnapshot {
+            snapshot: describe(&self.fs, entry),
+            state: state_word(entry.state).into(),
+            schedule: entry.schedule.clone(),
+            exclusive_bytes: space.get(&entry.id).copied().unwrap_or(0),
+            jobs: catalog.holds.iter().filter(|(id, _)| *id == entry.id).map(|(_, job)| *job).collect(),
+        });
+        Ok(listed.collect())
+    }
+}
+
+/// Delete a snapshot, and free the space that it alone holds.
+#[derive(Args)]
+pub struct Delete {
+    /// The filesystem.
+    pub fs: String,
+    /// The snapshot's name.
+    pub name: String,
+    /// Delete it even if jobs have it as an input. Their reads then fail.
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+impl Operation for Delete {
+    type Reply = Snapshot;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let Self { fs, name, force, wait } = self;
+        let (cluster, id) = connect(connection, fs).await?;
+        let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
+        let work = cluster.begin_snapshot_deletion(entry.id, *force).await?;
+        let what = format!("the deletion of snapshot '{name}'");
+        // The mounts' caches expire while the shards work.
+        let expired = sleep(MOUNT_CACHE);
+        wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;
+        expired.await;
+        Ok(describe(fs, &entry))
+    }
+}
+
+/// Return a filesystem to the state of a snapshot. It must not be mounted, and its stager must be stopped.
+#[derive(Args)]
+pub struct Restore {
+    /// The filesystem.
+    pub fs: String,
+    /// The snapshot's name.
+    pub name: String,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+impl Operation for Restore {
+    type Reply = Snapshot;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let Self { fs, name, yes, wait } = self;
+        let (cluster, id) = connect(connection, fs).await?;
+        let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
+        let warning = format!("This undoes every change to filesystem '{fs}' since snapshot '{name}'.");
+        if !yes && !connection.frontend.confirm(&warning, fs)? {
+            return Err(UsageError::RestoreNotConfirmed { fs: fs.clone() }.into());
+        }
+        let work = cluster.begin_restore(entry.id).await?;
+        let what = format!("the restore of filesystem '{fs}'");
+        wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;
+        Ok(describe(fs, &entry))
+    }
+}
+
+/// Connects to the cluster and looks up a filesystem, without opening a session.
+async fn connect(connection: &Connection, fs: &str) -> anyhow::Result<(Cluster, FsId)> {
+    let cluster = connection.cluster()?;
+    cluster.require_level(Level::TWO, "a snapshot").await?;
+    let map = cluster.current_map().await?;
+    match map.filesystems.iter().find(|entry| entry.given_name() == fs) {
+        Some(entry) => Ok((cluster, entry.id)),
+        None => {
+            let names: Vec<&str> = map.filesystems.iter().map(|entry| entry.given_name()).collect();
+            let have = if names.is_empty() { "none".into() } else { names.join(", ") };
+            Err(UsageError::UnknownFilesystem { fs: fs.into(), have }.into())
+        }
+    }
+}
+
+/// Adds the filesystem and a remedy to an error about the name of a snapshot or a schedule.
+fn with_remedy(fs: &str) -> impl FnOnce(ClientError) -> anyhow::Error {
+    let fs = fs.to_owned();
+    move |error| match error {
+        ClientError::Cluster(ClusterError::NotFound { what, name }) if what == "snapshot" => {
+            UsageError::UnknownSnapshot { fs, name }.into()
+        }
+        ClientError::Cluster(ClusterError::NotFound { what, name }) if what == "schedule" => {
+            UsageError::UnknownSchedule { fs, name }.into()
+        }
+        ClientError::Cluster(ClusterError::Exists { what, name }) if what == "snapshot" => {
+            UsageError::SnapshotExists { fs, name }.into()
+        }
+        error => error.into(),
+    }
+}
+
+/// Fails if the filesystem's root has a real entry with the name under which mounts show snapshots.
+async fn need_free_directory_name(connection: &Connection, name: &str) -> anyhow::Result<()> {
+    let fs = connection.filesystem(name).await?;
+    let found = fs.lookup(&Cred::ROOT, InodeId::ROOT, DIRECTORY.as_bytes()).await;
+    fs.abandon().await;
+    match found {
+        Ok(_) => Err(UsageError::SnapshotDirectoryTaken { fs: name.into() }.into()),
+        Err(ClientError::Posix(Errno::NoEntry)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn state_word(state: SnapshotState) -> &'static str {
+    match state {
+        SnapshotState::Creating => "creating",
+        SnapshotState::Ready => "ready",
+        SnapshotState::Deleting => "deleting",
+    }
+}
+
+fn describe(fs: &str, entry: &SnapshotEntry) -> Snapshot {
+    Snapshot { id: entry.id.snapshot_number(), filesystem: fs.into(), name: entry.name.clone(), time_s: entry.time_s }
+}

@@ -1,0 +1,163 @@
+//! Makes a filesystem from an uploaded snapshot.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use forebay_client::{ClientError, Filesystem};
+use forebay_mover::uploads::Repository;
+use forebay_object::Tier;
+use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator};
+use forebay_types::{Cred, Errno, InodeId, TierId};
+use forebay_wire::cluster::AdminRequest;
+use forebay_wire::level::Level;
+use forebay_wire::store::{StoreAuth, StoreSettings};
+use forebay_wire::tier::{Progress, TaskSpec};
+
+use crate::events::Category;
+use crate::operations::filesystem::settings::New;
+use crate::operations::tier::StoreFlags;
+use crate::operations::tier::attach::{NewTier, add};
+use crate::operations::{Connection, Operation, invalid};
+use crate::replies::tiers as replies;
+
+/// The name of the tier through which the filesystem reads the upload.
+pub const TIER: &str = "download";
+
+/// How long a download waits for a look at the manifest. Only the storage hosts need to reach the store.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Create a filesystem from an uploaded snapshot. Data is recalled when it is first read.
+#[derive(Args)]
+pub struct Download {
+    /// A name for the new filesystem.
+    pub name: String,
+    #[command(flatten)]
+    upload: Box<StoredUpload>,
+    #[command(flatten)]
+    new: New,
+}
+
+impl Operation for Download {
+    type Reply = replies::Download;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let (Self { name, upload, .. }, mut new) = (self, self.new.clone());
+        let locator = upload.locator()?;
+        // Refuse wrong flags before anything is created.
+        upload.settings()?;
+        connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
+        let cluster = connection.cluster()?;
+        cluster.require_level(Level::TWO, "downloading a snapshot").await?;
+        if cluster.current_map().await?.filesystem(name).is_none() {
+            new.encrypt = new.encrypt || upload.is_known_encrypted().await;
+            new.create(connection, name, None).await?;
+        } else {
+            new.need_same(&cluster, name).await?;
+        }
+        let work = async |fs: &Filesystem| Ok((fs.id().0, fill(connection, fs, &locator, &upload.store).await?));
+        let (id, done) = connection.with_filesystem(name, work).await?;
+        let (files, bytes, warning) = (done.done_files, done.done_bytes, connection.open_tier_warning(&locator.root));
+        Ok(replies::Download { id, name: name.clone(), locator: locator.to_string(), files, bytes, warning })
+    }
+
+    fn event(&self) -> Option<Category> {
+        Some(Category::Tier)
+    }
+}
+
+async fn fill(
+    connection: &Connection,
+    fs: &Filesystem,
+    locator: &Locator,
+    store: &StoreFlags,
+) -> anyhow::Result<Progress> {
+    let (name, manifest) = (fs.name(), locator.manifest_key());
+    if !may_fill(fs, &manifest).await? {
+        return Err(invalid(format!("filesystem '{name}' exists and is not empty: choose another name")));
+    }
+    let unfinished = || format!("the download is incomplete (run it again, or 'forebay fs delete {name}')");
+    let tier = attach(fs, locator, store).await.with_context(unfinished)?;
+    let spec = TaskSpec::Download { fs: fs.id(), tier, manifest };
+    let done = super::upload::run_with_progress(fs.cluster(), spec, connection).await.with_context(unfinished)?;
+    match fs.removexattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await {
+        Ok(()) | Err(ClientError::Posix(Errno::NoData)) => Ok(done),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether the filesystem is empty, or has an unfinished download of this manifest.
+async fn may_fill(fs: &Filesystem, manifest: &str) -> Result<bool, ClientError> {
+    match fs.getxattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await {
+        Ok(state) => Ok(state.strip_suffix(DOWNLOADED.as_bytes()).unwrap_or(&state[..]) == manifest.as_bytes()),
+        Err(ClientError::Posix(Errno::NoData)) => {
+            let (entries, _) = fs.readdir(&Cred::ROOT, InodeId::ROOT, 0, 3, false).await?;
+            Ok(entries.iter().all(|entry| matches!(&entry.name[..], b"." | b"..")))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Attaches the upload's store. If an earlier run has attached it, the flags update its settings.
+async fn attach(fs: &Filesystem, locator: &Locator, store: &StoreFlags) -> anyhow::Result<TierId> {
+    let (cluster, url) = (fs.cluster(), locator.root.clone());
+    let map = cluster.current_map().await?;
+    let Some(known) = map.tiers.iter().find(|tier| tier.fs == fs.id() && tier.name == TIER) else {
+        let new = NewTier { fs: fs.name().to_owned(), name: TIER.to_owned(), url, id: None, create: false };
+        return Ok(add(cluster, new, store).await?.0);
+    };
+    if known.url.trim_end_matches('/') != url {
+        return Err(invalid(format!("its tier '{TIER}' is {}, but the upload is in {url}", known.url)));
+    }
+    let options = store.options(&url, true)?;
+    if !options.is_empty() && !url.starts_with("file:") {
+        let request = AdminRequest::UpdateTier { fs: fs.name().to_owned(), name: TIER.to_owned(), options };
+        cluster.administer(request).await?;
+    }
+    Ok(known.id)
+}
+
+/// An upload, and how to reach its store.
+#[derive(Args)]
+pub struct StoredUpload {
+    /// The URL that 'forebay fs snapshot upload' printed.
+    locator: String,
+    #[command(flatten)]
+    store: StoreFlags,
+}
+
+impl StoredUpload {
+    fn locator(&self) -> anyhow::Result<Locator> {
+        Locator::parse(&self.locator).map_err(|fault| invalid(fault.0))
+    }
+
+    /// Returns the checked settings of the store.
+    fn settings(&self) -> anyhow::Result<StoreSettings> {
+        let url = self.locator()?.root;
+        let options = self.store.options(&url, true)?;
+        if url.starts_with("file:") && !options.is_empty() {
+            return Err(invalid(format!("{url} is a directory: leave out the settings of an object store")));
+        }
+        let settings = StoreSettings::default().with(options);
+        forebay_object::remote::check_settings(&url, &settings).map_err(ClientError::Tier)?;
+        Ok(settings)
+    }
+
+    /// Whether this machine can read the manifest, and that has a key. A provider's credentials are only the hosts'.
+    async fn is_known_encrypted(&self) -> bool {
+        use StoreAuth as A;
+        let is_of_hosts =
+            |auth| matches!(auth, A::Process { .. } | A::Instance { .. } | A::Container { .. } | A::WebIdentity { .. });
+        let usable = self.settings().ok().filter(|settings| !is_of_hosts(settings.auth.clone()));
+        let Some(repository) = usable.and_then(|_| self.open().ok()) else { return false };
+        let read = tokio::time::timeout(LOOK_TIMEOUT, repository.manifest()).await;
+        matches!(read, Ok(Ok(manifest)) if manifest.key.is_some())
+    }
+
+    /// Opens its repository from this machine.
+    pub fn open(&self) -> anyhow::Result<Repository> {
+        let locator = self.locator()?;
+        let tier = Tier::open_with(&locator.root, &self.settings()?, None).map_err(ClientError::Tier)?;
+        Ok(Repository::new(tier, locator))
+    }
+}

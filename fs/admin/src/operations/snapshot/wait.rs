@@ -1,0 +1,87 @@
+//! Waits for work on a snapshot that the cluster finishes by itself, which takes as long as a shard is down.
+
+use std::future::pending;
+use std::time::Duration;
+
+use anyhow::Context;
+use forebay_client::{ClientError, Cluster};
+use forebay_wire::map::{HostEntry, HostState};
+use tokio::time::{sleep, timeout};
+
+use crate::operations::{Frontend, values};
+
+/// How long a command waits before it says what it waits for.
+const NOTICE_AFTER: Duration = Duration::from_secs(5);
+/// Timeout for the map that shows which hosts are down.
+const MAP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// `--timeout` expired, which has exit code 7.
+#[derive(Debug, thiserror::Error)]
+#[error("--timeout expired: {waiting}; the work goes on, and 'forebay events' shows when it has ended")]
+pub struct WaitExpired {
+    waiting: String,
+}
+
+#[derive(clap::Args)]
+pub(super) struct Wait {
+    /// Exit with code 7 after waiting this many seconds for the metadata shards. The work goes on.
+    #[arg(long, value_name = "SECONDS", value_parser = values::seconds)]
+    timeout: Option<u64>,
+}
+
+impl Wait {
+    /// Awaits the end of work that the cluster has accepted. `what` names it, as in "the restore of filesystem 'a'".
+    pub(super) async fn until_done(
+        &self,
+        cluster: &Cluster,
+        what: &str,
+        done: impl Future<Output = Result<(), ClientError>>,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<()> {
+        let limit = self.timeout.map_or(Duration::MAX, Duration::from_secs);
+        match timeout(limit, with_notice(cluster, what, done, frontend)).await {
+            Ok(ended) => ended.with_context(|| format!("{what} has begun and goes on, but its state is unknown")),
+            Err(_) => Err(WaitExpired { waiting: waiting_text(cluster, what).await }.into()),
+        }
+    }
+}
+
+/// Awaits `work`, and says what it waits for if that takes long.
+pub(super) async fn with_notice<T>(
+    cluster: &Cluster,
+    what: &str,
+    work: impl Future<Output = T>,
+    frontend: &dyn Frontend,
+) -> T {
+    let notice = async {
+        sleep(NOTICE_AFTER).await;
+        let waiting = waiting_text(cluster, what).await;
+        frontend.notice(&format!("{waiting}; the work goes on if you interrupt this command"));
+        pending::<T>().await
+    };
+    tokio::select! {
+        result = work => result,
+        result = notice => result,
+    }
+}
+
+async fn waiting_text(cluster: &Cluster, what: &str) -> String {
+    let cause = match timeout(MAP_TIMEOUT, cluster.current_map()).await {
+        Ok(Ok(map)) => describe_hosts(&map.hosts),
+        Ok(Err(_)) | Err(_) => "the cluster does not reply; see 'forebay status'".to_owned(),
+    };
+    format!("{what} is waiting for the metadata shards ({cause})")
+}
+
+fn describe_hosts(hosts: &[HostEntry]) -> String {
+    let down: Vec<&str> =
+        hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
+    if down.is_empty() {
+        return "all hosts are up".to_owned();
+    }
+    format!("hosts that are down: {}; see 'forebay status'", down.join(", "))
+}
+
+#[cfg(test)]
+#[path = "wait_tests.rs"]
+mod tests;

@@ -1,0 +1,30 @@
+use forebay_testbed::{Plan, Testbed};
+
+use super::*;
+use crate::api::Request;
+use crate::operations::exit;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unfinished_wait_says_why_and_that_the_work_goes_on() {
+    let bed = Testbed::start(Plan::THREE).await;
+    let (cluster, request) = (bed.cluster("admin"), Request::default());
+    let (brief, endless) = (Wait { timeout: Some(0) }, Wait { timeout: None });
+
+    let expired = brief.until_done(&cluster, "the restore", pending(), &request).await.unwrap_err();
+    let text = expired.to_string();
+    assert!(text.contains("the restore is waiting for the metadata shards") && text.contains("goes on"), "{text}");
+    assert_eq!(exit::code(&expired), 7);
+
+    let unreachable = async { Err(ClientError::TimedOut { timeout_ms: 1, reason: "no leader".into() }) };
+    let lost = endless.until_done(&cluster, "the restore", unreachable, &request).await.unwrap_err();
+    assert!(lost.to_string().contains("the restore has begun and goes on"), "{lost}");
+    assert_eq!(exit::code(&lost), 8);
+
+    let mut hosts = cluster.current_map().await.unwrap().hosts.clone();
+    for host in &mut hosts {
+        host.state = HostState::Up;
+    }
+    assert_eq!(describe_hosts(&hosts), "all hosts are up");
+    hosts[1].state = HostState::Down;
+    assert_eq!(describe_hosts(&hosts), format!("hosts that are down: {}; see 'forebay status'", hosts[1].name));
+}
