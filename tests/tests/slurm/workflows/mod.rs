@@ -2,6 +2,7 @@
 
 mod burst_buffer;
 mod chains;
+mod configless;
 mod engines;
 mod job;
 mod soak;
