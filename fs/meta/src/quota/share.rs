@@ -97,13 +97,13 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
         let all = parts.len() as u128 * even + GROWING_WEIGHT * grown;
         move |part: &Part| (u128::from(spare) * (even + GROWING_WEIGHT * u128::from(part.grown)) / all) as u64
     };
-    // While a request is waiting, reclaim even small amounts of unused budget.
-    let waits = parts.iter().any(|part| part.need > 0);
-    let worth = if waits { 0 } else { spare / (parts.len().max(1) as u64 * WORTH_CHANGING) };
-    let unused = |part: &Part| if part.need > 0 { 0 } else { part.up_to().saturating_sub(part.used) };
-    let all_unused = parts.iter().map(unused).fold(0, u64::saturating_add);
     // Allocated budget stays allocated until its shard has applied a smaller one.
     let given = parts.iter().map(|part| part.up_to().max(part.used)).fold(0, u64::saturating_add);
+    // While a request is waiting, or after the limit was lowered, reclaim even small amounts of unused budget.
+    let is_short = given > limit || parts.iter().any(|part| part.need > 0);
+    let worth = if is_short { 0 } else { spare / (parts.len().max(1) as u64 * WORTH_CHANGING) };
+    let unused = |part: &Part| if part.need > 0 { 0 } else { part.up_to().saturating_sub(part.used) };
+    let all_unused = parts.iter().map(unused).fold(0, u64::saturating_add);
     let mut left = limit.saturating_sub(given);
     let allow = |part: &Part| {
         let (now, wish) = (part.up_to(), part.used.saturating_add(met(part)).saturating_add(share(part)));

@@ -90,6 +90,17 @@ proptest! {
     }
 
     #[test]
+    fn a_lowered_limit_holds_after_one_round(limit in 1_000_u64..1_000_000, percent in 50_u64..100, used in 0_u64..100) {
+        let mut shards = Shards::new();
+        shards.round(limit, false);
+        shards.add(0, used);
+        shards.round(limit, false);
+        let lower = limit * percent / 100;
+        shards.round(lower, false);
+        prop_assert!(shards.given() <= lower, "{} of {lower}", shards.given());
+    }
+
+    #[test]
     fn request_succeeds_if_and_only_if_it_fits_the_limit(
         limit in 1_u64..1_000_000,
         adds in proptest::collection::vec((0..SHARDS, 1_u64..100_000), 1..60),
