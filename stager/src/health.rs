@@ -1,15 +1,19 @@
 //! The stager's report about itself, from which `forebay alerts` raises its alerts.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_wire::report::StagerHealth;
 
-/// Calls to Slurm may fail for this long, as during a restart of its controller, before an alert is raised.
+use crate::inspect::Inspect;
+
+/// Calls may fail for this long, as during a restart of Slurm's controller, before an alert is raised.
 const GRACE: Duration = Duration::from_secs(60);
 /// A failure is forgotten after this long without another try. It is longer than the default backoff, so the job is gone.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
+/// Time between two trials of the filesystem.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Failures of one kind of call, since its last success.
 #[derive(Default)]
@@ -57,9 +61,22 @@ pub(crate) struct Probes {
     pub journal: Option<PathBuf>,
     /// Why the network port is not open.
     pub network_error: Option<String>,
+    filesystem: Arc<Outage>,
 }
 
 impl Probes {
+    /// Keeps trying the filesystem, because an idle stager would not notice that its credential was revoked.
+    pub async fn try_filesystem(self, fs: Arc<dyn Inspect>) {
+        loop {
+            // Nothing announces that access is lost or back.
+            tokio::time::sleep(TRIAL_INTERVAL).await;
+            match fs.capacity().await {
+                Ok(_) => self.filesystem.succeeded(Instant::now()),
+                Err(error) => self.filesystem.failed(Instant::now(), error.to_string()),
+            };
+        }
+    }
+
     pub fn report(&self, release_error: Option<String>) -> StagerHealth {
         let disk = self.journal.as_ref().and_then(|path| nix::sys::statvfs::statvfs(path).ok());
         let bytes =
@@ -69,6 +86,7 @@ impl Probes {
         let network_error = self.network_error.clone();
         StagerHealth {
             release_error,
+            filesystem_error: self.filesystem.error(Instant::now()),
             network_error,
             journal_disk_bytes,
             journal_free_bytes,

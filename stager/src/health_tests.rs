@@ -18,7 +18,7 @@ fn failures_are_reported_once_they_last_and_until_a_call_succeeds_or_none_is_tri
 
 #[test]
 fn the_report_has_the_journal_s_disk_and_the_open_files() {
-    let report = Probes { journal: Some(std::env::temp_dir()), network_error: None }.report(None);
+    let report = Probes { journal: Some(std::env::temp_dir()), ..Probes::default() }.report(None);
     assert!(report.journal_disk_bytes > 0 && report.journal_free_bytes <= report.journal_disk_bytes, "{report:?}");
     assert!((3..report.open_files_limit).contains(&report.open_files), "{report:?}");
 }

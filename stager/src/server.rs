@@ -157,6 +157,10 @@ impl Server {
 
     /// Serves until dropped.
     pub async fn run(self) {
+        let mut trials = tokio::task::JoinSet::new();
+        if let Some(fs) = self.service.inspector.clone() {
+            trials.spawn(self.service.probes.clone().try_filesystem(fs));
+        }
         let (users, root) = (Slots::new(CALLERS), Slots::new(CALLERS));
         loop {
             let stream = match self.listener.accept().await {

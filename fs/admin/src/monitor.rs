@@ -22,6 +22,10 @@ use crate::status::{Collector, Status};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// An alert is raised or cleared once this many samples in a row agree.
 const STEADY_SAMPLES: u32 = 3;
+/// The alerts about a daemon that does not respond.
+const SILENT: [&str; 3] = ["stager-away", "host-down", "host-unreachable"];
+/// The starts of the alerts whose cause can stop a daemon, and that only its own report can clear.
+const SELF_REPORTED: [&str; 3] = ["journal-disk-", "metadata-disk-", "open-files-"];
 /// Maximum number of alert events that wait for the cluster to respond.
 const BACKLOG: usize = 1_024;
 
@@ -63,7 +67,12 @@ impl Raised {
     fn update(&mut self, alerts: &[Alert], is_complete: bool) -> Vec<AlertEvent> {
         let now: BTreeMap<_, _> = alerts.iter().map(|one| (format!("{} {}", one.code, one.subject), one)).collect();
         let raised = now.iter().filter(|(key, alert)| self.active.get(*key) != Some(&alert.severity));
-        let cleared = self.active.keys().filter(|key| is_complete && !now.contains_key(*key));
+        let is_unknown = |key: &str| {
+            let (code, daemon) = key.split_once(' ').unwrap_or_default();
+            let is_silent = alerts.iter().any(|alert| alert.subject == daemon && SILENT.contains(&alert.code));
+            is_silent && SELF_REPORTED.iter().any(|start| code.starts_with(start))
+        };
+        let cleared = self.active.keys().filter(|key| is_complete && !now.contains_key(*key) && !is_unknown(key));
         let changed: Vec<String> = raised.map(|(key, _)| key).chain(cleared).cloned().collect();
         let (before, mut events) = (std::mem::take(&mut self.differing), Vec::new());
         for key in changed {

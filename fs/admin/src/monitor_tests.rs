@@ -18,6 +18,15 @@ fn steady_alerts_are_raised_and_cleared_once_even_across_a_restart() {
 }
 
 #[test]
+fn a_full_disk_stays_raised_while_its_daemon_is_away() {
+    let (subject, none) = (|| "stager".to_owned(), String::new);
+    let alert = |code| Alert { code, severity: Severity::Critical, subject: subject(), cause: none(), remedy: none() };
+    let mut raised = Raised::default();
+    let mut feed = |alerts: &[Alert]| (0..9).flat_map(|_| raised.update(alerts, true)).count();
+    assert_eq!([feed(&[alert("journal-disk-full")]), feed(&[alert("stager-away")]), feed(&[])], [1, 1, 2]);
+}
+
+#[test]
 fn history_is_bounded() {
     let mut history = History::default();
     for step in 1..=3_000 {

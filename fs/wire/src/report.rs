@@ -27,6 +27,8 @@ pub struct HostReport {
 pub struct StagerHealth {
     /// Why it cannot release jobs, if that has lasted longer than a restart of Slurm's controller does.
     pub release_error: Option<String>,
+    /// Why it cannot use its filesystem, if that has lasted for a minute.
+    pub filesystem_error: Option<String>,
     /// Why it does not listen for commands from other hosts, although it should.
     pub network_error: Option<String>,
     /// The size of the filesystem that holds its journal; 0 if it is unknown.

@@ -32,6 +32,12 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     if let Some(state) = &status.stager {
         stager(state, found);
+        // While the cluster is down, its own alert says so.
+        if let (Some(error), None) = (&state.health.filesystem_error, &status.error) {
+            let cause = format!("the stager cannot use its filesystem, so nothing is staged: {error}");
+            let remedy = "check the storage hosts, the stager's credential ([storage] key_file) and its export rule";
+            found.add(Critical, "stager-disconnected", "stager", cause, remedy);
+        }
     }
     if let Some(error) = &status.webhook_error {
         found.add(Warning, "webhook-failing", "admin", error.clone(), "events are kept, and are sent once it works");
@@ -85,7 +91,10 @@ fn stager(stager: &Stager, found: &mut Findings) {
         found.add(Warning, "outputs-parked", "stager", cause, remedy);
     }
     if stager.blocked_jobs > 0 {
-        let cause = format!("a failure of the infrastructure blocks {}", count(stager.blocked_jobs, "job"));
+        let mut cause = format!("a failure of the infrastructure blocks {}", count(stager.blocked_jobs, "job"));
+        if let Some(first) = stager.queue.iter().find(|job| job.phase == "WAIT_INFRA") {
+            cause += &format!("; job {}: {}", first.job, first.comment);
+        }
         found.add(Warning, "staging-blocked", "stager", cause, "fix the cause that 'forebay job status' shows");
     }
 }

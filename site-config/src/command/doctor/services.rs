@@ -120,6 +120,12 @@ pub fn check_stager(config: &SiteConfig, file: &Path, report: &mut Report) -> bo
             let cause = format!("the stager cannot read the job list: {}", text(&reply["pong"]["slurm_error"]));
             report.fail("stager", cause, "run squeue as root; check slurmctld, munge and [slurm] in site.toml");
         }
+        Ok(reply) if reply["pong"]["health"]["filesystem_error"].is_string() => {
+            let error = text(&reply["pong"]["health"]["filesystem_error"]);
+            let remedy = "check the storage hosts, the stager's credential ([storage] key_file) and its export rule";
+            report.fail("stager", format!("the stager cannot use its filesystem: {error}"), remedy);
+            return false;
+        }
         Ok(reply) if reply["pong"]["version"] == RELEASE => {
             report.pass("stager", format!("release {RELEASE} responds"))
         }
