@@ -12,6 +12,7 @@ mod error;
 pub mod exit;
 pub mod filesystem;
 pub mod job;
+mod sessions;
 pub mod snapshot;
 mod task;
 pub mod tier;
@@ -23,6 +24,7 @@ use serde::Serialize;
 
 pub use self::connection::{Connection, ConnectionFlags, client_name};
 pub use self::error::{Refused, UsageError, invalid};
+pub use self::sessions::Sessions;
 use crate::events::Category;
 
 /// The inputs of an operation. Run it with [`Connection::perform`].

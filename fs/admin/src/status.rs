@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::collector::{Collector, collect, collect_hosts};
+pub(crate) use self::probe::SAMPLING_CLIENT;
 pub use self::probe::host_report;
 pub use self::probe::{filesystem_usage, tier_status};
 pub use self::stager::{ParkedOutput, Stager, StagingJob};

@@ -14,6 +14,7 @@ mod events;
 mod exit;
 mod fs;
 mod fsck;
+mod interrupt;
 mod job;
 mod local;
 mod output;
@@ -33,6 +34,7 @@ use forebay_admin::operations::filesystem::fsck::Check;
 use forebay_admin::operations::{Connection, ConnectionFlags};
 use forebay_program::processor::{self, Library};
 
+use crate::interrupt::Interrupt;
 use crate::output::Output;
 use crate::terminal::Terminal;
 
@@ -153,8 +155,13 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
         Command::Local(command) => local::run(&connection, command, output),
         Command::Block(command) => block::run(command, output).map(|()| 0),
         other => {
+            let opens_sessions = matches!(other, Command::Fs(_) | Command::Fsck(_) | Command::S3(_));
+            let interrupt = opens_sessions.then(Interrupt::block).flatten();
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-            runtime.block_on(async {
+            if let Some(interrupt) = interrupt {
+                interrupt.watch(connection.sessions.clone(), runtime.handle().clone())?;
+            }
+            let result = runtime.block_on(async {
                 match other {
                     Command::Status { check: true, .. } => return Ok(status::alerts::check(&connection, output).await),
                     Command::Alerts(arguments) => status::alerts::run(&connection, arguments, output).await,
@@ -185,7 +192,9 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                 }?;
                 Ok(0)
-            })
+            });
+            Interrupt::yield_to_signal();
+            result
         }
     }
 }

@@ -123,13 +123,17 @@ impl Invocation {
         let (mut sender, receiver) = oneshot::channel();
         let Self { arguments, description, files } = self;
         let work = move || {
-            let operation = start(arguments, Connection::new(flags, Request { actor, description }));
+            let connection = Connection::new(flags, Request { actor, description });
+            let (sessions, operation) = (connection.sessions.clone(), start(arguments, connection));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let result = runtime.map_err(|error| cannot_start(&error)).and_then(|runtime| {
                 runtime.block_on(async {
                     tokio::select! {
                         result = operation => result,
-                        () = sender.closed() => Err(Problem::internal("the operation was cancelled")),
+                        () = sender.closed() => {
+                            sessions.end_all().await;
+                            Err(Problem::internal("the operation was cancelled"))
+                        }
                     }
                 })
             });

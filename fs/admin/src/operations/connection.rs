@@ -11,7 +11,7 @@ use forebay_site_config::SiteConfig;
 use forebay_stager::client::StagerClient;
 use forebay_wire::stager::{DEFAULT_SOCKET, StagerReply, StagerRequest};
 
-use super::{Frontend, Operation, UsageError, values};
+use super::{Frontend, Operation, Sessions, UsageError, values};
 use crate::events::{self, Category, Severity};
 
 /// How long a command retries a request before it fails.
@@ -39,6 +39,8 @@ pub struct Connection {
     pub flags: ConnectionFlags,
     /// What started the command or the request.
     pub frontend: Box<dyn Frontend>,
+    /// The sessions that were opened through this connection.
+    pub sessions: Sessions,
     /// The last cluster handle. It already knows the leader and is connected, so an event takes one round trip.
     last: Mutex<Option<Cluster>>,
 }
@@ -46,7 +48,7 @@ pub struct Connection {
 impl Connection {
     /// Creates a connection. Nothing is read or contacted yet.
     pub fn new(flags: ConnectionFlags, frontend: impl Frontend + 'static) -> Self {
-        Self { flags, frontend: Box::new(frontend), last: Mutex::default() }
+        Self { flags, frontend: Box::new(frontend), sessions: Sessions::default(), last: Mutex::default() }
     }
 
     /// Runs an operation, and records its event.
@@ -168,7 +170,8 @@ impl Connection {
     /// Opens a filesystem with a new session.
     pub async fn filesystem(&self, name: &str) -> anyhow::Result<Filesystem> {
         let cluster = self.cluster()?;
-        Filesystem::mount(&cluster, name, &client_name()).await.with_context(|| format!("filesystem '{name}'"))
+        let fs = Filesystem::mount(&cluster, name, &client_name()).await;
+        fs.inspect(|fs| self.sessions.add(fs)).with_context(|| format!("filesystem '{name}'"))
     }
 
     /// Runs `work` in a new session, and ends that also after an error. Until a session expires, it would make a
@@ -180,7 +183,7 @@ impl Connection {
     ) -> anyhow::Result<T> {
         let fs = self.filesystem(name).await?;
         let result = work(&fs).await;
-        fs.abandon().await;
+        self.sessions.end(&fs).await;
         result
     }
 }

@@ -129,7 +129,7 @@ impl Operation for Restore {
         if !yes && !connection.frontend.confirm(&warning, fs)? {
             return Err(UsageError::RestoreNotConfirmed { fs: fs.clone() }.into());
         }
-        let work = cluster.begin_restore(entry.id).await?;
+        let work = super::sessions::once_unused(async || cluster.begin_restore(entry.id).await).await?;
         let what = format!("the restore of filesystem '{fs}'");
         wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;
         Ok(describe(fs, &entry))

@@ -17,6 +17,8 @@ use tokio::time::timeout;
 
 use super::{ClusterFailure, Host, Status, Tier, Usage};
 
+/// The client name of the session in which a filesystem's usage is measured.
+pub(crate) const SAMPLING_CLIENT: &str = "forebay-status";
 /// Timeout for the first map. Each address that does not respond takes 5 s of it.
 const MAP_TIMEOUT: Duration = Duration::from_secs(16);
 /// Timeout for the cluster group's report. It covers an election.
@@ -128,7 +130,7 @@ fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i
 
 /// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass.
 pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, Option<String>), ClientError> {
-    let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, "forebay-status")).await?;
+    let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, SAMPLING_CLIENT)).await?;
     let policy_error = async {
         // A filesystem without a policy has no report.
         let stored = fs.getxattr(&Cred::ROOT, fs.root(), REPORT_XATTR.as_bytes()).await.ok();

@@ -1,23 +1,17 @@
 //! Deletes a filesystem. Every step can be repeated, so a second run finishes an interrupted one.
 
-use std::time::{Duration, Instant};
-
 use anyhow::Context;
 use clap::Args;
 use forebay_client::{ClientError, Cluster, Filesystem};
-use forebay_types::{FsId, TierId};
+use forebay_types::TierId;
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 use forebay_wire::tier::TaskSpec;
 
+use crate::operations::sessions::once_unused;
 use crate::operations::{Connection, Operation, UsageError, task, tier};
 use crate::replies::filesystems::DeletedFilesystem;
-
-/// How long a client that has just been unmounted may take to close its session.
-const CLOSING: Duration = Duration::from_secs(2);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const OBJECTS_REMAIN: &str = "cannot delete its evicted objects, which --keep-objects skips";
 
@@ -57,7 +51,7 @@ impl Operation for Delete {
             return Err(UsageError::NotConfirmed { fs: name.into() }.into());
         }
         need_no_cold_clone(&cluster, entry).await?;
-        begin(&cluster, id).await?;
+        once_unused(async || cluster.administer(AdminRequest::DeleteFs { fs: id, finish: false }).await).await?;
         let deleted_objects = finish(&cluster, entry, self)
             .await
             .with_context(|| format!("filesystem '{name}' is partly deleted; run 'forebay fs delete {name}' again"))?;
@@ -79,18 +73,6 @@ async fn need_no_cold_clone(cluster: &Cluster, entry: &FsEntry) -> Result<(), Cl
     match tier::users::in_clones(cluster, entry.id, &tiers).await? {
         Some(found) => Err(ClusterError::InUse { name, reason: format!("its cold tier is in use: {found}") }.into()),
         None => Ok(()),
-    }
-}
-
-async fn begin(cluster: &Cluster, fs: FsId) -> Result<(), ClientError> {
-    let started = Instant::now();
-    loop {
-        match cluster.administer(AdminRequest::DeleteFs { fs, finish: false }).await {
-            Err(ClientError::Cluster(ClusterError::InUse { .. })) if started.elapsed() < CLOSING => {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            result => return result.map(drop),
-        }
     }
 }
 
