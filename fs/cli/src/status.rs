@@ -252,16 +252,17 @@ fn as_text(
     let corrupt: u64 = status.drives.iter().map(|stats| stats.corrupt_chunks).sum();
     let (total, free): (u64, u64) =
         status.drives.iter().fold((0, 0), |(t, f), s| (t + s.capacity_bytes, f + s.free_bytes));
+    let spare = spare_hosts(map);
     let mut lines = vec![
         format!("cluster {}  epoch {}  erasure code {}", map.name, map.epoch.0, map.geometry),
         format!("hosts   {} up of {}", map.hosts.len() - down.len(), map.hosts.len()),
         format!("drives  {}, {} free of {} (parity included)", map.drives.len(), bytes(free), bytes(total)),
         format!(
-            "shards  {} with {} replicas each: any {}{} hosts may fail",
+            "shards  {} with {} replicas each: any {spare}{} {} may fail",
             map.shards.len(),
             map.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0),
-            spare_hosts(map),
-            if down.is_empty() { "" } else { " more" }
+            if down.is_empty() { "" } else { " more" },
+            if spare == 1 { "host" } else { "hosts" }
         ),
     ];
     let leaderless = map.shards.iter().filter(|shard| leader(status, shard.id).is_none()).count();

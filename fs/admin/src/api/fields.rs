@@ -63,7 +63,7 @@ pub const ORGANIZATION: &[Field] = &[required(text("capacity", "The limit on the
 pub const NEW_GROUP: &[Field] = &[operand("name", "The group's name"), ORG];
 pub const GROUP: &[Field] = &[
     COMPRESSION,
-    text("encrypt", "yes if its new filesystems must be encrypted, or no"),
+    Field { kind: Kind::Choice, ..text("encrypt", "Whether its new filesystems must be encrypted") },
     text("move_after", "The eviction age that a filesystem gets with its first tier, as in 7d, or never"),
 ];
 pub const NEW_CREDENTIAL: &[Field] = &[

@@ -71,11 +71,10 @@ pub fn router(settings: &Admin, target: Target, observed: watch::Receiver<Observ
         let handler = move |request: Request| handle(api.clone(), route, request);
         router = router.route(&format!("{PREFIX}{}", route.path), on(filter, handler));
     }
-    let unknown =
-        |status| std::future::ready(Problem::new(status, format!("no such route: see {PREFIX}/openapi.json")));
+    let unknown = |status, what| std::future::ready(Problem::new(status, format!("{what}: see {PREFIX}/openapi.json")));
     router
-        .fallback(move || unknown(StatusCode::NOT_FOUND))
-        .method_not_allowed_fallback(move || unknown(StatusCode::METHOD_NOT_ALLOWED))
+        .fallback(move || unknown(StatusCode::NOT_FOUND, "no such route"))
+        .method_not_allowed_fallback(move || unknown(StatusCode::METHOD_NOT_ALLOWED, "the route has no such method"))
         .layer(middleware::from_fn_with_state(api, admit))
 }
 

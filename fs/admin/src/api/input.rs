@@ -74,6 +74,8 @@ fn values(field: &Field, value: &Value) -> Result<Vec<String>, Problem> {
             (value.as_array().and_then(|all| all.iter().map(text).collect()), "an array of strings without NUL")
         }
         (Kind::Text, Value::Number(number)) if number.is_u64() => (Some(vec![number.to_string()]), ""),
+        (Kind::Choice, Value::Bool(chosen)) => (Some(vec![chosen.to_string()]), ""),
+        (Kind::Choice, _) => (text(value).map(|one| vec![one]), "true or false"),
         (Kind::Text | Kind::File, _) => (text(value).map(|one| vec![one]), "a string without NUL"),
     };
     values.ok_or_else(|| Problem::invalid(format!("field '{}' must be {wanted}", field.name)))

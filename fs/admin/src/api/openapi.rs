@@ -82,7 +82,7 @@ fn operation(route: &Route, reply: &Value, problem: &Value) -> Value {
 fn schema(field: &Field) -> Value {
     let mut schema = match field.kind {
         Kind::Text => json!({ "type": ["string", "integer"] }),
-        Kind::Switch => json!({ "type": "boolean" }),
+        Kind::Switch | Kind::Choice => json!({ "type": "boolean" }),
         Kind::List => json!({ "type": "array", "items": { "type": "string" } }),
         Kind::File => json!({ "type": "string", "writeOnly": true }),
     };

@@ -50,6 +50,8 @@ pub enum Kind {
     Text,
     /// A boolean.
     Switch,
+    /// A boolean whose absence does not mean false. It may be given as a string.
+    Choice,
     /// An array of strings.
     List,
     /// The contents of a file. The operation gets a private temporary file, and events never show the value.

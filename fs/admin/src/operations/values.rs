@@ -11,9 +11,10 @@ pub fn host(text: &str) -> Result<String, String> {
     forebay_net::host_address(text.trim()).ok_or_else(invalid)
 }
 
-/// Parses a size into bytes.
+/// Parses a size into bytes. It takes every form that `--capacity` does.
 pub fn size(text: &str) -> Result<u64, String> {
-    forebay_directive::parse_size_bytes(text).map_err(|error| error.to_string())
+    forebay_directive::parse_size_bytes(text)
+        .or_else(|error| forebay_types::parse_size(text).map_err(|_| error.to_string()))
 }
 
 /// Parses a duration with a unit into seconds.
