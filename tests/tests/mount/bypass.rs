@@ -200,6 +200,7 @@ fn a_write_back_error_reaches_the_writer(at: &Mounted) {
     at.cluster.forebay(at.client(PLAIN)).unwrap().args(quota).run().unwrap();
     let output = run(at, PLAIN, &User::bob(), "dd if=/dev/zero of=../bob/large bs=4M count=256 2>&1 || true");
     assert!(output.contains("error writing '../bob/large': Disk quota exceeded"), "{output}");
+    assert!(output.contains("closing output file '../bob/large': Disk quota exceeded"), "{output}");
 }
 
 fn channels_end_with_their_processes(at: &Mounted) {

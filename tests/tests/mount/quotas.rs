@@ -56,6 +56,33 @@ fn no_other_call_takes_the_quota_error_of_a_writer() {
     }
 }
 
+/// Writes up to 200 MiB, and prints the calls that fail. The arguments are the flags of `open` and the size of a write.
+const WRITE_ON: &str = r#"
+import os, sys
+flags, size = eval(sys.argv[1]), int(sys.argv[2])
+f, data, failed = os.open('f', os.O_WRONLY | os.O_CREAT | flags), os.urandom(size), []
+def write_all(rest):
+    while rest: rest = rest[os.write(f, rest):]
+try:
+    for _ in range((200 << 20) // size): write_all(memoryview(data))
+except OSError: failed.append('write')
+for name, call in ('fsync', os.fsync), ('close', os.close):
+    try: call(f)
+    except OSError: failed.append(name)
+print(*failed)
+"#;
+
+/// The kernel splits these writes into requests, and drops the error of any request but the first.
+#[test]
+fn the_quota_error_of_a_large_write_reaches_the_program() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    done(&at, &["set", at.cluster.filesystem(), "--user", "alice", "--hard-limit", "4MiB"]);
+    for (flags, size) in [("0", 200 << 20), ("0", 4 << 20), ("0", 1_000_000), ("os.O_APPEND", 200 << 20)] {
+        let said = try_it(&at, 0, &format!("rm -f f; python3 - {flags} {size} <<'END'{WRITE_ON}END\n"));
+        assert_eq!(said.trim(), "write fsync", "writes of {size} bytes with flags {flags}");
+    }
+}
+
 #[test]
 fn user_directory_and_job_quotas_apply_on_every_node() {
     let at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
@@ -196,8 +223,21 @@ fn space_is_reserved_and_a_filesystem_is_sized_and_deleted() {
     assert!(own.exists());
     assert_eq!(ask(&["fs", "list"]), Value::Array(Vec::new()));
 
-    assert_ne!(ask(&["fs", "create", fs, "--capacity", "1GiB"])["id"], deleted["id"]);
+    assert_ne!(ask(&["fs", "create", fs, "--capacity", "1.1GiB"])["id"], deleted["id"]);
+    ask(&["fs", "update", fs, "--capacity", "1GiB"]);
     let listed = &ask(&["fs", "list"])[0];
     assert_eq!((&listed["capacity_bytes"], &listed["used_files"]), (&Value::from(1 << 30), &Value::from(1)));
     ask(&["fsck", fs]);
+
+    // An interrupted command leaves no session that would prevent the deletion. This one waits for a round of budgets.
+    let update = at.cluster.forebay(at.client(0)).unwrap().args(["fs", "update", fs, "--capacity", "2GiB"]);
+    let update = update.spawn(&at.client(0).log_path("update")).unwrap();
+    let has_begun = || ask(&["status"]).to_string().contains("forebay@c1") || update.ended().unwrap().is_some();
+    forebay_tests::wait::until_true("the command has a session", SOON, has_begun).unwrap();
+    if update.ended().unwrap().is_none() {
+        // It may end just now.
+        let _ = update.signal(nix::sys::signal::Signal::SIGTERM);
+    }
+    update.wait(SOON).unwrap();
+    ask(&["fs", "delete", fs, "--yes"]);
 }

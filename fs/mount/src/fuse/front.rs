@@ -39,7 +39,6 @@ pub struct Front {
     /// The shared-memory channels of applications.
     pub channels: Arc<Channels>,
     passthrough: Option<Arc<Passthrough>>,
-    close_errors: super::close_errors::CloseErrors,
     no_atime: bool,
     no_dir_atime: bool,
     timeout: Duration,
@@ -60,7 +59,6 @@ impl Front {
             ops,
             traffic,
             passthrough,
-            close_errors: Default::default(),
             no_atime: options.skips_atime(),
             no_dir_atime: options.skips_atime() || options.no_dir_atime,
             timeout: options.timeout,
@@ -69,7 +67,12 @@ impl Front {
 
     /// Passes on the result of a call that reports write-back errors, and keeps such an error for the other writers.
     fn tell_writers(&self, open: (InodeId, Handle), result: Result<(), Errno>) -> Result<(), Errno> {
-        self.close_errors.share(result, || self.ops.open_files.other_writers(open))
+        self.ops.close_errors.share(result, || self.ops.open_files.other_writers(open))
+    }
+
+    /// [`Self::tell_writers`] for a program's write, whose error is also kept for that program.
+    fn written(&self, open: (InodeId, Handle), result: Result<(), Errno>) -> Result<(), Errno> {
+        self.ops.close_errors.written(open.1, self.tell_writers(open, result))
     }
 
     /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
@@ -384,6 +387,7 @@ impl forebay_fuse::Filesystem for Front {
         let ino = inode(node);
         if !write.from_cache {
             self.ops.check_lock(ino, write.handle).map_err(refuse(at))?;
+            self.ops.close_errors.admit_write(write.handle)?;
         }
         let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // The kernel does not sync direct writes itself.
@@ -394,12 +398,12 @@ impl forebay_fuse::Filesystem for Front {
         } else {
             let unprivileged = write.kill_privileges.then(|| at.caller());
             let change = pin!(self.ops.write(at, ino, write));
-            self.tell_writers(open, self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at)))?;
+            self.written(open, self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at)))?;
         }
         self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
-            self.tell_writers(open, Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at)))?;
+            self.written(open, Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at)))?;
         }
         Ok(size)
     }
@@ -415,7 +419,7 @@ impl forebay_fuse::Filesystem for Front {
             Box::pin(self.traffic.note_failed_close(at.caller().pid, at.caller().uid, error.to_string())).await;
         }
         let result = self.tell_writers((inode(node), handle), flushed.and(unlocked).map_err(refuse(at)));
-        if writes(handle) { self.close_errors.closed(handle, at.caller().pid, result) } else { result }
+        if writes(handle) { self.ops.close_errors.closed(handle, at.caller().pid, result) } else { result }
     }
 
     async fn release(
@@ -436,7 +440,7 @@ impl forebay_fuse::Filesystem for Front {
             // A killed program can leave a write in its channel.
             self.ops.writes.until_done(ino, 0..u64::MAX).await;
         }
-        let _ = self.close_errors.take(handle);
+        let _ = self.ops.close_errors.take(handle);
         let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
         let (unlocked, released) = tokio::join!(unlock, release);
         released.and(unlocked).map_err(refuse(at))
@@ -444,7 +448,7 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn fsync(&self, at: &Context, node: NodeId, handle: Handle, _data_only: bool) -> Result<(), Errno> {
         let synced = self.ops.fs.fsync(inode(node)).await.map_err(refuse(at));
-        self.tell_writers((inode(node), handle), synced).and(self.close_errors.take(handle))
+        self.tell_writers((inode(node), handle), synced).and(self.ops.close_errors.take(handle))
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {

@@ -64,6 +64,7 @@ struct Ops {
     writes: inflight_ranges::InflightRanges,
     recent_page_reads: recent_page_reads::RecentPageReads,
     open_files: channel::open_files::OpenFiles,
+    close_errors: close_errors::CloseErrors,
     last_handle: AtomicU64,
 }
 
@@ -83,6 +84,7 @@ impl Ops {
             estale_retry: estale_retry::EstaleRetries::default(),
             writes: inflight_ranges::InflightRanges::default(),
             recent_page_reads: recent_page_reads::RecentPageReads::default(),
+            close_errors: close_errors::CloseErrors::default(),
             last_handle: AtomicU64::new(0),
         }
     }

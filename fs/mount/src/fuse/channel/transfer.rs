@@ -72,11 +72,22 @@ impl Channel {
                 Ok(()) => done += piece.len,
                 Err(stop) => match self.outcome("channel write", &request, stop) {
                     Outcome::Refused if done > 0 => break,
+                    Outcome::Failed(errno) => {
+                        self.keep_for_writers(open_id(&request), errno);
+                        return Outcome::Failed(errno);
+                    }
                     outcome => return outcome,
                 },
             }
         }
         self.count(done)
+    }
+
+    /// Lets the `fsync` or `close` of each of the file's writers fail too, if data may have been discarded.
+    fn keep_for_writers(&self, open: OpenId, errno: i32) {
+        let ops = &self.channels.ops;
+        let writers = || [ops.open_files.other_writers(open), vec![open.1]].concat();
+        let _ = ops.close_errors.share(Err(forebay_fuse::Errno::from_raw(errno)), writers);
     }
 
     async fn write_piece(&self, piece: Request) -> Result<(), Stop> {
