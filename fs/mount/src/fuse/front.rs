@@ -415,11 +415,17 @@ impl forebay_fuse::Filesystem for Front {
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
         self.ops.fs.report_access(inode(node)).await;
-        if let Err(error) = &flushed {
-            Box::pin(self.traffic.note_failed_close(at.caller().pid, at.caller().uid, error.to_string())).await;
-        }
+        let cause = flushed.as_ref().err().map(ToString::to_string);
         let result = self.tell_writers((inode(node), handle), flushed.and(unlocked).map_err(refuse(at)));
-        if writes(handle) { self.ops.close_errors.closed(handle, at.caller().pid, result) } else { result }
+        if !writes(handle) {
+            return result;
+        }
+        let told = self.ops.close_errors.closed(handle, at.caller().pid, result);
+        let earlier = told.err().filter(|_| result.is_ok()).map(|errno| errno.desc().to_lowercase());
+        if let Some(cause) = cause.or(earlier) {
+            Box::pin(self.traffic.note_failed_close(at.caller().pid, at.caller().uid, cause)).await;
+        }
+        told
     }
 
     async fn release(
