@@ -130,7 +130,7 @@ fn changed_or_missing_source_is_an_error() {
 #[test]
 fn object_store_outage_only_delays_a_recall() {
     let lab = Lab::builder().storage_hosts(6).node("cold").node("c1").start().unwrap();
-    let settings = ClusterSettings { log: "info,forebay_server=debug".to_owned(), ..ClusterSettings::default() };
+    let settings = ClusterSettings { log: "info,forebay_mover=debug".to_owned(), ..ClusterSettings::default() };
     let cluster = Cluster::start(&lab, &settings).unwrap();
     let mut cold = ColdTier::start(&lab, true).unwrap();
     let c1 = lab.node("c1");

@@ -49,7 +49,9 @@ fn create(at: &Mounted, tag: &str, count: u32) -> Result<String, forebay_tests::
 
 fn requests_per_create(at: &Mounted, tag: &str) -> f64 {
     let (_, [requests]) = growth(|| at.host_counts(["client_requests_meta"]), || create(at, tag, 150)).unwrap();
-    requests as f64 / f64::from(MOUNTS * 150)
+    let each = requests as f64 / f64::from(MOUNTS * 150);
+    println!("{tag}: {each:.2} requests per create");
+    each
 }
 
 /// While two mounts keep creating files, a third changes the directory, and they must see that at once.

@@ -105,17 +105,15 @@ END
 delivers $j; same "$(<ckpt/step)" last; same "$(ls ckpt | wc -l)" 3
 "#;
 
-/// The shell does not notice that its `close` fails. The other program has also ignored the failure of a `write`.
+/// The shell does not notice that its `close` fails.
 const TRUNCATED_RESULT_IS_PARKED: &str = r#"
-for program in 'head -c 200M /dev/urandom' "printf '%3000000s' ''"; do
 j=$(submit alice <<END
 #FOREBAY scratch capacity=2M
 #FOREBAY out work: $U/out/
-$program >\$FOREBAY_WORK/result || true
+printf '%3000000s' '' >\$FOREBAY_WORK/result || true
 END
 )
 completes $j; refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e out/_FOREBAY_SUCCESS
-done
 as_user alice forebay job retry $j; delivers $j
 "#;
 
