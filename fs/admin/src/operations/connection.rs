@@ -170,8 +170,8 @@ impl Connection {
     /// Opens a filesystem with a new session.
     pub async fn filesystem(&self, name: &str) -> anyhow::Result<Filesystem> {
         let cluster = self.cluster()?;
-        let fs = Filesystem::mount(&cluster, name, &client_name()).await;
-        fs.inspect(|fs| self.sessions.add(fs)).with_context(|| format!("filesystem '{name}'"))
+        let fs = self.sessions.open(Filesystem::mount(&cluster, name, &client_name())).await;
+        fs.with_context(|| format!("filesystem '{name}'"))
     }
 
     /// Runs `work` in a new session, and ends that also after an error. Until a session expires, it would make a

@@ -1,10 +1,11 @@
 //! Sessions that would keep a filesystem from being deleted or restored.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_wire::cluster::ClusterError;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::status::SAMPLING_CLIENT;
@@ -20,23 +21,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Sessions(Arc<Mutex<Vec<Filesystem>>>);
 
 impl Sessions {
-    fn lock(&self) -> MutexGuard<'_, Vec<Filesystem>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn add(&self, fs: &Filesystem) {
-        self.lock().push(fs.clone());
+    /// Opens one. [`Self::end_all`] waits for that, because the session exists before `mount` returns.
+    pub(super) async fn open(
+        &self,
+        mount: impl Future<Output = Result<Filesystem, ClientError>>,
+    ) -> Result<Filesystem, ClientError> {
+        let mut all = self.0.lock().await;
+        mount.await.inspect(|fs| all.push(fs.clone()))
     }
 
     pub(super) async fn end(&self, fs: &Filesystem) {
         fs.abandon().await;
-        self.lock().retain(|other| other.session() != fs.session());
+        self.0.lock().await.retain(|other| other.session() != fs.session());
     }
 
-    /// Ends them, for a command that is interrupted. They expire if the cluster does not respond soon.
+    /// Ends them and admits no more, for a command that is interrupted. They expire if the cluster does not respond soon.
     pub async fn end_all(&self) {
-        let all = std::mem::take(&mut *self.lock());
-        let _ = tokio::time::timeout(CLOSING, futures::future::join_all(all.iter().map(Filesystem::abandon))).await;
+        let end = async {
+            let mut all = self.0.lock().await;
+            let open = std::mem::take(&mut *all);
+            std::mem::forget(all);
+            futures::future::join_all(open.iter().map(Filesystem::abandon)).await
+        };
+        let _ = tokio::time::timeout(CLOSING, end).await;
     }
 }
 
