@@ -12,13 +12,11 @@ use crate::print;
 
 /// Stands in for a `site.toml` that is already deleted: all paths have their defaults.
 const DEFAULT_SITE: &str = "schema = 1\ncluster.name = 'none'\nstorage = { hosts = ['none:1'], filesystem = 'none' }";
-/// Where `slurmd` keeps the configuration of a configless Slurm.
-const CONFIGLESS: &str = "/run/slurm/conf/slurm.conf";
 
 /// Prints what must be undone first, and returns whether the package can be removed.
 pub fn check(site: &Path) -> anyhow::Result<bool> {
     let config = if site.exists() { SiteConfig::load(site)? } else { SiteConfig::parse(DEFAULT_SITE, site)? };
-    let conf = [&config.slurm.conf, Path::new(CONFIGLESS)].into_iter().find(|conf| conf.exists());
+    let conf = [&config.slurm.conf, Path::new(super::slurm::CONFIGLESS)].into_iter().find(|conf| conf.exists());
     let steps = conf.map(|conf| steps(&config, conf)).transpose()?.unwrap_or_default();
     if steps.is_empty() {
         return print("Slurm does not use Forebay on this host.\n").map(|()| true);

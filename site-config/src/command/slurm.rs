@@ -10,6 +10,8 @@ use forebay_site_config::{SiteConfig, SlurmVersion};
 
 use super::program;
 
+/// Where `slurmd` keeps the configuration of a configless Slurm.
+pub const CONFIGLESS: &str = "/run/slurm/conf/slurm.conf";
 /// Maximum nesting of `Include` lines; it also ends a cycle.
 pub const MAX_INCLUDE_DEPTH: u32 = 8;
 
@@ -43,6 +45,8 @@ pub fn generate_conf(config: &SiteConfig, from: Option<&Path>, policy: SitePolic
             );
             read(conf)
         })?,
+        None if Path::new(CONFIGLESS).exists() => running_settings(config)
+            .map_err(|error| anyhow::anyhow!("the controller does not respond ({error}): use --from"))?,
         None => {
             forebay_program::message!(
                 "forebay-site: {} does not exist, so there are no settings to merge with",

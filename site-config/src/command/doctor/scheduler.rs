@@ -29,7 +29,11 @@ pub fn check(config: &SiteConfig, report: &mut Report) {
         check_submission(config, report);
     }
     if report.roles.contains(&Role::Controller) {
-        check_submit_script(settings.get("SLURM_CONF").map_or(config.slurm.conf.as_path(), Path::new), report);
+        let conf = settings.get("SLURM_CONF").map_or(config.slurm.conf.as_path(), Path::new);
+        check_submit_script(conf, report);
+        if settings.get("SlurmctldParameters").is_some_and(|all| all.to_lowercase().contains("enable_configless")) {
+            check_include(conf, report);
+        }
     }
     match nodes {
         Ok(nodes) => check_nodes(&nodes, report),
@@ -95,6 +99,20 @@ fn check_settings(config: &SiteConfig, settings: &SlurmSettings, report: &mut Re
     }
     if merged.changes.is_empty() && merged.manual_steps.is_empty() {
         report.pass("slurm.conf", "the controller has the settings that Forebay needs");
+    }
+}
+
+/// A configless Slurm sends its nodes an included file only if the name has no path. Without the file, `slurmd` exits.
+fn check_include(conf: &Path, report: &mut Report) {
+    let text = forebay_program::input::read_limited(conf, 64).unwrap_or_default();
+    for line in String::from_utf8_lossy(&text).lines() {
+        if let [word, name, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+            && word.eq_ignore_ascii_case("include")
+            && name.ends_with("/forebay.conf")
+        {
+            let cause = format!("a configless Slurm does not send {name} to its nodes, because the name has a path");
+            report.fail("slurm.conf", cause, "keep the file beside slurm.conf, and write `Include forebay.conf`");
+        }
     }
 }
 

@@ -76,6 +76,12 @@ fn long_a_configless_site_runs_jobs_and_survives_the_loss_of_its_first_controlle
     at.run("configless", BEFORE);
     let report = backup.shell(&root, "forebay-site doctor").unwrap();
     assert!(report.contains("it stands by") && report.contains("job_submit.lua"), "{report}");
+    let with_path = "cp /etc/slurm/slurm.conf /tmp/conf; sed -i 's,^Include ,&/etc/slurm/,' /etc/slurm/slurm.conf; \
+                     forebay-site doctor || echo refused; cp /tmp/conf /etc/slurm/slurm.conf";
+    let report = primary.shell(&root, with_path).unwrap();
+    assert!(report.contains("because the name has a path") && report.contains("refused"), "{report}");
+    let generate = |node: &Node| node.shell(&root, "forebay-site gen slurm.conf | grep ^SchedulerParameters").unwrap();
+    assert_eq!(generate(&node), generate(&primary));
     for daemon in &first {
         daemon.kill().unwrap();
     }
