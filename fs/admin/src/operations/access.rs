@@ -65,6 +65,7 @@ async fn confirms(cluster: &Cluster, host: &HostEntry, epoch: Epoch) -> bool {
     let (peer, request) = (cluster.peer(&host.address), ClusterRequest::ApplyAccess(epoch));
     let asking = async {
         while !matches!(call_cluster(&peer, &request, CONFIRM_TIMEOUT).await, Ok(ClusterReply::Done { .. })) {
+            // The host has not confirmed the change yet, and only answers when asked.
             tokio::time::sleep(CONFIRM_PAUSE).await;
         }
     };

@@ -220,6 +220,7 @@ fn follow(
             bar.set_position(dataset.hot_bytes);
             bar.set_message(dataset.problem.as_ref().map_or_else(|| state(dataset), |p| printable(&p.text)));
         }
+        // The stager reports the progress of a dataset only when asked.
         std::thread::sleep(POLL);
         reply = call(stager, DatasetRequest::List { target: Some(target.clone()) })?;
     }

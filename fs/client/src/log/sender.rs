@@ -119,6 +119,7 @@ impl<'a> OperationLog<'a> {
                 Some(_) => {
                     if let Err(error) = self.send_in_background().await {
                         tracing::warn!(%error, "cannot send the operation log; will retry");
+                        // Back off, so that an outage does not make this loop spin.
                         tokio::time::sleep_until(Instant::now() + SEND_PAUSE).await;
                     }
                     self.shrink_delegation_cache().await;

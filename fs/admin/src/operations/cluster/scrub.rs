@@ -107,6 +107,7 @@ async fn one(cluster: Cluster, name: String, address: String, wanted: Scrub) -> 
         if wanted.status || wanted.no_wait || watch.on_reply(&reply) {
             break reply;
         }
+        // Hosts report the progress of a scrub only when asked.
         tokio::time::sleep(POLL).await;
     };
     let mut findings = ScrubFindings::default();

@@ -80,6 +80,7 @@ async fn store(connection: &Connection, fs: &Filesystem, capacity: Option<u64>) 
     }
     let in_force = async {
         while !is_in_force(fs, capacity).await? {
+            // Shards get their budgets in rounds, and do not announce them.
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok::<_, ClientError>(())

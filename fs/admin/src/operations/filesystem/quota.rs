@@ -198,6 +198,7 @@ async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'sta
             if usage.first().is_some_and(|(_, limited)| done(*limited)) {
                 return Ok::<_, ClientError>(());
             }
+            // Shards get their budgets in rounds, and do not announce them.
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
