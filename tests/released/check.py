@@ -14,10 +14,16 @@ import stat
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from cluster import COLD, CommandError, forebay, run
+from cluster import COLD, MOUNTS, PANIC, Cluster, CommandError, forebay, run
+
+# The attributes that a copy of a file does not keep.
+NOT_COPIED = ("ino", "ctime_ns")
+
+Tree = dict[str, dict[str, Any]]
 
 
 def sha256(data: bytes) -> str:
@@ -39,6 +45,10 @@ def differences(where: str, released: Any, found: Any) -> Iterator[str]:
 def expect(where: str, released: Any, found: Any) -> None:
     wrong = list(differences(where, released, found))
     assert not wrong, f"{len(wrong)} differences:\n" + "\n".join(wrong[:20])
+
+
+def expect_data(path: Path, checksum: str) -> None:
+    expect(str(path), checksum, sha256(path.read_bytes()))
 
 
 def expect_refusal(arguments: str, reason: str) -> None:
@@ -96,6 +106,28 @@ def attributes(path: Path) -> dict[str, Any]:
     return {**numbers, "mode": f"{status.st_mode:o}", "xattrs": xattrs, "target": target}
 
 
+def check_tree(where: str, top: Path, released: Tree, ignored: tuple[str, ...]) -> None:
+    root = top / "tree"
+    found = {str(path.relative_to(root)): attributes(path) for path in below(root)}
+    expect(f"{where}: missing or extra paths", [], sorted(found.keys() ^ released.keys()))
+    files = [name for name, entry in released.items() if "sha256" in entry]
+    # Reads of evicted files mostly wait.
+    with ThreadPoolExecutor(16) as pool:
+        for name, data in zip(files, pool.map(Path.read_bytes, [root / name for name in files]), strict=True):
+            found[name]["sha256"] = sha256(data)
+    for name, entry in released.items():
+        expect(f"{where}: attribute names of {name}", sorted(entry["xattrs"]), sorted(found[name]["xattrs"]))
+        expect(f"{where} {name}", {key: value for key, value in entry.items() if key not in ignored}, found[name])
+
+
+def check_trees(cluster: Cluster, when: str, trees: dict[str, Tree], ignored: tuple[str, ...] = ()) -> None:
+    with cluster.mounted():
+        for top, released in trees.items():
+            # A mount makes up the inode numbers in a snapshot.
+            check_tree(f"{when}: {top}", MOUNTS / top, released, (*ignored, "ino") if ".snapshots" in top else ignored)
+    print(f"{when}: {sum(map(len, trees.values()))} entries are as released")
+
+
 def owner_here(owner: str) -> str:
     """The release listed quota owners by number, because its machine had no names for them."""
     kind, _, number = owner.partition(" ")
@@ -111,6 +143,12 @@ def unpack(archive: str) -> None:
     run("tar", "--extract", "--numeric-owner", "--use-compress-program=zstd --long=27", "--file", archive)
 
 
+def check_no_panic() -> None:
+    for log in sorted(Path.cwd().glob("*.log")):
+        _, panic, rest = log.read_text(errors="replace").partition(PANIC)
+        assert not panic, f"{log.name}: {panic}{rest[:1000]}"
+
+
 def main(check: Callable[[dict[str, Any]], None]) -> None:
     """Unpacks the archive that the first argument names, and calls `check` with its manifest."""
     unpack(sys.argv[1])
@@ -123,4 +161,6 @@ def main(check: Callable[[dict[str, Any]], None]) -> None:
             for line in log.read_text(errors="replace").splitlines()[-8:]:
                 print(f"{log.name}: {line}", file=sys.stderr)
         raise
+    finally:
+        check_no_panic()
     print("the state is complete")

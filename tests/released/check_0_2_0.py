@@ -9,46 +9,27 @@ import os
 import shutil
 import subprocess
 import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from check import attributes, below, expect, expect_refusal, main, sha256, unpack
+from check import (
+    NOT_COPIED,
+    Tree,
+    check_tree,
+    check_trees,
+    expect,
+    expect_data,
+    expect_refusal,
+    main,
+    unpack,
+)
 from cluster import COLD, MOUNTS, Cluster, CommandError, forebay, job, set_jobs
+from s3 import Services
 
 SCRATCH = MOUNTS / "scratch"
 DRIVES = {"h1": 1, "h2": 1, "h3": 1}
 FILESYSTEMS = ("scratch", "clone", "burst")
 ACCESS = f'access = [{{ tier = "file://{COLD}", read = ["dataset/"], write = ["out/"] }}]'
-S3_ENDPOINT = ("127.0.0.1", 7450)
-# The attributes that a copy of a file does not keep.
-NOT_COPIED = ("ino", "ctime_ns")
-
-Tree = dict[str, dict[str, Any]]
-
-
-def check_tree(where: str, top: Path, released: Tree, ignored: tuple[str, ...]) -> None:
-    root = top / "tree"
-    found = {str(path.relative_to(root)): attributes(path) for path in below(root)}
-    expect(f"{where}: missing or extra paths", [], sorted(found.keys() ^ released.keys()))
-    files = [name for name, entry in released.items() if "sha256" in entry]
-    # Reads of evicted files mostly wait.
-    with ThreadPoolExecutor(16) as pool:
-        for name, data in zip(files, pool.map(Path.read_bytes, [root / name for name in files]), strict=True):
-            found[name]["sha256"] = sha256(data)
-    for name, entry in released.items():
-        expect(f"{where}: attribute names of {name}", sorted(entry["xattrs"]), sorted(found[name]["xattrs"]))
-        expect(f"{where} {name}", {key: value for key, value in entry.items() if key not in ignored}, found[name])
-
-
-def check_trees(cluster: Cluster, when: str, trees: dict[str, Tree], ignored: tuple[str, ...] = ()) -> None:
-    with cluster.mounted():
-        for top, released in trees.items():
-            # A mount makes up the inode numbers in a snapshot.
-            check_tree(f"{when}: {top}", MOUNTS / top, released, (*ignored, "ino") if ".snapshots" in top else ignored)
-    print(f"{when}: {sum(map(len, trees.values()))} entries are as released")
 
 
 def check_upload(name: str, locator: str, trees: dict[str, Tree]) -> None:
@@ -72,30 +53,9 @@ def settings() -> dict[str, Any]:
     }
 
 
-def serve_empty_bucket() -> list[str]:
-    """Lists no objects and refuses all else. Returns a list that receives the signature of each request."""
-    signatures: list[str] = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            signatures.append(self.headers.get("Authorization", ""))
-            self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            lists = "list-type" in self.path
-            body = b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>" if lists else b""
-            self.send_response_only(200 if lists else 403)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        do_HEAD = do_PUT = do_POST = do_DELETE = do_GET
-
-    threading.Thread(target=ThreadingHTTPServer(S3_ENDPOINT, Handler).serve_forever, daemon=True).start()
-    return signatures
-
-
 def check_stored(cluster: Cluster, manifest: dict[str, Any]) -> None:
     """Starts the hosts and reads all that they store. h3 was stopped early, and catches up from the release's log."""
-    signatures = serve_empty_bucket()
+    services = Services()
     cluster.start_hosts()
     expect("settings", manifest["settings"], settings())
     expect("events", manifest["events"], forebay("events --limit 1000")[: len(manifest["events"])])
@@ -105,7 +65,8 @@ def check_stored(cluster: Cluster, manifest: dict[str, Any]) -> None:
     # The bucket refuses writes; only the stored key and region matter here.
     with contextlib.suppress(CommandError):
         forebay("fs tier check remote s3")
-    assert any("=released-key/" in each and "/test-1/" in each for each in signatures), f"signatures: {signatures}"
+    requests = [request for request, _ in services.signed]
+    assert any(each.key_id == "released-key" and "/test-1/" in each.scope for each in requests), f"requests: {requests}"
     attached = forebay(f"fs tier attach remote old file://{COLD}/detached")
     expect("the id of the detached tier", manifest["detached"], attached["id"])
     check_trees(cluster, "with all hosts", manifest["trees"])
@@ -120,10 +81,6 @@ def check_space() -> None:
             expect("an allocation past the capacity", errno.ENOSPC, error.errno)
         else:
             raise AssertionError("an allocation past the capacity succeeded")
-
-
-def expect_data(path: Path, checksum: str) -> None:
-    expect(str(path), checksum, sha256(path.read_bytes()))
 
 
 def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:

@@ -20,16 +20,22 @@ MOUNTS = BASE / "mnt"
 PORTS = {"h1": 7441, "h2": 7442, "h3": 7443}
 ADDRESSES = [f"127.0.0.1:{port}" for port in PORTS.values()]
 WAIT_SECONDS = 90
+PANIC = "panicked at"
 
 
 class CommandError(Exception):
     """A command ended with an error."""
 
+    def __init__(self, done: subprocess.CompletedProcess[str]) -> None:
+        super().__init__(f"{' '.join(done.args)} ended with {done.returncode}: {done.stdout}{done.stderr}")
+        self.code = done.returncode
+
 
 def run(*words: str) -> str:
     done = subprocess.run(words, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
+    assert PANIC not in done.stderr, f"{' '.join(words)}: {done.stderr}"
     if done.returncode != 0:
-        raise CommandError(f"{' '.join(words)} ended with {done.returncode}: {done.stdout}{done.stderr}")
+        raise CommandError(done)
     return done.stdout
 
 
@@ -42,12 +48,37 @@ def job(number: str) -> Any:
     return answer[0] if isinstance(answer, list) else answer
 
 
+def client_command(name: str, source: str, key: str) -> list[str]:
+    """Creates the mount point `name`, and returns the command that mounts `source` there with the file KEY.key."""
+    os.makedirs(MOUNTS / name, exist_ok=True)
+    options = f"key={Path.cwd()}/{key}.key,node_socket=none,name=check"
+    return ["forebay-client", "--foreground", f"{','.join(ADDRESSES)}/{source}", str(MOUNTS / name), "-o", options]
+
+
+def is_mounted(name: str) -> bool:
+    """Does not look at the mount itself, which an export rule may close to root."""
+    return f" {MOUNTS / name} " in Path("/proc/self/mountinfo").read_text()
+
+
 class Cluster:
     """Starts and stops the daemons."""
 
-    def __init__(self, drives: dict[str, int], filesystems: tuple[str, ...], more_settings: str = "") -> None:
+    def __init__(
+        self,
+        drives: dict[str, int],
+        filesystems: tuple[str, ...],
+        more_settings: str = "",
+        *,
+        drive_mib: int = 48,
+        host_option: str = "--split-above=64",
+        keys: dict[str, str] | None = None,
+    ) -> None:
+        """`keys` names the credential of each filesystem that is not mounted with the cluster key."""
         self.drives = drives
         self.filesystems = filesystems
+        self.drive_mib = drive_mib
+        self.host_option = host_option
+        self.keys = keys or {}
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
         here = Path.cwd()
         Path("site.toml").write_text(
@@ -62,6 +93,7 @@ node = {{ mount = "{MOUNTS}/scratch" }}
 """
         )
         os.environ["FOREBAY_SITE"] = str(here / "site.toml")
+        os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
     def start(self, name: str, *words: str) -> None:
         with open(f"{name}.log", "ab") as log:
@@ -90,30 +122,30 @@ node = {{ mount = "{MOUNTS}/scratch" }}
     def start_hosts(self) -> None:
         """Returns when every drive works and every replica has applied its leader's log."""
         for (name, count), address in zip(self.drives.items(), ADDRESSES, strict=True):
-            drives = [f"--drive={name}/drive{n}:48MiB" for n in range(count)]
+            drives = [f"--drive={name}/drive{n}:{self.drive_mib}MiB" for n in range(count)]
             options = [f"--dir={name}", f"--name={name}", f"--listen={address}", "--key=cluster.key"]
-            self.start(name, "forebayd", "--split-above=64", *options, *drives)
-        self.wait("the hosts listen", all_listen)
+            self.start(name, "forebayd", self.host_option, *options, *drives)
+        self.wait("the hosts listen", lambda: all(map(listens, PORTS.values())))
         self.wait("the replicas have caught up", lambda: is_healthy(sum(self.drives.values())))
 
     def fsck(self) -> None:
         for name in self.filesystems:
             run("forebay", "fsck", name)
 
+    def wait_mounted(self, *names: str) -> None:
+        self.wait(f"{', '.join(names)} are mounted", lambda: all(map(is_mounted, names)))
+
     @contextmanager
     def mounted(self, *names: str) -> Iterator[None]:
         """Mounts these filesystems, or else all, each with a new client that has nothing cached."""
         names = names or self.filesystems
-        options = f"key={Path.cwd()}/cluster.key,node_socket=none,name=check"
         for name in names:
-            (MOUNTS / name).mkdir(parents=True, exist_ok=True)
-            source = f"{','.join(ADDRESSES)}/{name}"
-            self.start(name, "forebay-client", "--foreground", source, str(MOUNTS / name), "-o", options)
-        self.wait("the filesystems are mounted", lambda: all((MOUNTS / name).is_mount() for name in names))
+            self.start(name, *client_command(name, name, self.keys.get(name, "cluster")))
+        self.wait_mounted(*names)
         yield
         self.stop(*names)
 
-    def start_stager(self) -> None:
+    def start_stager(self, key: str = "cluster") -> None:
         """The journal names jobs that no real Slurm has, so `squeue` prints what `set_jobs` has written.
 
         The script of job N is the file N.sh.
@@ -125,7 +157,8 @@ node = {{ mount = "{MOUNTS}/scratch" }}
         for name, line in scripts.items():
             Path(name).write_text(f"#!/bin/sh\n{line}\n")
             Path(name).chmod(0o755)
-        self.start("stager", "forebay-stagerd")
+        Path("stager.toml").write_text(Path("site.toml").read_text().replace("/cluster.key", f"/{key}.key"))
+        self.start("stager", "forebay-stagerd", f"--config={Path.cwd()}/stager.toml")
         self.wait("the stager answers", lambda: forebay("job status") is not None)
 
 
@@ -144,9 +177,8 @@ def set_jobs(states: dict[int, str]) -> None:
     Path("jobs.new").replace("jobs.json")
 
 
-def all_listen() -> bool:
-    for port in PORTS.values():
-        socket.create_connection(("127.0.0.1", port), timeout=2).close()
+def listens(port: int) -> bool:
+    socket.create_connection(("127.0.0.1", port), timeout=2).close()
     return True
 
 

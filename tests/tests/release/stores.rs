@@ -14,7 +14,7 @@ fn check(script: &str, archives: &[&str]) {
     let lab = Lab::builder().node("a").start().unwrap();
     let node = lab.node("a");
     // Copy the files in, because the node may not see the checkout's directory.
-    for file in ["check.py", "cluster.py", script].iter().chain(archives).copied() {
+    for file in ["check.py", "cluster.py", "s3.py", script].iter().chain(archives).copied() {
         let bytes = std::fs::read(paths::workspace().join("tests/released").join(file)).unwrap();
         node.command("cp").args(["/dev/stdin", file]).current_dir(paths::DISK).input(bytes).run().unwrap();
     }
@@ -38,4 +38,13 @@ fn the_state_of_release_0_2_0_is_complete() {
 #[test]
 fn the_sst_files_of_release_0_2_0_are_readable() {
     check("check_0_2_0.py", &["0.2.0.tar.zst", "0.2.0-tables.tar.zst"]);
+}
+
+#[test]
+fn the_state_of_release_0_3_0_is_complete() {
+    paths::require("openssl", "openssl").unwrap();
+    if !std::path::Path::new("/dev/loop-control").exists() {
+        forebay_skip::skipped("loop-device", "this kernel has no loop devices, so the image is only read as a file");
+    }
+    check("check_0_3_0.py", &["0.3.0.tar.zst"]);
 }
