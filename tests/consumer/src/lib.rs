@@ -1,6 +1,6 @@
 //! Fails to compile if a change would break a Rust program that was written for a release.
 //!
-//! Each release has a module that uses all that `forebay-client`, `forebay-types`, `forebay-directive` and
+//! The modules up to that of a release use all that `forebay-client`, `forebay-types`, `forebay-directive` and
 //! `forebay-site-config` exported in it. Nothing here is public or called, so the compiler checks the types and
 //! generates no code. "The Rust API" in `docs/internals/formats.md` says what to do about an error in this crate.
 
@@ -24,6 +24,7 @@ macro_rules! implements {
 
 mod release_0_1_0;
 mod release_0_2_0;
+mod release_0_3_0;
 
 /// Stands for a value of the type.
 fn any<T>() -> T {
