@@ -49,17 +49,40 @@ macro_rules! preloaded_tests {
     };
 }
 
+/// A version of `forebay.h`.
+#[derive(Clone, Copy, Debug)]
+pub enum Header {
+    /// The header of this build.
+    Current,
+    /// The header of a release, in `tests/released/include`.
+    Released(&'static str),
+}
+
+impl Header {
+    /// Every version. Release 0.1.0 had no C API.
+    pub const ALL: [Self; 3] = [Self::Current, Self::Released("0.2.0"), Self::Released("0.3.0")];
+}
+
 /// Compiles a C file of the workspace against the library. Returns the program's path inside the lab's nodes.
 pub fn compile(lab: &Lab, source: &str) -> Result<String, LabError> {
+    compile_with(lab, source, Header::Current)
+}
+
+/// [`compile`] with a chosen header.
+pub fn compile_with(lab: &Lab, source: &str, header: Header) -> Result<String, LabError> {
     // The benchmark is not run by Cargo; it starts in the workspace's root.
     let root = if std::env::var_os("CARGO_MANIFEST_DIR").is_some() { paths::workspace() } else { PathBuf::from(".") };
-    let name = Path::new(source).file_stem().unwrap_or_default().to_string_lossy();
+    let stem = Path::new(source).file_stem().unwrap_or_default().to_string_lossy();
+    let (name, include) = match header {
+        Header::Current => (stem.into_owned(), root.join("fs/bypass/include")),
+        Header::Released(release) => (format!("{stem}-{release}"), root.join("tests/released/include").join(release)),
+    };
     let mut cc = Command::new(paths::require("cc", "build-essential")?);
-    cc.args(["-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(root.join("fs/bypass/include"));
+    cc.args(["-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(include);
     cc.arg(root.join(source)).arg(paths::built(LIBRARY)?).arg(format!("-Wl,-rpath,{}", paths::BIN));
-    let output = cc.arg("-o").arg(lab.shared().join(&*name)).output().context(|| format!("compile {source}"))?;
+    let output = cc.arg("-o").arg(lab.shared().join(&name)).output().context(|| format!("compile {source}"))?;
     if !output.status.success() {
-        return Err(LabError::Lab(format!("cannot compile {source}: {}", String::from_utf8_lossy(&output.stderr))));
+        return Err(LabError::Lab(format!("cannot compile {name}: {}", String::from_utf8_lossy(&output.stderr))));
     }
     Ok(format!("{}/{name}", paths::SHARED))
 }

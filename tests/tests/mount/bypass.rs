@@ -8,7 +8,7 @@ use forebay_tests::demo::dataset::Numbers;
 use forebay_tests::mounted::counters::growth;
 use forebay_tests::mounted::staged::DATASET_MOUNT;
 use forebay_tests::node::NodeCommand;
-use forebay_tests::posix::preload::{LIBRARY, compile};
+use forebay_tests::posix::preload::{Header, LIBRARY, compile, compile_with};
 use forebay_tests::{ClusterSettings, Mounted, User, paths, wait};
 use serde_json::Value;
 
@@ -163,13 +163,24 @@ fn bad_input_and_other_users_are_refused(at: &Mounted) {
     run(at, PLAIN, &User::root(), &format!("python3 /run/lab/shared/protocol.py {}/small/0", dataset()));
 }
 
-fn the_c_api_follows_its_header(at: &Mounted) {
-    run(at, PLAIN, &User::alice(), &compile(&at.lab, "tests/bypass/calls.c").unwrap());
-    let (program, large) = (compile(&at.lab, "tests/bypass/random_reads.c").unwrap(), format!("{}/large", dataset()));
-    for (mode, path) in [("api", "channel_bytes"), ("direct", "kernel_bytes")] {
-        let output = at.run(PLAIN, &format!("{program} {mode} {large} 1500")).unwrap();
-        assert_eq!(serde_json::from_str::<Value>(&output).unwrap()[path], 1500 * 4096, "{output}");
+fn the_c_api_follows_the_header_of_every_release(at: &Mounted) {
+    let large = format!("{}/large", dataset());
+    for header in Header::ALL {
+        let build = |source: &str| compile_with(&at.lab, source, header).unwrap();
+        run(at, PLAIN, &User::alice(), &format!("cd $(mktemp -d -p .); {}", build("tests/bypass/calls.c")));
+        let program = build("tests/bypass/random_reads.c");
+        for (mode, path) in [("api", "channel_bytes"), ("direct", "kernel_bytes")] {
+            let output = at.run(PLAIN, &format!("{program} {mode} {large} 1500")).unwrap();
+            assert_eq!(serde_json::from_str::<Value>(&output).unwrap()[path], 1500 * 4096, "{header:?}: {output}");
+        }
     }
+}
+
+/// If a struct grew, the library would write past an older program's variable, which that program may not notice.
+fn every_header_has_the_same_layout(at: &Mounted) {
+    let layout = |header| at.run(PLAIN, &compile_with(&at.lab, "tests/bypass/layout.c", header).unwrap()).unwrap();
+    let [current, released @ ..] = Header::ALL.map(layout);
+    released.iter().for_each(|layout| assert_eq!(*layout, current));
 }
 
 fn the_examples_work(at: &Mounted) {
@@ -235,7 +246,8 @@ fn the_library_the_api_and_the_daemon_follow_their_rules() {
         threads_that_follow_a_growing_file_read_each_byte_once,
         reads_follow_the_rules,
         bad_input_and_other_users_are_refused,
-        the_c_api_follows_its_header,
+        the_c_api_follows_the_header_of_every_release,
+        every_header_has_the_same_layout,
         the_examples_work,
         a_process_in_its_own_namespaces_attaches,
         a_write_back_error_reaches_the_writer,
