@@ -53,14 +53,16 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value:
     assert_eq!(&forebay_wire::decode::<T>(&bytes).unwrap(), value, "{name}");
 }
 
-/// `version-18.txt` is a copy of the golden files of release 0.1.0. The other tests decode and encode those files.
+/// `version-18.txt` is a copy of the golden files of release 0.1.0, and `version-20.txt` of those that were added up
+/// to 0.3.0. The other tests decode and encode those files.
 #[test]
 fn the_released_golden_files_are_kept() {
     let directory = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("tests/golden");
-    for line in include_str!("golden/version-18.txt").lines() {
+    let tests = concat!(include_str!("golden.rs"), include_str!("golden/snapshots.rs"));
+    for line in concat!(include_str!("golden/version-18.txt"), include_str!("golden/version-20.txt")).lines() {
         let (name, hex) = line.split_once(' ').unwrap();
         assert_eq!(std::fs::read_to_string(directory.join(format!("{name}.hex"))).unwrap().trim(), hex, "{name}");
-        assert!(include_str!("golden.rs").contains(&format!("\"{name}\"")), "no test checks {name}");
+        assert!(tests.contains(&format!("\"{name}\"")), "no test checks {name}");
     }
 }
 
