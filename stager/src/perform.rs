@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_directive::{Conflict, split_snapshot};
-use forebay_types::InodeId;
+use forebay_types::{Cred, InodeId};
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::{Progress, TierUser};
@@ -82,7 +82,7 @@ pub async fn tier_user(uid: u32, gid: u32) -> Result<TierUser, Problem> {
         let Some(user) = user else { return Ok(vec![]) };
         let name = std::ffi::CString::new(user.name).map_err(|error| error.to_string())?;
         let groups = nix::unistd::getgrouplist(&name, gid.into()).map_err(|error| error.to_string())?;
-        Ok(groups.into_iter().map(nix::unistd::Gid::as_raw).filter(|group| *group != gid).collect())
+        Ok(Cred::of_user(uid, gid, groups.into_iter().map(nix::unistd::Gid::as_raw)).groups)
     };
     let failed = |reason: String| infra("E-INFRA-NSS", format!("groups of user {uid} cannot be looked up: {reason}"));
     let groups: Result<Vec<u32>, String> =

@@ -75,7 +75,7 @@ struct Export<'a> {
 }
 
 fn cred_of(user: Option<&TierUser>) -> Cred {
-    user.map_or(Cred::ROOT, |user| Cred { uid: user.uid, gid: user.gid, groups: user.groups.clone() })
+    user.map_or(Cred::ROOT, |user| Cred::of_user(user.uid, user.gid, user.groups.iter().copied()))
 }
 
 /// Exports a file, or everything below a directory. Links are recorded and not followed.

@@ -5,8 +5,8 @@ use std::ffi::CString;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_types::{Cred, limits};
-use nix::unistd::{User, getgrouplist};
+use forebay_types::Cred;
+use nix::unistd::{Gid, User, getgrouplist};
 
 use crate::error::{Result, refusal};
 
@@ -29,10 +29,8 @@ pub struct Users(Mutex<HashMap<u32, (Instant, Identity)>>);
 fn look_up(uid: u32) -> nix::Result<Option<Identity>> {
     let Some(user) = User::from_uid(uid.into())? else { return Ok(None) };
     let name = CString::new(user.name.as_str()).map_err(|_| nix::errno::Errno::EINVAL)?;
-    let (gid, all) = (user.gid.as_raw(), getgrouplist(&name, user.gid)?);
-    // The highest number is no group. In a `Cred` it would turn the permission checks off.
-    let groups = all.into_iter().map(|group| group.as_raw()).filter(|group| *group != gid && *group != u32::MAX);
-    Ok(Some(Identity { name: user.name, cred: Cred { uid, gid, groups: groups.take(limits::GROUPS_MAX).collect() } }))
+    let groups = getgrouplist(&name, user.gid)?.into_iter().map(Gid::as_raw);
+    Ok(Some(Identity { name: user.name, cred: Cred::of_user(uid, user.gid.as_raw(), groups) }))
 }
 
 impl Users {

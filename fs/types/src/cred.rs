@@ -20,6 +20,15 @@ impl Cred {
     /// Not a group that anybody can have: `chown` reads it as "no change".
     const CHECKED: u32 = u32::MAX;
 
+    /// Returns the credentials of a user whose groups come from outside: a name service, `/proc` or a request.
+    ///
+    /// It drops `gid`, the groups beyond the limit, and `u32::MAX`, which would turn the permission checks off.
+    #[must_use]
+    pub fn of_user(uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
+        let groups = groups.into_iter().filter(|group| *group != gid && *group != Self::CHECKED);
+        Self { uid, gid, groups: groups.take(crate::limits::GROUPS_MAX).collect() }
+    }
+
     /// Says that a kernel has checked the modes and ACLs for this caller, with groups that `groups` may lack. Shards
     /// then do not check them again. Needs cluster level 3.
     #[must_use]
@@ -41,3 +50,7 @@ impl Cred {
         self.gid == gid || self.groups.contains(&gid)
     }
 }
+
+#[cfg(test)]
+#[path = "cred_tests.rs"]
+mod tests;

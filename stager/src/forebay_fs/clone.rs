@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
-use forebay_types::limits::GROUPS_MAX;
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{NewContent, NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
 use forebay_wire::tier::{TierError, TierUser};
@@ -55,7 +54,7 @@ fn not_copyable(path: String, reason: &str) -> ClientError {
 
 pub(super) async fn run(calls: &Calls, view: &str, source: &CloneSource, user: TierUser) -> Result<(), ClientError> {
     let (fs, owner) = (&calls.fs, (user.uid, user.gid));
-    let user = Cred { uid: user.uid, gid: user.gid, groups: user.groups.into_iter().take(GROUPS_MAX).collect() };
+    let user = Cred::of_user(user.uid, user.gid, user.groups);
     let top = fs.resolve(&ROOT, &format!("{JOBS}/{view}")).await?.ino;
     let control = calls.directory(top, CONTROL, (0, 0), 0o755, None).await?.ino;
     let clones = calls.directory(control, CLONED_OUTPUTS, (0, 0), 0o700, None).await?.ino;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem, SnapshotReader};
-use forebay_types::limits::GROUPS_MAX;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::stager::InputSnapshot;
@@ -47,7 +46,7 @@ pub(super) fn stale_if_gone(error: ClientError) -> ClientError {
 pub(super) async fn probe(fs: &Filesystem, name: &str, path: &str, user: TierUser) -> Result<Probed, ClientError> {
     let entry = fs.cluster().find_snapshot(fs.id(), name).await?;
     let reader = fs.snapshot(entry.id);
-    let cred = Cred { uid: user.uid, gid: user.gid, groups: user.groups.into_iter().take(GROUPS_MAX).collect() };
+    let cred = Cred::of_user(user.uid, user.gid, user.groups);
     let mut top = reader.getattr(InodeId::ROOT).await?;
     for component in path.split('/').filter(|component| !component.is_empty()) {
         top = reader.lookup(&cred, top.ino, component.as_bytes()).await?;

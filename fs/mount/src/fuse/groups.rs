@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_fuse::abi::Caller;
-use forebay_types::{Cred, limits};
+use forebay_types::Cred;
 
 /// How long groups are cached.
 const TTL: Duration = Duration::from_secs(1);
@@ -61,8 +61,7 @@ impl GroupCache {
             return groups.clone();
         }
         let status = std::fs::read_to_string(format!("/proc/{}/status", caller.pid)).unwrap_or_default();
-        let mut groups = parse(&status);
-        groups.retain(|group| *group != caller.gid);
+        let groups = Cred::of_user(caller.uid, caller.gid, parse(&status)).groups;
         if known.len() >= MAX_CALLERS {
             known.clear();
         }
@@ -74,7 +73,7 @@ impl GroupCache {
 /// Parses the `Groups:` line of `/proc/PID/status`.
 fn parse(status: &str) -> Vec<u32> {
     let line = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or("");
-    line.split_ascii_whitespace().filter_map(|group| group.parse().ok()).take(limits::GROUPS_MAX).collect()
+    line.split_ascii_whitespace().filter_map(|group| group.parse().ok()).collect()
 }
 
 #[cfg(test)]
