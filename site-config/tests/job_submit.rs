@@ -256,7 +256,7 @@ const LINES: &[&str] = &[
     "#FOREBAY use workspace=run_1",
     "#FOREBAY out out: s3://b/x#why every=30m",
     "#FOREBAY out out: s3://b/y every=0s",
-    "#FOREBAY opt tmpdir=yes chdir=yes",
+    "#FOREBAY opt tmpdir=yes chdir=yes chmod=no",
     "#FOREBAY in /data/x",
     "#FOREBAY in posix:/data/x",
     "#FOREBAY in gs://b/x",

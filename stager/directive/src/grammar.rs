@@ -181,6 +181,7 @@ pub const VERBS: &[Verb] = &[
             key("tmpdir", choice(&["yes", "no"])),
             key("chdir", choice(&["yes", "no"])),
             key("warm", choice(&["yes", "no"])),
+            key("chmod", choice(&["yes", "no"])),
             key("priority", KeyKind::Unsupported),
             key("report", KeyKind::Unsupported),
             key("view", KeyKind::Unsupported),

@@ -219,6 +219,7 @@ impl Reader {
         request.tmpdir |= said.text("tmpdir") == Some("yes");
         request.chdir |= said.text("chdir") == Some("yes");
         request.warm |= said.text("warm") == Some("yes");
+        request.refuses_chmod |= said.text("chmod") == Some("no");
         options.gate = said.text("gate").and_then(Gate::from_word).unwrap_or(options.gate);
         options.on_error = said.text("on_error").and_then(OnError::from_word).unwrap_or(options.on_error);
         options.notify = said.text("notify").and_then(Notify::from_word).unwrap_or(options.notify);

@@ -25,6 +25,7 @@ pub struct StagingRequest {
     pub chdir: bool,
     /// `warm=yes`: each node reads the job's inputs into its caches.
     pub warm: bool,
+    pub(crate) refuses_chmod: bool,
 }
 
 /// A workspace that a job uses.
@@ -43,6 +44,12 @@ impl StagingRequest {
     /// Reads the `#FOREBAY` lines at the head of a script, and then the text of `--forebay=`.
     pub fn parse(script: &str, option: &str) -> Result<Self, DirectiveError> {
         crate::parse::read(script, option, crate::parse::Words::All)
+    }
+
+    /// `chmod=no`: the job gives up `chmod` on its inputs, so that their files open faster.
+    #[must_use]
+    pub fn refuses_chmod(&self) -> bool {
+        self.refuses_chmod
     }
 
     /// Whether the job requests nothing beyond the defaults.

@@ -2,11 +2,12 @@ use super::*;
 use crate::{Code, Gate};
 
 const ALL: &str = "in s3://b/a/; in s3://b/c/ mode=cow; out work:x s3://b/x/ every=30m; opt gate=bb tmpdir=yes chdir=yes; \
-                   opt warm=yes; use workspace=own; use workspace=ref owner=bob mode=ro";
+                   opt warm=yes chmod=no; use workspace=own; use workspace=ref owner=bob mode=ro";
 
 #[test]
 fn every_word_reaches_the_request() {
     let request = StagingRequest::parse("", ALL).unwrap();
+    assert!(request.refuses_chmod());
     assert_eq!((request.writable_inputs, request.intervals_s), ([1].into(), [(0, 1800)].into()));
     assert_eq!((request.burst_buffer, request.tmpdir, request.chdir, request.warm), (true, true, true, true));
     assert_eq!(request.directives.options.gate, Gate::Hold);
@@ -23,6 +24,7 @@ fn directives_refuse_what_they_cannot_hold() {
         "opt gate=bb",
         "opt chdir=yes",
         "opt warm=yes",
+        "opt chmod=no",
         "use workspace=a",
     ];
     for text in texts {

@@ -16,8 +16,6 @@ use crate::fs::CLONED_INPUTS;
 
 /// A phase that no job is waiting to see reaches the control files only after it has lasted this long.
 const PASSING_MS: Millis = 1_000;
-/// An input of this many files is read through the read-only dataset mount, where an open needs no request.
-const READ_ONLY_FROM_FILES: u64 = 256;
 
 /// Content of `/job/<job>/.forebay/attach.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -39,7 +37,7 @@ pub struct AttachDocument {
     /// The names of the inputs that are directories.
     #[serde(default)]
     pub directories: Vec<String>,
-    /// The names of the inputs that are best read through the read-only dataset mount.
+    /// The names of the inputs that use the read-only dataset mount, where an open needs no request and `chmod` fails.
     #[serde(default)]
     pub read_only: Vec<String>,
 }
@@ -137,9 +135,7 @@ pub fn document(record: &Record, policy: &Policy) -> String {
         view: record.view_path(&policy.mount),
         marks: record.marks(),
         directories: record.input_names(|input| input.probed.as_ref().is_some_and(|probed| probed.file.is_none())),
-        read_only: record.input_names(|input| {
-            !record.options.may_chmod && input.imported.is_some_and(|(files, _)| files >= READ_ONLY_FROM_FILES)
-        }),
+        read_only: record.input_names(|input| record.options.refuses_chmod && !input.cow),
     };
     serde_json::to_string(&document).unwrap_or_default()
 }

@@ -19,8 +19,8 @@ pub struct JobOptions {
     pub chdir: bool,
     /// `warm=yes`.
     pub warm: bool,
-    /// Whether its script mentions `chmod`, which the read-only dataset mount would refuse.
-    pub may_chmod: bool,
+    /// `chmod=no`.
+    pub refuses_chmod: bool,
     /// The workspaces that it uses.
     pub workspaces: Vec<WorkspaceRecord>,
 }
@@ -60,8 +60,12 @@ impl JobOptions {
             tmpdir: request.tmpdir,
             chdir: request.chdir,
             warm: request.warm,
-            may_chmod: script.contains("chmod"),
+            refuses_chmod: request.refuses_chmod(),
             workspaces: WorkspaceRecord::all_of(request),
         }
     }
 }
+
+#[cfg(test)]
+#[path = "options_tests.rs"]
+mod tests;

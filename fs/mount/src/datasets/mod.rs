@@ -1,8 +1,8 @@
-//! The dataset mount: a second FUSE mount that shows jobs' inputs, on which open, fstat and close send no request.
+//! The dataset mount: a second FUSE mount that shows jobs' inputs, and opens and closes them without the shards.
 //!
 //! Staged datasets are [frozen](forebay_types::frozen), so the kernel may cache their names, attributes and pages for
-//! an hour without leases. The mount answers OPEN and FLUSH with `ENOSYS`, after which the kernel stops sending OPEN,
-//! FLUSH and RELEASE. That applies to a whole FUSE connection, which is why this is a mount of its own.
+//! an hour without leases. A read-only mount inside it, for jobs with `opt chmod=no`, answers OPEN with `ENOSYS`, after
+//! which the kernel stops sending OPEN and RELEASE. That applies to a whole FUSE connection, hence a mount of its own.
 //!
 //! [`front`] answers the kernel. [`paths`] says which ordinary directories are visible, so that an input has the same
 //! path below both mounts. [`files`] finds and reads frozen inodes through the bounded [`index`]. [`mount`] sets the

@@ -28,7 +28,7 @@ pub(super) struct Document {
     /// The names of the inputs that are directories.
     #[serde(default)]
     pub directories: Vec<String>,
-    /// The names of the inputs that are best read through the read-only dataset mount.
+    /// The names of the inputs that use the read-only dataset mount.
     #[serde(default)]
     pub read_only: Vec<String>,
 }

@@ -4,11 +4,16 @@ use forebay_tests::SiteSettings;
 
 use super::{Workflows, workspaces};
 
+/// Logged if the client's timer meets a quota before the job's own call does.
+const WRITE_BACK_OVER_QUOTA: &str = "write-back failed*disk quota exceeded";
+
 /// LMDB opens its lock file for writing, and goes on without it only after `EROFS`.
 const INPUTS_BEHAVE_LIKE_DIRECTORIES: &str = r#"
 for set in few many; do mkdir -p $set/run; echo a=1 >$set/run/settings; done
 touch few/{1..3}.jpg many/{1..300}.jpg; echo one >single
+for chmod in yes no; do
 j=$(submit alice <<END
+#FOREBAY opt chmod=$chmod
 #FOREBAY in $U/few/
 #FOREBAY in $U/many/
 #FOREBAY in $U/single
@@ -22,6 +27,41 @@ find "\$FOREBAY_IN_SINGLE" -type f -exec cat {} +
 END
 )
 completes $j; same "$(xargs <$j.log)" '3 300 one'
+done
+"#;
+
+/// Only the second script has the word `chmod`. Both nodes have cached the file and its mode before it runs.
+const SECOND_SCRIPT_MAKES_A_LARGE_INPUT_EXECUTABLE: &str = r#"
+mkdir set; touch set/{1..300}.c; printf '#!/bin/sh\necho ran\n' >set/tool; chmod 644 set/*
+echo 'chmod -R u+w .; chmod 0 1.c; chmod 777 2.c; chmod +x tool' >build.sh
+j=$(submit alice -N2 <<END
+#FOREBAY in $U/set/
+cd \$FOREBAY_IN_SET; srun sh -ec 'cat tool >/dev/null; test ! -x tool'
+sh -e $D/build.sh
+srun sh -ec './tool; cat 1.c; test -z "\$(find . -perm /027)"'
+END
+)
+completes $j; same "$(xargs <$j.log)" 'ran ran'; same "$(stat -c %a set/tool)" 644
+j=$(submit bob <<END
+#FOREBAY in $U/set/
+test -r \$FOREBAY_IN_SET/tool; test ! -x \$FOREBAY_IN_SET/tool
+END
+)
+completes $j
+"#;
+
+const CHMOD_NO_SELECTS_THE_READ_ONLY_MOUNT: &str = r#"
+mkdir set; echo data >set/file
+j=$(submit alice <<END
+#FOREBAY in $U/set/
+#FOREBAY in $U/set/ as=own mode=cow
+#FOREBAY opt chmod=no
+echo \$FOREBAY_IN_SET; cat \$FOREBAY_IN_SET/file
+chmod +x \$FOREBAY_IN_SET/file 2>&1 | grep -q 'Read-only file system'
+chmod +x \$FOREBAY_IN_OWN/file; test -x \$FOREBAY_IN_OWN/file; test ! -x \$FOREBAY_IN_SET/file
+END
+)
+completes $j; same "$(xargs <$j.log)" "/mnt/forebay-datasets/ro/job/$j/in/set data"
 "#;
 
 const COW_INPUT_IS_PRIVATE_AND_WRITABLE: &str = r#"
@@ -117,10 +157,39 @@ completes $j; refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e 
 as_user alice forebay job retry $j; delivers $j
 "#;
 
+/// The second job meets a node that may not have learned of its quota yet. 200 MiB is more than such a node can write:
+/// 64 MiB beyond the quota on each of the two shards.
+const RESULT_OF_A_FAILED_WRITE_IS_PARKED: &str = r#"
+for out in first second; do
+j=$(submit alice -w n1 <<END
+#FOREBAY scratch capacity=2M
+#FOREBAY out work: $U/$out/
+head -c 200M /dev/urandom >\$FOREBAY_WORK/result || true
+END
+)
+completes $j; says 'error writing.*quota exceeded' cat $j.log
+refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e $out/_FOREBAY_SUCCESS
+done
+as_user alice forebay job retry $j; delivers $j; test $(stat -c %s second/result) -le $((130 << 20))
+"#;
+
+#[test]
+fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
+    let at = Workflows::start(&SiteSettings::default());
+    at.lab.expect_logged(&[WRITE_BACK_OVER_QUOTA]);
+    at.run_all(&[
+        ("executable", SECOND_SCRIPT_MAKES_A_LARGE_INPUT_EXECUTABLE),
+        ("read-only", CHMOD_NO_SELECTS_THE_READ_ONLY_MOUNT),
+        ("quota", RESULT_OF_A_FAILED_WRITE_IS_PARKED),
+    ]);
+}
+
 #[test]
 fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
     let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n".into();
-    Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() }).run_all(&[
+    let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
+    at.lab.expect_logged(&[WRITE_BACK_OVER_QUOTA]);
+    at.run_all(&[
         ("inputs", INPUTS_BEHAVE_LIKE_DIRECTORIES),
         ("cow", COW_INPUT_IS_PRIVATE_AND_WRITABLE),
         ("tmpdir", TMPDIR_AND_CHDIR),
