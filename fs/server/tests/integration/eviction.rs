@@ -251,6 +251,8 @@ async fn policy_spares_held_open_and_recently_used_files() {
         world.fs.setxattr(&ROOT, held, b"trusted.forebay.hold.7", b"1", XattrWhen::Always).await.unwrap();
     }
     world.fs.open(&ROOT, spared[8], true, false).await.unwrap();
+    // The spared files are the coldest.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     let fetched = world.directory("fetched").await;
     let mut by_age = vec![world.write(fetched, "f", &data).await];
     for name in ["read", "oldest", "newer"] {

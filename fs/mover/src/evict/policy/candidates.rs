@@ -15,6 +15,7 @@ use futures::future::{self, FutureExt};
 
 use crate::error::{self, is_gone};
 use crate::task::Work;
+use crate::walk::holder;
 
 /// Entries per `readdir` request.
 const PAGE: u32 = 512;
@@ -183,6 +184,14 @@ async fn page(work: &Work, mut cursor: Cursor) -> Result<(Vec<Candidate>, Vec<Cu
             },
             _ => continue,
         };
+        // A held file that is the coldest would be selected by every pass, which would then free nothing.
+        if attr.xattrs && attr.allocated_bytes > attr.cold_bytes {
+            match holder(work, &path, ino).await {
+                Ok(None) => {}
+                Err(error) if !is_gone(&error) => return Err(error),
+                _ => continue,
+            }
+        }
         files.push(Candidate { path, attr, dir, idle_s: 0, recalled });
     }
     Ok((files, cursors))
