@@ -25,7 +25,7 @@ const STEADY_SAMPLES: u32 = 3;
 /// The alerts about a daemon that does not respond.
 const SILENT: [&str; 3] = ["stager-away", "host-down", "host-unreachable"];
 /// The starts of the alerts whose cause can stop a daemon, and that only its own report can clear.
-const SELF_REPORTED: [&str; 3] = ["journal-disk-", "metadata-disk-", "open-files-"];
+const SELF_REPORTED: [&str; 4] = ["host-panicked", "journal-disk-", "metadata-disk-", "open-files-"];
 /// Maximum number of alert events that wait for the cluster to respond.
 const BACKLOG: usize = 1_024;
 

@@ -132,6 +132,9 @@ fn main() -> ExitCode {
     if matches!(arguments.command, Command::Dev(_)) {
         processor::require("forebay", &[Library::ErasureCoding, Library::RocksDb], 1);
     }
+    if matches!(arguments.command, Command::Admin(_) | Command::Block(_) | Command::Dev(_)) {
+        forebay_program::panics::abort_on_panic(None);
+    }
     let filter = tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG");
     let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
     tracing_subscriber::fmt()

@@ -9,6 +9,7 @@ use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterS
 use forebay_wire::meta::MutateOp;
 use forebay_wire::node::ReadCacheStatus;
 
+use crate::background::Background;
 use crate::dedup::Deduplicator;
 use crate::file::Files;
 use crate::leases::Leases;
@@ -49,22 +50,6 @@ pub struct Filesystem {
     background: Arc<Background>,
 }
 
-/// The background tasks, such as write-back and lease renewal. They hold their own handles, so dropping a handle does
-/// not stop them. [`Filesystem::unmount`] and [`Filesystem::abandon`] do.
-struct Background {
-    tasks: std::sync::Mutex<tokio::task::JoinSet<()>>,
-}
-
-impl Background {
-    fn stop(&self) {
-        self.lock().abort_all();
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, tokio::task::JoinSet<()>> {
-        self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-}
-
 impl Filesystem {
     /// Opens a session on the named filesystem. `client` is this node's display name.
     pub async fn mount(cluster: &Cluster, name: &str, client: &str) -> Result<Self, ClientError> {
@@ -78,7 +63,6 @@ impl Filesystem {
             id = Self::find(cluster, name).await?;
         }
         let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
-        let background = Arc::new(Background { tasks: std::sync::Mutex::default() });
         let key = session.is_encrypted.then(|| crate::stripe::encryption::LazyKey::new(id));
         let shards = Shards {
             cluster: cluster.clone(),
@@ -117,27 +101,34 @@ impl Filesystem {
             unreserved: Arc::default(),
             export: rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule))),
             name: name.into(),
-            background,
+            background: Arc::default(),
         };
-        this.spawn(WriteBack::clone(&this.write_back).run_timer());
-        this.spawn(this.clone().run_lease_renewal());
-        this.spawn(this.clone().run_lease_eviction());
-        let shards = this.shards.clone();
-        this.spawn(async move { shards.log().run().await });
-        this.spawn(this.clone().run_access_sender());
-        this.spawn(this.clone().end_kept_accesses());
-        this.spawn(this.clone().flush_expired_closes());
-        this.spawn(this.clone().flush_close_batches());
-        this.spawn(this.clone().trim_read_around());
-        this.spawn(this.clone().trim_read_ahead());
-        this.spawn(this.clone().follow_export_rule());
-        this.spawn(this.dedup.sender());
+        this.start_background_tasks();
         Ok(this)
     }
 
+    fn start_background_tasks(&self) {
+        self.spawn("write-back", |fs| WriteBack::clone(&fs.write_back).run_timer());
+        self.spawn("lease-renewal", Self::run_lease_renewal);
+        self.spawn("lease-eviction", Self::run_lease_eviction);
+        self.spawn("operation-log", |fs| async move { fs.shards.log().run().await });
+        self.spawn("access-times", Self::run_access_sender);
+        self.spawn("kept-access-times", Self::end_kept_accesses);
+        self.spawn("expired-closes", Self::flush_expired_closes);
+        self.spawn("close-batches", Self::flush_close_batches);
+        self.spawn("read-around", Self::trim_read_around);
+        self.spawn("read-ahead", Self::trim_read_ahead);
+        self.spawn("export-rule", Self::follow_export_rule);
+        self.spawn("deduplication", |fs| fs.dedup.sender());
+    }
+
     /// Runs a task until the filesystem is unmounted.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.background.lock().spawn(task);
+    pub(crate) fn spawn<T>(&self, name: &'static str, start: impl Fn(Self) -> T + Send + 'static)
+    where
+        T: Future<Output = ()> + Send + 'static,
+    {
+        let fs = self.clone();
+        self.background.spawn(name, Box::new(move || Box::pin(start(fs.clone()))));
     }
 
     /// Lets writes use the spare space that is reserved for rebuilds. For work that frees space.

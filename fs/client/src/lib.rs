@@ -21,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod background;
 mod cluster;
 mod dedup;
 mod deprecated;

@@ -2,7 +2,8 @@
 //!
 //! It checks the mountpoint, connects to the cluster, binds the node socket, opens a session, mounts and serves. It
 //! exits on `umount`, on a signal, or on a request through the node service. It flushes before exiting, unless the
-//! unmount is forced.
+//! unmount is forced. After a panic in any thread it flushes and exits too, but leaves the dead mount in place: programs
+//! must get errors, and not write into the directory below. The hooks then treat it as a client that was killed.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use forebay_wire::node::{Fault, FaultClass};
 use nix::libc::{EBUSY, ENOTCONN};
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{SetOnce, mpsc};
 use tokio::time::{Instant, timeout};
 
 use crate::datasets::DatasetMount;
@@ -62,10 +63,16 @@ enum End {
     Asked,
     /// A forced unmount, without flushing.
     Forced,
+    /// A thread or task has panicked.
+    Panicked,
 }
+
+/// The description of the process's first panic.
+static PANIC: SetOnce<String> = SetOnce::const_new();
 
 /// Mounts, calls `ready`, and serves until the mount ends. Blocks.
 pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountError> {
+    forebay_program::panics::on_panic(|text| drop(PANIC.set(text.to_owned())));
     let mountpoint = check_mountpoint(&request.mountpoint)?;
     let key = ClusterKey::watch(&request.options.key)?;
     // The FUSE reader threads run requests until they would block. These workers run the rest.
@@ -77,7 +84,7 @@ pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountErro
     let result = runtime.block_on(serve(request, &mountpoint, key, ready));
     // A hung task must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    result
+    result.and(PANIC.get().map_or(Ok(()), |text| Err(MountError::Panicked { text: text.clone() })))
 }
 
 /// Checks that the directory can be mounted on, and returns its canonical path.
@@ -245,6 +252,10 @@ async fn serve(
         accounting.clone().map(|accounting| tokio::spawn(accounting.keep_reporting(fs.clone(), name.clone())));
     let mut mount = Mount { fs, session, datasets: datasets.ok(), timeout: request.options.timeout };
     let end = mount.until_end(&mut stop, &mut stop_requests).await;
+    if let (End::Panicked, Some(node)) = (&end, &node) {
+        // The flush may take long. Meanwhile no hook may find a working client.
+        node.abort();
+    }
     if let Some((reports, accounting)) = reports.zip(accounting) {
         reports.abort();
         // The last counts are lost if the hosts do not answer in time.
@@ -341,6 +352,8 @@ impl Mount {
         let [terminate, interrupt] = stop;
         loop {
             tokio::select! {
+                biased;
+                _ = PANIC.wait() => return End::Panicked,
                 ended = &mut self.session.ended => {
                     if let Ok(Err(error)) = ended {
                         tracing::error!(%error, "the FUSE connection failed");
@@ -421,6 +434,7 @@ impl Mount {
         }
         match end {
             End::Unmounted => {}
+            End::Panicked => tracing::error!("the mount is broken after a panic: flushing, then exiting"),
             End::Asked => {
                 if let Err(error) = self.unmount_soon().await {
                     tracing::warn!(%error, "mount is still in use: detached it, so its open files will fail");
@@ -440,6 +454,7 @@ impl Mount {
                 return Ok(());
             }
         }
+        self.session.channels.close();
         if !self.session.in_flight.close(self.timeout + GRACE).await {
             tracing::warn!("requests were still in flight at shutdown");
         }

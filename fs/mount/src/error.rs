@@ -170,6 +170,12 @@ pub enum MountError {
         /// The cause.
         source: ClientError,
     },
+    /// The daemon has exited after a panic.
+    #[error("a bug ended the mount: {text}; unmount it, mount it again, and report this message")]
+    Panicked {
+        /// The thread, the place in the source and the message.
+        text: String,
+    },
     /// The dataset mount cannot be set up.
     #[error(
         "cannot mount datasets on {}: {source}; mount option datasets=DIRECTORY names another empty directory, and \

@@ -49,6 +49,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
+use forebay_program::panics;
 use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
@@ -79,6 +80,17 @@ pub struct Mover {
     shares: Shares,
     /// Locked before `table` and `shares`, so that no task starts between setting a fence and counting the running tasks.
     fences: Mutex<Fences>,
+}
+
+/// Turns a panic in a request's work into its failure. The host goes on, and raises an alert.
+fn contained<T>(work: impl Future<Output = Result<T, TierError>>) -> impl Future<Output = Result<T, TierError>> {
+    let work = Box::pin(work);
+    let work = panics::contain(async {
+        panics::inject("mover");
+        work.await
+    });
+    let reason = "a bug in Forebay ended this transfer on a storage host: report it to your site";
+    async move { work.await.unwrap_or_else(|| Err(TierError::Invalid { reason: reason.to_owned() })) }
 }
 
 /// A guard that records a task's outcome, even if the task is aborted.
@@ -212,7 +224,7 @@ impl Mover {
             let outcome = tokio::select! {
                 biased;
                 () = work.task.cancelled() => Outcome::Cancelled,
-                result = run(&work, spec) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
+                result = contained(run(&work, spec)) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
             };
             spread::stop_all(&work).await;
             ending.with(outcome);

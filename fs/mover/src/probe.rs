@@ -136,7 +136,7 @@ impl Probes {
         while running.try_join_next().is_some() {}
         let (stores, begun) = (stores.clone(), look.clone());
         running.spawn(async move {
-            let answer = see(&stores, &begun).await;
+            let answer = crate::contained(see(&stores, &begun)).await;
             begun.seen.send_replace(ProbeState::Ended(answer));
         });
         Ok(look)

@@ -6,6 +6,7 @@ pub mod console;
 pub mod input;
 mod manuals;
 pub mod open_files;
+pub mod panics;
 pub mod processor;
 pub mod service;
 

@@ -41,6 +41,7 @@ fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     let arguments = Arguments::try_parse().unwrap_or_else(|error| console::exit_for_usage(&error));
     processor::require("forebay-s3", &[Library::ErasureCoding], 1);
+    forebay_program::panics::abort_on_panic(None);
     console::exit_code("forebay-s3", run(arguments).err().as_deref().map(|error| error as _))
 }
 

@@ -36,6 +36,7 @@ impl Member {
         let mut sweeps: BTreeMap<ShardId, GarbageSweep> = BTreeMap::new();
         loop {
             timer.tick().await;
+            forebay_program::panics::inject("garbage");
             let led = self.metadata.led();
             sweeps.retain(|shard, _| led.contains(shard));
             for shard in led {

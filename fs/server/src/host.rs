@@ -257,6 +257,8 @@ impl Inner {
         };
         let mut stats = self.counters.tell(&self.config.name, self.kv.stats(), &drives);
         stats.counts.extend(counters::by_transport(self.rdma.served()));
+        let has_panicked = self.config.dir.join(crate::PANIC_RECORD).exists();
+        stats.counts.push((forebay_wire::stats::PANICKED.to_owned(), has_panicked.into()));
         if let Some(member) = self.member() {
             let inline_reads = (forebay_wire::stats::INLINE_CHUNK_READS, member.drives.inline_reads());
             let counts = member.metadata.lease_counts().into_iter().chain([inline_reads]);

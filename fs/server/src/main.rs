@@ -84,6 +84,7 @@ fn start_and_serve() -> anyhow::Result<()> {
         .with_writer(|| forebay_program::console::Log)
         .with_ansi(false)
         .init();
+    forebay_program::panics::abort_on_panic(Some(arguments.dir.join(forebay_server::PANIC_RECORD)));
     let name = match arguments.name {
         Some(name) => name,
         None => host_name().context("the machine's host name cannot be read: give --name")?,

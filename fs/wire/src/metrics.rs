@@ -52,6 +52,8 @@ metrics! {
         "1 if the host accepts RDMA links."
     HOST_TIME_SECONDS: Gauge "forebay_host_time_seconds"
         "The host's wall clock."
+    HOST_PANICKED: Gauge "forebay_host_panicked"
+        "1 while the host's directory holds the record of a panic."
     CLUSTER_HOST_UP: Gauge "forebay_cluster_host_up"
         "1 if the host is up."
     CLUSTER_DRIVE_UP: Gauge "forebay_cluster_drive_up"

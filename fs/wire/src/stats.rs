@@ -15,6 +15,8 @@ pub const MEMORY_BYTES: &str = "memory_bytes";
 pub const OPEN_FILES: &str = "open_files";
 /// The limit on those; 0 if it is unknown.
 pub const OPEN_FILES_LIMIT: &str = "open_files_limit";
+/// 1 while the host's directory holds the record of a panic, and otherwise 0.
+pub const PANICKED: &str = "panicked";
 /// Bytes of keys and values put into the metadata store: logs of shards, votes, state.
 pub const STORE_PUT_BYTES: &str = "store_put_bytes";
 /// Bytes that the store wrote into its write-ahead log.

@@ -10,6 +10,14 @@ groups:
         annotations:
           summary: 'Host {{ $labels.host }} is down.'
           remedy: 'Check the machine and restart forebayd.'
+      - alert: ForebayHostPanicked
+        expr: max_over_time(forebay_host_panicked[5m]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'forebayd on {{ $labels.instance }} has panicked.'
+          remedy: 'Report the bug with the file last-panic in its directory, and then delete that file.'
       - alert: ForebayDriveDown
         expr: forebay_cluster_drive_up == 0 unless on (cluster, host) forebay_cluster_host_up == 0
         for: 1m

@@ -160,5 +160,6 @@ fn start_and_serve() -> anyhow::Result<()> {
         .init();
     let arguments = Arguments::parse();
     processor::require("forebay-stagerd", &[Library::ErasureCoding, Library::RocksDb], 1);
+    forebay_program::panics::abort_on_panic(None);
     tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?.block_on(run(arguments))
 }

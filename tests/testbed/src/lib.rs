@@ -9,6 +9,7 @@ pub mod directories;
 mod disk;
 pub mod files;
 mod medium;
+mod panics;
 mod sound;
 mod wires;
 
@@ -28,6 +29,7 @@ use forebay_wire::map::Settings;
 use tokio::time::Instant;
 
 pub use disk::{Corruption, Disk};
+use panics::PanicCheck;
 use wires::Wires;
 
 /// How long an operation may take: far more than any does.
@@ -90,6 +92,8 @@ pub struct Testbed {
     wires: Option<Wires>,
     /// Number of additional drives on each host.
     more_drives: BTreeMap<usize, usize>,
+    /// Declared last, so that it also sees the hosts stop.
+    _panics: PanicCheck,
 }
 
 impl Testbed {
@@ -113,7 +117,18 @@ impl Testbed {
         let dir = disk.map(Disk::path).or(own.as_ref().map(|own| own.path())).expect("one of both").to_owned();
         let key = ClusterKey::generate().expect("random numbers");
         let (hosts, listens, addresses, more_drives) = Default::default();
-        let mut bed = Self { dir, _own: own, plan, key, hosts, listens, addresses, wires, more_drives };
+        let mut bed = Self {
+            dir,
+            _own: own,
+            plan,
+            key,
+            hosts,
+            listens,
+            addresses,
+            wires,
+            more_drives,
+            _panics: PanicCheck::new(),
+        };
         let mut forming = Vec::new();
         for n in 0..plan.hosts {
             let host = Host::start(bed.config(n, "127.0.0.1:0")).await.unwrap_or_else(|error| panic!("h{n}: {error}"));

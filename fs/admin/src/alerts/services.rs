@@ -1,4 +1,4 @@
-//! The rules about filesystems, cold tiers, the stager, the webhook, open files, clocks and versions.
+//! The rules about filesystems, cold tiers, the stager, the webhook, open files, panics, clocks and versions.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +44,11 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     for (host, counters) in status.hosts.iter().filter_map(|host| Some((&host.name, host.counters.as_ref()?))) {
         open_files(host, counters.get(stats::OPEN_FILES), counters.get(stats::OPEN_FILES_LIMIT), found);
+        if counters.get(stats::PANICKED) > 0 {
+            let cause = format!("forebayd on {host} has panicked, which is a bug");
+            let remedy = "report it with the file last-panic in the host's --dir, and then delete that file";
+            found.add(Warning, "host-panicked", host, cause, remedy);
+        }
     }
     clocks(status, found);
     versions(status, found);

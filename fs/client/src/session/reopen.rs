@@ -25,7 +25,8 @@ impl Filesystem {
     pub async fn reopen_ended_sessions(&self, client: &str) -> Result<(), ClientError> {
         let restored = self.last_restore().await?;
         self.shards.session.set_replaced(true);
-        self.spawn(self.clone().keep_session_open(client.to_owned(), restored));
+        let client = client.to_owned();
+        self.spawn("session", move |fs| fs.keep_session_open(client.clone(), restored.clone()));
         Ok(())
     }
 

@@ -4,14 +4,12 @@
 //! long after its task's host has died.
 
 use std::collections::HashMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use forebay_tier::progress::Outcome;
 use forebay_types::{TaskId, TierId};
 use forebay_wire::tier::{ShareSpec, TierError, TierReply};
-use futures::future::FutureExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -57,13 +55,12 @@ impl Share {
     }
 
     async fn run(&self, work: Work, spec: ShareSpec) {
-        let panicked = |_| Err(TierError::Invalid { reason: "the mover aborted a share of the task".to_owned() });
         let nothing = || "[]".to_owned();
         let (outcome, results) = tokio::select! {
             biased;
             () = self.task.cancelled() => (Outcome::Cancelled, nothing()),
             () = self.expired() => (Outcome::Cancelled, nothing()),
-            ran = AssertUnwindSafe(jobs::run(&work, spec)).catch_unwind() => match ran.unwrap_or_else(panicked) {
+            ran = crate::contained(jobs::run(&work, spec)) => match ran {
                 Ok(results) => (Outcome::Finished, results),
                 Err(error) => (Outcome::Failed(error), nothing()),
             },

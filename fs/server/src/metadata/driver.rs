@@ -102,6 +102,7 @@ impl Driver {
     /// Runs until it receives [`Work::Stop`] or the store fails. After a store failure nothing can be made durable.
     pub fn run(mut self, mut inbox: mpsc::Receiver<Work>) {
         while let Some(first) = inbox.blocking_recv() {
+            forebay_program::panics::inject("metadata");
             let mut next = Some(first);
             for _ in 0..BATCH {
                 let Some(work) = next.take() else { break };

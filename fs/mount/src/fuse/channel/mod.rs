@@ -12,6 +12,7 @@ mod serve;
 mod table;
 mod transfer;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ pub struct Channels {
     frozen: OnceLock<Arc<dyn FrozenFiles>>,
     table: Mutex<Table>,
     last_refusal: Mutex<Option<Refusal>>,
+    is_closed: AtomicBool,
 }
 
 /// An attached channel. It leaves the table when its thread and its last request have ended.
@@ -85,7 +87,17 @@ impl Channels {
             frozen: OnceLock::new(),
             table: Mutex::default(),
             last_refusal: Mutex::default(),
+            is_closed: AtomicBool::new(false),
         })
+    }
+
+    /// Acknowledges no more writes, so that a flush that follows covers all that applications saw succeed.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
     }
 
     /// Lets channels read the files of the dataset mount. Only the first call has an effect.

@@ -13,7 +13,7 @@ use forebay_channel::entry::{CHAINED, MORE, Operation, Outcome, Request};
 use forebay_channel::sys::Deadline;
 use forebay_fuse::abi::NodeId;
 use forebay_types::InodeId;
-use nix::libc::{EINVAL, EIO};
+use nix::libc::{EINVAL, EIO, ENOTCONN};
 use tokio::sync::Semaphore;
 
 use super::transfer::PIECE_BYTES;
@@ -102,9 +102,13 @@ impl Server {
             self.report_size();
         }
         let mut outcome = Outcome::Refused;
-        if self.is_chain_intact || request.flags & CHAINED == 0 {
+        if (self.is_chain_intact || request.flags & CHAINED == 0) && !channel.channels.is_closed() {
             let began = Instant::now();
             outcome = channel.channels.runtime.block_on(channel.until_deadline(channel.write(request)));
+            if channel.channels.is_closed() {
+                // The final flush may have missed this write.
+                outcome = Outcome::Failed(ENOTCONN);
+            }
             channel.account(Work::Write, outcome, began.elapsed());
         }
         self.is_chain_intact = outcome == Outcome::Done(request.len);
