@@ -53,8 +53,8 @@ need_space() {
     local free_gib
     free_gib() { df --output=avail --block-size=1G "${TMPDIR:-/tmp}" | tail -n 1; }
     if [ "$(free_gib)" -lt 40 ]; then
-        step "free space: delete the incremental data of the build"
-        rm -rf "$CARGO_TARGET_DIR"/*/incremental
+        step "free space: delete the incremental data that no build has written for two days"
+        find "$CARGO_TARGET_DIR" -mindepth 3 -maxdepth 3 -path '*/incremental/*' -mtime +1 -exec rm -rf {} +
     fi
     free_gib=$(free_gib)
     [ "$free_gib" -ge 30 ] || echo "warning: ${TMPDIR:-/tmp} has $((free_gib)) GiB free, and the tests may need 30" >&2

@@ -30,7 +30,7 @@ delete() { csi Controller/DeleteVolume Id Empty "id: '$1'"; }
 start_plugin() {
     pkill -KILL -f "^forebay-csi $1" || true
     rm -f "$SOCKETS/$1.sock"
-    setsid forebay-csi "$1" --endpoint "unix://$SOCKETS/$1.sock" "${@:2}" </dev/null &>>"$LOG/csi-$1.txt" &
+    setsid forebay-csi "$1" --endpoint "unix://$SOCKETS/$1.sock" "${@:2}" </dev/null &>>"$LOG/forebay-csi-$1.log" &
     disown
     within 60 test -S "$SOCKETS/$1.sock"
 }

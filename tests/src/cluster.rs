@@ -56,6 +56,14 @@ pub struct ClusterSettings {
     pub organization: Option<&'static str>,
 }
 
+impl ClusterSettings {
+    /// Three hosts with a 2+1 code, for tests in which the geometry does not matter. The heartbeats of the default
+    /// cluster alone take about a tenth of a core.
+    pub fn small() -> Self {
+        Self { code: "2+1".to_owned(), hosts: 3, shards: 4, drive_mib: 1024, ..Self::default() }
+    }
+}
+
 impl Default for ClusterSettings {
     fn default() -> Self {
         ClusterSettings {

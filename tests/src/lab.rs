@@ -197,14 +197,9 @@ impl Lab {
     }
 
     /// Allows ERROR and WARN lines of our daemons that contain one of these patterns, in which `*` is a wildcard. Any
-    /// other such line fails the test when the lab is dropped.
+    /// other such line, and any panic, fails the test when the lab is dropped.
     pub fn expect_logged(&self, texts: &[&str]) {
         self.inner.expected.add(texts);
-    }
-
-    /// Allows all ERROR and WARN lines.
-    pub fn expect_anything_logged(&self) {
-        self.inner.expected.add_everything();
     }
 
     /// Shuts the lab down. Fails if the shutdown fails or a daemon logged an unexpected error or warning.
@@ -527,6 +522,10 @@ fn make_state(state: &Path) -> Result<(), LabError> {
     for name in ["shared", "cold", "log"] {
         folder(name, 0o1777)?;
     }
+    // Daemons of several users append to it.
+    File::create(state.join("log").join(crate::logs::PANICS))
+        .and_then(|log| log.set_permissions(Permissions::from_mode(0o666)))
+        .context(|| "make the log of panics".to_owned())?;
     for user in [User::alice(), User::bob()] {
         let home = format!("home/{}", user.name);
         folder(&home, 0o755)?;

@@ -1,8 +1,10 @@
-//! Log checking: a test fails on any ERROR or WARN line that it does not expect.
+//! Log checking: a test fails on any panic, and on any ERROR or WARN line that it does not expect.
 //!
-//! A [`crate::Lab`] scans our daemons' logs when it ends. A test that provokes such a line declares it beforehand with
-//! [`crate::Lab::expect_logged`]. The scanner recognizes `tracing`'s plain and JSON formats and panics, and treats all
-//! other lines as continuations.
+//! A [`crate::Lab`] scans its logs when it ends. A test that provokes an error or a warning declares it beforehand with
+//! [`crate::Lab::expect_logged`]; [`provoked`] has the lines of common faults. The scanner recognizes `tracing`'s plain
+//! and JSON formats and panics, and treats all other lines as continuations.
+
+pub mod provoked;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -20,20 +22,23 @@ pub struct LogLine {
     pub text: String,
 }
 
-/// Returns the ERROR, WARN and panic lines of the logs in `dir` whose path contains one of `programs`, except lines
-/// that match one of the `expected` patterns.
+/// Returns the panics in all logs in `dir`, and the ERROR and WARN lines in those whose name contains one of `programs`.
+/// The `expected` patterns excuse errors and warnings. Nothing excuses a panic, unless a test has injected it.
 pub fn unexpected(dir: &Path, programs: &[&str], expected: &[&str]) -> Result<Vec<LogLine>, LabError> {
     let mut files: Vec<PathBuf> = std::fs::read_dir(dir)
         .context(|| format!("list {}", dir.display()))?
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| programs.iter().any(|name| path.to_string_lossy().contains(name)))
+        .filter(|path| path.is_file())
         .collect();
     files.sort();
     let mut found = Vec::new();
     for file in files {
         let bytes = std::fs::read(&file).context(|| format!("read {}", file.display()))?;
         let text = String::from_utf8_lossy(&bytes).into_owned();
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let expected =
+            if programs.iter().any(|program| name.contains(program)) { expected } else { provoked::ANYTHING };
         found.extend(in_text(&text, expected).into_iter().map(|(line, text)| LogLine {
             file: file.clone(),
             line,
@@ -43,37 +48,26 @@ pub fn unexpected(dir: &Path, programs: &[&str], expected: &[&str]) -> Result<Ve
     Ok(found)
 }
 
-/// Daemons whose logs are checked when a lab ends.
-const DAEMONS: [&str; 3] = ["forebayd", "forebay-client", "forebay-stagerd"];
+/// The log to which our daemons append their panics, wherever their standard error goes.
+pub const PANICS: &str = "panics.log";
 
-/// Patterns of the log lines that a test allows. `None` allows every line.
-#[derive(Debug)]
-pub struct Expected(Mutex<Option<Vec<String>>>);
+/// Daemons whose errors and warnings are checked when a lab ends.
+const DAEMONS: [&str; 6] =
+    ["forebayd", "forebay-client", "forebay-stagerd", "forebay-s3", "forebay-csi", "forebay-admin"];
 
-impl Default for Expected {
-    /// Allows no errors or warnings.
-    fn default() -> Self {
-        Expected(Mutex::new(Some(Vec::new())))
-    }
-}
+/// Patterns of the errors and warnings that a test allows.
+#[derive(Default, Debug)]
+pub struct Expected(Mutex<Vec<String>>);
 
 impl Expected {
     /// Allows lines that contain one of these patterns, in which `*` is a wildcard.
     pub fn add(&self, texts: &[&str]) {
-        if let Some(expected) = self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-            expected.extend(texts.iter().map(|&text| text.to_owned()));
-        }
-    }
-
-    /// Allows every line.
-    pub fn add_everything(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(texts.iter().map(|&text| text.to_owned()));
     }
 
     /// Returns the unexpected lines of the daemons' logs in `dir`, or an empty string if there are none.
     pub fn complaints(&self, dir: &Path) -> Result<String, LabError> {
         let expected = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(expected) = expected else { return Ok(String::new()) };
         let expected: Vec<&str> = expected.iter().map(String::as_str).collect();
         let found = unexpected(dir, &DAEMONS, &expected)?;
         let name = |line: &LogLine| line.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -82,8 +76,17 @@ impl Expected {
 }
 
 fn in_text(text: &str, expected: &[&str]) -> Vec<(usize, String)> {
-    let lines = text.lines().zip(1..).map(|(line, number)| (number, plain(line)));
-    lines.filter(|(_, line)| needs_attention(line) && !expected.iter().any(|text| holds(line, text))).collect()
+    let lines: Vec<String> = text.lines().map(plain).collect();
+    let is_unexpected = |at: usize, line: &str| {
+        if line.contains(" panicked at ") {
+            // Rust prints the message on the next line, and the log of panics has it on the same one.
+            let message = lines.get(at + 1).filter(|_| line.ends_with(':')).map_or(line, String::as_str);
+            return !message.contains("injected into ");
+        }
+        is_error_or_warning(line) && !expected.iter().any(|text| holds(line, text))
+    };
+    let found = lines.iter().enumerate().filter(|(at, line)| is_unexpected(*at, line));
+    found.map(|(at, line)| (at + 1, line.clone())).collect()
 }
 
 /// Whether a line contains a pattern, in which `*` is a wildcard.
@@ -95,13 +98,10 @@ fn holds(line: &str, text: &str) -> bool {
     rest.is_some()
 }
 
-fn needs_attention(line: &str) -> bool {
+fn is_error_or_warning(line: &str) -> bool {
     // `tracing` writes the level as the second word, after the time; without a time it is the first.
     let level = line.split_whitespace().take(2).any(|word| word == "ERROR" || word == "WARN");
-    level
-        || line.contains("\"level\":\"ERROR\"")
-        || line.contains("\"level\":\"WARN\"")
-        || (line.starts_with("thread '") && line.contains("panicked at"))
+    level || line.contains("\"level\":\"ERROR\"") || line.contains("\"level\":\"WARN\"")
 }
 
 /// The line without terminal colours.

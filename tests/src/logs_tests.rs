@@ -10,7 +10,7 @@ fn only_errors_warnings_and_panics_are_found() {
     let lines: Vec<usize> = in_text(text, &[]).into_iter().map(|(line, _)| line).collect();
     assert_eq!(lines, [2, 3, 4, 5]);
     let lines: Vec<usize> = in_text(text, &["slow drive", "panicked"]).into_iter().map(|(line, _)| line).collect();
-    assert_eq!(lines, [2, 4]);
+    assert_eq!(lines, [2, 4, 5]);
 }
 
 #[test]
@@ -33,9 +33,18 @@ fn daemon_errors_are_reported_unless_expected() {
     assert_eq!(expected.complaints(dir.path()).unwrap(), "s1-forebayd.log:2: t ERROR x: drive lost\n");
     expected.add(&["drive lost"]);
     assert_eq!(expected.complaints(dir.path()).unwrap(), "");
-    let expected = Expected::default();
-    expected.add_everything();
-    assert_eq!(expected.complaints(dir.path()).unwrap(), "");
+}
+
+#[test]
+fn a_panic_in_any_log_is_reported_unless_it_was_injected() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = "thread 'a' panicked at a.rs:1:1: a bug\n\
+               thread 'b' panicked at b.rs:1:1: injected into garbage\n\
+               thread 'c' (7) panicked at c.rs:1:1:\ninjected into garbage\n\
+               slurmd: error: thread 'd' (7) panicked at d.rs:1:1:\na bug\n";
+    std::fs::write(dir.path().join("n1-slurmd.log"), log).unwrap();
+    let found = unexpected(dir.path(), &DAEMONS, provoked::ANYTHING).unwrap();
+    assert_eq!(found.iter().map(|found| found.line).collect::<Vec<_>>(), [1, 5]);
 }
 
 #[test]

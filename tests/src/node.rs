@@ -140,6 +140,7 @@ impl NodeCommand {
     fn new(node: Node, program: &OsStr) -> Self {
         let mut command = Command::new(program);
         command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").env(spec::MARK, node.inner.id());
+        command.env("FOREBAY_TEST_PANIC_LOG", Path::new(paths::LOG).join(crate::logs::PANICS));
         // Use a separate process group, so that Ctrl-C reaches only the lab's owner, which shuts the lab down cleanly.
         command.process_group(0);
         let line = vec![program.to_owned()];

@@ -6,6 +6,8 @@ use crate::error::LabError;
 
 /// The default polling interval.
 const POLL: Duration = Duration::from_millis(20);
+/// The longest pause after a slow check.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of one poll.
 pub enum Seen<T> {
@@ -33,12 +35,17 @@ pub fn until_every<T>(
 ) -> Result<T, LabError> {
     let start = Instant::now();
     loop {
+        let began = Instant::now();
         match look()? {
             Seen::Yes(found) => return Ok(found),
             Seen::NotYet(last_seen) if start.elapsed() >= deadline => {
                 return Err(LabError::Deadline { what: what.to_owned(), waited: start.elapsed(), last_seen });
             }
-            Seen::NotYet(_) => std::thread::sleep(pause),
+            Seen::NotYet(_) => {
+                // Many checks start a program. Without this back-off, a test that only waits would keep a core busy.
+                let back_off = (10 * began.elapsed()).min(start.elapsed() / 4).min(LONGEST_PAUSE);
+                std::thread::sleep(pause.max(back_off));
+            }
         }
     }
 }

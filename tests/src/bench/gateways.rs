@@ -75,7 +75,7 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
         .node("store")
         .bind(store::TOOLS, store::tools()?)
         .start()?;
-    lab.expect_anything_logged();
+    lab.expect_logged(crate::logs::provoked::ANYTHING);
     let (cluster, node) = (Cluster::start(&lab, &settings)?, lab.node("c1"));
     let ways = ways(&Store::start(lab.node("store"), &[NEAR])?.for_curl(NEAR.direct()));
     let run =

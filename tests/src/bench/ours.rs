@@ -64,7 +64,7 @@ impl Ours {
         let names: Vec<String> = (1..=clients).map(|number| format!("c{number}")).collect();
         let builder = Lab::builder().storage_hosts(settings.hosts);
         let lab = names.iter().fold(builder, |builder, name| builder.node(name)).start()?;
-        lab.expect_anything_logged();
+        lab.expect_logged(crate::logs::provoked::ANYTHING);
         let cluster = Cluster::start(&lab, &settings)?;
         let clients = names.iter().map(|name| lab.node(name)).collect();
         let (folder, shards) = (format!("{MOUNT}/bench"), usize::from(shards));

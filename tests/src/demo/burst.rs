@@ -133,7 +133,7 @@ impl Burst<'_> {
     fn lab(&self, hosts: u32) -> Result<Lab, LabError> {
         let builder = Lab::builder().slurm_release(self.slurm.clone()).slurm_nodes(1).storage_hosts(hosts);
         let lab = if self.options.s3 { builder.node(cold::NODE) } else { builder }.start()?;
-        lab.expect_anything_logged();
+        lab.expect_logged(crate::logs::provoked::ANYTHING);
         interrupt::watch(lab.stopper(), lab.footprint()).context(|| "watch for signals".to_owned())?;
         Ok(lab)
     }

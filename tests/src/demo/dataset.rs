@@ -1,7 +1,7 @@
 //! Generates datasets from a seed and writes them to the cold tier, with a separate checksum list.
 
 use std::fs::{self, File};
-use std::io::{BufWriter, Write};
+use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
@@ -83,20 +83,21 @@ impl Numbers {
 
     /// Returns `size` pseudorandom bytes.
     pub fn bytes(&mut self, size: usize) -> Vec<u8> {
-        std::iter::repeat_with(|| self.draw().to_le_bytes()).flatten().take(size).collect()
+        let mut words = vec![[0; 8]; size.div_ceil(8)];
+        for word in &mut words {
+            *word = self.draw().to_le_bytes();
+        }
+        let mut bytes = words.into_flattened();
+        bytes.truncate(size);
+        bytes
     }
 
     /// Creates a file of `size` pseudorandom bytes.
     pub fn fill(&mut self, path: &Path, size: u64) -> std::io::Result<()> {
-        let mut out = BufWriter::with_capacity(1 << 20, File::create_new(path)?);
-        let mut left = size;
-        while left > 0 {
-            let bytes = self.draw().to_le_bytes();
-            let take = left.min(8) as usize;
-            out.write_all(&bytes[..take])?;
-            left -= take as u64;
-        }
-        out.flush()
+        const PIECE_BYTES: usize = 1 << 20;
+        let mut out = File::create_new(path)?;
+        let mut starts = (0..size).step_by(PIECE_BYTES);
+        starts.try_for_each(|start| out.write_all(&self.bytes(PIECE_BYTES.min((size - start) as usize))))
     }
 }
 

@@ -33,7 +33,7 @@ mkdir -p $M /run/samba/state; mount -t forebay $HOSTS/demo $M -o export,log=/dev
 { echo [global]; printf '%s = /run/samba/state\n' {lock,state,cache,pid}\ directory private\ dir ncalrpc\ dir
   echo 'log file = /dev/null'; echo 'include = /etc/samba/forebay.conf'; } >/etc/samba/smb.conf
 printf 'secret\nsecret\n' | smbpasswd -s -a alice >/dev/null; smbd -D </dev/null &>/dev/null
-setsid forebay-s3 </dev/null &>$LOG/gateway-s3.txt &
+setsid forebay-s3 </dev/null &>$LOG/gateway-forebay-s3.log &
 within 60 forebay-site doctor --role gateway >/dev/null; forebay-site doctor --role gateway
 "#;
 

@@ -68,7 +68,7 @@ pub fn run(options: &Options) -> Result<Vec<String>, LabError> {
     let builder = if options.secure { builder.node(secure::NODE) } else { builder };
     let lab = if options.s3 { builder.node(cold::NODE) } else { builder }.start()?;
     // Hosts are killed here on purpose; the tests are stricter.
-    lab.expect_anything_logged();
+    lab.expect_logged(crate::logs::provoked::ANYTHING);
     let footprint = lab.footprint();
     interrupt::watch(lab.stopper(), footprint.clone())
         .map_err(|source| LabError::Io { what: "watch for signals".to_owned(), source })?;

@@ -14,7 +14,7 @@ const RECIPE: Recipe = Recipe { seed: 5, small_files: 150, large_mib: 24 };
 
 /// Starts a filesystem with a directory as its cold tier, and imports a dataset from there to `/data`.
 fn with_dataset() -> Mounted {
-    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     RECIPE.lay(&at.cold_folder("set").unwrap(), &at.lab.shared().join("sums")).unwrap();
     at.attach_cold().unwrap();
     let done = at.cluster.ask(&["fs", "import", "demo", "file:///run/lab/cold/set/", "/data"]).unwrap();
@@ -129,8 +129,8 @@ fn changed_or_missing_source_is_an_error() {
 
 #[test]
 fn object_store_outage_only_delays_a_recall() {
-    let lab = Lab::builder().storage_hosts(6).node("cold").node("c1").start().unwrap();
-    let settings = ClusterSettings { log: "info,forebay_mover=debug".to_owned(), ..ClusterSettings::default() };
+    let lab = Lab::builder().storage_hosts(3).node("cold").node("c1").start().unwrap();
+    let settings = ClusterSettings { log: "info,forebay_mover=debug".to_owned(), ..ClusterSettings::small() };
     let cluster = Cluster::start(&lab, &settings).unwrap();
     let mut cold = ColdTier::start(&lab, true).unwrap();
     let c1 = lab.node("c1");
@@ -181,7 +181,7 @@ fn any_host_logged(lab: &Lab, text: &str) -> bool {
 
 #[test]
 fn attach_creates_a_shared_directory_whose_parent_exists() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     let attach = |path: &str| at.cluster.ask(&["fs", "tier", "attach", "demo", "new", &format!("file://{path}")]);
     let refusal = attach("/run/lab/cold/typo/new").unwrap_err().to_string();
     assert!(refusal.contains("/run/lab/cold/typo does not exist"), "{refusal}");

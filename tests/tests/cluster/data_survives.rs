@@ -133,7 +133,7 @@ END"#;
 
 #[test]
 fn synced_data_survives_a_client_kill_with_open_files() {
-    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     let holder = in_background(&at, 0, "holder", SYNC_AND_HOLD);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
     at.client(0).shell(&User::root(), "pkill -9 -x forebay-client").unwrap();
@@ -155,7 +155,7 @@ END"#;
 /// As at a shutdown, where jobs outlive `slurmd`.
 #[test]
 fn closed_files_survive_sigterm_to_a_busy_client() {
-    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&["mount is still in use"]);
     let writer = in_background(&at, 0, "writer", WRITE_UNTIL_REFUSED);
     writer.wait_ready(SOON, || at.lab.shared().join("closed").metadata().is_ok_and(|file| file.len() > 0)).unwrap();
@@ -186,7 +186,7 @@ END"#;
 /// pass.
 #[test]
 fn synced_directory_survives_a_client_kill() {
-    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     let holder = in_background(&at, 0, "holder", SYNC_FOLDER);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
     at.client(0).shell(&User::root(), "pkill -9 -x forebay-client").unwrap();
@@ -204,14 +204,17 @@ fn flip_bits(drive: &Path, contents: &[u8], at_most: usize) -> usize {
     let wanted: HashSet<u64> = contents.chunks_exact(4096).map(|block| word(&block[2000..])).collect();
     let file = File::options().read(true).write(true).open(drive).unwrap();
     let (size, mut flipped) = (file.metadata().unwrap().len(), 0);
-    let mut piece = vec![0; PIECE + 7];
+    let (mut piece, zeros) = (vec![0; PIECE + 7], vec![0; PIECE + 7]);
     for offset in (0..size).step_by(PIECE) {
         let length = file.read_at(&mut piece, offset).unwrap();
-        if piece[..length].iter().all(|&byte| byte == 0) {
+        if flipped == at_most {
+            break;
+        }
+        if piece[..length] == zeros[..length] {
             continue;
         }
         let found = (0..length.saturating_sub(7)).find(|&at| wanted.contains(&word(&piece[at..])));
-        if let Some(place) = found.filter(|_| flipped < at_most) {
+        if let Some(place) = found {
             file.write_all_at(&[piece[place] ^ 0x10], offset + place as u64).unwrap();
             flipped += 1;
         }

@@ -25,7 +25,7 @@ fn leaders(at: &Mounted) -> [String; 2] {
 
 #[test]
 fn operations_apply_exactly_once_across_failovers() {
-    let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let workers = Churn::start(&at).unwrap();
     for round in 0..3 {
         workers.wait_progress().unwrap();
@@ -57,7 +57,7 @@ fn assert_clean(at: &Mounted) {
 
 #[test]
 fn unlinked_open_file_survives_failover() {
-    let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     at.run(0, "head -c 300000 /dev/urandom >held && sha256sum <held >/run/lab/shared/sum").unwrap();
     let hold = "exec 3<held; rm held; touch /run/lab/shared/held
         until [ -e /run/lab/shared/killed ]; do sleep 0.05; done

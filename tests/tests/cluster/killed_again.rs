@@ -200,7 +200,7 @@ fn check_ledger(at: &Mounted) -> u64 {
 
 #[test]
 fn long_synced_data_survives_repeated_client_kills() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     let node = at.client(0).clone();
     let mut turn = 0;
     for round in 0..ROUNDS {

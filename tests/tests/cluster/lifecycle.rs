@@ -9,7 +9,7 @@ const SOON: Duration = Duration::from_secs(90);
 
 #[test]
 fn data_survives_the_death_of_every_process() {
-    let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let make = "mkdir -p tree; for i in $(seq 120); do mkdir -p tree/$((i % 9)); head -c $((i * 1009)) /dev/urandom >tree/$((i % 9))/f$i; done
         ln -s f9 tree/0/link; ln tree/1/f1 tree/hard; setfattr -n user.k -v v tree/1/f1; chmod 600 tree/1/f1; head -c 30000000 /dev/urandom >tree/big
         touch -d '2001-02-03 04:05:06 UTC' tree/2/f2; sync";
@@ -243,7 +243,7 @@ fn cluster_create_needs_enough_unused_hosts() {
 
 #[test]
 fn mounts_behave_as_usual() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     at.cluster.ask(&["fs", "create", "other"]).unwrap();
     let root = |script: &str| {
         let (hosts, options) = (at.cluster.addresses().join(","), "key=/etc/forebay/cluster.key,log=/tmp/log");

@@ -4,6 +4,7 @@ mod last_copy;
 mod mappings;
 mod model;
 mod own_state;
+mod panics;
 mod recovery;
 mod scenario;
 mod users;

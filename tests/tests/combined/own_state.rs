@@ -1,5 +1,7 @@
 //! Forebay's own state is neither copied by root's tools nor rolled back by a restore.
 
+use forebay_tests::logs::provoked;
+
 use crate::scenario::{run, start};
 
 /// The files differ in how often their mode was set, so that some copy has its original's version.
@@ -33,7 +35,7 @@ for dir in data copy untarred; do diff -r $T/want $M/$dir; done
 #[test]
 fn restore_keeps_the_policy_and_holds_and_a_clone_has_neither() {
     let at = start();
-    at.lab.expect_logged(&["the mover's session has ended"]);
+    at.lab.expect_logged(provoked::ENDED_SESSIONS);
     run(
         &at,
         r#"

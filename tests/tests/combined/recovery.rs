@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use forebay_tests::cluster::DIR;
+use forebay_tests::logs::provoked;
 use forebay_tests::{ClusterSettings, Mounted, User};
 
 use crate::scenario::{run, run_on, small, start};
 
+const RECOVERY: &str = "a recovery starts a new group from this replica";
+
 #[test]
 fn mount_works_again_after_its_session_has_ended() {
     let at = start();
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    at.lab.expect_logged(&["the filesystem was deleted or restored"]);
     run(
         &at,
         r#"
@@ -106,7 +110,7 @@ within 120 is_free
 #[test]
 fn host_reports_a_full_metadata_disk_and_returns_when_it_is_freed() {
     let mut at = start();
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(&["the metadata store failed", "the metadata disk has space again"]);
     let host = at.cluster.hosts()[0].clone();
     at.cluster.kill(&["s1"]).unwrap();
     let meta = format!("{DIR}/meta");
@@ -155,7 +159,7 @@ umount $M
 fn cluster_recovers_from_one_replica_and_takes_its_drives_back() {
     // More shards than a host sends at once.
     let mut at = Mounted::start(1, &ClusterSettings { shards: 32, ..small() }).unwrap();
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &[RECOVERY]].concat());
     run(&at, FILL);
     at.check_sound().unwrap();
     run(&at, "says 'nothing to recover' fb cluster recover");
@@ -186,7 +190,7 @@ sync $M/data/after
 #[test]
 fn host_that_missed_the_recovery_is_locked_out() {
     let mut at = start();
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &[RECOVERY]].concat());
     run(&at, FILL);
     at.check_sound().unwrap();
     at.cluster.kill(&["s3"]).unwrap();

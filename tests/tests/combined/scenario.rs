@@ -23,7 +23,7 @@ pub fn run(at: &Mounted, script: &str) -> String {
 
 /// Three hosts with a 2+1 code.
 pub fn small() -> ClusterSettings {
-    ClusterSettings { hosts: 3, code: "2+1".into(), shards: 4, drive_mib: 256, ..ClusterSettings::default() }
+    ClusterSettings { drive_mib: 256, ..ClusterSettings::small() }
 }
 
 /// Starts a [`small`] cluster with one client.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use forebay_tests::logs::provoked;
 use forebay_tests::{Cluster, Lab, Site, SiteSettings, User, wait};
 
 use crate::scenario::{run, run_on, small, start};
@@ -135,7 +136,7 @@ pkill -u bob python3
 #[test]
 fn job_gets_its_whole_input_after_a_restore() {
     let mut at = Jobs::start("for n in {1..20}; do noise $COLD/data/d$((n % 4))/f$n 10K; done", "");
-    at.lab.expect_logged(&["restored or replaced", "the mover's session has ended"]);
+    at.lab.expect_logged(&[provoked::ENDED_SESSIONS, &["restored or replaced"]].concat());
     let script = "#FOREBAY in file:///run/lab/cold/data/ as=data\ndiff -r /run/lab/cold/data \"$FOREBAY_IN_DATA/\"";
     let first = at.job(&User::alice(), script);
     at.site.wait_phase(first, &["DONE", "CLOSED"], SOON).unwrap();

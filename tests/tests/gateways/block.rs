@@ -1,5 +1,6 @@
 //! `forebay block`, with ext4 on loop devices, and `nbdkit`.
 
+use forebay_tests::logs::provoked;
 use forebay_tests::wait;
 
 use super::*;
@@ -69,7 +70,7 @@ forebay block detach $I; trap - EXIT; forebay block delete $I; test ! -e $I"#,
 #[test]
 fn a_node_that_was_cut_off_cannot_write_after_another_has_attached() {
     let Some(at) = start() else { return };
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
     let client = "$(pgrep -ox 'mount.forebay|forebay-client')";
     with_images(&at, 0, &format!("mount_image $I; cp $T/data $D/first; sync -f $D; kill -STOP {client}"));
     let take_over = format!("{IMAGES}mount_image $I");

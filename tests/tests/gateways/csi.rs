@@ -21,7 +21,6 @@ statistics() { csi Node/NodeGetVolumeStats Published Statistics "volume_id: '$1'
 
 fn check(script: &str) {
     let at = Mounted::start(1, &settings()).unwrap();
-    at.lab.expect_anything_logged();
     share_scripts(&at.lab);
     run(&at, 0, &format!("{START}{script}"), SOON);
     at.cluster.ask(&["fsck", "demo"]).unwrap();
@@ -121,7 +120,6 @@ fn long_pods_on_a_real_kubelet_share_a_volume() {
     assert!(tools.exists(), "run tests/kubernetes first");
     let lab =
         Lab::builder().storage_hosts(3).node("c1").bind("kubernetes", tools.canonicalize().unwrap()).start().unwrap();
-    lab.expect_anything_logged();
     let (cluster, node) = (Cluster::start(&lab, &settings()).unwrap(), lab.node("c1"));
     cluster.mount(&node).unwrap();
     share_scripts(&lab);

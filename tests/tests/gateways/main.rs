@@ -18,7 +18,7 @@ write_site() { printf 'schema = 1\ncluster.name = "lab"\nstorage = { hosts = ["%
 "#;
 
 fn settings() -> ClusterSettings {
-    ClusterSettings { code: "2+1".into(), hosts: 3, shards: 4, drive_mib: 512, ..ClusterSettings::default() }
+    ClusterSettings { drive_mib: 512, ..ClusterSettings::small() }
 }
 
 /// Runs an administrator's script on a client.

@@ -35,7 +35,6 @@ mount_fs demo /mnt/other; O="/mnt/other/our team"
 #[test]
 fn samba_serves_the_files_of_other_nodes_and_their_snapshots() {
     let at = Mounted::start(1, &settings()).unwrap();
-    at.lab.expect_anything_logged();
     let checks = r#"
 noise $T/data 5M; smb alice "put $T/data f"; cmp $T/data "$O/f"; test "$(stat -c %U:%G "$O/f")" = alice:team
 fb fs snapshot create demo every-hour-20260102-150000

@@ -15,7 +15,7 @@ fn messages(at: &Mounted, options: &[&str]) -> Vec<String> {
 
 #[test]
 fn changes_and_failures_are_events() {
-    let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     at.cluster.ask(&["fs", "quota", "set", "demo", "--user", "7", "--hard-files", "9"]).unwrap();
     let last = at.cluster.names().pop().unwrap();
     at.cluster.kill(&[&last]).unwrap();

@@ -27,7 +27,7 @@ fn codes(alerts: &Value) -> Vec<&str> {
 
 #[test]
 fn failures_raise_alerts_and_change_the_exit_code_of_the_check() {
-    let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let folder = at.lab.cold().join("watched");
     std::fs::create_dir_all(&folder).unwrap();
     at.cluster.ask(&["fs", "tier", "attach", "demo", "cold", "file:///run/lab/cold/watched"]).unwrap();

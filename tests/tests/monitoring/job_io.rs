@@ -7,7 +7,7 @@ use forebay_tests::{ClusterSettings, Mounted, User, wait};
 
 #[test]
 fn top_shows_the_bytes_of_each_job_and_user_on_all_nodes() {
-    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.client(0).shell(&User::root(), &format!("install -d -m 777 {MOUNT}/all")).unwrap();
     let write_in_job = |place, user: User, arguments: &str| {
         // The shell outlives its command, as a job script does.

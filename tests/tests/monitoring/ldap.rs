@@ -50,6 +50,7 @@ fn settings(url: &str, authority: &str) -> String {
 fn only_the_right_password_of_a_mapped_user_gets_a_token() {
     paths::require("slapd", "slapd").unwrap();
     let at = Shared::start();
+    at.0.lab.expect_logged(&["the directory has no group 'cn=absent", "the directory ldap* cannot be asked"]);
     at.run(DIRECTORY);
     let node = at.0.client(0);
     let slapd = Daemon::start(node, "slapd", |node: &Node| {
@@ -72,7 +73,7 @@ fn only_the_right_password_of_a_mapped_user_gets_a_token() {
     let (_daemon, base) = at.serve("trusting", &settings("ldap://127.0.0.1", "ca.pem"));
     assert_eq!(login(&base, "ann", "hush-ann").0, 200);
 
-    let (daemon, base) = at.serve("forebay-admin", &settings("ldaps://127.0.0.1", "ca.pem"));
+    let (daemon, base) = at.serve("main", &settings("ldaps://127.0.0.1", "ca.pem"));
     let status_of = |token: &str, method: &str, path: &str| call(node, token, method, &format!("{base}{path}"), "").0;
     let [ann, ben] = [" Ann", "ben"].map(|user| login(&base, user, &format!("hush-{}", user.trim().to_lowercase())).1);
     assert_eq!((&ann["role"], &ben["organization"]), (&"admin".into(), &"ours".into()), "{ann} {ben}");

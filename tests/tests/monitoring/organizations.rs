@@ -16,7 +16,6 @@ impl Shared {
     pub fn start() -> Self {
         let settings = ClusterSettings { hosts: 1, code: "1+0".into(), shards: 2, encrypt: true, ..Default::default() };
         let at = Self(Mounted::start(1, &settings).unwrap());
-        at.0.lab.expect_anything_logged();
         at.run(&format!(
             "umount $M; fb cluster auth enforce; fb org create ours --capacity 10GiB; fb org create theirs --capacity 10GiB
             mkdir -p {ADMIN}; cd {ADMIN}
@@ -42,7 +41,7 @@ impl Shared {
         );
         self.0.client(0).command("tee").arg(SITE).input(site).run().unwrap();
         let serve = |node: &Node| Ok(own_program(node, "forebay")?.args(["--site", SITE, "admin", "serve"]));
-        let daemon = Daemon::start(self.0.client(0), name, serve).unwrap();
+        let daemon = Daemon::start(self.0.client(0), &format!("forebay-admin-{name}"), serve).unwrap();
         let url = printed(&daemon, "serving ") + "api/v1/";
         (daemon, url)
     }
@@ -89,7 +88,7 @@ fn body_of(method: &str, path: &str) -> Value {
 fn a_token_sees_and_changes_nothing_of_another_organization() {
     let at = Shared::start();
     at.run(THEIRS);
-    let (_daemon, base) = at.serve("forebay-admin", "");
+    let (_daemon, base) = at.serve("main", "");
     let (ours, reader) = (at.token("ours --role org-admin --org ours"), at.token("reader --role read-only --org ours"));
     let api = |token: &str, method: &str, path: &str, body: Value| {
         if ["GET", "DELETE"].contains(&method) {

@@ -20,7 +20,8 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 #[test]
 fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     paths::require("/usr/bin/promtool", "prometheus").unwrap();
-    let at = Mounted::start(1, &ClusterSettings { metrics: true, ..ClusterSettings::default() }).unwrap();
+    let at =
+        Mounted::start(1, &ClusterSettings { metrics: true, drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let (node, here) = (at.client(0), at.client(0).address());
     let shell = |script: &str| node.shell(&User::root(), &format!("cd {DIR}; {script}")).unwrap();
     at.cluster.ask(&["fs", "update", at.cluster.filesystem(), "--capacity", "1GiB", "--dedup", "user"]).unwrap();

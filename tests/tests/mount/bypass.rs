@@ -21,7 +21,7 @@ const LARGE_BYTES: u64 = (5 << 20) + 4321;
 const DATASET_BYTES: u64 = 8 * SMALL_BYTES + 2 * LARGE_BYTES;
 
 fn settings() -> ClusterSettings {
-    ClusterSettings { hosts: 3, code: "2+1".into(), shards: 2, ..ClusterSettings::default() }
+    ClusterSettings { shards: 2, ..ClusterSettings::small() }
 }
 
 /// Two clients, the scripts in the shared folder, and a frozen dataset of alice.

@@ -26,7 +26,7 @@ print(int(time.monotonic() - start) + 1)
 
 /// Three hosts and two clients; job 7 has the frozen dataset `set`, still cold, and the unfrozen dataset `old`.
 fn start() -> Mounted {
-    let settings = ClusterSettings { hosts: 3, code: "2+1".into(), shards: 4, ..ClusterSettings::default() };
+    let settings = ClusterSettings::small();
     let at = Mounted::start(2, &settings).unwrap();
     let (folder, sums) = (at.cold_folder("set").unwrap(), at.lab.shared().join("sums"));
     RECIPE.lay(&folder, &sums).unwrap();

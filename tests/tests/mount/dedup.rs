@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use forebay_tests::logs::provoked;
 use forebay_tests::{ClusterSettings, Mounted, script, wait};
 
 const SOON: Duration = Duration::from_secs(300);
@@ -22,10 +23,8 @@ put() { dd if=$1 of=$2 bs=${3:-1M} iflag=fullblock conv=fsync status=none; }
 shard() { echo $(($(stat -c %i $1) % 1024)); }
 "#;
 
-fn start(encrypt: bool, mode: &str) -> Mounted {
-    let settings = ClusterSettings { shards: 4, drive_mib: 512, encrypt, ..ClusterSettings::default() };
-    let at = Mounted::start(2, &settings).unwrap();
-    at.lab.expect_anything_logged();
+fn start(settings: &ClusterSettings, mode: &str) -> Mounted {
+    let at = Mounted::start(2, settings).unwrap();
     switch(&at, mode);
     at
 }
@@ -63,12 +62,13 @@ sends 2 put $T/data $M/b/f; sends 2 put $T/data $M/b/odd 47008"#,
 
 #[test]
 fn a_second_copy_of_an_encrypted_file_is_not_sent() {
-    copy_large_file(&start(true, "user"));
+    copy_large_file(&start(&ClusterSettings { encrypt: true, ..ClusterSettings::small() }, "user"));
 }
 
 #[test]
 fn a_second_copy_is_not_sent_and_survives_the_original_and_two_hosts() {
-    let mut at = start(false, "filesystem");
+    let mut at = start(&ClusterSettings { shards: 4, drive_mib: 512, ..ClusterSettings::default() }, "filesystem");
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
     copy_large_file(&at);
     let all = ["s1", "s2", "s3", "s4", "s5", "s6"];
     at.cluster.kill(&all).and_then(|()| at.cluster.restart(&all)).unwrap();
@@ -105,7 +105,7 @@ within 200 is_empty; fb fsck demo"#,
 
 #[test]
 fn a_second_unpacking_is_not_sent_and_another_users_only_if_the_scope_allows() {
-    let at = start(false, "user");
+    let at = start(&ClusterSettings::small(), "user");
     let unpack = r#"
 unpack() { install -d -o $1 $M/$2; setpriv --reuid $1 --regid $(id -g $1) --clear-groups tar -C $M/$2 -xf $T/tree.tar; }
 facts() { cd $M/$1; find . -type f -printf '%p %s %T@\n' | sort; cat */* | cksum; }

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use forebay_tests::cluster::{KEY, MOUNT};
-use forebay_tests::{Cluster, ClusterSettings, Mounted, User, wait};
+use forebay_tests::logs::provoked;
+use forebay_tests::{Cluster, ClusterSettings, Daemon, Mounted, User, wait};
 
 /// A mount learns of a new rule within 10 s.
 const SOON: Duration = Duration::from_secs(60);
 
 /// Two clients under `enforce`: the first mounted with the cluster key, the second not mounted, with the credential `c`.
 fn start() -> Mounted {
-    let settings = ClusterSettings { hosts: 3, code: "2+1".into(), shards: 4, drive_mib: 512, ..Default::default() };
+    let settings = ClusterSettings { drive_mib: 512, ..ClusterSettings::small() };
     let at = Mounted::start(2, &settings).unwrap();
     at.cluster.unmount(at.client(1)).unwrap();
     at.cluster.equip_with_credential(at.client(1), "c", &[]).unwrap();
@@ -71,7 +72,26 @@ fn squashed_root_and_unlisted_users_are_refused_what_the_owner_has_cached() {
     at.cluster.ask(&["credential", "revoke", "c"]).unwrap();
     wait::until_true("cached files are refused", SOON, || said(&at, &alice, &public).contains("Permission denied"))
         .unwrap();
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(provoked::REVOKED_ACCESS);
+}
+
+#[test]
+fn a_read_that_the_hosts_refuse_does_not_wait_for_the_timeout() {
+    let at = start();
+    at.lab.expect_logged(&[provoked::REVOKED_ACCESS, &["error=*no export rule gives credential 'c'"]].concat());
+    at.run(0, "head -c 64M /dev/urandom >large; sync large").unwrap();
+    // Without the writer, the reader keeps the file's extents under a lease, and asks only the drives.
+    at.cluster.unmount(at.client(0)).unwrap();
+    let rule = allow(&at, &[]);
+    at.cluster.mount_command(at.client(1), ",timeo=600").run().unwrap();
+    let read = format!("while dd if={MOUNT}/alice/large of=/dev/null bs=4M iflag=direct; do :; done");
+    let script = format!("for _ in 1 2 3 4; do {read} & done; wait");
+    let readers = Daemon::start(at.client(1), "readers", move |node| Ok(node.command("bash").args(["-c", &script])));
+    let readers = readers.unwrap();
+    readers.wait_log("copied", SOON).unwrap();
+    at.cluster.ask(&["fs", "access", "remove", "demo", &rule]).unwrap();
+    wait::until_true("the readers have failed", SOON, || !readers.runs().unwrap()).unwrap();
+    assert_eq!(readers.log_text().matches("Permission denied").count(), 4, "{}", readers.log_end());
 }
 
 #[test]
@@ -95,7 +115,6 @@ fn a_rule_limits_the_source_and_makes_the_mount_read_only() {
     assert_eq!(said(&at, &root, &format!("mount -o remount,noexec {MOUNT}")), "");
     refused(&at, &root, &format!("mount -i -o remount,rw {MOUNT}; touch {MOUNT}/new"), "Read-only file system");
     at.cluster.unmount(at.client(1)).unwrap();
-    at.lab.expect_anything_logged();
 }
 
 #[test]

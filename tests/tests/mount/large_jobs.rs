@@ -135,7 +135,7 @@ fn reads_fetch_little_for_samples_and_much_for_streams_and_deep_queues() {
     // The host is stopped, so each read that the kernel has sent stays in the client.
     let host = at.cluster.daemon("s1").node().clone();
     let script = format!("cd {MOUNT}/alice; exec python3 -c \"{DEEP_QUEUE}\" {}", paths::SHARED);
-    at.lab.expect_anything_logged();
+    at.lab.expect_logged(&["this host stalled"]);
     std::thread::scope(|scope| {
         let reads = scope.spawn(|| root(&at, &script));
         let flag = |name: &str| at.lab.shared().join(name);

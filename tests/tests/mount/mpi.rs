@@ -76,7 +76,7 @@ print("rank", rank, "is right")
 
 #[test]
 fn ranks_on_two_nodes_write_files_together() {
-    let at = Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted");
+    let at = Mounted::start(2, &ClusterSettings::small()).expect("a cluster, mounted");
     let shared = at.lab.shared();
     std::fs::write(shared.join("program.py"), PROGRAM).unwrap();
     std::fs::write(shared.join("agent"), AGENT).unwrap();

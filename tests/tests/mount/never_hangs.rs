@@ -139,6 +139,15 @@ fn in_time(what: &str, run: impl FnOnce() -> Result<String, LabError>) {
     assert!(start.elapsed() < FEW_SECONDS, "{what} took {:?}", start.elapsed());
 }
 
+fn unmounts_without_a_flush(node: &Node) {
+    // umount(8) examines the mountpoint, and then its helper tries to flush. Each waits for one timeout.
+    let start = Instant::now();
+    let output = node.command("umount").arg(MOUNT).deadline(SOON).output().unwrap();
+    assert!(start.elapsed() < FEW_SECONDS + TIMEO, "umount took {:?}", start.elapsed());
+    assert!(output.status.success() && output.stderr.contains("cannot flush"), "{}", output.stderr);
+    assert!(!is_mounted(node));
+}
+
 fn is_mounted(node: &Node) -> bool {
     has_mount(node, MOUNT)
 }
@@ -149,7 +158,7 @@ fn has_mount(node: &Node, mountpoint: &str) -> bool {
 
 #[test]
 fn every_wait_ends_with_every_host_dead() {
-    let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     remount(&at, 0, ",timeo=600");
     remount(&at, 1, &format!(",timeo={}", TIMEO.as_secs()));
@@ -205,8 +214,7 @@ os.fsync(f.fileno())"
     assert!(said.contains("Errno 110") || said.contains("Errno 5"), "{said}");
 
     // Unmounting works.
-    in_time("umount", || hasty.command("umount").arg(MOUNT).deadline(SOON).run());
-    assert!(!is_mounted(&hasty));
+    unmounts_without_a_flush(&hasty);
     let stuck = patient.command("stat").arg(format!("{MOUNT}/x/never-seen")).spawn(&patient.log_path("stuck")).unwrap();
     wait_inside("stat", &stuck);
     in_time("forebay local umount --force", || {
@@ -237,7 +245,7 @@ os.fsync(f.fileno())"
 /// The kernel lets only one process at a time change a directory, and the others wait uninterruptibly.
 #[test]
 fn killed_waiters_in_one_directory_exit_promptly() {
-    let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     remount(&at, 0, ",timeo=600");
     let node = at.client(0).clone();
@@ -274,7 +282,7 @@ while not os.path.exists('/run/lab/shared/change'): pass
 while True:
     for at in range(0, size, 4096): m[at] = (m[at] + 1) % 256
 ";
-    let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     remount(&at, 0, ",timeo=600");
     let node = at.client(0).clone();
@@ -293,7 +301,7 @@ while True:
 
 #[test]
 fn hung_hosts_time_out_like_dead_ones() {
-    let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let mut at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     // The leader of the cluster group logs this warning when it resumes.
     at.lab.expect_logged(&["this host stalled"]);
@@ -310,12 +318,7 @@ fn hung_hosts_time_out_like_dead_ones() {
     for script in [format!("dd if={MOUNT}/f of=/dev/null bs=1M iflag=direct"), format!("mkdir {MOUNT}/d")] {
         fails_in_time(&node, &script);
     }
-    // umount(8) examines the mountpoint, and then its helper tries to flush. Each waits for one timeout.
-    let start = Instant::now();
-    let output = node.command("umount").arg(MOUNT).deadline(SOON).output().unwrap();
-    assert!(start.elapsed() < FEW_SECONDS + TIMEO, "umount took {:?}", start.elapsed());
-    assert!(output.status.success() && output.stderr.contains("cannot flush"), "{}", output.stderr);
-    assert!(!is_mounted(&node));
+    unmounts_without_a_flush(&node);
     for host in at.cluster.names() {
         at.cluster.daemon(&host).signal(Signal::SIGCONT).unwrap();
     }
@@ -325,7 +328,7 @@ fn hung_hosts_time_out_like_dead_ones() {
 /// entry, it would block until the lease expired, which is longer than this mount's timeout.
 #[test]
 fn cross_shard_rename_over_a_new_file_does_not_deadlock() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
     // Top-level directories are spread over the shards, and the last of many new entries get the longest entry timeout.
     let script = format!(
@@ -338,7 +341,7 @@ fn cross_shard_rename_over_a_new_file_does_not_deadlock() {
 
 #[test]
 fn killed_client_gives_enotconn_and_can_be_remounted() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     let node = at.client(0).clone();
     node.shell(&User::root(), &format!("echo kept >{MOUNT}/f; sync {MOUNT}/f; pkill -9 -x forebay-client")).unwrap();
     let said =
@@ -357,7 +360,7 @@ fn killed_client_gives_enotconn_and_can_be_remounted() {
 /// request that holds that page. This test keeps the FUSE descriptor open from another process instead.
 #[test]
 fn killed_client_with_open_descriptors_blocks_no_process() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     let program = r#"
 import ctypes, errno, os, sys
 PIDFD_GETFD, daemon = 438, int(sys.argv[1])

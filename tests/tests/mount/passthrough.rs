@@ -13,7 +13,7 @@ const FILES: u64 = RECIPE.small_files as u64 + 1;
 
 /// Imports and recalls the same dataset twice, at `/sealed` and `/open`. Leaves the second client unmounted.
 fn with_datasets() -> Mounted {
-    let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     RECIPE.lay(&at.cold_folder("set").unwrap(), &at.lab.shared().join("sums")).unwrap();
     at.attach_cold().unwrap();
     at.lab.expect_logged(&[OLD_KERNEL]);

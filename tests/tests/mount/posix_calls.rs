@@ -13,7 +13,7 @@ const ERASED: Duration = Duration::from_secs(90);
 const USAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn start() -> Mounted {
-    preload::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes")
+    preload::start(2, &ClusterSettings::small()).expect("a cluster, mounted on two nodes")
 }
 
 const PRIVATE: &str = r#"

@@ -20,7 +20,7 @@ fn play(at: &Mounted, folders: &[&str]) -> String {
 
 #[test]
 fn every_rule_holds_on_one_mount_on_two_in_turn_and_on_a_local_filesystem() {
-    let at = preload::start(1, &ClusterSettings::default()).expect("a cluster, mounted");
+    let at = preload::start(1, &ClusterSettings::small()).expect("a cluster, mounted");
     println!("local: {}", play(&at, &["--local", paths::DISK]));
     println!("one mount: {}", play(&at, &[MOUNT]));
     let second = at.cluster.mount_again(at.client(0)).unwrap();
@@ -29,7 +29,7 @@ fn every_rule_holds_on_one_mount_on_two_in_turn_and_on_a_local_filesystem() {
 
 #[test]
 fn every_rule_holds_on_two_mounts_of_an_encrypted_filesystem() {
-    let settings = ClusterSettings { hosts: 3, code: "2+1".into(), encrypt: true, ..ClusterSettings::default() };
+    let settings = ClusterSettings { encrypt: true, ..ClusterSettings::small() };
     let at = preload::start(1, &settings).expect("a cluster, mounted");
     let second = at.cluster.mount_again(at.client(0)).unwrap();
     println!("{}", play(&at, &[MOUNT, &second]));
@@ -68,7 +68,7 @@ fn pjdfstest(at: &Mounted, folder: &str, other: &str) -> (BTreeSet<String>, Vec<
 
 #[test]
 fn pjdfstest_passes_on_a_mount_what_it_passes_on_a_local_filesystem() {
-    let at = preload::start(1, &ClusterSettings::default()).expect("a cluster, mounted");
+    let at = preload::start(1, &ClusterSettings::small()).expect("a cluster, mounted");
     std::fs::write(at.lab.shared().join("pjdfstest.toml"), SYSTEM).unwrap();
     let (mount, disk) = (format!("{MOUNT}/pjdfstest"), format!("{}/pjdfstest", paths::DISK));
     let (local, _) = pjdfstest(&at, &disk, paths::SHARED);

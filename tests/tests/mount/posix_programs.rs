@@ -6,7 +6,7 @@ use forebay_tests::posix::preload;
 use forebay_tests::{ClusterSettings, Mounted, User};
 
 fn start(clients: u32) -> Mounted {
-    preload::start(clients, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() })
+    preload::start(clients, &ClusterSettings { drive_mib: 2048, ..ClusterSettings::small() })
         .expect("a cluster, mounted")
 }
 

@@ -35,7 +35,7 @@ fn try_it(at: &Mounted, place: usize, script: &str) -> String {
 
 #[test]
 fn no_other_call_takes_the_quota_error_of_a_writer() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     done(&at, &["set", at.cluster.filesystem(), "--user", "alice", "--hard-limit", "4MiB"]);
     let calls = [
         "os.utime(f, (1, 1))",
@@ -75,7 +75,7 @@ print(*failed)
 /// The kernel splits these writes into requests, and drops the error of any request but the first.
 #[test]
 fn the_quota_error_of_a_large_write_reaches_the_program() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     done(&at, &["set", at.cluster.filesystem(), "--user", "alice", "--hard-limit", "4MiB"]);
     for (flags, size) in [("0", 200 << 20), ("0", 4 << 20), ("0", 1_000_000), ("os.O_APPEND", 200 << 20)] {
         let said = try_it(&at, 0, &format!("rm -f f; python3 - {flags} {size} <<'END'{WRITE_ON}END\n"));
@@ -85,7 +85,7 @@ fn the_quota_error_of_a_large_write_reaches_the_program() {
 
 #[test]
 fn user_directory_and_job_quotas_apply_on_every_node() {
-    let at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
+    let at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::small() }).unwrap();
     let fs = at.cluster.filesystem().to_owned();
     let fs = fs.as_str();
     // A user quota, set by a name that only this node can resolve.
@@ -178,7 +178,7 @@ fn wrong_usage(at: &Mounted, fs: &str) {
 
 #[test]
 fn space_is_reserved_and_a_filesystem_is_sized_and_deleted() {
-    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     let (fs, ask) = (at.cluster.filesystem(), |args: &[&str]| at.cluster.ask(args).unwrap());
     let refused = |args: &[&str], words: &str| {
         let output = at.cluster.forebay(at.client(0)).unwrap().args(args).deadline(SOON).output().unwrap();

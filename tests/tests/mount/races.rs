@@ -28,7 +28,7 @@ fn race(program: &str) -> Mounted {
 
 /// Like [`race`], but first runs a script as root in the same directory.
 fn race_after(script: &str, program: &str) -> Mounted {
-    let at = Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes");
+    let at = Mounted::start(2, &ClusterSettings::small()).expect("a cluster, mounted on two nodes");
     // Create alice's directory before the ranks start, because only root can use it until that first command finishes.
     let folder = at.run(0, "pwd").unwrap();
     at.client(0).shell(&User::root(), &format!("cd {} && {script}", folder.trim())).unwrap();

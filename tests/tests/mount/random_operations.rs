@@ -243,7 +243,7 @@ fn seed() -> u64 {
 /// Runs each step on one of `mounts` mounts, and periodically compares both nodes' views with the model.
 fn play(mounts: usize) {
     let seed = seed();
-    let at = Mounted::start(2, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.run(0, "mkdir model && chmod 777 model").unwrap();
     let dirs: Vec<PathBuf> = (0..2).map(|node| at.path(node, "alice/model").unwrap()).collect();
     let log = std::cell::RefCell::new(Vec::new());
@@ -342,7 +342,7 @@ print("agreed")
 #[test]
 fn mmap_and_truncate_on_two_nodes_match_the_model() {
     let seed = seed();
-    let at = Mounted::start(2, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
+    let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.run(0, "touch mapped && chmod 666 mapped").unwrap();
     let paths = [0, 1].map(|node| at.path(node, "alice/mapped").unwrap());
     let mut python = std::process::Command::new("python3");

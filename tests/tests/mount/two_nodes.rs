@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(30);
 const LEASE: Duration = Duration::from_secs(13);
 
 fn start() -> Mounted {
-    Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes")
+    Mounted::start(2, &ClusterSettings::small()).expect("a cluster, mounted on two nodes")
 }
 
 /// A script that runs one command per input line and prints each result.

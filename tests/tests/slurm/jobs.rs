@@ -21,9 +21,9 @@ struct Stage {
 }
 
 fn start(s3: bool, recipe: Recipe) -> Stage {
-    let builder = Lab::builder().slurm_nodes(2).storage_hosts(6);
+    let builder = Lab::builder().slurm_nodes(2).storage_hosts(3);
     let lab = if s3 { builder.node(cold::NODE) } else { builder }.start().unwrap();
-    let cluster = Cluster::start(&lab, &ClusterSettings::default()).unwrap();
+    let cluster = Cluster::start(&lab, &ClusterSettings::small()).unwrap();
     let cold = ColdTier::start(&lab, s3).unwrap();
     cold.attach(&cluster).unwrap();
     recipe.lay(&cold.folder(&lab, "set").unwrap(), &lab.shared().join("sums")).unwrap();

@@ -12,7 +12,6 @@ const SECRET: &str = "hush-hush";
 #[test]
 fn each_users_transfers_are_signed_with_that_users_keys() {
     let lab = Lab::builder().slurm_nodes(1).storage_hosts(3).start().unwrap();
-    lab.expect_anything_logged();
     let settings = ClusterSettings { code: "2+1".into(), shards: 2, encrypt: true, ..ClusterSettings::default() };
     let mut cluster = Cluster::start(&lab, &settings).unwrap();
     cluster.secure().unwrap();

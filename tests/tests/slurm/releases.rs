@@ -25,8 +25,8 @@ sha256sum n1 n2 >/run/lab/shared/recorded
 
 fn a_job_stages_in_and_out(version: &str) {
     let release = SlurmRelease::find(version).unwrap();
-    let lab = Lab::builder().slurm_release(release).slurm_nodes(2).storage_hosts(6).start().unwrap();
-    let cluster = Cluster::start(&lab, &ClusterSettings::default()).unwrap();
+    let lab = Lab::builder().slurm_release(release).slurm_nodes(2).storage_hosts(3).start().unwrap();
+    let cluster = Cluster::start(&lab, &ClusterSettings::small()).unwrap();
     let cold = ColdTier::start(&lab, false).unwrap();
     cold.attach(&cluster).unwrap();
     let recipe = Recipe { seed: 9, small_files: 20, large_mib: 1 };

@@ -32,7 +32,7 @@ struct Stage {
 impl Stage {
     fn start() -> Self {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(3).node(cold::NODE).start().unwrap();
-        let settings = ClusterSettings { code: "2+1".into(), hosts: 3, shards: 2, ..ClusterSettings::default() };
+        let settings = ClusterSettings { shards: 2, ..ClusterSettings::small() };
         let cluster = Cluster::start(&lab, &settings).unwrap();
         let s3 = ColdTier::start(&lab, true).unwrap();
         s3.attach(&cluster).unwrap();

@@ -45,7 +45,7 @@ impl Stage {
     fn start() -> Self {
         let lab = Lab::builder().slurm_nodes(1).storage_hosts(3).node(cold::NODE).start().unwrap();
         let log = "info,forebay_mover=debug".to_owned();
-        let settings = ClusterSettings { code: "2+1".into(), hosts: 3, shards: 2, log, ..ClusterSettings::default() };
+        let settings = ClusterSettings { shards: 2, log, ..ClusterSettings::small() };
         let cluster = Cluster::start(&lab, &settings).unwrap();
         let s3 = ColdTier::start(&lab, true).unwrap();
         s3.attach(&cluster).unwrap();

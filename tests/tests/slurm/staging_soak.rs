@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use forebay_tests::demo::cold::ColdTier;
 use forebay_tests::demo::dataset::Recipe;
+use forebay_tests::logs::provoked;
 use forebay_tests::site::SiteSettings;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, wait};
 
@@ -68,7 +69,7 @@ fn wait_delivered(site: &Site, cold: &ColdTier, jobs: &[u32], wanted: usize) {
 #[test]
 fn long_site_runs_unattended_with_three_times_its_hot_tier() {
     let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
-    lab.expect_anything_logged();
+    lab.expect_logged(provoked::HOST_OUTAGE);
     let settings = ClusterSettings { code: "1+1".into(), hosts: 4, shards: 2, drive_mib: 512, ..Default::default() };
     let mut cluster = Cluster::start(&lab, &settings).unwrap();
     let cold = ColdTier::start(&lab, false).unwrap();

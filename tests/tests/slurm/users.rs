@@ -24,8 +24,8 @@ struct Stage {
 
 impl Stage {
     fn start() -> Self {
-        let lab = Lab::builder().slurm_nodes(1).storage_hosts(6).node(cold::NODE).start().unwrap();
-        let cluster = Cluster::start(&lab, &ClusterSettings::default()).unwrap();
+        let lab = Lab::builder().slurm_nodes(1).storage_hosts(3).node(cold::NODE).start().unwrap();
+        let cluster = Cluster::start(&lab, &ClusterSettings::small()).unwrap();
         let cold = ColdTier::start(&lab, true).unwrap();
         cold.attach(&cluster).unwrap();
         cold_folder(&lab.shared(), "tier").unwrap();

@@ -23,7 +23,7 @@ pub fn run(at: &Mounted, text: &str) -> String {
 pub fn start_encrypted(hosts: u32) -> Mounted {
     let (code, usual) = ("2+1".into(), ClusterSettings::default());
     let at = Mounted::start(1, &ClusterSettings { code, hosts, shards: 2, drive_mib: 256, encrypt: true, ..usual });
-    at.inspect(|at| at.lab.expect_anything_logged()).unwrap()
+    at.inspect(|at| at.lab.expect_logged(&["cannot unwrap the key of an encrypted filesystem"])).unwrap()
 }
 
 pub fn install_master_key(at: &Mounted, text: &str) {

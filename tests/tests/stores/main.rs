@@ -19,7 +19,7 @@ const CREDENTIALS: &str = "/run/lab/shared/credentials";
 
 /// Starts three hosts and a client. The store runs on the client's node.
 fn start() -> Mounted {
-    let settings = ClusterSettings { code: "2+1".into(), hosts: 3, shards: 2, ..ClusterSettings::default() };
+    let settings = ClusterSettings { shards: 2, ..ClusterSettings::small() };
     Mounted::start(1, &settings).unwrap()
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use forebay_tests::cluster::KEY;
 use forebay_tests::demo::tree::{self, Tree};
+use forebay_tests::logs::provoked;
 use forebay_tests::node::NodeChild;
 use forebay_tests::{ClusterSettings, Daemon, Mounted, User, paths, wait};
 use nix::sys::signal::Signal;
@@ -219,7 +220,7 @@ fn long_a_later_upload_sends_only_changes_and_outlives_its_base() {
 #[test]
 fn long_an_upload_resumes_after_its_host_is_killed() {
     let mut site = Site::start("head -c 192M /dev/urandom >large");
-    site.at.lab.expect_anything_logged();
+    site.at.lab.expect_logged(provoked::HOST_OUTAGE);
     succeeds(&site.at, "fs snapshot create demo one");
     let command = site.spawn("fs snapshot upload demo one", "upload");
     wait::until_true("the store has a pack", SOON, || site.objects().values().any(|found| found.len() > MIB)).unwrap();

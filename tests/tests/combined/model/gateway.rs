@@ -7,7 +7,7 @@ use super::Run;
 /// `s3 PATH CURL-FLAG...` sends a request for a key.
 const GATEWAY: &str = r#"
 chmod -R a+rwX $M/data; sync $M/data
-forebay-s3 --hosts $HOSTS --key $KEY --listen 127.0.0.1:7480 --plain-http </dev/null &>>$LOG/gateway.txt &
+forebay-s3 --hosts $HOSTS --key $KEY --listen 127.0.0.1:7480 --plain-http </dev/null &>>$LOG/forebay-s3.log &
 trap "kill $!; wait" EXIT; within 60 curl -sf -o /dev/null http://127.0.0.1:7480/-/ready
 s3() {
     curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 --user $(cat $T/s3-key) -H x-amz-content-sha256:UNSIGNED-PAYLOAD \

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use forebay_tests::cluster::MOUNT;
 use forebay_tests::demo::dataset::Numbers;
+use forebay_tests::logs::provoked;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Node, Site};
 
 use crate::scenario::{run_on, small};
@@ -85,7 +86,7 @@ struct Run {
 impl Run {
     fn start(seed: u64, encrypt: bool) -> Self {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
-        lab.expect_anything_logged();
+        lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &["restored or replaced"]].concat());
         let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, encrypt, ..small() }).unwrap();
         cluster.ask(&["fs", "update", "demo", "--dedup", if encrypt { "user" } else { "filesystem" }]).unwrap();
         let site = Site::start(&lab, &cluster).unwrap();

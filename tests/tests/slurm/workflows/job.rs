@@ -96,6 +96,19 @@ delivers $j; same "$(xargs <$j.log)" 'WORK WORK WORK/tmp/n1 WORK/tmp/n2'; same "
 
 /// Neither job reads its input. Root looks at the page cache, which Linux hides from those who cannot write a file.
 const WARM_INPUT_IS_CACHED_WITHOUT_A_READ: &str = r#"
+# The KiB that have entered the cache. A kernel may evict them at any time; cachestat(2) of Linux 6.5 still counts those.
+cached() {
+    python3 - $(<$warm.path)/* <<END || fincore -bno RES $(<$warm.path)/* | awk '{ sum += $1 } END { print sum / 1024 }'
+import ctypes, mmap, sys
+pages, libc, whole, counts = 0, ctypes.CDLL(None), bytes(16), (ctypes.c_uint64 * 5)()
+for path in sys.argv[1:]:
+    with open(path) as file:
+        if libc.syscall(451, file.fileno(), whole, counts, 0):
+            sys.exit(1)
+    pages += counts[0] + counts[3]
+print(pages * mmap.PAGESIZE // 1024)
+END
+}
 for warm in yes no; do
     mkdir $warm; head -c 2400K /dev/urandom | split -b 8K - $warm/; noise $warm/large 4M
     submit alice -w n1 >$warm.job <<END
@@ -105,7 +118,6 @@ test -z "\$FOREBAY_OPT_WARM"; echo \$FOREBAY_IN_DATA >$D/$warm.new; mv $D/$warm.
 until test -e $D/$warm.seen; do sleep 0.5; done
 END
     appears $warm.path
-    cached() { fincore -bno RES $(<$warm.path)/* | awk '{ sum += $1 } END { print sum / 1024 }'; }
     if [ $warm = yes ]; then within 100 says '^6496$' cached; diff -r yes $(<yes.path); else same "$(cached)" 0; fi
     touch $warm.seen; completes $(<$warm.job)
 done

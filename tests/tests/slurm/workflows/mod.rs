@@ -51,7 +51,7 @@ impl Workflows {
     }
 
     fn start_in(lab: Lab, more: &SiteSettings) -> Self {
-        let small = ClusterSettings { code: "2+1".into(), hosts: 3, shards: 2, drive_mib: 512, ..Default::default() };
+        let small = ClusterSettings { shards: 2, drive_mib: 512, ..ClusterSettings::small() };
         let cluster = Cluster::start(&lab, &small).unwrap();
         cluster.equip(&lab.node("n1")).unwrap();
         script::run(&cluster, &lab.node("n1"), "attach", DEADLINE).unwrap();

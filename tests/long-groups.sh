@@ -1,0 +1,77 @@
+# Sourced by tests/run: the groups of `tests/run --long`, with their tests and the tools that those need.
+# shellcheck shell=bash
+
+# shellcheck disable=SC2034 # tests/run reads it
+LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds)
+
+LONG='test(/(^|::)long_/)'
+GUESTS='test(/rdma::|in_a_guest/)'
+# The long tests of each group, as nextest filters. `faults` has all the others, so a new test is always in a group.
+declare -A LONG_TESTS=(
+    [upgrade]='binary(release) - test(packages::)'
+    [races]='binary(mount) & test(races::)'
+    [programs]='binary(mount) - test(races::)'
+    [stores]='binary(stores)'
+    [slurm]='binary(slurm)'
+    [gateways]="binary(gateways) - $GUESTS"
+    [guests]=$GUESTS
+    [install]='binary(release) & test(packages::)'
+    [seeds]='package(forebay-sim) | package(forebay-channel) | test(/^model::/)'
+)
+# The other tests that can draw from FOREBAY_SEED or PROPTEST_RNG_SEED.
+SEEDED='kind(lib) | binary(job_submit) | package(forebay-fuse) | test(/^(codes|model|random_operations|s3)::/)'
+
+# group_filter GROUP: prints the nextest filter of its tests.
+group_filter() {
+    case $1 in
+        faults) echo "$LONG$(printf ' - (%s)' "${LONG_TESTS[@]}")" ;;
+        # The soaks run on one release, and the other two kinds choose their own.
+        slurm-*) echo 'binary(slurm) - test(/soak::|^releases::|::long_slurm_24_11_/)' ;;
+        seeds) echo "($LONG & (${LONG_TESTS[seeds]})) | (($SEEDED) - $LONG)" ;;
+        *) echo "$LONG & (${LONG_TESTS[$1]})" ;;
+    esac
+}
+
+# with_micromamba TESTS [COMMAND...]: runs the command, or leaves out the tests if this machine lacks micromamba.
+with_micromamba() {
+    if command -v micromamba >/dev/null; then "${@:2}"; else leave_out "test($1)" micromamba "$1*: install micromamba"; fi
+}
+
+# prepare_group GROUP: installs its tools.
+prepare_group() {
+    case $1 in
+        upgrade)
+            if [ "$(git rev-parse --is-shallow-repository 2>/dev/null)" = false ]; then
+                tests/released/build
+            else
+                leave_out "$(group_filter upgrade)" git-history "the upgrades: they need a full clone"
+            fi ;;
+        programs)
+            install_pjdfstest
+            with_micromamba training::long_ tests/training-programs ;;
+        stores) with_micromamba vault::long_ ;;
+        slurm | slurm-*)
+            also_install slurmdbd mariadb-server-core
+            tests/workflow-engines
+            if [ "$1" = slurm ]; then
+                prepare_slurm_release 24.11 'test(::long_slurm_24_11_)'
+            else
+                prepare_slurm_release "${1#slurm-}" 'all()'
+            fi ;;
+        gateways)
+            also_install "${GATEWAY_PACKAGES[@]}" samba-testsuite keepalived
+            tests/python-tools s3-clients
+            tests/python-tools deploy-tools
+            with_micromamba csi::long_ tests/kubernetes ;;
+        guests)
+            if [ "$(uname -m)" = x86_64 ]; then
+                tests/guest/run --prepare
+            else
+                leave_out "$GUESTS" x86-64 "RDMA and nfsd: the guest runs only there"
+            fi ;;
+        install) also_install rpm ;;
+        seeds)
+            also_install "${GATEWAY_PACKAGES[@]}"
+            tests/python-tools s3-clients ;;
+    esac
+}

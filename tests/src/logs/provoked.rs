@@ -1,0 +1,32 @@
+//! The errors and warnings that common faults cause, for [`crate::Lab::expect_logged`].
+
+/// Storage hosts are killed or stopped. Work is delayed, and none is lost.
+pub const HOST_OUTAGE: &[&str] = &[
+    "cannot erase * will retry",
+    "cannot send the operation log; will retry",
+    "cannot fetch the shard snapshot; the leader will retry",
+    "cannot fetch the buckets and keys",
+    "cannot record an event of the audit trail",
+];
+
+/// The cluster ends sessions, and their daemons open new ones.
+pub const ENDED_SESSIONS: &[&str] =
+    &["the cluster has ended this client's session", "opened a new session", "session has ended;"];
+
+/// A client is stopped or cut off until its leases and its session end.
+pub const CLIENT_OUTAGE: &[&str] = &[
+    "the cluster has ended this client's session",
+    "opened a new session",
+    "this client's session has ended because it was unreachable",
+    "an application lost a file lock",
+    "lost a lease with unflushed data",
+    "lost a delegation with unsent operations",
+    "this client was unreachable until its lease expired",
+];
+
+/// A credential is revoked while it is in use.
+pub const REVOKED_ACCESS: &[&str] =
+    &["this client has lost its access", "credential * revoked", "the cluster has ended this client's session"];
+
+/// For the demo and the benchmark, which a warning must not end. Tests name their lines.
+pub(crate) const ANYTHING: &[&str] = &["*"];
