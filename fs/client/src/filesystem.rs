@@ -75,7 +75,8 @@ impl Filesystem {
             freed: Arc::default(),
             accesses: Arc::default(),
         };
-        let stripes = Stripes::new(cluster.clone()).with_key(key);
+        let export = rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule)));
+        let stripes = Stripes::new(cluster.clone()).with_key(key).with_export(export.as_ref().map(|it| it.subscribe()));
         let write_back = WriteBack {
             shards: shards.clone(),
             stripes: stripes.clone(),
@@ -99,7 +100,7 @@ impl Filesystem {
             cached_space: write_back.cached_space.clone(),
             write_back: Arc::new(write_back),
             unreserved: Arc::default(),
-            export: rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule))),
+            export,
             name: name.into(),
             background: Arc::default(),
         };

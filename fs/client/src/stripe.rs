@@ -17,15 +17,16 @@ use forebay_erasure::{Codec, Piece, ReedSolomonCodec, StripeLayout, crc};
 use forebay_net::{Peer, call_chunk};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
+use forebay_wire::cluster::ClusterError;
 use forebay_wire::map::{ClusterMap, PlacementGroup};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 pub(crate) use put::WriteFailure;
 
 use crate::cluster::RetryBudget;
-use crate::{ClientError, Cluster};
+use crate::{ClientError, Cluster, ExportStatus};
 
 /// A client may have one batch of stripes in flight per this many bytes of its dirty limit, and at least
 /// [`MIN_BATCHES`].
@@ -47,6 +48,8 @@ pub(crate) struct Stripes {
     uses_spare: bool,
     /// Present if whole stripes are written encrypted.
     pub key: Option<Arc<crate::stripe::encryption::LazyKey>>,
+    /// Present if the client has a credential.
+    export: Option<watch::Receiver<ExportStatus>>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -93,12 +96,18 @@ impl Stripes {
             batch_slots,
             uses_spare: false,
             key: None,
+            export: None,
         }
     }
 
     /// Sets the key of the filesystem.
     pub fn with_key(self, key: Option<crate::stripe::encryption::LazyKey>) -> Self {
         Self { key: key.map(Arc::new), ..self }
+    }
+
+    /// Ends the retries of reads once the client has no export rule. To a reader, drives that refuse look like an outage.
+    pub fn with_export(self, export: Option<watch::Receiver<ExportStatus>>) -> Self {
+        Self { export, ..self }
     }
 
     /// For reads that no caller waits for yet.
@@ -139,6 +148,9 @@ impl Stripes {
                 }
                 Err(error) => return Err(error),
             };
+            if let Some(Err(denial)) = self.export.as_ref().map(|status| status.borrow().clone()) {
+                return Err(ReadError::Failed(ClusterError::Denied(denial).into()));
+            }
             attempts.pause(&reason).await.map_err(|_| ReadError::Failed(reason))?;
             attempts.refresh(&self.cluster).await;
         }
