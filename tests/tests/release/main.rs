@@ -1,5 +1,6 @@
 //! What a release ships, and upgrades from earlier releases.
 
+mod library;
 mod load;
 mod minimal_host;
 mod packages;

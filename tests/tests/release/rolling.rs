@@ -33,15 +33,13 @@ struct Release {
     /// The highest cluster level that it supports, at which it creates a cluster.
     level: u32,
     protocol: u16,
+    /// Whether the cluster runs under `enforce`, with credentials on its nodes.
+    enforces: bool,
 }
 
-impl Release {
-    fn programs(self) -> PathBuf {
-        paths::build_dir()
-            .join(format!("release-{}", self.name))
-            .canonicalize()
-            .expect("run tests/released/build first")
-    }
+/// The folder with the programs and the bypass library of a release.
+pub fn built_release(name: &str) -> PathBuf {
+    paths::build_dir().join(format!("release-{name}")).canonicalize().expect("run tests/released/build first")
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -110,6 +108,9 @@ fn wait_hosts(at: &Mounted, release: Release, upgraded: usize) {
     };
     let status = wait_upgrade(at, &format!("{upgraded} hosts report {new} and the others {old}"), reports);
     assert_eq!(status["level"], release.level);
+    if release.enforces {
+        assert_eq!(ask(at, "cluster auth status")["mode"], "enforce");
+    }
 }
 
 /// Stops a host as soon as `ok-to-stop` allows it.
@@ -128,7 +129,7 @@ fn start(at: &mut Mounted, host: &str, build: Build) {
     at.cluster.restart(&[host]).unwrap();
     let running = std::fs::metadata(format!("/proc/{}/exe", at.cluster.daemon(host).pid())).unwrap();
     let program = match build {
-        Build::Old(release) => release.programs().join("forebayd"),
+        Build::Old(release) => built_release(release.name).join("forebayd"),
         Build::New => paths::built("forebayd").unwrap(),
     };
     let wanted = std::fs::metadata(program).unwrap();
@@ -172,8 +173,8 @@ fn assert_store_refused(node: &Node, release: Release) {
     let old = node.command(format!("/run/lab/{RELEASE}/forebayd")).args(["--dir", DIR, "--key", KEY]);
     let old = old.args(["--name", node.name(), "--listen", &format!("{}:{PORT}", node.address())]);
     let said = old.args(["--drive", &format!("{}/drive0:2048MiB", paths::DISK)]).output().unwrap();
-    let reason = if release.level == 1 { "key-value store" } else { "has format 3" };
-    assert!(said.status.code() == Some(1) && said.stderr.contains(reason), "{said:?}");
+    let reason = if release.level == 1 { "key-value store".to_owned() } else { format!("has format {NEWEST_LEVEL}") };
+    assert!(said.status.code() == Some(1) && said.stderr.contains(&reason), "{said:?}");
     assert!(!said.stderr.contains("listening"), "{said:?}");
 }
 
@@ -195,15 +196,18 @@ os.pwrite(fd, b"later.", 0)
 fn assert_snapshot_flushes_old_client(at: &Mounted) {
     let (old, hosts) = (at.client(0), at.cluster.addresses().join(","));
     std::fs::copy(paths::built("forebay").unwrap(), old.disk().join("forebay")).unwrap();
+    // The node's own key may be a credential, which cannot take snapshots.
+    std::fs::copy(at.cluster.hosts()[0].disk().join("cluster.key"), old.disk().join("cluster.key")).unwrap();
+    let key = format!("{}/cluster.key", paths::DISK);
     let script = old.command("python3").args(["-c", WRITE_AROUND_SNAPSHOT, &format!("{}/forebay", paths::DISK)]);
-    let create = ["--hosts", &hosts, "--key", KEY, "fs", "snapshot", "create", at.cluster.filesystem(), "mixed"];
+    let create = ["--hosts", &hosts, "--key", &key, "fs", "snapshot", "create", at.cluster.filesystem(), "mixed"];
     script.args(create).run().unwrap();
     assert_eq!(at.run(1, "cat ../.snapshots/mixed/alice/unsynced/f unsynced/f").unwrap(), "beforelater.");
 }
 
 /// Creates a cluster and mounts it on two compute nodes, all with the old programs.
 fn old_cluster(release: Release) -> (Mounted, Slurm) {
-    let programs = release.programs();
+    let programs = built_release(release.name);
     let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).node("c1").bind(RELEASE, programs).start().unwrap();
     if release.protocol < NEWEST_PROTOCOL {
         // An old host logs each first attempt of a new program, which then dials again in the old protocol.
@@ -214,8 +218,12 @@ fn old_cluster(release: Release) -> (Mounted, Slurm) {
         install(&lab.node(name), Build::Old(release)).unwrap();
     }
     let settings = ClusterSettings { code: "3+1".to_owned(), hosts: 4, shards: 4, ..ClusterSettings::default() };
-    let cluster = Cluster::start(&lab, &settings).unwrap();
+    let mut cluster = Cluster::start(&lab, &settings).unwrap();
+    // The controller is the administrator's machine, so it gets the cluster key before there are credentials.
     cluster.equip(&lab.node("ctl")).unwrap();
+    if release.enforces {
+        cluster.secure().unwrap();
+    }
     cluster.mount(&lab.node("n1")).unwrap();
     cluster.mount(&lab.node("n2")).unwrap();
     let slurm = Slurm::start(&lab, &SlurmSettings::default()).unwrap();
@@ -308,10 +316,15 @@ fn assert_old_client_reads_shared_blocks(at: &Mounted) {
 
 #[test]
 fn long_rolling_upgrade_from_0_1_0_and_rollback_fail_no_io() {
-    upgrade_from(Release { name: "0.1.0", reports: "0.1.0", level: 1, protocol: 18 });
+    upgrade_from(Release { name: "0.1.0", reports: "0.1.0", level: 1, protocol: 18, enforces: false });
 }
 
 #[test]
 fn long_rolling_upgrade_from_0_2_0_and_rollback_fail_no_io() {
-    upgrade_from(Release { name: "0.2.0", reports: "0.1.0", level: 2, protocol: 19 });
+    upgrade_from(Release { name: "0.2.0", reports: "0.1.0", level: 2, protocol: 19, enforces: false });
+}
+
+#[test]
+fn long_rolling_upgrade_from_0_3_0_under_enforce_and_rollback_fail_no_io() {
+    upgrade_from(Release { name: "0.3.0", reports: "0.3.0", level: 3, protocol: 20, enforces: true });
 }
