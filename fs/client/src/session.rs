@@ -183,7 +183,7 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: 
             }
             Err(ClientError::Cluster(ClusterError::SessionEnded { .. })) => {
                 // A restore or a deletion does so on purpose. The callers report what fails because of it.
-                tracing::warn!(%session, "the cluster has ended this client's session");
+                tracing::info!(%session, "the cluster has ended this client's session");
                 return mark_ended(&state, session);
             }
             Err(error) => tracing::info!(%error, %session, "session renewal failed; retrying"),

@@ -10,12 +10,10 @@ pub const HOST_OUTAGE: &[&str] = &[
 ];
 
 /// The cluster ends sessions, and their daemons open new ones.
-pub const ENDED_SESSIONS: &[&str] =
-    &["the cluster has ended this client's session", "opened a new session", "session has ended;"];
+pub const ENDED_SESSIONS: &[&str] = &["opened a new session", "session has ended;"];
 
 /// A client is stopped or cut off until its leases and its session end.
 pub const CLIENT_OUTAGE: &[&str] = &[
-    "the cluster has ended this client's session",
     "opened a new session",
     "this client's session has ended because it was unreachable",
     "an application lost a file lock",
@@ -25,8 +23,7 @@ pub const CLIENT_OUTAGE: &[&str] = &[
 ];
 
 /// A credential is revoked while it is in use.
-pub const REVOKED_ACCESS: &[&str] =
-    &["this client has lost its access", "credential * revoked", "the cluster has ended this client's session"];
+pub const REVOKED_ACCESS: &[&str] = &["this client has lost its access", "credential * revoked"];
 
 /// For the demo and the benchmark, which a warning must not end. Tests name their lines.
 pub(crate) const ANYTHING: &[&str] = &["*"];
