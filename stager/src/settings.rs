@@ -79,27 +79,6 @@ impl Settings {
     }
 }
 
-/// Returns the offset of local time from UTC in seconds, according to `date`, or 0 if that fails.
-pub async fn utc_offset_s() -> i64 {
-    let asked = tokio::process::Command::new("/bin/date").arg("+%z").kill_on_drop(true).output();
-    match tokio::time::timeout(Duration::from_secs(5), asked).await {
-        Ok(Ok(output)) => read_offset(&String::from_utf8_lossy(&output.stdout)).unwrap_or(0),
-        _ => 0,
-    }
-}
-
-/// Parses an offset such as `+0530` into seconds.
-fn read_offset(text: &str) -> Option<i64> {
-    let text = text.trim();
-    let (sign, digits) = match text.split_at_checked(1)? {
-        ("+", digits) => (1, digits),
-        ("-", digits) => (-1, digits),
-        _ => return None,
-    };
-    let (hours, minutes) = digits.split_at_checked(2)?;
-    Some(sign * (hours.parse::<i64>().ok()? * 3_600 + minutes.parse::<i64>().ok()? * 60))
-}
-
 #[cfg(test)]
 #[path = "settings_tests.rs"]
 mod tests;

@@ -2,7 +2,7 @@ use std::path::Path;
 
 use forebay_site_config::SiteConfig;
 
-use super::{Settings, read_offset};
+use super::Settings;
 
 #[test]
 fn site_settings_reach_the_policy() {
@@ -16,12 +16,4 @@ fn site_settings_reach_the_policy() {
     let policy = of(more).policy;
     assert_eq!((policy.tries, policy.out_tries), (3, 5));
     assert_eq!((policy.backoff_ms, policy.out_backoff_ms), ((2_000, 4_000), (6_000, 60_000)));
-}
-
-#[test]
-fn offsets_are_read() {
-    assert_eq!(read_offset("+0000\n"), Some(0));
-    assert_eq!(read_offset("+0530"), Some(19_800));
-    assert_eq!(read_offset("-0800"), Some(-28_800));
-    assert_eq!(read_offset("UTC"), None);
 }

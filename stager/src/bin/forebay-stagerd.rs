@@ -19,7 +19,7 @@ use forebay_stager::node_faults::NodeFaults;
 use forebay_stager::path_rules::PathRules;
 use forebay_stager::remote::Munge;
 use forebay_stager::server::Server;
-use forebay_stager::settings::{Settings, utc_offset_s};
+use forebay_stager::settings::Settings;
 use forebay_stager::slurm::SlurmCommands;
 use forebay_stager::workspaces::Workspaces;
 use forebay_storage::kv::RocksKv;
@@ -97,7 +97,7 @@ async fn serve(
     fs: &Arc<ForebayFs>,
 ) -> anyhow::Result<()> {
     let mut settings = Settings::of(config);
-    settings.policy.utc_offset_s = utc_offset_s().await;
+    settings.policy.local_time = true;
     let slurm = Arc::new(
         SlurmCommands::new(config.slurm.squeue.clone(), config.slurm.scontrol.clone(), config.slurm.conf.clone())
             .recording_beside(&config.store.journal)

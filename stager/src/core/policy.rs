@@ -68,8 +68,8 @@ pub struct Policy {
     pub pinned_percent_per_user: u8,
     /// The sources that are kept hot, each with the interval at which it is listed again.
     pub prestage: Vec<(Source, Millis)>,
-    /// Offset of local time from UTC, in seconds, for times in comments.
-    pub utc_offset_s: i64,
+    /// Whether comments show this machine's local time, and not UTC.
+    pub local_time: bool,
 }
 
 impl Default for Policy {
@@ -109,7 +109,7 @@ impl Default for Policy {
             keep_names_ms: 7 * DAY,
             pinned_percent_per_user: 25,
             prestage: Vec::new(),
-            utc_offset_s: 0,
+            local_time: false,
         }
     }
 }

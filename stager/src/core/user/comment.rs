@@ -1,5 +1,6 @@
 //! The admin comment that users see in `squeue -O AdminComment`: one line of at most 200 characters.
 
+use chrono::{DateTime, Local};
 use forebay_directive::mark::{COMMENT_SEPARATOR as SEPARATOR, split_comment};
 use forebay_wire::stager::JobPhase;
 use forebay_wire::tier::TaskState;
@@ -42,8 +43,9 @@ pub fn short_duration(seconds: u64) -> String {
 /// Formats a timestamp as local time of day, `HH:MM`.
 #[must_use]
 pub fn clock(at: Millis, policy: &Policy) -> String {
-    let seconds = (i64::try_from(at / 1000).unwrap_or(0) + policy.utc_offset_s).rem_euclid(86_400);
-    format!("{:02}:{:02}", seconds / 3_600, seconds % 3_600 / 60)
+    let utc = DateTime::from_timestamp_millis(at.try_into().unwrap_or(0)).unwrap_or_default();
+    let time = if policy.local_time { utc.with_timezone(&Local).time() } else { utc.time() };
+    time.format("%H:%M").to_string()
 }
 
 /// Returns the job's recall rate in bytes per second, or `None` if it cannot be measured yet.
@@ -247,3 +249,7 @@ impl Reconciler<'_> {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "comment_tests.rs"]
+mod tests;
