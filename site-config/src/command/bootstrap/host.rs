@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use forebay_site_config::generate;
 
 use super::{Run, warn_unapplied};
+use crate::command::install::change::Change;
 use crate::command::program;
 
 const OPTIONS_FILE: &str = "/etc/forebay/forebayd-main.env";
@@ -63,9 +64,9 @@ impl Run<'_> {
         if path.exists() {
             return Ok(());
         }
-        let partial = path.with_extension("partial");
-        let written = std::fs::write(&partial, content).and_then(|()| std::fs::rename(&partial, path));
-        written.with_context(|| format!("cannot write {}", path.display()))?;
+        if let Some(change) = Change::of(Path::new("/"), path, content.to_owned())? {
+            change.apply()?;
+        }
         self.changed(format_args!("wrote {}", path.display()))
     }
 

@@ -1,6 +1,6 @@
 //! `forebay-site install`: puts the generated files for a host's roles in place, after showing the changes.
 
-mod change;
+pub(super) mod change;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
