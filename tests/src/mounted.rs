@@ -1,6 +1,7 @@
 //! The standard fixture for filesystem tests: storage hosts (six by default) and mounted clients, without Slurm.
 
 pub mod counters;
+mod pinned;
 pub mod staged;
 
 use std::path::{Path, PathBuf};

@@ -132,7 +132,7 @@ fn a_second_epoch_needs_no_host(at: &Mounted) {
     let (bytes, [fetched]) = epoch();
     // On a busy machine, some reads are hedged.
     assert!(bytes[0] >= 39 << 20 && bytes[1] <= 1 << 20 && fetched < 70 << 20, "{bytes:?}, {fetched}");
-    assert_eq!(epoch(), ([0, 0], [0]));
+    assert_eq!(at.with_pinned(PLAIN, &format!("{MOUNT}/alice/epochs"), epoch).unwrap(), ([0, 0], [0]));
 }
 
 fn threads_that_follow_a_growing_file_read_each_byte_once(at: &Mounted) {

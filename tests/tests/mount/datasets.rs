@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use forebay_tests::demo::dataset::{Recipe, list_checksums};
+use forebay_tests::mounted::counters::growth;
 use forebay_tests::mounted::staged::{DATASET_MOUNT, dataset_path};
 use forebay_tests::{ClusterSettings, Mounted, User, wait};
 use serde_json::Value;
@@ -88,10 +89,9 @@ fn a_cold_pass_is_batched_and_a_cached_pass_sends_no_requests(at: &Mounted) {
     let cold = metadata_requests(at) - before;
     assert!(cold < u64::from(RECIPE.small_files) / 4, "{cold} metadata requests");
     let epoch = || alice(at, &format!("python3 -c '{EPOCH}'")).trim().parse::<u64>().unwrap();
-    let before = requests(at);
-    let seconds = epoch();
+    let count = || growth(|| Ok([requests(at)]), || Ok(epoch())).unwrap();
+    let (seconds, [cached]) = at.with_pinned(1, READ_ONLY_SET, count).unwrap();
     // Only the seven ordinary inodes on the way to the dataset are revalidated, once a second.
-    let cached = requests(at) - before;
     assert!(cached <= 16 * (seconds + 1), "{cached} FUSE requests in {seconds} s");
 }
 

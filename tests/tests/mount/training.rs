@@ -49,9 +49,11 @@ fn a_warm_job_finds_its_inputs_in_memory_after_few_requests() {
     assert!(env.get("FOREBAY_OPT_WARM").is_none());
     assert!(requests < 200 && (total..total + total / 2).contains(&bytes), "{requests} requests, {bytes} bytes");
     let compare = |job| format!("diff -r --no-dereference {}/set {DATASET_MOUNT}/job/{job}/in/set", paths::COLD);
-    let (_, again) =
-        growth(fetched, || at.attach_job(0, 2).and_then(|_| at.run(0, &[compare(1), compare(2)].join(";")))).unwrap();
-    assert_eq!((again, at.path_bytes(0).unwrap()[2]), ([0, 0], 0));
+    assert_eq!(at.path_bytes(0).unwrap()[2], 0);
+    let read = || at.attach_job(0, 2).and_then(|_| at.run(0, &[compare(1), compare(2)].join(";")));
+    let count = || growth(|| at.path_bytes(0), || growth(fetched, read)).unwrap();
+    let ((_, again), moved) = at.with_pinned(0, &format!("{DATASET_MOUNT}/job/1/in/set"), count).unwrap();
+    assert_eq!((again, moved[2]), ([0, 0], 0));
 }
 
 /// The share of the bytes of some work that goes through channels.
