@@ -28,10 +28,10 @@ within() {
 }
 # noise FILE SIZE
 noise() { mkdir -p "$(dirname "$1")"; head -c "$2" /dev/urandom | dd of="$1" bs=1M iflag=fullblock conv=fsync status=none; }
-# mount_fs FILESYSTEM DIRECTORY
+# mount_fs FILESYSTEM DIRECTORY [OPTIONS]
 mount_fs() {
     mkdir -p "$2"
-    mount -t forebay "$HOSTS/$1" "$2" -o "key=$KEY,log=$LOG/more-forebay-client.log,node_socket=none,name=${2##*/}"
+    mount -t forebay "$HOSTS/$1" "$2" -o "key=$KEY,log=$LOG/more-forebay-client.log,node_socket=none,name=${2##*/}${3:+,$3}"
 }
 remount() { umount "$M"; mount_fs demo "$M"; }
 attach() { fb fs tier attach "${1:-demo}" cold "file://$COLD" 2>/dev/null; }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use forebay_tests::churn::Churn;
 use forebay_tests::node::own_program;
-use forebay_tests::{ClusterSettings, Mounted, User, wait};
+use forebay_tests::{ClusterSettings, Mounted, User, script, wait};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -141,11 +141,12 @@ fn host_is_drained_and_removed_under_load() {
 /// Creates and removes directories in 12 threads until the stop file appears.
 const FLOOD: &str = r#"
 import os, threading
-os.chdir("/mnt/forebay/alice")
+os.chdir("/mnt/flood/alice")
 def work(n):
     k = 0
+    os.mkdir(f"t{n}")
     while not os.path.exists("/run/lab/shared/enough"):
-        os.mkdir(f"t{n}.{k}"); os.rmdir(f"t{n}.{k}"); k += 1
+        os.mkdir(f"t{n}/{k}"); os.rmdir(f"t{n}/{k}"); k += 1
 threads = [threading.Thread(target=work, args=(n,)) for n in range(12)]
 for t in threads: t.start()
 for t in threads: t.join()
@@ -167,6 +168,8 @@ fn long_host_catches_up_from_a_snapshot_under_load() {
         })
         .unwrap()
     };
+    // With a delegation, up to 1,024 operations would share one log entry. A `sync` mount takes none.
+    script::run(&at.cluster, at.client(0), "mount_fs demo /mnt/flood sync", SOON).unwrap();
     at.cluster.kill(&["s3"]).unwrap();
     let before = applied(&at);
     let flood =
@@ -188,6 +191,7 @@ fn long_host_catches_up_from_a_snapshot_under_load() {
     });
     ended.unwrap();
     assert!(flood.log_text().ends_with("all well\n"), "{}", flood.log_text());
+    at.client(0).shell(&User::root(), "umount /mnt/flood").unwrap();
     at.cluster.wait_down(&[], SOON).unwrap();
     // Kill each of the other hosts in turn, so that every quorum needs the host that caught up.
     for dead in ["s1", "s2"] {

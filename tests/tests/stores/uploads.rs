@@ -307,7 +307,8 @@ fn long_a_repeated_download_joins_the_running_one() {
     assert_eq!(site.finish(&command, "download")["files"], 1);
 
     // A finished task does not stand in for a new one.
-    site.on_store(&format!("snapshot delete {locator}"));
+    fails(&site.at, &format!("snapshot delete {locator} {}", site.flags), 2, "filesystem 'copy'");
+    site.on_store(&format!("snapshot delete {locator} --force"));
     succeeds(&site.at, "fs snapshot upload demo one");
     site.check_extract(&locator, "one");
 }
