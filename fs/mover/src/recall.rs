@@ -12,12 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use forebay_client::Filesystem;
+use forebay_client::{Filesystem, Written};
 use forebay_tier::origin::{self, Origin, Tracked};
 use forebay_tier::recall::{Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, limits};
 use forebay_wire::dataset::Donor;
-use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
@@ -319,10 +318,11 @@ impl OriginTracker {
     }
 }
 
+/// Uses an exchange of no extents. `setxattr` would set the change time, and `tar` would fail on a file that it is reading.
 async fn write_origin(subject: &Subject<'_>, origin: &Origin) -> Result<(), TierError> {
-    let (ino, value) = (subject.ino, origin.encode_for(subject.file()));
+    let (ino, record) = (subject.ino, (origin::XATTR.into(), origin.encode_for(subject.file()).into()));
     let set = |fs: Filesystem| async move {
-        fs.setxattr(&Cred::ROOT, ino, origin::XATTR.as_bytes(), &value, XattrWhen::Always).await
+        fs.mover().exchange(ino, Vec::new(), Written::default(), Some(record)).await.map(drop)
     };
     match subject.work.on_fs(subject.path, set).await {
         // No space for the record. A later eviction then has to read the file's data.

@@ -87,3 +87,18 @@ for names in "$(seq 30)" "$(seq 31 40)"; do fill $T/want "$names"; fill $M/tree 
         at.cluster.restart(&[host]).unwrap();
     }
 }
+
+/// The file is recalled in several parts at once, after which the mover writes its origin record again.
+#[test]
+fn recall_and_eviction_keep_the_change_time() {
+    run(
+        &start(),
+        r#"
+attach; noise $COLD/source/f 20M
+fb fs import demo file://$COLD/source/ /data
+changed=$(stat -c %z $M/data/f)
+tar -C $M/data -c f | tar -xO | cmp - $COLD/source/f
+for command in evict recall evict; do fb fs $command demo /data; test "$(stat -c %z $M/data/f)" = "$changed"; done
+"#,
+    );
+}
