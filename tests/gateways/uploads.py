@@ -65,6 +65,16 @@ def check_four_fifths_of_a_quota_are_joined_without_a_copy():
     s3.delete_object(Bucket="quota", Key="a/b")
 
 
+def check_an_error_after_a_long_wait_keeps_its_code():
+    directory, bodies = new_bucket("late"), [data(1, PART), data(2, 3 * PART)]
+    fb("fs quota set demo --path /late --hard-limit 30MiB")
+    arguments = upload("late", "k", bodies)
+    refused("QuotaExceeded", other.complete_multipart_upload, **arguments)
+    fb("fs quota set demo --path /late --hard-limit 100MiB")
+    other.complete_multipart_upload(**arguments)
+    assert (directory / "k").read_bytes() == b"".join(bodies)
+
+
 def check_wrong_lists_of_parts_leave_the_upload_usable():
     directory, bodies = new_bucket("lists"), [data(1, PART), b"small", b"last"]
     arguments = upload("lists", "k", bodies, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")

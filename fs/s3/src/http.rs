@@ -1,6 +1,7 @@
 //! The listener: connections and their limits, the readiness check, and a graceful stop.
 
 mod body;
+mod late_error;
 mod screen;
 
 use std::convert::Infallible;
@@ -11,7 +12,7 @@ use forebay_net::https::Connections;
 use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use hyper::server::conn::http1;
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use s3s::service::S3Service;
 use s3s::{Body, HttpResponse};
@@ -67,13 +68,14 @@ impl Server {
                 false => plain(StatusCode::SERVICE_UNAVAILABLE, "the gateway cannot reach the storage hosts"),
             };
         }
+        let is_post = request.method() == Method::POST;
         let response = match screen::check(request.method(), request.uri(), request.headers()) {
             Ok(()) => self.service.call(body::watched(request)).await.ok(),
             Err(refusal) => refusal.to_http_response().ok(),
         };
         let response = response.unwrap_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR, "cannot write the reply"));
         self.gateway.usage.count_reply(response.status());
-        response
+        if is_post { late_error::with_one_declaration(response) } else { response }
     }
 
     async fn serve_socket(self: Arc<Self>, socket: TcpStream, stopping: watch::Receiver<bool>) {

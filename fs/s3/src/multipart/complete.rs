@@ -3,7 +3,7 @@
 //! A quota counts shared data twice, so each part is deleted as soon as it is joined. A plan is stored first. With it, a
 //! repeated request goes on where a dead gateway has stopped: a part that is gone has been joined.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_types::{Errno, LockMode};
 use s3s::{S3Error, dto};
@@ -32,6 +32,8 @@ const PART_MIN_BYTES: u64 = 5 << 20;
 const RUNS_MAX: usize = 100;
 /// After this long, the reply begins with blanks, so that the client keeps waiting.
 const QUICK: Duration = Duration::from_secs(5);
+/// How long a busy cluster may take to credit a deleted part to its quota.
+const CREDIT_TIME: Duration = Duration::from_secs(10);
 
 /// It is stored as JSON.
 #[derive(Serialize, Deserialize)]
@@ -169,12 +171,24 @@ impl Upload {
             if part.object.size() != size || part.object.record.etag.is_none() {
                 return Err(damaged());
             }
-            file.copy(&part, 0..size, None).await?;
-            file.sync().await?;
+            append_part(&mut file, &part).await?;
             part.close().await;
             fs.unlink(cred, root.ino, name.as_bytes()).await?;
         }
         if file.end < joined_bytes { Err(damaged()) } else { Ok(file) }
+    }
+}
+
+/// Appends a part durably. Every part but the first may have to wait for the quota of those before it.
+async fn append_part(file: &mut NewFile, part: &Source) -> Result<()> {
+    let (start, began) = (file.end, Instant::now());
+    loop {
+        match file.copy(part, 0..part.object.size(), None).await {
+            Ok(()) => return file.sync().await,
+            Err(error) if error.is(Errno::Quota) && start > 0 && began.elapsed() < CREDIT_TIME => file.end = start,
+            Err(error) => return Err(error),
+        }
+        tokio::time::sleep(CREDIT_TIME / 20).await;
     }
 }
 
