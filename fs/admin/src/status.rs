@@ -16,8 +16,8 @@ use serde::Serialize;
 
 pub use self::collector::{Collector, collect, collect_hosts};
 pub(crate) use self::probe::SAMPLING_CLIENT;
-pub use self::probe::host_report;
 pub use self::probe::{filesystem_usage, tier_status};
+pub use self::probe::{host_report, storage_health};
 pub use self::stager::{ParkedOutput, Stager, StagingJob};
 
 /// A snapshot of the whole installation.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_admin::operations::Connection;
-use forebay_admin::status::{Health, Status};
+use forebay_admin::status::{Health, storage_health};
 use forebay_admin::upgrade::{self, HostVersion};
 use forebay_client::Cluster;
 use forebay_types::{FsId, HostId, ShardId};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::output::{Output, bytes, table};
 
-/// How long to wait for the versions and capacities. A host that has just died still counts as up.
+/// How long to wait for the hosts' own replies. A host that has just died still counts as up.
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The capacity and hot bytes of each filesystem that has answered; `None` if it has no capacity.
@@ -33,13 +33,13 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         status.map.tiers.iter().filter_map(|tier| connection.open_tier_warning(&tier.url)).collect();
     let mut value = as_json(&status);
     value["warnings"] = json!(warnings);
-    let health = Status::of_cluster(&status).health;
-    value["health"] = json!(health);
-    let (level, hosts, capacities) = tokio::join!(
+    let (health, level, hosts, capacities) = tokio::join!(
+        storage_health(&cluster, &status, DETAIL_TIMEOUT),
         tokio::time::timeout(DETAIL_TIMEOUT, cluster.current_level()),
         upgrade::host_versions(&cluster, &status.map, DETAIL_TIMEOUT),
         capacities(&cluster, &status.map)
     );
+    value["health"] = json!(health);
     let level = level.ok().and_then(Result::ok);
     value["level"] = json!(level.map(|level| level.0));
     for (at, host) in hosts.iter().enumerate() {
@@ -324,7 +324,7 @@ fn as_text(
     lines.push(versions);
     lines.push(format!("clients {} sessions", status.sessions.len()));
     lines.push(match health {
-        Health::Ok => "health  ok ('forebay alerts' also checks cold tiers, the stager, clocks and versions)".into(),
+        Health::Ok => "health  ok ('forebay alerts' also checks filesystems, cold tiers and the stager)".into(),
         _ => format!("health  {}: 'forebay alerts' shows causes and remedies", health.as_str()),
     });
     let summary = crate::output::join_lines(&lines);

@@ -466,7 +466,7 @@ impl Mount {
                 reason: format!("{} bytes are still dirty", self.fs.dirty_bytes()),
             }),
         };
-        tracing::info!(dirty, "ended");
+        tracing::info!(dirty, flushed = flushed.is_ok(), "ended");
         flushed.map_err(|source| MountError::Flush { source })
     }
 

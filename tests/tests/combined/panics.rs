@@ -4,6 +4,7 @@ use forebay_tests::cluster::DIR;
 use forebay_tests::logs::provoked;
 use forebay_tests::posix::preload::LIBRARY;
 use forebay_tests::{ClusterSettings, Mounted, paths};
+use nix::sys::signal::Signal;
 
 use crate::scenario::{run, run_on, small};
 
@@ -52,9 +53,9 @@ start() {
     within 60 says demo fb fs list
 }
 is_reported() {
-    within 60 says 's1 has panicked' fb alerts; refused . fb status --check
+    within 60 says 's1 has panicked' fb alerts; refused . fb status --check; says 'health +(warning|critical)' fb status
     grep -q "injected into $1" $DIR/last-panic; grep -q "injected into $1" $LOG/panics.log
-    rm $DIR/last-panic; within 60 is_ok
+    rm $DIR/last-panic; within 60 is_ok; within 60 says 'health +ok' fb status
 }
 start; mount_fs demo $M; within 60 is_ok
 for place in metadata garbage; do
@@ -96,6 +97,25 @@ done
 "#;
     run(&at, &format!("LIBRARY={}{INJECTION}{script}", paths::inside(LIBRARY).unwrap().display()));
     at.check_sound().unwrap();
+}
+
+#[test]
+fn a_client_that_panics_while_its_hosts_are_paused_holds_no_caller() {
+    let mut at = one_host(1);
+    let named = ["the mount is broken after a panic", "this host stalled", "a bug ended the mount"];
+    at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::CLIENT_OUTAGE, &named].concat());
+    run(&at, &format!("{INJECTION}remount; noise $M/file 1K"));
+    at.cluster.daemon("s1").signal(Signal::SIGSTOP).unwrap();
+    let script = r#"
+dd if=/dev/zero of=$M/file count=1 conv=fsync &>/dev/null & writer=$!
+sleep 1; inject thread; within 30 grep -q 'the mount is broken' $LOG/more-forebay-client.log
+within 10 says 'not connected' stat -f $M
+kill -KILL $writer || true; wait
+((SECONDS < 50)) || fail 'the calls have waited for timeo'
+"#;
+    run(&at, &format!("{INJECTION}{script}"));
+    at.cluster.daemon("s1").signal(Signal::SIGCONT).unwrap();
+    run(&at, "within 90 grep -q 'ended dirty=' $LOG/more-forebay-client.log");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         open_files(host, counters.get(stats::OPEN_FILES), counters.get(stats::OPEN_FILES_LIMIT), found);
         if counters.get(stats::PANICKED) > 0 {
             let cause = format!("forebayd on {host} has panicked, which is a bug");
-            let remedy = "report it with the file last-panic in the host's --dir, and then delete that file";
+            let remedy = "report it with the host's log, and then delete the file last-panic in its --dir";
             found.add(Warning, "host-panicked", host, cause, remedy);
         }
     }

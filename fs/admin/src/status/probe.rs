@@ -15,7 +15,8 @@ use forebay_wire::tier::{TierReply, TierRequest};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::{ClusterFailure, Host, Status, Tier, Usage};
+use super::{ClusterFailure, Health, Host, Status, Tier, Usage};
+use crate::alerts;
 
 /// The client name of the session in which a filesystem's usage is measured.
 pub(crate) const SAMPLING_CLIENT: &str = "forebay-status";
@@ -86,6 +87,19 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
         drive.path = paths.get(&drive.uuid).map(|path| (*path).clone());
     }
     status
+}
+
+/// The verdict on the cluster group's report, and on what its hosts report within `limit`, such as a panic or a full disk.
+pub async fn storage_health(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Health {
+    let mut status = Status::of_cluster(report);
+    let mut calls = Vec::new();
+    for host in status.hosts.iter_mut().filter(|host| host.up) {
+        calls.push(async move {
+            host.error = within(limit, ask_host(cluster, host)).await.err().map(|error| error.to_string());
+        });
+    }
+    join_all(calls).await;
+    alerts::health(&alerts::evaluate(&status))
 }
 
 /// Requests a host's own report. Returns `None` if its release has none.

@@ -44,6 +44,8 @@ pub use probe::{Probe, Probed};
 
 /// Buffer space for a request's headers, in addition to its data.
 const REQUEST_FIXED_BYTES: usize = 4096;
+/// How often a closed session checks for requests in flight.
+const DRAIN_POLL: Duration = Duration::from_millis(5);
 
 /// Why a session could not start.
 #[derive(Debug, thiserror::Error)]
@@ -89,12 +91,17 @@ pub struct Session {
 pub struct InFlight(Arc<Semaphore>);
 
 impl InFlight {
-    /// Waits up to `timeout` for all requests except lock waits to finish, and returns whether they did. From then on
-    /// every request fails with `ENOTCONN`, so a flush that follows covers all that applications saw succeed.
+    /// Fails every request with `ENOTCONN` from now on, so a flush that follows covers all that applications saw succeed.
+    /// Then waits up to `timeout` for those in flight, except lock waits, and returns whether they have finished.
     pub async fn close(&self, timeout: Duration) -> bool {
-        let drained = tokio::time::timeout(timeout, self.0.acquire_many(MAX_REQUESTS)).await;
+        // Waiting for the permits instead would block the reader threads, which also deliver the callers' signals.
         self.0.close();
-        matches!(drained, Ok(Ok(_)))
+        let drained = async {
+            while self.0.available_permits() < MAX_REQUESTS as usize {
+                tokio::time::sleep(DRAIN_POLL).await;
+            }
+        };
+        tokio::time::timeout(timeout, drained).await.is_ok()
     }
 }
 
