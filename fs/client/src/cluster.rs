@@ -14,6 +14,7 @@ use forebay_net::{ChunkTraffic, ClusterKey, Connector, NetError, Peer, RdmaMode,
 use forebay_types::{Epoch, HostId, ShardId};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::map::{ClusterMap, HostState};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use self::redirect::Redirects;
@@ -291,33 +292,39 @@ impl Cluster {
 
     /// Fetches a newer map: from the cluster group's leader first, then from the other hosts.
     pub async fn refresh(&self) -> Result<Arc<ClusterMap>, ClientError> {
-        let known = self.known_map();
-        let newer_than = known.as_ref().map_or(Epoch(0), |map| map.epoch);
-        let mut reason =
-            ClientError::NoHost { seeds: self.shared.seeds.join(", "), reason: "no host address was given".into() };
-        for address in self.addresses(known.as_deref()) {
-            let peer = self.peer(&address);
-            match call_cluster(&peer, &ClusterRequest::GetMap { newer_than }, self.call_timeout()).await {
-                Ok(ClusterReply::Map(Some(map))) => return Ok(self.learn(*map)),
-                Ok(ClusterReply::Map(None)) => match &known {
-                    Some(known) => return Ok(known.clone()),
-                    None => reason = ClusterError::NotFormed { name: address }.into(),
-                },
-                Ok(ClusterReply::Error(error)) => reason = error.into(),
-                Ok(_) => reason = ClientError::UnexpectedReply { what: "GetMap" },
-                Err(error @ (NetError::Auth { .. } | NetError::Version { .. } | NetError::Frame { .. })) => {
-                    reason = error.into();
-                }
-                Err(error) => {
-                    let seeds = self.shared.seeds.join(", ");
-                    // A rejection is more informative than a host that does not reply.
-                    if matches!(reason, ClientError::NoHost { .. }) {
-                        reason = ClientError::NoHost { seeds, reason: error.to_string() };
+        self.fetch_map().await
+    }
+
+    fn fetch_map(&self) -> BoxFuture<'_, Result<Arc<ClusterMap>, ClientError>> {
+        Box::pin(async move {
+            let known = self.known_map();
+            let newer_than = known.as_ref().map_or(Epoch(0), |map| map.epoch);
+            let mut reason =
+                ClientError::NoHost { seeds: self.shared.seeds.join(", "), reason: "no host address was given".into() };
+            for address in self.addresses(known.as_deref()) {
+                let peer = self.peer(&address);
+                match call_cluster(&peer, &ClusterRequest::GetMap { newer_than }, self.call_timeout()).await {
+                    Ok(ClusterReply::Map(Some(map))) => return Ok(self.learn(*map)),
+                    Ok(ClusterReply::Map(None)) => match &known {
+                        Some(known) => return Ok(known.clone()),
+                        None => reason = ClusterError::NotFormed { name: address }.into(),
+                    },
+                    Ok(ClusterReply::Error(error)) => reason = error.into(),
+                    Ok(_) => reason = ClientError::UnexpectedReply { what: "GetMap" },
+                    Err(error @ (NetError::Auth { .. } | NetError::Version { .. } | NetError::Frame { .. })) => {
+                        reason = error.into();
+                    }
+                    Err(error) => {
+                        let seeds = self.shared.seeds.join(", ");
+                        // A rejection is more informative than a host that does not reply.
+                        if matches!(reason, ClientError::NoHost { .. }) {
+                            reason = ClientError::NoHost { seeds, reason: error.to_string() };
+                        }
                     }
                 }
             }
-        }
-        Err(reason)
+            Err(reason)
+        })
     }
 
     /// Refreshes the map in the background, with a rate limit, after a sign that it is stale.
@@ -371,30 +378,40 @@ impl Cluster {
 
     /// [`Self::ask`] with a deadline of its own.
     pub async fn ask_within(&self, request: &ClusterRequest, timeout: Duration) -> Result<ClusterReply, ClientError> {
-        let mut attempts = RetryBudget::new(timeout);
-        loop {
-            let map = self.map().await?;
-            let host = self.leader(&map, ShardId(0)).ok_or(ClientError::UnexpectedReply { what: "the map" })?;
-            let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
-            match call_leader(&self.peer(&host.address), request, timeout).await {
-                Ok(ClusterReply::Error(error @ ClusterError::NotHere { leader })) => {
-                    self.not_leader(&map, ShardId(0), host.id, leader);
-                    attempts.pause(&error).await?;
-                    attempts.refresh(self).await;
+        self.ask_leader(request, timeout).await
+    }
+
+    fn ask_leader<'a>(
+        &'a self,
+        request: &'a ClusterRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<ClusterReply, ClientError>> {
+        Box::pin(async move {
+            let mut attempts = RetryBudget::new(timeout);
+            loop {
+                let map = self.map().await?;
+                let host = self.leader(&map, ShardId(0)).ok_or(ClientError::UnexpectedReply { what: "the map" })?;
+                let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
+                match call_leader(&self.peer(&host.address), request, timeout).await {
+                    Ok(ClusterReply::Error(error @ ClusterError::NotHere { leader })) => {
+                        self.not_leader(&map, ShardId(0), host.id, leader);
+                        attempts.pause(&error).await?;
+                        attempts.refresh(self).await;
+                    }
+                    Ok(ClusterReply::Error(error)) => return Err(error.into()),
+                    Ok(reply) => {
+                        self.count_answer();
+                        return Ok(reply);
+                    }
+                    Err(error) if error.is_transient() => {
+                        self.not_leader(&map, ShardId(0), host.id, None);
+                        attempts.pause(&error).await?;
+                        attempts.refresh(self).await;
+                    }
+                    Err(error) => return Err(error.into()),
                 }
-                Ok(ClusterReply::Error(error)) => return Err(error.into()),
-                Ok(reply) => {
-                    self.count_answer();
-                    return Ok(reply);
-                }
-                Err(error) if error.is_transient() => {
-                    self.not_leader(&map, ShardId(0), host.id, None);
-                    attempts.pause(&error).await?;
-                    attempts.refresh(self).await;
-                }
-                Err(error) => return Err(error.into()),
             }
-        }
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use forebay_types::{Cred, FsId, InodeId, SessionId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::meta::MutateOp;
 use forebay_wire::node::ReadCacheStatus;
+use futures::future::BoxFuture;
 
 use crate::background::Background;
 use crate::dedup::Deduplicator;
@@ -53,59 +54,70 @@ pub struct Filesystem {
 impl Filesystem {
     /// Opens a session on the named filesystem. `client` is this node's display name.
     pub async fn mount(cluster: &Cluster, name: &str, client: &str) -> Result<Self, ClientError> {
-        // First, because a credential's map lacks the filesystems that are not exported to it.
-        let rule = crate::session::export_rule::fetch(cluster, name).await?;
-        let mut id = Self::find(cluster, name).await?;
-        let session = Arc::new(Session::open(cluster, client, name).await?);
-        if cluster.level() >= forebay_wire::level::Level::TWO {
-            // The cached map may be from before the name was reused. From now on the session prevents a deletion.
-            cluster.current_map().await?;
-            id = Self::find(cluster, name).await?;
-        }
-        let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
-        let key = session.is_encrypted.then(|| crate::stripe::encryption::LazyKey::new(id));
-        let shards = Shards {
-            cluster: cluster.clone(),
-            session,
-            fs: id,
-            opens: Arc::default(),
-            leases: Arc::new(Leases::new(cluster.options())),
-            files: files.clone(),
-            locks: Arc::default(),
-            freed: Arc::default(),
-            accesses: Arc::default(),
-        };
-        let export = rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule)));
-        let stripes = Stripes::new(cluster.clone()).with_key(key).with_export(export.as_ref().map(|it| it.subscribe()));
-        let write_back = WriteBack {
-            shards: shards.clone(),
-            stripes: stripes.clone(),
-            files: files.clone(),
-            pool: Arc::default(),
-            dedup: Arc::new(Deduplicator::new(shards.clone(), stripes.clone())),
-            read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
-            cached_space: Arc::default(),
-        };
-        let this = Self {
-            dedup: write_back.dedup.clone(),
-            shards,
-            stripes,
-            files,
-            prefetch: Arc::default(),
-            busy: Arc::default(),
-            read_ahead: Arc::default(),
-            blocks: Arc::default(),
-            read_around: write_back.read_around.clone(),
-            read_cache: Arc::default(),
-            cached_space: write_back.cached_space.clone(),
-            write_back: Arc::new(write_back),
-            unreserved: Arc::default(),
-            export,
-            name: name.into(),
-            background: Arc::default(),
-        };
-        this.start_background_tasks();
-        Ok(this)
+        Self::open_session(cluster, name, client).await
+    }
+
+    fn open_session<'a>(
+        cluster: &'a Cluster,
+        name: &'a str,
+        client: &'a str,
+    ) -> BoxFuture<'a, Result<Self, ClientError>> {
+        Box::pin(async move {
+            // First, because a credential's map lacks the filesystems that are not exported to it.
+            let rule = crate::session::export_rule::fetch(cluster, name).await?;
+            let mut id = Self::find(cluster, name).await?;
+            let session = Arc::new(Session::open(cluster, client, name).await?);
+            if cluster.level() >= forebay_wire::level::Level::TWO {
+                // The cached map may be from before the name was reused. From now on the session prevents a deletion.
+                cluster.current_map().await?;
+                id = Self::find(cluster, name).await?;
+            }
+            let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
+            let key = session.is_encrypted.then(|| crate::stripe::encryption::LazyKey::new(id));
+            let shards = Shards {
+                cluster: cluster.clone(),
+                session,
+                fs: id,
+                opens: Arc::default(),
+                leases: Arc::new(Leases::new(cluster.options())),
+                files: files.clone(),
+                locks: Arc::default(),
+                freed: Arc::default(),
+                accesses: Arc::default(),
+            };
+            let export = rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule)));
+            let stripes =
+                Stripes::new(cluster.clone()).with_key(key).with_export(export.as_ref().map(|it| it.subscribe()));
+            let write_back = WriteBack {
+                shards: shards.clone(),
+                stripes: stripes.clone(),
+                files: files.clone(),
+                pool: Arc::default(),
+                dedup: Arc::new(Deduplicator::new(shards.clone(), stripes.clone())),
+                read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
+                cached_space: Arc::default(),
+            };
+            let this = Self {
+                dedup: write_back.dedup.clone(),
+                shards,
+                stripes,
+                files,
+                prefetch: Arc::default(),
+                busy: Arc::default(),
+                read_ahead: Arc::default(),
+                blocks: Arc::default(),
+                read_around: write_back.read_around.clone(),
+                read_cache: Arc::default(),
+                cached_space: write_back.cached_space.clone(),
+                write_back: Arc::new(write_back),
+                unreserved: Arc::default(),
+                export,
+                name: name.into(),
+                background: Arc::default(),
+            };
+            this.start_background_tasks();
+            Ok(this)
+        })
     }
 
     fn start_background_tasks(&self) {

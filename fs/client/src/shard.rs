@@ -6,6 +6,7 @@ use forebay_cache::{AttemptTracker, LocalResult, Ticket};
 use forebay_net::call_meta;
 use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
 use forebay_wire::meta::{LeaseReclaim, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
+use futures::future::BoxFuture;
 
 use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
 use crate::file::locks::Locks;
@@ -131,7 +132,7 @@ impl Shards {
         }
         let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: cred.clone(), op };
         // Boxed, as below, so that operations served locally do not have to move a large future around.
-        Box::pin(self.call_in(attempts, shard, call, None)).await
+        self.call_in(attempts, shard, call, None).await
     }
 
     /// Closes an inode in the mirror, and on the shard if `told` says that the open was reported there.
@@ -209,29 +210,31 @@ impl Shards {
         if let Some(done) = self.mutate_at_once(cred, &op) {
             return Ok(done.into());
         }
-        // Boxed, so that the fast path does not have to move this large future from function to function.
-        Box::pin(self.mutate_waiting(attempts, shard, cred, op, fence)).await
+        self.mutate_waiting(attempts, shard, cred, op, fence).await
     }
 
-    async fn mutate_waiting(
-        &self,
+    /// Boxed, so that the fast path does not have to move this large future from function to function.
+    fn mutate_waiting<'a>(
+        &'a self,
         attempts: RetryBudget,
         shard: ShardId,
-        cred: &Cred,
+        cred: &'a Cred,
         op: MutateOp,
-        fence: Option<Fence<'_>>,
-    ) -> Result<MetaAnswer, ClientError> {
-        if let Some(done) = attempts.within(UNSENT, self.mutate_local(cred, &op)).await? {
-            return Ok(done.into());
-        }
-        self.flush_close_before(&op).await;
-        let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
-        self.session.until_open(&attempts).await?;
-        let number = self.session.number()?;
-        let kept = fallback.is_sealed().then(|| op.clone());
-        let answer = Box::pin(self.call_in(attempts, shard, self.mutation(number.id, cred, op), fence)).await;
-        Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
-        answer
+        fence: Option<Fence<'a>>,
+    ) -> BoxFuture<'a, Result<MetaAnswer, ClientError>> {
+        Box::pin(async move {
+            if let Some(done) = attempts.within(UNSENT, self.mutate_local(cred, &op)).await? {
+                return Ok(done.into());
+            }
+            self.flush_close_before(&op).await;
+            let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
+            self.session.until_open(&attempts).await?;
+            let number = self.session.number()?;
+            let kept = fallback.is_sealed().then(|| op.clone());
+            let answer = self.call_in(attempts, shard, self.mutation(number.id, cred, op), fence).await;
+            Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
+            answer
+        })
     }
 
     /// Calls a shard's leader, with a deadline of its own.
@@ -239,81 +242,85 @@ impl Shards {
         self.call_in(RetryBudget::new(self.cluster.options().timeout), shard, call, None).await
     }
 
-    pub(crate) async fn call_in(
-        &self,
+    pub(crate) fn call_in<'a>(
+        &'a self,
         mut attempts: RetryBudget,
         shard: ShardId,
         call: MetaCall,
-        fence: Option<Fence<'_>>,
-    ) -> Result<MetaAnswer, ClientError> {
-        let mut beside = CrossShardGuard::of(&self.leases, &call);
-        let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
-        loop {
-            // A shard checks the session of a mutation only, and would serve a read from a restored filesystem.
-            self.session.until_open(&attempts).await?;
-            let map = self.cluster.map().await?;
-            request.epoch = map.epoch;
-            let Some(host) = self.cluster.leader(&map, shard) else {
-                return Err(ClientError::Posix(Errno::Stale));
-            };
-            let (ticketed, number) = TicketGuard::take(&self.leases, shard);
-            if number == 0 {
-                drop(ticketed);
-                self.ensure_registered(shard, 0, &attempts).await?;
-                continue;
-            }
-            // A registration records its losses before it publishes its number, so this check sees them.
-            if let Some(fence) = &fence {
-                fence.check(&self.leases)?;
-            }
-            match &mut request.call {
-                MetaCall::Read { session, .. } => *session = self.session.id(),
-                // The next session could not tell whether an earlier attempt has run.
-                MetaCall::Mutate(mutation) if mutation.id.session != self.session.id() => {
-                    return Err(ClientError::SessionEnded);
-                }
-                _ => {}
-            }
-            request.number = number;
-            if let Some(beside) = &mut beside {
-                beside.attempted.sent(number);
-            }
-            let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
-            let answer = call_meta(&self.cluster.peer(&host.address), &request, timeout).await;
-            let error = match answer {
-                Ok(MetaAnswer { reply: MetaReply::Error(error), .. }) if !matches!(error, MetaError::Posix(_)) => error,
-                Ok(mut answer) => {
-                    self.leases.learn(ticketed.ticket, number, &request.call, &mut answer);
-                    // End the deferred closes of files that have lost their last link or are stale.
-                    let nameless =
-                        answer.grants.iter().filter(|grant| grant.attr.nlink == 0).map(|grant| grant.attr.ino);
-                    self.flush_deferred_closes_of(nameless.chain(answer.stale.iter().copied()));
-                    if let Some(beside) = &mut beside {
-                        beside.answered = true;
-                    }
-                    self.cluster.count_answer();
-                    return Ok(answer);
-                }
-                Err(error) if error.is_transient() => {
+        fence: Option<Fence<'a>>,
+    ) -> BoxFuture<'a, Result<MetaAnswer, ClientError>> {
+        Box::pin(async move {
+            let mut beside = CrossShardGuard::of(&self.leases, &call);
+            let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
+            loop {
+                // A shard checks the session of a mutation only, and would serve a read from a restored filesystem.
+                self.session.until_open(&attempts).await?;
+                let map = self.cluster.map().await?;
+                request.epoch = map.epoch;
+                let Some(host) = self.cluster.leader(&map, shard) else {
+                    return Err(ClientError::Posix(Errno::Stale));
+                };
+                let (ticketed, number) = TicketGuard::take(&self.leases, shard);
+                if number == 0 {
                     drop(ticketed);
-                    self.cluster.not_leader(&map, shard, host.id, None);
-                    attempts.pause(&error).await?;
-                    // A newer map may name the leader. If the refresh fails, the next attempt will reveal that.
-                    attempts.refresh(&self.cluster).await;
+                    self.ensure_registered(shard, 0, &attempts).await?;
                     continue;
                 }
-                Err(error) => return Err(error.into()),
-            };
-            drop(ticketed);
-            match error {
-                MetaError::NotIntroduced { .. } => {
-                    self.ensure_registered(shard, number, &attempts).await?;
-                    // Enforce the deadline, in case the leader never accepts the registration.
-                    attempts.pause(&error).await?;
+                // A registration records its losses before it publishes its number, so this check sees them.
+                if let Some(fence) = &fence {
+                    fence.check(&self.leases)?;
                 }
-                error => self.refused(shard, (&map, host.id), error, &mut attempts).await?,
+                match &mut request.call {
+                    MetaCall::Read { session, .. } => *session = self.session.id(),
+                    // The next session could not tell whether an earlier attempt has run.
+                    MetaCall::Mutate(mutation) if mutation.id.session != self.session.id() => {
+                        return Err(ClientError::SessionEnded);
+                    }
+                    _ => {}
+                }
+                request.number = number;
+                if let Some(beside) = &mut beside {
+                    beside.attempted.sent(number);
+                }
+                let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
+                let answer = call_meta(&self.cluster.peer(&host.address), &request, timeout).await;
+                let error = match answer {
+                    Ok(MetaAnswer { reply: MetaReply::Error(error), .. }) if !matches!(error, MetaError::Posix(_)) => {
+                        error
+                    }
+                    Ok(mut answer) => {
+                        self.leases.learn(ticketed.ticket, number, &request.call, &mut answer);
+                        // End the deferred closes of files that have lost their last link or are stale.
+                        let nameless =
+                            answer.grants.iter().filter(|grant| grant.attr.nlink == 0).map(|grant| grant.attr.ino);
+                        self.flush_deferred_closes_of(nameless.chain(answer.stale.iter().copied()));
+                        if let Some(beside) = &mut beside {
+                            beside.answered = true;
+                        }
+                        self.cluster.count_answer();
+                        return Ok(answer);
+                    }
+                    Err(error) if error.is_transient() => {
+                        drop(ticketed);
+                        self.cluster.not_leader(&map, shard, host.id, None);
+                        attempts.pause(&error).await?;
+                        // A newer map may name the leader. If the refresh fails, the next attempt will reveal that.
+                        attempts.refresh(&self.cluster).await;
+                        continue;
+                    }
+                    Err(error) => return Err(error.into()),
+                };
+                drop(ticketed);
+                match error {
+                    MetaError::NotIntroduced { .. } => {
+                        self.ensure_registered(shard, number, &attempts).await?;
+                        // Enforce the deadline, in case the leader never accepts the registration.
+                        attempts.pause(&error).await?;
+                    }
+                    error => self.refused(shard, (&map, host.id), error, &mut attempts).await?,
+                }
             }
-        }
+        })
     }
 
     /// Handles an error reply. Returns `Ok` if the caller should retry.

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use forebay_cache::{Packed, WriteBuffer, pack};
 use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, LifetimeClass, limits};
 use forebay_wire::meta::{MetaReply, MutateOp, ReadOp};
+use futures::future::BoxFuture;
 
 pub(crate) use self::close_queue::CloseQueue;
 use self::flush_batch::FlushBatch;
@@ -87,42 +88,48 @@ impl WriteBack {
     pub(crate) async fn flush_locked(&self, file: &Arc<File>, end: u64) -> Result<(), ClientError> {
         // Boxed to keep this future small, because most closed files have nothing to flush.
         match self.take_dirty(file, end) {
-            Some(flush_batch) => Box::pin(self.flush_taken(file, flush_batch)).await,
+            Some(flush_batch) => self.flush_taken(file, flush_batch).await,
             None => Ok(()),
         }
     }
 
-    async fn flush_taken(&self, file: &File, mut flush_batch: FlushBatch<'_>) -> Result<(), ClientError> {
-        let mut prewritten = flush_batch.prewritten.take();
-        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
-        let result = loop {
-            match self.write_back(&flush_batch, prewritten.take()).await {
-                // Slots moved to other drives during the write.
-                Err(error @ ClientError::NotDurable { .. }) => {
-                    if attempts.pause(&error).await.is_err() {
-                        break Err(error);
+    fn flush_taken<'a>(
+        &'a self,
+        file: &'a File,
+        mut flush_batch: FlushBatch<'a>,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let mut prewritten = flush_batch.prewritten.take();
+            let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+            let result = loop {
+                match self.write_back(&flush_batch, prewritten.take()).await {
+                    // Slots moved to other drives during the write.
+                    Err(error @ ClientError::NotDurable { .. }) => {
+                        if attempts.pause(&error).await.is_err() {
+                            break Err(error);
+                        }
+                        attempts.refresh(&self.shards.cluster).await;
                     }
-                    attempts.refresh(&self.shards.cluster).await;
+                    ended => break ended,
                 }
-                ended => break ended,
-            }
-        };
-        match &result {
-            Ok(()) => flush_batch.done(),
-            // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
-            Err(error) if file.lock().is_over_limit(error) => {
-                tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
-                // Whichever call has caused this flush, and before the flush lock admits the writer's `close`.
-                let mut state = file.lock();
-                if state.opens > 0 {
-                    state.error = Some(error.clone());
+            };
+            match &result {
+                Ok(()) => flush_batch.done(),
+                // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
+                Err(error) if file.lock().is_over_limit(error) => {
+                    tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
+                    // Whichever call has caused this flush, and before the flush lock admits the writer's `close`.
+                    let mut state = file.lock();
+                    if state.opens > 0 {
+                        state.error = Some(error.clone());
+                    }
+                    drop(state);
+                    flush_batch.done();
                 }
-                drop(state);
-                flush_batch.done();
+                Err(_) => {}
             }
-            Err(_) => {}
-        }
-        result
+            result
+        })
     }
 
     async fn write_back(

@@ -55,6 +55,7 @@ use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
 use forebay_types::{FsId, TaskId, TierId, Uuid};
 use forebay_wire::tier::{Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 
 pub use self::evict::read_object;
@@ -133,43 +134,45 @@ impl Mover {
     }
 
     /// Handles a request.
-    pub async fn handle(&self, request: TierRequest) -> TierReply {
-        let progress = match request {
-            TierRequest::Start { task, spec } => self.start(task, *spec),
-            TierRequest::Poll { task, wait_ms, version } => self.poll(task, wait_ms, version).await,
-            TierRequest::Cancel { task } => self.task(task).map(|task| {
-                task.cancel();
-                task.progress()
-            }),
-            TierRequest::Probe { tier, prefix, as_user, write } => {
-                return self.probe(Source::plain(tier, prefix, as_user, write)).await;
-            }
-            TierRequest::Survey { tier, prefix, as_user, write, include, exclude, links } => {
-                let survey = Some(scan::Filter { include, exclude, links: Some(links) });
-                return self.probe(Source { survey, ..Source::plain(tier, prefix, Some(as_user), write) }).await;
-            }
-            TierRequest::LeftOut { task } => {
-                return self.task(task).map_or_else(TierReply::Error, |task| TierReply::LeftOut(task.left_out()));
-            }
-            TierRequest::Share { share, step } => {
-                return self.share(share, step).await.unwrap_or_else(TierReply::Error);
-            }
-            TierRequest::ReadCold { object, len } | TierRequest::ReadColdOf { object, len, .. } => {
-                let read = evict::read_for_client(&self.stores, &object, len).await;
-                return read.map_or_else(TierReply::Error, TierReply::Data);
-            }
-            TierRequest::Store(request) => {
-                return self.try_store(*request).await.map_or_else(TierReply::Error, TierReply::Tried);
-            }
-            TierRequest::Identity { tier, step } => {
-                let written = identity::write(&self.stores, tier, step).await;
-                return written.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
-            }
-            TierRequest::Fence { fs, tier, token, hold_ms } => {
-                return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
-            }
-        };
-        progress.map_or_else(TierReply::Error, TierReply::Progress)
+    pub fn handle(&self, request: TierRequest) -> BoxFuture<'_, TierReply> {
+        Box::pin(async move {
+            let progress = match request {
+                TierRequest::Start { task, spec } => self.start(task, *spec),
+                TierRequest::Poll { task, wait_ms, version } => self.poll(task, wait_ms, version).await,
+                TierRequest::Cancel { task } => self.task(task).map(|task| {
+                    task.cancel();
+                    task.progress()
+                }),
+                TierRequest::Probe { tier, prefix, as_user, write } => {
+                    return self.probe(Source::plain(tier, prefix, as_user, write)).await;
+                }
+                TierRequest::Survey { tier, prefix, as_user, write, include, exclude, links } => {
+                    let survey = Some(scan::Filter { include, exclude, links: Some(links) });
+                    return self.probe(Source { survey, ..Source::plain(tier, prefix, Some(as_user), write) }).await;
+                }
+                TierRequest::LeftOut { task } => {
+                    return self.task(task).map_or_else(TierReply::Error, |task| TierReply::LeftOut(task.left_out()));
+                }
+                TierRequest::Share { share, step } => {
+                    return self.share(share, step).await.unwrap_or_else(TierReply::Error);
+                }
+                TierRequest::ReadCold { object, len } | TierRequest::ReadColdOf { object, len, .. } => {
+                    let read = evict::read_for_client(&self.stores, &object, len).await;
+                    return read.map_or_else(TierReply::Error, TierReply::Data);
+                }
+                TierRequest::Store(request) => {
+                    return self.try_store(*request).await.map_or_else(TierReply::Error, TierReply::Tried);
+                }
+                TierRequest::Identity { tier, step } => {
+                    let written = identity::write(&self.stores, tier, step).await;
+                    return written.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
+                }
+                TierRequest::Fence { fs, tier, token, hold_ms } => {
+                    return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
+                }
+            };
+            progress.map_or_else(TierReply::Error, TierReply::Progress)
+        })
     }
 
     async fn probe(&self, source: Source) -> TierReply {

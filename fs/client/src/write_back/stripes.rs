@@ -7,6 +7,7 @@ use forebay_direct::BufferPool;
 use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
+use futures::future::BoxFuture;
 
 use super::WriteBack;
 use super::run_bounded::run_bounded;
@@ -112,16 +113,23 @@ impl WriteBack {
         Ok(written)
     }
 
-    async fn write_job(&self, ino: InodeId, class: LifetimeClass, job: Job) -> Result<Vec<Written>, ClientError> {
-        let retries = Retries { attempts: RetryBudget::new(self.shards.cluster.options().timeout), full: 0 };
-        match job {
-            Job::Single(Packed::Inline(runs)) => {
-                let extents = runs.into_iter().flat_map(inline_extents).collect();
-                Ok(vec![Written { extents, ..Written::default() }])
+    fn write_job(
+        &self,
+        ino: InodeId,
+        class: LifetimeClass,
+        job: Job,
+    ) -> BoxFuture<'_, Result<Vec<Written>, ClientError>> {
+        Box::pin(async move {
+            let retries = Retries { attempts: RetryBudget::new(self.shards.cluster.options().timeout), full: 0 };
+            match job {
+                Job::Single(Packed::Inline(runs)) => {
+                    let extents = runs.into_iter().flat_map(inline_extents).collect();
+                    Ok(vec![Written { extents, ..Written::default() }])
+                }
+                Job::Single(Packed::Stripe(runs)) => Ok(vec![self.write_runs(ino, class, runs, retries).await?]),
+                Job::Batch(stripes) => self.write_batch(ino, class, stripes, retries).await,
             }
-            Job::Single(Packed::Stripe(runs)) => Ok(vec![self.write_runs(ino, class, runs, retries).await?]),
-            Job::Batch(stripes) => self.write_batch(ino, class, stripes, retries).await,
-        }
+        })
     }
 
     /// Writes stripes of one placement group with one request per drive. Data whose stripe fails, or does not hold all
