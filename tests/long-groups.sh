@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # tests/run reads it
-LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds)
+LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds model model-encrypted)
 
 LONG='test(/(^|::)long_/)'
 GUESTS='test(/rdma::|in_a_guest/)'
@@ -16,7 +16,9 @@ declare -A LONG_TESTS=(
     [gateways]="binary(gateways) - $GUESTS"
     [guests]=$GUESTS
     [install]='binary(release) & test(packages::)'
-    [seeds]='package(forebay-sim) | package(forebay-channel) | test(/^model::/)'
+    [seeds]='package(forebay-sim) | package(forebay-channel)'
+    [model]='test(/^model::long_every_byte/)'
+    [model-encrypted]='test(/^model::long_every_encrypted_byte/)'
 )
 # The other tests that can draw from FOREBAY_SEED or PROPTEST_RNG_SEED.
 SEEDED='kind(lib) | binary(job_submit) | package(forebay-fuse) | test(/^(codes|model|random_operations|s3)::/)'

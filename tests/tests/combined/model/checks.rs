@@ -25,7 +25,7 @@ pub(super) fn compare(dir: &Path, want: &Tree) {
     let mut found = Tree::new();
     read(dir, "", &mut found);
     assert_eq!(names(&found), names(want), "in {}", dir.display());
-    for ((path, found), want) in found.iter().zip(want.values()) {
+    for ((path, found), want) in found.iter().zip(want.values()).filter(|((_, found), want)| found != want) {
         let first = found.iter().zip(want).position(|(found, want)| found != want);
         assert_eq!((found.len(), first), (want.len(), None), "size and first wrong byte of {}/{path}", dir.display());
     }

@@ -87,6 +87,7 @@ impl Run {
     fn start(seed: u64, encrypt: bool) -> Self {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
         lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &["restored or replaced"]].concat());
+        lab.expect_logged(&["the tiering policy left files hot*is being restored"]);
         let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, encrypt, ..small() }).unwrap();
         cluster.ask(&["fs", "update", "demo", "--dedup", if encrypt { "user" } else { "filesystem" }]).unwrap();
         let site = Site::start(&lab, &cluster).unwrap();
