@@ -4,6 +4,9 @@
 pub const HOST_OUTAGE: &[&str] = &[
     "cannot erase * will retry",
     "cannot send the operation log; will retry",
+    "write-back failed, will be tried again",
+    "a shard refused a step of a snapshot, will retry",
+    "cannot finish a restore or a clone, will retry",
     "cannot fetch the shard snapshot; the leader will retry",
     "cannot fetch the buckets and keys",
     "cannot record an event of the audit trail",
@@ -18,6 +21,9 @@ pub const CLIENT_OUTAGE: &[&str] = &[
     "this client's session has ended because it was unreachable",
     "an application lost a file lock",
     "lost a lease with unflushed data",
+    "released a lease before",
+    "write-back failed, will be tried again",
+    "cannot send the operation log; will retry",
     "lost a delegation with unsent operations",
     "this client was unreachable until its lease expired",
 ];

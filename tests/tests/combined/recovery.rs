@@ -110,6 +110,7 @@ within 120 is_free
 #[test]
 fn host_reports_a_full_metadata_disk_and_returns_when_it_is_freed() {
     let mut at = start();
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
     at.lab.expect_logged(&["the metadata store failed", "the metadata disk has space again"]);
     let host = at.cluster.hosts()[0].clone();
     at.cluster.kill(&["s1"]).unwrap();

@@ -1,6 +1,7 @@
 //! Organizations in the API and on the command line.
 
 use forebay_tests::cluster::KEY;
+use forebay_tests::logs::provoked;
 use forebay_tests::node::own_program;
 use forebay_tests::{ClusterSettings, Daemon, Mounted, Node, script};
 use serde_json::{Value, json};
@@ -134,6 +135,7 @@ fn a_token_sees_and_changes_nothing_of_another_organization() {
         assert!(event["actor"].as_str().unwrap().starts_with("credential api-"), "{event}");
     }
 
+    at.0.lab.expect_logged(provoked::ENDED_SESSIONS);
     at.run(&format!("fb fs snapshot delete {own} s; within 30 fb fs delete {own} --yes; within 90 fb org delete ours"));
     assert_eq!(api(&ours, "GET", "filesystems", Value::Null).0, 401);
 }

@@ -305,7 +305,7 @@ fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
     mount();
     assert_eq!(root("findmnt -no SOURCE -t fuseblk.forebay"), source);
     let device = root("mountpoint -d /mnt/forebay").trim().to_owned();
-    assert_eq!(root(&format!("cat /sys/class/bdi/{device}-fuseblk/read_ahead_kb")), "4096\n");
+    assert_eq!(root(&format!("cat /sys/class/bdi/{device}-fuseblk/read_ahead_kb")), "512\n");
     let refused = root("mount -o remount,ro /mnt/forebay; touch /mnt/forebay/new 2>&1 || true");
     assert!(refused.contains("Read-only file system"), "{refused}");
     root(&format!("{forebay} local umount; ! findmnt /mnt/forebay"));

@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(120);
 const MIB: u64 = 1 << 20;
 
 fn start() -> Mounted {
-    let settings = ClusterSettings { shards: 2, ..ClusterSettings::small() };
+    let settings = ClusterSettings { shards: 2, drive_mib: 2048, ..ClusterSettings::small() };
     let at = Mounted::start(1, &settings).unwrap();
     at.run(0, "true").unwrap();
     at.attach_cold().unwrap();

@@ -168,6 +168,7 @@ fn epilog_unmounts_after_the_last_job(at: &Nodes) {
 }
 
 fn broken_node_is_drained_until_the_breaker_opens(at: &Nodes) {
+    at.lab.expect_logged(&["cannot read the key file again"]);
     at.root("n2", "rm /etc/forebay/cluster.key");
     let staged = at.submit(&format!("{STAGED}[ -z \"$FOREBAY_RESUMED\" ] || exit 1\n{WORK}"), &["-w", "n2"]);
     at.is_requeued(staged);

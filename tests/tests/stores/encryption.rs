@@ -1,6 +1,7 @@
 //! Encryption at rest: where clear text can be found, and what a wrong or missing key does.
 
 use forebay_tests::cluster::MASTER_KEY;
+use forebay_tests::logs::provoked;
 use forebay_tests::{Cluster, script};
 
 use super::*;
@@ -103,6 +104,7 @@ fn hosts_rebuild_without_the_master_key_and_serve_nothing_with_a_wrong_one() {
     let new = run(&at, "fb cluster keygen $T/new.key >&2; cat $T/new.key");
 
     install_master_key(&at, &new);
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
     at.cluster.restart(&["s1", "s2", "s3", "s4"]).unwrap();
     run(
         &at,

@@ -26,7 +26,8 @@ submit() {
     { echo '#!/bin/bash -e'; cat; } | as_user $1 sbatch --parsable -o $D/%j.log --open-mode=append "${@:2}" | tee -a $D/jobs
 }
 state() { squeue -h -t all -j $1 -o %T | sort -u; }
-comment() { squeue -h -t all -j $1 -O admin_comment:300; }
+# Without -r, squeue shows one comment for all pending tasks of an array.
+comment() { squeue -h -r -t all -j $1 -O admin_comment:300; }
 is_over() { [[ $(state $1) =~ ^(COMPLETED|FAILED|CANCELLED)$ ]] || { sleep 1; false; }; }
 completes() { within ${2:-200} is_over $1; [ "$(state $1)" = COMPLETED ]; }
 delivers() { within 30 says . state $1; completes $1; forebay job wait $1 --for out --timeout 200 >/dev/null; }
