@@ -103,10 +103,8 @@ fn sixteen_nodes_create_in_one_directory_with_few_requests_and_exact_permissions
     })
     .unwrap();
     create(&at, "warm-up-again", 40).unwrap();
-    // The bound is that of an unbroken burst. If the machine pauses the mounts for 0.1 s, each must fetch all partitions
-    // again, so a pause can only raise a count.
-    let rounds = ["split", "second", "third", "fourth", "fifth"];
-    assert!(rounds.iter().any(|tag| requests_per_create(&at, tag) <= 4.0), "over 4 requests per create in every round");
+    let split = requests_per_create(&at, "split");
+    assert!(split <= 4.0, "{split} requests per create");
     root(&at, &format!("python3 -c \"{PERMISSIONS_STAY_EXACT}\" shared")).unwrap();
     assert_eq!(root(&at, "ls -f /mnt/m3/shared | grep -c '^\\(whole\\|split\\)'").unwrap().trim(), "4800");
 }
