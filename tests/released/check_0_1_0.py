@@ -79,7 +79,7 @@ def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:
 
 
 def expect_level(level: int) -> None:
-    host = {"level": 3, "store_level": level}
+    host = {"level": 4, "store_level": level}
     expect("the upgrade", {"level": level, "hosts": [host] * 3}, forebay("cluster upgrade status"))
 
 
@@ -110,9 +110,9 @@ def check_finish(cluster: Cluster) -> None:
     """The mounts stay in use while the level rises."""
     cluster.wait("h1 may stop", lambda: forebay("cluster host ok-to-stop h1")["ok"])
     for changed in (True, False):
-        expect("finish", {"level": 3, "changed": changed}, forebay("cluster upgrade finish"))
-    expect_level(3)
-    assert any("level 3" in event["text"] for event in forebay("events")), "the upgrade has no event"
+        expect("finish", {"level": 4, "changed": changed}, forebay("cluster upgrade finish"))
+    expect_level(4)
+    assert any("level 4" in event["text"] for event in forebay("events")), "the upgrade has no event"
     os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
     expect("objects with checksums", [".1"], [path.suffix for path in evict("evicted-2")])
 
@@ -150,7 +150,7 @@ def check(manifest: dict[str, Any]) -> None:
         check_finish(cluster)
     cluster.stop("h1", "h2", "h3")
     cluster.start_hosts()
-    expect_level(3)
+    expect_level(4)
     check_settings(manifest)
     with cluster.mounted():
         check_files("after the upgrade", files)

@@ -161,10 +161,10 @@ def check_tables(manifest: dict[str, Any]) -> None:
         assert tables > 10 * logs, f"{folder} has {tables} bytes in tables and {logs} in write-ahead logs"
     cluster = Cluster(DRIVES, FILESYSTEMS, ACCESS)
     check_stored(cluster, manifest)
-    expect("finish", {"level": 3, "changed": True}, forebay("cluster upgrade finish"))
+    expect("finish", {"level": 4, "changed": True}, forebay("cluster upgrade finish"))
     cluster.stop("h1", "h2", "h3")
     cluster.start_hosts()
-    check_trees(cluster, "at level 3", manifest["trees"], ("ctime_ns",))
+    check_trees(cluster, "at level 4", manifest["trees"], ("ctime_ns",))
     expect("a scrub that compares the replicas", {"clean": True}, forebay("scrub"))
 
 

@@ -267,6 +267,8 @@ def check(manifest: dict[str, Any]) -> None:
         check_s3(cluster, manifest["s3"])
         check_stager(cluster, services, manifest["stager"])
 
+    expect("finish", {"level": 4, "changed": True}, forebay("cluster upgrade finish"))
+
     # Now reads need parity, and every shard needs the replica that caught up.
     cluster.stop("h1")
     check_trees(cluster, "without h1", trees, ("ctime_ns",))

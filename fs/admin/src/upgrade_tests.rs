@@ -78,14 +78,14 @@ fn the_next_step_follows_the_hosts_and_sessions() {
         judge(&report, &status, (1..).zip(hosts).map(host).collect())
     };
     for (hosts, can_finish, step) in [
-        ([Some(3), Some(2)], false, "ok-to-stop h2"),
-        ([None, Some(3)], false, "start host h1"),
-        ([Some(3), Some(3)], true, "upgrade finish"),
+        ([Some(4), Some(2)], false, "ok-to-stop h2"),
+        ([None, Some(4)], false, "start host h1"),
+        ([Some(4), Some(4)], true, "upgrade finish"),
     ] {
         let found = state(Level::ONE, hosts);
         assert!(found.can_finish == can_finish && found.next_step.contains(step), "{found:?}");
     }
-    let finished = state(Level::THREE, [Some(3), Some(3)]);
+    let finished = state(Level::FOUR, [Some(4), Some(4)]);
     assert!(finished.finished && !finished.can_finish && finished.next_step.contains("older clients"));
     let older: Vec<_> = finished.older_sessions.iter().map(|session| session.client.as_str()).collect();
     assert_eq!((older, finished.unknown_sessions), (vec!["n1"], 1));

@@ -1,6 +1,7 @@
 //! The client's view of the cluster: the cluster map, the connections, and RPCs to the cluster group.
 
 pub(crate) mod level;
+pub(crate) mod outage;
 pub(crate) mod policy;
 pub(crate) mod redirect;
 pub(crate) mod route;
@@ -82,6 +83,7 @@ struct Shared {
     map: RwLock<Option<Arc<ClusterMap>>>,
     peers: Mutex<HashMap<String, Peer>>,
     redirects: Redirects,
+    outages: outage::Outages,
     leaders: Mutex<HashMap<ShardId, HostId>>,
     options: ClientOptions,
     chunk_connections: AtomicUsize,
@@ -160,6 +162,7 @@ impl Cluster {
             map,
             peers,
             redirects: Redirects::default(),
+            outages: outage::Outages::new(role),
             leaders,
             options,
             chunk_connections: AtomicUsize::new(CHUNK_CONNECTIONS),
@@ -358,7 +361,7 @@ impl Cluster {
 
     /// Sends a request to the cluster group, retrying while it is unreachable. The request must be idempotent.
     pub async fn ask(&self, request: &ClusterRequest) -> Result<ClusterReply, ClientError> {
-        self.ask_within(request, self.shared.options.timeout).await
+        self.ask_within(request, self.retry_budget().timeout).await
     }
 
     /// Sends a change to the cluster group. It is applied once however often it is retried, and a lost reply is sent

@@ -1,5 +1,6 @@
 //! Per-file client state: dirty data, cached extents and open counts.
 
+mod handle;
 pub(crate) mod locks;
 pub(crate) mod opens;
 pub(crate) mod shape;
@@ -14,7 +15,9 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
-use crate::dedup::Authors;
+use crate::dedup::{Author, Authors};
+use crate::grants::{DriveGrant, KnownOwners, QuotaGrants};
+use crate::loss::Losses;
 use crate::read::extent_budget::ExtentBudget;
 use crate::read::extent_cache::ExtentCache;
 use crate::write::{MergeQueue, RangeWrites};
@@ -50,8 +53,14 @@ pub(crate) struct FileState {
     pub read_at: Option<Timestamp>,
     /// The last read time that was reported to the shard.
     pub read_reported: Option<Timestamp>,
-    /// A write-back error that has not been reported yet.
+    /// The cause of a [loss](crate::loss) that no flush has reported yet.
     pub error: Option<ClientError>,
+    /// Whether the last write-back has failed.
+    pub write_back_fails: bool,
+    /// See [`Self::replays_since_ms`].
+    pub unleased_since_ms: Option<i64>,
+    /// The owners under which its writes are granted.
+    pub owners: Option<KnownOwners>,
     /// Whether the last commit was refused because of the filesystem's capacity.
     pub is_at_capacity: bool,
     /// Cached extents.
@@ -78,6 +87,11 @@ pub(crate) struct Touch {
 }
 
 impl Touch {
+    /// The changes of a write that happens now.
+    pub fn by(author: Option<Author>) -> Self {
+        Self { at: Some(wall_clock()), drop_privileges: false, authors: author.map_or(Authors::Unknown, Authors::One) }
+    }
+
     /// Merges two sets of changes.
     pub fn and(self, other: Self) -> Self {
         let drop_privileges = self.drop_privileges || other.drop_privileges;
@@ -119,16 +133,6 @@ impl File {
     /// How often an application's lock on the file was lost.
     pub fn times_lock_lost(&self) -> u64 {
         self.locks_lost.load(Ordering::Acquire)
-    }
-
-    /// Passes on the result of a flush to the writer, who then is not told of the discarded data again.
-    pub fn reported(&self, flushed: Result<(), ClientError>) -> Result<(), ClientError> {
-        flushed.inspect_err(|error| {
-            let mut state = self.lock();
-            if state.is_over_limit(error) {
-                state.error = None;
-            }
-        })
     }
 
     /// Fails a write if a lock was lost since it began. `times_lost` is the count from its start.
@@ -235,6 +239,11 @@ impl FileState {
         self.is_clean() && self.read_at <= self.read_reported
     }
 
+    /// If the buffered data has outlived its lease, from when other clients' changes conflict with it.
+    pub fn replays_since_ms(&self) -> Option<i64> {
+        self.unleased_since_ms.filter(|_| !self.is_clean())
+    }
+
     /// Whether no data is dirty or being flushed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.flushing.is_none()
@@ -251,6 +260,9 @@ pub(crate) struct Files {
     /// Closed files that are queued for write-back.
     pub close_queue: CloseQueue,
     pub extent_budget: ExtentBudget,
+    pub space_grant: DriveGrant,
+    pub quota_grants: QuotaGrants,
+    pub losses: Losses,
 }
 
 impl Files {
@@ -304,8 +316,15 @@ impl Files {
         }
         tracing::error!(%ino, bytes = state.dirty.bytes(), "lost a lease with unflushed data");
         self.sub_dirty(state.dirty.bytes());
+        self.losses.report_data(ino, &mut state, ClientError::LeaseLost { ino });
         state.drop_dirty();
-        state.error = Some(ClientError::LeaseLost { ino });
+    }
+
+    /// Has a file's dirty data [replayed](crate::replay), because other clients may write from `since_ms` on.
+    pub fn replay_dirty(&self, ino: InodeId, since_ms: i64) {
+        let Some(file) = self.find(ino) else { return };
+        let mut state = file.lock();
+        state.unleased_since_ms = state.replays_since_ms().or(Some(since_ms));
     }
 
     /// Discards dirty data after an application's lock was lost, because other clients may have read and written under

@@ -122,6 +122,7 @@ impl Filesystem {
 
     fn start_background_tasks(&self) {
         self.spawn("write-back", |fs| WriteBack::clone(&fs.write_back).run_timer());
+        self.spawn("space-grant", |fs| WriteBack::clone(&fs.write_back).run_grant_renewal());
         self.spawn("lease-renewal", Self::run_lease_renewal);
         self.spawn("lease-eviction", Self::run_lease_eviction);
         self.spawn("operation-log", |fs| async move { fs.shards.log().run().await });

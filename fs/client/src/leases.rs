@@ -30,6 +30,7 @@ use crate::cluster::ClientOptions;
 use crate::filesystem::Filesystem;
 use crate::log::delegation::Delegations;
 use crate::namespace::parts::PartitionMap;
+use crate::replay::Contacts;
 
 /// The client uses only this part of a lease's duration, to allow for clock drift.
 const USABLE_LEASE: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);
@@ -82,6 +83,7 @@ pub(crate) struct Leases {
     pub delegations: Arc<Delegations>,
     /// The layouts of split directories.
     pub parts: PartitionMap,
+    pub contacts: Contacts,
 }
 
 impl Default for Leases {
@@ -96,6 +98,7 @@ impl Leases {
         Self {
             delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
             parts: PartitionMap::default(),
+            contacts: Contacts::default(),
             core: Mutex::default(),
             found: Mutex::default(),
             base: Instant::now(),
@@ -167,7 +170,10 @@ impl Leases {
 
     /// Starts a registration with a shard's leader, and returns the previous lease expiry.
     pub fn begin_registration(&self, shard: ShardId) -> u64 {
-        self.lock().begin_registration(shard)
+        let mut core = self.lock();
+        let expiry = core.begin_registration(shard);
+        self.contacts.note_expiry(shard, expiry);
+        expiry
     }
 
     /// Releases and invalidates all shared leases of a shard.
@@ -474,7 +480,7 @@ impl Filesystem {
             if let Ok(map) = self.shards.cluster.map().await {
                 known.iter().for_each(|known| self.shards.cluster.not_leader(&map, known.shard, host, None));
             }
-            known.iter().for_each(|known| self.reregister(known));
+            known.iter().for_each(|known| self.shards.register_in_background(known.shard, known.number));
             return;
         };
         for (known, standing) in known.iter().zip(registrations) {
@@ -485,18 +491,8 @@ impl Filesystem {
                         tokio::spawn(self.clone().return_lease(known.shard, known.number, revokes));
                     }
                 }
-                LeaseStatus::Unknown => self.reregister(known),
+                LeaseStatus::Unknown => self.shards.register_in_background(known.shard, known.number),
             }
         }
-    }
-
-    /// Registers this session again with a shard's leader, which may be a new one, in the background.
-    fn reregister(&self, known: &Registration) {
-        let (this, known) = (self.clone(), *known);
-        tokio::spawn(async move {
-            if let Err(error) = this.shards.register(known.shard, known.number).await {
-                tracing::debug!(shard = %known.shard, %error, "cannot register with the shard leader");
-            }
-        });
     }
 }

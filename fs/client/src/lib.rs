@@ -17,7 +17,10 @@
 //!
 //! * An extent is committed only with receipts for a write quorum of its chunks.
 //! * No data is returned that did not pass its checksum.
-//! * Every wait ends at the operation's deadline ([`ClientOptions::timeout`]).
+//! * A write is acknowledged only if space was granted for it, or if it is stored.
+//! * Acknowledged work is dropped only after a conflict, and is then reported as a [`Loss`].
+//! * Every wait ends at the operation's deadline ([`ClientOptions::timeout`]), except after
+//!   [`Cluster::wait_through_outages`].
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -28,14 +31,17 @@ mod deprecated;
 mod error;
 mod file;
 mod filesystem;
+mod grants;
 mod leases;
 #[cfg(test)]
 mod lib_tests;
 mod log;
+mod loss;
 mod mover;
 mod namespace;
 mod prefetch;
 mod read;
+mod replay;
 mod session;
 mod shard;
 mod snapshot;
@@ -57,6 +63,7 @@ pub use file::wall_clock;
 pub use filesystem::Filesystem;
 pub use forebay_meta::mode_permits;
 pub use leases::InvalidationListener;
+pub use loss::Loss;
 pub use mover::{MoverOps, SmallFile};
 pub use namespace::NewEntry;
 pub use namespace::sorted::{NamedInode, SortedPage};

@@ -276,23 +276,30 @@ impl Shards {
 
     /// Drops and invalidates a shard's delegated directories, because other clients may have accessed them.
     pub(crate) fn lose_delegations(&self, shard: ShardId) {
+        self.report_unacknowledged(shard, None);
         let lost = self.delegations().lose(shard);
         self.invalidate_inodes(lost);
+        self.reset_registration(shard);
+    }
+
+    /// Drops and invalidates a shard's delegated directories, and keeps their unsent work for a replay. Below cluster
+    /// level 4 that work is lost.
+    pub(crate) fn end_delegations(&self, shard: ShardId, since_ms: i64) {
+        if !self.can_replay() {
+            return self.lose_delegations(shard);
+        }
+        let ended = self.delegations().begin_replay(shard, since_ms);
+        self.invalidate_inodes(ended.clone());
+        ended.into_iter().for_each(|ino| self.files.replay_dirty(ino, since_ms));
         self.reset_registration(shard);
     }
 
     /// Registers again after a loss. A lost batch may still be in flight, and must not apply once the directories are
     /// delegated again.
     fn reset_registration(&self, shard: ShardId) {
-        if !self.leases.lock().reset_registration(shard) {
-            return;
+        if self.leases.lock().reset_registration(shard) {
+            self.register_in_background(shard, 0);
         }
-        let this = self.clone();
-        tokio::spawn(async move {
-            if let Err(error) = this.register(shard, 0).await {
-                tracing::debug!(%shard, %error, "cannot register with the shard leader");
-            }
-        });
     }
 
     fn invalidate_inodes(&self, lost: Vec<InodeId>) {
@@ -392,7 +399,8 @@ impl Filesystem {
     /// Sends all operations logged in delegated directories before this call. Reports any lost operations, once.
     pub async fn sync_names(&self) -> Result<(), ClientError> {
         let sent = self.shards.log().send().await;
-        self.shards.leases.delegations.take_lost().map_or(sent, Err)
+        // A listener knows whose operations they were.
+        self.shards.leases.delegations.take_lost().filter(|_| !self.files.losses.has_listener()).map_or(sent, Err)
     }
 
     /// Memory used by the copies of delegated directories and the files created in them, in bytes.

@@ -115,6 +115,7 @@ impl MoverOps<'_> {
         file_offset: u64,
         data: Bytes,
     ) -> Result<Written, ClientError> {
+        self.fs.write_back.admit_move(data.len()).await?;
         let mut buffer = WriteBuffer::default();
         buffer.write(file_offset, data);
         let map = self.fs.shards.cluster.map().await?;
@@ -143,6 +144,7 @@ impl MoverOps<'_> {
         if !self.deduplicates_recalls() {
             return self.write_stripes(ino, class, file_offset, data).await;
         }
+        self.fs.write_back.admit_move(data.len()).await?;
         let mut buffer = WriteBuffer::default();
         buffer.write(file_offset, data);
         let full = usize::from(self.fs.shards.cluster.map().await?.geometry.data) * limits::CHUNK_MAX_BYTES;

@@ -54,7 +54,9 @@ pub(crate) fn expect_done(reply: MetaReply) -> Result<(), ClientError> {
 impl Filesystem {
     /// Looks up a name.
     pub async fn lookup(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
-        self.placed((parent, name), |parent| self.lookup_in(cred, parent, name)).await
+        let attr = self.placed((parent, name), |parent| self.lookup_in(cred, parent, name)).await?;
+        self.files.quota_grants.note_parent(&attr, parent);
+        Ok(attr)
     }
 
     async fn lookup_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
@@ -269,6 +271,7 @@ impl Filesystem {
         let (change, began) = (self.shards.leases.change(parent, name), Instant::now());
         let reply = self.shards.mutate(parent.shard(), cred, op).await?;
         let entry = self.entry_now(change, reply).await?;
+        self.files.quota_grants.note_parent(&entry.attr, parent);
         let is_file = entry.created && entry.attr.kind != FileKind::Directory;
         let continues = is_file && self.note_change(parent, began, Some(&entry.attr));
         Ok((entry, continues))

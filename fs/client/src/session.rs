@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use forebay_types::{OpId, SessionId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::level::Level;
 use forebay_wire::meta::dedup::DedupMode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -168,13 +169,22 @@ fn mark_ended(state: &watch::Sender<State>, id: SessionId) {
     state.send_modify(|state| state.has_ended |= state.id == id);
 }
 
+/// The request that renews a session. One that would be replaced is kept through outages, which loses less.
+fn renewal(cluster: &Cluster, session: SessionId, is_replaced: bool) -> ClusterRequest {
+    match is_replaced && cluster.level() >= Level::FOUR {
+        true => ClusterRequest::KeepSession { session },
+        false => ClusterRequest::RenewSession { session },
+    }
+}
+
 /// Renews until the cluster says that the session has ended.
 async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: watch::Sender<State>) {
     let mut timer = tokio::time::interval(interval);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         timer.tick().await;
-        match cluster.ask_within(&ClusterRequest::RenewSession { session }, interval).await {
+        let request = renewal(&cluster, session, state.borrow().is_replaced);
+        match cluster.ask_within(&request, interval).await {
             Ok(reply) => {
                 let dedup = if let ClusterReply::DedupSession { mode, .. } = reply { mode } else { DedupMode::Off };
                 state.send_if_modified(|state| std::mem::replace(&mut state.dedup, dedup) != dedup);

@@ -1,11 +1,13 @@
 //! RPCs to metadata shards: sent to the leader, and retried until they are answered or the deadline passes.
 
+mod registration;
+
 use std::sync::Arc;
 
 use forebay_cache::{AttemptTracker, LocalResult, Ticket};
 use forebay_net::call_meta;
 use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
-use forebay_wire::meta::{LeaseReclaim, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
 use futures::future::BoxFuture;
 
 use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
@@ -114,7 +116,7 @@ impl Shards {
         if self.fs.is_snapshot() {
             return Box::pin(self.read_snapshot(shard, cred, op)).await;
         }
-        let attempts = RetryBudget::new(self.cluster.options().timeout);
+        let attempts = self.cluster.retry_budget();
         let mut here = self.read_local(shard, cred, &op);
         if here == LocalResult::Nothing
             && let Some(dir) = self.leases.delegations.awaits_time_slice(&op)
@@ -175,7 +177,7 @@ impl Shards {
         if op.level() > self.cluster.level() {
             Box::pin(self.cluster.require_level(op.level(), "this operation")).await?;
         }
-        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
+        let mut attempts = self.cluster.retry_budget();
         let frees = freed::frees(&op);
         loop {
             // Retry quota errors, because space that this client freed is credited with a delay. A rejected commit is
@@ -207,6 +209,7 @@ impl Shards {
         op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
+        self.check_handle(&op)?;
         if let Some(done) = self.mutate_at_once(cred, &op) {
             return Ok(done.into());
         }
@@ -239,7 +242,7 @@ impl Shards {
 
     /// Calls a shard's leader, with a deadline of its own.
     pub(crate) async fn call(&self, shard: ShardId, call: MetaCall) -> Result<MetaAnswer, ClientError> {
-        self.call_in(RetryBudget::new(self.cluster.options().timeout), shard, call, None).await
+        self.call_in(self.cluster.retry_budget(), shard, call, None).await
     }
 
     pub(crate) fn call_in<'a>(
@@ -275,6 +278,10 @@ impl Shards {
                     // The next session could not tell whether an earlier attempt has run.
                     MetaCall::Mutate(mutation) if mutation.id.session != self.session.id() => {
                         return Err(ClientError::SessionEnded);
+                    }
+                    MetaCall::Mutate(mutation) => {
+                        self.check_handle(&mutation.op)?;
+                        self.prepare_replay(shard, fence, &mut mutation.op);
                     }
                     _ => {}
                 }
@@ -358,98 +365,6 @@ impl Shards {
             }
             MetaError::Busy | MetaError::NotIntroduced { .. } => attempts.pause(&error).await,
         }
-    }
-
-    /// [`Self::register`] that waits only until the caller's deadline. The registration continues in the background.
-    pub async fn ensure_registered(
-        &self,
-        shard: ShardId,
-        number: u64,
-        attempts: &RetryBudget,
-    ) -> Result<(), ClientError> {
-        let this = self.clone();
-        let registration = tokio::spawn(async move { this.register(shard, number).await });
-        let unfinished = |_| ClientError::UnexpectedReply { what: "a session registration" };
-        attempts
-            .within("cannot register with the shard leader", async { registration.await.map_err(unfinished)? })
-            .await
-    }
-
-    /// Registers the session with a shard's leader, which may be a new one. Drops everything cached from the shard,
-    /// except the exclusive leases and locks that the leader confirms. `number` is the registration being replaced; if
-    /// another task has already replaced it, this does nothing.
-    pub async fn register(&self, shard: ShardId, number: u64) -> Result<(), ClientError> {
-        let _one_at_a_time = self.leases.registration(shard).await;
-        if self.leases.lock().number(shard) != number {
-            return Ok(());
-        }
-        let good = self.leases.begin_registration(shard);
-        self.leases.release_shared(shard).await;
-        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
-        loop {
-            let map = self.cluster.map().await?;
-            let Some(host) = self.cluster.leader(&map, shard) else {
-                return Err(ClientError::Posix(Errno::Stale));
-            };
-            let being_created: Vec<InodeId> =
-                self.leases.delegations.look(|mirrors| mirrors.being_created(shard).collect());
-            let (valid_until, claims) = (self.leases.valid_until(), self.claims(shard, good));
-            let locks = self.locks_held(shard, self.leases.now() < good);
-            // Every file opened before this point is in the list below.
-            let number = self.leases.next_attempt();
-            self.opens.begin_registration(shard);
-            let mut inodes = Vec::new();
-            self.flush_deferred_closes(|opens| {
-                let (open, ended) = opens.register(shard);
-                inodes = open;
-                ended
-            });
-            let leases = self.cluster.options().leases;
-            let op = ReadOp::Register { inodes, exclusive: claims.clone(), locks, leases };
-            let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
-            let request = MetaRequest { shard, epoch: map.epoch, number, call };
-            let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
-            match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {
-                Ok(MetaReply::Introduced { number, exclusive, lost }) => {
-                    let claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
-                    // Check both under one lock, because the batch's reply may arrive at any time.
-                    let verdict = self.leases.delegations.look(|mirrors| {
-                        (!mirrors.has_overtaken(&being_created, &exclusive))
-                            .then(|| mirrors.must_be_lost(&claimed, &exclusive))
-                    });
-                    let Some(must_be_lost) = verdict else { continue };
-                    lost.iter().for_each(|(ino, lock)| self.lose_lock(*ino, lock));
-                    if must_be_lost {
-                        self.lose_delegations(shard);
-                    }
-                    for ino in self.leases.delegations.lost_leases(&claimed, &exclusive) {
-                        self.files.lose(ino);
-                        self.leases.forget(ino).await;
-                    }
-                    // Replies from an earlier leader may have added leases in between.
-                    while !self.leases.registered(shard, number, &exclusive, valid_until) {
-                        self.leases.release_shared(shard).await;
-                    }
-                    tracing::debug!(%shard, host = host.name, number, "registered with the shard leader");
-                    return Ok(());
-                }
-                Ok(MetaReply::Error(error)) => self.refused(shard, (&map, host.id), error, &mut attempts).await?,
-                Ok(_) => return Err(ClientError::UnexpectedReply { what: "Introduce" }),
-                Err(error) if error.is_transient() => {
-                    self.cluster.not_leader(&map, shard, host.id, None);
-                    attempts.pause(&error).await?;
-                    attempts.refresh(&self.cluster).await;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    fn claims(&self, shard: ShardId, until: u64) -> Vec<LeaseReclaim> {
-        let good = self.leases.now() < until;
-        let core = self.leases.lock();
-        let releasing = self.leases.delegations.look(|mirrors| mirrors.releasing(shard));
-        forebay_cache::claims(&core, shard, &releasing, good)
     }
 }
 

@@ -152,7 +152,7 @@ impl Filesystem {
     /// The space of the drives. A new leader of the cluster group receives drive reports one by one. This waits
     /// until half of the drives have reported, and extrapolates to the rest.
     pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
-        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        let mut attempts = self.shards.cluster.retry_budget();
         loop {
             let ClusterStatus { map, drives, .. } = self.status().await?;
             let up = map.drives.iter().filter(|drive| map.drive_is_up(drive.id)).count() as u64;

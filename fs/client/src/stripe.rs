@@ -45,7 +45,7 @@ pub(crate) struct Stripes {
     stragglers: Arc<Mutex<Stragglers>>,
     /// Limits the batches in flight of all files, so that many writers do not make the drives' replies time out.
     pub batch_slots: Arc<Semaphore>,
-    uses_spare: bool,
+    pub uses_spare: bool,
     /// Present if whole stripes are written encrypted.
     pub key: Option<Arc<crate::stripe::encryption::LazyKey>>,
     /// Present if the client has a credential.
@@ -150,6 +150,10 @@ impl Stripes {
             };
             if let Some(Err(denial)) = self.export.as_ref().map(|status| status.borrow().clone()) {
                 return Err(ReadError::Failed(ClusterError::Denied(denial).into()));
+            }
+            // Data that is lost must fail on a hard mount too, so only the time without an outage counts.
+            if self.cluster.is_hard() && !Box::pin(self.cluster.reaches_group(&map, at.stripe.pg())).await {
+                *attempts = RetryBudget::new(self.cluster.options().timeout);
             }
             attempts.pause(&reason).await.map_err(|_| ReadError::Failed(reason))?;
             attempts.refresh(&self.cluster).await;

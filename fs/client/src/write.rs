@@ -11,15 +11,16 @@ use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, limits};
 use forebay_wire::meta::ReadOp;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 
 pub(crate) use self::merge::MergeQueue;
 pub(crate) use self::ranges::RangeWrites;
 use crate::ClientError;
-use crate::cluster::RetryBudget;
 use crate::dedup::Author;
-use crate::file::{File, FileState};
+use crate::file::{File, FileState, Touch};
 use crate::filesystem::Filesystem;
-use crate::write_back::{FILES_AT_ONCE, TO_END};
+use crate::grants::Admission;
+use crate::write_back::FILES_AT_ONCE;
 
 /// The origin of a write.
 #[derive(Clone, Copy, Default, Debug)]
@@ -30,9 +31,31 @@ pub struct Writer {
     pub unprivileged: bool,
 }
 
+/// Returns the offset of a write if a lease allows it.
+type Place<'a> = dyn Fn(&mut FileState) -> Option<u64> + Sync + 'a;
+
+/// A write that has its space.
+struct Write {
+    file: Arc<File>,
+    /// The file's count of lost locks when the write began.
+    locks_lost: u64,
+    writer: Writer,
+    author: Option<Author>,
+    data: Bytes,
+    admission: Admission,
+}
+
+impl Write {
+    fn place(&self, state: &mut FileState, place: &Place<'_>) -> Result<Option<u64>, ClientError> {
+        let Some(offset) = place(state) else { return Ok(None) };
+        self.file.check_locks(self.locks_lost)?;
+        check_end(offset, self.data.len()).map(|()| Some(offset))
+    }
+}
+
 impl Filesystem {
     /// Writes data. It is durable after [`Self::fsync`] or, outside delegated directories, after the following close.
-    /// Waits if too much is dirty already. If the shard grants no lease, writes through and returns once every node
+    /// Waits if too much is dirty already. Without a lease or a grant of space, writes through and returns once every node
     /// can see the data.
     pub async fn write(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
         self.write_as(Writer::default(), ino, offset, data).await
@@ -51,18 +74,12 @@ impl Filesystem {
         offset: u64,
         data: Bytes,
     ) -> Result<(), ClientError> {
-        let file = self.files.get(ino);
-        if writer.unprivileged {
-            file.lock().touch.drop_privileges = true;
-        }
-        let locks_lost = file.times_lock_lost();
         check_end(offset, data.len())?;
-        self.admit_write(ino, data.len()).await?;
-        file.until_merged().await;
         let range = ByteRange::new(offset, data.len() as u64);
+        let write = self.begin_write((writer, author), ino, offset, data).await?;
         for asks in [false, true] {
             if asks {
-                Box::pin(self.want_to_write(&file, writer.id, range)).await?;
+                Box::pin(self.want_to_write(&write.file, writer.id, range)).await?;
             }
             let place = |state: &mut FileState| {
                 if self.writes_behind(ino) {
@@ -73,11 +90,11 @@ impl Filesystem {
                 }
                 self.admit_range(ino, state, range).then_some(offset)
             };
-            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), place, (author, &data))? {
-                return self.write_back.flush_if_over_limit(&file, dirty).await;
+            if self.write_under_lease(&write, &place).await?.is_some() {
+                return Ok(());
             }
         }
-        self.write_through((&file, locks_lost), offset, (author, data)).await
+        self.write_through(&write, &|_| Some(offset)).await.map(drop)
     }
 
     /// Appends data at the end of the file, wherever other nodes have moved it. Returns the offset of the data.
@@ -92,24 +109,16 @@ impl Filesystem {
         ino: InodeId,
         data: Bytes,
     ) -> Result<u64, ClientError> {
-        let file = self.files.get(ino);
-        if writer.unprivileged {
-            file.lock().touch.drop_privileges = true;
-        }
-        let locks_lost = file.times_lock_lost();
-        self.admit_write(ino, data.len()).await?;
-        file.until_merged().await;
-        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        let size = self.seen(ino).map_or(limits::INLINE_MAX as u64, |attr| attr.size);
+        let write = self.begin_write((writer, author), ino, size, data).await?;
+        let mut attempts = self.shards.cluster.retry_budget();
+        // Under the exclusive lease no other client can have moved the end.
+        let end = |state: &mut FileState| {
+            let attr = self.writes_behind(ino).then(|| self.shards.leases.attr(ino)).flatten()?;
+            Some(state.local_size(attr.size))
+        };
         loop {
-            let mut at = 0;
-            let end = |state: &mut FileState| {
-                // Under the exclusive lease no other client can have moved the end.
-                let attr = self.writes_behind(ino).then(|| self.shards.leases.attr(ino)).flatten()?;
-                at = state.local_size(attr.size);
-                Some(at)
-            };
-            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), end, (author, &data))? {
-                self.write_back.flush_if_over_limit(&file, dirty).await?;
+            if let Some(at) = self.write_under_lease(&write, &end).await? {
                 return Ok(at);
             }
             self.want_exclusive(ino, true).await?;
@@ -129,39 +138,60 @@ impl Filesystem {
         self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Exclusive { ino, must }).await.map(drop)
     }
 
-    /// Buffers data at the offset that `place` returns if a lease allows it, and returns the memory used by the file's
-    /// unsent data. A later revocation flushes the data. `locks_lost` is the file's count of lost locks when the write
-    /// began.
-    fn buffer_under_lease(
+    /// Obtains space for a write at about `offset`.
+    async fn begin_write(
         &self,
-        (file, locks_lost): (&File, u64),
-        place: impl FnOnce(&mut FileState) -> Option<u64>,
-        (author, data): (Option<Author>, &Bytes),
-    ) -> Result<Option<u64>, ClientError> {
-        let mut state = file.lock();
-        let Some(offset) = place(&mut state) else { return Ok(None) };
-        file.check_locks(locks_lost)?;
-        if state.error.as_ref().is_some_and(|error| state.is_over_limit(error)) {
-            return state.error.take().map_or(Ok(None), Err);
-        }
-        check_end(offset, data.len())?;
-        Ok(Some(self.write_back.buffer_data(&mut state, offset, (author, data.clone()))))
+        (writer, author): (Writer, Option<Author>),
+        ino: InodeId,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<Write, ClientError> {
+        let file = self.files.get(ino);
+        let locks_lost = file.times_lock_lost();
+        self.shards.check_handle_of(ino)?;
+        self.admit_write(ino, data.len()).await?;
+        let admission = self.write_back.admit(&file, ByteRange::new(offset, data.len() as u64)).await?;
+        file.until_merged().await;
+        Ok(Write { file, locks_lost, writer, author, data, admission })
     }
 
-    /// Writes data and flushes it, so that every node can see it on return.
-    async fn write_through(
-        &self,
-        (file, locks_lost): (&Arc<File>, u64),
-        offset: u64,
-        data: (Option<Author>, Bytes),
-    ) -> Result<(), ClientError> {
-        let _one_at_a_time = file.flush_lock.lock().await;
-        {
+    /// Writes at the offset that `place` returns, if it does, and returns that. A later revocation flushes the data.
+    async fn write_under_lease(&self, write: &Write, place: &Place<'_>) -> Result<Option<u64>, ClientError> {
+        let Write { file, data, .. } = write;
+        let buffered = {
             let mut state = file.lock();
-            file.check_locks(locks_lost)?;
-            self.write_back.buffer_data(&mut state, offset, data);
-        }
-        file.reported(self.write_back.flush_locked(file, TO_END).await)
+            // New data must not share the conflicts of data that is being replayed.
+            if write.admission == Admission::Granted && state.replays_since_ms().is_none() {
+                let Some(offset) = write.place(&mut state, place)? else { return Ok(None) };
+                if state.error.as_ref().is_some_and(|error| state.is_over_limit(error)) {
+                    return state.error.take().map_or(Ok(None), Err);
+                }
+                state.touch.drop_privileges |= write.writer.unprivileged;
+                Some((offset, self.write_back.buffer_data(&mut state, offset, (write.author, data.clone()))))
+            } else {
+                None
+            }
+        };
+        let Some((offset, unsent)) = buffered else { return self.write_through(write, place).await };
+        self.write_back.flush_if_over_limit(file, unsent).await.map(|()| Some(offset))
+    }
+
+    /// [`Self::write_under_lease`] that commits the data, so that every node can see it on return.
+    fn write_through<'a>(
+        &'a self,
+        write: &'a Write,
+        place: &'a Place<'a>,
+    ) -> BoxFuture<'a, Result<Option<u64>, ClientError>> {
+        Box::pin(async move {
+            let (mut at, touch) =
+                (None, Touch { drop_privileges: write.writer.unprivileged, ..Touch::by(write.author) });
+            let mut data = |state: &mut FileState| {
+                at = write.place(state, place)?;
+                Ok(Vec::from_iter(at.map(|offset| (offset, write.data.clone()))))
+            };
+            self.write_back.write_through(&write.file, (write.admission, touch), &mut data).await?;
+            Ok(at)
+        })
     }
 
     /// [`Self::write`] for an unprivileged caller, which clears the set-id bits.
@@ -170,7 +200,7 @@ impl Filesystem {
     }
 
     /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
-    /// which starts at [`Self::release`]. Reports an earlier write-back error, once.
+    /// which starts at [`Self::release`]. Reports an earlier loss, once.
     pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
         self.until_merged(ino).await;
         if !self.write_back.may_write_after_close(ino) {
@@ -185,7 +215,7 @@ impl Filesystem {
         earlier.map_or(Ok(()), Err)
     }
 
-    /// Makes a file's data and its directory entry durable. Reports an earlier write-back error, once.
+    /// Makes a file's data and its directory entry durable. Reports an earlier loss, once.
     pub async fn fsync(&self, ino: InodeId) -> Result<(), ClientError> {
         let flushed = self.flush(ino).await;
         self.sync_names().await?;
@@ -193,7 +223,7 @@ impl Filesystem {
     }
 
     /// Flushes everything written to a file so far, so that other clients will see it. Small data in a delegated
-    /// directory only goes into the operation log. Reports an earlier write-back error, once.
+    /// directory only goes into the operation log. Reports an earlier loss, once.
     pub async fn flush(&self, ino: InodeId) -> Result<(), ClientError> {
         let Some(file) = self.files.find(ino) else { return Ok(()) };
         file.until_merged().await;
@@ -205,23 +235,25 @@ impl Filesystem {
 
     /// Flushes all files and sends the operation log.
     pub async fn sync_all(&self) -> Result<(), ClientError> {
+        // The listener has passed the earlier ones on.
+        let _ = self.files.losses.take_latest();
         let flushed = futures::stream::iter(self.files.all()).map(|file| async move { self.flush(file.ino).await });
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
         self.shards.log_all_accesses().await;
         self.send_accesses().await;
         let synced = first.and(self.sync_names().await);
         self.dedup.send_now().await;
-        synced
+        synced.and(self.files.losses.take_latest())
     }
 
     /// [`Self::sync_all`] on behalf of a caller that is not the writer. The error of a file that is still open is
     /// reported, and is also kept for the writer's own `fsync` or `close`.
     pub async fn sync_for_others(&self) -> Result<(), ClientError> {
-        self.sync_keeping_errors(true).await
+        self.sync_keeping_errors(true).await.and(self.files.losses.take_latest())
     }
 
-    /// [`Self::sync_for_others`] that succeeds once nothing is left to store. Data beyond a quota or the capacity is
-    /// discarded, which only its writer learns.
+    /// [`Self::sync_for_others`] that succeeds once nothing is left to store. It leaves the losses at a quota, and
+    /// all that a [listener](Self::on_loss) has got, to their writers.
     pub async fn sync_within_limits(&self) -> Result<(), ClientError> {
         self.sync_keeping_errors(false).await
     }
@@ -231,10 +263,7 @@ impl Filesystem {
             file.until_merged().await;
             let result = self.write_back.flush_file(&file).await;
             let mut state = file.lock();
-            let error = state.error.take().or(result.err());
-            if state.opens > 0 {
-                state.error.clone_from(&error);
-            }
+            let error = if state.opens > 0 { state.error.clone() } else { state.error.take() }.or(result.err());
             error.filter(|error| reports_limits || !state.is_over_limit(error)).map_or(Ok(()), Err)
         });
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;

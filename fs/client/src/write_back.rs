@@ -19,16 +19,18 @@ use std::sync::Arc;
 
 use forebay_cache::{Packed, WriteBuffer, pack};
 use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, LifetimeClass, limits};
-use forebay_wire::meta::{MetaReply, MutateOp, ReadOp};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, ReadOp};
+use futures::StreamExt;
 use futures::future::BoxFuture;
 
 pub(crate) use self::close_queue::CloseQueue;
 use self::flush_batch::FlushBatch;
+pub(crate) use self::flush_batch::Pieces;
 pub(crate) use self::stream::Prewritten;
 pub use self::stripes::Written;
-use crate::cluster::RetryBudget;
 use crate::dedup::{Claim, Deduplicator};
-use crate::file::{File, Files, Touch};
+use crate::file::{File, FileState, Files, Touch};
+use crate::grants::Admission;
 use crate::read::around::ReadAroundCache;
 use crate::shard::{Fence, Shards};
 use crate::space::CachedSpace;
@@ -58,7 +60,7 @@ pub(crate) struct WriteBack {
 }
 
 impl WriteBack {
-    /// Commits everything written to a file so far. An earlier write-back error is left for [`Self::fsync`] to report.
+    /// Commits everything written to a file so far. An earlier loss is left for `fsync` to report.
     pub(crate) async fn settle(&self, ino: InodeId) -> Result<(), ClientError> {
         match self.files.find(ino) {
             Some(file) => self.flush_file(&file).await,
@@ -70,6 +72,18 @@ impl WriteBack {
     pub(crate) async fn flush_file(&self, file: &Arc<File>) -> Result<(), ClientError> {
         let _one_at_a_time = file.flush_lock.lock().await;
         self.ignore_removed(file, self.flush_locked(file, TO_END).await)
+    }
+
+    /// Tries to flush the dirty files that `chosen` accepts. Their data stays dirty after a failure.
+    pub(crate) async fn flush_where(&self, chosen: impl Fn(&FileState) -> bool) {
+        let mut files = self.files.all();
+        files.retain(|file| {
+            let state = file.lock();
+            !state.is_clean() && chosen(&state)
+        });
+        futures::stream::iter(files)
+            .for_each_concurrent(FILES_AT_ONCE, |file| async move { drop(self.flush_file(&file).await) })
+            .await;
     }
 
     /// The result of a flush, which is success if the file was closed and removed.
@@ -100,7 +114,7 @@ impl WriteBack {
     ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let mut prewritten = flush_batch.prewritten.take();
-            let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+            let mut attempts = self.shards.cluster.retry_budget();
             let result = loop {
                 match self.write_back(&flush_batch, prewritten.take()).await {
                     // Slots moved to other drives during the write.
@@ -113,20 +127,23 @@ impl WriteBack {
                     ended => break ended,
                 }
             };
-            match &result {
-                Ok(()) => flush_batch.done(),
-                // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
-                Err(error) if file.lock().is_over_limit(error) => {
-                    tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
-                    // Whichever call has caused this flush, and before the flush lock admits the writer's `close`.
-                    let mut state = file.lock();
-                    if state.opens > 0 {
-                        state.error = Some(error.clone());
-                    }
-                    drop(state);
-                    flush_batch.done();
-                }
-                Err(_) => {}
+            let mut state = file.lock();
+            let is_acknowledged = flush_batch.through.is_none();
+            // No retry would help: the file's creation or its name has conflicted, or the data had no grant.
+            let is_final = |error: &&ClientError| {
+                let is_gone = matches!(error, ClientError::Posix(Errno::NoEntry)) && state.opens > 0;
+                is_acknowledged && (is_gone || state.is_over_limit(error))
+            };
+            let lost = result.as_ref().err().filter(is_final);
+            if let Some(error) = lost {
+                tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
+                self.files.losses.report_data(file.ino, &mut state, error.clone());
+            }
+            let is_done = result.is_ok() || lost.is_some();
+            state.write_back_fails = is_acknowledged && !is_done;
+            drop(state);
+            if is_done {
+                flush_batch.done();
             }
             result
         })
@@ -137,7 +154,7 @@ impl WriteBack {
         flush_batch: &FlushBatch<'_>,
         mut prewritten: Option<Prewritten>,
     ) -> Result<(), ClientError> {
-        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        let mut attempts = self.shards.cluster.retry_budget();
         loop {
             match self.write_back_once(flush_batch, prewritten.take()).await {
                 // Space that this client freed may be credited shortly.
@@ -162,16 +179,17 @@ impl WriteBack {
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
         let mut rest = Cow::Borrowed(&*flush_batch.buffer);
         let reused = prewritten.map(|prewritten| prewritten.reuse(file, rest.to_mut())).unwrap_or_default();
-        let parts = self.pack(&rest, full);
+        let to_drives = flush_batch.through == Some(Admission::ThroughToDrives);
+        let parts = if to_drives { pack_into_stripes(&rest, full) } else { self.pack(&rest, full) };
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
         // Only stripes have a lifetime class, so inline data needs no RPC for it.
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
         // If the writer is waiting, stripes are committed directly on the shard, which must know the file first. So
         // release the file from the mirror while its data is in flight.
-        let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty());
+        let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty() || flush_batch.through.is_some());
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let write = async {
-            if has_stripes && self.dedup.is_on() {
+            if has_stripes && self.dedup.is_on() && !to_drives {
                 Box::pin(self.write_new_blocks(file.ino, class, (flush_batch.touch.authors.only(), &rest), full)).await
             } else {
                 self.write_parts(file.ino, class, parts).await
@@ -197,16 +215,44 @@ impl WriteBack {
         let size_at_least = ready.extents.iter().map(|extent| extent.range.end()).max().unwrap_or(0);
         let Written { mut extents, receipts, stripes, claims } = ready;
         extents.sort_by_key(|extent| extent.range.offset);
-        let (ino, behind, Touch { at, drop_privileges, .. }) =
-            (flush_batch.file.ino, flush_batch.behind, flush_batch.touch);
+        let (ino, Touch { at, drop_privileges, .. }) = (flush_batch.file.ino, flush_batch.touch);
+        let behind = flush_batch.behind || flush_batch.through.is_none() && self.has_grants();
         let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
         let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
         let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await;
         flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
-        let reply = reply?;
+        match reply? {
+            MetaReply::Logged { mut failed, .. } => {
+                if let Some((_, error)) = failed.pop() {
+                    return self.replay_failed(flush_batch, error);
+                }
+            }
+            reply => drop(namespace::expect_attr(reply)?),
+        }
         stripes.into_iter().for_each(UncommittedStripe::named);
         claims.into_iter().for_each(Claim::committed);
-        namespace::expect_attr(reply).map(drop)
+        Ok(())
+    }
+
+    /// Handles the error of a commit that was [replayed](crate::replay). After a conflict the flush goes on.
+    fn replay_failed(&self, flush_batch: &FlushBatch<'_>, error: MetaError) -> Result<(), ClientError> {
+        let ino = flush_batch.file.ino;
+        match error {
+            MetaError::Posix(Errno::Stale) if flush_batch.through.is_none() => {
+                tracing::error!(%ino, "dropped writes that conflict with another node's changes");
+                self.files.losses.report_data(ino, &mut flush_batch.file.lock(), ClientError::LeaseLost { ino });
+                // The kernel may have read the dropped bytes. It may also be waiting for this flush.
+                let (leases, file) = (self.shards.leases.clone(), flush_batch.file.clone());
+                tokio::spawn(async move {
+                    drop(file.flush_lock.lock().await);
+                    leases.forget(ino).await;
+                });
+                Ok(())
+            }
+            MetaError::NotDurable { stripe, have, need } => Err(ClientError::NotDurable { stripe, have, need }),
+            MetaError::Posix(errno) if errno != Errno::Stale => Err(errno.into()),
+            _ => Err(ClientError::LeaseLost { ino }),
+        }
     }
 
     async fn class_of(&self, file: &Arc<File>) -> Result<LifetimeClass, ClientError> {
@@ -231,10 +277,13 @@ impl WriteBack {
 
     /// [`pack`] for this filesystem. Metadata is not encrypted, so an encrypted filesystem stores no file data inline.
     pub(crate) fn pack(&self, buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {
-        let into_stripe = |part| match part {
-            Packed::Inline(runs) if self.stripes.is_encrypted() => Packed::Stripe(runs),
-            part => part,
-        };
-        pack(buffer, stripe_bytes).into_iter().map(into_stripe).collect()
+        if self.stripes.is_encrypted() { pack_into_stripes(buffer, stripe_bytes) } else { pack(buffer, stripe_bytes) }
     }
+}
+
+fn pack_into_stripes(buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {
+    pack(buffer, stripe_bytes)
+        .into_iter()
+        .map(|(Packed::Inline(runs) | Packed::Stripe(runs))| Packed::Stripe(runs))
+        .collect()
 }

@@ -19,6 +19,7 @@ use crate::drives::health::Health;
 use crate::drives::is_full;
 use crate::events::EventLog;
 use crate::events::event_text::{self, MapSummary};
+use crate::grants::SpaceGrants;
 use crate::hosts::Ids;
 use crate::hosts::slow::Detector;
 use crate::placement;
@@ -64,6 +65,7 @@ pub enum Caller {
 pub struct Cluster {
     pub(crate) map: ClusterMap,
     pub(crate) sessions: Sessions,
+    pub(crate) grants: SpaceGrants,
     pub(crate) heard_ms: BTreeMap<HostId, u64>,
     pub(crate) drives: BTreeMap<HostId, Vec<DriveStats>>,
     /// The map epoch in each host's last heartbeat, and so the map that its drive stats refer to.
@@ -120,6 +122,7 @@ impl Cluster {
             summary: MapSummary::of(&map),
             map,
             sessions: Sessions::load(now_ms, kv)?,
+            grants: SpaceGrants::default(),
             heard_ms,
             drives: BTreeMap::new(),
             reported_epochs: BTreeMap::new(),
@@ -169,6 +172,7 @@ impl Cluster {
     pub fn tick(&mut self, now_ms: u64) -> Batch {
         let mut stores = Batch::default();
         self.sessions.expire(now_ms, &mut stores);
+        self.grants.retain(|session| self.sessions.get(session).is_some());
         self.snapshots.expire_upload_holds(now_ms, &mut stores);
         self.run_schedules(&mut stores);
         let heard = &self.heard_ms;
@@ -248,6 +252,7 @@ impl Cluster {
             ClusterRequest::Heartbeat(_)
             | ClusterRequest::TierCredentials { .. }
             | ClusterRequest::StoreSettings { .. }
+            | ClusterRequest::ReportReserved(_)
             | ClusterRequest::Audit { .. }
                 if !is_host =>
             {
@@ -259,11 +264,25 @@ impl Cluster {
                 Ok(ClusterReply::StoreSettings(self.store_settings(tier)?.into()))
             }
             ClusterRequest::OpenSession { client, fs } => self.open_session(now_ms, (client, fs), caller, stores),
-            ClusterRequest::RenewSession { session } => match self.sessions.renew(now_ms, session) {
-                true => Ok(self.grant_session(session, is_host, stores)),
-                false => Err(ClusterError::SessionEnded { session }),
-            },
+            ClusterRequest::RenewSession { session } | ClusterRequest::KeepSession { session } => {
+                match self.sessions.renew(
+                    now_ms,
+                    session,
+                    matches!(request, ClusterRequest::KeepSession { .. }),
+                    stores,
+                ) {
+                    true => Ok(self.grant_session(session, is_host, stores)),
+                    false => Err(ClusterError::SessionEnded { session }),
+                }
+            }
+            ClusterRequest::GrantSpace(request) => self.grant_space(now_ms, request),
+            ClusterRequest::ReportReserved(shards) => {
+                self.grants.reserved.extend(shards);
+                Ok(ClusterReply::Done { epoch: self.map.epoch })
+            }
+            ClusterRequest::ReportLoss { id, session, text } => self.record_loss((id, caller), session, &text, stores),
             ClusterRequest::CloseSession { session } => {
+                self.grants.retain(|of| of != session);
                 self.sessions.close(session, stores);
                 Ok(ClusterReply::Done { epoch: self.map.epoch })
             }
@@ -302,6 +321,8 @@ impl Cluster {
             | ClusterRequest::Form { .. }
             | ClusterRequest::Join { .. }
             | ClusterRequest::HostStats
+            | ClusterRequest::Relay { .. }
+            | ClusterRequest::Relayed { .. }
             | ClusterRequest::KeyStatus
             | ClusterRequest::PrepareDrive { .. }
             | ClusterRequest::Redirect { .. }

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use forebay_env::{Batch, Kv, KvError};
-use forebay_types::{FsId, SessionId, StripeId};
+use forebay_types::{FsId, SessionId, StripeId, Uuid};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 
@@ -116,6 +117,22 @@ impl Cluster {
             self.sessions.mark_of_host(session, stores);
         }
         self.dedup_session(session).unwrap_or(ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS })
+    }
+
+    /// Records the event that a session's client has lost acknowledged work.
+    pub(crate) fn record_loss(
+        &mut self,
+        (id, caller): (Uuid, Caller),
+        session: SessionId,
+        text: &str,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        let of = self.sessions.get(session).ok_or(ClusterError::SessionEnded { session })?;
+        let (actor, text) =
+            (of.client.clone(), format!("node {} has lost work in filesystem '{}': {text}", of.client, of.fs));
+        let body = EventBody { category: EventCategory::Filesystem, severity: EventSeverity::Warning, actor, text };
+        let (body, organization) = (self.sign(caller, body), self.organization_of(caller));
+        Ok(ClusterReply::EventRecorded(self.events.append_for(organization, Some(id), body, stores)))
     }
 
     pub(crate) fn delete_fs(

@@ -32,6 +32,7 @@ mod drives;
 mod events;
 mod filesystems;
 mod form;
+mod grants;
 mod hosts;
 pub mod placement;
 mod rebuild;

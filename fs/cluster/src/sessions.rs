@@ -2,6 +2,9 @@
 //!
 //! A session ends permanently if it is not renewed for [`SESSION_TIMEOUT_MS`], and its id is never reused. The table is
 //! stored, so a restart of the cluster group ends no session: each one gets a full timeout.
+//!
+//! A mount's session is *kept*: after that time it only becomes *dormant*, so that its node can still return with its
+//! unsent work. A dormant session is in no list, and prevents nothing.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,11 @@ use crate::records::{Table, parse_number};
 /// A session ends after this many milliseconds without renewal. Clients renew at 1/3 of this interval.
 pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 
+/// A kept session ends after this many milliseconds without renewal.
+const DORMANT_TIMEOUT_MS: u64 = 2 * 3_600_000;
+
+/// Prefix of a record for each kept session, by id: one byte, which is 1 while it is dormant. Written from level 4 on.
+const KEPT_PREFIX: &[u8] = b"c/kept-session/";
 /// Key of the next session id.
 const NEXT_KEY: &[u8] = b"c/next-session";
 /// Prefix of an empty record for each session of a storage host, by id. Written from level 2 on.
@@ -36,6 +44,30 @@ struct Live {
     protocol: Option<u16>,
     /// Whether it is known to belong to a storage host.
     is_of_host: bool,
+    persistence: Persistence,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Persistence {
+    Plain,
+    Kept,
+    Dormant,
+}
+
+impl Live {
+    fn deadline_ms(&self) -> u64 {
+        self.renewed_ms + if self.persistence == Persistence::Dormant { DORMANT_TIMEOUT_MS } else { SESSION_TIMEOUT_MS }
+    }
+
+    fn set_persistence(&mut self, id: SessionId, persistence: Persistence, stores: &mut Batch) {
+        if std::mem::replace(&mut self.persistence, persistence) != persistence {
+            stores.put(kept_key(id), [u8::from(persistence == Persistence::Dormant)]);
+        }
+    }
+}
+
+fn kept_key(id: SessionId) -> Vec<u8> {
+    [KEPT_PREFIX, &id.0.to_be_bytes()[..]].concat()
 }
 
 fn of_host_key(id: SessionId) -> Vec<u8> {
@@ -55,7 +87,12 @@ impl Sessions {
         let mut live = BTreeMap::new();
         for (id, stored) in SESSIONS.load(kv, parse_number)? {
             let is_of_host = kv.get(&of_host_key(SessionId(id)))?.is_some();
-            live.insert(SessionId(id), Live { stored, renewed_ms: now_ms, protocol: None, is_of_host });
+            let persistence = match kv.get(&kept_key(SessionId(id)))?.as_deref() {
+                None => Persistence::Plain,
+                Some([1]) => Persistence::Dormant,
+                Some(_) => Persistence::Kept,
+            };
+            live.insert(SessionId(id), Live { stored, renewed_ms: now_ms, protocol: None, is_of_host, persistence });
         }
         Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
     }
@@ -72,24 +109,38 @@ impl Sessions {
         let stored = Stored { client, fs };
         stores.put(NEXT_KEY, self.next.to_be_bytes());
         SESSIONS.put(stores, &id.0.to_be_bytes(), &stored);
-        self.live.insert(id, Live { stored, renewed_ms: now_ms, protocol: None, is_of_host: false });
+        self.live.insert(
+            id,
+            Live { stored, renewed_ms: now_ms, protocol: None, is_of_host: false, persistence: Persistence::Plain },
+        );
         id
     }
 
-    /// Renews a session. Returns `false` if it has ended.
-    pub fn renew(&mut self, now_ms: u64, id: SessionId) -> bool {
-        match self.live.get_mut(&id) {
-            Some(session) => {
-                session.renewed_ms = now_ms;
-                true
-            }
-            None => false,
+    /// Renews a session, which with `keep` is kept from now on. Returns `false` if it has ended.
+    pub fn renew(&mut self, now_ms: u64, id: SessionId, keep: bool, stores: &mut Batch) -> bool {
+        let Some(session) = self.live.get_mut(&id) else { return false };
+        session.renewed_ms = now_ms;
+        if keep || session.persistence == Persistence::Dormant {
+            session.set_persistence(id, Persistence::Kept, stores);
         }
+        true
+    }
+
+    /// The record of a session that has not ended.
+    pub fn get(&self, id: SessionId) -> Option<&Stored> {
+        self.live.get(&id).map(|live| &live.stored)
+    }
+
+    fn active(&self) -> impl Iterator<Item = (&SessionId, &Live)> {
+        self.live.iter().filter(|(_, live)| live.persistence != Persistence::Dormant)
     }
 
     pub fn close(&mut self, id: SessionId, stores: &mut Batch) {
         let Some(closed) = self.live.remove(&id) else { return };
         SESSIONS.delete(stores, &id.0.to_be_bytes());
+        if closed.persistence != Persistence::Plain {
+            stores.delete(kept_key(id));
+        }
         if closed.is_of_host {
             stores.delete(of_host_key(id));
         }
@@ -110,8 +161,8 @@ impl Sessions {
 
     /// The client names of a filesystem's sessions, except those of storage hosts.
     pub fn clients_of<'a>(&'a self, fs: &'a str) -> impl Iterator<Item = &'a str> {
-        let of_clients = self.live.values().filter(move |live| live.stored.fs == fs && !live.is_of_host);
-        of_clients.map(|live| live.stored.client.as_str())
+        let of_clients = self.active().filter(move |(_, live)| live.stored.fs == fs && !live.is_of_host);
+        of_clients.map(|(_, live)| live.stored.client.as_str())
     }
 
     pub fn close_all_of(&mut self, fs: &str, stores: &mut Batch) {
@@ -127,7 +178,7 @@ impl Sessions {
 
     /// The clients that use the cluster key, except storage hosts, with their protocol versions as far as known.
     pub fn key_clients(&self) -> impl Iterator<Item = (&str, Option<u16>)> {
-        let all = self.live.iter().filter(|(id, live)| id.credential() == 0 && !live.is_of_host);
+        let all = self.active().filter(|(id, live)| id.credential() == 0 && !live.is_of_host);
         all.map(|(_, live)| (live.stored.client.as_str(), live.protocol))
     }
 
@@ -140,8 +191,13 @@ impl Sessions {
     }
 
     pub fn expire(&mut self, now_ms: u64, stores: &mut Batch) {
-        let silent = |session: &Live| now_ms.saturating_sub(session.renewed_ms) > SESSION_TIMEOUT_MS;
-        let ended: Vec<SessionId> = self.live.iter().filter(|(_, s)| silent(s)).map(|(id, _)| *id).collect();
+        let mut ended = Vec::new();
+        for (id, session) in self.live.iter_mut().filter(|(_, session)| now_ms > session.deadline_ms()) {
+            match session.persistence {
+                Persistence::Kept => session.set_persistence(*id, Persistence::Dormant, stores),
+                Persistence::Plain | Persistence::Dormant => ended.push(*id),
+            }
+        }
         ended.into_iter().for_each(|id| self.close(id, stores));
     }
 
@@ -163,8 +219,7 @@ impl Sessions {
     }
 
     pub fn list(&self, now_ms: u64) -> Vec<(SessionId, String, String, u64)> {
-        self.live
-            .iter()
+        self.active()
             .map(|(id, s)| (*id, s.stored.client.clone(), s.stored.fs.clone(), now_ms.saturating_sub(s.renewed_ms)))
             .collect()
     }
@@ -174,7 +229,7 @@ impl Sessions {
     }
 
     pub fn protocols(&self) -> Vec<(SessionId, u16)> {
-        self.live.iter().filter_map(|(id, session)| Some((*id, session.protocol?))).collect()
+        self.active().filter_map(|(id, session)| Some((*id, session.protocol?))).collect()
     }
 
     /// Moves every record to its versioned key.
@@ -183,6 +238,6 @@ impl Sessions {
     }
 
     pub fn next_deadline(&self) -> Option<u64> {
-        self.live.values().map(|session| session.renewed_ms + SESSION_TIMEOUT_MS + 1).min()
+        self.live.values().map(|session| session.deadline_ms() + 1).min()
     }
 }

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use forebay_types::{
     Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Timestamp, limits,
 };
+use forebay_wire::grant::Owners;
 use forebay_wire::meta::{
     CachedEntries, Delegated, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp,
 };
@@ -101,6 +102,11 @@ impl DelegatedTree {
         }
     }
 
+    /// Drops everything.
+    pub fn clear(&mut self) {
+        *self = Self::new(self.fs, self.session, self.keys.1, self.shard_count);
+    }
+
     /// Adds a delegated directory. If `delegated` has only the additions, the copy must still hold the
     /// [known](Self::known_names) entries that they are relative to.
     pub fn add_directory(&mut self, delegated: &Delegated) -> Result<InodeId, ShardError> {
@@ -145,6 +151,12 @@ impl DelegatedTree {
     /// The owners that an inode in the copy is charged to.
     pub fn owners(&self, ino: InodeId) -> impl Iterator<Item = Owner> {
         self.rows.record(ino).into_iter().flat_map(|inode| quota::owners_and_filesystem(inode))
+    }
+
+    /// The owners under which writes to a file in the copy are granted.
+    #[must_use]
+    pub fn grant_owners(&self, ino: InodeId) -> Option<Owners> {
+        self.rows.record(ino).map(|inode| quota::grant_owners(inode))
     }
 
     /// Whether the inode is in the copy and none of its owners is known to be short of quota budget.
@@ -379,7 +391,7 @@ impl DelegatedTree {
             ReadOp::ReadLink { ino } | ReadOp::Exclusive { ino, .. } => self.is_file(*ino),
             ReadOp::WriteLease { ino, .. } => self.is_file(*ino),
             ReadOp::Class { ino } => self.has_full_file(*ino),
-            ReadOp::Permissions { dir } => self.knows(*dir),
+            ReadOp::Permissions { dir: ino } | ReadOp::Charge { ino, .. } => self.knows(*ino),
             ReadOp::GetXattr { ino, .. } | ReadOp::ListXattr { ino } | ReadOp::Extents { ino, .. } => {
                 self.has_full_file(*ino)
             }
@@ -388,6 +400,7 @@ impl DelegatedTree {
             | ReadOp::Delegate { .. }
             | ReadOp::Quotas { .. }
             | ReadOp::OwnerUsage { .. }
+            | ReadOp::GrantQuota { .. }
             | ReadOp::Owners { .. }
             | ReadOp::Adopt { .. }
             | ReadOp::GetAttrs { .. }
@@ -559,11 +572,7 @@ impl DelegatedTree {
     }
 
     fn victim(&self, op: &MutateOp) -> Result<Option<InodeId>, ShardError> {
-        let (dir, name) = match op {
-            MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => (*parent, name),
-            MutateOp::Rename { new_parent, new_name, .. } => (*new_parent, new_name),
-            _ => return Ok(None),
-        };
+        let Some((dir, name)) = op.victim() else { return Ok(None) };
         Ok(self.dentry(dir, name)?.map(|dentry| dentry.ino))
     }
 

@@ -116,6 +116,11 @@ pub enum Input {
         /// Identifies the comparison.
         id: u64,
     },
+    /// Undoes [`Self::Join`] for a session that has long been silent, so that no later leader waits for it.
+    Leave {
+        /// The session.
+        session: SessionId,
+    },
 }
 
 impl Input {
@@ -138,6 +143,7 @@ impl Input {
             | Self::Displace { .. }
             | Self::Heard { .. } => Level::ONE,
             Self::Digest { .. } => Level::THREE,
+            Self::Leave { .. } => Level::FOUR,
         }
     }
 

@@ -21,6 +21,7 @@ pub(crate) mod share;
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{Errno, FsId, Owner, Space, limits};
+use forebay_wire::grant::Owners;
 use forebay_wire::meta::{Allowance, Budget, MetaError, MutateOp, OwnerUsage, QuotaChange};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,7 @@ pub(crate) fn enforced(op: &MutateOp) -> Enforce {
         MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. } => Enforce::Capacity,
         MutateOp::Create { content: Some(_), .. } => Enforce::Quotas,
         MutateOp::Logged { .. }
+        | MutateOp::Replay(_)
         | MutateOp::Commit { behind: true, .. }
         | MutateOp::CommitAll { .. }
         | MutateOp::Quota(_) => Enforce::No,
@@ -83,6 +85,11 @@ pub(crate) fn owners(inode: &Inode) -> impl Iterator<Item = Owner> {
     let all = [Some(Owner::User(attr.uid)), Some(Owner::Group(attr.gid)), inode.quota_dir.map(Owner::Directory)];
     let counts = !inode.is_part();
     all.into_iter().flatten().filter(move |_| counts)
+}
+
+/// The owners under which writes to a file are granted.
+pub(crate) fn grant_owners(inode: &Inode) -> Owners {
+    Owners { uid: inode.attr.uid, gid: inode.attr.gid, quota_dir: inode.quota_dir }
 }
 
 /// [`owners`], and the filesystem.

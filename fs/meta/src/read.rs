@@ -5,6 +5,7 @@ use forebay_env::{Key, Kv, Pair};
 use forebay_types::{
     ByteRange, Cred, Errno, Extent, FileKind, FsId, InodeId, Location, Owner, SessionId, Statfs, Timestamp, limits,
 };
+use forebay_wire::grant::Charge;
 use forebay_wire::meta::{CachedEntries, Delegated, DirEntry, MetaError, MetaReply, OpenedFile, ReadOp};
 
 use crate::data::extents;
@@ -113,6 +114,11 @@ impl Reader<'_> {
                 if has_extents(inode.attr.kind) { Ok(MetaReply::Attr(inode.attr)) } else { Err(Errno::Invalid.into()) }
             }
             ReadOp::Delegate { dir, known } => self.delegate(*dir, known.as_ref()),
+            ReadOp::Charge { ino, range } => {
+                let inode = self.inode(*ino)?;
+                let is_reserved = inode.reservation.overlap(ByteRange::new(range.offset, range.len)) == range.len;
+                Ok(MetaReply::Charge(Charge { owners: quota::grant_owners(&inode), parent: inode.parent, is_reserved }))
+            }
             ReadOp::QuotaDir { ino } => Ok(MetaReply::QuotaDir(self.inode(*ino)?.quota_dir)),
             ReadOp::Quotas { after, limit } => self.quotas(*after, *limit),
             ReadOp::Owners { after, limit } => self.owners(*after, *limit),
@@ -122,7 +128,7 @@ impl Reader<'_> {
                 usage.collect::<Result<_, _>>().map(MetaReply::OwnerUsage)
             }
             // The server handles these requests itself, from a snapshot where needed: see `fsck`.
-            ReadOp::Fsck(_) => Err(Errno::NotSupported.into()),
+            ReadOp::Fsck(_) | ReadOp::GrantQuota { .. } => Err(Errno::NotSupported.into()),
             ReadOp::Register { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
             ReadOp::Adopt { inodes } => self.acquirable(inodes),

@@ -106,13 +106,13 @@ pub(crate) fn once(
     }
 }
 
-/// Records that a session may hold leases from now on. Fails if it has ended.
-pub(crate) fn join(tx: &mut Tx<'_>, id: SessionId) -> Result<MetaReply, Fault> {
+/// Records whether a session may hold leases from now on. Fails if it has ended.
+pub(crate) fn set_joined(tx: &mut Tx<'_>, id: SessionId, joined: bool) -> Result<MetaReply, Fault> {
     let mut session = load(tx, id)?;
     if session.ended {
         return Err(MetaError::SessionEnded(id).into());
     }
-    session.joined = true;
+    session.joined = joined;
     tx.put(tx.keys.session(id), &session);
     Ok(MetaReply::Done)
 }

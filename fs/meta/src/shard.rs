@@ -2,7 +2,9 @@
 
 use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId};
+use forebay_wire::meta::{
+    LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId,
+};
 
 use crate::data::placement::Placement;
 use crate::data::receipt::ReceiptKey;
@@ -152,6 +154,7 @@ impl<K: Kv> Shard<K> {
             Input::Reap { fs, ino } if opens.is_open(*fs, *ino) => return Err(MetaError::Busy),
             Input::Split { .. } => entry.split_above = Some(self.config.split_above),
             Input::Join { .. }
+            | Input::Leave { .. }
             | Input::Digest { .. }
             | Input::Answer { .. }
             | Input::Reap { .. }
@@ -179,14 +182,10 @@ impl<K: Kv> Shard<K> {
         let (fs, session) = (mutation.fs, mutation.id.session);
         let victim = match &mut mutation.op {
             MutateOp::Logged { ops } => {
-                for logged in ops {
-                    if let MutateOp::Commit { receipts, .. } | MutateOp::CommitAll { receipts, .. } = &mut logged.op {
-                        receipts.retain(|receipt| self.config.receipt_key.check_receipt(receipt));
-                    }
-                    let Some((parent, name)) = victim(&logged.op) else { continue };
-                    entry.closed.extend(self.closed(fs, (parent, name), opens, entry.now)?);
-                }
-                None
+                return ops.iter_mut().try_for_each(|it| self.prepare_logged(fs, it, opens, entry));
+            }
+            MutateOp::Replay(replay) => {
+                return replay.ops.iter_mut().try_for_each(|it| self.prepare_logged(fs, &mut it.logged, opens, entry));
             }
             MutateOp::AllocateStripes { count, class } | MutateOp::AllocateTaggedStripes { count, class } => {
                 let count = (*count).min(forebay_types::limits::STRIPES_PER_ALLOCATION);
@@ -215,9 +214,25 @@ impl<K: Kv> Shard<K> {
                 entry.held = opens.holds(fs, session, *ino);
                 None
             }
-            op => victim(op),
+            op => op.victim(),
         };
         if let Some(victim) = victim {
+            entry.closed.extend(self.closed(fs, victim, opens, entry.now)?);
+        }
+        Ok(())
+    }
+
+    fn prepare_logged(
+        &self,
+        fs: FsId,
+        logged: &mut LoggedOp,
+        opens: &OpenTable,
+        entry: &mut Entry,
+    ) -> Result<(), MetaError> {
+        if let MutateOp::Commit { receipts, .. } | MutateOp::CommitAll { receipts, .. } = &mut logged.op {
+            receipts.retain(|receipt| self.config.receipt_key.check_receipt(receipt));
+        }
+        if let Some(victim) = logged.op.victim() {
             entry.closed.extend(self.closed(fs, victim, opens, entry.now)?);
         }
         Ok(())
@@ -519,15 +534,6 @@ impl<K: Kv> Export<K> {
     }
 }
 
-/// The name that a mutation removes or replaces.
-fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
-    match op {
-        MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => Some((*parent, name)),
-        MutateOp::Rename { new_parent, new_name, .. } => Some((*new_parent, new_name)),
-        _ => None,
-    }
-}
-
 fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> {
     tx.snapshots.admit(&entry.input)?;
     let before = tx.savepoint();
@@ -557,7 +563,8 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Mended { chunks } => slots::mark_repaired(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Lost { chunks } => slots::lost(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Packed { fs, ino, version } => ragged::packed(tx, *fs, *ino, *version).map(Some),
-        Input::Join { session } => session::join(tx, *session).map(Some),
+        Input::Join { session } => session::set_joined(tx, *session, true).map(Some),
+        Input::Leave { session } => session::set_joined(tx, *session, false).map(Some),
         Input::Displace { sessions, number } => session::displace(tx, sessions, *number).map(Some),
         Input::Heard { session, number } => session::heard(tx, *session, *number).map(Some),
         Input::Split { fs, .. } if tx.snapshots.pause(*fs).is_some() => Err(MetaError::Busy.into()),

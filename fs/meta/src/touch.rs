@@ -8,13 +8,16 @@ use forebay_wire::meta::{MutateOp, PeerAction, ReadOp};
 /// The inode that a read names and whose state its reply reveals.
 #[must_use]
 pub fn revealed_inode(op: &ReadOp) -> Option<InodeId> {
-    op.inode().filter(|_| !matches!(op, ReadOp::Close { .. } | ReadOp::Class { .. }))
+    op.inode().filter(|_| !matches!(op, ReadOp::Close { .. } | ReadOp::Class { .. } | ReadOp::Charge { .. }))
 }
 
 /// Whether a mutation only commits written data, and so does not wait for range leases.
 #[must_use]
 pub fn is_commit(op: &MutateOp) -> bool {
-    matches!(op, MutateOp::Commit { .. } | MutateOp::CommitAll { .. })
+    match op {
+        MutateOp::Replay(replay) => replay.ops.iter().all(|it| is_commit(&it.logged.op)),
+        op => matches!(op, MutateOp::Commit { .. } | MutateOp::CommitAll { .. }),
+    }
 }
 
 /// The inodes on which a mutation conflicts with another session's write-back or delegation.
@@ -31,6 +34,7 @@ pub fn written(op: &MutateOp) -> Vec<InodeId> {
             all.dedup();
             all
         }
+        MutateOp::Replay(replay) => Vec::from_iter(BTreeSet::from_iter(replay.ops.iter().flat_map(|it| it.inodes()))),
         op => op.inodes(),
     }
 }

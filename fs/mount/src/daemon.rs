@@ -243,6 +243,9 @@ async fn serve(
         tokio::spawn(listener.serve(Arc::new(service)))
     });
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
+    if request.options.hard {
+        cluster.wait_through_outages();
+    }
     ready();
     let accounting = session.traffic.accounting.get().cloned();
     if let Some(address) = request.options.metrics {

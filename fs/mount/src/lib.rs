@@ -25,6 +25,7 @@ pub mod fuse;
 pub mod guard;
 mod io_limit;
 pub mod launch;
+mod losses;
 mod metrics;
 pub mod mounts;
 pub mod node;

@@ -114,6 +114,8 @@ pub struct MountOptions {
     pub blkdev: bool,
     /// `timeo=SECONDS`: how long an operation is retried before it fails.
     pub timeout: Duration,
+    /// `hard`: calls wait for hosts that do not answer, without a time limit.
+    pub hard: bool,
     /// `key=FILE`.
     pub key: PathBuf,
     /// `node_socket=PATH`; `None` for `node_socket=none`.
@@ -164,6 +166,7 @@ impl Default for MountOptions {
             export: false,
             blkdev: false,
             timeout: DEFAULT_TIMEOUT,
+            hard: false,
             key: DEFAULT_KEY.into(),
             node_socket: Some(DEFAULT_SOCKET.into()),
             is_socket_named: false,
@@ -256,6 +259,8 @@ impl MountOptions {
             "nodiratime" => self.no_dir_atime = true,
             "sync" => self.sync = true,
             "async" => self.sync = false,
+            "hard" => self.hard = true,
+            "soft" => self.hard = false,
             "export" => self.export = true,
             "blkdev" => self.blkdev = true,
             other => return IGNORED.contains(&other) || other.starts_with("x-"),
@@ -323,7 +328,7 @@ fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
 }
 
 fn unknown(option: &str) -> MountError {
-    let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
+    let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, hard, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, \
               datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \

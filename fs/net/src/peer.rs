@@ -3,6 +3,8 @@
 //! Callers that find no connection share one connection attempt. Each waits at most until its own deadline, and the
 //! attempt continues without it. After a failed attempt, calls fail at once for a short backoff period.
 
+mod relay;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -36,6 +38,8 @@ struct Shared {
     lanes: Vec<Lane>,
     turn: AtomicUsize,
     route: Arc<Route>,
+    /// The host that passes requests on while this one cannot be reached.
+    relay: Mutex<Weak<Shared>>,
 }
 
 #[derive(Debug)]
@@ -59,7 +63,8 @@ impl Peer {
     pub(crate) fn new(connector: Connector, address: String, lanes: usize) -> Self {
         let lanes = (0..lanes.max(1)).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
         let route = Route::new(connector.clone(), address.clone());
-        Self { shared: Arc::new(Shared { connector, address, lanes, turn: AtomicUsize::new(0), route }) }
+        let (turn, relay) = (AtomicUsize::new(0), Mutex::default());
+        Self { shared: Arc::new(Shared { connector, address, lanes, turn, route, relay }) }
     }
 
     pub(crate) fn route(&self) -> &Arc<Route> {
@@ -99,8 +104,22 @@ impl Peer {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
+        match self.relay() {
+            Some(relay) => Box::pin(self.call_through(&relay, service, body, payload, deadline)).await,
+            None => self.call_on((self.lane(service), needs), service, body, payload, deadline).await,
+        }
+    }
+
+    async fn call_on(
+        &self,
+        (lane, needs): (usize, u16),
+        service: Service,
+        body: Vec<u8>,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
         let until = Instant::now() + deadline;
-        let connection = self.connection_within(self.lane(service), deadline).await?;
+        let connection = self.connection_within(lane, deadline).await?;
         connection.require(needs)?;
         connection.call(service, body, payload, until.saturating_duration_since(Instant::now())).await
     }
@@ -118,7 +137,7 @@ impl Peer {
         let (until, sent_bytes) = (Instant::now() + deadline, payload.len());
         let transport = self.shared.connector.transport();
         // An oversized request goes to the TCP path, which rejects it.
-        let attempt = if sent_bytes.max(reply_bytes) <= PAYLOAD_MAX_BYTES {
+        let attempt = if sent_bytes.max(reply_bytes) <= PAYLOAD_MAX_BYTES && self.relay().is_none() {
             self.shared.route.call(&body, &payload, reply_bytes, until).await
         } else {
             Attempt::NotSent

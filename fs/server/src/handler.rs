@@ -39,7 +39,7 @@ impl Handler for Inner {
         self.counters.asked(service, peer.role, body.len() + payload.len());
         // The rare services have large futures. Unboxed, they would be allocated and copied for every request.
         let (answer, payload) = match service {
-            Service::Cluster => (Box::pin(self.cluster(peer, &body)).await, Bytes::new()),
+            Service::Cluster => Box::pin(self.cluster(peer, &body, payload, deadline)).await,
             Service::Meta => (self.meta(peer, &body, deadline).await, Bytes::new()),
             Service::Chunk => self.chunk(peer, &body, payload).await,
             Service::Tier => (Box::pin(self.tier(peer, &body)).await, Bytes::new()),
@@ -85,15 +85,21 @@ impl Inner {
         format!("this request is unsupported by host {} ({error}): upgrade that host", self.config.name)
     }
 
-    async fn cluster(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
+    async fn cluster(&self, peer: &PeerInfo, body: &[u8], payload: Bytes, deadline: Duration) -> (Vec<u8>, Bytes) {
         let reply = match forebay_wire::decode::<ClusterRequest>(body) {
+            Ok(ClusterRequest::Relay { to, request }) => {
+                return self.relay(peer, (&to, request), payload, deadline).await;
+            }
+            Ok(ClusterRequest::Relayed { origin, request }) if caller(peer) == Caller::Host => {
+                return self.serve_relayed(peer, (origin, request), payload, deadline).await;
+            }
             Ok(request) if peer.credential.is_some() => {
                 self.answer_credential(peer, request).await.unwrap_or_else(ClusterReply::Error)
             }
             Ok(request) => self.answer_cluster(peer, request).await,
             Err(error) => ClusterReply::Error(ClusterError::Invalid { reason: self.unsupported(&error) }),
         };
-        forebay_wire::encode(&reply)
+        (forebay_wire::encode(&reply), Bytes::new())
     }
 
     async fn answer_credential(&self, peer: &PeerInfo, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {

@@ -405,6 +405,7 @@ impl Inner {
     ) {
         let mut tasks = self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         tasks.spawn(member.clone().beat());
+        tasks.spawn(member.clone().report_reserved());
         tasks.spawn(member.clone().follow_level());
         tasks.spawn(member.clone().follow_keys());
         tasks.spawn(member.clone().collect_garbage());

@@ -25,6 +25,7 @@ mod metadata;
 mod monitoring;
 mod packer;
 mod rebuild;
+mod relay;
 mod scrub;
 mod tiering;
 

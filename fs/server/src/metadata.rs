@@ -4,6 +4,7 @@
 //! served from applied state, by the shard leader only ([`lead`]). Neither is answered while another session may still
 //! cache conflicting state ([`leases`]). [`calls`] orders these steps, and [`locks`] keeps applications' file locks.
 
+mod absences;
 mod admission;
 mod backup_rounds;
 mod calls;

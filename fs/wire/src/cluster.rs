@@ -5,6 +5,7 @@
 
 mod heartbeat;
 
+use bytes::Bytes;
 use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +16,12 @@ use crate::access::{
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
 use crate::event::{EventBody, EventPage, EventQuery};
+use crate::grant::{SpaceGrant, SpaceRequest};
 use crate::keys::KeyStatus;
 use crate::level::{HostLevel, Level, LevelStatus};
 use crate::map::{ClusterMap, Settings};
 use crate::recovery::{RecoveryStep, StoredReplica};
+use crate::relay::{Enclosed, Origin};
 use crate::report::HostReport;
 use crate::scrub::ScrubStatus;
 use crate::snapshot::{SnapshotAdmin, SnapshotCatalog, SnapshotNote};
@@ -203,6 +206,39 @@ pub enum ClusterRequest {
     ReportDeduplicated(Vec<(u64, u64)>),
     /// Get those bytes for rows that [`Self::Activity`] has returned. Returns [`ClusterReply::Deduplicated`].
     Deduplicated(Vec<u64>),
+    /// [`Self::RenewSession`] of a session that outlasts an outage: without renewal it becomes dormant, and ends only
+    /// hours later.
+    KeepSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Request or return space on the drives. Returns [`ClusterReply::SpaceGrant`].
+    GrantSpace(SpaceRequest),
+    /// A host reports the unwritten bytes that `fallocate` has reserved in each shard that it leads.
+    ReportReserved(Vec<(ShardId, u64)>),
+    /// Record the event that a client has lost acknowledged work.
+    ReportLoss {
+        /// Makes a repeated request harmless.
+        id: Uuid,
+        /// The client's session.
+        session: SessionId,
+        /// What was lost.
+        text: String,
+    },
+    /// Pass a client's request on to another host. Returns [`ClusterReply::Relayed`].
+    Relay {
+        /// That host's address in the map.
+        to: String,
+        /// The request.
+        request: Enclosed,
+    },
+    /// A request that another host has passed on. Returns [`ClusterReply::Relayed`].
+    Relayed {
+        /// Its sender.
+        origin: Origin,
+        /// The request.
+        request: Enclosed,
+    },
 }
 
 /// An administrative change to the cluster.
@@ -488,6 +524,10 @@ pub enum ClusterReply {
     },
     /// The ids of those requested rows in which deduplication has saved bytes, each with the bytes.
     Deduplicated(Vec<(u64, u64)>),
+    /// Space on the drives.
+    SpaceGrant(SpaceGrant),
+    /// The encoded reply to a relayed request.
+    Relayed(Bytes),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

@@ -26,6 +26,8 @@ pub const V18: u16 = 18;
 pub const V19: u16 = 19;
 /// The version of release 0.3.0.
 pub const V20: u16 = 20;
+/// The version of release 0.4.0.
+pub const V21: u16 = 21;
 /// The oldest version that this program speaks.
 pub const OLDEST_VERSION: u16 = V18;
 
@@ -80,6 +82,8 @@ impl Request for ClusterRequest {
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => V20,
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => V20,
             Self::ReportDeduplicated(_) | Self::Deduplicated(_) => V20,
+            Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => V21,
+            Self::Relay { .. } | Self::Relayed { .. } => V21,
         }
     }
 }
@@ -168,6 +172,7 @@ impl Request for ReadOp {
             Self::WriteLease { .. } | Self::Class { .. } => V19,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
             Self::Permissions { .. } | Self::ReadSorted { .. } | Self::Dedup(_) => V20,
+            Self::Charge { .. } | Self::GrantQuota { .. } => V21,
         }
     }
 }
@@ -214,6 +219,7 @@ impl Request for MutateOp {
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => V20,
+            Self::Replay(_) => V21,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }

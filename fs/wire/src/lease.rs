@@ -13,6 +13,10 @@ use crate::meta::MetaRequest;
 /// No inode number has this bit.
 const PERMISSIONS_BIT: u64 = 1 << 63;
 
+/// No lease has this key. Its revocation takes back the unused part of all a session's [quota grants](crate::grant) on
+/// the shard.
+pub const QUOTA_GRANTS: InodeId = InodeId(PERMISSIONS_BIT);
+
 /// The key of the *permissions lease* of a directory, which covers its owner, mode, ACLs and link count. Creating and
 /// removing files does not revoke it. It is granted, revoked and released like a shared lease on an inode of this number.
 #[must_use]

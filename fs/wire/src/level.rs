@@ -26,8 +26,10 @@ impl Level {
     pub const TWO: Self = Self(2);
     /// The level of release 0.3.0.
     pub const THREE: Self = Self(3);
+    /// The level of release 0.4.0.
+    pub const FOUR: Self = Self(4);
     /// The highest level that this program supports, and the level of a new cluster.
-    pub const NEWEST: Self = Self::THREE;
+    pub const NEWEST: Self = Self::FOUR;
 
     /// The highest level of a program whose newest protocol version is `version`.
     #[must_use]
@@ -35,7 +37,8 @@ impl Level {
         match version {
             ..=18 => Self::ONE,
             19 => Self::TWO,
-            _ => Self::THREE,
+            20 => Self::THREE,
+            _ => Self::FOUR,
         }
     }
 
@@ -125,11 +128,16 @@ impl ClusterRequest {
             | Self::HostReport
             | Self::FullScrub
             | Self::Recover(_)
+            | Self::Relay { .. }
+            | Self::Relayed { .. }
             | Self::HostLevel
             | Self::PrepareLevel(_) => Level::ONE,
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => Level::THREE,
+            Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => {
+                Level::FOUR
+            }
         }
     }
 }
@@ -195,6 +203,7 @@ impl MutateOp {
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => Level::THREE,
+            Self::Replay(_) => Level::FOUR,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }

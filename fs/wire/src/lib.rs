@@ -20,6 +20,7 @@ pub mod compat;
 pub mod dataset;
 pub mod event;
 pub mod frame;
+pub mod grant;
 pub mod keys;
 pub mod lease;
 pub mod level;
@@ -30,6 +31,7 @@ pub mod metrics;
 pub mod node;
 pub mod raft;
 pub mod recovery;
+pub mod relay;
 pub mod report;
 pub mod scrub;
 pub mod snapshot;
@@ -43,7 +45,7 @@ pub mod workspace;
 pub mod xattr;
 
 /// The newest version of the network protocol. A connection to an older program has an older one: see [`compat`].
-pub const VERSION: u16 = 20;
+pub const VERSION: u16 = 21;
 
 /// A body that could not be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

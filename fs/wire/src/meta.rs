@@ -11,6 +11,7 @@ mod mutate;
 mod peer;
 mod quota;
 mod read;
+mod replay;
 mod reply;
 mod snapshot;
 pub mod split;
@@ -29,6 +30,7 @@ pub use mutate::{
 pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
 pub use read::{CachedEntries, LeaseReclaim, LocksHeld, OpenInode, ReadOp};
+pub use replay::{Named, Overlap, Replay, ReplayedOp};
 pub use reply::{Delegated, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile, SortedEntry};
 pub use snapshot::{HeldSpace, Pause, SnapshotInode, SnapshotOp, SnapshotRead, SnapshotReply};
 pub use split::{Layout, MovedName, PartFacts};

@@ -359,6 +359,9 @@ pub struct PathReport {
     /// Why the job's data could not be stored when it closed a file, if that has happened.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub close_error: Option<String>,
+    /// The acknowledged work that the node has lost in the job, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<String>,
 }
 
 impl PathReport {

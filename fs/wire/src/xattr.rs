@@ -17,6 +17,10 @@ pub const RESTORED: &str = "trusted.forebay.restored";
 pub const RESERVED_BYTES: &str = "trusted.forebay.reserved-bytes";
 /// On a scratch directory whose quota is reserved for it. Its value is `1`.
 pub const RESERVATION: &str = "trusted.forebay.reservation";
+/// On a file that has lost acknowledged writes. No delivery takes it until its owner removes the attribute.
+pub const INCOMPLETE: &str = "user.forebay.incomplete";
+/// Why such a file is not delivered, after its path.
+pub const INCOMPLETE_REASON: &str = "has lost writes ('setfattr -x user.forebay.incomplete' accepts it as it is)";
 
 /// Whether an attribute holds Forebay's own state.
 #[must_use]

@@ -120,9 +120,9 @@ fn a_job_that_ran_entirely_unobserved_keeps_its_scratch() {
 fn path_totals_span_attempts_and_restarts() {
     let mut world = ready_world(SCRIPT);
     let report = |fuse_bytes, unused: &[(&str, &str)]| PathReport {
-        close_error: None,
         bytes: PathBytes { fuse_bytes, rdma_bytes: 1, ..PathBytes::default() },
         unused: unused.iter().map(|(path, why)| ((*path).to_owned(), (*why).to_owned())).collect(),
+        ..PathReport::default()
     };
     world.start(7);
     world.paths.insert("0".into(), report(1024, &[("channel", "not\nloaded")]));
@@ -140,6 +140,20 @@ fn path_totals_span_attempts_and_restarts() {
     });
     assert_eq!(serde_json::to_value(&report).unwrap()["paths"], expected);
     assert!(report.text.contains("3.0K by FUSE") && report.text.contains("not used: not\\nloaded"), "{}", report.text);
+}
+
+#[test]
+fn a_loss_in_an_earlier_attempt_parks_the_outputs() {
+let mut world = ready_world(SCRIPT);
+world.start(7);
+world.paths.insert("0".into(), PathReport { loss: Some("/job/7/work/state".into()), ..PathReport::default() });
+world.requeue(7);
+world.settle();
+world.start(7);
+world.end(7, SlurmState::Completed);
+world.settle();
+let text = world.core.report(world.core.find(7).unwrap(), world.now).text;
+assert!(text.contains("E-OUT-INCOMPLETE") && text.contains("/job/7/work/state"), "{text}");
 }
 
 #[test]

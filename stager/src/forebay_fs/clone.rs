@@ -237,6 +237,9 @@ impl Cloner<'_> {
             let to = self.fs.mover().import(dir, name, 0o600, content).await?.attr.ino;
             self.data(&from, to).await?;
             let now = self.fs.getattr(from.ino).await?;
+            if self.fs.is_incomplete(&now).await? {
+                return Err(not_copyable(shown(trail), forebay_wire::xattr::INCOMPLETE_REASON));
+            }
             // A log that keeps growing is taken as far as it had come.
             let has_grown = tries == TRIES && now.size > from.size && now.truncations == from.truncations;
             if has_grown || (now.size, now.mtime) == (from.size, from.mtime) {

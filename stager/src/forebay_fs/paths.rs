@@ -13,15 +13,16 @@ use crate::fs::{CONTROL, JOBS};
 /// Maximum number of bytes read from one report.
 const REPORT_MAX_BYTES: u32 = 64 << 10;
 
-/// Sums the reports in each directory of marks of a job. A report that cannot be read is left out.
+/// Sums the reports in each directory of marks of a job. A report that does not parse is left out.
 pub(super) async fn read(calls: &Calls, job: u32) -> Result<BTreeMap<String, PathReport>, ClientError> {
     let mut sums = BTreeMap::new();
     let Some(nodes) = calls.find(&format!("{JOBS}/{job}/{CONTROL}/nodes")).await? else { return Ok(sums) };
     for marks in calls.fs.list(&Cred::ROOT, nodes.ino).await? {
         let entries = calls.fs.list(&Cred::ROOT, marks.ino).await?;
         for file in entries.iter().filter(|entry| entry.name.ends_with(b".paths")) {
-            let content = calls.fs.read_all(file.ino, REPORT_MAX_BYTES).await;
-            let Some(report) = content.ok().and_then(|json| serde_json::from_slice::<PathReport>(&json).ok()) else {
+            // A report can tell of lost work, so a failed read must not count as no report.
+            let json = calls.fs.read_all(file.ino, REPORT_MAX_BYTES).await?;
+            let Ok(report) = serde_json::from_slice::<PathReport>(&json) else {
                 tracing::info!(job, file = %String::from_utf8_lossy(&file.name), "a node's path report is unreadable");
                 continue;
             };

@@ -15,11 +15,14 @@ pub const HOST_OUTAGE: &[&str] = &[
 /// The cluster ends sessions, and their daemons open new ones.
 pub const ENDED_SESSIONS: &[&str] = &["opened a new session", "session has ended;"];
 
-/// A client is stopped or cut off until its leases and its session end.
+/// A client is stopped or cut off. Work is delayed, and none is lost.
+pub const CLIENT_PAUSE: &[&str] = &["released a lease before", "write-back failed, will be tried again", "cannot send the operation log; will retry"];
+
+/// A client is stopped or cut off, and other nodes take its locks or change its files.
 pub const CLIENT_OUTAGE: &[&str] = &[
     "opened a new session",
     "this client's session has ended because it was unreachable",
-    "an application lost a file lock",
+    "an application lost a file lock", "that conflict with another node's changes",
     "lost a lease with unflushed data",
     "released a lease before",
     "write-back failed, will be tried again",

@@ -1,5 +1,7 @@
 //! Features combined on real processes: none of them may lose, change or expose another's data.
 
+mod full;
+mod outages;
 mod last_copy;
 mod mappings;
 mod model;

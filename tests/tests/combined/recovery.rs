@@ -11,7 +11,7 @@ use crate::scenario::{run, run_on, small, start};
 const RECOVERY: &str = "a recovery starts a new group from this replica";
 
 #[test]
-fn mount_works_again_after_its_session_has_ended() {
+fn a_long_pause_keeps_locks_and_open_files_and_blocks_no_restore() {
     let at = start();
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);
     at.lab.expect_logged(&["the filesystem was deleted or restored"]);
@@ -25,7 +25,7 @@ fb fs snapshot create restored empty
 mount_fs restored /mnt/restored
 noise /mnt/restored/file 1K
 python3 - <<'END' &
-import errno, fcntl, os, time
+import fcntl, os, time
 os.chdir("/run/lab/shared")
 reader, locked = os.open("/mnt/forebay/file", os.O_RDONLY), os.open("/mnt/forebay/locked", os.O_CREAT | os.O_WRONLY)
 writer = os.open("/mnt/forebay/open", os.O_CREAT | os.O_WRONLY)
@@ -35,9 +35,7 @@ open("ready", "w").close()
 while not os.path.exists("resumed"): time.sleep(0.1)
 assert os.read(reader, 4 << 20) == open("want", "rb").read()
 os.write(writer, b" second"), os.fsync(writer)
-try: os.write(locked, b"late")
-except OSError as error: assert error.errno == errno.EIO
-else: assert False, "a write under a lost lock"
+os.write(locked, b"late"), os.fsync(locked)
 END
 holder=$!
 within 20 test -e $T/ready
@@ -47,7 +45,7 @@ within 90 has_no_sessions
 within 30 fb fs snapshot restore restored empty --yes
 pkill -CONT -x forebay-client
 cmp $T/want $M/file
-flock -n $M/locked true
+if flock -n $M/locked true; then fail "the lock is free"; fi
 touch $T/resumed
 wait $holder
 mkdir $M/dir

@@ -77,7 +77,7 @@ fn a_node_that_was_cut_off_cannot_write_after_another_has_attached() {
     wait::until_true("the lock is free", SOON, || script::run(&at.cluster, at.client(1), &take_over, SOON).is_ok())
         .unwrap();
     with_images(&at, 1, "cmp $T/data $D/first; cp $T/data $D/second; sync -f $D");
-    let write = "refused 'error|Read-only' dd if=$T/data of=$D/late bs=1M conv=fsync; inside umount";
+    let write = "fstrim $D || true; refused 'error|Read-only' dd if=$T/data of=$D/late bs=1M conv=fsync; inside umount";
     with_images(&at, 0, &format!("kill -CONT {client}; {write}"));
     with_images(
         &at,

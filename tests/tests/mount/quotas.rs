@@ -34,7 +34,7 @@ fn try_it(at: &Mounted, place: usize, script: &str) -> String {
 }
 
 #[test]
-fn no_other_call_takes_the_quota_error_of_a_writer() {
+fn no_other_call_drops_the_bytes_that_fitted_into_a_quota() {
     let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     done(&at, &["set", at.cluster.filesystem(), "--user", "alice", "--hard-limit", "4MiB"]);
     let calls = [
@@ -49,10 +49,10 @@ fn no_other_call_takes_the_quota_error_of_a_writer() {
         "os.fsync(os.open('f', os.O_RDONLY))",
     ];
     for call in calls {
-        let write = "f = os.open('f', os.O_WRONLY | os.O_CREAT); os.write(f, os.urandom(5 << 20))";
-        let program = format!("import os\n{write}\ntry: {call}\nexcept OSError: pass\nos.close(f)");
-        let said = try_it(&at, 0, &format!("rm -f f g; python3 -c \"{program}\""));
-        assert!(said.contains("Disk quota exceeded"), "{call}: {said}");
+        let write = "f, data = os.open('f', os.O_WRONLY | os.O_CREAT), os.urandom(5 << 20); n = os.write(f, data)";
+let check = "os.fsync(f); os.close(f); print(0 < n <= 4 << 20, open('f', 'rb').read(n) == data[:n])";
+let program = format!("import os\n{write}\ntry: {call}\nexcept OSError: pass\n{check}");
+assert_eq!(try_it(&at, 0, &format!("rm -f f g; python3 -c \"{program}\"")), "True True\n", "{call}");
     }
 }
 
@@ -66,9 +66,11 @@ def write_all(rest):
 try:
     for _ in range((200 << 20) // size): write_all(memoryview(data))
 except OSError: failed.append('write')
+written = os.lseek(f, 0, os.SEEK_CUR)
 for name, call in ('fsync', os.fsync), ('close', os.close):
     try: call(f)
     except OSError: failed.append(name)
+assert os.path.getsize('f') == written
 print(*failed)
 "#;
 
@@ -79,7 +81,7 @@ fn the_quota_error_of_a_large_write_reaches_the_program() {
     done(&at, &["set", at.cluster.filesystem(), "--user", "alice", "--hard-limit", "4MiB"]);
     for (flags, size) in [("0", 200 << 20), ("0", 4 << 20), ("0", 1_000_000), ("os.O_APPEND", 200 << 20)] {
         let said = try_it(&at, 0, &format!("rm -f f; python3 - {flags} {size} <<'END'{WRITE_ON}END\n"));
-        assert_eq!(said.trim(), "write fsync", "writes of {size} bytes with flags {flags}");
+        assert_eq!(said.trim(), "write", "writes of {size} bytes with flags {flags}");
     }
 }
 

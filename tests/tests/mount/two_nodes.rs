@@ -385,8 +385,7 @@ fn stalled_client_loses_its_lease_and_dirty_data() {
     .unwrap();
     still.does("pwrite f 0 late");
     at.lab.expect_logged(&[
-        "lost a lease with unflushed data",
-        "write-back failed*this client was unreachable until its lease expired",
+        "dropped writes that conflict with another node's changes",
         "request failed op=\"Fsync\"*this client was unreachable until its lease expired",
     ]);
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
@@ -407,9 +406,9 @@ fn stalled_client_loses_its_lease_and_dirty_data() {
     assert_eq!(other.asks("pread f 0 100"), "more");
 }
 
-/// The same for a delegated directory: the unsynced tail of its operations is lost, and the next `fsync` reports that.
+/// The same for a delegated directory: only the name that another node has taken is lost, and `fsync` reports that.
 #[test]
-fn stalled_client_loses_unsynced_directory_operations() {
+fn stalled_client_loses_only_conflicting_directory_operations() {
     let at = start();
     let (mut still, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     let shell = |place, script: &str| at.client(place).shell(&User::root(), &format!("cd /mnt/forebay; {script}"));
@@ -418,23 +417,24 @@ fn stalled_client_loses_unsynced_directory_operations() {
     still.does("pwrite kept 0 kept");
     still.does("fsync kept");
     at.lab.expect_logged(&[
-        "lost a delegation with unsent operations",
-        "lost a lease with unflushed data",
+        "dropped operations that conflict with another node's changes",
         "request failed op=*this client was unreachable until its lease expired",
     ]);
-    still.does("open late d/late O_CREAT|O_RDWR");
+    still.does("open late d/other O_CREAT|O_RDWR");
+still.does("open replayed d/replayed O_CREAT|O_RDWR");
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
     let since = Instant::now();
     other.does("open other d/other O_CREAT|O_RDWR");
     assert!(since.elapsed() < LEASE, "{:?}", since.elapsed());
     at.client(0).shell(&User::root(), "pkill -CONT -x forebay-client").unwrap();
-    assert_eq!(still.asks("fsync late"), "EIO");
+    still.does("fsync replayed");
+assert_eq!(still.asks("fsync late"), "EIO");
     wait::until("both see the same", SOON, || {
         let seen = shell(0, "ls d")?;
-        Ok(if seen == "kept\nother\n" { wait::Seen::Yes(()) } else { wait::Seen::NotYet(seen) })
+        Ok(if seen == "kept\nother\nreplayed\n" { wait::Seen::Yes(()) } else { wait::Seen::NotYet(seen) })
     })
     .unwrap();
-    assert_eq!(shell(1, "ls d").unwrap(), "kept\nother\n");
+    assert_eq!(shell(1, "ls d").unwrap(), "kept\nother\nreplayed\n");
     assert_eq!(other.asks("open again d/kept O_RDONLY"), "ok");
     assert_eq!(other.asks("pread again 0 100"), "kept");
     // The client then works normally again.

@@ -20,8 +20,8 @@ const POLL: Duration = Duration::from_millis(200);
 /// Where the nodes see the old programs, below `/run/lab`.
 const RELEASE: &str = "release";
 /// The cluster level and protocol version of this build.
-const NEWEST_LEVEL: u32 = 3;
-const NEWEST_PROTOCOL: u16 = 20;
+const NEWEST_LEVEL: u32 = 4;
+const NEWEST_PROTOCOL: u16 = 21;
 /// With 3+1 and three metadata replicas, these can spare one host and not two.
 const HOSTS: [&str; 4] = ["s1", "s2", "s3", "s4"];
 

@@ -22,7 +22,8 @@ impl DelegationCache {
     pub fn begin_fallback(&mut self, op: &MutateOp) -> ServerFallback {
         let seals: Vec<FreezeGuard> = op.inodes().into_iter().filter_map(|ino| self.seal(ino)).collect();
         // Namespace changes stay ordered across all directories.
-        let send_first = !seals.is_empty() || changes_entries(op) || op.inodes().iter().any(|ino| self.is_gone(*ino));
+        let is_behind = |ino: &InodeId| self.is_gone(*ino) || self.replays(ino.shard());
+        let send_first = !seals.is_empty() || changes_entries(op) || op.inodes().iter().any(is_behind);
         for ino in op.inodes() {
             *self.in_flight.entry(ino).or_default() += 1;
             if let Some(acquisition) = &mut self.acquisitions.in_flight {

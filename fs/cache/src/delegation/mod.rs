@@ -24,6 +24,8 @@
 //!   leader ([`LeaseCache::reset_registration`](crate::LeaseCache::reset_registration)), so that a late batch cannot apply to a
 //!   directory that has been delegated again.
 //!
+//! From cluster level 4, call [`DelegationCache::begin_replay`] in place of `lose`.
+//!
 //! Lost operations are reported only to the next sync ([`DelegationCache::take_lost`]).
 
 mod acquisition;
@@ -31,6 +33,7 @@ mod eviction;
 mod fallback;
 mod op_log;
 mod quota;
+mod replay;
 mod time_slices;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +42,7 @@ use std::time::Duration;
 
 use forebay_meta::{DelegatedTree, LocalRun, ShardError};
 use forebay_types::{Attr, Cred, FsId, InodeId, SessionId, ShardId, Timestamp};
-use forebay_wire::meta::{Delegated, LoggedOp, MetaReply, MutateOp, ReadOp};
+use forebay_wire::meta::{Delegated, LoggedOp, MetaReply, MutateOp, Named, ReadOp};
 use rustc_hash::FxHashSet;
 
 pub use fallback::ServerFallback;
@@ -99,6 +102,10 @@ struct ShardState {
     /// File data committed or reserved by the operations in `log`.
     log_bytes: u64,
     batch_in_flight: Option<Batch>,
+    /// What the names of the unacknowledged removals and renames referred to, by log position.
+    named: BTreeMap<u64, Named>,
+    /// If the delegations have ended before the log was sent, from when other clients' changes conflict with it.
+    replay_since_ms: Option<i64>,
     seals: u32,
     asked: quota::RequestState,
     limits: quota::Limits,
@@ -198,9 +205,9 @@ impl DelegationCache {
         let Some(ino) = op.inode().filter(|_| !matches!(op, ReadOp::Delegate { .. })) else {
             return LocalResult::Nothing;
         };
-        let gone = self.is_gone(ino);
+        let is_behind = self.is_gone(ino) || self.replays(ino.shard());
         let Some(shard) = self.shards.get_mut(&ino.shard()).filter(|shard| shard.mirror.knows(ino)) else {
-            return if gone { LocalResult::AfterSending } else { LocalResult::Nothing };
+            return if is_behind { LocalResult::AfterSending } else { LocalResult::Nothing };
         };
         // An open directory may be listed even if its mode has changed since.
         let cred = if held && matches!(op, ReadOp::ReadDir { .. }) { &Cred::ROOT } else { cred };
@@ -228,7 +235,9 @@ impl DelegationCache {
             return LocalResult::Full;
         }
         let number = (!shard.numbers.is_empty()).then(|| InodeId::new(first.shard(), shard.numbers.start));
-        let victim = victim(op).and_then(|(dir, name)| shard.mirror.find(dir, name));
+        let victim = op.victim().and_then(|(dir, name)| shard.mirror.find(dir, name));
+        let moved =
+            if let MutateOp::Rename { parent, name, .. } = op { shard.mirror.find(*parent, name) } else { None };
         match shard.mirror.run(shard.now(now), number, cred, op) {
             LocalRun::Elsewhere => LocalResult::Nothing,
             LocalRun::NeedsNumber => LocalResult::NeedsNumbers,
@@ -243,6 +252,9 @@ impl DelegationCache {
                 let grown = names.into_iter().filter(|_| given_bytes > 0).chain(done.ino);
                 shard.limits.grow(grown.flat_map(|ino| shard.mirror.owners(ino)), now);
                 shard.log.push((self.logged, *done));
+                if moved.or(victim).is_some() {
+                    shard.named.insert(self.logged, Named { moved, victim });
+                }
                 if let Some(ino) = victim.filter(|ino| !shard.mirror.knows(*ino)) {
                     self.gone.insert(ino, self.logged);
                 }
@@ -302,7 +314,9 @@ impl DelegationCache {
 
     /// Whether none of this client's mutations in flight could change a directory without the mirror noticing.
     fn is_quiet(&self, ino: InodeId, now: Nanos) -> bool {
-        !self.in_flight.contains_key(&ino) && self.doubtful.get(&ino).is_none_or(|until| *until <= now)
+        !self.replays(ino.shard())
+            && !self.in_flight.contains_key(&ino)
+            && self.doubtful.get(&ino).is_none_or(|until| *until <= now)
     }
 
     /// Installs a delegation, unless the directory is already delegated, was removed locally, or is named by a mutation
@@ -329,6 +343,8 @@ impl DelegationCache {
             log: Vec::new(),
             log_bytes: 0,
             batch_in_flight: None,
+            named: BTreeMap::new(),
+            replay_since_ms: None,
             seals: 0,
             asked: quota::RequestState::default(),
             limits: quota::Limits::default(),
@@ -526,15 +542,6 @@ fn not_kept(claimed: &[InodeId], kept: &[InodeId]) -> impl Iterator<Item = Inode
 /// Files of all directories.
 fn files_of(mirror: &DelegatedTree) -> Vec<InodeId> {
     mirror.directories().flat_map(|dir| mirror.files_of(dir).unwrap_or_default()).collect()
-}
-
-/// The entry that a mutation removes or replaces.
-fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
-    match op {
-        MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => Some((*parent, name)),
-        MutateOp::Rename { new_parent, new_name, .. } => Some((*new_parent, new_name)),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -79,6 +79,12 @@ impl ShardState {
     pub(super) fn length(&self, awaited: bool) -> Length {
         if awaited || self.limits.may_count() { SHORT } else { LONG }
     }
+
+    /// The log position of the oldest operation that the shard has not acknowledged.
+    fn first_unacknowledged(&self) -> Option<u64> {
+        let in_flight = self.batch_in_flight.as_ref().and_then(|batch| batch.places.first());
+        in_flight.or(self.log.first().map(|(place, _)| place)).copied()
+    }
 }
 
 impl DelegationCache {
@@ -88,6 +94,11 @@ impl DelegationCache {
     }
 
     pub(super) fn settle_sent(&mut self) {
+        for shard in self.shards.values_mut() {
+            let first = shard.first_unacknowledged();
+            shard.named = shard.named.split_off(&first.unwrap_or(u64::MAX));
+            shard.replay_since_ms = first.and(shard.replay_since_ms);
+        }
         if !self.shards.values().any(ShardState::is_pending) {
             self.oldest = None;
             self.gone.clear();
@@ -127,10 +138,7 @@ impl DelegationCache {
     /// The log position up to which every operation has been applied by its shard or lost.
     #[must_use]
     pub fn sent(&self) -> u64 {
-        let first = self.shards.values().filter_map(|shard| {
-            let in_flight = shard.batch_in_flight.as_ref().and_then(|batch| batch.places.first());
-            in_flight.or(shard.log.first().map(|(place, _)| place))
-        });
+        let first = self.shards.values().filter_map(ShardState::first_unacknowledged);
         first.min().map_or(self.logged, |first| first - 1)
     }
 

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, Owner, ShardId};
+use forebay_wire::grant::Owners;
 use forebay_wire::meta::OwnerUsage;
 
 use super::{DelegationCache, Nanos};
@@ -120,5 +121,11 @@ impl DelegationCache {
         if let Some(of) = self.shards.get_mut(&shard).filter(|of| of.asked.is_newest) {
             of.mirror.note_usage(owners, usage);
         }
+    }
+
+    /// The owners under which writes to a file in the mirror are granted.
+    #[must_use]
+    pub fn grant_owners(&self, ino: InodeId) -> Option<Owners> {
+        self.of(ino)?.grant_owners(ino)
     }
 }

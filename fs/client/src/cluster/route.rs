@@ -23,6 +23,9 @@ impl Cluster {
 
     /// Records that `asked` is not the shard's leader or does not reply. `hint` is the leader that it named.
     pub fn not_leader(&self, map: &ClusterMap, shard: ShardId, asked: HostId, hint: Option<HostId>) {
+        if hint.is_none() {
+            self.suspect_host(asked);
+        }
         let replicas: Vec<&HostEntry> = map.replicas(shard).collect();
         let next = hint.filter(|hint| *hint != asked && map.host(*hint).is_some()).or_else(|| {
             // If `asked` is not a replica, start with the first one.

@@ -19,7 +19,7 @@ use forebay_wire::meta::{LocksHeld, MetaError};
 use tokio::sync::Notify;
 
 use crate::ClientError;
-use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
+use crate::cluster::SHARD_TIMEOUT;
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
@@ -91,6 +91,10 @@ impl Drop for ReleaseGuard {
 impl Locks {
     fn held(&self) -> MutexGuard<'_, HeldLocks> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_lost(&self, ino: InodeId, handle: u64) -> bool {
+        self.held().is_lost(ino, handle)
     }
 
     pub fn has_only_lost(&self, ino: InodeId) -> bool {
@@ -227,7 +231,7 @@ impl Shards {
     /// Sends a lock RPC to a shard's leader, with retries. Returns the reply and the registration number it was sent
     /// under.
     async fn lock_call(&self, shard: ShardId, op: u64, call: &LockCall) -> Result<(LockReply, u64), ClientError> {
-        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
+        let mut attempts = self.cluster.retry_budget();
         let wait = if matches!(call, LockCall::Wait { .. }) { self.lock_wait() } else { Duration::ZERO };
         let session = self.session.id();
         loop {
@@ -334,7 +338,7 @@ impl Shards {
             drop(settling);
             given
         });
-        let attempts = RetryBudget::new(self.cluster.options().timeout);
+        let attempts = self.cluster.retry_budget();
         let unfinished = |_| ClientError::UnexpectedReply { what: "an unlock" };
         attempts.within("lock release is still pending", async { given.await.map_err(unfinished)? }).await.map(drop)
     }
@@ -370,13 +374,13 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         self.until_merged(ino).await;
         let shards = &self.shards;
-        shards.session.until_open(&RetryBudget::new(shards.cluster.options().timeout)).await?;
+        shards.session.until_open(&shards.cluster.retry_budget()).await?;
         let lock = FileLock { session: self.session(), ..lock };
         let settled = async {
             shards.locks.until_settled((ino, lock.owner)).await;
             Ok(())
         };
-        let attempts = RetryBudget::new(shards.cluster.options().timeout);
+        let attempts = shards.cluster.retry_budget();
         attempts.within("an earlier lock release of the same owner is pending", settled).await?;
         if self.has_lost_lock(ino, lock.handle) {
             return Err(Errno::Io.into());
@@ -447,7 +451,7 @@ impl Filesystem {
     /// then fail until it is closed.
     #[must_use]
     pub fn has_lost_lock(&self, ino: InodeId, handle: u64) -> bool {
-        self.shards.locks.held().is_lost(ino, handle)
+        self.shards.locks.is_lost(ino, handle)
     }
 }
 

@@ -88,6 +88,10 @@ impl Filesystem {
         } else {
             u64::MAX
         };
+        let free_bytes = match reserves && self.write_back.has_grants() {
+            true => self.write_back.reservable(range.len, free_bytes).await?,
+            false => free_bytes,
+        };
         if !reserves && range.len > free_bytes {
             return Err(Errno::NoSpace.into());
         }

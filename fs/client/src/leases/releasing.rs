@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use forebay_net::call_lease;
 use forebay_types::{InodeId, LeaseMode, ShardId};
-use forebay_wire::lease::{LeaseReply, LeaseRequest, ReleasedLease, Revoke};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::{AT_ONCE, Leases, POLL_PAUSE, POLL_SLACK};
+use crate::ClientError;
 use crate::filesystem::Filesystem;
 
 /// Longest wait for a reply in flight that may grant the lease being revoked.
@@ -57,6 +59,10 @@ impl Filesystem {
         let this = &self;
         let give = |revoke: Revoke| async move {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
+            if ino == QUOTA_GRANTS {
+                this.files.quota_grants.revoke(shard);
+                return ReleasedLease { fs, ino, keep, number: revocation };
+            }
             if ino == InodeId::FLUSH {
                 // After any other answer, the leader revokes this session's leases one by one.
                 let is_flushed = Box::pin(this.write_back.flush_for_snapshot(shard)).await;
@@ -126,9 +132,9 @@ impl Filesystem {
         if self.shards.leases.delegations.has_file(ino) {
             self.settle_for_others(ino).await;
         }
-        if let Err(error) = self.shards.return_lease(ino).await {
+        if let Err(error) = self.cluster().for_others(self.shards.return_lease(ino)).await {
             tracing::warn!(%ino, %error, "released a lease before local operations were sent");
-            self.shards.lose_delegations(ino.shard());
+            self.shards.end_delegations(ino.shard(), self.shards.leases.unprotected_since_ms(ino.shard()));
         }
         // Flush only after an exclusive lease: two nodes that write through must not wait for each other here.
         if behind.is_none() {
@@ -137,20 +143,21 @@ impl Filesystem {
         if !self.shards.leases.lock().writes_back_ranges(ino) {
             return self.settle_for_others(ino).await;
         }
-        if let Some(file) = self.files.find(ino)
-            && let Err(error) = self.flush_ranges(&file).await
-        {
-            tracing::warn!(%ino, %error, "released a lease before dirty data was written back");
-            file.lock().error = Some(error);
+        if let Some(file) = self.files.find(ino) {
+            self.flush_for_others(ino, Box::pin(self.flush_ranges(&file))).await;
         }
     }
 
-    /// Flushes a file before other clients get access to it. A failure is stored for the writer.
+    /// Flushes a file before other clients get access to it.
     pub(crate) async fn settle_for_others(&self, ino: InodeId) {
-        let Err(error) = self.write_back.settle(ino).await else { return };
-        tracing::warn!(%ino, %error, "released a lease before dirty data was written back");
-        if let Some(file) = self.files.find(ino) {
-            file.lock().error = Some(error);
+        self.flush_for_others(ino, Box::pin(self.write_back.settle(ino))).await;
+    }
+
+    /// If `flush` fails, the data is replayed later, so that it overwrites nothing that the others write meanwhile.
+    async fn flush_for_others(&self, ino: InodeId, flush: BoxFuture<'_, Result<(), ClientError>>) {
+        if let Err(error) = self.cluster().for_others(flush).await {
+            tracing::warn!(%ino, %error, "released a lease before dirty data was written back");
+            self.files.replay_dirty(ino, self.shards.leases.unprotected_since_ms(ino.shard()));
         }
     }
 

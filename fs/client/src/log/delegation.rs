@@ -409,6 +409,22 @@ impl Delegations {
         all
     }
 
+    /// See [`DelegationCache::begin_replay`]. Returns the inodes that were in the shard's mirror.
+    pub fn begin_replay(&self, shard: ShardId, since_ms: i64) -> Vec<InodeId> {
+        let core = &mut self.lock().core;
+        let all = core.all_of(shard);
+        core.begin_replay(shard, since_ms);
+        self.news.send_replace(());
+        all
+    }
+
+    /// See [`DelegationCache::end_replayed`].
+    pub fn end_replayed(&self, shard: ShardId, batch: u64, lost: u64) {
+        let State { core, numbers, .. } = &mut *self.lock();
+        core.end_replayed(shard, batch, lost);
+        numbers.remove(&batch);
+    }
+
     /// See [`DelegationCache::lost_leases`].
     pub fn lost_leases(&self, claimed: &[InodeId], kept: &[InodeId]) -> Vec<InodeId> {
         self.lock().core.lost_leases(claimed, kept)

@@ -14,7 +14,6 @@ use forebay_wire::meta::{MetaRequest, MutateOp};
 
 use super::sender::OperationLog;
 use crate::ClientError;
-use crate::cluster::RetryBudget;
 use crate::session::SequenceGuard;
 
 /// Timeout for the host, which only has to store the round in memory.
@@ -44,8 +43,7 @@ impl OperationLog<'_> {
         batches: &[(ShardId, Batch, Arc<SequenceGuard>)],
     ) -> Result<Option<RoundBackup>, ClientError> {
         let [(_, _, first), _, ..] = batches else { return Ok(None) };
-        let (map, attempts) =
-            (self.shards.cluster.map().await?, RetryBudget::new(self.shards.cluster.options().timeout));
+        let (map, attempts) = (self.shards.cluster.map().await?, self.shards.cluster.retry_budget());
         let mut parts = Vec::with_capacity(batches.len());
         for &(shard, ref batch, ref name) in batches {
             if self.shards.leases.lock().number(shard) == 0 {
@@ -53,7 +51,7 @@ impl OperationLog<'_> {
             }
             // Read the number before checking the batch: a lost batch must not go out under a later registration.
             let number = self.shards.leases.lock().number(shard);
-            if self.delegations().look(|mirrors| mirrors.is_in_flight(shard, batch.number)) {
+            if self.delegations().look(|mirrors| mirrors.is_in_flight(shard, batch.number) && !mirrors.replays(shard)) {
                 let call = self.shards.mutation(name.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops.clone() });
                 parts.push(MetaRequest { shard, epoch: map.epoch, number, call });
             }

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use super::delegation::Delegations;
 use crate::ClientError;
-use crate::cluster::RetryBudget;
 use crate::session::SequenceGuard;
 use crate::shard::{Fence, Shards};
 
@@ -73,13 +72,16 @@ impl<'a> OperationLog<'a> {
 
     async fn send_batch(self, shard: ShardId, batch: Batch, number: Arc<SequenceGuard>) -> Result<(), ClientError> {
         let call = self.shards.mutation(number.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops });
-        let attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        let attempts = self.shards.cluster.retry_budget();
         let fence = Fence::Batch { shard, number: batch.number };
         let mut answer = match self.shards.call_in(attempts, shard, call, Some(fence)).await {
             // The batch was lost while in flight, and that was already reported.
             Err(ClientError::DelegationLost { ops: 0 }) => return Ok(()),
             answer => answer?,
         };
+        if self.shards.settle_replay(shard, batch.number, &answer.reply) {
+            return Ok(());
+        }
         self.shards.leases.lock().retain_learned(&mut answer);
         let (sent, all) = self.delegations().answered(shard, batch.number, &answer);
         match sent {

@@ -116,6 +116,7 @@ impl MoverOps<'_> {
         class: LifetimeClass,
         files: &[SmallFile],
     ) -> Result<SharedStripes, ClientError> {
+        self.fs.write_back.admit_move(files.iter().map(|file| file.data.len()).sum()).await?;
         let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
         let codec = self.fs.shards.cluster.map().await?.compression(self.fs.id()).codec();
         let (mut written, mut full) = (SharedStripes::default(), 0);

@@ -42,7 +42,9 @@ impl Filesystem {
         }
         drop(stays);
         if let Some(file) = self.files.find(ino) {
-            file.lock().known.clear();
+            let mut state = file.lock();
+            state.known.clear();
+            state.owners = None;
         }
         self.whole(self.with_local_changes(attr)).await
     }

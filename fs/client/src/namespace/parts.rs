@@ -9,7 +9,6 @@ use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use crate::ClientError;
-use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
 use crate::namespace::{expect_attr, is_plain};
 
@@ -98,7 +97,7 @@ impl Filesystem {
         F: Future<Output = Result<T, ClientError>>,
     {
         let parts = &self.shards.leases.parts;
-        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        let mut attempts = self.shards.cluster.retry_budget();
         loop {
             let places = names.map(|(dir, name)| parts.place(dir, name));
             match act(places).await {

@@ -19,11 +19,13 @@ use crate::session::Session;
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Filesystem {
-    /// From now on, opens a new session as `client` whenever the cluster has ended this one. Operations wait for that.
+    /// From now on, the session outlasts an outage of two hours, with its locks and unsent work. The client opens a new
+    /// session as `client` whenever the cluster has ended this one. Operations wait for that.
     /// A mutation that was in flight fails with [`ClientError::SessionEnded`], and so does every operation if the
     /// filesystem was deleted or restored meanwhile.
     pub async fn reopen_ended_sessions(&self, client: &str) -> Result<(), ClientError> {
         let restored = self.last_restore().await?;
+        self.cluster().ask(&super::renewal(self.cluster(), self.session(), true)).await?;
         self.shards.session.set_replaced(true);
         let client = client.to_owned();
         self.spawn("session", move |fs| fs.keep_session_open(client.clone(), restored.clone()));
@@ -75,6 +77,7 @@ impl Filesystem {
             self.shards.lose_delegations(shard);
         }
         self.write_back.pool.clear();
+        self.files.space_grant.clear();
         for file in self.files.all() {
             // Dropped outside the file's lock.
             let _abandoned = file.lock().take_prewritten();

@@ -18,7 +18,7 @@ impl Shards {
     /// [`Self::read_answer`] for a snapshot. The call names no session: registering the session under the snapshot's
     /// id would end its leases on the live filesystem.
     pub async fn read_snapshot(&self, shard: ShardId, cred: &Cred, op: ReadOp) -> Result<MetaAnswer, ClientError> {
-        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
+        let mut attempts = self.cluster.retry_budget();
         let call = MetaCall::Read { fs: self.fs, session: SessionId(0), cred: cred.clone(), op };
         let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
         loop {

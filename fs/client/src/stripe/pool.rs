@@ -9,7 +9,6 @@ use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp};
 
 use crate::ClientError;
-use crate::cluster::RetryBudget;
 use crate::shard::Shards;
 use crate::stripe::WriteFailure;
 
@@ -118,7 +117,7 @@ impl StripePool {
         let mut found = ids.take(&map);
         if found.is_none() {
             let turn = async { Ok(ids.allocating.lock().await) };
-            let attempts = RetryBudget::new(shards.cluster.options().timeout);
+            let attempts = shards.cluster.retry_budget();
             let _allocating = attempts.within("the shard allocated no stripes", turn).await?;
             found = ids.take(&map);
             if found.is_none() {

@@ -144,6 +144,7 @@ impl Stripes {
             }
         }
         self.stragglers().note(&group.drives, &missing);
+        missing.iter().filter_map(|drive| map.drive(*drive)).for_each(|drive| self.cluster.suspect_host(drive.host));
         if !missing.is_empty() || replies.iter().any(|stripe| !stripe.failures.is_empty()) {
             // With a stale map, every stripe would miss the same chunk.
             self.cluster.suspect_map();
@@ -240,6 +241,10 @@ impl Stripes {
         };
         if results.iter().any(Result::is_ok) {
             self.cluster.count_answer();
+        } else if let Some(drive) =
+            map.drive(drive).filter(|_| results.iter().any(|it| it.as_ref().is_err_and(|it| !it.refused)))
+        {
+            self.cluster.suspect_host(drive.host);
         }
         results
     }

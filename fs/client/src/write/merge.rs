@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use super::check_end;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::file::File;
+use crate::file::{File, FileState};
 use crate::filesystem::Filesystem;
 
 /// Bytes of pages that are merged in one step.
@@ -200,7 +200,7 @@ impl Filesystem {
             let mut state = file.lock();
             if let Err(error) = merged {
                 tracing::warn!(ino = %file.ino, %error, "cannot write back mapped pages");
-                state.error = Some(error);
+                self.files.losses.report_data(file.ino, &mut state, error);
             }
             state.merges.finish(batch.len());
             file.merged.notify_waiters();
@@ -210,12 +210,21 @@ impl Filesystem {
         }
     }
 
+    /// An error means that the stores are lost.
     async fn merge_batch(&self, file: &Arc<File>, batch: &[Patch]) -> Result<(), ClientError> {
         let locks_lost = batch[0].locks_lost;
+        let range =
+            forebay_types::ByteRange::new(batch[0].offset, batch.iter().map(|patch| patch.after.len() as u64).sum());
+        let mut runs =
+            |_: &mut FileState| file.check_locks(locks_lost).map(|()| batch.iter().flat_map(Patch::runs).collect());
+        if !self.admit_pages(file, range, &mut runs).await {
+            return Ok(());
+        }
         let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         for _ in 0..TRIES {
             match self.try_merge(file, batch).await {
-                Ok(Some(unsent)) => return self.write_back.flush_if_over_limit(file, unsent).await,
+                // After a failed flush the data stays dirty.
+                Ok(Some(unsent)) => return self.write_back.flush_if_over_limit(file, unsent).await.or(Ok(())),
                 Ok(None) if attempts.pause("other nodes write the file").await.is_ok() => {}
                 Ok(None) => break,
                 Err(error) => {
@@ -231,7 +240,8 @@ impl Filesystem {
                 self.write_back.buffer_data(&mut state, offset, (None, run));
             }
         }
-        self.write_back.flush_file(file).await
+        self.settle_for_others(file.ino).await;
+        Ok(())
     }
 
     /// Returns the memory of the file's unsent data, or `None` if the file changed or another node has the lease.

@@ -1,15 +1,19 @@
 //! Writes that come from the kernel's write-back of mapped files.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_types::{InodeId, LeaseMode};
-use tokio::sync::oneshot;
+use forebay_types::{ByteRange, Errno, InodeId, LeaseMode};
+use futures::FutureExt;
+use futures::future::FusedFuture;
 
 use super::check_end;
 use crate::ClientError;
-use crate::file::File;
+use crate::file::{File, FileState, Touch};
 use crate::filesystem::Filesystem;
+use crate::grants::Admission;
+use crate::write_back::Pieces;
 
 impl Filesystem {
     /// Buffers data that the page cache writes back.
@@ -30,26 +34,49 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         check_end(offset, data.len())?;
         let file = self.files.get(ino);
+        let (range, mut let_go) = (ByteRange::new(offset, data.len() as u64), pin!(let_go.fuse()));
+        let mut pieces = |_: &mut FileState| Ok(vec![(offset, data.clone())]);
+        tokio::select! {
+            biased;
+            buffers = self.admit_pages(&file, range, &mut pieces) => if !buffers {
+                return Ok(());
+            },
+            () = &mut let_go => {}
+        }
         let dirty = self.write_back.buffer_data(&mut file.lock(), offset, (None, data));
-        if self.write_back.must_throttle(dirty) {
+        if self.write_back.must_throttle(dirty) && !let_go.is_terminated() {
             return self.flush_until(file, let_go).await;
         }
-        if self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive) {
+        if let_go.is_terminated() || self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive) {
             self.write_back.flush_behind(file);
             return Ok(());
         }
         self.write_back.flush_if_over_limit(&file, dirty).await
     }
 
-    /// Flushes a file, waiting at most until `let_go` completes. A later failure is stored for the next caller.
-    async fn flush_until(&self, file: Arc<File>, let_go: impl Future<Output = ()>) -> Result<(), ClientError> {
-        let (tell, told) = oneshot::channel();
-        let this = self.clone();
-        tokio::spawn(async move {
-            if let Err(Err(error)) = tell.send(this.write_back.flush_file(&file).await) {
-                file.lock().error = Some(error);
+    /// Obtains space for mapped pages, and returns whether the caller must buffer them. Without a grant they are
+    /// written through, and are lost if they do not fit: FUSE does not report a store, so it cannot fail.
+    pub(super) async fn admit_pages(&self, file: &Arc<File>, range: ByteRange, data: &mut Pieces<'_>) -> bool {
+        let written = match self.write_back.admit(file, range).await {
+            Ok(Admission::Granted) => return true,
+            Ok(admission) => self.write_back.write_through(file, (admission, Touch::by(None)), data).await,
+            Err(error) => Err(error),
+        };
+        match written {
+            Ok(()) => false,
+            Err(error @ ClientError::Posix(Errno::Quota | Errno::NoSpace)) => {
+                self.files.losses.report_data(file.ino, &mut file.lock(), error);
+                false
             }
-        });
+            // The kernel does not send them again, so an outage must not drop them.
+            Err(_) => true,
+        }
+    }
+
+    /// Flushes a file, waiting at most until `let_go` completes.
+    async fn flush_until(&self, file: Arc<File>, let_go: impl Future<Output = ()>) -> Result<(), ClientError> {
+        let this = self.clone();
+        let told = tokio::spawn(async move { this.write_back.flush_file(&file).await });
         tokio::select! {
             flushed = told => flushed.unwrap_or(Ok(())),
             () = let_go => Ok(()),

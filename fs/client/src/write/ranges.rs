@@ -97,9 +97,7 @@ impl Filesystem {
         file.lock().ranges.suspended += 1;
         let suspension = Suspension(file);
         // The operation may be a truncation that frees the space for this data, so it goes on.
-        if let Err(error) = self.flush_ranges(file).await {
-            file.lock().error = Some(error);
-        }
+        let _ = self.flush_ranges(file).await;
         WholeFile { _flush_lock: file.flush_lock.lock().await, _suspension: suspension }
     }
 }

@@ -25,6 +25,7 @@ impl WriteBack {
         (author, data): (Option<Author>, Bytes),
     ) -> u64 {
         let before = state.dirty.bytes();
+        state.unleased_since_ms = state.replays_since_ms();
         state.dirty.write(offset, data);
         state.touch.at = Some(wall_clock());
         state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));
@@ -38,14 +39,14 @@ impl WriteBack {
     /// Starts a write-back once a file has enough `unsent` bytes, and waits for it if there are too many.
     pub(crate) async fn flush_if_over_limit(&self, file: &Arc<File>, unsent: u64) -> Result<(), ClientError> {
         if self.is_over_dirty_limit() {
-            return file.reported(self.flush_file(file).await);
+            return self.flush_file(file).await;
         }
         if unsent >= self.file_dirty_limit_bytes() {
             file.dirtied.notify_one();
             let lock = file.flush_lock.clone().lock_owned().await;
-            if file.lock().error.is_some() {
+            if file.lock().write_back_fails {
                 // If write-back keeps failing, report the error to the writer instead of buffering more.
-                return file.reported(self.ignore_removed(file, self.flush_locked(file, TO_END).await));
+                return self.ignore_removed(file, self.flush_locked(file, TO_END).await);
             }
             // The channel closes once the first data is in flight. Until then the next write would still be over the
             // limit.
@@ -75,12 +76,13 @@ impl WriteBack {
         unsent >= self.file_dirty_limit_bytes() || self.is_over_dirty_limit()
     }
 
-    /// Flushes a file in the background. A failure is stored and reported to the writer later.
+    /// Flushes a file that has no lease, in the background.
     pub(crate) fn flush_behind(&self, file: Arc<File>) {
         let this = self.clone();
         tokio::spawn(async move {
-            if let Err(error) = this.flush_file(&file).await {
-                file.lock().error = Some(error);
+            let since_ms = this.shards.leases.unprotected_since_ms(file.ino.shard());
+            if this.flush_file(&file).await.is_err() {
+                this.files.replay_dirty(file.ino, since_ms);
             }
         });
     }

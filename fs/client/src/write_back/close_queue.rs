@@ -5,9 +5,8 @@
 //! one](super::shared_stripe). As on a local filesystem, the data is durable only after `fsync`. Other clients still see it,
 //! because it is flushed before they get access to the file.
 //!
-//! An application that has moved on cannot be given an out-of-space error. So files are queued only while there is
-//! enough space as far as the client knows, quotas do not reject data that is already queued, and after a failure
-//! `close` waits for its flush again for a while.
+//! An application that has moved on cannot be given an error, so the data has its space [granted](crate::grants). Below
+//! cluster level 4 it has not, and after a failure `close` waits for its flush again for a while.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -242,7 +241,7 @@ impl WriteBack {
         }
         let is_queued = || {
             let state = file.lock();
-            state.opens == 0 && state.error.is_none() && !state.is_clean()
+            state.opens == 0 && !state.write_back_fails && !state.is_clean()
         };
         let (mut news, until) = (queue.news.subscribe(), Instant::now() + TIMEOUT);
         while is_queued() && Instant::now() < until && tokio::time::timeout_at(until, news.changed()).await.is_ok() {}
@@ -280,7 +279,7 @@ impl WriteBack {
             // Flush the files that are still dirty one by one.
             let alone = |file: Arc<File>| async move {
                 if let Err(error) = this.flush_file(&file).await {
-                    this.handle_write_back_failure(&file, error);
+                    this.handle_write_back_failure(&file, &error);
                 }
                 this.files.forget(file.ino);
             };
@@ -288,9 +287,8 @@ impl WriteBack {
         }
     }
 
-    /// Handles a failed write-back. The data stays dirty for the timer to retry, and the next close or sync reports the
-    /// error.
-    fn handle_write_back_failure(&self, file: &File, error: ClientError) {
+    /// Handles a failed write-back. The data stays dirty for the timer to retry.
+    fn handle_write_back_failure(&self, file: &File, error: &ClientError) {
         let ino = file.ino;
         if matches!(error, ClientError::Posix(Errno::NoEntry)) {
             // The file was removed before the kernel reported its last close.
@@ -299,7 +297,6 @@ impl WriteBack {
             tracing::warn!(%ino, %error, "write-back of a closed file is still pending");
             self.files.note_failure_behind();
         }
-        file.lock().error = Some(error);
     }
 
     /// Flushes a closed file before it is renamed. Applications that replace a file by rename rely on either the old or
@@ -309,15 +306,11 @@ impl WriteBack {
             let state = file.lock();
             (state.opens == 0 || state.closed_dirty) && !state.is_clean()
         };
-        let Some(file) = self.files.find(ino).filter(is_closed) else { return Ok(()) };
+        if !self.files.find(ino).as_ref().is_some_and(is_closed) {
+            return Ok(());
+        }
         self.files.close_queue.lock().renamed = Some(Instant::now());
-        self.settle(ino).await.inspect_err(|error| {
-            // A writer that still has the file open must learn of it too.
-            let mut state = file.lock();
-            if state.opens > 0 {
-                state.error = Some(error.clone());
-            }
-        })
+        self.settle(ino).await
     }
 }
 

@@ -2,12 +2,18 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use forebay_cache::WriteBuffer;
 use tokio::time::Instant;
 
-use super::Prewritten;
 use super::WriteBack;
-use crate::file::{File, Files, Touch};
+use super::{Prewritten, TO_END};
+use crate::ClientError;
+use crate::file::{File, FileState, Files, Touch};
+use crate::grants::Admission;
+
+/// Returns the data of a write, by offset, while the file is locked.
+pub(crate) type Pieces<'a> = dyn FnMut(&mut FileState) -> Result<Vec<(u64, Bytes)>, ClientError> + Send + 'a;
 
 /// Data that is being flushed. If this is dropped before the flush has [succeeded](Self::done), as on cancellation, the
 /// data becomes dirty again.
@@ -22,6 +28,8 @@ pub(super) struct FlushBatch<'a> {
     pub lost: u64,
     /// Prewritten stripes that may already hold some of the data.
     pub prewritten: Option<Prewritten>,
+    /// Set for a write that has not returned yet. Its data never becomes dirty, and limits may refuse it.
+    pub through: Option<Admission>,
     done: bool,
 }
 
@@ -41,7 +49,44 @@ impl WriteBack {
             state.drop_dirty();
         }
         let (touch, lost) = (state.flushing_touch, file.times_lost());
-        Some(FlushBatch { files: &self.files, file, buffer, touch, behind, lost, prewritten, done: false })
+        Some(FlushBatch {
+            files: &self.files,
+            file,
+            buffer,
+            touch,
+            behind,
+            lost,
+            prewritten,
+            through: None,
+            done: false,
+        })
+    }
+
+    /// Flushes a file, and then commits what `data` returns. If that fails or is cancelled, nothing of it is kept.
+    pub(crate) async fn write_through(
+        &self,
+        file: &Arc<File>,
+        (admission, touch): (Admission, Touch),
+        data: &mut Pieces<'_>,
+    ) -> Result<(), ClientError> {
+        let _one_at_a_time = file.flush_lock.lock().await;
+        self.flush_locked(file, TO_END).await?;
+        let (buffer, lost) = {
+            let (mut state, mut buffer) = (file.lock(), WriteBuffer::default());
+            data(&mut state)?.into_iter().for_each(|(offset, piece)| buffer.write(offset, piece));
+            if buffer.is_empty() {
+                return Ok(());
+            }
+            self.files.add_dirty(buffer.bytes());
+            (state.unleased_since_ms, state.flushing_touch) = (state.replays_since_ms(), touch);
+            (state.flushing.insert(Arc::new(buffer)).clone(), file.times_lost())
+        };
+        let (files, through) = (&self.files, Some(admission));
+        self.flush_taken(
+            file,
+            FlushBatch { files, file, buffer, touch, behind: false, lost, prewritten: None, through, done: false },
+        )
+        .await
     }
 }
 
@@ -70,8 +115,8 @@ impl Drop for FlushBatch<'_> {
         let mut state = self.file.lock();
         state.flushing = None;
         let touch = std::mem::take(&mut state.flushing_touch);
-        if !self.is_valid() {
-            // Discard the data, because other clients may have written since.
+        if !self.is_valid() || self.through.is_some() {
+            // Other clients may have written since, or the writer gets the error.
             self.files.sub_dirty(self.buffer.bytes());
             return;
         }

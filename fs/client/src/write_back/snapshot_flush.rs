@@ -8,7 +8,7 @@ use super::WriteBack;
 
 impl WriteBack {
     /// Sends a shard every write and operation that has returned so far, under any kind of lease. Returns whether that
-    /// succeeded. Errors are left for the writers' `fsync` to report.
+    /// succeeded.
     pub(crate) async fn flush_for_snapshot(&self, shard: ShardId) -> bool {
         // Clean files are included: a truncation may have dropped their data, and holds the flush lock until it is done.
         let mut files = self.files.all();
@@ -16,7 +16,6 @@ impl WriteBack {
         let flushes = futures::stream::iter(files).map(|file| async move {
             let Err(error) = self.flush_file(&file).await else { return true };
             tracing::warn!(ino = %file.ino, %error, "cannot write back dirty data for a snapshot");
-            file.lock().error = Some(error);
             false
         });
         let results: Vec<bool> = flushes.buffer_unordered(FILES_AT_ONCE).collect().await;

@@ -60,17 +60,17 @@ fn next_batch(state: &FileState, from: u64, bytes: u64) -> Option<WriteBuffer> {
 
 impl WriteBack {
     /// Writes a file back in a task of its own, for as long as much is dirty and no other task waits for the flush
-    /// lock. A failure is stored for the writer. The returned channel closes when the first data is in flight.
+    /// lock. The returned channel closes when the first data is in flight.
     pub(super) fn start_write_back(&self, file: Arc<File>, mut lock: OwnedMutexGuard<()>) -> oneshot::Receiver<()> {
         let (this, (started, has_started)) = (self.clone(), oneshot::channel());
         tokio::spawn(async move {
             let mut started = Some(started);
             loop {
                 let result = this.write_back_round(&file, started.take()).await;
-                if let Err(error) = this.ignore_removed(&file, result) {
+                if this.ignore_removed(&file, result).is_err() {
                     let mut state = file.lock();
                     state.take_prewritten();
-                    state.error = Some(error);
+                    state.write_back_fails = true;
                     return;
                 }
                 drop(lock);

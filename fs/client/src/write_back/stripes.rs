@@ -8,6 +8,7 @@ use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::WriteBack;
 use super::run_bounded::run_bounded;
@@ -80,6 +81,8 @@ struct Retries {
     attempts: RetryBudget,
     /// Stripes that found full drives.
     full: u32,
+    /// When a writer stops waiting for freed space, also on a hard mount.
+    full_until: Option<Instant>,
 }
 
 impl WriteBack {
@@ -120,7 +123,7 @@ impl WriteBack {
         job: Job,
     ) -> BoxFuture<'_, Result<Vec<Written>, ClientError>> {
         Box::pin(async move {
-            let retries = Retries { attempts: RetryBudget::new(self.shards.cluster.options().timeout), full: 0 };
+            let retries = Retries { attempts: self.shards.cluster.retry_budget(), full: 0, full_until: None };
             match job {
                 Job::Single(Packed::Inline(runs)) => {
                     let extents = runs.into_iter().flat_map(inline_extents).collect();
@@ -224,7 +227,9 @@ impl WriteBack {
     async fn before_retry(&self, retries: &mut Retries, error: ClientError) -> Result<(), ClientError> {
         retries.full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
         if retries.full >= FULL_STRIPES {
-            if !Box::pin(self.cached_space.is_being_freed(&self.shards)).await {
+            let until =
+                *retries.full_until.get_or_insert_with(|| Instant::now() + self.shards.cluster.options().timeout);
+            if Instant::now() >= until || !Box::pin(self.cached_space.is_being_freed(&self.shards)).await {
                 return Err(error);
             }
             // The erasure may end during the pause, so several more stripes are tried.

@@ -44,7 +44,12 @@ impl WriteBack {
             }
             let mut old: BTreeMap<ShardId, Vec<Arc<File>>> = BTreeMap::new();
             for file in self.files.all() {
-                let is_old = file.lock().dirty_since.is_some_and(|since| since.elapsed() >= DIRTY_AGE);
+                let state = file.lock();
+                // Without a lease, no other node can ask for the data.
+                let is_old = state
+                    .dirty_since
+                    .is_some_and(|since| since.elapsed() >= DIRTY_AGE || state.replays_since_ms().is_some());
+                drop(state);
                 if is_old && !busy.contains(&file.ino.shard()) {
                     old.entry(file.ino.shard()).or_default().push(file);
                 }
@@ -71,7 +76,6 @@ impl WriteBack {
         };
         if let Err(error) = flush.await {
             tracing::warn!(%error, ino = %file.ino, "write-back failed, will be tried again");
-            file.lock().error = Some(error);
         }
         self.files.forget(file.ino);
     }
@@ -93,7 +97,7 @@ impl WriteBack {
         let ino = file.ino;
         let has_failed = {
             let state = file.lock();
-            state.opens == 0 && state.error.is_some()
+            state.opens == 0 && state.write_back_fails
         };
         if !has_failed {
             return false;

@@ -52,7 +52,7 @@ async fn work(pending: Arc<Pending>, does: Does, go: Arc<Semaphore>) {
 #[test]
 fn slot_is_reused_only_without_waiting_and_panic_gets_eio() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-    let requests = Requests::new(WAIT_LIMIT);
+    let requests = Requests::new(WAIT_LIMIT, false);
     let dispatcher = Dispatcher::new(Arc::new(Nothing), requests, runtime.handle().clone(), Dialect::default());
     let (go, mut place) = (Arc::new(Semaphore::new(0)), None);
     let mut begin = |does| {

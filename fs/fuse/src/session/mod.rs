@@ -122,7 +122,7 @@ impl Session {
         lanes.push(first);
         let notifier =
             Notifier::start(&transport.notices(), negotiated).map_err(failed("cannot start a notification thread"))?;
-        let requests = Requests::new(settings.timeout);
+        let requests = Requests::new(settings.timeout, settings.is_hard);
         let watcher = (requests.clone(), filesystem.clone());
         let dispatcher = Arc::new(Dispatcher::new(filesystem, requests.clone(), runtime, negotiated.dialect()));
         let in_flight = InFlight(dispatcher.permits());

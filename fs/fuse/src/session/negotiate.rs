@@ -18,6 +18,8 @@ pub struct Settings {
     pub readers: usize,
     /// How long a request may take without progress (mount option `timeo`).
     pub timeout: Duration,
+    /// Whether requests have no deadline, and only a fatal or a termination signal ends them.
+    pub is_hard: bool,
     /// Maximum size of a read or write, in bytes. The kernel has its own limit too.
     pub request_bytes: u32,
     /// How far the kernel reads ahead, in bytes.
@@ -36,6 +38,7 @@ impl Default for Settings {
         Self {
             readers: 2,
             timeout: Duration::from_secs(60),
+            is_hard: false,
             request_bytes: 1 << 20,
             readahead_bytes: 4 << 20,
             background_requests: 64,

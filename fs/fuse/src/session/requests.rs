@@ -16,6 +16,8 @@
 //! * Everything except a lock wait: at the deadline. For requests that move data, the timeout counts from the last sign
 //!   of progress, up to [`LONGEST`] timeouts in total.
 //!
+//! A hard mount has no deadline, and treats other signals as a sync does.
+//!
 //! A cancelled request's handler stops and replies. If it has not done so shortly afterwards, this module sends the
 //! reply, so that a bug in the filesystem cannot block a caller forever.
 
@@ -57,6 +59,7 @@ pub(super) struct Requests {
     /// Wakes the monitor thread when a request is added.
     busy: Condvar,
     timeout: Duration,
+    is_hard: bool,
     /// Set when a timeout is logged, and cleared when a request completes in time.
     told: AtomicBool,
 }
@@ -74,8 +77,8 @@ struct Table {
 }
 
 impl Requests {
-    pub fn new(timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { table: Mutex::default(), busy: Condvar::new(), timeout, told: AtomicBool::new(false) })
+    pub fn new(timeout: Duration, is_hard: bool) -> Arc<Self> {
+        Arc::new(Self { table: Mutex::default(), busy: Condvar::new(), timeout, is_hard, told: AtomicBool::new(false) })
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -178,7 +181,7 @@ impl Requests {
                 Urgency::Soon if waited >= if syncs { GRACE } else { TERMINATION_GRACE } => {
                     return self.end_for_signal(request);
                 }
-                Urgency::Later if waited >= GRACE && !syncs => return request.cancel(Errno::EINTR),
+                Urgency::Later if waited >= GRACE && !syncs && !self.is_hard => return request.cancel(Errno::EINTR),
                 _ => {}
             }
         }
@@ -194,7 +197,7 @@ impl Requests {
         if request.header.opcode == Opcode::Flush && self.is_past_grace(request.pid(), now) {
             return request.cancel(Errno::EINTR);
         }
-        if !request.waits_for_lock && now >= self.deadline(request, progress_at) {
+        if !request.waits_for_lock && !self.is_hard && now >= self.deadline(request, progress_at) {
             self.tell(request);
             request.cancel(late(request.header.opcode));
         }

@@ -30,7 +30,7 @@ impl Stage {
     /// Starts the monitor thread with a timeout of `timeout_ms`.
     fn new(timeout_ms: u64) -> Self {
         let (told, progress) = (Arc::new(RecordedReplies::default()), Arc::new(AtomicU64::new(0)));
-        let requests = Requests::new(Duration::from_millis(timeout_ms));
+        let requests = Requests::new(Duration::from_millis(timeout_ms), false);
         let (watched, seen) = (requests.clone(), progress.clone());
         std::thread::spawn(move || watched.watch(|| seen.load(Ordering::Relaxed)));
         Self { told, requests, progress }

@@ -111,3 +111,10 @@ pub(crate) fn total(tx: &Tx<'_>) -> Result<u64, Fault> {
     }
     Ok(total)
 }
+
+impl<K: forebay_env::Kv> crate::Shard<K> {
+    /// The unused reserved bytes of all filesystems in this shard.
+    pub fn reserved_bytes(&self) -> Result<u64, forebay_wire::meta::MetaError> {
+        Ok(total(&self.view(forebay_types::Timestamp::default()))?)
+    }
+}

@@ -127,6 +127,7 @@ struct Member {
     /// The session's own attempt number for this registration.
     attempt: u64,
     number: u64,
+    registered_at: Nanos,
     until: Nanos,
     /// Whether the session is granted leases.
     takes_leases: bool,

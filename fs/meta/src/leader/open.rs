@@ -88,8 +88,7 @@ impl OpenTable {
     /// Records a session's open files as of sequence number `turn`, which it took before collecting them. An earlier
     /// report may have been stale, so files that it opened before `turn` and does not list now are closed.
     pub fn introduce(&mut self, fs: FsId, session: SessionId, turn: u64, inodes: &[OpenInode]) {
-        let Some(introduced) = &mut self.introduced else { return };
-        if !introduced.insert(session) {
+        if self.introduced.as_mut().is_some_and(|introduced| !introduced.insert(session)) {
             let named: BTreeSet<InodeId> = inodes.iter().map(|open| open.ino).collect();
             let is_over = |(inode, sessions): &(&Inode, &BTreeMap<SessionId, Opened>)| {
                 let since = sessions.get(&session).map_or(0, |opened| opened.turn);
@@ -134,6 +133,14 @@ impl OpenTable {
     /// Whether any session has the inode open for writing.
     pub(crate) fn is_written(&self, fs: FsId, ino: InodeId) -> bool {
         self.open.get(&(fs, ino)).is_some_and(|sessions| sessions.values().any(|opened| opened.write))
+    }
+
+    /// Closes the files of an absent session that are `named`, so that removing them frees their space. Its next
+    /// registration opens them again.
+    pub fn close_named(&mut self, session: SessionId, named: impl Fn(FsId, InodeId) -> bool) {
+        let own = self.open.iter().filter_map(|(inode, sessions)| Some((*inode, sessions.get(&session)?.turn)));
+        let own: Vec<(Inode, u64)> = own.filter(|((fs, ino), _)| named(*fs, *ino)).collect();
+        own.into_iter().for_each(|((fs, ino), turn)| self.close(fs, session, ino, turn));
     }
 
     /// Closes everything that a session has open.
@@ -292,6 +299,7 @@ fn removed_by(entry: &Entry) -> Vec<Inode> {
         Input::Peer(step) => (step.fs, entry.closed.as_slice()),
         Input::Answer { .. }
         | Input::Join { .. }
+        | Input::Leave { .. }
         | Input::Erased { .. }
         | Input::Slot { .. }
         | Input::Mended { .. }

@@ -93,7 +93,7 @@ fn prefetch_removed(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(
     Ok(())
 }
 
-fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<(), Fault> {
+pub(super) fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<(), Fault> {
     if !is_loggable(&logged.op) {
         return Err(Errno::Invalid.into());
     }

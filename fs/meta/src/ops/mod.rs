@@ -19,6 +19,7 @@ pub(crate) mod purge;
 mod quota;
 pub(crate) mod reap;
 pub(crate) mod rename;
+mod replay;
 mod reserve;
 mod rmdir;
 mod setattr;
@@ -93,6 +94,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::AccessedAll { files } => accessed::apply_all(tx, m, files),
         MutateOp::ReserveInodes { count } => reserve::apply(tx, *count),
         MutateOp::Logged { ops } => logged::apply(tx, m, ops),
+        MutateOp::Replay(replay) => replay::apply(tx, m, &replay.ops),
         MutateOp::Quota(change) => return quota::apply(tx, m, change),
         MutateOp::Dedup(op) => return crate::data::dedup::apply(tx, m, op),
         MutateOp::Purge { from } => purge::apply(tx, m, from.as_deref()),

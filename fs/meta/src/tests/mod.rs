@@ -18,6 +18,7 @@ mod permissions;
 mod quota;
 mod ragged;
 mod remote_dirs;
+mod replay;
 mod reservation;
 mod sealed;
 mod sessions;

@@ -20,10 +20,12 @@ use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
 use nix::libc::{O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
+use super::write_errors::Call;
 use crate::accounting::DataPath;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
 use crate::fuse::{Channels, Ops, flush, writes};
+use crate::losses::LossReports;
 use crate::{MountOptions, Passthrough, Traffic, umount};
 
 /// Unit of `statfs`, in bytes.
@@ -54,6 +56,14 @@ impl Front {
         runtime: Runtime,
     ) -> Self {
         let (ops, traffic) = (Arc::new(Ops::new(fs, runtime.clone())), Arc::<Traffic>::default());
+        let (weak, reports) =
+            (Arc::downgrade(&ops), LossReports::start(ops.fs.clone(), traffic.jobs.clone(), &runtime));
+        ops.fs.on_loss(move |loss| {
+            if let Some(ops) = weak.upgrade() {
+                ops.write_errors.record(&loss, |ino| ops.open_files.writers(ino));
+            }
+            reports.add(loss);
+        });
         Self {
             channels: Channels::new(ops.clone(), traffic.clone(), options, runtime),
             ops,
@@ -63,16 +73,6 @@ impl Front {
             no_dir_atime: options.skips_atime() || options.no_dir_atime,
             timeout: options.timeout,
         }
-    }
-
-    /// Passes on the result of a call that reports write-back errors, and keeps such an error for the other writers.
-    fn tell_writers(&self, open: (InodeId, Handle), result: Result<(), Errno>) -> Result<(), Errno> {
-        self.ops.close_errors.share(result, || self.ops.open_files.other_writers(open))
-    }
-
-    /// [`Self::tell_writers`] for a program's write, whose error is also kept for that program.
-    fn written(&self, open: (InodeId, Handle), result: Result<(), Errno>) -> Result<(), Errno> {
-        self.ops.close_errors.written(open.1, self.tell_writers(open, result))
     }
 
     /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
@@ -249,7 +249,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(Attr, Duration), Errno> {
         let change = pin!(self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()));
         let changed = match set.size {
-            Some(size) => self.ops.resize(inode(node), size, at.caller().pid, change).await,
+            Some(size) => self.ops.resize((inode(node), set.handle), size, at.caller().pid, change).await,
             None => change.await,
         };
         let attr = changed.map_err(self.refuse_found(at))?;
@@ -386,24 +386,26 @@ impl forebay_fuse::Filesystem for Front {
         let size = write.data.len() as u32;
         let ino = inode(node);
         if !write.from_cache {
-            self.ops.check_lock(ino, write.handle).map_err(refuse(at))?;
-            self.ops.close_errors.admit_write(write.handle)?;
+            self.ops.write_errors.check(write.handle, at.caller().pid, Call::Write).map_err(refuse(at))?;
         }
         let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // The kernel does not sync direct writes itself.
         let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
         let open = (ino, write.handle);
         if write.from_cache {
-            self.tell_writers(open, self.ops.write(at, ino, write).await.map_err(refuse(at)))?;
+            self.ops.write(at, ino, write).await.map_err(refuse(at))?;
         } else {
             let unprivileged = write.kill_privileges.then(|| at.caller());
             let change = pin!(self.ops.write(at, ino, write));
-            self.written(open, self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at)))?;
+            if let Err(errno) = self.ops.change_content(open, unprivileged, change).await.map_err(refuse(at)) {
+                Box::pin(self.traffic.jobs.note_failed_write((at.caller().pid, at.caller().uid), errno)).await;
+                return Err(errno);
+            }
         }
         self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
-            self.written(open, Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at)))?;
+            Box::pin(self.fsync(at, node, open.1, true)).await?;
         }
         Ok(size)
     }
@@ -415,17 +417,10 @@ impl forebay_fuse::Filesystem for Front {
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
         self.ops.fs.report_access(inode(node)).await;
-        let cause = flushed.as_ref().err().map(ToString::to_string);
-        let result = self.tell_writers((inode(node), handle), flushed.and(unlocked).map_err(refuse(at)));
-        if !writes(handle) {
-            return result;
+        if let Err(error) = &flushed {
+            Box::pin(self.traffic.jobs.note_failed_call((at.caller().pid, at.caller().uid), error.to_string())).await;
         }
-        let told = self.ops.close_errors.closed(handle, at.caller().pid, result);
-        let earlier = told.err().filter(|_| result.is_ok()).map(|errno| errno.desc().to_lowercase());
-        if let Some(cause) = cause.or(earlier) {
-            Box::pin(self.traffic.note_failed_close(at.caller().pid, at.caller().uid, cause)).await;
-        }
-        told
+        self.ops.write_errors.check(handle, at.caller().pid, Call::Close).and(flushed).and(unlocked).map_err(refuse(at))
     }
 
     async fn release(
@@ -446,15 +441,16 @@ impl forebay_fuse::Filesystem for Front {
             // A killed program can leave a write in its channel.
             self.ops.writes.until_done(ino, 0..u64::MAX).await;
         }
-        let _ = self.ops.close_errors.take(handle);
+        self.ops.write_errors.release(handle);
         let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
         let (unlocked, released) = tokio::join!(unlock, release);
         released.and(unlocked).map_err(refuse(at))
     }
 
     async fn fsync(&self, at: &Context, node: NodeId, handle: Handle, _data_only: bool) -> Result<(), Errno> {
-        let synced = self.ops.fs.fsync(inode(node)).await.map_err(refuse(at));
-        self.tell_writers((inode(node), handle), synced).and(self.ops.close_errors.take(handle))
+        let (synced, errors) = (self.ops.fs.fsync(inode(node)).await, &self.ops.write_errors);
+        let lost = errors.check(handle, at.caller().pid, Call::Sync).and(errors.take(inode(node), Some(handle)));
+        lost.and(synced).map_err(refuse(at))
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {
@@ -491,8 +487,8 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     // Directory changes are durable once they return, except in delegated directories.
-    async fn fsyncdir(&self, at: &Context, _node: NodeId, _handle: Handle, _data_only: bool) -> Result<(), Errno> {
-        self.ops.fs.sync_names().await.map_err(refuse(at))
+    async fn fsyncdir(&self, at: &Context, node: NodeId, _handle: Handle, _data_only: bool) -> Result<(), Errno> {
+        self.ops.fs.sync_names().await.and(self.ops.write_errors.take(inode(node), None)).map_err(refuse(at))
     }
 
     async fn statfs(&self, at: &Context, node: NodeId) -> Result<StatFs, Errno> {
@@ -560,13 +556,13 @@ impl forebay_fuse::Filesystem for Front {
         &self,
         at: &Context,
         node: NodeId,
-        _handle: Handle,
+        handle: Handle,
         offset: u64,
         length: u64,
         mode: u32,
     ) -> Result<(), Errno> {
         let change = pin!(self.ops.allocate(at.caller(), inode(node), (offset, length), mode.cast_signed()));
-        self.ops.change_content(inode(node), unless_root(at), change).await.map_err(refuse(at))
+        self.ops.change_content((inode(node), handle), unless_root(at), change).await.map_err(refuse(at))
     }
 
     async fn lseek(&self, at: &Context, node: NodeId, _handle: Handle, offset: u64, whence: u32) -> Result<u64, Errno> {
@@ -582,7 +578,8 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn copy_file_range(&self, at: &Context, node: NodeId, copy: CopyRequest) -> Result<u64, Errno> {
         let (from, to) = ((inode(node), copy.offset), (inode(copy.target), copy.target_offset));
+        self.ops.check_lock(from.0, copy.handle).map_err(refuse(at))?;
         let change = pin!(self.ops.copy(at.caller(), from, to, copy.length));
-        self.ops.change_content(to.0, unless_root(at), change).await.map_err(refuse(at))
+        self.ops.change_content((to.0, copy.target_handle), unless_root(at), change).await.map_err(refuse(at))
     }
 }

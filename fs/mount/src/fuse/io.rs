@@ -51,7 +51,7 @@ impl Ops {
     /// Runs a request by `thread` that changes a file's size.
     pub(super) async fn resize(
         &self,
-        ino: InodeId,
+        (ino, handle): (InodeId, Option<forebay_fuse::abi::Handle>),
         size: u64,
         thread: u32,
         change: impl Future<Output = Outcome<Attr>>,
@@ -61,7 +61,15 @@ impl Ops {
             self.writes.until_done(ino, 0..u64::MAX).await;
         }
         let _under_way = self.writes.begin(ino, size..u64::MAX);
-        let attr = self.kernel.resizing(ino, change).await?;
+        // No open file has the handle 0.
+        let attr = self.kernel.resizing(ino, self.fs.through_handle(ino, handle.map_or(0, |it| it.0), change)).await?;
+        // An emptied file lacks nothing any more.
+        if size == 0 {
+            let _ = self.write_errors.take(ino, None);
+            if attr.xattrs {
+                Box::pin(crate::losses::unmark(&self.fs, &attr)).await;
+            }
+        }
         self.mapped.zeroed(ino, size..u64::MAX);
         if attr.size == size {
             resizing.finish(thread);

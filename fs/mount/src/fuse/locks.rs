@@ -44,7 +44,7 @@ impl Ops {
         self.fs.close_locks(ino, handle.0, flock.map(|owner| owner.0)).await
     }
 
-    /// Fails I/O on an open file that has lost its lock to another session, because the application assumes that it
+    /// Fails a read of an open file that has lost its lock to another session, because the application assumes that it
     /// still holds it.
     pub(super) fn check_lock(&self, ino: InodeId, handle: Handle) -> Outcome<()> {
         if self.fs.has_lost_lock(ino, handle.0) { Err(Errno::Io.into()) } else { Ok(()) }

@@ -16,7 +16,6 @@
 mod appenders;
 mod attributes;
 mod channel;
-mod close_errors;
 pub(crate) mod convert;
 mod directories;
 mod error_log;
@@ -36,6 +35,7 @@ mod privileges;
 mod reads;
 mod recent_page_reads;
 pub(crate) mod session;
+mod write_errors;
 pub(crate) mod xattrs;
 
 use std::sync::Arc;
@@ -64,7 +64,7 @@ struct Ops {
     writes: inflight_ranges::InflightRanges,
     recent_page_reads: recent_page_reads::RecentPageReads,
     open_files: channel::open_files::OpenFiles,
-    close_errors: close_errors::CloseErrors,
+    write_errors: write_errors::WriteErrors,
     last_handle: AtomicU64,
 }
 
@@ -84,7 +84,7 @@ impl Ops {
             estale_retry: estale_retry::EstaleRetries::default(),
             writes: inflight_ranges::InflightRanges::default(),
             recent_page_reads: recent_page_reads::RecentPageReads::default(),
-            close_errors: close_errors::CloseErrors::default(),
+            write_errors: write_errors::WriteErrors::default(),
             last_handle: AtomicU64::new(0),
         }
     }

@@ -14,10 +14,10 @@ use crate::fuse::{Ops, Outcome};
 const SET_GROUP_ID: u16 = 0o2000;
 
 impl Ops {
-    /// Runs a change of a file's content. `unprivileged` is the caller, unless it may keep set-id bits.
+    /// Runs a change of a file's content through a handle. `unprivileged` is the caller, unless it may keep set-id bits.
     pub(super) async fn change_content<T>(
         &self,
-        ino: InodeId,
+        (ino, handle): (InodeId, forebay_fuse::abi::Handle),
         unprivileged: Option<Caller>,
         change: impl Future<Output = Outcome<T>>,
     ) -> Outcome<T> {
@@ -27,7 +27,7 @@ impl Ops {
         };
         // Check twice: the change may be what obtains the lease, or may itself be committed.
         let was_privileged = is_privileged();
-        let changed = change.await?;
+        let changed = self.fs.through_handle(ino, handle.0, change).await?;
         if was_privileged || is_privileged() {
             Box::pin(self.drop_privileges(ino, unprivileged)).await?;
         }

@@ -56,6 +56,7 @@ pub(crate) fn session_settings(options: &MountOptions, flags: u64) -> Settings {
     Settings {
         readers: sizing.fuse_readers,
         timeout: options.timeout,
+        is_hard: options.hard,
         background_requests,
         flags,
         ..Settings::default()

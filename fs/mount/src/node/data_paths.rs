@@ -10,7 +10,7 @@ use forebay_wire::node::{PathBytes, PathReport};
 use crate::Traffic;
 use crate::datasets::{DatasetMount, Warming};
 use crate::fuse::Channels;
-use crate::traffic::CloseError;
+use crate::losses::ErrorsOfJob;
 
 /// The variable of a job with `opt warm=yes`.
 const WARM: &str = "FOREBAY_OPT_WARM";
@@ -30,7 +30,7 @@ pub(super) struct JobPaths {
     start: PathBytes,
     /// Why not all of its inputs use the dataset mount.
     main_mount_reason: Option<String>,
-    close_error: Arc<CloseError>,
+    errors: Arc<ErrorsOfJob>,
     _warming: Vec<Arc<Warming>>,
 }
 
@@ -44,7 +44,7 @@ impl DataPaths {
     /// The report since a job was attached. It includes the traffic of other jobs on the node.
     pub(super) fn of_job(&self, job: &JobPaths) -> PathReport {
         let mut report = self.report(job.start, job.main_mount_reason.clone());
-        report.close_error = job.close_error.get().cloned();
+        (report.close_error, report.loss) = (job.errors.failed_call.get().cloned(), job.errors.loss.get().cloned());
         if report.bytes.channel_bytes == 0 {
             let reason = "no program used the preload library (sbatch --forebay-bypass) or the C API";
             report.unused.entry("channel".into()).or_insert_with(|| reason.into());
@@ -72,8 +72,8 @@ impl DataPaths {
             }
             reason => reason,
         };
-        let (start, close_error) = (self.bytes(), self.traffic.watch_closes(job));
-        JobPaths { start, main_mount_reason, close_error, _warming: warming.unwrap_or_default() }
+        let (start, errors) = (self.bytes(), self.traffic.jobs.watch(job));
+        JobPaths { start, main_mount_reason, errors, _warming: warming.unwrap_or_default() }
     }
 
     /// Ends what [`Self::attach`] began.
@@ -90,7 +90,7 @@ impl DataPaths {
             ("rdma", self.cluster.chunk_traffic().rdma_unused),
         ];
         let unused = reasons.into_iter().filter_map(|(path, reason)| Some((path.to_owned(), reason?))).collect();
-        PathReport { bytes: self.bytes().since(start), unused, close_error: None }
+        PathReport { bytes: self.bytes().since(start), unused, ..PathReport::default() }
     }
 
     fn bytes(&self) -> PathBytes {

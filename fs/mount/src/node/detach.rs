@@ -54,13 +54,11 @@ impl Service {
     async fn finish(&self, asked: &Detach) -> Result<(), ClientError> {
         // Other jobs go on writing here, and must still get their own errors.
         self.fs.sync_within_limits().await?;
+        self.paths.traffic.jobs.until_losses_are_assigned().await;
         let attempts = self.attempts(asked).await?;
-        // The counters cover every attempt since the job was attached, so they are stored once. A report is only
-        // information: failing to store it must not keep the job's results from being delivered.
-        if let Some(last) = attempts.last()
-            && let Err(error) = self.store_paths(*last, asked).await
-        {
-            tracing::info!(job = asked.job, %error, "cannot store the report of the job's data paths");
+        // The counters cover every attempt since the job was attached, so they are stored once.
+        if let Some(last) = attempts.last() {
+            self.store_paths(*last, asked).await?;
         }
         for attempt in attempts {
             self.mark(attempt, &asked.node, DETACHED).await?;
@@ -73,11 +71,19 @@ impl Service {
     /// Writes `<node>.paths` into the directory of an attempt, unless the daemon was restarted while the job ran.
     async fn store_paths(&self, attempt: InodeId, asked: &Detach) -> Result<(), ClientError> {
         let Some(job) = self.jobs().attached.get(&asked.job).cloned() else { return Ok(()) };
-        let json = Bytes::from(serde_json::to_vec(&self.paths.of_job(&job)).expect("a report is plain data"));
+        let report = self.paths.of_job(&job);
+        let json = Bytes::from(serde_json::to_vec(&report).expect("a report is plain data"));
         let size = json.len() as u64;
         let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(json) }];
         let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
-        self.fs.mover().import(attempt, format!("{}.{PATHS}", asked.node).as_bytes(), 0o644, content).await.map(drop)
+        match self.fs.mover().import(attempt, format!("{}.{PATHS}", asked.node).as_bytes(), 0o644, content).await {
+            // Counters are only information, which must not keep the job's results from being delivered.
+            Err(error) if report.close_error.is_none() && report.loss.is_none() => {
+                tracing::info!(job = asked.job, %error, "cannot store the report of the job's data paths");
+                Ok(())
+            }
+            stored => stored.map(drop),
+        }
     }
 
     fn end_attachment(&self, job: u32) {

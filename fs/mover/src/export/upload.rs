@@ -98,6 +98,13 @@ impl Copying<'_> {
         let _turn = self.subject.work.stores.up.acquire(self.how.tier, *size_bytes).await;
         counted.set(0);
         let (attr, _) = self.subject.look(ByteRange::new(0, 1)).await?;
+        let Subject { work, path, .. } = self.subject;
+        if attr.xattrs && work.retry_on_fs(path, |fs: Filesystem| async move { fs.is_incomplete(&attr).await }).await? {
+            return Err(TierError::NotCopyable {
+                path: path.into(),
+                reason: forebay_wire::xattr::INCOMPLETE_REASON.into(),
+            });
+        }
         if self.file.is_unchanged {
             let reason = "it or its file has changed during the export: export again".to_owned();
             return self.accept(attr, TierError::Verify { url: self.tier.url(key), reason }).await;

@@ -213,7 +213,14 @@ impl<'a> Principal<'a> {
             // The reply says that its organization has no such filesystem.
             C::MountRule { .. } if self.is_admin() => Ok(()),
             C::OpenSession { fs, .. } | C::MountRule { fs } => self.named(fs).map(drop),
-            C::RenewSession { session } | C::CloseSession { session } => self.own(*session),
+            C::RenewSession { session }
+            | C::CloseSession { session }
+            | C::KeepSession { session }
+            | C::ReportLoss { session, .. } => self.own(*session),
+            C::GrantSpace(request) if self.exports().any(|export| !export.rule.read_only) => self.own(request.session),
+            C::GrantSpace(_) => Err(Denial { errno: Errno::ReadOnly, ..self.not_exported("a writable filesystem") }),
+            // The other host authorizes the enclosed request.
+            C::Relay { .. } => Ok(()),
             C::ReportActivity(rows) => rows.iter().try_for_each(|row| self.named(&row.filesystem).map(drop)),
             // The ids of rows are random, so only those who may report or read the rows have them.
             C::ReportDeduplicated(_) | C::Deduplicated(_) => Ok(()),
@@ -250,6 +257,8 @@ impl<'a> Principal<'a> {
             | C::Form { .. }
             | C::Join { .. }
             | C::Heartbeat(_)
+            | C::ReportReserved(_)
+            | C::Relayed { .. }
             | C::Scrub { .. }
             | C::FullScrub
             | C::PrepareLevel(_)
@@ -353,6 +362,7 @@ impl<'a> Principal<'a> {
             | R::ListXattr { .. }
             | R::Extents { .. }
             | R::Class { .. }
+            | R::Charge { .. }
             | R::Statfs
             | R::Quotas { .. }
             | R::OwnerUsage { .. }
@@ -364,7 +374,11 @@ impl<'a> Principal<'a> {
             R::Dedup(read) => (matches!(read, DedupRead::Find(_)), false),
             R::Open { write, .. } => (*write, true),
             R::Register { exclusive, .. } => (!exclusive.is_empty(), true),
-            R::Exclusive { .. } | R::WriteLease { .. } | R::Delegate { .. } | R::Adopt { .. } => (true, true),
+            R::Exclusive { .. }
+            | R::WriteLease { .. }
+            | R::Delegate { .. }
+            | R::Adopt { .. }
+            | R::GrantQuota { .. } => (true, true),
             R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. }) if self.is_admin() => {
                 (false, false)
             }
@@ -451,6 +465,10 @@ impl<'a> Principal<'a> {
             M::Logged { ops } => {
                 writable()?;
                 ops.iter().try_for_each(|logged| self.mutate(id, &logged.op))
+            }
+            M::Replay(replay) => {
+                writable()?;
+                replay.ops.iter().try_for_each(|it| self.mutate(id, &it.logged.op))
             }
             M::Quota(change) => match change {
                 QuotaChange::Set { owner, .. } | QuotaChange::Unset { owner } if *owner == Owner::FILESYSTEM => {

@@ -9,6 +9,7 @@ use forebay_env::Durability;
 use forebay_net::call_cluster;
 use forebay_types::ShardId;
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, Heartbeat};
+use forebay_wire::level::Level;
 
 use crate::host::Member;
 use crate::host::identity;
@@ -31,6 +32,27 @@ impl Member {
                 _ => {}
             }
             reachable = result.is_ok();
+        }
+    }
+
+    /// Background task that tells the cluster group what `fallocate` has reserved, which it must not grant to others.
+    pub(crate) async fn report_reserved(self: Arc<Self>) {
+        let mut timer = tokio::time::interval(INTERVAL);
+        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut reported = Vec::new();
+        loop {
+            timer.tick().await;
+            let of = |shard| Some((shard, self.metadata.read_applied(shard, |state| state.reserved_bytes())?.ok()?));
+            let shards: Vec<(ShardId, u64)> = self.metadata.led().into_iter().filter_map(of).collect();
+            // A new leader of the group knows of no reservation, so those are repeated.
+            let is_due = shards != reported || shards.iter().any(|(_, bytes)| *bytes > 0);
+            if is_due
+                && self.client.level() >= Level::FOUR
+                && let Ok(ClusterReply::Done { .. }) =
+                    self.call_group(ClusterRequest::ReportReserved(shards.clone())).await
+            {
+                reported = shards;
+            }
         }
     }
 

@@ -94,6 +94,10 @@ impl Metadata {
                     return Some((number, Vec::new(), Vec::new()));
                 };
                 let shard = read_lock(&served.shard);
+                // It may have begun to leave since the check above.
+                if shard.has_joined(session).ok()? != Some(true) || !leader_state.absences.admit(session) {
+                    return None;
+                }
                 let version = |ino| shard.attr(fs, ino).ok().flatten().map(|attr| attr.version);
                 // There may be hundreds of thousands of leases, so look up a version only if it affects the result.
                 let trusted = leader_state.leader_leases.table.trusts(session, now);
@@ -167,6 +171,11 @@ impl Metadata {
             let now = self.clock.nanos();
             let requester = Requester { fs: by.fs, session: by.session, cred: by.cred };
             let table = &mut leader_state.leader_leases.table;
+            if let ReadOp::GrantQuota { owners, demand } = *op {
+                let granted =
+                    leader_state.quota_grants.grant((&*shard, table), (by.session, by.fs), (owners, demand), now);
+                return Some((granted.map_or_else(MetaReply::Error, MetaReply::QuotaGrant).into(), Ok(Vec::new())));
+            }
             let mut answer =
                 match try_read(&shard, &mut opens, table, (now, self.clock.wall()), requester, op, pending_flushes) {
                     Ok(answer) => answer?,
@@ -180,7 +189,7 @@ impl Metadata {
         })
     }
 
-    async fn mutate(&self, served: &Arc<ReplicaHandle>, number: u64, mutation: Box<Mutation>) -> MetaAnswer {
+    async fn mutate(&self, served: &Arc<ReplicaHandle>, number: u64, mut mutation: Box<Mutation>) -> MetaAnswer {
         let (fs, id) = (mutation.fs, mutation.id);
         self.note_session(id.session);
         let named: Vec<InodeId> = written(&mutation.op).into_iter().filter(|ino| ino.shard() == served.id).collect();
@@ -204,6 +213,13 @@ impl Metadata {
             Ok(true) => {}
             Ok(false) => return MetaReply::Error(Errno::Stale.into()).into(),
             Err(error) => return unreadable(served, &error).into(),
+        }
+        if let MutateOp::Replay(replay) = &mut mutation.op {
+            let registered = served.leases.with(|it| it.leader_leases.table.registered_at(id.session, number));
+            let Some(at_ns) = registered else {
+                return MetaReply::Error(MetaError::NotIntroduced { shard: served.id }).into();
+            };
+            replay.since_ms = replay.since_ms.saturating_add(super::replica::millis(at_ns));
         }
         if let MutateOp::Create { parent, .. } = mutation.op {
             self.split_if_contended(served, fs, parent);

@@ -2,10 +2,10 @@
 //! [requests that wait](super::waiters) for them to change.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
-use forebay_meta::{Applied, Effect, Input, LeaderLeases, LeaseTable};
+use forebay_meta::{Absences, Applied, Effect, HOST_SESSION, Input, LeaderLeases, LeaseTable, QuotaGrants, ShardError};
 use forebay_types::{FsId, InodeId, SessionId, ShardId};
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
 use forebay_wire::stats;
@@ -16,6 +16,7 @@ use super::locks::ShardLocks;
 use super::waiters::{Topic, Waiters};
 use super::{Metadata, ReplicaHandle};
 use crate::host::clock::Clock;
+use crate::metadata::{AnyShard, read_lock};
 
 /// Interval between checks for expired leases.
 pub(super) const LAPSE_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,6 +27,8 @@ pub(crate) struct LeaderState {
     pub leader_leases: LeaderLeases,
     /// Applications' file locks, which end with their sessions.
     pub locks: ShardLocks,
+    pub quota_grants: QuotaGrants,
+    pub absences: Absences,
     waiters: Waiters,
 }
 
@@ -130,13 +133,21 @@ impl SharedLeaderState {
     }
 
     /// Resets the state for a new leadership term.
-    pub fn begin(&self, term: u64, sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>, now_ns: u64) {
-        let (locks, table) = (
-            ShardLocks::new(sessions.clone(), displaced),
-            LeaseTable::new(term, sessions, now_ns).with_limit(self.account.limit).with_news(),
-        );
-        let new = LeaderState { leader_leases: LeaderLeases::new(table), locks, waiters: Waiters::default() };
+    pub fn begin(&self, term: u64, shard: &RwLock<AnyShard>, now_ns: u64) -> Result<(), ShardError> {
+        let (joined, mut all, displaced) = {
+            let shard = read_lock(shard);
+            (shard.joined()?, shard.sessions()?, shard.displaced()?)
+        };
+        // A session that has left has no leases, but may return with locks.
+        all.retain(|session| *session != HOST_SESSION);
+        let mut new = LeaderState { locks: ShardLocks::new(all, displaced), ..LeaderState::default() };
+        for session in &joined {
+            new.absences.admit(*session);
+        }
+        new.leader_leases =
+            LeaderLeases::new(LeaseTable::new(term, joined, now_ns).with_limit(self.account.limit).with_news());
         std::mem::replace(&mut *self.lock(), new).waiters.wake_all();
+        Ok(())
     }
 
     /// Applies an input while reads are locked out, and revokes other sessions' leases on the inodes that it changed.
@@ -165,6 +176,8 @@ impl SharedLeaderState {
         self.with(|leader_state| {
             leader_state.leader_leases.table.end_session(session);
             leader_state.locks.end_session(session);
+            leader_state.quota_grants.end_session(session);
+            leader_state.absences.remove(session);
         });
     }
 
@@ -311,6 +324,7 @@ impl Metadata {
         loop {
             timer.tick().await;
             for served in self.table.led() {
+                self.release_absent(&served);
                 let (late, first) = served.leases.lapse(served.id, self.clock.nanos());
                 if let Some((term, first)) = first {
                     self.put_into_log(served.id, term, first);

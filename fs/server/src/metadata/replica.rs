@@ -7,11 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_consensus::{Committed, CommittedData, FIRST, Group, Leadership, Outcome, encode_members};
 use forebay_env::{Batch, Kv};
-use forebay_meta::{Applied, Effect, Entry, Input, OpenTable, RaftSnapshotReceiver, Shard, ShardConfig, ShardError};
+use forebay_meta::{
+    Applied, ChangeHistory, Effect, Entry, Input, OpenTable, RaftSnapshotReceiver, Shard, ShardConfig, ShardError,
+};
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
 use forebay_wire::cluster::ReplicaStatus;
 use forebay_wire::level::Level;
-use forebay_wire::meta::{MetaError, MetaReply, TxnId};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, TxnId};
 use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -68,6 +70,11 @@ pub(super) fn answer(waiter: Waiter, reply: MetaReply) {
     }
 }
 
+/// A time of the host's clock, as the [`ChangeHistory`] takes it.
+pub(super) fn millis(nanos: u64) -> i64 {
+    (nanos / 1_000_000) as i64
+}
+
 /// An entry that is proposed but not yet applied.
 struct Proposed {
     at: LogPosition,
@@ -103,6 +110,8 @@ pub(super) struct Replica {
     /// The term in which this replica leads, if any, and whether it has applied all entries from earlier terms.
     leading: Option<(u64, bool)>,
     proposed: VecDeque<Proposed>,
+    /// `None` until the replica has first run.
+    history: Option<ChangeHistory>,
     /// Callers that wait for cross-shard transactions to finish.
     waiting: BTreeMap<OpId, Vec<oneshot::Sender<MetaReply>>>,
     confirmed_ns: Option<u64>,
@@ -158,6 +167,7 @@ impl Replica {
             staged: None,
             leading: None,
             proposed: VecDeque::new(),
+            history: None,
             waiting: BTreeMap::new(),
             confirmed_ns: None,
             removed: BTreeMap::new(),
@@ -211,11 +221,22 @@ impl Replica {
         &mut self,
         (clock, placement, level): (&Clock, &MapPlacement, Level),
         term: Option<u64>,
-        input: Input,
+        mut input: Input,
         waiter: Waiter,
     ) {
         if term.is_some() && term != self.leading.map(|(term, _)| term) {
             return answer(waiter, MetaReply::Error(MetaError::Busy));
+        }
+        if let Input::Mutate(mutation) = &mut input
+            && matches!(mutation.op, MutateOp::Replay(_))
+        {
+            let (now_ms, in_flight) = (millis(clock.nanos()), self.proposed.iter().map(|ours| &ours.entry.input));
+            let history = self.history.get_or_insert_with(|| ChangeHistory::new(now_ms));
+            if let Err(error) =
+                history.check(&read_lock(&self.served.shard), mutation, in_flight, (now_ms, clock.wall()))
+            {
+                return answer(waiter, MetaReply::Error(error.into()));
+            }
         }
         let mut opens = self.served.opens();
         let prepared = read_lock(&self.served.shard).prepare(clock.wall(), placement, &mut opens, input);
@@ -288,6 +309,9 @@ impl Replica {
             self.group.applied(at);
             tracing::info!(shard = %self.served.id, at = at.index, "snapshot received from the leader");
         }
+        if out.installed || self.history.is_none() {
+            self.history = Some(ChangeHistory::new(millis(now_ns)));
+        }
         let mut todo = FollowUp { cluster_changed: out.installed, ..FollowUp::default() };
         self.note_role();
         for committed in std::mem::take(&mut out.committed) {
@@ -335,11 +359,27 @@ impl Replica {
             Some(proposed) => (proposed.entry, proposed.waiter, true),
             None => (Entry::decode(bytes)?, None, false),
         };
-        let Applied { reply, effects, .. } = match self.leading {
+        let Applied { reply, effects, changed, .. } = match self.leading {
             None => self.shard_mut().apply(at, &entry)?,
             // No read may run between applying the entry and revoking the leases.
             Some(_) => self.served.leases.apply(now_ns, &entry.input, || self.shard_mut().apply(at, &entry))?,
         };
+        // Without a reply, a transaction makes the change shortly.
+        if let Some(history) = self.history.as_mut().filter(|_| !changed.is_empty() || reply.is_none()) {
+            history.record(&entry.input, millis(now_ns));
+        }
+        if let (Some(_), Input::Mutate(mutation)) = (self.leading, &entry.input)
+            && let MutateOp::Quota(change) = &mutation.op
+        {
+            self.served.leases.with(|it| {
+                it.quota_grants.changed(
+                    (&*read_lock(&self.served.shard), &mut it.leader_leases.table),
+                    mutation.fs,
+                    change,
+                    now_ns,
+                );
+            });
+        }
         if let Input::Digest { id } = entry.input {
             let export = read_lock(&self.served.shard).export();
             self.served.digest.start(id, export);
@@ -423,11 +463,7 @@ impl Replica {
         {
             *taken_over = true;
             todo.took_over = true;
-            let (sessions, displaced) = {
-                let shard = read_lock(&self.served.shard);
-                (shard.joined()?, shard.displaced()?)
-            };
-            self.served.leases.begin(raft_status.term, sessions, displaced, now_ns);
+            self.served.leases.begin(raft_status.term, &self.served.shard, now_ns)?;
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
         let leadership_changed = self.served.lead.get().ready != ready;

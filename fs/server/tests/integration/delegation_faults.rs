@@ -109,7 +109,7 @@ async fn background_log_rejection_fails_the_next_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delegation_lost_in_the_background_fails_the_next_sync() {
+async fn delegation_lost_in_the_background_is_replayed() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let mut tries = 0;
@@ -118,7 +118,7 @@ async fn delegation_lost_in_the_background_fails_the_next_sync() {
         make(&one, dir, "first", "1".into()).await;
         one.sync_names().await.unwrap();
         let leader_connection = leader_connection(&one, dir.shard()).await;
-        make(&one, dir, "f", "lost".into()).await;
+        make(&one, dir, "f", "late".into()).await;
         forge_release(&one, dir, leader_connection).await;
         let there = names(&other, dir).await;
         if there == ["first"] {
@@ -130,12 +130,11 @@ async fn delegation_lost_in_the_background_fails_the_next_sync() {
         assert!(tries < 20, "it is never lost");
     };
     until("the log has gone", SOON, async || one.operations_not_sent() == 0).await;
-    let lost = one.sync_names().await.expect_err("the local operations are lost");
-    assert!(matches!(lost, ClientError::DelegationLost { .. }), "{lost:?}");
-    one.sync_names().await.expect("it is reported once");
+    one.sync_names().await.unwrap();
+assert_eq!(read(&other, dir, "f").await, "late");
     make(&one, dir, "g", "after".into()).await;
     one.sync_names().await.unwrap();
-    assert_eq!(names(&other, dir).await, ["first", "g"]);
+    assert_eq!(names(&other, dir).await, ["first", "f", "g"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,6 +27,7 @@ impl ReadOp {
             | Self::Exclusive { ino, .. }
             | Self::WriteLease { ino, .. }
             | Self::Class { ino }
+            | Self::Charge { ino, .. }
             | Self::QuotaDir { ino }
             | Self::OpenNext { dir: ino, .. }
             | Self::Movable { of: DirMove { ino, .. }, .. }
@@ -35,6 +36,7 @@ impl ReadOp {
             | Self::Register { .. }
             | Self::Quotas { .. }
             | Self::OwnerUsage { .. }
+            | Self::GrantQuota { .. }
             | Self::Owners { .. }
             | Self::Adopt { .. }
             | Self::GetAttrs { .. }
@@ -88,7 +90,18 @@ impl MutateOp {
             | Self::Snapshot(_)
             | Self::Dedup(_)
             | Self::Logged { .. }
+            | Self::Replay(_)
             | Self::Quota(_) => Vec::new(),
+        }
+    }
+
+    /// The entry that the mutation removes or replaces, if it is of such a kind.
+    #[must_use]
+    pub fn victim(&self) -> Option<(InodeId, &[u8])> {
+        match self {
+            Self::Unlink { parent, name } | Self::Rmdir { parent, name, .. } => Some((*parent, name)),
+            Self::Rename { new_parent, new_name, .. } => Some((*new_parent, new_name)),
+            _ => None,
         }
     }
 }

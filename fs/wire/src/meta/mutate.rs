@@ -131,8 +131,7 @@ pub enum MutateOp {
         touch: Option<Timestamp>,
         /// Whether to clear set-user-id and set-group-id, because the writer was unprivileged.
         drop_privileges: bool,
-        /// Whether the writer has already moved on and can no longer receive an error. Quotas do not refuse such a
-        /// commit.
+        /// Whether the data was written under a grant, or its writer has moved on. Quotas do not refuse such a commit.
         behind: bool,
     },
     /// Replace extents of a file with others that hold the same data, if the current extents are the expected ones.
@@ -303,6 +302,9 @@ pub enum MutateOp {
     },
     /// A step of deduplication.
     Dedup(super::dedup::DedupOp),
+    /// [`Self::Logged`] after the session's leases have ended. An operation that conflicts with another session's change
+    /// fails with [`Errno::Stale`].
+    Replay(super::Replay),
 }
 
 /// One entry of [`MutateOp::CreateTree`].

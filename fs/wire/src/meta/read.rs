@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{DirMove, FsckRead, TxnId};
 #[cfg(doc)]
 use super::{MetaError, MetaReply, MutateOp};
+use crate::grant::{Demand, Owners};
 
 /// An operation that changes no durable state of a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -275,6 +276,20 @@ pub enum ReadOp {
     },
     /// A read of the deduplication index.
     Dedup(super::dedup::DedupRead),
+    /// Get how a write is charged, without waiting for any lease. Returns [`MetaReply::Charge`].
+    Charge {
+        /// The inode.
+        ino: InodeId,
+        /// The bytes to write.
+        range: ByteRange,
+    },
+    /// Request a part of the shard's budgets for buffered writes. Returns [`MetaReply::QuotaGrant`].
+    GrantQuota {
+        /// The owners of the files.
+        owners: Owners,
+        /// What the session asks for.
+        demand: Demand,
+    },
 }
 
 /// Describes the entries that a session still has cached from an ended delegation.

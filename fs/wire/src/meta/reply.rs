@@ -173,6 +173,10 @@ pub enum MetaReply {
     },
     /// A reply about deduplication.
     Dedup(super::dedup::DedupReply),
+    /// How a write is charged.
+    Charge(crate::grant::Charge),
+    /// The granted bytes, or [`UNLIMITED`](crate::grant::UNLIMITED).
+    QuotaGrant(u64),
 }
 
 /// An entry of a listing by name.

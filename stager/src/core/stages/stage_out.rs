@@ -73,10 +73,14 @@ impl Reconciler<'_> {
         self.record.user.discarded = None;
         let close_error = self.record.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
         let unflushed = self.record.nodes.iter().find(|node| !node.detached);
-        let cause = close_error.map(|error| format!("a close failed in the job: {error}")).or_else(|| {
+        let cause = close_error.map(|error| format!("a write or a close failed in the job: {error}")).or_else(|| {
             unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
         });
-        let incomplete = cause.filter(|_| ending == Ending::Success).map(|cause| {
+        // A later attempt builds on what an earlier one has lost. Parking at a requeue would keep it from starting.
+        let loss =
+            self.record.paths.values().find_map(|report| report.loss.as_ref()).filter(|_| ending != Ending::Requeue);
+        let loss = loss.map(|paths| format!("a node has lost the job's changes to {paths}"));
+        let incomplete = loss.or(cause.filter(|_| ending == Ending::Success)).map(|cause| {
             let text = format!("a file may be cut short, because {cause}");
             user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
         });

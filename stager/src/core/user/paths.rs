@@ -11,6 +11,7 @@ use crate::core::user::status::printable;
 pub fn add_report(sum: &mut PathReport, report: &PathReport) {
     sum.bytes = sum.bytes.plus(report.bytes);
     sum.close_error = sum.close_error.take().or_else(|| report.close_error.clone());
+    sum.loss = sum.loss.take().or_else(|| report.loss.clone());
     for (path, reason) in &report.unused {
         sum.unused.entry(path.clone()).or_insert_with(|| reason.clone());
     }
@@ -27,6 +28,6 @@ pub(in crate::core) fn total(record: &Record) -> JobPaths {
 
 /// The lines of the text report.
 pub(in crate::core) fn lines(paths: &JobPaths) -> Vec<String> {
-    let report = PathReport { bytes: paths.bytes, unused: paths.unused.clone(), close_error: None };
+    let report = PathReport { bytes: paths.bytes, unused: paths.unused.clone(), ..PathReport::default() };
     report.lines(short_size).iter().map(|line| format!(" {}", printable(line))).collect()
 }

@@ -4,8 +4,7 @@ use forebay_tests::SiteSettings;
 
 use super::{Workflows, workspaces};
 
-/// Logged if the client's timer meets a quota before the job's own call does.
-const WRITE_BACK_OVER_QUOTA: &str = "write-back failed*disk quota exceeded";
+
 
 /// LMDB opens its lock file for writing, and goes on without it only after `EROFS`.
 const INPUTS_BEHAVE_LIKE_DIRECTORIES: &str = r#"
@@ -157,7 +156,7 @@ END
 delivers $j; same "$(<ckpt/step)" last; same "$(ls ckpt | wc -l)" 3
 "#;
 
-/// The shell does not notice that its `close` fails.
+/// The script ignores that its write fails.
 const TRUNCATED_RESULT_IS_PARKED: &str = r#"
 j=$(submit alice <<END
 #FOREBAY scratch capacity=2M
@@ -188,7 +187,7 @@ as_user alice forebay job retry $j; delivers $j; test $(stat -c %s second/result
 #[test]
 fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
     let at = Workflows::start(&SiteSettings::default());
-    at.lab.expect_logged(&[WRITE_BACK_OVER_QUOTA]);
+    
     at.run_all(&[
         ("executable", SECOND_SCRIPT_MAKES_A_LARGE_INPUT_EXECUTABLE),
         ("read-only", CHMOD_NO_SELECTS_THE_READ_ONLY_MOUNT),
@@ -200,7 +199,7 @@ fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
 fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
     let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n".into();
     let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
-    at.lab.expect_logged(&[WRITE_BACK_OVER_QUOTA]);
+    
     at.run_all(&[
         ("inputs", INPUTS_BEHAVE_LIKE_DIRECTORIES),
         ("cow", COW_INPUT_IS_PRIVATE_AND_WRITABLE),

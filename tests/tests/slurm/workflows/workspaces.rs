@@ -8,11 +8,13 @@ refused E-WS-EXISTS alice create run-1 --size 1G; refused E-WS-NAME alice create
 refused E-WS-LIMIT alice create long --size 1G --lifetime 91d
 as_user alice forebay job retry $early; completes $early
 refused 'quota' as_user alice dd if=/dev/urandom of=$w/large bs=1M count=100 conv=fsync; rm $w/large
-# Neither a child process nor the end of another job on the node may take the writer's error.
+# The bytes that fitted outlast a child process and the end of another job on the node.
 refused 'quota' as_user alice python3 -c "import os, subprocess
-file = os.open('$w/open', os.O_WRONLY | os.O_CREAT); os.write(file, os.urandom(9 << 20))
+file = os.open('$w/open', os.O_WRONLY | os.O_CREAT); fitted = os.write(file, os.urandom(9 << 20))
 job = subprocess.getoutput('sbatch --parsable -w n1 -o /dev/null --forebay=scratch --wrap true')
-subprocess.run(['forebay', 'job', 'wait', job, '--for', 'out'], check=True); os.fsync(file)"
+subprocess.run(['forebay', 'job', 'wait', job, '--for', 'out'], check=True); os.fsync(file)
+assert os.fstat(file).st_size == fitted
+for _ in range(3): os.write(file, os.urandom(1 << 20))"
 rm $w/open
 refused denied as_user bob cat $w/f; refused E-WS-403 as_user bob forebay workspace delete run-1 --owner alice
 as_user alice install -m 600 $w/f $w/secret

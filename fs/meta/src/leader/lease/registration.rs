@@ -79,6 +79,7 @@ impl LeaseTable {
             number: self.introductions,
             attempt,
             until: now + LEASE_NS,
+            registered_at: now,
             takes_leases: true,
             told: 0,
             revokes: VecDeque::new(),
@@ -98,6 +99,12 @@ impl LeaseTable {
             member.takes_leases = false;
         }
         Some(number)
+    }
+
+    /// When the session registered under `number`, if that is its current number.
+    #[must_use]
+    pub fn registered_at(&self, session: SessionId, number: u64) -> Option<Nanos> {
+        self.members.get(&session).filter(|member| member.number == number).map(|member| member.registered_at)
     }
 
     /// Whether `number` is the session's current registration number.

@@ -40,7 +40,8 @@ pub struct Channels {
     ops: Arc<Ops>,
     traffic: Arc<Traffic>,
     runtime: Runtime,
-    timeout: Duration,
+    /// `None` on a hard mount.
+    timeout: Option<Duration>,
     is_sync_mount: bool,
     no_atime: bool,
     has_passthrough: bool,
@@ -79,7 +80,7 @@ impl Channels {
             ops,
             traffic,
             runtime,
-            timeout: options.timeout,
+            timeout: (!options.hard).then_some(options.timeout),
             is_sync_mount: options.sync,
             no_atime: options.skips_atime(),
             has_passthrough: options.passthrough.is_some(),

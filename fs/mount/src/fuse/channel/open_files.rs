@@ -221,11 +221,11 @@ impl OpenFiles {
         self.part(ino).files.get(&ino).is_some_and(|file| file.bypassed_end >= end)
     }
 
-    /// The other handles of a file that can write.
-    pub fn other_writers(&self, (ino, handle): OpenId) -> Vec<Handle> {
+    /// The handles of a file that can write.
+    pub fn writers(&self, ino: InodeId) -> Vec<Handle> {
         let part = self.part(ino);
         let all = part.files.get(&ino).into_iter().flat_map(|file| &file.handles);
-        all.filter(|(id, open)| **id != handle.0 && open.access != O_RDONLY).map(|(id, _)| Handle(*id)).collect()
+        all.filter(|(_, open)| open.access != O_RDONLY).map(|(id, _)| Handle(*id)).collect()
     }
 
     /// Whether any read through a handle could be admitted now.

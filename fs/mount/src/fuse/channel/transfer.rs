@@ -15,6 +15,7 @@ use super::{Channel, Refusal};
 use crate::accounting::DataPath;
 use crate::fuse::attributes::PRIVILEGE_BITS;
 use crate::fuse::convert;
+use crate::fuse::write_errors::Call;
 
 /// The most bytes that a request holds in the daemon's memory at a time.
 pub(super) const PIECE_BYTES: u32 = 1 << 20;
@@ -53,9 +54,10 @@ impl Channel {
     /// Gives up on a request when the cluster has not answered anything for the mount's timeout.
     pub(super) async fn until_deadline(&self, work: impl Future<Output = Outcome>) -> Outcome {
         let (mut work, cluster) = (pin!(work), self.channels.ops.fs.cluster());
+        let Some(timeout) = self.channels.timeout else { return work.await };
         for _ in 0..MAX_TIMEOUTS {
             let answers = cluster.answers();
-            match tokio::time::timeout(self.channels.timeout, &mut work).await {
+            match tokio::time::timeout(timeout, &mut work).await {
                 Ok(outcome) => return outcome,
                 Err(_) if cluster.answers() == answers => break,
                 Err(_) => {}
@@ -73,7 +75,8 @@ impl Channel {
                 Err(stop) => match self.outcome("channel write", &request, stop) {
                     Outcome::Refused if done > 0 => break,
                     Outcome::Failed(errno) => {
-                        self.keep_for_writers(open_id(&request), errno);
+                        let refusal = forebay_fuse::Errno::from_raw(errno);
+                        self.channels.traffic.jobs.note_failed_write((self.pid, self.uid), refusal).await;
                         return Outcome::Failed(errno);
                     }
                     outcome => return outcome,
@@ -83,13 +86,6 @@ impl Channel {
         self.count(done)
     }
 
-    /// Lets the `fsync` or `close` of each of the file's writers fail too, if data may have been discarded.
-    fn keep_for_writers(&self, open: OpenId, errno: i32) {
-        let ops = &self.channels.ops;
-        let writers = || [ops.open_files.other_writers(open), vec![open.1]].concat();
-        let _ = ops.close_errors.share(Err(forebay_fuse::Errno::from_raw(errno)), writers);
-    }
-
     async fn write_piece(&self, piece: Request) -> Result<(), Stop> {
         let (ops, (ino, handle), len) = (&self.channels.ops, open_id(&piece), piece.len as usize);
         if self.channels.is_sync_mount {
@@ -97,7 +93,7 @@ impl Channel {
         }
         let bytes = piece.offset..piece.offset + u64::from(piece.len);
         let _under_way = ops.open_files.begin_write(self.id, (ino, handle), bytes, &ops.writes)?;
-        ops.check_lock(ino, handle)?;
+        ops.write_errors.check(handle, self.pid, Call::Write)?;
         // Only the kernel knows whether the writer may keep these bits.
         if ops.fs.seen(ino).is_some_and(|attr| attr.mode & PRIVILEGE_BITS != 0) {
             return Err(Refusal::SetId(ino).into());
@@ -110,7 +106,7 @@ impl Channel {
         let author = Author::new(self.uid, self.pid);
         let write = pin!(ops.fs.write_by((writer, Some(author)), ino, piece.offset, copy.freeze()));
         // This is for capabilities. A set-id file that was not refused above has no mode cached in the kernel.
-        Ok(ops.change_content(ino, None, write).await?)
+        Ok(ops.change_content((ino, handle), None, write).await?)
     }
 
     pub(super) async fn read(&self, request: Request) -> Outcome {

@@ -1,0 +1,127 @@
+//! Sends acknowledged work whose leases have ended, as after an outage.
+//!
+//! The operation log and the dirty data go out as usual, but each request is turned into a [`Replay`]. That needs no
+//! lease. The shard drops what another client has changed since the leases ended, and that is a [loss](crate::loss).
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use forebay_types::{Cred, Errno, ShardId, limits};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Named, Replay, ReplayedOp};
+
+use crate::leases::Leases;
+use crate::shard::{Fence, Shards};
+use crate::{ClientError, wall_clock};
+
+/// Changes conflict from this long before the leases expired. The last poll that failed came earlier still, so a change
+/// that this client has seen does not count.
+const MARGIN_MS: i64 = 3_000;
+/// The clocks of a client and a host drift apart by less than one part in this many.
+const DRIFT: i64 = 5_000;
+/// Before any change.
+const UNKNOWN_MS: i64 = -(1 << 50);
+
+#[derive(Clone, Copy, Default)]
+struct Contact {
+    expiry: u64,
+    registered_at: u64,
+}
+
+/// For each shard, when its leases last expired and when the session last registered, by [`Leases::now`].
+#[derive(Default)]
+pub(crate) struct Contacts(Mutex<HashMap<ShardId, Contact>>);
+
+impl Contacts {
+    fn with<T>(&self, shard: ShardId, work: impl FnOnce(&mut Contact) -> T) -> T {
+        work(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default())
+    }
+
+    /// Records an expiry, and returns the latest one.
+    pub fn note_expiry(&self, shard: ShardId, expiry: u64) -> u64 {
+        self.with(shard, |contact| {
+            contact.expiry = contact.expiry.max(expiry);
+            contact.expiry
+        })
+    }
+}
+
+fn millis(nanos: u64) -> i64 {
+    (nanos / 1_000_000) as i64
+}
+
+impl Leases {
+    /// From when other clients can change an inode whose lease this client gives up now.
+    pub fn unprotected_since_ms(&self, shard: ShardId) -> i64 {
+        let current = self.lock().valid_for(shard, 0);
+        (millis(self.contacts.note_expiry(shard, current)) - MARGIN_MS).min(millis(self.now()))
+    }
+
+    /// Records the reply to a registration. Returns from when other clients could change the inodes whose leases it
+    /// has not confirmed.
+    pub fn note_registration(&self, shard: ShardId) -> i64 {
+        self.contacts.with(shard, |contact| {
+            contact.registered_at = self.now();
+            // Leases end before their time only if this node's clock has stood still, as in a paused virtual machine.
+            if contact.expiry > contact.registered_at { UNKNOWN_MS } else { millis(contact.expiry) - MARGIN_MS }
+        })
+    }
+}
+
+impl Shards {
+    pub(crate) fn can_replay(&self) -> bool {
+        self.cluster.level() >= Level::FOUR
+    }
+
+    /// Turns a batch or a commit into a replay for the current registration, if its leases have ended.
+    pub(crate) fn prepare_replay(&self, shard: ShardId, fence: Option<Fence<'_>>, op: &mut MutateOp) {
+        let as_replayed = || match &*op {
+            MutateOp::Replay(replay) => replay.ops.clone(),
+            commit => {
+                let logged = LoggedOp { now: wall_clock(), ino: None, cred: Cred::ROOT, op: commit.clone() };
+                vec![ReplayedOp::new(logged, Named::default())]
+            }
+        };
+        let replay = match fence.filter(|_| self.can_replay()) {
+            Some(Fence::Batch { .. }) => self.leases.delegations.look(|mirrors| mirrors.batch_to_replay(shard)),
+            Some(Fence::File { file, .. }) => file.lock().replays_since_ms().map(|since_ms| (since_ms, as_replayed())),
+            None => None,
+        };
+        if let Some((since_ms, ops)) = replay {
+            let since_ms = since_ms - millis(self.leases.contacts.with(shard, |contact| contact.registered_at));
+            *op = MutateOp::Replay(Replay { since_ms: since_ms - since_ms.abs() / DRIFT, ops });
+        }
+    }
+
+    /// Handles the reply to a batch that was replayed, or now must be, and returns true. For any other batch it only
+    /// reports what is about to be lost.
+    pub(crate) fn settle_replay(&self, shard: ShardId, batch: u64, reply: &MetaReply) -> bool {
+        let delegations = &self.leases.delegations;
+        if !delegations.look(|mirrors| mirrors.is_in_flight(shard, batch)) {
+            return false;
+        }
+        match (reply, delegations.look(|mirrors| mirrors.batch_to_replay(shard))) {
+            (MetaReply::Logged { failed, .. }, Some((_, ops))) => {
+                let lost: Vec<ReplayedOp> =
+                    failed.iter().filter_map(|(at, _)| ops.get(*at as usize).cloned()).collect();
+                let lost = self.report_operations(lost, None);
+                if lost > 0 {
+                    tracing::error!(%shard, lost, "dropped operations that conflict with another node's changes");
+                }
+                delegations.end_replayed(shard, batch, lost);
+                return true;
+            }
+            (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) if self.can_replay() => {
+                self.end_delegations(shard, self.leases.unprotected_since_ms(shard) - limits::LEASE_MS as i64);
+                return true;
+            }
+            (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) => self.report_unacknowledged(shard, None),
+            (MetaReply::Logged { failed, .. }, None) if !failed.is_empty() => {
+                let refused = ClientError::LogRefused { shard, failed: failed.len(), reason: failed[0].1.clone() };
+                self.report_unacknowledged(shard, Some(refused));
+            }
+            _ => {}
+        }
+        false
+    }
+}

@@ -1,0 +1,97 @@
+//! Grants space on the drives, so that a client can store every write that it has acknowledged.
+//!
+//! The table is only in the leader's memory. Sessions that hold a grant renew it every few seconds, and so tell a new
+//! leader. The grant of a dormant session stays, because its node may return with that much data.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use forebay_types::{DriveId, SessionId, ShardId};
+use forebay_wire::chunk::DriveStats;
+use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::grant::{SpaceGrant, SpaceRequest};
+use forebay_wire::map::ClusterMap;
+
+use crate::Cluster;
+
+/// A grant is at most this fraction of the unpromised space. The rest covers padding, and serves the other sessions.
+const PART: u64 = 4;
+/// How long stored bytes may be missing from the measured space.
+const REPORT_DELAY_MS: u64 = 1_000;
+/// How long a measurement of the space is used.
+const MEASUREMENT_MS: u64 = 200;
+/// What the ends of 128 segments can waste. A drive with more segments wastes less than 1%.
+const SEGMENT_ENDS_BYTES: u64 = 34 << 20;
+
+/// The promises that the cluster group has made, in bytes of file data.
+#[derive(Default, Debug)]
+pub(crate) struct SpaceGrants {
+    promises: BTreeMap<SessionId, u64>,
+    /// Stored bytes, with the time at which each session has told of them.
+    unreported: VecDeque<(u64, u64)>,
+    /// The unwritten bytes that `fallocate` has reserved in each shard.
+    pub reserved: BTreeMap<ShardId, u64>,
+    /// When the drives' space was last measured, and the result.
+    measured: Option<(u64, u64)>,
+}
+
+impl SpaceGrants {
+    /// Drops the grants of all other sessions.
+    pub fn retain(&mut self, is_live: impl Fn(SessionId) -> bool) {
+        self.promises.retain(|session, _| is_live(*session));
+    }
+
+    fn grant(&mut self, now_ms: u64, room_bytes: u64, request: SpaceRequest) -> SpaceGrant {
+        let SpaceRequest { session, demand, stored_bytes } = request;
+        let before = self.promises.remove(&session);
+        while self.unreported.pop_front_if(|(at_ms, _)| now_ms >= *at_ms + REPORT_DELAY_MS).is_some() {}
+        self.unreported.push_back((now_ms, stored_bytes.min(before.unwrap_or(room_bytes))));
+        let promised_bytes = self.promises.values().copied().fold(demand.held_bytes, u64::saturating_add);
+        let reserved = self.reserved.values().copied().fold(0, u64::saturating_add);
+        let taken = self.unreported.iter().map(|(_, bytes)| *bytes).chain([promised_bytes, reserved]);
+        let free = taken.fold(room_bytes, u64::saturating_sub);
+        let bytes =
+            if free < demand.need_bytes { 0 } else { (free / PART).min(demand.want_bytes).max(demand.need_bytes) };
+        self.promises.insert(session, bytes.saturating_add(demand.held_bytes));
+        SpaceGrant { bytes, promised_bytes, has_reservations: reserved > 0, is_incomplete: false }
+    }
+}
+
+/// The free bytes of a drive that are certain to take chunks. Its report includes the unused end of each segment,
+/// which is up to a quarter of a very small drive.
+fn certain_bytes(map: &ClusterMap, drive: &DriveStats) -> u64 {
+    let margin = (drive.capacity_bytes / 10 * 3).min(SEGMENT_ENDS_BYTES).max(drive.capacity_bytes / 100);
+    drive.free_bytes.saturating_sub(map.settings.spare_bytes(drive.capacity_bytes) + margin)
+}
+
+/// The file data that fits into the writable groups. Each group has an equal part of its drives, and takes stripes
+/// while a write quorum of them has space.
+fn room_bytes<'a>(map: &ClusterMap, drives: impl Iterator<Item = &'a DriveStats>) -> u64 {
+    let free: BTreeMap<DriveId, u64> = drives.map(|drive| (drive.drive, certain_bytes(map, drive))).collect();
+    let groups = || map.groups.iter().filter(|group| group.writable);
+    let mut slots: BTreeMap<DriveId, u64> = BTreeMap::new();
+    groups().flat_map(|group| &group.drives).for_each(|drive| *slots.entry(*drive).or_default() += 1);
+    let mut room = 0;
+    for group in groups() {
+        let mut parts: Vec<u64> =
+            group.drives.iter().map(|it| free.get(it).map_or(0, |free| free / slots[it])).collect();
+        parts.sort_unstable_by(|one, other| other.cmp(one));
+        room += parts.get(group.geometry.write_quorum() - 1).map_or(0, |part| part * u64::from(group.geometry.data));
+    }
+    room
+}
+
+impl Cluster {
+    pub(crate) fn grant_space(&mut self, now_ms: u64, request: SpaceRequest) -> Result<ClusterReply, ClusterError> {
+        self.sessions.get(request.session).ok_or(ClusterError::SessionEnded { session: request.session })?;
+        let recent = self.grants.measured.filter(|(at_ms, _)| now_ms < at_ms + MEASUREMENT_MS);
+        let measured = recent.unwrap_or_else(|| (now_ms, room_bytes(&self.map, self.drives.values().flatten())));
+        let mut up = self.map.hosts.iter().filter(|host| host.state == forebay_wire::map::HostState::Up);
+        let is_incomplete = up.any(|host| !self.drives.contains_key(&host.id));
+        self.grants.measured = (!is_incomplete).then_some(measured);
+        Ok(ClusterReply::SpaceGrant(SpaceGrant { is_incomplete, ..self.grants.grant(now_ms, measured.1, request) }))
+    }
+}
+
+#[cfg(test)]
+#[path = "grants_tests.rs"]
+mod tests;

@@ -1,0 +1,35 @@
+use forebay_wire::grant::Demand;
+
+use super::*;
+
+const MIB: u64 = 1 << 20;
+const ROOM: u64 = 1000 * MIB;
+const WRITE: Demand = Demand { held_bytes: 0, need_bytes: MIB, want_bytes: 64 * MIB };
+
+fn ask(grants: &mut SpaceGrants, now_ms: u64, session: u64, demand: Demand, stored_bytes: u64) -> SpaceGrant {
+    grants.grant(now_ms, ROOM, SpaceRequest { session: SessionId(session), demand, stored_bytes })
+}
+
+#[test]
+fn a_thousand_sessions_get_no_more_than_there_is_and_idle_ones_hold_nothing() {
+    let mut grants = SpaceGrants::default();
+    let granted: u64 = (1..=1000).map(|session| ask(&mut grants, 0, session, WRITE, 0).bytes).sum();
+    assert!((ROOM - MIB..=ROOM).contains(&granted), "{granted}");
+    assert_eq!(ask(&mut grants, 0, 1001, WRITE, 0), SpaceGrant { promised_bytes: granted, ..SpaceGrant::default() });
+    for session in 1..=1000 {
+        ask(&mut grants, 0, session, Demand::default(), 0);
+    }
+    assert_eq!(ask(&mut grants, 0, 1001, WRITE, 0), SpaceGrant { bytes: 64 * MIB, ..SpaceGrant::default() });
+}
+
+#[test]
+fn held_unreported_and_reserved_bytes_are_not_granted() {
+    let mut grants = SpaceGrants::default();
+    ask(&mut grants, 0, 1, Demand { held_bytes: ROOM, ..Demand::default() }, 0);
+    assert_eq!(ask(&mut grants, 0, 2, WRITE, 0).bytes, 0);
+    ask(&mut grants, 0, 1, Demand::default(), ROOM);
+    assert_eq!(ask(&mut grants, REPORT_DELAY_MS - 1, 2, WRITE, 0).bytes, 0);
+    grants.reserved.insert(ShardId(3), ROOM - 8 * MIB);
+    let grant = ask(&mut grants, REPORT_DELAY_MS, 2, WRITE, 0);
+    assert_eq!((grant.bytes, grant.has_reservations), (2 * MIB, true));
+}

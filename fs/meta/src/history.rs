@@ -1,0 +1,217 @@
+//! Which session has recently changed which bytes and attributes. A leader checks a [`Replay`] against this.
+//!
+//! Every replica keeps the history in memory, so a new leader has it too. It is not replicated state: the leader logs
+//! its decision. Where the history does not reach back far enough, an inode's change time decides for the whole inode.
+//! Reading, evicting and defragmenting a file are no changes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::BuildHasher;
+
+use forebay_env::Kv;
+use forebay_types::{ByteRange, Extent, FsId, InodeId, SessionId, Timestamp};
+use forebay_wire::meta::{MutateOp, Mutation, Overlap, Replay, ReplayedOp};
+
+use crate::{Input, Shard, ShardError};
+
+/// Changes kept for each shard, of 64 bytes each.
+const KEPT: usize = 1 << 14;
+/// The most inodes whose change time is remembered for replays in progress.
+const MAX_EARLIER: usize = 1 << 17;
+
+/// Attributes count as bytes past the largest file: first the mode, the user and the group.
+const ATTRIBUTES: u64 = 1 << 63;
+/// Each extended attribute has one of the bytes from here on, by the hash of its name.
+const XATTRS: u64 = ATTRIBUTES + 3;
+const DATA: ByteRange = ByteRange { offset: 0, len: ATTRIBUTES };
+
+type Inode = (FsId, InodeId);
+
+/// A change of `count` records of one length at equal distances, as the ranks of a parallel program make them.
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    inode: Inode,
+    session: SessionId,
+    at_ms: i64,
+    first: ByteRange,
+    stride: u64,
+    count: u64,
+}
+
+impl Change {
+    /// Adds a range that continues the change. Returns false if it does not.
+    fn extend(&mut self, range: ByteRange) -> bool {
+        if self.count == 1 && range.offset == self.first.end() {
+            self.first.len += range.len;
+            return true;
+        }
+        let Some(distance) = range.offset.checked_sub(self.first.offset) else { return false };
+        let follows =
+            range.len == self.first.len && (self.count == 1 || self.stride.checked_mul(self.count) == Some(distance));
+        if follows {
+            (self.stride, self.count) = (distance / self.count, self.count + 1);
+        }
+        follows
+    }
+
+    /// The changed parts of `range`.
+    fn within(self, range: ByteRange) -> impl Iterator<Item = ByteRange> {
+        let skipped = range.offset.saturating_sub(self.first.end()).checked_div(self.stride).unwrap_or(0);
+        (skipped..self.count)
+            .map(move |n| ByteRange { offset: self.first.offset + n * self.stride, len: self.first.len })
+            .take_while(move |record| record.offset < range.end())
+            .filter_map(move |record| record.intersect(range))
+    }
+}
+
+/// Calls `visit` with everything of existing inodes that an operation changes, except names and times.
+fn each_change(op: &MutateOp, visit: &mut dyn FnMut(InodeId, ByteRange)) {
+    let byte = |offset| ByteRange { offset, len: 1 };
+    match op {
+        MutateOp::Commit { ino, extents, .. } => extents.iter().for_each(|extent| visit(*ino, extent.range)),
+        MutateOp::CommitAll { files, .. } => {
+            files.iter().for_each(|file| file.extents.iter().for_each(|extent| visit(file.ino, extent.range)));
+        }
+        MutateOp::Fallocate { ino, range, zero: true, .. } | MutateOp::Reserve { ino, range, zero: true, .. } => {
+            visit(*ino, *range)
+        }
+        MutateOp::CopyRange { range, to, to_offset, .. } => visit(*to, ByteRange::new(*to_offset, range.len)),
+        MutateOp::Share(shared) => visit(shared.ino, shared.range),
+        MutateOp::SetAttr { ino, set } => {
+            let are_set = [set.mode.is_some(), set.uid.is_some(), set.gid.is_some()];
+            let attributes = (ATTRIBUTES..).zip(are_set).filter(|(_, is_set)| *is_set).map(|(at, _)| byte(at));
+            attributes.chain(set.size.map(|size| ByteRange::between(size, DATA.end()))).for_each(|it| visit(*ino, it));
+        }
+        MutateOp::SetXattr { ino, name, .. } | MutateOp::RemoveXattr { ino, name } => {
+            visit(*ino, byte(XATTRS + (rustc_hash::FxBuildHasher.hash_one(name) >> 2)));
+        }
+        MutateOp::Logged { ops } => {
+            // No other session can have unsent work on these.
+            let made = crate::touch::made_by_client(op);
+            let mut visit_older = |ino, range| {
+                if !made.contains(&ino) {
+                    visit(ino, range);
+                }
+            };
+            ops.iter().for_each(|logged| each_change(&logged.op, &mut visit_older));
+        }
+        MutateOp::Replay(replay) => {
+            let applied = replay.ops.iter().filter(|it| it.overlap != Overlap::Whole);
+            applied.for_each(|it| each_change(&it.logged.op, visit));
+        }
+        _ => {}
+    }
+}
+
+fn changes_of(input: &Input, at_ms: i64) -> Vec<Change> {
+    let Input::Mutate(mutation) = input else { return Vec::new() };
+    let mut changes: Vec<Change> = Vec::new();
+    each_change(&mutation.op, &mut |ino, range| {
+        let (inode, range) = ((mutation.fs, ino), ByteRange::new(range.offset, range.len));
+        if !changes.last_mut().is_some_and(|last| last.inode == inode && last.extend(range)) {
+            changes.push(Change { inode, session: mutation.id.session, at_ms, first: range, stride: 0, count: 1 });
+        }
+    });
+    changes
+}
+
+/// A replica's recent changes. Times are those of its host's monotonic clock.
+#[derive(Debug)]
+pub struct ChangeHistory {
+    changes: VecDeque<Change>,
+    /// It has every change after this time.
+    complete_after_ms: i64,
+    /// When an inode last changed before that, by any session but the one that replays. The replay itself moves the
+    /// inode's change time, so that is read only once.
+    earlier: BTreeMap<(Inode, SessionId), i64>,
+}
+
+impl ChangeHistory {
+    /// An empty history, for a replica that has applied unknown entries until now.
+    #[must_use]
+    pub fn new(now_ms: i64) -> Self {
+        Self { changes: VecDeque::new(), complete_after_ms: now_ms, earlier: BTreeMap::new() }
+    }
+
+    /// Records an input that was applied without an error.
+    pub fn record(&mut self, input: &Input, now_ms: i64) {
+        for change in changes_of(input, now_ms) {
+            if self.changes.len() == KEPT
+                && let Some(Change { inode, session, at_ms, .. }) = self.changes.pop_front()
+            {
+                self.complete_after_ms = at_ms;
+                let replaying = self.earlier.range_mut((inode, SessionId(0))..=(inode, SessionId(u64::MAX)));
+                replaying.filter(|((_, by), _)| *by != session).for_each(|(_, last)| *last = at_ms.max(*last));
+            }
+            self.changes.push_back(change);
+        }
+    }
+
+    /// If the mutation is a replay, removes or marks what conflicts. `in_flight` are the entries before it in the log
+    /// that have not been applied.
+    pub fn check<'a, K: Kv>(
+        &mut self,
+        shard: &Shard<K>,
+        mutation: &mut Mutation,
+        in_flight: impl Iterator<Item = &'a Input>,
+        (now_ms, wall): (i64, Timestamp),
+    ) -> Result<(), ShardError> {
+        let (fs, session) = (mutation.fs, mutation.id.session);
+        let MutateOp::Replay(Replay { since_ms, ops }) = &mut mutation.op else { return Ok(()) };
+        let inodes: BTreeSet<InodeId> = ops.iter().flat_map(ReplayedOp::inodes).collect();
+        let mut others: BTreeMap<InodeId, Vec<Change>> = BTreeMap::new();
+        let recent = self.changes.iter().rev().take_while(|change| change.at_ms >= *since_ms).copied();
+        for change in recent.chain(in_flight.flat_map(|input| changes_of(input, now_ms))) {
+            if change.session != session && change.inode.0 == fs && inodes.contains(&change.inode.1) {
+                others.entry(change.inode.1).or_default().push(change);
+            }
+        }
+        if self.earlier.len() > MAX_EARLIER {
+            self.earlier.clear();
+        }
+        let millis = |time: Timestamp| time.secs.saturating_mul(1000).saturating_add((time.nanos / 1_000_000).into());
+        for inode in inodes.into_iter().map(|ino| (fs, ino)) {
+            let age_ms = shard.attr(fs, inode.1)?.map(|attr| millis(wall).saturating_sub(millis(attr.ctime)));
+            let changed_ms = age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub(age_ms));
+            let at_ms = *self.earlier.entry((inode, session)).or_insert(changed_ms.min(self.complete_after_ms));
+            if at_ms >= *since_ms {
+                let first = ByteRange::between(0, u64::MAX);
+                others.insert(inode.1, vec![Change { inode, session, at_ms, first, stride: 0, count: 1 }]);
+            }
+        }
+        for replayed in ops {
+            replayed.overlap = overlap(replayed, &others);
+        }
+        Ok(())
+    }
+}
+
+/// Compares an operation with the other sessions' changes. A commit loses the bytes that they have changed.
+fn overlap(replayed: &mut ReplayedOp, others: &BTreeMap<InodeId, Vec<Change>>) -> Overlap {
+    let changed = |ino: InodeId, range: ByteRange| {
+        let range = ByteRange::new(range.offset, range.len);
+        others.get(&ino).into_iter().flatten().flat_map(move |change| change.within(range))
+    };
+    let mut overlaps = replayed.named.victim.is_some_and(|victim| changed(victim, DATA).next().is_some());
+    each_change(&replayed.logged.op, &mut |ino, range| overlaps |= changed(ino, range).next().is_some());
+    match &mut replayed.logged.op {
+        _ if !overlaps => Overlap::None,
+        MutateOp::Commit { ino, extents, size_at_least, .. } if crate::data::extents::check(extents).is_ok() => {
+            *extents = extents.iter().flat_map(|it| outside(it, changed(*ino, it.range).collect())).collect();
+            *size_at_least = extents.last().map_or(0, |last| last.range.end());
+            if extents.is_empty() { Overlap::Whole } else { Overlap::Partial }
+        }
+        _ => Overlap::Whole,
+    }
+}
+
+/// The parts of an extent outside these ranges.
+fn outside(extent: &Extent, mut ranges: Vec<ByteRange>) -> Vec<Extent> {
+    ranges.sort_unstable();
+    let (mut parts, mut at) = (Vec::new(), extent.range.offset);
+    for range in ranges {
+        parts.extend(extent.clip(ByteRange::between(at, range.offset)));
+        at = at.max(range.end());
+    }
+    parts.extend(extent.clip(ByteRange::between(at, extent.range.end())));
+    parts
+}

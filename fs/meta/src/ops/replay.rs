@@ -1,0 +1,49 @@
+//! Applies the work of a client that has returned after its leases ended, except what conflicts.
+//!
+//! The rows show whether another session has changed a name. The leader has found the changed bytes and attributes in
+//! its [history](crate::history).
+
+use forebay_types::{Errno, InodeId};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Overlap, ReplayedOp};
+
+use crate::error::Fault;
+use crate::namespace::dir;
+use crate::ops::logged;
+use crate::quota;
+use crate::tx::Tx;
+use crate::txn::let_go;
+
+pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result<MetaReply, Fault> {
+    let mut failed = Vec::new();
+    for (place, replayed) in (0..).zip(ops) {
+        let before = tx.savepoint();
+        match one(tx, m, replayed) {
+            Ok(()) => failed.extend((replayed.overlap == Overlap::Partial).then(|| (place, Errno::Stale.into()))),
+            // A transaction holds a name only briefly, so the client sends the whole batch again.
+            Err(fault @ (Fault::Broken(_) | Fault::Refused(MetaError::Busy))) => return Err(fault),
+            Err(Fault::Refused(error)) => {
+                tx.rollback(before);
+                failed.push((place, error));
+            }
+        }
+    }
+    let_go::tell(tx, m.fs)?;
+    Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
+}
+
+fn one(tx: &mut Tx<'_>, m: &Mutation, ReplayedOp { logged, named, overlap }: &ReplayedOp) -> Result<(), Fault> {
+    let find = |(parent, name): (InodeId, &[u8])| {
+        Ok::<_, Fault>(dir::find(tx, m.fs, &dir::need_inode(tx, m.fs, parent)?, name)?.map(|found| found.ino))
+    };
+    let victim = logged.op.victim().map(find).transpose()?.flatten();
+    let moved = match &logged.op {
+        MutateOp::Rename { parent, name, .. } => find((*parent, name))?,
+        // Another session has removed it too.
+        MutateOp::Unlink { .. } | MutateOp::Rmdir { .. } if victim.is_none() => return Ok(()),
+        _ => None,
+    };
+    if *overlap == Overlap::Whole || moved != named.moved || victim.is_some_and(|ino| Some(ino) != named.victim) {
+        return Err(Errno::Stale.into());
+    }
+    logged::one(tx, m, logged)
+}

@@ -1,0 +1,126 @@
+//! A replay is applied except where another session has changed the same name, bytes or attribute.
+
+use bytes::Bytes;
+use forebay_types::{ByteRange, Cred, Extent, InodeId, Location, SessionId, ShardId};
+use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Named, ReadOp, Replay, ReplayedOp, SetAttr};
+
+use super::world::World;
+use crate::{ChangeHistory, Input};
+
+const SHARD: ShardId = ShardId(0);
+const ABSENT: SessionId = SessionId(20);
+const OTHER: SessionId = SessionId(21);
+
+/// A shard with the file `f`, on which the absent session has just lost its lease.
+struct Outage {
+    world: World,
+    history: ChangeHistory,
+    file: InodeId,
+    since_ms: i64,
+}
+
+impl Outage {
+    fn begin() -> Self {
+        let mut world = World::new(1, 1);
+        let file = world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
+        world.now.secs += 10;
+        Self { since_ms: world.now.secs * 1000, world, history: ChangeHistory::new(0), file }
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.world.now.secs * 1000
+    }
+
+    fn run(&mut self, session: SessionId, op: MutateOp) -> MetaReply {
+        let (mut mutation, now) = (self.world.mutation(session, &Cred::ROOT, op), (self.now_ms(), self.world.now));
+        self.history.check(&self.world.hosts[0].shard, &mut mutation, std::iter::empty(), now).unwrap();
+        let reply = self.world.send(SHARD, &mutation);
+        self.history.record(&Input::Mutate(Box::new(mutation)), self.now_ms());
+        reply
+    }
+
+    /// Replays an operation, and returns whether it has conflicted.
+    fn conflicts(&mut self, op: MutateOp) -> bool {
+        let named = Named { moved: None, victim: op.victim().map(|_| self.file) };
+        let ops = vec![ReplayedOp::new(LoggedOp { now: self.world.now, ino: None, cred: Cred::ROOT, op }, named)];
+        match self.run(ABSENT, MutateOp::Replay(Replay { since_ms: self.since_ms, ops })) {
+            MetaReply::Logged { failed, .. } => !failed.is_empty(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn write(&self, offsets: &[u64], text: &'static str) -> MutateOp {
+        let extent = |offset: &u64| Extent { range: ByteRange::new(*offset, text.len() as u64), location: Location::Inline(text.into()) };
+        let extents: Vec<Extent> = offsets.iter().map(extent).collect();
+        let (size_at_least, touch) = (extents.last().unwrap().range.end(), Some(self.world.now));
+        MutateOp::Commit { ino: self.file, extents, receipts: Vec::new(), size_at_least, touch, drop_privileges: false, behind: true }
+    }
+
+    fn set(&self, set: SetAttr) -> MutateOp {
+        MutateOp::SetAttr { ino: self.file, set }
+    }
+
+    fn text(&mut self) -> String {
+        let op = ReadOp::Extents { ino: self.file, range: ByteRange::new(0, 100), must: false };
+        let Ok(MetaReply::Extents { extents, .. }) = self.world.read(&Cred::ROOT, SHARD, &op) else { panic!() };
+        let text = |extent: &Extent| match &extent.location {
+            Location::Inline(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            other => panic!("{other:?}"),
+        };
+        extents.iter().map(text).collect()
+    }
+}
+
+fn unlink() -> MutateOp {
+    MutateOp::Unlink { parent: InodeId::ROOT, name: Bytes::from_static(b"f") }
+}
+
+#[test]
+fn a_write_loses_exactly_the_bytes_that_another_session_has_changed() {
+    let mut at = Outage::begin();
+    at.run(OTHER, at.write(&[2, 6, 10], "BB"));
+    assert!(!at.conflicts(at.write(&[0, 4, 8, 12], "aa")));
+    assert!(at.conflicts(at.write(&[1], "ccccccc")));
+    assert_eq!(at.text(), "acBBccBBaaBBaa");
+    at.run(OTHER, at.set(SetAttr { size: Some(4), ..SetAttr::default() }));
+    assert!(at.conflicts(at.write(&[20], "late")));
+    assert_eq!(at.world.attr(at.file).size, 4);
+}
+
+#[test]
+fn an_attribute_conflicts_only_with_itself() {
+    let mut at = Outage::begin();
+    at.run(OTHER, at.set(SetAttr { mode: Some(0o600), ..SetAttr::default() }));
+    assert!(!at.conflicts(at.write(&[0], "a")));
+    assert!(at.conflicts(at.set(SetAttr { mode: Some(0o666), ..SetAttr::default() })));
+    assert_eq!(at.world.attr(at.file).mode, 0o600);
+}
+
+#[test]
+fn a_removal_spares_new_contents_and_a_new_file_of_that_name() {
+    let mut at = Outage::begin();
+    at.run(OTHER, at.write(&[0], "new"));
+    assert!(at.conflicts(unlink()));
+    assert_eq!(at.text(), "new");
+
+    let mut at = Outage::begin();
+    at.run(OTHER, unlink());
+    assert!(!at.conflicts(unlink()));
+    let second = at.world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
+    assert!(at.conflicts(unlink()));
+    assert_eq!(at.world.attr(second).nlink, 1);
+}
+
+#[test]
+fn after_a_restart_the_change_time_decides() {
+    for is_changed in [false, true] {
+        let mut at = Outage::begin();
+        if is_changed {
+            at.run(OTHER, at.write(&[0], "BB"));
+        }
+        at.history = ChangeHistory::new(at.now_ms());
+        // The first replay moves the change time, which must not count against the second.
+        assert_eq!([0, 1].map(|offset| at.conflicts(at.write(&[offset], "a"))), [is_changed; 2]);
+        assert_eq!(at.text(), if is_changed { "BB" } else { "aa" });
+    }
+}

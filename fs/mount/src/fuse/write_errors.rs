@@ -1,0 +1,89 @@
+//! Keeps the error about a [`Loss`] until every program that it concerns has got it.
+//!
+//! Linux's `errseq` gives each open file the error once. That is not enough here: a child closes the descriptors that
+//! it has inherited, and ignores the result. So each process gets it from its next write, and from every close until its
+//! own `fsync` has reported it. A file or directory also keeps it for one `fsync` through any other descriptor, which is
+//! how `sync FILE` and nfsd ask.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use forebay_client::{ClientError, Loss};
+use forebay_fuse::abi::Handle;
+use forebay_types::InodeId;
+
+use crate::accounting::process_of;
+
+/// A call that reports a loss.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Call {
+    Write,
+    Close,
+    Sync,
+}
+
+#[derive(Default)]
+struct Errors {
+    /// For each open file, the error and the last call that has reported it to each process.
+    by_handle: HashMap<u64, (ClientError, HashMap<u32, Call>)>,
+    by_inode: HashMap<InodeId, ClientError>,
+}
+
+#[derive(Default)]
+pub(super) struct WriteErrors {
+    errors: Mutex<Errors>,
+    /// Whether any open file has an error, so that writes take no lock otherwise.
+    has_handles: AtomicBool,
+}
+
+impl WriteErrors {
+    fn with<T>(&self, work: impl FnOnce(&mut Errors) -> T) -> T {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = work(&mut errors);
+        self.has_handles.store(!errors.by_handle.is_empty(), Ordering::Release);
+        result
+    }
+
+    /// Records a loss for its file, its directory, and the handles that `writers` returns.
+    pub fn record(&self, loss: &Loss, writers: impl Fn(InodeId) -> Vec<Handle>) {
+        // Under the lock, so that no entry is added after its release.
+        self.with(|errors| {
+            for handle in loss.ino.into_iter().flat_map(writers) {
+                errors.by_handle.insert(handle.0, (loss.error.clone(), HashMap::new()));
+            }
+            let inodes = loss.ino.into_iter().chain(loss.entry.as_ref().map(|(dir, _)| *dir));
+            errors.by_inode.extend(inodes.map(|ino| (ino, loss.error.clone())));
+        });
+    }
+
+    /// Fails if a thread's call on an open file must report a loss.
+    pub fn check(&self, handle: Handle, thread: u32, call: Call) -> Result<(), ClientError> {
+        if !self.has_handles.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        self.with(|errors| {
+            let Some((error, told)) = errors.by_handle.get_mut(&handle.0) else { return Ok(()) };
+            let process = process_of(thread);
+            match (told.get(&process), call) {
+                (Some(Call::Sync), _) | (Some(_), Call::Write) => return Ok(()),
+                (_, Call::Close) => {}
+                _ => drop(told.insert(process, call)),
+            }
+            Err(error.clone())
+        })
+    }
+
+    /// Takes the error that an inode keeps, unless `handle` has had its own.
+    pub fn take(&self, ino: InodeId, handle: Option<Handle>) -> Result<(), ClientError> {
+        self.with(|errors| match handle {
+            Some(handle) if errors.by_handle.contains_key(&handle.0) => Ok(()),
+            _ => errors.by_inode.remove(&ino).map_or(Ok(()), Err),
+        })
+    }
+
+    /// Forgets an open file.
+    pub fn release(&self, handle: Handle) {
+        self.with(|errors| errors.by_handle.remove(&handle.0));
+    }
+}

@@ -1,0 +1,70 @@
+//! Calls a host through another one.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::compat::{OLDEST_VERSION, V21};
+use forebay_wire::frame::Service;
+use forebay_wire::relay::{Enclosed, Origin};
+
+use super::Peer;
+use crate::connection::Answer;
+use crate::error::NetError;
+
+impl Peer {
+    /// The host that relays the calls to this one, if any.
+    #[must_use]
+    pub fn relay(&self) -> Option<Self> {
+        self.shared.relay.lock().unwrap_or_else(PoisonError::into_inner).upgrade().map(|shared| Self { shared })
+    }
+
+    /// Sends all further calls through `relay`, for as long as that handle exists, or directly.
+    pub fn set_relay(&self, relay: Option<&Self>) {
+        let relay = relay.map(|relay| Arc::downgrade(&relay.shared)).unwrap_or_default();
+        *self.shared.relay.lock().unwrap_or_else(PoisonError::into_inner) = relay;
+    }
+
+    /// Whether the host answers within `deadline`, through `relay` or directly.
+    pub async fn answers(&self, relay: Option<&Self>, deadline: Duration) -> bool {
+        let (service, body) = (Service::Cluster, forebay_wire::encode(&ClusterRequest::Identify));
+        match relay {
+            Some(relay) => self.call_through(relay, service, body, Bytes::new(), deadline).await.is_ok(),
+            None => self.call_on((0, OLDEST_VERSION), service, body, Bytes::new(), deadline).await.is_ok(),
+        }
+    }
+
+    /// Passes a client's request on to this host. It takes a connection for chunks, so that it delays no Raft message.
+    pub async fn forward(
+        &self,
+        (origin, request): (Origin, Enclosed),
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
+        let body = forebay_wire::encode(&ClusterRequest::Relayed { origin, request });
+        self.call_on((self.lane(Service::Chunk), V21), Service::Cluster, body, payload, deadline).await
+    }
+
+    pub(super) async fn call_through(
+        &self,
+        relay: &Self,
+        service: Service,
+        body: Vec<u8>,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
+        let request = Enclosed { service: service as u8, body: body.into() };
+        let body = forebay_wire::encode(&ClusterRequest::Relay { to: self.address().into(), request });
+        let answer = relay.call_on((relay.lane(service), V21), Service::Cluster, body, payload, deadline).await?;
+        let reason = match forebay_wire::decode(&answer.body) {
+            Ok(ClusterReply::Relayed(body)) => return Ok(Answer { body, payload: answer.payload }),
+            Ok(ClusterReply::Error(error)) => error.to_string(),
+            _ => "unexpected reply".into(),
+        };
+        Err(NetError::Unknown {
+            peer: self.address().into(),
+            reason: format!("relayed by {}: {reason}", relay.address()),
+        })
+    }
+}

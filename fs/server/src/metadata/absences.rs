@@ -1,0 +1,42 @@
+//! Releases what a long silent session holds in a shard, except what it needs to return: see [`forebay_meta::Absences`].
+
+use std::sync::Arc;
+
+use forebay_meta::Input;
+use forebay_types::SessionId;
+use forebay_wire::level::Level;
+use forebay_wire::meta::{MetaError, MetaReply};
+
+use crate::metadata::{Metadata, ReplicaHandle, read_lock};
+
+impl Metadata {
+    /// Lets the sessions leave that have been silent for long enough.
+    pub(super) fn release_absent(self: &Arc<Self>, served: &Arc<ReplicaHandle>) {
+        if self.client.level() < Level::FOUR {
+            return;
+        }
+        served.leases.with(|leader_state| {
+            let (table, now) = (&mut leader_state.leader_leases.table, self.clock.nanos());
+            for session in leader_state.absences.due(now, |session| table.is_silent(session, now)) {
+                table.end_session(session);
+                tokio::spawn(self.clone().leave(served.clone(), table.term(), session));
+            }
+        });
+    }
+
+    async fn leave(self: Arc<Self>, served: Arc<ReplicaHandle>, term: u64, session: SessionId) {
+        let reply = self.submit_holding(served.id, term, Input::Leave { session }, ()).await;
+        let mut opens = served.opens();
+        served.leases.with(|leader_state| {
+            if leader_state.leader_leases.table.term() != term {
+                return;
+            }
+            let shard = read_lock(&served.shard);
+            opens.close_named(session, |fs, ino| shard.is_orphan(fs, ino).is_ok_and(|is_orphan| !is_orphan));
+            leader_state.absences.remove(session);
+            if reply == MetaReply::Error(MetaError::Busy) {
+                leader_state.absences.admit(session);
+            }
+        });
+    }
+}

@@ -1,0 +1,173 @@
+//! A node that was paused or cut off stores its work when it returns, except what another node has changed.
+
+use forebay_tests::logs::provoked;
+use forebay_tests::{ClusterSettings, Mounted};
+
+use crate::scenario::{run, run_on, small, start};
+
+/// Runs a Python program beside two mounts, `A` and `B`. Inside `with paused():`, the client of `A` is stopped.
+fn with_two_mounts(at: &Mounted, program: &str) {
+    const START: &str = r#"
+import contextlib, errno, fcntl, os, signal, subprocess, sys
+from pathlib import Path
+A, B, MIB = Path("/mnt/forebay"), Path("/mnt/b"), 1 << 20
+@contextlib.contextmanager
+def paused():
+    os.kill(int(sys.argv[1]), signal.SIGSTOP)
+    try: yield
+    finally: os.kill(int(sys.argv[1]), signal.SIGCONT)
+def fails(call, *args):
+    try: call(*args)
+    except OSError as error: assert error.errno == errno.EIO, error
+    else: assert False, f"{call.__name__} has succeeded"
+def create(path):
+    f = os.open(path, os.O_RDWR | os.O_CREAT)
+    os.fsync(f)
+    return f
+def patch(path, offset, data):
+    f = os.open(path, os.O_WRONLY)
+    os.pwrite(f, data, offset), os.close(f)
+"#;
+    let setup = "client=$(pgrep -ox forebay-client); mount_fs demo /mnt/b";
+    run(at, &format!("{setup}\npython3 - $client <<'END'{START}{program}END"));
+}
+
+#[test]
+fn a_paused_node_loses_nothing_to_readers_and_to_writers_of_other_bytes() {
+    let at = start();
+    at.lab.expect_logged(provoked::CLIENT_PAUSE);
+    with_two_mounts(
+        &at,
+        r#"
+shared, locked = create(A / "shared"), create(A / "locked")
+fcntl.flock(locked, fcntl.LOCK_EX)
+(A / "d").mkdir(), (A / "d/sub").mkdir()
+files = {f"d/{dir}{size}": os.urandom(size) for dir in ("", "sub/") for size in (0, 10, 4000, 70_000, 900_000)}
+for name, data in files.items(): (A / name).write_bytes(data)
+(A / "d/10").rename(A / "d/4000"), (A / "d/0").unlink()
+files["d/4000"] = files.pop("d/10")
+del files["d/0"]
+os.write(shared, b"a" * MIB), os.write(locked, b"one")
+with paused():
+    for path in B.rglob("*"): path.is_file() and path.read_bytes()
+    patch(B / "shared", 2 * MIB, b"b" * MIB)
+subprocess.run(["true"], check=True)
+os.write(shared, b"a" * MIB), os.write(locked, b" two"), os.fsync(shared), os.fsync(locked), os.close(shared)
+subprocess.run(["forebay", "local", "sync"], check=True)
+assert subprocess.run(["flock", "-n", B / "locked", "true"]).returncode == 1
+files |= {"shared": b"a" * 2 * MIB + b"b" * MIB, "locked": b"one two"}
+for top in B, A:
+    found = {str(path.relative_to(top)): path.read_bytes() for path in top.rglob("*") if path.is_file()}
+    assert found == files, (top, {name: len(data) for name, data in found.items()})
+"#,
+    );
+    at.check_sound().unwrap();
+}
+
+#[test]
+fn a_conflict_drops_only_its_bytes_and_is_reported_everywhere() {
+    let at = start();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    with_two_mounts(
+        &at,
+        r#"
+(A / "d").mkdir()
+one, two, other, image = create(A / "d/f"), create(A / "d/f"), create(A / "d/other"), create(A / "image")
+fcntl.flock(image, fcntl.LOCK_EX)
+os.write(one, b"a" * MIB), os.write(other, b"kept")
+with paused():
+    patch(B / "d/f", 1000, b"bb")
+    with open(B / "image", "r+b") as taken:
+        fcntl.flock(taken, fcntl.LOCK_EX), taken.write(b"b" * MIB)
+
+# The first of these begins before the client knows that its lock is gone.
+fails(os.ftruncate, image, 0), fails(os.posix_fallocate, image, 0, 2 * MIB), fails(os.pwrite, image, b"a", 0)
+fails(os.copy_file_range, other, image, 4, 0, 0)
+import ctypes
+KEEP_SIZE_AND_PUNCH_HOLE = 3
+assert ctypes.CDLL(None).fallocate(image, KEEP_SIZE_AND_PUNCH_HOLE, ctypes.c_long(0), ctypes.c_long(MIB)) == -1
+assert (B / "image").read_bytes() == b"b" * MIB
+
+subprocess.run(["true"], check=True)
+fails(os.fsync, one), fails(os.close, two), os.fsync(one), os.fsync(other)
+assert [subprocess.run(["sync", A / "d/f"]).returncode for _ in range(2)] == [1, 0]
+assert (B / "d/f").read_bytes() == b"a" * 1000 + b"bb" + b"a" * (MIB - 1002)
+assert (B / "d/other").read_bytes() == b"kept"
+"#,
+    );
+    run(
+        &at,
+        r#"
+within 30 says 'node c1 has lost work.*"/d/f"' fb events
+within 30 cmp $M/d/f /mnt/b/d/f
+attach
+refused 'f.* has lost writes' fb fs export demo /d file://$COLD/out/
+test ! -e $COLD/out/f
+setfattr -x user.forebay.incomplete $M/d/f
+fb fs export demo /d file://$COLD/accepted/
+cmp $M/d/f $COLD/accepted/f
+"#,
+    );
+    at.check_sound().unwrap();
+}
+
+/// The outage lasts until the session is dormant, which takes six times `timeo`, and then for `more_secs`.
+fn wait_through_outage(more_secs: u32) {
+    let at = Mounted::start(2, &small()).unwrap();
+    at.lab.expect_logged(provoked::CLIENT_PAUSE);
+    let other = |script: &str| run_on(&at.cluster, at.client(1), script);
+    at.cluster.unmount(at.client(0)).unwrap();
+    at.cluster.mount_command(at.client(0), ",hard,timeo=5").run().unwrap();
+    other("noise $M/input 3M; mkdir $T/want; head -c 600000 /dev/urandom | split -b 3000 - $T/want/");
+    run(
+        &at,
+        r#"
+cp $T/want/aa $M/first; noise $T/want/large 20M; mkdir $M/d; touch $M/d/started
+exec 3>>$M/log 4<$M/input; flock 3; echo before >&3
+(
+    cut_off; touch $T/cut
+    cat <&4 >$T/read &
+    tar -C $T --sort=name -c want | tar -C $M/d -x; wait $!; echo after >&3; forebay local sync; touch $T/done
+) &>$T/said &
+exec 3>&- 4<&-
+"#,
+    );
+    other("within 30 test -e $T/cut; ls -lR $M >/dev/null");
+    run(&at, "status=0; timeout 7 mkdir $M/killed || status=$?; test $status = 124");
+    at.wait_status("the session is dormant", |status| !status["sessions"].to_string().contains("\"c1\"")).unwrap();
+    // The length of the outage is the input of this test.
+    other(&format!("fb fs snapshot create demo meanwhile; sleep {more_secs}; test ! -e $T/done"));
+    run(&at, "mend");
+    other(r#"(within 90 test -e $T/done) || fail "$(<$T/said)"; diff -r $T/want $M/d/want >&2; cmp $T/read $M/input"#);
+    assert_eq!(other("cat $M/log"), "before\nafter\n");
+    at.check_sound().unwrap();
+}
+
+#[test]
+fn a_hard_mount_waits_through_an_outage() {
+    wait_through_outage(0);
+}
+
+#[test]
+fn long_a_hard_mount_waits_while_a_switch_restarts() {
+    wait_through_outage(150);
+}
+
+#[test]
+fn a_node_works_without_its_link_to_any_one_host() {
+    let at = Mounted::start(1, &ClusterSettings { shards: 6, ..small() }).unwrap();
+    at.lab.expect_logged(provoked::CLIENT_PAUSE);
+    run(
+        &at,
+        r#"
+noise $T/want 2M
+for host in ${HOSTS//,/ }; do
+    remount; cut_off $host
+    for dir in $M/$host-{1..12}; do mkdir $dir; dd if=$T/want of=$dir/f bs=1M conv=fsync status=none; done
+    for file in $M/*/f; do cmp $T/want $file; done
+    mend
+done
+"#,
+    );
+    at.check_sound().unwrap();
+}
