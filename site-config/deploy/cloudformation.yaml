@@ -104,6 +104,15 @@ Resources:
                     - !Sub ["arn:${AWS::Partition}:s3:::${Name}", {Name: !Select [2, !Split ["/", !Sub "${Locator}//"]]}]
                     - !Sub ["arn:${AWS::Partition}:s3:::${Name}/*", {Name: !Select [2, !Split ["/", !Sub "${Locator}//"]]}]
                 - !Ref AWS::NoValue
+              # The claim that keeps the home cluster from deleting the upload.
+              - !If
+                - HasLocator
+                - Effect: Allow
+                  Action: [s3:PutObject, s3:DeleteObject]
+                  Resource: !Sub
+                    - "arn:${AWS::Partition}:s3:::${Name}/*.forebay-evicted/snapshots/*/downloads/*"
+                    - {Name: !Select [2, !Split ["/", !Sub "${Locator}//"]]}
+                - !Ref AWS::NoValue
 
   Profile:
     Type: AWS::IAM::InstanceProfile

@@ -137,9 +137,12 @@ fn encode(key: impl std::fmt::Display, record: &impl Serialize) -> Result<Vec<u8
     written.map(|()| value).map_err(|error| JournalError::Damaged { key: key.to_string(), reason: error.to_string() })
 }
 
-/// Drops a dataset's record, or makes a prefetch list its source again.
+/// Keeps only the source and owner of a dataset, or makes a prefetch list its source again.
 fn forget_dataset(entry: Entry) -> DatasetEffect {
-    let Entry::Prefetch(mut prefetch) = entry else { return DatasetEffect::Forget(entry.target()) };
+    let mut prefetch = match entry {
+        Entry::Prefetch(prefetch) => prefetch,
+        Entry::Dataset(dataset) => return DatasetEffect::Store(Box::new(Entry::Dataset(dataset.into_unchecked()))),
+    };
     (prefetch.dataset, prefetch.admitted, prefetch.list_at_ms) = (None, false, Some(0));
     DatasetEffect::Store(Box::new(Entry::Prefetch(prefetch)))
 }

@@ -186,4 +186,15 @@ def check_top_and_the_metrics_show_the_work():
     assert "forebay_s3_ready 1" in page and 'forebay_s3_requests_total{status="404"}' in page, page
 
 
+def check_deleting_a_marker_keeps_a_private_directory():
+    directory = new_bucket("markers")
+    sh(f"mkdir -m 700 {directory}/private; chown alice: {directory}/private")
+    for keys in (["private/", "private/k"], ["private/k", "private/"], ["plain/", "plain/k"]):
+        for call in (s3.put_object, s3.delete_object):
+            for key in keys:
+                call(Bucket="markers", Key=key)
+        assert "Contents" not in s3.list_objects_v2(Bucket="markers")
+        assert tree(directory) == ["private"] and (directory / "private").stat().st_mode & 0o777 == 0o700
+
+
 run(globals())

@@ -117,18 +117,30 @@ def check_another_gateway_goes_on_where_a_dead_one_has_stopped():
     directory, bodies = new_bucket("resumed"), [data(number, PART) for number in range(4)]
     (directory / "inner").mkdir()
     (directory / "inner").chmod(0o777)
-    # The quota stops the gateway between two parts.
-    fb("fs quota set demo --path /resumed/inner --hard-limit 12MiB")
+    s3.put_object(Bucket="resumed", Key="inner/k")
+    (directory / "inner/k").chmod(0o600)
     arguments = upload("resumed", "inner/k", bodies)
+    # The quota is newer than the parts, and stops the gateway between two of them.
+    fb("fs quota set demo --path /resumed/inner --hard-limit 12MiB")
     refused("QuotaExceeded", other.complete_multipart_upload, **arguments)
     assert 0 < len(s3.list_parts(**place_of(arguments))["Parts"]) < 4
     refused("InvalidRequest", s3.upload_part, **place_of(arguments), PartNumber=1)
     second.kill()
-    assert "Contents" not in s3.list_objects_v2(Bucket="resumed")
+    assert [entry["Size"] for entry in s3.list_objects_v2(Bucket="resumed")["Contents"]] == [0]
+    assert [path.stat().st_mode & 0o777 for path in (directory / "inner").iterdir()] == [0o600] * 2
     fb("fs quota set demo --path /resumed/inner --hard-limit 1GiB")
     until("the new limit applies", lambda: code_of(s3.complete_multipart_upload, **arguments) == "ok")
     assert read(s3, "resumed", "inner/k") == b"".join(bodies) and tree(directory) == ["inner", "inner/k"]
     second.start()
+
+
+def check_parts_count_towards_the_quota_of_their_key():
+    new_bucket("home")
+    s3.put_object(Bucket="home", Key="own/")
+    fb("fs quota set demo --path /home/own --hard-limit 8MiB")
+    place = place_of(upload("home", "own/k", [data(1, PART)]))
+    refused("QuotaExceeded", s3.upload_part, **place, PartNumber=2, Body=data(2, PART))
+    s3.abort_multipart_upload(**place)
 
 
 def check_aborted_and_idle_uploads_leave_nothing():

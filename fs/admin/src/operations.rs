@@ -12,6 +12,7 @@ mod error;
 pub mod exit;
 pub mod filesystem;
 pub mod job;
+pub mod selftest;
 mod sessions;
 pub mod snapshot;
 mod task;

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod collector;
+pub mod margin;
 mod probe;
 pub mod slots;
 mod stager;
@@ -239,6 +240,10 @@ pub struct Redundancy {
     pub leaderless_shards: usize,
     /// Hosts that are missing for a full set of metadata replicas.
     pub metadata_hosts_missing: usize,
+    /// Hosts that are up, and have a metadata replica that applies no entries.
+    pub stalled_hosts: Vec<String>,
+    /// How many more hosts can fail, whichever they are.
+    pub tolerated_failures: usize,
     /// Drives that are down, and are rebuilt unless they return within the rebuild delay.
     pub awaited_drives: usize,
     /// Drives whose data cannot move, because every live host already holds a chunk of the same stripes.
@@ -281,6 +286,8 @@ pub struct Filesystem {
     pub error: Option<String>,
     /// Why the last pass of its tiering policy has left files hot.
     pub policy_error: Option<String>,
+    /// Why another cluster could delete the upload from which it was downloaded.
+    pub unclaimed_upload: Option<String>,
 }
 
 /// What the files of a filesystem use.

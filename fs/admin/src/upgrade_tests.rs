@@ -69,6 +69,20 @@ fn the_only_host_may_not_stop() {
 }
 
 #[test]
+fn a_stalled_replica_and_a_degraded_stripe_count_everywhere() {
+    use crate::status::margin::{stalled_hosts, tolerated_failures};
+    let (mut stalled, mut degraded) = (healthy(3, 2, 1), healthy(3, 2, 1));
+    assert_eq!((tolerated_failures(&stalled), tolerated_failures(&healthy(6, 4, 2))), (1, 2));
+    stalled.replicas[2].1.clear();
+    assert_eq!(stalled_hosts(&stalled), [format!("h{}", stalled.replicas[2].0.0)]);
+    degraded.rebuild.lacking.push((ShardId(0), 1));
+    for report in [stalled, degraded] {
+        assert_eq!(tolerated_failures(&report), 0);
+        assert_ne!(reasons(&report, &report, report.replicas[1].0.0), "");
+    }
+}
+
+#[test]
 fn the_next_step_follows_the_hosts_and_sessions() {
     let mut report = healthy(3, 2, 1);
     report.sessions = (1..=3).map(|id| (SessionId(id), format!("n{id}"), "scratch".into(), 0)).collect();

@@ -37,6 +37,8 @@ pub enum Command {
     #[command(subcommand)]
     Group(crate::access::group::Command),
     Rewrap(Rewrap),
+    /// Show which master key each encrypted filesystem and upload needs.
+    Keys(crate::uploads::keys::Arguments),
     /// Manage snapshots and their schedules.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -82,6 +84,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Show(show) => output.show(connection.perform(&show).await?, show::details),
         Command::Access(command) => crate::access::rules::run(connection, command, output).await?,
         Command::Group(command) => crate::access::group::run(connection, command, output).await?,
+        Command::Keys(arguments) => crate::uploads::keys::show(connection, arguments, output).await?,
         Command::Rewrap(rewrap) => output.show(connection.perform(&rewrap).await?, settings::rewrapped),
         Command::Snapshot(command) => snapshot::run(connection, command, output).await?,
         Command::Clone(clone) => output.show(connection.perform(&clone).await?, |fs| {

@@ -19,6 +19,7 @@ mod job;
 mod local;
 mod output;
 mod scrub;
+mod selftest;
 mod stats;
 mod status;
 mod terminal;
@@ -103,6 +104,7 @@ enum Command {
     Snapshot(uploads::Command),
     Fsck(Check),
     Scrub(Scrub),
+    Selftest(forebay_admin::operations::selftest::Selftest),
     /// Check, follow and retry the staging of jobs.
     #[command(subcommand)]
     Job(job::Command),
@@ -184,6 +186,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Snapshot(command) => uploads::run(&connection, command, output).await,
                     Command::Fsck(check) => return fsck::run(&connection, &check, output).await,
                     Command::Scrub(scrub) => return scrub::run(&connection, &scrub, output).await,
+                    Command::Selftest(test) => selftest::run(&connection, test, output).await,
                     Command::Admin(command) => admin::run(&connection, command, output).await,
                     Command::Dev(arguments) => dev::run(arguments, output).await,
                     Command::Job(_)

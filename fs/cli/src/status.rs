@@ -13,7 +13,7 @@ use forebay_client::Cluster;
 use forebay_types::{FsId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
 use forebay_wire::level::Level;
-use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup, ShardEntry};
+use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
 use serde_json::{Value, json};
 
 use crate::output::{Output, bytes, table};
@@ -229,14 +229,6 @@ fn draining(status: &ClusterStatus) -> Vec<String> {
     status.map.hosts.iter().filter(|host| host.draining).map(line).collect()
 }
 
-/// Returns how many more hosts can fail while every shard keeps a majority.
-fn spare_hosts(map: &ClusterMap) -> usize {
-    let is_up = |host: &&HostId| map.host(**host).is_some_and(|entry| entry.state == HostState::Up);
-    let spare =
-        |shard: &ShardEntry| shard.replicas.iter().filter(is_up).count().saturating_sub(shard.replicas.len() / 2 + 1);
-    map.shards.iter().map(spare).min().unwrap_or(0)
-}
-
 fn as_text(
     status: &ClusterStatus,
     health: Health,
@@ -252,7 +244,7 @@ fn as_text(
     let corrupt: u64 = status.drives.iter().map(|stats| stats.corrupt_chunks).sum();
     let (total, free): (u64, u64) =
         status.drives.iter().fold((0, 0), |(t, f), s| (t + s.capacity_bytes, f + s.free_bytes));
-    let spare = spare_hosts(map);
+    let spare = forebay_admin::status::margin::tolerated_failures(status);
     let mut lines = vec![
         format!("cluster {}  epoch {}  erasure code {}", map.name, map.epoch.0, map.geometry),
         format!("hosts   {} up of {}", map.hosts.len() - down.len(), map.hosts.len()),

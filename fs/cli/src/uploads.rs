@@ -1,6 +1,7 @@
 //! `forebay snapshot`: works on uploaded snapshots, with a store but no cluster.
 
 mod extract;
+pub mod keys;
 mod users;
 
 use std::path::PathBuf;
@@ -30,6 +31,13 @@ pub enum Command {
     },
     /// List the uploads of the same filesystem in the same store.
     List(Box<StoredUpload>),
+    /// Wrap the key of this upload, and of the filesystem's others in the same store, with the first master key.
+    Rewrap {
+        #[command(flatten)]
+        upload: Box<StoredUpload>,
+        #[command(flatten)]
+        master: MasterKeyFile,
+    },
     /// Delete an upload, and the objects that no other upload needs.
     Delete {
         #[command(flatten)]
@@ -73,6 +81,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Extract { upload, dir, master } => {
             extract::run(&master.unlock(upload.open()?).await?, &dir, output).await
         }
+        Command::Rewrap { upload, master } => keys::rewrap(upload.open()?, master, output).await,
         Command::List(upload) => Ok(list(&upload.open()?, output).await.map_err(ClientError::Tier)?),
         Command::Delete { upload, force, master } => {
             let repository = master.unlock(upload.open()?).await?;

@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 pub(crate) mod capacity;
 pub(crate) mod fsck;
+pub(crate) mod lost_files;
 pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod repair;

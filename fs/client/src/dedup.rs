@@ -144,9 +144,13 @@ async fn mutate(shards: &Shards, shard: ShardId, op: DedupOp, attempts: RetryBud
     shards.call_in(attempts, shard, call, None).await.and_then(shard::reply)
 }
 
-/// Whether every chunk of a stripe is on a drive that is up. Shards count a chunk as missing only after a delay.
+/// Whether every chunk of a stripe is on a sound drive. Shards count a chunk as missing only after a delay.
 fn is_reachable(map: &ClusterMap, shape: &StripeShape) -> bool {
-    map.group(shape.stripe.pg()).is_some_and(|group| group.drives.iter().all(|drive| map.drive_is_up(*drive)))
+    let is_sound = |drive| {
+        map.drive_is_up(drive)
+            && map.drive(drive).is_some_and(|it| it.health != forebay_wire::map::DriveHealth::Damaging)
+    };
+    map.group(shape.stripe.pg()).is_some_and(|group| group.drives.iter().copied().all(is_sound))
 }
 
 impl Deduplicator {

@@ -51,6 +51,7 @@ mod write;
 mod write_back;
 
 pub use admin::fsck::{Checker, Summary};
+pub use admin::lost_files::LostFile;
 pub use admin::quota::Quotas;
 pub use admin::repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use admin::snapshots::SnapshotWork;

@@ -65,6 +65,15 @@ impl Losses {
     }
 }
 
+/// The file whose contents a logged operation changes.
+pub(crate) fn changed_file(op: &MutateOp) -> Option<InodeId> {
+    match op {
+        MutateOp::Commit { ino, .. } | MutateOp::Reserve { ino, keep_size: false, .. } => Some(*ino),
+        MutateOp::SetAttr { ino, set } => set.size.map(|_| *ino),
+        _ => None,
+    }
+}
+
 impl Shards {
     /// Reports all operations that a shard has not acknowledged, before they are dropped.
     pub(crate) fn report_unacknowledged(&self, shard: ShardId, cause: Option<ClientError>) {
@@ -77,8 +86,7 @@ impl Shards {
         let count = ops.len() as u64;
         let error = cause.unwrap_or(ClientError::DelegationLost { ops: count });
         for ReplayedOp { logged, named, .. } in ops {
-            let is_commit = matches!(logged.op, MutateOp::Commit { .. });
-            let is_data = is_commit || matches!(&logged.op, MutateOp::SetAttr { set, .. } if set.size.is_some());
+            let is_data = changed_file(&logged.op).is_some();
             let entry = match &logged.op {
                 MutateOp::Create { parent, name, .. } | MutateOp::Mkdir { parent, name, .. } => {
                     Some((*parent, name.clone()))

@@ -3,10 +3,10 @@
 //! The operation log and the dirty data go out as usual, but each request is turned into a [`Replay`]. That needs no
 //! lease. The shard drops what another client has changed since the leases ended, and that is a [loss](crate::loss).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
-use forebay_types::{Cred, Errno, ShardId, limits};
+use forebay_types::{Cred, Errno, InodeId, ShardId, limits};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Named, Replay, ReplayedOp};
 
@@ -22,10 +22,12 @@ const DRIFT: i64 = 5_000;
 /// Before any change.
 const UNKNOWN_MS: i64 = -(1 << 50);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Contact {
     expiry: u64,
     registered_at: u64,
+    /// The files whose locks were lost while the log waits for its replay.
+    lost_locks: HashSet<InodeId>,
 }
 
 /// For each shard, when its leases last expired and when the session last registered, by [`Leases::now`].
@@ -73,6 +75,14 @@ impl Shards {
         self.cluster.level() >= Level::FOUR
     }
 
+    /// Keeps the logged writes to files whose locks were lost out of the shard's current replay, if there is one.
+    pub(crate) fn withhold_from_replay(&self, shard: ShardId, files: impl IntoIterator<Item = InodeId>) {
+        let replays = self.leases.delegations.look(|mirrors| mirrors.replays(shard));
+        self.leases
+            .contacts
+            .with(shard, |it| if replays { it.lost_locks.extend(files) } else { it.lost_locks.clear() });
+    }
+
     /// Turns a batch or a commit into a replay for the current registration, if its leases have ended.
     pub(crate) fn prepare_replay(&self, shard: ShardId, fence: Option<Fence<'_>>, op: &mut MutateOp) {
         let as_replayed = || match &*op {
@@ -87,7 +97,12 @@ impl Shards {
             Some(Fence::File { file, .. }) => file.lock().replays_since_ms().map(|since_ms| (since_ms, as_replayed())),
             None => None,
         };
-        if let Some((since_ms, ops)) = replay {
+        if let Some((since_ms, mut ops)) = replay {
+            for ReplayedOp { logged, named, .. } in &mut ops {
+                let is_lost = |ino: &InodeId| self.leases.contacts.with(shard, |it| it.lost_locks.contains(ino));
+                // The reply names operations by position, so this one stays. It moves nothing, so the shard refuses it.
+                named.moved = named.moved.or(crate::loss::changed_file(&logged.op).filter(is_lost));
+            }
             let since_ms = since_ms - millis(self.leases.contacts.with(shard, |contact| contact.registered_at));
             *op = MutateOp::Replay(Replay { since_ms: since_ms - since_ms.abs() / DRIFT, ops });
         }
@@ -109,6 +124,7 @@ impl Shards {
                     tracing::error!(%shard, lost, "dropped operations that conflict with another node's changes");
                 }
                 delegations.end_replayed(shard, batch, lost);
+                self.withhold_from_replay(shard, []);
                 return true;
             }
             (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) if self.can_replay() => {

@@ -5,6 +5,7 @@
 pub(crate) mod dedup;
 mod keys;
 mod organizations;
+mod recovery;
 mod rights;
 mod rules;
 pub(crate) mod s3;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::keys::USER_TIERS;
 use self::keys::UserTierRecord;
 pub(crate) use self::organizations::{GROUPS, ORGANIZATIONS};
+pub use self::recovery::{LOST_KEY, SUSPENDED};
 use self::rules::RuleList;
 pub(crate) use self::text::describe;
 use crate::cluster::Cluster;
@@ -39,6 +41,8 @@ pub(crate) const CREDENTIALS: Table<Credential> = Table::new("credential", b"c/a
 /// The tags, rules, owners and keys of filesystems, by id.
 pub(crate) const EXPORTS: Table<Exports> = Table::new("export rules", b"c/access-exports/");
 pub(crate) const STATE: Table<State> = Table::new("access settings", b"c/access-state");
+/// The name of the tier through which a downloaded filesystem reads its upload.
+pub const DOWNLOAD_TIER: &str = "download";
 /// The starts of the client names of the administrator's commands.
 const COMMANDS: [&str; 4] =
     ["forebay@", "forebay-status", "forebay-snapshot", forebay_wire::map::FsEntry::DELETING_CLIENT];
@@ -153,7 +157,8 @@ impl Access {
     }
 
     fn named(&self, name: &str) -> Result<&Credential, ClusterError> {
-        let found = self.credentials.values().find(|known| known.name == name && known.revoked_s.is_none());
+        let found =
+            self.credentials.values().find(|known| known.name == name && matches!(known.revoked_s, None | SUSPENDED));
         found.ok_or_else(|| ClusterError::NotFound { what: "valid credential".into(), name: name.into() })
     }
 }
@@ -180,7 +185,15 @@ impl Cluster {
         }
         let filesystems = self.map.filesystems.iter().map(|entry| {
             let Exports { fs: id, read_set, rules, ownership, keys } = self.access.exports_of(entry.id);
-            let tiers = self.map.tiers.iter().filter(|tier| tier.fs == id).map(|tier| tier.id).collect();
+            // An upload's store was never attached for the organization, and may hold the data of others.
+            let is_usable = |name: &str| ownership.organization == ROOT || name != DOWNLOAD_TIER;
+            let tiers = self
+                .map
+                .tiers
+                .iter()
+                .filter(|tier| tier.fs == id && is_usable(&tier.name))
+                .map(|tier| tier.id)
+                .collect();
             let dedup = self.access.dedup(id);
             FsAccess { id, name: entry.given_name().into(), read_set, tiers, rules, ownership, keys, dedup }
         });
@@ -262,7 +275,11 @@ impl Cluster {
         if role == CredentialRole::OrgAdmin && organization == ROOT {
             return invalid("an org-admin credential needs an organization other than root: give --org".into());
         }
-        if self.access.named(&name).is_ok() {
+        if let Ok(known) = self.access.named(&name).cloned() {
+            if (known.revoked_s, known.public_key, known.organization) == (SUSPENDED, public_key, organization) {
+                self.access.put_credential(Credential { revoked_s: None, ..known }, stores);
+                return Ok(known.id);
+            }
             return Err(ClusterError::Exists { what: "credential".into(), name });
         }
         if self.access.credentials.values().any(|known| known.public_key == public_key) {
@@ -286,7 +303,7 @@ impl Cluster {
     }
 
     fn revoke_credential(&mut self, id: u32, stores: &mut Batch) -> u32 {
-        let revoked = Credential { revoked_s: Some(self.events.time_s), ..self.access.credentials[&id].clone() };
+        let revoked = Credential { revoked_s: Some(self.events.time_s.max(1)), ..self.access.credentials[&id].clone() };
         self.access.remove_rules_of(id, stores);
         self.access.put_credential(revoked, stores);
         self.sessions.close_all_of_credential(id, stores);

@@ -22,6 +22,7 @@ use crate::events::event_text::{self, MapSummary};
 use crate::grants::SpaceGrants;
 use crate::hosts::Ids;
 use crate::hosts::slow::Detector;
+use crate::hosts::stalls::Stalls;
 use crate::placement;
 use crate::rebuild::Rebuilds;
 use crate::records::Table;
@@ -66,6 +67,7 @@ pub struct Cluster {
     pub(crate) map: ClusterMap,
     pub(crate) sessions: Sessions,
     pub(crate) grants: SpaceGrants,
+    stalls: Stalls,
     pub(crate) heard_ms: BTreeMap<HostId, u64>,
     pub(crate) drives: BTreeMap<HostId, Vec<DriveStats>>,
     /// The map epoch in each host's last heartbeat, and so the map that its drive stats refer to.
@@ -111,6 +113,7 @@ impl Cluster {
         let upgrade = Upgrade::load(kv)?;
         let mut events = EventLog::load(kv)?;
         events.is_off = upgrade.level < Level::TWO;
+        let sessions = Sessions::load(now_ms, kv)?;
         let heard_ms = map.hosts.iter().map(|host| (host.id, now_ms)).collect();
         Ok(Some(Self {
             ids: Ids::load(kv, &map)?,
@@ -121,8 +124,9 @@ impl Cluster {
             events,
             summary: MapSummary::of(&map),
             map,
-            sessions: Sessions::load(now_ms, kv)?,
-            grants: SpaceGrants::default(),
+            grants: SpaceGrants::of(sessions.grants()),
+            sessions,
+            stalls: Stalls::default(),
             heard_ms,
             drives: BTreeMap::new(),
             reported_epochs: BTreeMap::new(),
@@ -275,7 +279,7 @@ impl Cluster {
                     false => Err(ClusterError::SessionEnded { session }),
                 }
             }
-            ClusterRequest::GrantSpace(request) => self.grant_space(now_ms, request),
+            ClusterRequest::GrantSpace(request) => self.grant_space(now_ms, request, stores),
             ClusterRequest::ReportReserved(shards) => {
                 self.grants.reserved.extend(shards);
                 Ok(ClusterReply::Done { epoch: self.map.epoch })
@@ -314,7 +318,7 @@ impl Cluster {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
                 sessions: self.sessions.list(now_ms),
-                replicas: self.replicas.iter().map(|(host, all)| (*host, all.clone())).collect(),
+                replicas: self.replicas.iter().map(|(host, all)| (*host, self.stalls.working(*host, all))).collect(),
                 rebuild: self.rebuilds.status(now_ms, &self.map),
             }))),
             ClusterRequest::Identify
@@ -470,6 +474,7 @@ impl Cluster {
         self.drives.insert(beat.host, beat.drives);
         self.reported_epochs.insert(beat.host, beat.epoch);
         let unwanted = self.unwanted(beat.host, &beat.replicas);
+        self.stalls.note(now_ms, beat.host, &beat.replicas);
         self.replicas.insert(beat.host, beat.replicas);
         let ended = self.sessions.ended_of(beat.sessions);
         Ok(ClusterReply::Heartbeat { epoch: self.map.epoch, ended, unwanted })

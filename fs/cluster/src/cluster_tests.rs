@@ -191,19 +191,20 @@ fn expired_session_is_reported_to_shards() {
 
 #[test]
 fn a_kept_session_outlasts_an_hour_unlisted_and_ends_after_two() {
-const HOUR_MS: u64 = 3_600_000;
-let mut world = World::new();
-world.ask(0, fs("scratch"));
-let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratch".into() };
-let ClusterReply::Session { session, .. } = world.ask(0, open) else { panic!() };
-world.ask(0, ClusterRequest::KeepSession { session });
-for (now_ms, listed) in [(HOUR_MS, 1), (3 * HOUR_MS + 1, 0)] {
-world.cluster.tick(now_ms - 1);
-world.cluster.tick(now_ms);
-assert_eq!(world.cluster.sessions.list(now_ms), []);
-world.ask(now_ms, ClusterRequest::KeepSession { session });
-assert_eq!(world.cluster.sessions.list(now_ms).len(), listed);
-}
+    const HOUR_MS: u64 = 3_600_000;
+    let mut world = World::new();
+    world.cluster.upgrade.level = Level::FOUR;
+    world.ask(0, fs("scratch"));
+    let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratch".into() };
+    let ClusterReply::Session { session, .. } = world.ask(0, open) else { panic!() };
+    world.ask(0, ClusterRequest::KeepSession { session });
+    for (now_ms, listed) in [(HOUR_MS, 1), (3 * HOUR_MS + 1, 0)] {
+        world.cluster.tick(now_ms - 1);
+        world.cluster.tick(now_ms);
+        assert_eq!(world.cluster.sessions.list(now_ms), []);
+        world.ask(now_ms, ClusterRequest::KeepSession { session });
+        assert_eq!(world.cluster.sessions.list(now_ms).len(), listed);
+    }
 }
 
 #[test]

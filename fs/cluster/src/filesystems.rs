@@ -11,7 +11,7 @@ use forebay_types::{FsId, SessionId, StripeId, Uuid};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use forebay_wire::level::Level;
-use forebay_wire::map::FsEntry;
+use forebay_wire::map::{ClusterMap, FsEntry};
 
 use crate::cluster::{Caller, Cluster};
 use crate::form::check_name;
@@ -75,6 +75,12 @@ impl Cluster {
             return Err(ClusterError::Invalid { reason });
         }
         Ok(FsId(last + 1))
+    }
+
+    /// Never gives out the next `count` ids. Other shards may have the files of a filesystem that no map knows.
+    pub(crate) fn skip_filesystem_ids(&self, map: &ClusterMap, count: u32, stores: &mut Batch) {
+        let known = self.map.filesystems.iter().chain(&map.filesystems).map(|fs| fs.id.0);
+        stores.put(DELETED_KEY, (known.fold(self.last_deleted_fs, u32::max) + count).to_be_bytes());
     }
 
     pub(crate) fn open_session(

@@ -1,10 +1,11 @@
 //! Grants space on the drives, so that a client can store every write that it has acknowledged.
 //!
-//! The table is only in the leader's memory. Sessions that hold a grant renew it every few seconds, and so tell a new
-//! leader. The grant of a dormant session stays, because its node may return with that much data.
+//! Sessions that hold a grant renew it every few seconds, and so tell a new leader. A mount's grant is also stored, and
+//! stays while its session is dormant, because its node may return with that much data.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use forebay_env::Batch;
 use forebay_types::{DriveId, SessionId, ShardId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterError, ClusterReply};
@@ -35,6 +36,10 @@ pub(crate) struct SpaceGrants {
 }
 
 impl SpaceGrants {
+    pub fn of(promises: impl Iterator<Item = (SessionId, u64)>) -> Self {
+        Self { promises: promises.collect(), ..Self::default() }
+    }
+
     /// Drops the grants of all other sessions.
     pub fn retain(&mut self, is_live: impl Fn(SessionId) -> bool) {
         self.promises.retain(|session, _| is_live(*session));
@@ -81,14 +86,21 @@ fn room_bytes<'a>(map: &ClusterMap, drives: impl Iterator<Item = &'a DriveStats>
 }
 
 impl Cluster {
-    pub(crate) fn grant_space(&mut self, now_ms: u64, request: SpaceRequest) -> Result<ClusterReply, ClusterError> {
+    pub(crate) fn grant_space(
+        &mut self,
+        now_ms: u64,
+        request: SpaceRequest,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
         self.sessions.get(request.session).ok_or(ClusterError::SessionEnded { session: request.session })?;
         let recent = self.grants.measured.filter(|(at_ms, _)| now_ms < at_ms + MEASUREMENT_MS);
         let measured = recent.unwrap_or_else(|| (now_ms, room_bytes(&self.map, self.drives.values().flatten())));
         let mut up = self.map.hosts.iter().filter(|host| host.state == forebay_wire::map::HostState::Up);
         let is_incomplete = up.any(|host| !self.drives.contains_key(&host.id));
         self.grants.measured = (!is_incomplete).then_some(measured);
-        Ok(ClusterReply::SpaceGrant(SpaceGrant { is_incomplete, ..self.grants.grant(now_ms, measured.1, request) }))
+        let grant = self.grants.grant(now_ms, measured.1, request);
+        self.sessions.note_grant(request.session, self.grants.promises[&request.session], stores);
+        Ok(ClusterReply::SpaceGrant(SpaceGrant { is_incomplete, ..grant }))
     }
 }
 

@@ -33,3 +33,19 @@ fn held_unreported_and_reserved_bytes_are_not_granted() {
     let grant = ask(&mut grants, REPORT_DELAY_MS, 2, WRITE, 0);
     assert_eq!((grant.bytes, grant.has_reservations), (2 * MIB, true));
 }
+
+#[test]
+fn a_new_leader_keeps_the_grant_of_a_mount_until_it_is_returned() {
+    use forebay_env::{Durability, Kv, MemoryKv};
+
+    use crate::sessions::Sessions;
+    let (kv, mut sessions, mut stores) = (MemoryKv::new(), Sessions::default(), Batch::default());
+    let paused = sessions.open(0, 0, ("n1".into(), "scratch".into()), &mut stores);
+    sessions.renew(0, paused, true, &mut stores);
+    for (held, left) in [(ROOM, 0), (0, WRITE.want_bytes)] {
+        sessions.note_grant(paused, held, &mut stores);
+        kv.write(std::mem::take(&mut stores), Durability::Flushed).unwrap();
+        let mut grants = SpaceGrants::of(Sessions::load(0, &kv).unwrap().grants());
+        assert_eq!(ask(&mut grants, 0, 99, WRITE, 0).bytes, left);
+    }
+}

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod latency;
 pub(crate) mod replicas;
 pub(crate) mod slow;
+pub(crate) mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 

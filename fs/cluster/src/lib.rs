@@ -43,12 +43,14 @@ mod snapshots;
 mod tiers;
 mod upgrade;
 
+pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED};
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
 pub use drives::spare_capacity::{RebuildShortfall, no_room};
 pub use form::{check_name, form, replica_count};
 pub use hosts::addresses::check_addresses;
 pub use hosts::latency::LatencyStats;
 pub use hosts::replicas::{metadata_is_fully_replicated, missing_hosts};
+pub use rebuild::LOST_STRIPES;
 pub use rebuild::throttle::Throttle;
 pub use rebuild::urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};
 pub use records::{Table, form_at};

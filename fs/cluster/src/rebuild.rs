@@ -17,6 +17,8 @@ use forebay_types::{DriveId, Epoch, HostId, PgId, ShardId};
 use forebay_wire::cluster::{RebuildStatus, SlotProgress, Waiting, WaitsFor};
 use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, SlotMove};
 
+/// The counter of a host for the stripes of its shards that lack more chunks than they have parity.
+pub const LOST_STRIPES: &str = "lost_stripes";
 /// Window for the reported rebuild rate, in milliseconds.
 const RATE_OVER_MS: u64 = 15_000;
 /// A moving slot is redirected after this many milliseconds without progress, if its target is full or unhealthy.

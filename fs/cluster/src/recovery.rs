@@ -12,11 +12,12 @@ use forebay_wire::recovery::{RecoveryOrder, StoredReplica};
 
 use crate::cluster::{Cluster, MAP};
 
-/// More epochs, terms, sessions and snapshots than the lost replicas can be ahead by.
+/// More epochs, terms, sessions, snapshots and filesystems than the lost replicas can be ahead by.
 const SKIPPED_EPOCHS: u64 = 1 << 20;
 const SKIPPED_TERMS: u64 = 1 << 20;
 const SKIPPED_SESSIONS: u64 = 1 << 24;
 const SKIPPED_SNAPSHOTS: u32 = 1 << 14;
+const SKIPPED_FILESYSTEMS: u32 = 1 << 10;
 
 /// A host that responds.
 #[derive(Clone, Debug)]
@@ -218,6 +219,8 @@ impl Cluster {
         if order.is_lossy {
             self.sessions.close_all(SKIPPED_SESSIONS, &mut stores);
             self.snapshots.skip_ids(SKIPPED_SNAPSHOTS, &mut stores);
+            self.skip_filesystem_ids(&order.map, SKIPPED_FILESYSTEMS, &mut stores);
+            self.recover_access(&order.map, &mut stores);
         }
         let (severity, text) = match order.is_lossy {
             true => {

@@ -20,7 +20,8 @@ pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 /// A kept session ends after this many milliseconds without renewal.
 const DORMANT_TIMEOUT_MS: u64 = 2 * 3_600_000;
 
-/// Prefix of a record for each kept session, by id: one byte, which is 1 while it is dormant. Written from level 4 on.
+/// Prefix of a record for each kept session, by id: one byte, which is 1 while it is dormant, and its grant of space
+/// in 8 bytes. Written from level 4 on.
 const KEPT_PREFIX: &[u8] = b"c/kept-session/";
 /// Key of the next session id.
 const NEXT_KEY: &[u8] = b"c/next-session";
@@ -45,6 +46,8 @@ struct Live {
     /// Whether it is known to belong to a storage host.
     is_of_host: bool,
     persistence: Persistence,
+    /// At least its grant of space, if it is kept.
+    granted_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,8 +64,13 @@ impl Live {
 
     fn set_persistence(&mut self, id: SessionId, persistence: Persistence, stores: &mut Batch) {
         if std::mem::replace(&mut self.persistence, persistence) != persistence {
-            stores.put(kept_key(id), [u8::from(persistence == Persistence::Dormant)]);
+            self.store_kept(id, stores);
         }
+    }
+
+    fn store_kept(&self, id: SessionId, stores: &mut Batch) {
+        let is_dormant = [u8::from(self.persistence == Persistence::Dormant)];
+        stores.put(kept_key(id), [&is_dormant[..], &self.granted_bytes.to_be_bytes()].concat());
     }
 }
 
@@ -87,12 +95,17 @@ impl Sessions {
         let mut live = BTreeMap::new();
         for (id, stored) in SESSIONS.load(kv, parse_number)? {
             let is_of_host = kv.get(&of_host_key(SessionId(id)))?.is_some();
-            let persistence = match kv.get(&kept_key(SessionId(id)))?.as_deref() {
+            let kept = kv.get(&kept_key(SessionId(id)))?;
+            let granted_bytes = kept.as_ref().and_then(|kept| parse_number(kept.get(1..)?)).unwrap_or(0);
+            let persistence = match kept.as_deref() {
                 None => Persistence::Plain,
-                Some([1]) => Persistence::Dormant,
+                Some([1, ..]) => Persistence::Dormant,
                 Some(_) => Persistence::Kept,
             };
-            live.insert(SessionId(id), Live { stored, renewed_ms: now_ms, protocol: None, is_of_host, persistence });
+            live.insert(
+                SessionId(id),
+                Live { stored, renewed_ms: now_ms, protocol: None, is_of_host, persistence, granted_bytes },
+            );
         }
         Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
     }
@@ -111,7 +124,14 @@ impl Sessions {
         SESSIONS.put(stores, &id.0.to_be_bytes(), &stored);
         self.live.insert(
             id,
-            Live { stored, renewed_ms: now_ms, protocol: None, is_of_host: false, persistence: Persistence::Plain },
+            Live {
+                stored,
+                renewed_ms: now_ms,
+                protocol: None,
+                is_of_host: false,
+                persistence: Persistence::Plain,
+                granted_bytes: 0,
+            },
         );
         id
     }
@@ -124,6 +144,21 @@ impl Sessions {
             session.set_persistence(id, Persistence::Kept, stores);
         }
         true
+    }
+
+    /// Stores a kept session's grant with some headroom, so that most renewals write nothing.
+    pub fn note_grant(&mut self, id: SessionId, bytes: u64, stores: &mut Batch) {
+        if let Some(session) = self.live.get_mut(&id).filter(|session| session.persistence != Persistence::Plain)
+            && !(bytes..=bytes.saturating_mul(2)).contains(&session.granted_bytes)
+        {
+            session.granted_bytes = bytes.saturating_add(bytes / 4);
+            session.store_kept(id, stores);
+        }
+    }
+
+    /// The stored grants.
+    pub fn grants(&self) -> impl Iterator<Item = (SessionId, u64)> {
+        self.live.iter().map(|(id, live)| (*id, live.granted_bytes)).filter(|(_, bytes)| *bytes > 0)
     }
 
     /// The record of a session that has not ended.

@@ -29,6 +29,8 @@ pub(crate) const SNAPSHOTS: Table<SnapshotEntry> = Table::new("snapshot", b"c/sn
 pub(crate) const HOLDS: Table<(FsId, u32)> = Table::new("snapshot hold", b"c/snapshot-hold/");
 /// Running clones and restores, by id.
 pub(crate) const COPIES: Table<CopyJob> = Table::new("snapshot copy", b"c/snapshot-copy/");
+/// The capacity that a filesystem had before it was first lowered after a snapshot, by snapshot. Written from level 4 on.
+const CAPACITIES: Table<(FsId, u64)> = Table::new("capacity of a snapshot", b"c/snapshot-capacity/");
 /// The most jobs that are listed for one snapshot.
 const LISTED_JOBS: usize = 8;
 /// The number of failed cuts whose reasons are kept.
@@ -44,6 +46,7 @@ pub(crate) struct Catalog {
     pub entries: BTreeMap<FsId, SnapshotEntry>,
     pub schedules: Schedules,
     holds: BTreeSet<(FsId, u32)>,
+    capacities: BTreeMap<FsId, u64>,
     /// For each hold of an upload, the time of the first tick after its renewal or after this leader's start.
     upload_holds_ms: BTreeMap<FsId, u64>,
     copies: BTreeMap<FsId, CopyJob>,
@@ -84,6 +87,7 @@ impl Catalog {
             schedules: Schedules::load(kv)?,
             holds: HOLDS.load(kv, |_| Some(()))?.into_iter().map(|((), hold)| hold).collect(),
             copies: COPIES.load(kv, |_| Some(()))?.into_iter().map(|((), job)| (job.id, job)).collect(),
+            capacities: CAPACITIES.load(kv, |_| Some(()))?.into_iter().map(|((), it)| it).collect(),
             upload_holds_ms: BTreeMap::new(),
             failures: VecDeque::new(),
             next: FsId(next),
@@ -167,6 +171,13 @@ impl Catalog {
         }
         if self.holds.remove(&hold) {
             HOLDS.delete(stores, &hold_key(hold));
+        }
+    }
+
+    /// Records that the present snapshots of a filesystem can hold up to `bytes`, before its capacity is lowered.
+    pub fn note_capacity(&mut self, fs: FsId, bytes: u64, stores: &mut Batch) {
+        for id in self.entries.values().filter(|entry| entry.fs == fs).map(|entry| entry.id) {
+            CAPACITIES.put(stores, &id.0.to_be_bytes(), &(id, *self.capacities.entry(id).or_insert(bytes)));
         }
     }
 
@@ -259,8 +270,22 @@ impl Cluster {
         }
     }
 
+    /// Fails if a snapshot may hold more than its organization has given the filesystem now.
+    fn need_capacity_for(&self, snapshot: FsId, fs: FsId) -> Result<(), ClusterError> {
+        match (self.snapshots.capacities.get(&snapshot), self.access.ownership(fs).capacity_bytes) {
+            (Some(&needed), Some(given)) if needed > given => {
+                let (name, size) = (filesystem_name(&self.map, fs), forebay_types::size::print_size(needed));
+                invalid(format!(
+                    "the snapshot may hold up to {size}: first run 'forebay fs update {name} --capacity {size}'"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn restore_snapshot(&mut self, snapshot: FsId, stores: &mut Batch) -> Result<FsId, ClusterError> {
         let into = self.snapshots.ready(snapshot)?;
+        self.need_capacity_for(snapshot, into)?;
         let at = self.usable_filesystem(into)?;
         let name = self.map.filesystems[at].name.clone();
         if self.snapshots.of(into).any(|entry| entry.state == SnapshotState::Creating) {
@@ -276,6 +301,7 @@ impl Cluster {
 
     fn clone_snapshot(&mut self, snapshot: FsId, name: String, stores: &mut Batch) -> Result<FsId, ClusterError> {
         let source = self.snapshots.ready(snapshot)?;
+        self.need_capacity_for(snapshot, source)?;
         let into = self.new_filesystem_id(&name)?;
         self.access.need_capacity(self.access.ownership(source), None)?;
         let id = self.snapshots.new_id(stores)?;
@@ -345,6 +371,9 @@ impl Cluster {
                 let text = format!("removed {}", snapshot_name(&self.map, &self.snapshots, id));
                 self.record_snapshot_event(EventSeverity::Info, text, stores);
                 self.snapshots.entries.remove(&id);
+                if self.snapshots.capacities.remove(&id).is_some() {
+                    CAPACITIES.delete(stores, &id.0.to_be_bytes());
+                }
                 SNAPSHOTS.delete(stores, &id.0.to_be_bytes());
             }
             SnapshotNote::Copied { id } => self.finish_copy(id, stores),

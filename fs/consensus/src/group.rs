@@ -1,5 +1,7 @@
 //! One replica of a Raft group. [`Group`] wraps the `raft` crate's node; the crate documentation shows how to drive it.
 
+mod forgotten;
+
 use bytes::Bytes;
 use forebay_env::{Batch, Kv};
 use forebay_types::{HostId, LogPosition, ShardId};
@@ -251,10 +253,12 @@ impl<K: Kv> Group<K> {
                 self.raw.report_snapshot(codec::id(message.from), SnapshotStatus::Failure);
                 return false;
             }
-            // Sent before this replica was erased: it refers to entries that no longer exist here.
-            RaftBody::Heartbeat { commit, .. }
-                if !self.raw.store().is_whole() && *commit > self.raw.raft.raft_log.last_index() =>
-            {
+            RaftBody::Heartbeat { commit, .. } if self.has_forgotten(message.term, *commit) => {
+                self.report_forgotten(message.from, message.term, *commit);
+                return false;
+            }
+            RaftBody::AppendReply { index: 0, reject: true, reject_hint, .. } => {
+                self.resend_forgotten(message.from, message.term, *reject_hint);
                 return false;
             }
             // Before a restart, this replica may have confirmed a leader lease that is still valid.
@@ -443,6 +447,7 @@ impl<K: Kv> Group<K> {
             self.gathered_bytes = 0;
             out.installed = true;
         }
+        log.store_floor(batch);
         log.append(batch, ready.entries());
         if let Some(promises) = ready.hs() {
             log.promise(batch, promises);

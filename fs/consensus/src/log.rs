@@ -115,6 +115,7 @@ pub(crate) struct Log<K> {
     recent: VecDeque<Entry>,
     recent_bytes: usize,
     floor: u64,
+    is_floor_stored: bool,
     /// The shard's applied position and the members at that position. They describe the snapshot for a replica that is
     /// too far behind.
     pub applied: LogPosition,
@@ -166,6 +167,19 @@ impl<K: Kv> Log<K> {
         self.last >= self.floor
     }
 
+    /// Records that the log once had the entries up to `index`.
+    pub fn raise_floor(&mut self, index: u64) {
+        if index > self.floor {
+            (self.floor, self.is_floor_stored) = (index, false);
+        }
+    }
+
+    pub fn store_floor(&mut self, batch: &mut Batch) {
+        if !std::mem::replace(&mut self.is_floor_stored, true) {
+            batch.put(self.keys.floor(), bytes_of(&[self.floor]));
+        }
+    }
+
     pub fn open(kv: K, shard: ShardId, applied: LogPosition, members: ConfState) -> Result<Self, ConsensusError> {
         let keys = Keys(shard);
         let corrupt = |what| ConsensusError::Corrupt { what, shard, reason: "it has the wrong length".into() };
@@ -186,7 +200,19 @@ impl<K: Kv> Log<K> {
         let last = found.and_then(|(key, _)| numbers::<1>(&key[4..])).map_or(index, |[last]| last.max(index));
         // Applied entries are committed, even if the commit index was not persisted before the process stopped.
         let promises = HardState { term, vote, commit: commit.max(applied.index) };
-        Ok(Self { kv, keys, promises, cut, last, recent: VecDeque::new(), recent_bytes: 0, floor, applied, members })
+        Ok(Self {
+            kv,
+            keys,
+            promises,
+            cut,
+            last,
+            recent: VecDeque::new(),
+            recent_bytes: 0,
+            floor,
+            is_floor_stored: true,
+            applied,
+            members,
+        })
     }
 
     pub fn shard(&self) -> ShardId {

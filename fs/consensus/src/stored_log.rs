@@ -26,6 +26,11 @@ impl<K: Kv> StoredLog<K> {
         self.0.current_term()
     }
 
+    /// Adds the writes that keep a replica without a log from voting until its new log reaches `floor`.
+    pub fn forget(&self, batch: &mut Batch, term: u64, floor: u64) -> Result<(), ConsensusError> {
+        Ok(self.0.forget(batch, term, floor)?)
+    }
+
     /// The position of the last entry.
     pub fn last(&self) -> Result<LogPosition, ConsensusError> {
         let index = self.0.last();

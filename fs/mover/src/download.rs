@@ -92,18 +92,30 @@ async fn with_key(work: &Work, repository: Repository, manifest: &Manifest) -> R
     Ok(repository.with_key(work.stores.current_keys(work.fs).await?.iter().find(is_it).cloned()))
 }
 
-/// Records in the store that the task's filesystem needs the upload, unless the store is read-only for this cluster.
+/// Records in the store that the task's filesystem needs the upload. If the store refuses, marks the filesystem.
 pub(crate) async fn claim_upload(work: &Work, repository: &Repository, is_complete: bool) -> Result<(), TierError> {
     let map = work.stores.cluster().current_map().await.map_err(|failure| error::filesystem("", failure))?;
     let name = map.filesystems.iter().find(|fs| fs.id == work.fs).map(|fs| fs.given_name().to_owned());
     let (cluster_name, filesystem) = (map.name.clone(), name.unwrap_or_default());
     let claim = Claim { cluster: map.cluster.to_string(), fs: work.fs.0, cluster_name, filesystem, is_complete };
-    match repository.put_claim(&claim).await {
-        Err(error) if !error.is_transient() => {
-            tracing::debug!(%error, "the upload cannot be claimed");
-            Ok(())
+    let refusal = match repository.put_claim(&claim).await {
+        Err(error) if error.is_transient() => return Err(error),
+        claimed => claimed.err().map(|error| error.to_string()),
+    };
+    if !is_complete {
+        return Ok(());
+    }
+    work.on_fs("", |fs| mark_unclaimed(fs, refusal.clone()).boxed()).await
+}
+
+pub(crate) async fn mark_unclaimed(fs: Filesystem, refusal: Option<String>) -> Result<(), ClientError> {
+    let name = crate::UNCLAIMED_XATTR;
+    match (root_attribute(&fs, name).await?, refusal) {
+        (None, Some(refusal)) => {
+            fs.setxattr(&Cred::ROOT, InodeId::ROOT, name.as_bytes(), refusal.as_bytes(), XattrWhen::Always).await
         }
-        claimed => claimed,
+        (Some(_), None) => fs.removexattr(&Cred::ROOT, InodeId::ROOT, name.as_bytes()).await,
+        _ => Ok(()),
     }
 }
 

@@ -22,6 +22,8 @@ use super::stores::Stores;
 use super::task::{Task, Work};
 use super::{download, error};
 
+/// On a root directory, followed by the id of a tier: `1` if the hosts could list it with its present settings.
+pub const LISTABLE_PREFIX: &str = "trusted.forebay.listable.";
 /// The objects that are looked for before a tier with data gets an identity.
 const SAMPLES: usize = 16;
 
@@ -75,6 +77,17 @@ pub(crate) async fn check(stores: &Arc<Stores>, id: TierId, store: &Tier) -> Res
         return Ok(true);
     }
     Err(refusal(stores, &tier, &format!("the tier's identity, {key}, is missing"), "").await?)
+}
+
+/// Whether the hosts could list the tier when it got its settings. Other tiers are meant to grant only some prefixes.
+pub(crate) async fn was_listable(stores: &Arc<Stores>, id: TierId) -> Result<bool, TierError> {
+    let read = |fs: Filesystem| async move {
+        match fs.getxattr(&Cred::ROOT, InodeId::ROOT, format!("{LISTABLE_PREFIX}{}", id.0).as_bytes()).await {
+            Err(ClientError::Posix(Errno::NoData | Errno::NoEntry)) => Ok(false),
+            found => found.map(|value| value == "1"),
+        }
+    };
+    work_on(stores, &stores.place_of(id).await?.0).on_fs("", read).await
 }
 
 /// Fails unless the tier is the real one, before it gets the only copy of some data.
@@ -144,6 +157,9 @@ pub(crate) async fn write(stores: &Arc<Stores>, id: TierId, step: IdentityStep) 
 /// Removes the filesystem's identity, claim and empty directories from a tier that is about to be detached.
 pub(crate) async fn release(work: &Work, id: TierId) -> Result<(), TierError> {
     let ((tier, directory), store) = (work.stores.place_of(id).await?, work.tier(id).await?);
+    if tier.fs != work.fs {
+        return Err(TierError::NoTier { tier: id });
+    }
     // A filesystem that is being deleted admits no other session.
     let (session, key) = (OwnSession::default(), key::identity(&directory, id));
     let (fs, explain) = (session.get(work).await?, |failure| error::filesystem("", failure));

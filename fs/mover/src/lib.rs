@@ -64,6 +64,7 @@ use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub use self::stores::Stores;
 use self::task::{Task, Work};
+pub use identity::LISTABLE_PREFIX;
 
 /// Maximum numbers of running tasks and of remembered finished tasks per host.
 const LIMITS: TableLimits = TableLimits { running: 1024, ended: 4096 };
@@ -71,6 +72,9 @@ const LIMITS: TableLimits = TableLimits { running: 1024, ended: 4096 };
 const POLL_MAX: Duration = Duration::from_secs(20);
 
 type Table = Arc<Mutex<TaskTable<Arc<Task>>>>;
+
+/// On the root of a downloaded filesystem: why the store refused the claim that protects the upload from deletion.
+pub const UNCLAIMED_XATTR: &str = "trusted.forebay.unclaimed";
 
 /// A host's mover service. Dropping it aborts its tasks.
 pub struct Mover {

@@ -159,9 +159,22 @@ impl Mover {
             }
             // The directory of an attached tier is not created again: its filesystem may only be unmounted.
             StoreRequest::Try { url, tier: Some(id), options, write } => {
-                let settings = tiers.settings(id).await?.with(options);
+                let (is_unchanged, settings) = (options.is_empty(), tiers.settings(id).await?.with(options));
                 let report = Tier::try_out(&url, &settings, write).await?;
-                identity::check(&self.stores, id, &Tier::open_with(&url, &settings, None)?).await?;
+                let refusal = report.features.iter().find(|it| it.name == "list").and_then(|it| it.problem.as_ref());
+                if let Some(problem) = refusal.filter(|_| is_unchanged)
+                    && identity::was_listable(&self.stores, id).await?
+                {
+                    let reason = format!("the store refuses a listing that it used to allow: {problem}");
+                    return Err(TierError::Rejected { url, reason });
+                }
+                let store = Tier::open_with(&url, &settings, None)?;
+                // Only a tier that was writable has an identity.
+                if identity::check(&self.stores, id, &store).await?
+                    && let Some(directory) = store.directory()
+                {
+                    directory.need_writable().await?;
+                }
                 Ok(report)
             }
             StoreRequest::Reload { tier } => {

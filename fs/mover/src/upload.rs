@@ -73,6 +73,10 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
     let source = Source { work, snapshot };
     let (base, damaged) = match repair::examine(source, &repository).await? {
         Stored::Whole(manifest) => {
+            if is_encrypted {
+                // The master key may have changed since.
+                repository.rewrap(&manifest, new_manifest(work, snapshot, true).await?.key).await?;
+            }
             work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
             return repository.remove(&locator.marker_key()).await;
         }

@@ -24,6 +24,8 @@ const KEY_BYTES: usize = 32;
 const MAX_KEYS: usize = 4;
 /// Interval between reads of a watched key file.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a handshake waits until a credential's file has the hosts' keys.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const FINGERPRINT_CONTEXT: &str = "forebay 2026 cluster key fingerprint";
 const KEY_PAIR_CONTEXT: &str = "forebay 2026 tls key pair";
 
@@ -185,11 +187,24 @@ impl ClusterKey {
         self.0.credential.as_ref().map_or_else(|| vec![self.public_key()], Credential::host_keys)
     }
 
+    /// The keys of which a host should prove one, if it can.
+    pub(crate) fn offered_host_keys(&self) -> Vec<PublicKey> {
+        self.0.credential.as_ref().map_or_else(|| self.host_keys(), Credential::offered_keys)
+    }
+
     /// Makes a credential trust the keys that an authenticated host has listed, and no others.
-    pub(crate) fn learn_host_keys(&self, keys: Vec<PublicKey>) {
-        if self.0.credential.as_ref().is_some_and(|credential| credential.learn(keys)) {
-            let shared = self.0.clone();
-            tokio::task::spawn_blocking(move || shared.credential.as_ref().map(Credential::save_host_keys));
+    pub(crate) async fn learn_host_keys(&self, keys: Vec<PublicKey>) {
+        let Some(credential) = &self.0.credential else { return };
+        credential.learn(keys);
+        if credential.offered_keys() != credential.host_keys() {
+            let (shared, saving) = (self.0.clone(), credential.saving.clone());
+            let save = async move {
+                let turn = saving.lock_owned().await;
+                tokio::task::spawn_blocking(move || (shared.credential.as_ref().map(Credential::save_host_keys), turn))
+                    .await
+            };
+            // The file may be on a network filesystem that hangs.
+            let _ = tokio::time::timeout(SAVE_TIMEOUT, save).await;
         }
     }
 

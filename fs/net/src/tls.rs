@@ -69,7 +69,9 @@ pub(crate) async fn connect(
         let failure = if key.is_credential() { of_credential } else { AuthFailure::Refused };
         NetError::Auth { peer: peer.to_owned(), failure }
     };
-    let connector = TlsConnector::from(keys::client_config(&key.private_key(), key.host_keys()).map_err(lost)?);
+    let connector = TlsConnector::from(
+        keys::client_config(&key.private_key(), key.host_keys(), &key.offered_host_keys()).map_err(lost)?,
+    );
     // An address as the name makes the connector send none.
     let name = ServerName::from(std::net::IpAddr::from([0; 4]));
     let mut stream = connector
@@ -96,7 +98,7 @@ pub(crate) async fn connect(
     let (stream, session) = stream.into_inner();
     let session = Connection::from(session);
     let is_current_key = keys::of_peer(&session).as_ref() == host_keys.first();
-    key.learn_host_keys(host_keys);
+    key.learn_host_keys(host_keys).await;
     let link_key = link_key(&session).map_err(lost)?;
     Ok(Connected { halves: split(stream, Some(session)), them, version, link_key, is_current_key })
 }

@@ -169,3 +169,22 @@ async fn a_credential_that_has_not_connected_again_still_counts_as_using_the_old
     tokio::time::timeout(LONG, connection.closed()).await.unwrap();
     assert_eq!(held.status().keys[1].peers, ["idle"]);
 }
+
+#[tokio::test]
+async fn a_credential_that_cannot_save_the_new_key_keeps_the_old_one_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("gateway.key");
+    key().new_credential("gateway").unwrap().save(&path).unwrap();
+    let (credential, held) = (ClusterKey::load(&path).unwrap(), key());
+    drop(dir);
+    let server = serve(held.clone(), &credential, Ok(1), true).await;
+    held.replace(vec![[8; 32], [7; 32]]);
+    let connector = Connector::new(credential.clone(), Role::Client, "gateway");
+    let connection = connector.connect(&server.local_addr().to_string()).await.unwrap();
+    connection.call(Service::Cluster, Vec::new(), Bytes::new(), LONG).await.unwrap();
+    let keys = held.status().keys;
+    assert_eq!((keys[0].connections, &keys[1].peers[..]), (0, &["gateway".to_owned()][..]));
+    // A forced retirement does not stop the running program.
+    held.replace(vec![[8; 32]]);
+    identity(&server, &credential).await.unwrap();
+}

@@ -28,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_types::{ByteRange, Timestamp};
 use forebay_wire::tier::{TierError, TierUser};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use self::version::{etag_of, has_same_size, is_copy};
@@ -183,6 +184,22 @@ impl FileTier {
                 let _ = tier.open_dir(dir, None).map(|fd| unlinkat(&fd, name, UnlinkatFlags::RemoveDir));
             }
             Ok(())
+        })
+        .await
+    }
+
+    /// Fails if the tier's filesystem is read-only or full.
+    pub async fn need_writable(self: Arc<Self>) -> Result<(), TierError> {
+        self.block("", |tier| {
+            let found = statvfs(&tier.root).map_err(|errno| tier.explain("", &errno.into()))?;
+            let reason = if found.flags().contains(FsFlags::ST_RDONLY) {
+                "its filesystem has become read-only"
+            } else if found.blocks() > 0 && found.blocks_available() == 0 {
+                "its filesystem is full"
+            } else {
+                return Ok(());
+            };
+            Err(TierError::Unavailable { url: tier.url(""), reason: reason.into() })
         })
         .await
     }

@@ -34,7 +34,7 @@ pub struct Record {
     /// For a directory: a PUT of a key below it has created it, so it is no object and goes with its last entry.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_implicit: bool,
-    /// For an implicit directory: a hash of its place and permissions. It stays once they have changed.
+    /// For a directory that a PUT has created: a hash of its place and permissions. It stays once they have changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -94,6 +94,8 @@ pub(crate) struct Drives {
     pub damage: Damage,
     /// Set when a drive turns out on opening to have lost durable data.
     has_lost: AtomicBool,
+    /// The drives that belonged to the cluster already when they were opened.
+    reopened: Mutex<Vec<DriveId>>,
     /// `None` if the kernel refuses io_uring.
     rings: Option<ReadRings>,
     inline_reads: AtomicU64,
@@ -103,9 +105,9 @@ impl Drives {
     /// `store` is the host's store. The drives use one key prefix of it.
     pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>) -> Self {
         let index = Arc::new(Prefixed::new(store, Key::from_slice(INDEX_PREFIX)));
-        let (slots, damage, has_lost, inline_reads) = Default::default();
+        let (slots, damage, has_lost, reopened, inline_reads) = Default::default();
         let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
-        Self { slots, receipt_key, map, index, damage, has_lost, rings: rings.ok(), inline_reads }
+        Self { slots, receipt_key, map, index, damage, has_lost, reopened, rings: rings.ok(), inline_reads }
     }
 
     /// The number of reads that did not need a drive's thread.
@@ -116,6 +118,10 @@ impl Drives {
     /// Whether a drive opened since the last call had lost durable data. Which chunks it lost is unknown.
     pub fn take_lost(&self) -> bool {
         self.has_lost.swap(false, Ordering::SeqCst)
+    }
+
+    pub fn reopened(&self) -> Vec<DriveId> {
+        self.reopened.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn all(&self) -> BTreeMap<DriveId, Arc<Slot>> {
@@ -180,6 +186,9 @@ impl Drives {
     /// and reports it to the cluster. Only a drive in use by another process is an error.
     pub fn open(&self, entry: &DriveEntry, path: &Path, cluster: Uuid) -> Result<(), OpenError> {
         let id = entry.id;
+        if drive::inspect(path).is_ok_and(|found| found.cluster == cluster) {
+            self.reopened.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+        }
         let state = match open(entry, path, cluster, self.index.clone()) {
             Ok((working, has_lost)) => {
                 self.has_lost.fetch_or(has_lost, Ordering::SeqCst);

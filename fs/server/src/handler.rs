@@ -109,6 +109,11 @@ impl Inner {
     }
 
     async fn answer_cluster(&self, peer: &PeerInfo, request: ClusterRequest) -> ClusterReply {
+        if let (ClusterRequest::ReportActivity(_) | ClusterRequest::Activity(_), Some(member)) =
+            (&request, self.member())
+        {
+            self.activity.follow(&member.map.get().filesystems);
+        }
         match request {
             ClusterRequest::Identify => ClusterReply::Identity(self.identity()),
             ClusterRequest::HostStats => ClusterReply::HostStats(self.stats().await),
@@ -318,7 +323,7 @@ impl Member {
         }
         if let ClusterRequest::TryKey(key) = &request {
             let failed = |error| ClusterReply::Error(self.locked(&error));
-            return self.keyring.unwrap(key).await.map_or_else(failed, |_| ClusterReply::Done { epoch: map.epoch });
+            return self.keyring.try_new(key).await.map_or_else(failed, |()| ClusterReply::Done { epoch: map.epoch });
         }
         if request == ClusterRequest::FullScrub {
             return ClusterReply::Scrub(Box::new(self.scrubs.ask_full()));

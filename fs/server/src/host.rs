@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod identity;
+pub(crate) mod new_store;
 pub(crate) mod store;
 
 use std::net::SocketAddr;
@@ -230,9 +231,12 @@ impl Host {
         self.inner.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(serving);
     }
 
-    /// Returns once the metadata disk has been full and has space again. The host must then be stopped and started.
-    pub async fn needs_restart(&self) {
-        self.inner.disk_freed().await;
+    /// Returns the reason once only a restart makes the metadata store work again.
+    pub async fn needs_restart(&self) -> &'static str {
+        tokio::select! {
+            () = self.inner.disk_freed() => "the metadata disk has space again",
+            () = self.inner.store_damaged() => "the metadata store is damaged",
+        }
     }
 
     /// Stops the host: waits for in-flight requests, then closes the drives.
@@ -261,7 +265,8 @@ impl Inner {
         stats.counts.push((forebay_wire::stats::PANICKED.to_owned(), has_panicked.into()));
         if let Some(member) = self.member() {
             let inline_reads = (forebay_wire::stats::INLINE_CHUNK_READS, member.drives.inline_reads());
-            let counts = member.metadata.lease_counts().into_iter().chain([inline_reads]);
+            let lost = (forebay_cluster::LOST_STRIPES, member.rebuilds.lost_stripes(&member.metadata.led()));
+            let counts = member.metadata.lease_counts().into_iter().chain([inline_reads, lost]);
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }

@@ -52,6 +52,13 @@ impl Keyring {
         Ok(key)
     }
 
+    /// Fails unless this host would have wrapped the key with the same master key.
+    pub async fn try_new(&self, wrapped: &WrappedKey) -> Result<(), MasterKeyError> {
+        let key = self.master.unwrap_with_first(wrapped).await?;
+        lock(&self.keys).insert(wrapped.id.clone(), key);
+        Ok(())
+    }
+
     async fn get(&self, wrapped: &WrappedKey) -> Result<DataKey, MasterKeyError> {
         let known = lock(&self.keys).get(&wrapped.id).cloned();
         match known {

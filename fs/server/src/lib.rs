@@ -31,6 +31,7 @@ mod tiering;
 
 pub use forebay_drive::DriveSpec;
 pub use forebay_meta::DEFAULT_MAX_LEASES;
+pub use host::new_store::{mark_if_damaged, replace_if_needed};
 pub use host::{Host, HostConfig, HostError};
 
 /// The file in a host's directory that describes its last panic. The host raises an alert while the file exists, so

@@ -113,6 +113,7 @@ fn start_and_serve() -> anyhow::Result<()> {
         match runtime.context("no runtime")?.block_on(serve(&config, arguments.rdma, arguments.metrics, has_run))? {
             Ending::Stopped => return Ok(()),
             Ending::Restart => has_run = true,
+            Ending::Damaged => {}
         }
     }
 }
@@ -120,8 +121,10 @@ fn start_and_serve() -> anyhow::Result<()> {
 /// Why a host has ended.
 enum Ending {
     Stopped,
-    /// Its metadata disk has been full, and RocksDB accepts no writes until it is opened again.
+    /// Its metadata store has failed, and RocksDB accepts no writes until it is opened again.
     Restart,
+    /// It could not start with its metadata store, which the next start tries to replace.
+    Damaged,
 }
 
 fn host_name() -> std::io::Result<String> {
@@ -143,7 +146,12 @@ async fn serve(
             _ = interrupt.recv() => {}
         }
     });
+    forebay_server::replace_if_needed(config).await;
     let host = match Host::start_with_rdma(config.clone(), rdma).await {
+        Err(error) if forebay_server::mark_if_damaged(&config.dir, &error.to_string()) => {
+            tracing::warn!(%error, "the metadata store is damaged: restarting");
+            return Ok(Ending::Damaged);
+        }
         Err(error) if has_run => {
             tracing::error!(%error, "cannot start again, will retry");
             return Ok(tokio::time::timeout(RESTART_PAUSE, stopped)
@@ -162,13 +170,15 @@ async fn serve(
     tracing::info!(address = %host.address(), "listening");
     forebay_program::service::notify_ready();
     let ending = tokio::select! {
-        () = &mut stopped => Ending::Stopped,
-        () = host.needs_restart() => Ending::Restart,
+        () = &mut stopped => {
+            tracing::info!("stopping");
+            Ending::Stopped
+        }
+        reason = host.needs_restart() => {
+            tracing::warn!("{reason}: restarting");
+            Ending::Restart
+        }
     };
-    match ending {
-        Ending::Stopped => tracing::info!("stopping"),
-        Ending::Restart => tracing::warn!("the metadata disk has space again: restarting"),
-    }
     host.stop().await;
     // A signal during a restart must not be lost with this runtime.
     Ok(match ending {

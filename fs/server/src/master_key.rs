@@ -109,16 +109,32 @@ impl MasterKey {
 
     /// Unwraps a key with whichever master key fits, and checks that it is the right one.
     pub async fn unwrap(&self, key: &WrappedKey) -> Result<DataKey, MasterKeyError> {
+        self.find(key).await.map(|(_, found)| found)
+    }
+
+    /// [`Self::unwrap`] that fails unless the first master key fits, so that all the others can go.
+    pub async fn unwrap_with_first(&self, key: &WrappedKey) -> Result<DataKey, MasterKeyError> {
+        match self.find(key).await? {
+            (1, found) => Ok(found),
+            _ => Err(self.failed("its first key is not that of the other hosts: copy one file to all of them".into())),
+        }
+    }
+
+    /// [`Self::unwrap`] that also returns which master key fits, counted from 1.
+    pub async fn find(&self, key: &WrappedKey) -> Result<(usize, DataKey), MasterKeyError> {
+        if key.id == forebay_cluster::LOST_KEY {
+            return Err(self.failed("a recovery has lost this filesystem's record and any key in it: delete it".into()));
+        }
         let mut reason = "none of its keys fits: add the line of the master key that was used before".to_owned();
         let from_file = key.wrapped.strip_prefix(FILE_PREFIX).map(|digits| from_hex(digits).unwrap_or_default());
-        for entry in self.entries().await? {
+        for (number, entry) in (1..).zip(self.entries().await?) {
             let bytes = match (entry, &from_file) {
                 (Entry::Key(master), Some(wrapped)) => forebay_crypto::unwrap(&master, wrapped),
                 (Entry::Transit(service), None) => service.decrypt(&key.wrapped).await.map_err(|it| reason = it).ok(),
                 _ => None,
             };
             if let Some(found) = bytes.and_then(|bytes| DataKey::from_bytes(&bytes)).filter(|it| it.id() == key.id) {
-                return Ok(found);
+                return Ok((number, found));
             }
         }
         Err(self.failed(reason))

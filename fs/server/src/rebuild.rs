@@ -47,6 +47,8 @@ type SlotKey = (ShardId, PgId, u8, Epoch);
 pub(crate) struct Rebuilds {
     slots: Mutex<BTreeMap<SlotKey, SlotProgress>>,
     lacking: Mutex<BTreeMap<ShardId, u64>>,
+    /// The degraded stripes that the last pass has found beyond repair.
+    lost: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl Rebuilds {
@@ -58,6 +60,16 @@ impl Rebuilds {
         slots.truncate(REBUILDS_PER_HEARTBEAT);
         let lacking = self.lacking.lock().unwrap_or_else(PoisonError::into_inner);
         (slots, lacking.iter().filter(|(shard, _)| led.contains(shard)).map(|(shard, n)| (*shard, *n)).collect())
+    }
+
+    /// The stripes of these shards that lack more chunks than they have parity.
+    pub fn lost_stripes(&self, led: &[ShardId]) -> u64 {
+        let lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        led.iter().filter_map(|shard| lost.get(shard)).sum()
+    }
+
+    fn set_lost(&self, shard: ShardId, stripes: u64) {
+        self.lost.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, stripes);
     }
 
     fn change(&self, key: SlotKey, change: impl FnOnce(&mut SlotProgress)) {
@@ -187,10 +199,15 @@ impl Rebuilder {
             return;
         }
         let mut after = None;
-        let mut failed = false;
+        let (mut failed, mut lost) = (false, 0);
         while !self.has_lost_more(map, can_lose) {
             let Some(page) = self.read(shard, |shard| shard.lacking(after, PAGE)).await else { return };
-            let Some(last) = page.last() else { break };
+            let Some(last) = page.last() else {
+                self.member.rebuilds.set_lost(shard, lost);
+                break;
+            };
+            lost +=
+                page.iter().filter(|facts| facts.missing.count_ones() > facts.geometry.parity.into()).count() as u64;
             after = Some(last.stripe);
             let repairs = page.iter().filter_map(|facts| {
                 let group =
@@ -271,6 +288,9 @@ impl Rebuilder {
     fn count_degraded(&self, shard: ShardId) {
         if let Some(Ok(count)) = self.member.metadata.read_applied(shard, |shard| shard.degraded_count()) {
             self.member.rebuilds.lacking.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, count);
+            if count == 0 {
+                self.member.rebuilds.set_lost(shard, 0);
+            }
         }
     }
 

@@ -92,6 +92,8 @@ pub(crate) struct Scrubber {
     findings: ScrubFindings,
     /// Whether the last scrub found damage that may show only when the data is read.
     had_cold_damage: bool,
+    /// Whether chunks are read, or only looked for.
+    verifies: bool,
     since: Instant,
     /// Shards that timed out in this scrub. They are skipped, to avoid waiting again for every placement group.
     silent: BTreeSet<ShardId>,
@@ -101,11 +103,30 @@ impl Scrubber {
     pub fn new(member: Arc<Member>) -> Self {
         let pace = Throttle::new(member.map.get().settings.scrub_bytes_per_sec);
         let (report, findings, silent) = Default::default();
-        Self { member, pace, report, findings, had_cold_damage: false, since: Instant::now(), silent }
+        Self { member, pace, report, findings, had_cold_damage: false, verifies: true, since: Instant::now(), silent }
     }
 
     /// Scrubs on schedule and on request.
-    pub async fn run(mut self) {
+    pub async fn run(self) {
+        let presence = Self { verifies: false, ..Self::new(self.member.clone()) };
+        tokio::join!(self.run_scrubs(), presence.check_presence());
+    }
+
+    /// Looks for every chunk once after a restart, because a drive may have returned as an old copy of itself.
+    async fn check_presence(mut self) {
+        let mut unchecked = self.member.drives.reopened();
+        while !unchecked.is_empty() {
+            // A host that has just started may know no leaders, and nothing announces that all shards have one.
+            tokio::time::sleep(LEADERLESS).await;
+            for drive in std::mem::take(&mut unchecked) {
+                self.silent.clear();
+                self.drive(drive).await;
+                unchecked.extend((!self.silent.is_empty()).then_some(drive));
+            }
+        }
+    }
+
+    async fn run_scrubs(mut self) {
         loop {
             if !self.is_due() {
                 let _ = tokio::time::timeout(INTERVAL, self.member.scrubs.wanted.notified()).await;
@@ -274,6 +295,9 @@ impl Scrubber {
                 absent.push(key);
                 continue;
             }
+            if !self.verifies {
+                continue;
+            }
             let bytes = u64::from(live.chunk_bytes);
             self.throttle(bytes).await;
             let begun = Instant::now();
@@ -295,7 +319,8 @@ impl Scrubber {
         let Some(lost) = self.member.report_lost(shard, drive, lost).await else {
             return Err(format!("cannot report to {shard} the {} chunks that {drive} has lost", absent.len()));
         };
-        self.report.absent += lost.iter().filter(|key| absent.contains(key)).count() as u64;
+        absent.retain(|key| lost.contains(key));
+        self.report.absent += absent.len() as u64;
         // Count all of these, because a read may already have reported some to the shard.
         self.report.damaged += damaged.len() as u64;
         if !absent.is_empty() {

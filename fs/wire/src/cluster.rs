@@ -4,12 +4,14 @@
 //! shard 0, the cluster group. Other hosts reply to those with [`ClusterError::NotHere`], which names the leader.
 
 mod heartbeat;
+mod parameters;
 
 use bytes::Bytes;
-use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, SessionId, ShardId, TierId, Uuid};
+use forebay_types::{Compression, DriveId, Epoch, FsId, HostId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
 pub use self::heartbeat::{DriveFailure, Heartbeat, ReplicaStatus, SlotProgress};
+pub use self::parameters::{AttachTier, Formation, FormingHost, TierCredentials};
 use crate::access::{
     AccessChange, AccessPolicy, DataKeys, Denial, MountRule, NewFilesystem, PolicyVersion, S3Catalog, WrappedKey,
 };
@@ -365,38 +367,6 @@ pub const NO_ANSWER_US: u32 = u32::MAX;
 /// Most entries of [`Heartbeat::rebuilds`]. Unfinished slots come first.
 pub const REBUILDS_PER_HEARTBEAT: usize = 8192;
 
-/// A tier to attach.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct AttachTier {
-    /// The filesystem's name.
-    pub fs: String,
-    /// The tier's name.
-    pub name: String,
-    /// URL of its root.
-    pub url: String,
-    /// For `s3`: the endpoint's URL.
-    pub endpoint: String,
-    /// For `s3`: the region.
-    pub region: String,
-    /// For `s3`: credentials.
-    pub credentials: TierCredentials,
-}
-
-/// Credentials of an object store. `Debug` hides them.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
-pub struct TierCredentials {
-    /// Access key id.
-    pub access_key: String,
-    /// Secret access key.
-    pub secret_key: String,
-}
-
-impl std::fmt::Debug for TierCredentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("TierCredentials(hidden)")
-    }
-}
-
 /// A reply of the cluster service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ClusterReply {
@@ -697,30 +667,4 @@ pub enum ClusterError {
     /// The caller's credential does not allow the request.
     #[error(transparent)]
     Denied(Denial),
-}
-
-/// The parameters from which `forebay cluster create` builds a new cluster's first map.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Formation {
-    /// The cluster's name.
-    pub name: String,
-    /// Its newly generated random id.
-    pub cluster: Uuid,
-    /// The erasure code.
-    pub geometry: Geometry,
-    /// Number of metadata shards.
-    pub shards: u16,
-    /// Hosts, in order.
-    pub hosts: Vec<FormingHost>,
-}
-
-/// A founding or joining host.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct FormingHost {
-    /// Its name.
-    pub name: String,
-    /// Where it listens, `ip:port`.
-    pub address: String,
-    /// Its drives: identity and size in bytes.
-    pub drives: Vec<(Uuid, u64)>,
 }

@@ -328,3 +328,14 @@ fn a_slow_pass_delays_the_next_and_every_job_of_a_long_queue_becomes_ready() {
     let waiting = world.core.records().find(|record| record.stage != Stage::Ready);
     assert_eq!((world.released.len(), waiting), (jobs, None));
 }
+
+#[test]
+fn after_a_restore_its_owner_evicts_a_dataset_by_its_uri() {
+    let mut world = World::new();
+    world.submit_reader(2, "a", "");
+    world.complete(2);
+    world.tier.note_restore();
+    world.restart();
+    world.request(DatasetRequest::Evict { target: uri("a"), remove: false }).unwrap();
+    assert_eq!(world.tier.sources(Step::Evict), [uri("a")]);
+}

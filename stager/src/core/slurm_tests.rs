@@ -144,16 +144,28 @@ fn path_totals_span_attempts_and_restarts() {
 
 #[test]
 fn a_loss_in_an_earlier_attempt_parks_the_outputs() {
-let mut world = ready_world(SCRIPT);
-world.start(7);
-world.paths.insert("0".into(), PathReport { loss: Some("/job/7/work/state".into()), ..PathReport::default() });
-world.requeue(7);
-world.settle();
-world.start(7);
-world.end(7, SlurmState::Completed);
-world.settle();
-let text = world.core.report(world.core.find(7).unwrap(), world.now).text;
-assert!(text.contains("E-OUT-INCOMPLETE") && text.contains("/job/7/work/state"), "{text}");
+    let mut world = ready_world(SCRIPT);
+    world.start(7);
+    world.paths.insert("0".into(), PathReport { loss: Some("/job/7/work/state".into()), ..PathReport::default() });
+    world.requeue(7);
+    world.settle();
+    world.start(7);
+    world.end(7, SlurmState::Completed);
+    world.settle();
+    let text = world.core.report(world.core.find(7).unwrap(), world.now).text;
+    assert!(text.contains("E-OUT-INCOMPLETE") && text.contains("/job/7/work/state"), "{text}");
+}
+
+#[test]
+fn a_job_without_outputs_is_not_ok_after_a_loss() {
+    let mut world = World::new();
+    world.submit_reader(7, "a", "");
+    world.settle();
+    world.start(7);
+    world.paths.insert("0".into(), PathReport { loss: Some("/shared/state".into()), ..PathReport::default() });
+    world.end(7, SlurmState::Completed);
+    world.settle();
+    assert!(world.comment(7).contains("E-OUT-INCOMPLETE"), "{}", world.comment(7));
 }
 
 #[test]

@@ -70,6 +70,15 @@ impl TierModel {
         }
     }
 
+    /// Changes the journal as a restore of the filesystem does.
+    pub fn note_restore(&mut self) {
+        for entry in self.journal.values_mut() {
+            if let Entry::Dataset(dataset) = entry {
+                *dataset = dataset.clone().into_unchecked();
+            }
+        }
+    }
+
     /// Loses the pending effects, and returns the journal's entries as a restart reads them.
     pub fn recover(&mut self) -> Vec<Entry> {
         self.pending.clear();

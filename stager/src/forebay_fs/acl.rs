@@ -46,6 +46,21 @@ impl Acl {
         self.0.insert((MASK, NO_ID), mask);
     }
 
+    /// Those who can enter a directory of the group `gid`, except its owner: whether each is a group, its id, and whether
+    /// it can write. Everyone else has no id.
+    pub fn visitors(&self, gid: u32) -> impl Iterator<Item = (bool, Option<u32>, bool)> {
+        let mask = self.0.get(&(MASK, NO_ID)).copied().unwrap_or(7);
+        self.0.iter().filter_map(move |(&(tag, id), &bits)| {
+            let (id, bits) = match tag {
+                USER | GROUP => (Some(id), bits & mask),
+                OWNING_GROUP => (Some(gid), bits & mask),
+                OTHER => (None, bits),
+                _ => return None,
+            };
+            (bits != 0).then_some((tag != USER, id, bits & 2 != 0))
+        })
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let entry = |((tag, id), bits): (&(u16, u32), &u16)| {
             [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat()

@@ -191,6 +191,23 @@ impl ForebayFs {
         self.with(WORKSPACES, |calls| async move { calls.list_workspaces().await }).await
     }
 
+    /// Who can enter a workspace. Its owner can change that without a share, as `cp -a` and `chmod` do.
+    pub(crate) async fn workspace_visitors(&self, dir: InodeId) -> Result<Vec<(bool, Option<u32>, bool)>, FsError> {
+        let read = |calls: Calls| async move {
+            match tokio::join!(calls.fs.getattr(dir), calls.fs.getxattr(&ROOT, dir, acl::ACCESS)) {
+                (Ok(attr), Ok(value)) => Ok(Acl::decode(&value).visitors(attr.gid).collect()),
+                (Ok(attr), Err(ClientError::Posix(Errno::NoData))) => {
+                    Ok(Acl::of_mode(attr.mode).visitors(attr.gid).collect())
+                }
+                (Err(ClientError::Posix(Errno::NoEntry)), _) | (_, Err(ClientError::Posix(Errno::NoEntry))) => {
+                    Ok(Vec::new())
+                }
+                (Err(error), _) | (_, Err(error)) => Err(error),
+            }
+        };
+        self.with(WORKSPACES, read).await
+    }
+
     /// Returns the bytes that count against each workspace's size.
     pub(crate) async fn workspace_bytes(&self, workspaces: &[Workspace]) -> Result<Vec<u64>, FsError> {
         let owners: Vec<Owner> = workspaces.iter().map(|workspace| Owner::Directory(workspace.dir)).collect();

@@ -79,7 +79,7 @@ impl Performer {
                 return Err(problem_of(&held.into(), StagingDirection::In));
             }
             (Step::Remove, None) => TaskSpec::Remove { fs, parent, name: dataset.id.to_string() },
-            (Step::Evict, _) if is_unknown => {
+            (Step::Evict, _) if uri.is_empty() => {
                 let tier =
                     self.call(StagingDirection::In, self.fs.tier_ids()).await?.into_iter().next().ok_or_else(|| {
                         let text = format!("no tier is attached that could take the data of dataset {}", dataset.id);

@@ -199,7 +199,31 @@ impl Workspaces {
         Ok(found)
     }
 
-    async fn status(&self, workspaces: Vec<Workspace>) -> Result<Vec<WorkspaceStatus>, Refusal> {
+    /// The access that a workspace's directory really gives, with the shares first.
+    async fn real_grants(&self, workspace: &Workspace) -> Result<Vec<Grant>, Refusal> {
+        let mut all = Vec::new();
+        for (is_group, id, writes) in self.fs.workspace_visitors(workspace.dir).await? {
+            let shared = workspace.grants.iter().position(|grant| (grant.is_group, Some(grant.id)) == (is_group, id));
+            let name = match (shared, id) {
+                (Some(at), _) => workspace.grants[at].name.clone(),
+                (None, None) => "everyone".into(),
+                (None, Some(id)) if is_group => {
+                    let found = tokio::task::spawn_blocking(move || Group::from_gid(id.into()).ok().flatten()).await;
+                    found.ok().flatten().map_or_else(|| id.to_string(), |group| group.name)
+                }
+                (None, Some(id)) => user_name(id).await,
+            };
+            let access = if writes { ShareAccess::Write } else { ShareAccess::Read };
+            all.push((shared.unwrap_or(usize::MAX), Grant { name, id: id.unwrap_or(u32::MAX), is_group, access }));
+        }
+        all.sort_by_key(|(place, _)| *place);
+        Ok(all.into_iter().map(|(_, grant)| grant).collect())
+    }
+
+    async fn status(&self, mut workspaces: Vec<Workspace>) -> Result<Vec<WorkspaceStatus>, Refusal> {
+        for workspace in &mut workspaces {
+            workspace.grants = self.real_grants(workspace).await?;
+        }
         let used = self.fs.workspace_bytes(&workspaces).await?;
         let status = |(it, used_bytes): (Workspace, u64)| WorkspaceStatus {
             path: format!("{}{}", self.mount.trim_end_matches('/'), it.path()),

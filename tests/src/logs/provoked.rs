@@ -16,13 +16,15 @@ pub const HOST_OUTAGE: &[&str] = &[
 pub const ENDED_SESSIONS: &[&str] = &["opened a new session", "session has ended;"];
 
 /// A client is stopped or cut off. Work is delayed, and none is lost.
-pub const CLIENT_PAUSE: &[&str] = &["released a lease before", "write-back failed, will be tried again", "cannot send the operation log; will retry"];
+pub const CLIENT_PAUSE: &[&str] =
+    &["released a lease before", "write-back failed, will be tried again", "cannot send the operation log; will retry"];
 
 /// A client is stopped or cut off, and other nodes take its locks or change its files.
 pub const CLIENT_OUTAGE: &[&str] = &[
     "opened a new session",
     "this client's session has ended because it was unreachable",
-    "an application lost a file lock", "that conflict with another node's changes",
+    "an application lost a file lock",
+    "that conflict with another node's changes",
     "lost a lease with unflushed data",
     "released a lease before",
     "write-back failed, will be tried again",

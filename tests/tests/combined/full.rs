@@ -28,6 +28,7 @@ fn full_drives_refuse_the_write_and_keep_every_promise() {
     let script = r#"
 fallocate -l 6M $M/d/reserved
 fill $B/ballast
+for n in {1..50}; do fallocate -l 900K $B/$n || break; dd if=/dev/urandom of=$B/$n bs=900K count=1 conv=notrunc; done
 test -z "$(try reserved 6M)"
 fill $B/more
 for n in 1 2 3 4; do try small$n 900K; done

@@ -1,12 +1,15 @@
 //! Features combined on real processes: none of them may lose, change or expose another's data.
 
 mod full;
-mod outages;
+mod health;
 mod last_copy;
 mod mappings;
 mod model;
+mod outages;
 mod own_state;
 mod panics;
 mod recovery;
 mod scenario;
+mod states;
+mod tenants;
 mod users;

@@ -73,10 +73,16 @@ fn a_conflict_drops_only_its_bytes_and_is_reported_everywhere() {
         r#"
 (A / "d").mkdir()
 one, two, other, image = create(A / "d/f"), create(A / "d/f"), create(A / "d/other"), create(A / "image")
-fcntl.flock(image, fcntl.LOCK_EX)
+logged = create(A / "d/logged")
+fcntl.flock(logged, fcntl.LOCK_EX), fcntl.flock(image, fcntl.LOCK_EX)
 os.write(one, b"a" * MIB), os.write(other, b"kept")
+# The close puts this write into the operation log.
+os.write(logged, b"late"), os.close(os.dup(logged))
 with paused():
     patch(B / "d/f", 1000, b"bb")
+    with open(B / "d/logged", "r+b") as taken:
+        fcntl.flock(taken, fcntl.LOCK_EX)
+        seen_under_lock = taken.read()
     with open(B / "image", "r+b") as taken:
         fcntl.flock(taken, fcntl.LOCK_EX), taken.write(b"b" * MIB)
 
@@ -92,6 +98,8 @@ subprocess.run(["true"], check=True)
 fails(os.fsync, one), fails(os.close, two), os.fsync(one), os.fsync(other)
 assert [subprocess.run(["sync", A / "d/f"]).returncode for _ in range(2)] == [1, 0]
 assert (B / "d/f").read_bytes() == b"a" * 1000 + b"bb" + b"a" * (MIB - 1002)
+assert (B / "d/logged").read_bytes() == seen_under_lock
+(B / "d/logged").unlink()
 assert (B / "d/other").read_bytes() == b"kept"
 "#,
     );
@@ -106,6 +114,24 @@ test ! -e $COLD/out/f
 setfattr -x user.forebay.incomplete $M/d/f
 fb fs export demo /d file://$COLD/accepted/
 cmp $M/d/f $COLD/accepted/f
+"#,
+    );
+    at.check_sound().unwrap();
+}
+
+#[test]
+fn files_survive_in_a_directory_that_both_nodes_have_created() {
+    let at = start();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    with_two_mounts(
+        &at,
+        r#"
+(A / "d").mkdir(), (A / "d/result").write_text("result"), os.close(create(A / "d/result"))
+(A / "d/out").mkdir(), (A / "d/out/copy").write_text("result"), (A / "d/result").unlink()
+with paused(): (B / "d/out").mkdir(exist_ok=True)
+synced = subprocess.run(["forebay", "local", "sync"]).returncode == 0
+[copy] = B.glob("d/out*/copy")
+assert copy.read_text() == "result" and synced == (copy.parent.name == "out"), copy
 "#,
     );
     at.check_sound().unwrap();

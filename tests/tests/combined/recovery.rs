@@ -204,3 +204,39 @@ fn host_that_missed_the_recovery_is_locked_out() {
     run(&at, "sleep 5; mount_fs demo $M; diff -r $T/want $M/data; fb fsck demo");
     assert_eq!(at.cluster.down().unwrap(), ["s3"]);
 }
+
+/// The survivor of the cluster group has missed a revocation and a new filesystem. Other hosts know of the latter.
+#[test]
+fn recovery_from_old_records_opens_nothing() {
+    let mut at = Mounted::start(1, &ClusterSettings { hosts: 5, shards: 5, encrypt: true, ..small() }).unwrap();
+    let lost = "a recovery has lost this filesystem's record";
+    at.lab.expect_logged(
+        &[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, provoked::REVOKED_ACCESS, &[RECOVERY, lost]].concat(),
+    );
+    run(&at, "cd $T; for name in good stolen; do fb credential create $name --role node --fs demo; done; umount $M");
+    run(
+        &at,
+        r#"test "$(field 'sorted(j["shards"][0]["replicas"])' status)" = '[1, 2, 3]'; within 60 fb cluster host ok-to-stop s1"#,
+    );
+    at.cluster.kill(&["s3"]).unwrap();
+    run(
+        &at,
+        "within 60 fb fs create secret --encrypt; says revoked fb credential revoke stolen
+        mount_fs secret $M; for n in {1..6}; do noise $M/$n/file 100K; done; umount $M",
+    );
+    erase_metadata(&mut at, &["s1", "s2"]);
+    at.cluster.restart(&["s1", "s2", "s3"]).unwrap();
+    run(
+        &at,
+        r#"
+says 'CREDENTIALS ARE SUSPENDED' fb cluster recover --yes
+refused 'recovery has lost' mount_fs secret $M
+fb fs delete secret --yes
+says 'stolen .* suspended' fb credential list
+fb credential reinstate good
+KEY=$T/stolen.key refused revoked mount_fs demo $M
+KEY=$T/good.key mount_fs demo $M
+noise $M/after 1K
+"#,
+    );
+}

@@ -135,6 +135,13 @@ fn a_token_sees_and_changes_nothing_of_another_organization() {
         assert!(event["actor"].as_str().unwrap().starts_with("credential api-"), "{event}");
     }
 
+    // A token of a lost cluster, whose organization had the same name and number.
+    let other = r#"s/("cluster": *")[^"]*/\1lost/g"#;
+    at.run(&format!("cd {ADMIN}; cp -a tokens.json saved; sed -Ei '{other}' tokens.json"));
+    assert_eq!(api(&ours, "GET", "filesystems", Value::Null).0, 401);
+    at.run(&format!("cd {ADMIN}; mv saved tokens.json"));
+    assert_eq!(api(&ours, "GET", "filesystems", Value::Null).0, 200);
+
     at.0.lab.expect_logged(provoked::ENDED_SESSIONS);
     at.run(&format!("fb fs snapshot delete {own} s; within 30 fb fs delete {own} --yes; within 90 fb org delete ours"));
     assert_eq!(api(&ours, "GET", "filesystems", Value::Null).0, 401);

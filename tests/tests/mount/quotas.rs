@@ -50,9 +50,9 @@ fn no_other_call_drops_the_bytes_that_fitted_into_a_quota() {
     ];
     for call in calls {
         let write = "f, data = os.open('f', os.O_WRONLY | os.O_CREAT), os.urandom(5 << 20); n = os.write(f, data)";
-let check = "os.fsync(f); os.close(f); print(0 < n <= 4 << 20, open('f', 'rb').read(n) == data[:n])";
-let program = format!("import os\n{write}\ntry: {call}\nexcept OSError: pass\n{check}");
-assert_eq!(try_it(&at, 0, &format!("rm -f f g; python3 -c \"{program}\"")), "True True\n", "{call}");
+        let check = "os.fsync(f); os.close(f); print(0 < n <= 4 << 20, open('f', 'rb').read(n) == data[:n])";
+        let program = format!("import os\n{write}\ntry: {call}\nexcept OSError: pass\n{check}");
+        assert_eq!(try_it(&at, 0, &format!("rm -f f g; python3 -c \"{program}\"")), "True True\n", "{call}");
     }
 }
 

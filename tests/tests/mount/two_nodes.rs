@@ -421,14 +421,14 @@ fn stalled_client_loses_only_conflicting_directory_operations() {
         "request failed op=*this client was unreachable until its lease expired",
     ]);
     still.does("open late d/other O_CREAT|O_RDWR");
-still.does("open replayed d/replayed O_CREAT|O_RDWR");
+    still.does("open replayed d/replayed O_CREAT|O_RDWR");
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
     let since = Instant::now();
     other.does("open other d/other O_CREAT|O_RDWR");
     assert!(since.elapsed() < LEASE, "{:?}", since.elapsed());
     at.client(0).shell(&User::root(), "pkill -CONT -x forebay-client").unwrap();
     still.does("fsync replayed");
-assert_eq!(still.asks("fsync late"), "EIO");
+    assert_eq!(still.asks("fsync late"), "EIO");
     wait::until("both see the same", SOON, || {
         let seen = shell(0, "ls d")?;
         Ok(if seen == "kept\nother\nreplayed\n" { wait::Seen::Yes(()) } else { wait::Seen::NotYet(seen) })

@@ -151,3 +151,20 @@ fn attach_tries_the_store_and_update_replaces_its_settings() {
     wait::until_true("the abandoned upload is aborted", SOON, is_gone).unwrap();
     assert!(!host_logs(&at).contains(SECRET));
 }
+
+#[test]
+fn a_store_that_begins_to_refuse_its_key_raises_an_alert() {
+    let at = start();
+    let node = at.client(0);
+    at.cold_folder("cold").unwrap();
+    let mut server = s3_server(node, "first", 9000, &[]);
+    write_credentials(&at, &format!("access_key=first\nsecret_key={SECRET}\n"));
+    let flags = format!("--credentials {CREDENTIALS} --endpoint http://{}:9000", node.address());
+    succeeds(&at, &format!("fs tier attach demo cold s3://cold {flags}"));
+    server.kill().unwrap();
+    let refusing = s3_server(node, "second", 9000, &["--user", "first"]);
+    encryption::run(&at, "within 60 says 'tier-unreachable.*used to allow' fb alerts");
+    refusing.kill().unwrap();
+    server.restart().unwrap();
+    encryption::run(&at, "within 60 fb status --check");
+}

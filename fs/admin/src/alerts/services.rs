@@ -21,6 +21,9 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
             let cause = format!("filesystem {} does not respond: {error}", filesystem.name);
             found.add(Warning, "filesystem-unresponsive", &filesystem.name, cause, "see 'forebay status -v'");
         }
+        if let Some(cause) = &filesystem.unclaimed_upload {
+            found.add(Warning, "upload-unclaimed", &filesystem.name, cause.clone(), "keep the upload until then");
+        }
         if let Some(error) = &filesystem.policy_error {
             let cause = format!("the tiering policy of filesystem {} has left files hot: {error}", filesystem.name);
             let remedy = "fix that cause; the policy tries again by itself, as 'forebay fs tier policy show' reports";

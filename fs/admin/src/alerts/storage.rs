@@ -41,6 +41,12 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     for entry in &status.drives {
         drive(entry, found);
     }
+    let counters = status.hosts.iter().filter_map(|host| host.counters.as_ref());
+    let lost: u64 = counters.map(|counters| counters.get(forebay_cluster::LOST_STRIPES)).sum();
+    if lost > 0 {
+        let cause = format!("data is lost: too few chunks are left of {}", count(lost as usize, "stripe"));
+        found.add(Critical, "data-lost", "cluster", cause, "'forebay fsck FS' lists the files: remove or replace them");
+    }
     if let Some(state) = &status.redundancy {
         availability(state, found);
         redundancy(state, found);
@@ -170,6 +176,10 @@ fn availability(state: &Redundancy, found: &mut Findings) {
     }
     if !state.writable {
         critical("writes-blocked", "too few hosts are up to write safely, so writes wait".into());
+    }
+    for host in &state.stalled_hosts {
+        let cause = format!("a metadata replica on host {host} applies no entries, and does not count");
+        found.add(Warning, "replica-stalled", host, cause, "check that host's log and its metadata disk");
     }
     if state.leaderless_shards > 0 {
         let cause = format!("no leader for {}", count(state.leaderless_shards, "metadata shard"));

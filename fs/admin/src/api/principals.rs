@@ -50,14 +50,15 @@ impl Principals {
     /// The principal of a token with this organization.
     pub async fn of(&self, organization: Option<&TokenOrganization>) -> Result<Principal, Problem> {
         let Target { cluster, flags, key, .. } = &self.target;
-        let Some(TokenOrganization { id, name }) = organization else {
+        let Some(TokenOrganization { id, name, cluster: issuer }) = organization else {
             return Ok(Principal { cluster: cluster.clone(), flags: flags.clone() });
         };
         cluster.current_map().await.map_err(unavailable)?;
         let mut known = self.known.lock().await;
         let (map, policy) =
             (cluster.map().await.map_err(unavailable)?, cluster.access_policy().await.map_err(unavailable)?);
-        if !policy.organizations.iter().any(|known| known.id == *id) {
+        let is_of_cluster = issuer.as_ref().is_none_or(|issuer| *issuer == map.cluster.to_string());
+        if !is_of_cluster || !policy.organizations.iter().any(|known| (known.id, &known.name) == (*id, name)) {
             let text = format!("organization '{name}' has been deleted: ask an administrator for a new token");
             return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
         }

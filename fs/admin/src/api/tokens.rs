@@ -71,16 +71,19 @@ pub struct TokenOrganization {
     pub id: u32,
     /// Its name.
     pub name: String,
+    /// Its cluster. A cluster that is made anew gives out the same ids. Tokens of release 0.3.0 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
 }
 
 impl TokenOrganization {
     /// Looks up an organization other than root.
     pub async fn find(cluster: &Cluster, name: &str) -> Result<Self, ClientError> {
-        cluster.current_map().await?;
+        let map = cluster.current_map().await?;
         let policy = cluster.access_policy().await?;
         let found = policy.organizations.iter().find(|known| known.name == name);
         let found = found.ok_or_else(|| ClusterError::NotFound { what: "organization".into(), name: name.into() })?;
-        Ok(Self { id: found.id, name: name.into() })
+        Ok(Self { id: found.id, name: name.into(), cluster: Some(map.cluster.to_string()) })
     }
 }
 

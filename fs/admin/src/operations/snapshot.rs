@@ -132,6 +132,9 @@ impl Operation for Restore {
         let work = super::sessions::once_unused(async || cluster.begin_restore(entry.id).await).await?;
         let what = format!("the restore of filesystem '{fs}'");
         wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;
+        let reassign = async |fs: &forebay_client::Filesystem| Ok(fs.quota().reassign_restored().await?);
+        let late = "the files are restored, but directory quotas that are newer than the snapshot must be set again";
+        anyhow::Context::context(connection.with_filesystem(fs, reassign).await, late)?;
         Ok(describe(fs, &entry))
     }
 }

@@ -171,6 +171,8 @@ fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
         writable: map.groups.iter().any(|group| group.writable),
         leaderless_shards,
         metadata_hosts_missing: missing_hosts(map),
+        stalled_hosts: super::margin::stalled_hosts(report),
+        tolerated_failures: super::margin::tolerated_failures(report),
         awaited_drives: waiting.len() - blocked_drives,
         blocked_drives,
         no_room_for_host: no_room(report).and_then(|found| map.host(found.host)).map(|host| host.name.clone()),

@@ -110,6 +110,7 @@ impl Details {
             if let Some(known) = self.filesystems.iter().find(|known| known.id == filesystem.id) {
                 (filesystem.usage, filesystem.error) = (known.usage, known.error.clone());
                 filesystem.policy_error.clone_from(&known.policy_error);
+                filesystem.unclaimed_upload.clone_from(&known.unclaimed_upload);
             }
         }
         for tier in &mut status.tiers {
@@ -126,7 +127,10 @@ async fn with_usage(cluster: &Cluster, mut filesystem: Filesystem) -> Filesystem
         return filesystem;
     }
     match probe::filesystem_usage(cluster, &filesystem.name).await {
-        Ok((usage, policy_error)) => (filesystem.usage, filesystem.policy_error) = (Some(usage), policy_error),
+        Ok((usage, problems)) => {
+            filesystem.usage = Some(usage);
+            [filesystem.policy_error, filesystem.unclaimed_upload] = problems;
+        }
         Err(error) => filesystem.error = Some(error.to_string()),
     }
     filesystem

@@ -142,15 +142,17 @@ fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i
     (host_ms > 0 && round_trip <= CLOCK_ROUND_TRIP).then(|| (host_ms as i64).saturating_sub(ours_ms as i64))
 }
 
-/// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass.
-pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, Option<String>), ClientError> {
+/// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass, and
+/// the warning about an unclaimed upload.
+pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [Option<String>; 2]), ClientError> {
     let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, SAMPLING_CLIENT)).await?;
-    let policy_error = async {
+    let problems = async {
         // A filesystem without a policy has no report.
         let stored = fs.getxattr(&Cred::ROOT, fs.root(), REPORT_XATTR.as_bytes()).await.ok();
-        Ok(stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error))
+        let unclaimed = crate::operations::snapshot::download::claim_warning(&fs).await.unwrap_or_default();
+        Ok([stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error), unclaimed])
     };
-    let measured = within(DETAIL_TIMEOUT, futures::future::try_join(Usage::of(&fs), policy_error)).await;
+    let measured = within(DETAIL_TIMEOUT, futures::future::try_join(Usage::of(&fs), problems)).await;
     fs.abandon().await;
     measured
 }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use forebay_client::{ClientError, Cluster};
 use forebay_cluster::placement::geometry_for;
 use forebay_net::call_cluster;
-use forebay_types::{HostId, ShardId};
-use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
-use forebay_wire::map::{ClusterMap, HostState, PlacementGroup};
+use forebay_types::HostId;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::map::{ClusterMap, HostState};
 use futures::future::join_all;
 
 use super::{HOST_TIMEOUT, report};
+use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups};
 
 /// Time between the two reports. Every live host sends at least two heartbeats in it.
 const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
@@ -55,20 +56,6 @@ pub(super) fn judge(before: &ClusterStatus, after: &ClusterStatus, host: HostId)
     reasons
 }
 
-fn is_up(map: &ClusterMap, host: HostId) -> bool {
-    map.host(host).is_some_and(|entry| entry.state == HostState::Up)
-}
-
-/// The replicas of a shard on hosts that are up.
-fn replicas(report: &ClusterStatus, shard: ShardId) -> impl Iterator<Item = (HostId, &ReplicaStatus)> {
-    let live = report.replicas.iter().filter(|(host, _)| is_up(&report.map, *host));
-    live.filter_map(move |(host, all)| Some((*host, all.iter().find(|replica| replica.shard == shard)?)))
-}
-
-fn leader(report: &ClusterStatus, shard: ShardId) -> Option<&ReplicaStatus> {
-    replicas(report, shard).map(|(_, replica)| replica).filter(|replica| replica.leads).max_by_key(|leader| leader.term)
-}
-
 fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
     let (mut leaderless, mut weak, mut lacking) = (0, 0, BTreeSet::new());
     for shard in after.map.shards.iter().map(|shard| shard.id) {
@@ -100,17 +87,9 @@ fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap)
     reasons
 }
 
-/// Whether every stripe of a group can be read. The chunks of a moving slot are spread over its old and new drives.
-fn is_readable(map: &ClusterMap, group: &PlacementGroup) -> bool {
-    let is_there = |index: &u8| group.holders(*index).all(|drive| map.drive_is_up(drive));
-    (0..group.drives.len() as u8).filter(is_there).count() >= usize::from(group.geometry.data)
-}
-
 fn data(report: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
     let mut reasons = Vec::new();
-    let with_data: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
-    let used = without.groups.iter().filter(|group| group.writable || with_data.contains(&group.id));
-    let unreadable = used.filter(|group| !is_readable(without, group)).count();
+    let unreadable = used_groups(report).filter(|group| spare_slots(without, group).is_none()).count();
     if unreadable > 0 {
         reasons.push(format!(
             "the data of {unreadable} placement groups would be unreadable: wait until the other hosts and drives are \

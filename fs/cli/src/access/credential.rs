@@ -3,7 +3,7 @@
 use chrono::DateTime;
 use clap::Subcommand;
 use forebay_admin::operations::Connection;
-use forebay_admin::operations::access::credential::{Create, Init, List, Revoke};
+use forebay_admin::operations::access::credential::{Create, Init, List, Reinstate, Revoke};
 use forebay_admin::replies::access::{Credential, NewCredential};
 use forebay_wire::access::CredentialRole;
 
@@ -16,6 +16,7 @@ pub enum Command {
     Create(Create),
     List(List),
     Revoke(Revoke),
+    Reinstate(Reinstate),
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
@@ -45,6 +46,9 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             }
         }
         Command::List(list) => output.show(connection.perform(&list).await?, |shown| as_text(shown)),
+        Command::Reinstate(it) => {
+            print_applied(output, &connection.perform(&it).await?, format!("reinstated credential '{}'", it.name))
+        }
         Command::Revoke(revoke) => {
             print_applied(output, &connection.perform(&revoke).await?, format!("revoked credential '{}'", revoke.name))
         }
@@ -60,7 +64,11 @@ fn as_text(shown: &[Credential]) -> String {
         |time_s| DateTime::from_timestamp(time_s, 0).map(|time| time.date_naive().to_string()).unwrap_or_default();
     let mut rows = vec![["NAME", "ROLE", "ORG", "CREATED", "STATE", "FILESYSTEMS"].map(str::to_owned).to_vec()];
     rows.extend(shown.iter().map(|it| {
-        let state = it.revoked_s.map_or("valid".into(), |time_s| format!("revoked {}", day(time_s)));
+        let state = match it.revoked_s {
+            None => "valid".into(),
+            forebay_cluster::SUSPENDED => "suspended".into(),
+            Some(time_s) => format!("revoked {}", day(time_s)),
+        };
         vec![
             it.name.clone(),
             it.role.clone(),

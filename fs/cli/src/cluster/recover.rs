@@ -26,6 +26,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the command waits for the replicas to be copied.
 const COPY_WAIT: Duration = Duration::from_secs(90);
 
+const OLD_ACCESS: &str = "access: the settings may be old, so ALL CREDENTIALS ARE SUSPENDED. Check the export rules, the \
+    S3 keys and 'forebay cluster auth status', and then run 'forebay credential reinstate NAME' for each. A filesystem \
+    whose record is lost stays unreadable, because it may be encrypted";
+
 #[derive(clap::Args)]
 #[command(after_help = "\
 Use this only if the metadata of hosts is lost for good. First start every host that still has its directory. To
@@ -162,6 +166,7 @@ fn as_text(plan: &Plan) -> String {
             plan.shards.len()
         ),
     });
+    lines.extend(plan.is_lossy().then(|| OLD_ACCESS.to_owned()));
     lines.push(match (plan.unreadable_groups, plan.missing_drives.len()) {
         (0, 0) => "data: every drive is present".to_owned(),
         (0, missing) => format!("data: {missing} drives are missing, and their chunks can be rebuilt"),
@@ -252,7 +257,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
         if await_replicas(&cluster).await { "" } else { "; 'forebay status' shows when the replicas are copied" };
     output.print(&as_json(&plan, true), || {
         format!(
-            "recovered cluster '{}'{copies}\nnow run 'forebay fsck FS --repair' for each filesystem, and then 'forebay scrub'",
+            "recovered cluster '{}'{copies}\nnow run 'forebay fsck FS --repair' for each filesystem, then 'forebay scrub'; after that, fsck lists lost files",
             plan.map.name
         )
     });

@@ -45,8 +45,11 @@ impl Cluster {
         shard: ShardId,
         op: ReadOp,
     ) -> Result<MetaReply, ClientError> {
+        self.call_without_session(shard, MetaCall::Read { fs, session: NO_SESSION, cred: Cred::ROOT, op }).await
+    }
+
+    pub(crate) async fn call_without_session(&self, shard: ShardId, call: MetaCall) -> Result<MetaReply, ClientError> {
         let mut attempts = RetryBudget::new(self.options().timeout);
-        let call = MetaCall::Read { fs, session: NO_SESSION, cred: Cred::ROOT, op };
         let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
         loop {
             let map = self.map().await?;

@@ -23,7 +23,7 @@ const SEARCHED_MAX: usize = 1 << 17;
 /// The calls that check a filesystem and scan its metadata. Obtained from [`Filesystem::checker`].
 #[derive(Clone, Copy)]
 pub struct Checker<'a> {
-    fs: &'a Filesystem,
+    pub(super) fs: &'a Filesystem,
 }
 
 impl Filesystem {

@@ -162,6 +162,41 @@ impl Quotas<'_> {
         Ok(told)
     }
 
+    /// Charges the trees again that a restore has taken back to before their quotas.
+    pub async fn reassign_restored(self) -> Result<(), ClientError> {
+        let mut stale = Vec::new();
+        for QuotaState { owner, quota, .. } in self.list().await? {
+            let (Owner::Directory(dir), Some(_)) = (owner, quota.filter(|_| owner != Owner::FILESYSTEM)) else {
+                continue;
+            };
+            match self.quota_dir(dir).await {
+                Err(ClientError::Posix(Errno::NoEntry)) => {}
+                Ok(charged) if charged == Some(dir) => {}
+                other => stale.push(other.map(|_| dir)?),
+            }
+        }
+        for dir in stale {
+            self.assign_tree(dir, self.quota_dir(dir).await?, Some(dir)).await?;
+        }
+        Ok(())
+    }
+
+    /// Charges an empty directory, and what is created in it, to the directory quota of `like`.
+    pub async fn charge_like(self, dir: InodeId, like: InodeId) -> Result<(), ClientError> {
+        let (from, to) = tokio::try_join!(self.quota_dir(dir), self.quota_dir(like))?;
+        if from != to {
+            self.update_shard(dir.shard(), QuotaChange::Assign { ino: dir, from, to }).await?;
+        }
+        Ok(())
+    }
+
+    async fn quota_dir(self, ino: InodeId) -> Result<Option<InodeId>, ClientError> {
+        match self.fs.shards.read(ino.shard(), &Cred::ROOT, ReadOp::QuotaDir { ino }).await? {
+            MetaReply::QuotaDir(dir) => Ok(dir),
+            _ => Err(ClientError::UnexpectedReply { what: "QuotaDir" }),
+        }
+    }
+
     /// The nearest ancestor with a quota. A directory without its own quota is charged to it.
     async fn quota_above(self, dir: InodeId) -> Result<Option<InodeId>, ClientError> {
         let quotas = self.list().await?;

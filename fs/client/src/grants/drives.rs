@@ -142,8 +142,15 @@ impl WriteBack {
         let request = async move {
             let _one_at_a_time = grant.asking.lock().await;
             while !grant.draw(bytes) {
-                if let Some((_, refusal)) = grant.lock().refusal.filter(|(at, _)| at.elapsed() < REFUSED_FOR) {
-                    return Ok(Err(refusal));
+                let refusal = grant.lock().refusal.filter(|(at, _)| at.elapsed() < REFUSED_FOR);
+                if let Some((_, refusal)) = refusal {
+                    if !refusal.is_incomplete
+                        || grant.lock().refused_since.is_none_or(|since| since.elapsed() >= PROMISES_WAIT)
+                    {
+                        return Ok(Err(refusal));
+                    }
+                    // A new leader waits for the drives' first reports, and does not announce them.
+                    tokio::time::sleep(REFUSED_FOR / 5).await;
                 }
                 self.shards.session.until_open(&attempts).await?;
                 match self.renew_space(bytes, None).await {
@@ -199,19 +206,26 @@ impl WriteBack {
         Ok(())
     }
 
-    /// The part of `free_bytes` that a reservation of `bytes` may take without breaking a promise.
+    /// Obtains space for a reservation of `bytes`, and returns the part of `free_bytes` that it may take. If that is
+    /// less, it can still cover the holes in the range.
     pub(crate) async fn reservable(&self, bytes: u64, free_bytes: u64) -> Result<u64, ClientError> {
-        let until = Instant::now() + PROMISES_WAIT.min(self.shards.cluster.options().timeout / 2);
+        const SMALLEST_BYTES: u64 = 64 << 10;
+        let (began, mut asked) = (Instant::now(), bytes.min(free_bytes));
         loop {
-            let Err(refusal) = self.request_space(bytes).await? else { return Ok(free_bytes) };
-            let unpromised = free_bytes.saturating_sub(refusal.promised_bytes);
-            if bytes <= unpromised || bytes > free_bytes || Instant::now() >= until {
-                // The refusal of so much says nothing about the next write.
-                self.files.space_grant.lock().refusal = None;
-                return Ok(unpromised);
+            let Err(refusal) = self.request_space(asked).await? else {
+                return Ok(if asked == bytes { free_bytes } else { asked });
+            };
+            // The refusal of so much says nothing about the next request.
+            self.files.space_grant.lock().refusal = None;
+            let wait = if refusal.promised_bytes > 0 || refusal.is_incomplete { PROMISES_WAIT } else { REPORTS_WAIT };
+            if asked == bytes && began.elapsed() < wait.min(self.shards.cluster.options().timeout / 2) {
+                // Nothing notifies a client of returned space.
+                tokio::time::sleep(REFUSED_FOR).await;
+            } else if asked > SMALLEST_BYTES {
+                asked /= 2;
+            } else {
+                return Ok(0);
             }
-            // Nothing notifies a client of returned space.
-            tokio::time::sleep(REFUSED_FOR).await;
         }
     }
 }

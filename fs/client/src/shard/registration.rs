@@ -73,6 +73,7 @@ impl Shards {
                     if must_be_lost {
                         self.end_delegations(shard, since_ms);
                     }
+                    self.withhold_from_replay(shard, lost.iter().map(|(ino, _)| *ino));
                     for ino in self.leases.delegations.lost_leases(&claimed, &exclusive) {
                         if self.can_replay() {
                             self.files.replay_dirty(ino, since_ms)

@@ -167,7 +167,11 @@ impl Cluster {
     pub(super) fn delete_organization(&mut self, name: &str, stores: &mut Batch) -> Result<u32, ClusterError> {
         let id = self.access.organization(name)?.id;
         self.need_no_filesystem(format!("organization '{name}'"), |it| it.organization == id)?;
-        let valid = self.access.credentials.values().filter(|it| it.organization == id && it.revoked_s.is_none());
+        let valid = self
+            .access
+            .credentials
+            .values()
+            .filter(|it| it.organization == id && matches!(it.revoked_s, None | super::SUSPENDED));
         for credential in valid.map(|it| it.id).collect::<Vec<_>>() {
             self.revoke_credential(credential, stores);
         }
@@ -193,8 +197,11 @@ impl Cluster {
         if exports.ownership.organization == ROOT {
             return invalid(format!("filesystem '{name}' is in the organization root, where a quota is its capacity"));
         }
-        exports.ownership.capacity_bytes = Some(bytes);
+        let before = exports.ownership.capacity_bytes.replace(bytes).unwrap_or(0);
         self.access.need_capacity(exports.ownership, Some(exports.fs))?;
+        if bytes < before && self.level() >= forebay_wire::level::Level::FOUR {
+            self.snapshots.note_capacity(exports.fs, before, stores);
+        }
         self.access.put_exports(exports, stores);
         Ok(())
     }

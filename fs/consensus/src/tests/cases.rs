@@ -37,6 +37,34 @@ fn committed_entries_survive_two_of_five_failing() {
 }
 
 #[test]
+fn a_replica_from_an_old_copy_catches_up_by_log_or_snapshot() {
+    for (log_kept, changes_leader) in [(u64::MAX, false), (2, false), (u64::MAX, true)] {
+        let (mut world, host) = (World::new(3, 0, 4), HostId(3));
+        world.log_kept = log_kept;
+        world.ticks(6);
+        let kv = world.replicas[&host].kv.clone();
+        let rows = || kv.scan(b"", &[0xff], usize::MAX).unwrap();
+        let copy = rows();
+        if changes_leader {
+            world.hand_over(HostId(1), HostId(2));
+            world.ticks(6);
+        }
+        for _ in 0..10 {
+            world.propose(world.leader().unwrap()).unwrap();
+            world.ticks(4);
+        }
+        let mut batch = Batch::default();
+        rows().into_iter().for_each(|(key, _)| batch.delete(key));
+        copy.into_iter().for_each(|(key, value)| batch.put(key, value));
+        kv.write(batch, Durability::Flushed).unwrap();
+        world.restart(host);
+        assert!(world.replicas[&host].applied.len() < 10);
+        world.until("it has everything", |world| world.replicas[&host].applied == world.replicas[&HostId(1)].applied);
+        world.settle();
+    }
+}
+
+#[test]
 fn partitioned_leader_stops_confirming_and_steps_down() {
     let mut world = World::new(3, 0, 3);
     world.ticks(6);

@@ -3,8 +3,8 @@
 //! The rows show whether another session has changed a name. The leader has found the changed bytes and attributes in
 //! its [history](crate::history).
 
-use forebay_types::{Errno, InodeId};
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Overlap, ReplayedOp};
+use forebay_types::{Errno, InodeId, limits};
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Overlap, ReplayedOp};
 
 use crate::error::Fault;
 use crate::namespace::dir;
@@ -24,11 +24,28 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
             Err(Fault::Refused(error)) => {
                 tx.rollback(before);
                 failed.push((place, error));
+                keep_directory(tx, m, &replayed.logged)?;
             }
         }
     }
     let_go::tell(tx, m.fs)?;
     Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
+}
+
+/// Creates a directory whose name is taken as `NAME.conflict-INODE`. The files in it are in no conflict, and may be the
+/// only copies of those that a later operation removes.
+fn keep_directory(tx: &mut Tx<'_>, m: &Mutation, refused: &LoggedOp) -> Result<(), Fault> {
+    let (MutateOp::Mkdir { parent, name, mode }, Some(ino)) = (refused.op.clone(), refused.ino) else { return Ok(()) };
+    let suffix = format!(".conflict-{}", ino.0);
+    let name = [&name[..name.len().min(limits::NAME_MAX - suffix.len())], suffix.as_bytes()].concat().into();
+    let before = tx.savepoint();
+    match logged::one(tx, m, &LoggedOp { op: MutateOp::Mkdir { parent, name, mode }, ..refused.clone() }) {
+        Err(Fault::Refused(error)) if error != MetaError::Busy => {
+            tx.rollback(before);
+            Ok(())
+        }
+        kept => kept,
+    }
 }
 
 fn one(tx: &mut Tx<'_>, m: &Mutation, ReplayedOp { logged, named, overlap }: &ReplayedOp) -> Result<(), Fault> {

@@ -50,10 +50,21 @@ impl Outage {
     }
 
     fn write(&self, offsets: &[u64], text: &'static str) -> MutateOp {
-        let extent = |offset: &u64| Extent { range: ByteRange::new(*offset, text.len() as u64), location: Location::Inline(text.into()) };
+        let extent = |offset: &u64| Extent {
+            range: ByteRange::new(*offset, text.len() as u64),
+            location: Location::Inline(text.into()),
+        };
         let extents: Vec<Extent> = offsets.iter().map(extent).collect();
         let (size_at_least, touch) = (extents.last().unwrap().range.end(), Some(self.world.now));
-        MutateOp::Commit { ino: self.file, extents, receipts: Vec::new(), size_at_least, touch, drop_privileges: false, behind: true }
+        MutateOp::Commit {
+            ino: self.file,
+            extents,
+            receipts: Vec::new(),
+            size_at_least,
+            touch,
+            drop_privileges: false,
+            behind: true,
+        }
     }
 
     fn set(&self, set: SetAttr) -> MutateOp {

@@ -149,6 +149,7 @@ impl<'a> Collector<'a> {
             self.scan().await?;
         }
         if objects.keys().all(|key| self.is_unreferenced(key)) {
+            self.work.on_fs("", |fs| Box::pin(download::mark_unclaimed(fs, None))).await?;
             return repository.remove_claim(self.work.stores.map().await?.cluster, self.work.fs).await;
         }
         download::claim_upload(self.work, &repository, true).await

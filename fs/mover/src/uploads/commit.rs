@@ -35,6 +35,18 @@ impl Repository {
         }
     }
 
+    /// Stores another wrapping of the upload's key in its manifest.
+    pub async fn rewrap(
+        &self,
+        manifest: &Manifest,
+        key: Option<forebay_wire::access::WrappedKey>,
+    ) -> Result<(), TierError> {
+        if key != manifest.key {
+            self.commit_as(&Manifest { key, ..manifest.clone() }, PutMode::Overwrite).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the error for an upload that was deleted while it ran.
     pub(crate) fn deleted(&self) -> TierError {
         let reason = format!("{} was deleted during its upload: upload the snapshot again", self.locator);

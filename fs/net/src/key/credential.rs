@@ -34,6 +34,10 @@ pub(super) struct Credential {
     host_keys: Mutex<Vec<PublicKey>>,
     /// The host keys that the file had when it was last read or written. Locked while it is.
     in_file: Mutex<Vec<PublicKey>>,
+    /// The host keys that a restarted process would trust.
+    saved: Mutex<Vec<PublicKey>>,
+    /// Limits the threads that a hanging file blocks to one.
+    pub saving: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 fn unusable(path: &Path, reason: &str) -> KeyError {
@@ -87,11 +91,18 @@ impl Credential {
     pub fn new(Stored { name, private_key, host_keys }: Stored, path: Option<&Path>) -> Self {
         // A daemon changes its directory.
         let path = path.and_then(|path| std::path::absolute(path).ok());
-        Self { name, private_key, path, in_file: Mutex::new(host_keys.clone()), host_keys: Mutex::new(host_keys) }
+        let [host_keys, in_file, saved] = [(); 3].map(|()| Mutex::new(host_keys.clone()));
+        Self { name, private_key, path, host_keys, in_file, saved, saving: Default::default() }
     }
 
     pub fn host_keys(&self) -> Vec<PublicKey> {
         lock(&self.host_keys).clone()
+    }
+
+    /// The keys that a host is asked to prove. While the file lacks a new key, the connections use an old one, which
+    /// prevents its retirement.
+    pub fn offered_keys(&self) -> Vec<PublicKey> {
+        if self.path.is_some() { lock(&self.saved).clone() } else { self.host_keys() }
     }
 
     pub fn text(&self) -> String {
@@ -120,6 +131,7 @@ impl Credential {
         let mut in_file = lock(&self.in_file);
         let keys = self.read(path)?;
         if std::mem::replace(&mut *in_file, keys.clone()) != keys {
+            lock(&self.saved).clone_from(&keys);
             self.learn(keys);
         }
         Ok(())
@@ -129,8 +141,11 @@ impl Credential {
     pub fn save_host_keys(&self) {
         let (Some(path), mut in_file) = (&self.path, lock(&self.in_file)) else { return };
         let keys = self.host_keys();
+        if *in_file == keys {
+            return;
+        }
         match file::replace(path, &self.text_with(&keys), || self.read(path).map(drop)) {
-            Ok(()) => *in_file = keys,
+            Ok(()) => (*lock(&self.saved), *in_file) = (keys.clone(), keys),
             Err(error) => tracing::warn!(
                 %error,
                 "cannot save the hosts' new keys: add the 'host' line from 'forebay cluster key status' to the file"

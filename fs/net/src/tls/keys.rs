@@ -44,9 +44,13 @@ pub(super) fn of_peer(session: &CommonState) -> Option<PublicKey> {
     decode(session.peer_certificates()?.first()?)
 }
 
-/// The settings of a connector that accepts only a host with one of the `trusted` keys.
-pub(super) fn client_config(private_key: &[u8; 32], trusted: Vec<PublicKey>) -> io::Result<Arc<ClientConfig>> {
-    let offered = trusted.iter().map(|key| key.to_vec()).collect();
+/// The settings of a connector that accepts only a host with one of the `trusted` keys, and prefers the `offered`.
+pub(super) fn client_config(
+    private_key: &[u8; 32],
+    trusted: Vec<PublicKey>,
+    offered: &[PublicKey],
+) -> io::Result<Arc<ClientConfig>> {
+    let offered = offered.iter().filter(|key| trusted.contains(key)).map(|key| key.to_vec()).collect();
     let mut config = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&version::TLS13])
         .map_err(io::Error::other)?

@@ -63,16 +63,25 @@ impl Bucket {
         Ok(dir)
     }
 
+    /// Whether a directory has no permissions, attributes, quota or bucket that a later PUT would not give it again.
+    pub async fn is_plain(&self, path: &str, parent: InodeId, dir: &Attr) -> Result<bool> {
+        let has_defaults = match self.record(dir).await?.and_then(|record| record.settings) {
+            Some(settings) => self.settings_of(parent, dir).await? == settings,
+            None => {
+                (dir.uid, dir.gid, dir.mode) == (self.cred.uid, self.cred.gid, 0o777 & !self.new_mode(0).umask)
+                    && self.fs.listxattr(&self.cred, dir.ino).await?.iter().all(|name| name == XATTR)
+            }
+        };
+        Ok(has_defaults && !self.has_bucket_at(path) && self.fs.quota().of_directory(dir.ino).await?.is_none())
+    }
+
     /// Whether a directory is implicit and empty, and has got no permissions, quota or bucket of its own since.
     async fn is_unneeded(&self, path: &str, parent: InodeId, dir: &Attr) -> Result<bool> {
-        let Some(Record { is_implicit: true, settings: Some(settings), .. }) = self.record(dir).await? else {
+        let Some(Record { is_implicit: true, settings: Some(_), .. }) = self.record(dir).await? else {
             return Ok(false);
         };
         // A listing of one name is cheaper than a removal that fails.
-        Ok(self.list(dir, b"", 1).await?.entries.is_empty()
-            && !self.has_bucket_at(path)
-            && self.settings_of(parent, dir).await? == settings
-            && self.fs.quota().of_directory(dir.ino).await?.is_none())
+        Ok(self.list(dir, b"", 1).await?.entries.is_empty() && self.is_plain(path, parent, dir).await?)
     }
 
     /// Removes the unneeded directories of a path, from the lowest up. `dirs` is from [`Self::walk`].

@@ -108,8 +108,25 @@ impl NewFile {
         named.map(|()| Object { attr, record })
     }
 
+    /// Makes it no more open than the file that it is to replace. A file needs that before it gets any name.
+    pub async fn restrict_for(&self, key: Key<'_>) -> Result<()> {
+        let Some(dir) = self.bucket.directory(key.parent).await? else { return Ok(()) };
+        match self.bucket.lookup(dir.ino, key.name).await?.filter(|old| old.kind == FileKind::Regular) {
+            Some(old) => permissions::take_over(&self.bucket, &self.bucket.getattr(self.ino).await?, &old).await,
+            None => Ok(()),
+        }?;
+        // The record is stored later, which a read-only mode would refuse.
+        let mode = Some(self.bucket.getattr(self.ino).await?.mode | 0o600);
+        Ok(self
+            .bucket
+            .fs
+            .set(&self.bucket.cred, self.ino, forebay_wire::meta::SetAttr { mode, ..Default::default() })
+            .await
+            .map(drop)?)
+    }
+
     /// Adds a name. Returns false if it exists.
-    async fn link(&self, dir: InodeId, name: &str) -> Result<bool> {
+    pub async fn link(&self, dir: InodeId, name: &str) -> Result<bool> {
         let linked = self.bucket.fs.link(&self.bucket.cred, self.ino, dir, name.as_bytes()).await;
         Ok(unless(linked, &[Errno::Exists])?.is_some())
     }

@@ -148,11 +148,16 @@ impl Upload {
             return Ok((NewFile::of(bucket, file.ino), file.size));
         }
         for _ in 0..ATTEMPTS {
-            let dir = bucket.lowest_directory(key.parent).await?.ino;
-            let made = fs.create_open(cred, dir, name.as_bytes(), bucket.new_mode(0o666), true).await;
-            // Otherwise the directory has just lost its last entry.
-            if let Some(made) = unless(made, &[Errno::NoEntry])? {
-                return Ok((NewFile::of(bucket, made.attr.ino), 0));
+            let file = NewFile::create(bucket, key.parent).await?;
+            let named = async {
+                file.restrict_for(key).await?;
+                file.link(bucket.lowest_directory(key.parent).await?.ino, &name).await
+            };
+            match unless(named.await, &[Errno::NoEntry])? {
+                Some(true) => return Ok((file, 0)),
+                Some(false) => return Err(damaged()),
+                // The directory has just lost its last entry, or the object was replaced.
+                None => {}
             }
         }
         Err(Errno::NoEntry.into())

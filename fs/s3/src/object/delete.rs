@@ -19,7 +19,7 @@ const KEYS_AT_ONCE: usize = 16;
 
 /// Succeeds if there is no such object.
 pub async fn delete(bucket: &Bucket, key: &str, if_match: Option<ETagCondition>) -> Result<()> {
-    let (key, Bucket { fs, cred, .. }) = (Key::parse(key)?, bucket);
+    let (path, key, Bucket { fs, cred, .. }) = (key.trim_end_matches('/'), Key::parse(key)?, bucket);
     let dirs = bucket.walk(key.parent).await?;
     let Some(dir) = dirs.get(names(key.parent).count()).map(|dir| dir.ino) else { return Ok(()) };
     let Some(lock) = unless(Lock::take(fs, dir, key.name, LockMode::Exclusive).await, &[Errno::NoEntry])? else {
@@ -39,11 +39,16 @@ pub async fn delete(bucket: &Bucket, key: &str, if_match: Option<ETagCondition>)
             }
         }
         (Some(found), true) if found.kind == FileKind::Directory => {
-            let removed = unless(fs.rmdir(cred, dir, key.name.as_bytes()).await, &[Errno::NotEmpty, Errno::NoEntry])?;
-            if removed.is_none() && bucket.object_in(dir, key).await?.is_some() {
-                bucket.set_record(&found, &Record::implicit(bucket.settings_of(dir, &found).await?)).await?;
+            let is_plain = unless(bucket.is_plain(path, dir, &found).await, &[Errno::NoEntry])? == Some(true);
+            let remove =
+                || async { unless(fs.rmdir(cred, dir, key.name.as_bytes()).await, &[Errno::NotEmpty, Errno::NoEntry]) };
+            if (!is_plain || remove().await?.is_none()) && bucket.object_in(dir, key).await?.is_some() {
+                let settings = Some(bucket.settings_of(dir, &found).await?).filter(|_| is_plain);
+                bucket.set_record(&found, &Record { is_implicit: true, settings, ..Record::default() }).await?;
                 // Its last entry may have gone meanwhile.
-                unless(fs.rmdir(cred, dir, key.name.as_bytes()).await, &[Errno::NotEmpty, Errno::NoEntry])?;
+                if is_plain {
+                    remove().await?;
+                }
             }
         }
         _ => {}

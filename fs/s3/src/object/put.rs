@@ -117,7 +117,8 @@ pub async fn put_directory(
             let _lock = Lock::take(&bucket.fs, parent, key.name, LockMode::Exclusive).await?;
             condition.check_in(bucket, parent, key).await?;
             let attr = bucket.make_directory(parent, key.name).await?;
-            bucket.set_record(&attr, &record).await.map(|()| attr)
+            let settings = bucket.record(&attr).await?.and_then(|old| old.settings);
+            bucket.set_record(&attr, &Record { settings, ..record.clone() }).await.map(|()| attr)
         };
         // Otherwise another request has just removed an empty directory.
         if let Some(attr) = unless(attempt.await, &[Errno::NoEntry])? {

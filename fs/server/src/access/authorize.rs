@@ -474,6 +474,8 @@ impl<'a> Principal<'a> {
                 QuotaChange::Set { owner, .. } | QuotaChange::Unset { owner } if *owner == Owner::FILESYSTEM => {
                     self.never("change a filesystem's capacity")
                 }
+                // It charges the parts of an upload to the quota of their object.
+                QuotaChange::Assign { .. } if self.credential.role == CredentialRole::Gateway => writable().map(drop),
                 QuotaChange::Set { .. }
                 | QuotaChange::Unset { .. }
                 | QuotaChange::Whole { .. }
@@ -541,6 +543,10 @@ impl<'a> Principal<'a> {
             S::Upload { fs, snapshot, tier } => {
                 self.admin_of(*snapshot, "upload a snapshot")?;
                 self.stager_of_tier(Some(*fs), *tier)
+            }
+            // The policy lacks the tier of a download. The mover checks that the tier is the filesystem's.
+            S::ReleaseTier { fs, tier } if self.policy.filesystems.iter().all(|it| !it.tiers.contains(tier)) => {
+                self.admin_of(*fs, "manage cold tiers")
             }
             S::ReleaseTier { fs, tier } => self.admin("manage cold tiers").and(self.stager_of_tier(Some(*fs), *tier)),
             S::Collect { fs, legacy: false, .. } => self.admin_of(*fs, "manage cold tiers"),

@@ -93,7 +93,7 @@ fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
 fn each_role_and_rule_allows_exactly_its_requests() {
     let mut expected = names(&[
         ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
-        ("cluster", "ReportDeduplicated Deduplicated"),
+        ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss"),
         ("lease", "Poll Give Offer Withdraw"),
         ("tier", "Poll Cancel LeftOut"),
     ]);
@@ -117,7 +117,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
-        ("read", "Open ReadSorted Dedup"),
+        ("read", "Open ReadSorted Dedup Charge"),
         ("mutate", "EndSession"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
@@ -126,7 +126,8 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     // The samples of `PutBatch`, `Logged` and `BackupSubmit` contain what no credential may send.
     let writes = [
         ("chunk", "Put"),
-        ("read", "Register Exclusive WriteLease Delegate Adopt"),
+        ("cluster", "GrantSpace"),
+        ("read", "Register Exclusive WriteLease Delegate Adopt GrantQuota"),
         (
             "mutate",
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
@@ -135,7 +136,9 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("mutate", "Commit CommitAll Share Dedup"),
     ];
     check(&writes, CredentialRole::Node, &[rule(false)]);
-    assert_eq!(allowed(CredentialRole::Gateway, &[rule(false)]), allowed(CredentialRole::Node, &[rule(false)]));
+    let mut of_gateway = allowed(CredentialRole::Node, &[rule(false)]);
+    of_gateway.extend(names(&[("mutate", "Quota"), ("quota", "Assign")]));
+    assert_eq!(allowed(CredentialRole::Gateway, &[rule(false)]), of_gateway);
     // A rule for all credentials.
     check(&[], CredentialRole::Stager, &[ExportRule::default()]);
     let staging = [

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_meta::{Decision, decide};
-use forebay_types::{Errno, FsId, Owner, ShardId, Space, Timestamp, limits};
+use forebay_types::{Errno, FsId, InodeId, Owner, ShardId, Space, Timestamp, limits};
 use forebay_wire::meta::{Budget, OwnerUsage, QuotaChange, QuotaState};
 
 use crate::host::Member;
@@ -28,6 +28,8 @@ struct QuotaDistributor {
     fs: Filesystem,
     /// The usage that each shard reported last.
     usage: BTreeMap<Owner, Usage>,
+    /// For a removed directory, a snapshot from which a restore could bring it back.
+    restorable: BTreeMap<InodeId, FsId>,
 }
 
 impl Drop for QuotaDistributor {
@@ -82,7 +84,7 @@ impl Member {
             }
             let set = async {
                 let fs = Filesystem::mount(&self.client, &entry.name, "quotas").await?;
-                let session = QuotaDistributor { fs, usage: BTreeMap::new() };
+                let session = QuotaDistributor { fs, usage: BTreeMap::new(), restorable: BTreeMap::new() };
                 if session.fs.id() == entry.id { session.fs.quota().set_capacity(Some(wanted)).await } else { Ok(()) }
             };
             if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, set).await {
@@ -103,7 +105,7 @@ impl Member {
                 let map = self.client.map().await?;
                 let Some(entry) = map.filesystems.iter().find(|fs| fs.id == id) else { return Ok(()) };
                 let fs = Filesystem::mount(&self.client, &entry.name, "quotas").await?;
-                new.insert(QuotaDistributor { fs, usage: BTreeMap::new() })
+                new.insert(QuotaDistributor { fs, usage: BTreeMap::new(), restorable: BTreeMap::new() })
             }
         };
         let known = |owner: &Owner| states.iter().any(|state| state.owner == *owner);
@@ -140,17 +142,52 @@ impl QuotaDistributor {
                 self.usage.entry(*owner).or_default().insert(shard, usage);
             }
         }
+        let mut snapshots = None;
         for state in states {
             let usage = self.usage.entry(state.owner).or_default();
             // Grant nothing until every shard's current budget is known.
             if usage.len() < shards.len() {
                 continue;
             }
-            let none = BTreeMap::new();
+            // An existing directory would count as one inode.
+            if let Owner::Directory(dir) = state.owner
+                && state.quota.is_some()
+                && state.is_whole
+                && total(usage).inodes == 0
+                && !self.is_restorable(dir, &mut snapshots).await?
+            {
+                tracing::info!(owner = %state.owner, "removing the quota of a deleted directory");
+                ignore_absent(self.fs.quota().update(QuotaChange::Unset { owner: state.owner }).await)?;
+                continue;
+            }
+            let (usage, none) = (&self.usage[&state.owner], BTreeMap::new());
             let before = before.get(&state.owner).unwrap_or(&none);
             share_one(&self.fs, state, usage, before, (&answered, now)).await?;
         }
         Ok(())
+    }
+
+    /// Whether a snapshot has the directory. `snapshots` keeps their list for the rest of the round.
+    async fn is_restorable(&mut self, dir: InodeId, snapshots: &mut Option<Vec<FsId>>) -> Result<bool, ClientError> {
+        if snapshots.is_none() && self.fs.cluster().level() >= forebay_wire::level::Level::TWO {
+            *snapshots =
+                Some(self.fs.cluster().snapshots(self.fs.id()).await?.snapshots.iter().map(|it| it.id).collect());
+        }
+        let all = snapshots.as_deref().unwrap_or_default();
+        if self.restorable.get(&dir).is_some_and(|id| all.contains(id)) {
+            return Ok(true);
+        }
+        self.restorable.remove(&dir);
+        for &id in all.iter().rev() {
+            match tokio::time::timeout(TIMEOUT, self.fs.snapshot(id).getattr(dir)).await {
+                Ok(Err(ClientError::Posix(Errno::NoEntry | Errno::Stale))) => continue,
+                Ok(Ok(_)) => drop(self.restorable.insert(dir, id)),
+                // The next round asks again.
+                _ => {}
+            }
+            return Ok(true);
+        }
+        Ok(false)
     }
 }
 
@@ -173,11 +210,7 @@ async fn share_one(
         tracing::info!(%owner, ?used, ?over, "soft limit");
         ignore_absent(fs.quota().update(QuotaChange::Over { owner, over }).await)?;
     }
-    if state.quota.is_some() && state.is_whole && used.inodes == 0 && matches!(owner, Owner::Directory(_)) {
-        // An existing directory would count as one inode, so it has been removed.
-        tracing::info!(%owner, "removing the quota of a deleted directory");
-        return ignore_absent(fs.quota().update(QuotaChange::Unset { owner }).await);
-    }
+
     let limits = state.quota.map(|quota| quota.in_force(&over, now));
     let uncounted = usage.iter().filter(|(_, usage)| owner == Owner::FILESYSTEM && usage.budget.is_none());
     let begin = |(shard, _): (&ShardId, _)| Decision { shard: *shard, after: 0, budget: Some(Budget::default()) };

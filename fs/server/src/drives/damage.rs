@@ -19,6 +19,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of chunks tracked. A drive with more damage has failed, or is left to the scrub.
 const MAX_TRACKED: usize = 65_536;
 
+/// Checks in a row that must find a damaged chunk unrepaired before the host scrubs.
+const UNREPAIRED_CHECKS: u32 = 8;
+
 type Chunk = (DriveId, ChunkKey);
 
 /// The chunks known to be damaged, and those not yet reported to their shards.
@@ -90,8 +93,16 @@ impl Member {
     pub(crate) async fn report_damage(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut unrepaired_checks = 0_u32;
         loop {
             timer.tick().await;
+            let has_any = !self.drives.damage.known().damaged.is_empty();
+            let is_unrepaired = has_any && self.drives.stats().await.iter().any(|stats| stats.damaged_chunks > 0);
+            unrepaired_checks = if is_unrepaired { unrepaired_checks.saturating_add(1) } else { 0 };
+            if unrepaired_checks == UNREPAIRED_CHECKS {
+                // Damage beyond the parity is rarely alone, and deduplication would share what is not known.
+                self.scrubs.ask(true);
+            }
             for ((shard, drive), chunks) in self.drives.damage.unreported() {
                 if self.report_lost(shard, drive, chunks.clone()).await.is_some() {
                     self.drives.damage.mark_reported(drive, &chunks);

@@ -86,8 +86,19 @@ fn is_at(path: &Path, drive: Uuid) -> bool {
     drive::inspect(path).is_ok_and(|there| there.drive == drive)
 }
 
+/// Whether a path leads to no device in `/dev`. A file there would be in memory, and lose its data at the next boot.
+pub(super) fn is_missing_device(path: &Path) -> bool {
+    let nearest =
+        std::path::absolute(path).ok().and_then(|path| path.ancestors().find_map(|it| it.canonicalize().ok()));
+    !path.exists() && nearest.is_some_and(|dir| dir.starts_with("/dev") && !dir.starts_with("/dev/shm"))
+}
+
 /// Formats a drive with a new identity.
 pub(crate) fn make(spec: &DriveSpec) -> Result<KnownDrive, HostError> {
+    if is_missing_device(&spec.path) {
+        let what = format!("device {} does not exist", spec.path.display());
+        return Err(HostError::Io { what, source: std::io::Error::other("check its name with lsblk") });
+    }
     let mut uuid = [0; 16];
     getrandom::fill(&mut uuid).map_err(HostError::Random)?;
     if let Some(folder) = spec.path.parent().filter(|folder| !folder.as_os_str().is_empty()) {

@@ -67,15 +67,16 @@ fn check_path(spec: &DriveSpec) -> Result<bool, String> {
     if !path.is_absolute() {
         return Err(format!("{shown} is a relative path: give the full path on the host"));
     }
-    // A mistyped device must not become a file in memory.
-    let is_device_name = path.starts_with("/dev") && !path.starts_with("/dev/shm");
+
     match path.metadata() {
         Ok(found) if found.is_file() || found.file_type().is_block_device() => Ok(true),
         Ok(_) => {
             Err(format!("{shown} is neither a block device nor a file: give a device, or a new file as PATH:SIZE"))
         }
         Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{shown}: {error}: check the path")),
-        Err(_) if is_device_name => Err(format!("device {shown} does not exist: check its name with lsblk")),
+        Err(_) if found::is_missing_device(path) => {
+            Err(format!("device {shown} does not exist: check its name with lsblk"))
+        }
         Err(_) if spec.size_bytes == 0 => {
             Err(format!("{shown} does not exist: check the path, or give a size to create a file, as in PATH:64GiB"))
         }

@@ -132,7 +132,9 @@ fn restrict(path: &Path) -> io::Result<()> {
 fn is_shared(dir: &Path) -> io::Result<bool> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_type()?.is_dir() && !matches!(entry.file_name().to_str(), Some("meta" | "lost+found")) {
+        if entry.file_type()?.is_dir()
+            && !matches!(entry.file_name().to_str(), Some("meta" | super::new_store::DAMAGED | "lost+found"))
+        {
             return Ok(true);
         }
     }

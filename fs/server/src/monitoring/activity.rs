@@ -19,9 +19,26 @@ type Rows = HashMap<u64, (u64, ActivityRow, u64)>;
 #[derive(Default)]
 pub(crate) struct ActivityTable {
     rows: Mutex<Rows>,
+    /// The filesystem that had each name when the table was last used.
+    ids: Mutex<HashMap<String, forebay_types::FsId>>,
 }
 
 impl ActivityTable {
+    /// Drops the rows of a name that a new filesystem has taken. Their jobs may be another organization's.
+    pub fn follow(&self, filesystems: &[forebay_wire::map::FsEntry]) {
+        let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
+        for fs in filesystems {
+            if ids.get(fs.given_name()).is_none_or(|id| *id < fs.id)
+                && ids.insert(fs.given_name().into(), fs.id).is_some()
+            {
+                self.rows
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .retain(|_, (_, row, _)| row.filesystem != fs.given_name());
+            }
+        }
+    }
+
     /// Stores the rows of a report. A row that is older than the stored one is ignored.
     pub fn record(&self, now_ms: u64, reported: Vec<ActivityRow>) {
         let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);

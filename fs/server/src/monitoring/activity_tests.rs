@@ -57,3 +57,15 @@ fn the_largest_reply_fits_a_message() {
     let bytes = forebay_wire::encode(&table.select(0, ActivityQuery::default())).len();
     assert!(bytes * ROWS_PER_MESSAGE < forebay_types::limits::BODY_MAX_BYTES, "{bytes} bytes for a row");
 }
+
+#[test]
+fn a_filesystem_inherits_no_rows_with_a_reused_name() {
+    let table = ActivityTable::default();
+    let rows_with_id = |id| {
+        let (id, name, compression) = (forebay_types::FsId(id), "work".into(), Default::default());
+        table.follow(&[forebay_wire::map::FsEntry { id, name, compression }]);
+        table.select(1, ActivityQuery::default()).rows.len()
+    };
+    table.record(0, vec![ActivityRow { filesystem: "work".into(), ..row(1, 7, 1000, 5) }]);
+    assert_eq!([1, 1, 2].map(rows_with_id), [1, 1, 0]);
+}

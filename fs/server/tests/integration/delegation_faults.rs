@@ -131,7 +131,7 @@ async fn delegation_lost_in_the_background_is_replayed() {
     };
     until("the log has gone", SOON, async || one.operations_not_sent() == 0).await;
     one.sync_names().await.unwrap();
-assert_eq!(read(&other, dir, "f").await, "late");
+    assert_eq!(read(&other, dir, "f").await, "late");
     make(&one, dir, "g", "after".into()).await;
     one.sync_names().await.unwrap();
     assert_eq!(names(&other, dir).await, ["first", "f", "g"]);

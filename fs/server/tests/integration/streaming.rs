@@ -158,7 +158,10 @@ async fn a_stream_that_fills_the_drives_is_stopped_with_enospc() {
         assert!(fs.dirty_bytes() <= 128 << 20, "the writer goes on with {} dirty bytes", fs.dirty_bytes());
     };
     assert_eq!(error.errno(), Errno::NoSpace, "{error}");
-    assert_eq!(fs.fsync(ino).await.unwrap_err().errno(), Errno::NoSpace);
+    fs.fsync(ino).await.unwrap();
+    let reader = world.mount_within("reader", LONG).await;
+    assert_eq!(reader.getattr(ino).await.unwrap().size, taken);
+    assert!(reader.read(ino, taken - MIB as u64, MIB as _).await.unwrap() == piece);
     fs.abandon().await;
 }
 

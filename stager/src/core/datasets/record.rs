@@ -73,7 +73,7 @@ pub struct Dataset {
     pub id: Uuid,
     /// Where it comes from.
     pub source: Source,
-    /// The probe that found this version; `None` for a directory whose record is lost or predates dataset records.
+    /// The probe that found this version; `None` after a restore, and for a directory that had no record.
     pub probed: Option<Probed>,
     /// Equal for all versions and users of the same selection.
     pub family: Uuid,
@@ -142,6 +142,11 @@ impl Dataset {
             tries: 0,
             retry_at_ms: 0,
         }
+    }
+
+    /// Forgets what its directory contains, but not who staged it from where, so that its owner can still evict it.
+    pub(crate) fn into_unchecked(self) -> Self {
+        Self { round: self.round + 1, used_ms: self.used_ms, ..Self::new(self.id, self.source, None, self.created_ms) }
     }
 
     /// Returns its size, which is 0 until it is imported.

@@ -110,7 +110,7 @@ impl Core {
                 return Err(refusal(
                     2,
                     "E-DATASET-UNKNOWN",
-                    format!("the source of {id} is unknown; pin it by its URI"),
+                    format!("the version of {id} is unknown; pin it by its URI"),
                 ));
             };
             let source = dataset.source.clone();

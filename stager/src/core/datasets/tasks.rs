@@ -195,9 +195,15 @@ impl Catalog {
         });
     }
 
-    /// Creates records for directories that have none, so that their space can be freed.
+    /// Creates records for directories that have none, so that their space can be freed, and removes the records whose
+    /// directory a restore has removed.
     fn adopt(&mut self, now: Millis, found: Vec<Uuid>) {
         self.inventoried = true;
+        let exists: BTreeSet<Uuid> = found.iter().copied().collect();
+        let is_gone = |dataset: &&Dataset| dataset.probed.is_none() && !exists.contains(&dataset.id);
+        for id in self.datasets.values().filter(is_gone).map(|dataset| dataset.id).collect::<Vec<_>>() {
+            self.displace(id, true);
+        }
         for id in found {
             self.datasets.entry(id).or_insert_with(|| Dataset::new(id, Source::default(), None, now));
         }

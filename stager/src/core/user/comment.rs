@@ -109,7 +109,10 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         (_, Some(problem), _) => format!("OUT=SKIPPED {} {}", problem.code, problem.text),
         (.., Some(problem)) => format!("IN=SKIPPED {} {}", problem.code, problem.text),
         _ if record.entered(JobPhase::Cancelling).is_some() && record.ending.is_none() => "never started".to_owned(),
-        _ => "ok".to_owned(),
+        _ => match record.paths.values().find_map(|report| report.loss.as_ref()) {
+            Some(paths) => format!("OUT=FAILED E-OUT-INCOMPLETE a node has lost the job's changes to {paths}"),
+            None => "ok".to_owned(),
+        },
     };
     format!("forebay:v1 in={}/{stage_in}s out={}/{stage_out}s {verdict}", short_size(bytes_in), short_size(out))
 }

@@ -12,8 +12,10 @@ pub(super) const CONFLICT: &[&str] = &["dropped writes that conflict", "request 
 impl Run {
     /// Writes new files on both nodes, without a sync, until three writes have failed with `full`.
     fn write_until(&mut self, dir: &str, full: ErrorKind) {
+        // The tiering policy would free space as fast as it is used.
+        self.shell(0, "setfattr -n trusted.forebay.hold.fill -v 1 $M/data");
         let mut refused = 0;
-        for _ in 0..200 {
+        for _ in 0..1000 {
             let (node, path, mut data) = (self.below(2), format!("{dir}/{}", self.new_name("f")), self.noise());
             let (mut file, mut done) = (File::create(self.data(node).join(&path)).unwrap(), 0);
             while done < data.len() {
@@ -36,6 +38,7 @@ impl Run {
                 self.live.insert(path, data);
             }
             if refused == 3 {
+                self.shell(0, "setfattr -x trusted.forebay.hold.fill $M/data");
                 return self.sync_nodes();
             }
         }
@@ -50,18 +53,20 @@ impl Run {
 
     pub(super) fn fill_quota(&mut self) {
         let dir = self.directory();
-        let used = r#"field 'sum(it["used_bytes"] for it in j if it["owner"] == "user root")' fs quota list demo --all"#;
+        let used =
+            r#"field 'sum(it["used_bytes"] for it in j if it["owner"] == "user root")' fs quota list demo --all"#;
         self.shell(0, &format!("fb fs quota set demo --user 0 --hard-limit $(($({used}) + 2000000))"));
         self.write_until(&dir, ErrorKind::QuotaExceeded);
         self.shell(0, "fb fs quota unset demo --user 0");
     }
 
-    /// A reservation takes the drives' space, because writing it would take minutes.
+    /// A reservation takes the drives' space, because writing it would take minutes. About 100 MiB cannot be reserved.
     pub(super) fn fill_drives(&mut self) {
         let dir = self.directory();
-        self.shell(0, "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 80))M $M/ballast; }; within 60 reserve");
+        self.shell(0, "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130))M $M/ballast; }; within 60 reserve");
+        self.shell(0, "mkdir $M/rest; setfattr -n trusted.forebay.hold.fill -v 1 $M/rest; fill $M/rest; rm $M/rest/[12]; sync $M/rest");
         self.write_until(&dir, ErrorKind::StorageFull);
-        self.shell(0, "truncate -s 0 $M/ballast; rm $M/ballast; sync $M; has_room() { noise $M/room 1M; }; within 60 has_room; rm $M/room; sync $M");
+        self.shell(0, "truncate -s 0 $M/ballast; rm -r $M/ballast $M/rest; sync $M; has_room() { noise $M/room 1M; }; within 60 has_room; rm $M/room; sync $M");
     }
 
     /// A node has unsent files and bytes when it loses its leases. The other node writes into the same file.

@@ -56,7 +56,10 @@ const OPERATIONS: &[Operation] = &[
     (Run::job, 2),
     (Run::crash_host, 1),
     (Run::crash_client, 1),
-    (Run::crash_stager, 1), (Run::fill_quota, 1), (Run::fill_drives, 1), (Run::isolate_client, 1),
+    (Run::crash_stager, 1),
+    (Run::fill_quota, 1),
+    (Run::fill_drives, 1),
+    (Run::isolate_client, 1),
 ];
 
 /// A clone or a downloaded filesystem.
@@ -77,8 +80,8 @@ struct Run {
     /// The directories of the tier that are imported or exported, with their files.
     sources: BTreeMap<String, Tree>,
     has_policy: bool,
-/// Whether the next isolated client is cut off, or else paused.
-cuts_link: bool,
+    /// Whether the next isolated client is cut off, or else paused.
+    cuts_link: bool,
     nodes: [Node; 2],
     site: Site,
     // Declared last, because dropping these shuts everything down.
@@ -91,7 +94,7 @@ impl Run {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
         lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &["restored or replaced"]].concat());
         lab.expect_logged(&[provoked::CLIENT_PAUSE, faults::CONFLICT].concat());
-lab.expect_logged(&["the tiering policy left files hot*is being restored"]);
+        lab.expect_logged(&["the tiering policy left files hot*is being restored"]);
         let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, encrypt, ..small() }).unwrap();
         cluster.ask(&["fs", "update", "demo", "--dedup", if encrypt { "user" } else { "filesystem" }]).unwrap();
         let site = Site::start(&lab, &cluster).unwrap();
@@ -105,7 +108,8 @@ lab.expect_logged(&["the tiering policy left files hot*is being restored"]);
             others,
             uploads,
             sources,
-            has_policy: false, cuts_link: encrypt,
+            has_policy: false,
+            cuts_link: encrypt,
             nodes,
             site,
             cluster,

@@ -4,8 +4,6 @@ use forebay_tests::SiteSettings;
 
 use super::{Workflows, workspaces};
 
-
-
 /// LMDB opens its lock file for writing, and goes on without it only after `EROFS`.
 const INPUTS_BEHAVE_LIKE_DIRECTORIES: &str = r#"
 for set in few many; do mkdir -p $set/run; echo a=1 >$set/run/settings; done
@@ -184,14 +182,23 @@ done
 as_user alice forebay job retry $j; delivers $j; test $(stat -c %s second/result) -le $((130 << 20))
 "#;
 
+const SELFTEST_CHECKS_EVERY_NODE_AND_CLEANS_UP: &str = r#"
+mkdir place
+forebay selftest $U/place --nodes 2 --size 8MiB >said
+same "$(grep -cE '^n[12] .*/s .*/s +tcp' said)" 2
+refused 'partition' forebay selftest $U/place -- --partition none
+same "$(ls -A place)" ''
+"#;
+
 #[test]
 fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
     let at = Workflows::start(&SiteSettings::default());
-    
+
     at.run_all(&[
         ("executable", SECOND_SCRIPT_MAKES_A_LARGE_INPUT_EXECUTABLE),
         ("read-only", CHMOD_NO_SELECTS_THE_READ_ONLY_MOUNT),
         ("quota", RESULT_OF_A_FAILED_WRITE_IS_PARKED),
+        ("selftest", SELFTEST_CHECKS_EVERY_NODE_AND_CLEANS_UP),
     ]);
 }
 
@@ -199,7 +206,7 @@ fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
 fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
     let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n".into();
     let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
-    
+
     at.run_all(&[
         ("inputs", INPUTS_BEHAVE_LIKE_DIRECTORIES),
         ("cow", COW_INPUT_IS_PRIVATE_AND_WRITABLE),

@@ -25,6 +25,7 @@ completes $reader; same "$(<$reader.log)" kept; shows $writer E-WS-403
 alice share run-1 --user bob --write; as_user bob forebay job retry $writer; completes $writer
 as_user alice sh -c "echo too >>$w/bobs"
 alice share run-1 --user bob --remove; within 10 says denied as_user bob ls $w
+as_user alice chmod o+rx $w; says ' @everyone:ro ' alice list
 alice create second --size 1M; refused E-WS-LIMIT alice create third --size 1M
 within 60 alice delete run-1 --purge; alice create third --size 1M; test ! -e $w
 "#;

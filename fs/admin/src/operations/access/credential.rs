@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use forebay_client::Cluster;
+use forebay_cluster::SUSPENDED;
 use forebay_net::{ClusterKey, KeyError};
 use forebay_wire::access::{AccessChange, Credential, CredentialRole};
 use forebay_wire::cluster::ClusterError;
@@ -159,7 +160,12 @@ impl Operation for List {
                 filesystems: exported.map(|fs| fs.name.clone()).collect(),
             }
         };
-        Ok(policy.credentials.iter().filter(|it| self.all || it.revoked_s.is_none()).map(describe).collect())
+        Ok(policy
+            .credentials
+            .iter()
+            .filter(|it| self.all || matches!(it.revoked_s, None | SUSPENDED))
+            .map(describe)
+            .collect())
     }
 }
 
@@ -176,5 +182,28 @@ impl Operation for Revoke {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let change = AccessChange::RevokeCredential { name: self.name.clone() };
         Ok(super::change(&super::connect(connection).await?, change).await?.applied(Named { name: self.name.clone() }))
+    }
+}
+
+/// Make a credential valid again that 'forebay cluster recover' has suspended. Check its export rules first.
+#[derive(Args)]
+pub struct Reinstate {
+    /// Its name.
+    pub name: String,
+}
+
+impl Operation for Reinstate {
+    type Reply = Applied<Named>;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let (cluster, name) = (super::connect(connection).await?, self.name.clone());
+        let policy = super::policy(&cluster).await?;
+        let found = policy.credentials.iter().find(|it| it.name == name && it.revoked_s == SUSPENDED);
+        let Some(&Credential { role, public_key, organization, .. }) = found else {
+            return Err(ClusterError::NotFound { what: "suspended credential".into(), name }.into());
+        };
+        let organization = Some(policy.organization_name(organization).into());
+        let change = AccessChange::CreateCredential { name, role, public_key, filesystems: Vec::new(), organization };
+        Ok(super::change(&cluster, change).await?.applied(Named { name: self.name.clone() }))
     }
 }

@@ -103,7 +103,11 @@ fn retirement_obstacle(hosts: &[HostKeys], current: &str, key: &str) -> Option<S
         peers.sort_unstable();
         peers.dedup();
         (!peers.is_empty()).then(|| {
-            format!("key {key} is still used by {}; copy the key file to them and wait a minute", some_of(&peers))
+            format!(
+                "key {key} is still used by {}; copy the key file to them and wait a minute (a read-only credential \
+                 file needs the 'host' line from 'forebay cluster key status', and its program a restart)",
+                some_of(&peers)
+            )
         })
     };
     promotion_obstacle(hosts, current).or_else(is_current).or_else(is_used)

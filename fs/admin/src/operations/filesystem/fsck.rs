@@ -38,7 +38,21 @@ impl Operation for Check {
         };
         let check = async |fs: &Filesystem| {
             let summary = fs.checker().run(self.repair, progress).await?;
-            Ok(reply(&summary, &paths(fs, &summary).await))
+            let mut reply = reply(&summary, &paths(fs, &summary).await);
+            for file in fs.checker().lost_files().await? {
+                let owner = super::quota::account_name(forebay_types::Owner::User(file.attr.uid));
+                let what = format!(
+                    "{} of its {} bytes have too few chunks left; it belongs to {owner}",
+                    file.bytes, file.attr.size
+                );
+                reply.findings.push(FsckFinding {
+                    what,
+                    inode: Some(file.attr.ino.0),
+                    path: Some(file.path),
+                    repaired: false,
+                });
+            }
+            Ok(reply)
         };
         connection.with_filesystem(&self.fs, check).await
     }

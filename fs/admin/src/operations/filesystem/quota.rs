@@ -207,7 +207,7 @@ async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'sta
 }
 
 /// Returns the display name of an owner, as far as this machine knows it.
-fn account_name(owner: Owner) -> String {
+pub(super) fn account_name(owner: Owner) -> String {
     let or_number = |name: Option<String>, number: u32| name.unwrap_or_else(|| number.to_string());
     match owner {
         Owner::User(uid) => {

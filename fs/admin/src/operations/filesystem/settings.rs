@@ -63,7 +63,12 @@ impl New {
         let has = policy.filesystem_named(name).map(|fs| access::Owner::of(&policy, fs.id));
         let has = has.map_or((None, None, None), |it| (it.organization, it.group, it.encrypted));
         let differs = |wanted: &Option<String>, found: &Option<String>| wanted.is_some() && wanted != found;
-        if differs(&self.org, &has.0) || differs(&self.group, &has.1) || (self.encrypt && has.2 != Some(true)) {
+        // Without a flag, a new filesystem would belong to root.
+        let org = self
+            .org
+            .clone()
+            .or((self.group.is_none() && has.0.is_some()).then(|| forebay_wire::access::ROOT_NAME.into()));
+        if differs(&org, &has.0) || differs(&self.group, &has.1) || (self.encrypt && has.2 != Some(true)) {
             let cause = "exists with another organization, group or encryption";
             return Err(invalid(format!("filesystem '{name}' {cause}: choose another name")));
         }

@@ -22,7 +22,7 @@ use crate::operations::{Connection, Operation, invalid};
 use crate::replies::tiers as replies;
 
 /// The name of the tier through which the filesystem reads the upload.
-pub const TIER: &str = "download";
+pub const TIER: &str = forebay_cluster::DOWNLOAD_TIER;
 
 /// How long a download waits for a look at the manifest. Only the storage hosts need to reach the store.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,14 +55,31 @@ impl Operation for Download {
         } else {
             new.need_same(&cluster, name).await?;
         }
-        let work = async |fs: &Filesystem| Ok((fs.id().0, fill(connection, fs, &locator, &upload.store).await?));
-        let (id, done) = connection.with_filesystem(name, work).await?;
-        let (files, bytes, warning) = (done.done_files, done.done_bytes, connection.open_tier_warning(&locator.root));
+        let work = async |fs: &Filesystem| {
+            Ok((fs.id().0, fill(connection, fs, &locator, &upload.store).await?, claim_warning(fs).await?))
+        };
+        let (id, done, unclaimed) = connection.with_filesystem(name, work).await?;
+        let warnings = unclaimed.into_iter().chain(connection.open_tier_warning(&locator.root));
+        let (files, bytes, warning) = (done.done_files, done.done_bytes, warnings.reduce(|a, b| format!("{a}; {b}")));
         Ok(replies::Download { id, name: name.clone(), locator: locator.to_string(), files, bytes, warning })
     }
 
     fn event(&self) -> Option<Category> {
         Some(Category::Tier)
+    }
+}
+
+/// Returns a warning if another cluster could delete the upload that the filesystem still needs.
+pub(crate) async fn claim_warning(fs: &Filesystem) -> Result<Option<String>, ClientError> {
+    match fs.getxattr(&Cred::ROOT, InodeId::ROOT, forebay_mover::UNCLAIMED_XATTR.as_bytes()).await {
+        Ok(refusal) => Ok(Some(format!(
+            "the store has no record that filesystem '{0}' needs its upload ({1}), so deleting the upload would lose \
+             data: run 'forebay fs recall {0} /' or allow that write, and then 'forebay fs tier collect {0}'",
+            fs.name(),
+            String::from_utf8_lossy(&refusal)
+        ))),
+        Err(ClientError::Posix(Errno::NoData)) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

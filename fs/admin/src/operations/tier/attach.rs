@@ -2,11 +2,13 @@
 
 use anyhow::{Context, bail};
 use clap::Args;
-use forebay_client::{ClientError, Cluster};
-use forebay_types::TierId;
+use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_mover::LISTABLE_PREFIX;
+use forebay_types::{Cred, TierId};
 use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, TierEntry};
+use forebay_wire::meta::XattrWhen;
 use forebay_wire::store::{StoreAuth, StoreOption, StoreReport, StoreRequest, StoreSettings};
 use forebay_wire::tier::{IdentityStep, TierError};
 
@@ -43,7 +45,7 @@ impl Operation for Attach {
         let unset = || {
             format!("the tier is attached, but its group's policy is not set: run 'forebay fs tier policy set {fs}'")
         };
-        super::policy::set_default(connection, &cluster, fs).await.with_context(unset)?;
+        record_listable(connection, fs, tier, &report).await?;
         let is_read_only = report.features.iter().any(|feature| feature.name == "write" && feature.problem.is_some());
         // A directory that the hosts may not write to needs no identity.
         if !flags.no_check
@@ -51,8 +53,15 @@ impl Operation for Attach {
             && let Err(error) = identify(&cluster, tier, url, IdentityStep::Write).await
             && !matches!(error.downcast_ref(), Some(ClientError::Tier(TierError::Forbidden { .. })))
         {
+            if error.downcast_ref::<NotShared>().is_some()
+                && matches!(error.downcast_ref(), Some(ClientError::Tier(TierError::Rejected { .. })))
+            {
+                cluster.administer(AdminRequest::DetachTier { fs: fs.clone(), name: name.clone() }).await?;
+                return Err(error.context(format!("tier '{name}' is not attached")));
+            }
             forebay_program::message!("forebay: warning: {}", forebay_program::console::with_causes(error.as_ref()));
         }
+        super::policy::set_default(connection, &cluster, fs).await.with_context(unset)?;
         Ok(TriedTier { warning: Some(connection.open_tier_warning(url)), ..trial::reply(tier, name, url, &report) })
     }
 }
@@ -121,7 +130,21 @@ fn released_request(fs: &str, name: &str, url: &str, settings: &StoreSettings) -
 /// Has one host write the tier's identity, and checks that every host finds it.
 async fn identify(cluster: &Cluster, tier: TierId, url: &str, step: IdentityStep) -> anyhow::Result<StoreReport> {
     trial::write_identity(cluster, tier, step).await?;
-    trial::run(cluster, url, Some(tier), &[]).await
+    trial::run(cluster, url, Some(tier), &[]).await.context(NotShared)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("not every host finds what the first one has written")]
+struct NotShared;
+
+/// Records whether a trial could list the tier, so that a later refusal raises an alert.
+async fn record_listable(connection: &Connection, fs: &str, tier: TierId, report: &StoreReport) -> anyhow::Result<()> {
+    let lists = report.features.iter().any(|feature| feature.name == "list" && feature.problem.is_none());
+    let (name, value) = (format!("{LISTABLE_PREFIX}{}", tier.0), if lists { b"1" } else { b"0" });
+    let record = async |fs: &Filesystem| {
+        Ok(fs.setxattr(&Cred::ROOT, fs.root(), name.as_bytes(), value, XattrWhen::Always).await?)
+    };
+    connection.with_filesystem(fs, record).await
 }
 
 /// Change the credentials, endpoints or other settings of an object store, while jobs run.
@@ -155,6 +178,7 @@ impl Operation for Update {
         };
         let report = tried.with_context(|| format!("tier '{name}' is unchanged"))?;
         cluster.administer(AdminRequest::UpdateTier { fs: fs.to_owned(), name: name.to_owned(), options }).await?;
+        record_listable(connection, fs, tier.id, &report).await?;
         for (host, reloaded) in trial::ask_hosts(cluster, |_| StoreRequest::Reload { tier: tier.id }).await? {
             if let Err(error) = reloaded {
                 let error = forebay_program::console::with_causes(&error);
@@ -207,6 +231,7 @@ impl Operation for Check {
         let cluster = connection.cluster()?;
         let tier = find(&*cluster.current_map().await?, &self.fs, &self.name)?;
         let report = trial::run(&cluster, &tier.url, Some(tier.id), &[]).await?;
+        record_listable(connection, &self.fs, tier.id, &report).await?;
         Ok(trial::reply(tier.id, &tier.name, &tier.url, &report))
     }
 }

@@ -167,4 +167,11 @@ impl StoreFlags {
             (Some(Sse::None), None) => Some(Encryption::BucketDefault),
         })
     }
+
+    /// Opens a store from this machine. A directory needs none of the flags.
+    pub fn open(&self, url: &str) -> anyhow::Result<forebay_object::Tier> {
+        let options = if url.starts_with("file:") { Vec::new() } else { self.options(url, true)? };
+        let settings = forebay_wire::store::StoreSettings::default().with(options);
+        Ok(forebay_object::Tier::open_with(url, &settings, None).map_err(forebay_client::ClientError::Tier)?)
+    }
 }

@@ -1,0 +1,90 @@
+//! `forebay fs keys` and `forebay snapshot rewrap`: what still needs an earlier master key, and how to end that.
+
+use anyhow::Context;
+use forebay_admin::operations::Connection;
+use forebay_admin::operations::tier::StoreFlags;
+use forebay_client::ClientError;
+use forebay_mover::uploads::Repository;
+use forebay_server::master_key::MasterKey;
+use forebay_tier::upload::Locator;
+use forebay_types::FsId;
+use forebay_wire::access::WrappedKey;
+use serde::Serialize;
+
+use super::MasterKeyFile;
+use crate::output::{Output, table};
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    master: MasterKeyFile,
+    #[command(flatten)]
+    store: Box<StoreFlags>,
+}
+
+#[derive(Serialize)]
+struct Need {
+    filesystem: String,
+    /// An upload, or a tier whose uploads cannot be read.
+    locator: Option<String>,
+    /// Which key of the file, counted from 1.
+    key: Option<usize>,
+    problem: Option<String>,
+}
+
+async fn keys_of_uploads(locator: Locator, store: &StoreFlags) -> anyhow::Result<Vec<(String, WrappedKey)>> {
+    let (repository, mut all) = (Repository::new(store.open(&locator.root)?, locator), Vec::new());
+    for number in repository.complete().await? {
+        let upload = repository.with_number(number);
+        all.extend(upload.manifest().await?.key.map(|key| (upload.locator().to_string(), key)));
+    }
+    Ok(all)
+}
+
+pub async fn show(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
+    connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
+    let (cluster, master, mut needs) = (connection.cluster()?, MasterKey(arguments.master.master_key), Vec::new());
+    let (map, policy) = (cluster.current_map().await?, cluster.access_policy().await?);
+    for fs in policy.filesystems.iter().filter(|fs| !fs.keys.is_empty()) {
+        let mut keys: Vec<_> = fs.keys.iter().map(|key| (None, Ok(key.clone()))).collect();
+        for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id) {
+            match keys_of_uploads(Locator::new(&tier.url, map.cluster, fs.id, FsId::FIRST_SNAPSHOT), &arguments.store)
+                .await
+            {
+                Ok(found) => keys.extend(found.into_iter().map(|(locator, key)| (Some(locator), Ok(key)))),
+                Err(error) => keys.push((Some(tier.url.clone()), Err(format!("its uploads are unknown: {error:#}")))),
+            }
+        }
+        for (locator, key) in keys {
+            let found = async { master.find(&key?).await.map(|(number, _)| number).map_err(|it| it.to_string()) }.await;
+            needs.push(Need { filesystem: fs.name.clone(), locator, key: found.clone().ok(), problem: found.err() });
+        }
+    }
+    output.print(&needs, || {
+        let mut rows = vec![["FILESYSTEM", "UPLOAD", "NEEDS"].map(str::to_owned).to_vec()];
+        for Need { filesystem, locator, key, problem } in &needs {
+            let key = key.map(|number| format!("key {number}")).or(problem.clone()).unwrap_or_default();
+            rows.push(vec![filesystem.clone(), locator.clone().unwrap_or("-".into()), key]);
+        }
+        if needs.is_empty() { "no filesystem is encrypted".into() } else { table(&rows) }
+    });
+    Ok(())
+}
+
+pub(super) async fn rewrap(repository: Repository, file: MasterKeyFile, output: &Output) -> anyhow::Result<()> {
+    let manifest = repository.manifest().await.map_err(ClientError::Tier)?;
+    let master = MasterKey(file.master_key);
+    let key = master.unwrap(&manifest.key.context("the upload is not encrypted, so it has no key to wrap")?).await?;
+    let wrapped = master.wrap(&key).await?;
+    let (repository, mut locators) = (repository.with_key(Some(master.unwrap_with_first(&wrapped).await?)), Vec::new());
+    for number in repository.complete().await.map_err(ClientError::Tier)? {
+        let upload = repository.with_number(number);
+        let done = async { upload.rewrap(&upload.manifest().await?, Some(wrapped.clone())).await }.await;
+        done.map_err(ClientError::Tier).with_context(|| format!("{} still has its old wrapping", upload.locator()))?;
+        locators.push(upload.locator().to_string());
+    }
+    output.print(&serde_json::json!({ "uploads": locators }), || {
+        format!("{} uploads need only the first master key", locators.len())
+    });
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Takes each part of a cluster through each state in which it can fail. Every state raises its alert or is repaired
+//! without one, reads return exact bytes or an error, and the cluster is OK again after the repair.
+
+use forebay_tests::cluster::{DIR, MASTER_KEY};
+use forebay_tests::logs::provoked;
+use forebay_tests::paths::DISK;
+use forebay_tests::{ClusterSettings, Mounted};
+
+use crate::health::FLIP;
+use crate::scenario::{run, run_on, small};
+
+/// When the scripts of a state run on host s3.
+#[derive(Clone, Copy, PartialEq)]
+enum While {
+    Running,
+    Stopped,
+    /// It is stopped, and cannot start until the repair.
+    Down,
+}
+use While::{Down, Running, Stopped};
+
+/// Name, time, the script that causes the state, a command that succeeds once it is noticed, and the repair.
+type State = (&'static str, While, &'static str, &'static str, &'static str);
+
+const FUNCTIONS: &str = r#"
+alert() { says "$1" fb alerts; }
+logged() { test "$(grep -c "$1" $LOG/s3-forebayd.log)" -ge ${2:-1}; }
+read_only() { mount --bind $1 $1; mount -o remount,bind,ro $1; }
+flip() { python3 -c "import sys; f = open(sys.argv[1], 'r+b'); f.seek($2); b = f.read(1); f.seek($2); f.write(bytes([b[0] ^ 1]))" $1; }
+objects() { find $COLD -type f -size +500k; }
+is_ok() { fb status --check >&2 && fb cluster host ok-to-stop s1 >&2; }
+"#;
+
+const DRIVE: &[State] = &[
+    ("gone", Stopped, "mv $DRIVE $DRIVE.away", "alert drive-failed", "mv $DRIVE.away $DRIVE"),
+    ("read-only", Stopped, "read_only $DRIVE", "alert drive-failed", "umount $DRIVE"),
+    (
+        "refusing",
+        Stopped,
+        "mv $DRIVE $DRIVE.away; mkdir $DRIVE",
+        "alert drive-failed",
+        "rmdir $DRIVE; mv $DRIVE.away $DRIVE",
+    ),
+    ("old copy", Stopped, "cp $DRIVE.old $DRIVE", "logged 'chunks are missing'", ""),
+    ("flipped bit", Running, FLIP, "{ fb scrub || true; }; logged 'chunk is damaged'", ""),
+];
+
+const METADATA: &[State] = &[
+    ("gone", Stopped, "rm -r $DIR/meta", "logged 'is copied from the other hosts'", ""),
+    (
+        "flipped bit",
+        Stopped,
+        "flip $DIR/meta/$(<$DIR/meta/CURRENT) 20",
+        "logged 'is copied from the other hosts' 2",
+        "",
+    ),
+    ("old copy", Stopped, "rm -r $DIR; cp -a $DIR.old $DIR", "is_ok", ""),
+    (
+        "read-only",
+        Down,
+        "read_only $DIR; refused 'Read-only' forebayd --dir $DIR --key $KEY --listen 127.0.0.1:7999",
+        "alert host-down",
+        "umount $DIR",
+    ),
+    ("hung", Running, "pkill -STOP -x forebayd", "alert host-down", "pkill -CONT -x forebayd"),
+];
+
+const TIER: &[State] = &[
+    ("gone", Running, "mount -t tmpfs empty $COLD", "alert 'tier-unreachable.*s3'", "umount $COLD"),
+    ("read-only", Running, "read_only $COLD", "alert 'tier-unreachable.*read-only'", "umount $COLD"),
+    (
+        "full",
+        Running,
+        "cp -a $COLD $T/copy; mount -t tmpfs -o size=8M small $COLD; cp -a $T/copy/. $COLD; refused space cp /dev/zero $COLD",
+        "alert 'tier-unreachable.*is full'",
+        "umount $COLD",
+    ),
+    (
+        "old copy",
+        Running,
+        "tar -Pcf $T/objects --remove-files $(objects)",
+        "refused /cold fb scrub; alert cold-data-lost",
+        "tar -Pxf $T/objects; fb scrub",
+    ),
+    (
+        "flipped bit",
+        Running,
+        "for it in $(objects); do flip $it 300000; done",
+        "refused /cold fb scrub; alert cold-data-lost",
+        "for it in $(objects); do flip $it 300000; done; fb scrub",
+    ),
+];
+
+const KEY: &[State] = &[
+    ("gone", Stopped, "rm $MASTER", "alert key-unavailable", "cp -a $MASTER.good $MASTER"),
+    (
+        "old copy",
+        Stopped,
+        "rm $MASTER; fb cluster keygen $MASTER",
+        "alert key-unavailable",
+        "cp -a $MASTER.good $MASTER",
+    ),
+    ("damaged", Stopped, "sed -i 's/.$/z/' $MASTER", "alert key-unavailable", "cp -a $MASTER.good $MASTER"),
+];
+
+fn on_host(at: &mut Mounted, script: &str, stops: bool, starts: bool) {
+    if stops {
+        at.cluster.kill(&["s3"]).unwrap();
+    }
+    let paths = format!("DIR={DIR} DRIVE={DISK}/drive0 MASTER={MASTER_KEY}");
+    run_on(&at.cluster, &at.lab.node("s3"), &format!("{FUNCTIONS}{paths}\n{script}"));
+    if starts {
+        at.cluster.restart(&["s3"]).unwrap();
+    }
+}
+
+fn go_through(states: &[State], logged: &[&'static str]) {
+    let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 64, encrypt: true, ..small() }).unwrap();
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
+    at.lab.expect_logged(logged);
+    on_host(&mut at, "cp -a $DIR $DIR.old; cp $DRIVE $DRIVE.old; cp -a $MASTER $MASTER.good", true, true);
+    let check = |at: &Mounted, script: &str| run(at, &format!("{FUNCTIONS}{script}"));
+    check(&at, "within 90 is_ok; attach; noise $T/want 1M; cat $T/want >$M/hot; cat $T/want >$M/cold; sync $M/*");
+    for &(name, when, fault, noticed, repair) in states {
+        println!("state: {name}");
+        check(&at, "fb fs evict demo /cold; umount $M");
+        on_host(&mut at, fault, when != Running, when == Stopped);
+        check(&at, &format!("is_noticed() {{ {noticed}; }}; within 90 is_noticed"));
+        check(&at, "within 60 mount_fs demo $M timeo=20; cmp $T/want $M/hot");
+        // Status 1 means that the bytes differ.
+        check(&at, "cmp $T/want $M/cold || test $? = 2");
+        if !repair.is_empty() {
+            on_host(&mut at, repair, when == Stopped, when != Running);
+        }
+        check(&at, "within 120 is_ok; remount; cmp $T/want $M/cold");
+    }
+    // The repaired host can stand in for another.
+    at.cluster.kill(&["s1"]).unwrap();
+    check(&at, "remount; cmp $T/want $M/hot; mkdir $M/new; sync $M");
+}
+
+#[test]
+fn a_drive_in_each_state() {
+    go_through(DRIVE, &["chunks are missing from their drive", "chunk is damaged", "drive cannot be used"]);
+}
+
+#[test]
+fn a_metadata_store_in_each_state() {
+    go_through(METADATA, &["the metadata store was damaged or missing", "the metadata store is damaged"]);
+}
+
+#[test]
+fn a_tier_in_each_state() {
+    go_through(TIER, &["the scrub has found damage", "request failed op=\"Read\""]);
+}
+
+#[test]
+fn a_master_key_in_each_state() {
+    go_through(KEY, &["cannot unwrap the key of an encrypted filesystem"]);
+}

@@ -1,0 +1,88 @@
+//! Downloads, restores and new master keys neither open nor lose anything.
+
+use forebay_tests::cluster::MASTER_KEY;
+use forebay_tests::logs::provoked;
+use forebay_tests::{ClusterSettings, Mounted};
+
+use crate::scenario::{run, run_on, small, start};
+
+#[test]
+fn an_organization_gains_nothing_by_a_download_or_a_restore() {
+    let at = start();
+    at.lab.expect_logged(provoked::ENDED_SESSIONS);
+    run(
+        &at,
+        r#"
+cd $T; attach; noise $COLD/patients/list 1K; noise $M/public 100K
+fb org create physics --capacity 12MiB; fb credential create physics --role org-admin --org physics
+physics() { KEY=$T/physics.key fb "$@"; }
+fb fs snapshot create demo one; locator=$(field 'j["locator"]' fs snapshot upload demo one)
+physics fs create trap --capacity 1MiB
+refused 'another organization' fb fs download trap $locator
+fb fs download copy $locator --org physics --capacity 10MiB
+refused tier physics fs import copy file://$COLD/patients/ /found
+refused tier physics fs export copy / file://$COLD/patients/
+KEY=$T/physics.key mount_fs copy /mnt/copy; cmp $M/public /mnt/copy/public
+
+noise /mnt/copy/large 8M; physics fs snapshot create copy full; rm /mnt/copy/large; umount /mnt/copy
+within 30 physics fs update copy --capacity 1MiB
+refused 'capacity 10' physics fs snapshot restore copy full --yes
+refused 'capacity 10' physics fs clone copy@full second
+physics fs update copy --capacity 10MiB; physics fs snapshot restore copy full --yes
+physics fs snapshot delete copy full; physics fs delete copy --yes
+"#,
+    );
+}
+
+#[test]
+fn a_restore_keeps_the_quotas_of_removed_directories_and_newer_ones() {
+    let at = start();
+    at.lab.expect_logged(provoked::ENDED_SESSIONS);
+    run(
+        &at,
+        r#"
+limit() { fb fs quota set demo --path /$1 --hard-limit 4MiB; }
+noise $M/removed/file 3M; noise $M/newer/file 3M; limit removed
+fb fs snapshot create demo monday
+limit newer; mkdir $M/unsaved; limit unsaved; rm -r $M/removed $M/unsaved; umount $M
+within 30 says '^2$' field 'len(j)' fs quota list demo
+fb fs snapshot restore demo monday --yes; mount_fs demo $M
+for dir in removed newer; do refused 'quota exceeded' noise $M/$dir/more 8M; done
+"#,
+    );
+}
+
+#[test]
+fn after_a_rewrap_the_old_master_key_can_go() {
+    let at = Mounted::start(1, &ClusterSettings { encrypt: true, ..small() }).unwrap();
+    let install = |host: usize, file: &str| {
+        run_on(
+            &at.cluster,
+            &at.cluster.hosts()[host],
+            &format!("install -m 600 $T/{file} {MASTER_KEY}.new; mv {MASTER_KEY}.new {MASTER_KEY}"),
+        )
+    };
+    run(&at, &format!("cd $T; umask 077; cp {MASTER_KEY} old; forebay cluster keygen new; cat new old >both"));
+    run(
+        &at,
+        r#"attach; noise $M/file 100K; for name in one two; do
+        fb fs snapshot create demo $name; field 'j["locator"]' fs snapshot upload demo $name >$T/$name; done"#,
+    );
+    for missed in 0..3 {
+        for host in 0..3 {
+            install(host, if host == missed { "old" } else { "both" });
+        }
+        run(&at, "refused 'every host must have the master key' fb fs rewrap");
+    }
+    install(2, "both");
+    run(
+        &at,
+        r#"
+cd $T; needs() { test "$(field '*(it["key"] for it in j)' fs keys --master-key both)" = "$*"; }
+needs 2 2 2; fb fs rewrap
+needs 1 2 2; fb fs snapshot upload demo one
+needs 1 1 2; forebay snapshot rewrap $(<two) --master-key both
+needs 1 1 1; forebay snapshot extract $(<two) restored --master-key new; cmp $M/file restored/file
+"#,
+    );
+}
