@@ -22,6 +22,9 @@ use crate::namespace::expect_attr;
 
 /// A burst ends when the client has begun no change for this long.
 const LAG: Duration = Duration::from_millis(100);
+/// A burst that begins within this time takes over the fetched partitions. Under load, fetching them all again would
+/// outlast every burst, and keep up that load.
+const RESUME_WITHIN: Duration = Duration::from_secs(1);
 /// Ended bursts are dropped when the table has a multiple of this many.
 const SWEEP_AT: usize = 256;
 
@@ -73,8 +76,8 @@ impl Filesystem {
             return false;
         }
         let (mut bursts, now) = (self.busy.lock(), Instant::now());
-        let before = bursts.remove(&dir).filter(|burst| began < burst.changed_at + LAG);
-        let continues = before.is_some();
+        let before = bursts.remove(&dir).filter(|burst| began < burst.changed_at + RESUME_WITHIN);
+        let continues = before.as_ref().is_some_and(|burst| began < burst.changed_at + LAG);
         if !continues && bursts.len() % SWEEP_AT == SWEEP_AT - 1 {
             bursts.retain(|_, burst| now < burst.changed_at + LAG);
         }
