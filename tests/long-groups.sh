@@ -28,7 +28,7 @@ group_filter() {
     case $1 in
         faults) echo "$LONG$(printf ' - (%s)' "${LONG_TESTS[@]}")" ;;
         # The soaks run on one release, and the other two kinds choose their own.
-        slurm-*) echo 'binary(slurm) - test(/soak::|^releases::|::long_slurm_24_11_/)' ;;
+        slurm-*) echo 'binary(slurm) - test(/soak::|training::|^releases::|::long_slurm_24_11_/)' ;;
         seeds) echo "($LONG & (${LONG_TESTS[seeds]})) | (($SEEDED) - $LONG)" ;;
         *) echo "$LONG & (${LONG_TESTS[$1]})" ;;
     esac
@@ -37,6 +37,11 @@ group_filter() {
 # with_micromamba TESTS [COMMAND...]: runs the command, or leaves out the tests if this machine lacks micromamba.
 with_micromamba() {
     if command -v micromamba >/dev/null; then "${@:2}"; else leave_out "test($1)" micromamba "$1*: install micromamba"; fi
+}
+
+install_apptainer() {
+    local home=$CARGO_TARGET_DIR/debug/apptainer
+    [ -e "$home/bin/apptainer" ] || micromamba create -q -y -p "$home" -c conda-forge apptainer=1.4.5 >&2
 }
 
 # prepare_group GROUP: installs its tools.
@@ -51,10 +56,13 @@ prepare_group() {
         programs)
             install_pjdfstest
             with_micromamba training::long_ tests/training-programs ;;
+        faults) also_install bindfs ;;
         stores) with_micromamba vault::long_ ;;
         slurm | slurm-*)
             also_install slurmdbd mariadb-server-core
             tests/workflow-engines
+            with_micromamba engines::long_apptainer install_apptainer
+            with_micromamba training::long_ tests/training-programs
             if [ "$1" = slurm ]; then
                 prepare_slurm_release 24.11 'test(::long_slurm_24_11_)'
             else

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::error::SiteError;
-use crate::{Gateways, IoLimit, Ldap, LdapRole, S3, Share, SiteConfig, Workspaces};
+use crate::{Gateways, IoLimit, Ldap, LdapRole, S3, Seconds, Share, SiteConfig, Workspaces};
 
 /// The further sections of `site.toml`, with defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -26,11 +26,31 @@ pub struct Additions {
     pub share: Vec<Share>,
     /// `[gateways]`
     pub gateways: Gateways,
+    job_keep: JobKeep,
+}
+
+/// `[job_keep]`
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct JobKeep {
+    max: Seconds,
+}
+
+impl Default for JobKeep {
+    fn default() -> Self {
+        Self { max: Seconds(forebay_directive::MAX_DURATION_S) }
+    }
 }
 
 impl Additions {
-    pub(crate) const SECTIONS: [&'static str; 7] =
-        ["workspace", "ldap", "ldap_role", "io_limit", "s3", "share", "gateways"];
+    pub(crate) const SECTIONS: [&'static str; 8] =
+        ["workspace", "ldap", "ldap_role", "io_limit", "s3", "share", "gateways", "job_keep"];
+
+    /// `[job_keep] max`: the longest time after its end for which `forebay job keep` keeps a job's scratch.
+    #[must_use]
+    pub fn max_job_keep(&self) -> Seconds {
+        self.job_keep.max
+    }
 
     /// Reads and checks the `site.toml` at `path`, and returns these sections.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {

@@ -256,7 +256,10 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::JobSubmitModule => vec![("forebay.lua".to_owned(), generate::job_submit_module())],
         Artifact::BurstBuffer => vec![("burst_buffer.lua".to_owned(), generate::burst_buffer(&config))],
         Artifact::BurstBufferConf => vec![("burst_buffer.conf".to_owned(), generate::burst_buffer_conf())],
-        Artifact::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
+        Artifact::Apptainer => vec![(
+            "apptainer.conf".to_owned(),
+            generate::apptainer(&config) + &command::container_binds::apptainer(&config, path),
+        )],
         Artifact::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
         Artifact::Prometheus if !config.metrics.enabled => {
             bail!("{}: no daemon serves metrics; set enabled = true in [metrics]", path.display())

@@ -44,16 +44,31 @@ pub struct Workspaces {
     pub remind: Seconds,
     /// How long an expired workspace can be restored.
     pub grace: Seconds,
+    max_extensions: u32,
 }
 
 impl Default for Workspaces {
     fn default() -> Self {
         let [lifetime, max_lifetime, remind, grace] = [30, 90, 7, 14].map(|days| Seconds(days * DAY_S));
-        Self { per_user: 16, max_size: Size(100 << 40), lifetime, max_lifetime, remind, grace }
+        Self {
+            per_user: 16,
+            max_size: Size(100 << 40),
+            lifetime,
+            max_lifetime,
+            remind,
+            grace,
+            max_extensions: u32::MAX,
+        }
     }
 }
 
 impl Workspaces {
+    /// How often a user may extend or restore one workspace.
+    #[must_use]
+    pub fn max_extensions(&self) -> u32 {
+        self.max_extensions
+    }
+
     /// The first key that cannot work, with the cause and the remedy.
     pub(crate) fn impossible(&self) -> Option<(&'static str, &'static str, &'static str)> {
         match self.lifetime.0 {

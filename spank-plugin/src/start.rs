@@ -13,6 +13,8 @@ use crate::host::Host;
 
 /// Set once the job has started. Its steps inherit it, and so keep their own working directory.
 const STARTED: &str = "FOREBAY_STARTED";
+/// The id of the job that has started. `srun` passes on Slurm's own variables even with `--export=NONE`.
+const STARTED_JOB: &str = "SLURM_FOREBAY_STARTED";
 /// The path of the job's scratch.
 pub const WORK: &str = "FOREBAY_WORK";
 
@@ -41,7 +43,8 @@ pub fn protect_workspaces<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Resul
 
 /// Runs as the job's user.
 pub fn prepare(host: &mut dyn Host) -> Result<(), Refused> {
-    let (is_first, warnings) = (host.getenv(STARTED).is_none(), host.getenv(WARNINGS_VARIABLE));
+    let (job, warnings) = (host.job_id().unwrap_or(0).to_string(), host.getenv(WARNINGS_VARIABLE));
+    let is_first = host.getenv(STARTED).is_none() && host.getenv(STARTED_JOB).as_ref() != Some(&job);
     if is_first && host.local_task().unwrap_or(0) == 0 {
         for line in warnings.iter().flat_map(|lines| lines.lines()) {
             host.print_to_user(&format!("forebay: warning: {line}"));
@@ -61,7 +64,7 @@ pub fn prepare(host: &mut dyn Host) -> Result<(), Refused> {
     }
     if wants_tmpdir || wants_chdir || warnings.is_some() {
         // If this fails, the next step only starts as this one did.
-        let _ = host.setenv(STARTED, "1");
+        let _ = host.setenv(STARTED, "1").and(host.setenv(STARTED_JOB, &job));
     }
     Ok(())
 }

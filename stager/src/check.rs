@@ -90,8 +90,8 @@ impl Checker<'_> {
         for input in &directives.inputs {
             self.input(input, &submitter, report).await;
         }
-        for output in &directives.outputs {
-            self.output(output, &submitter, report).await;
+        for (index, output) in directives.outputs.iter().enumerate() {
+            self.output(output, request.checkpoint(index).is_some(), &submitter, report).await;
         }
         for used in WorkspaceRecord::all_of(&request) {
             let found = self.performer.find_workspace(&used, &submitter.user).await;
@@ -147,11 +147,15 @@ impl Checker<'_> {
         self.performer.probe(&submitter.resolve(uri)?, submitter.user.clone(), Default::default(), false).await
     }
 
-    async fn output(&self, output: &Output, submitter: &Submitter, report: &mut CheckReport) {
+    async fn output(&self, output: &Output, is_checkpoint: bool, submitter: &Submitter, report: &mut CheckReport) {
         let uri = output.destination.to_string();
         let patterns = (output.path.include().to_vec(), output.path.exclude().to_vec());
         if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), patterns).await {
             report.problems.push(self.placed(&uri, problem));
+        } else if is_checkpoint {
+            let listed =
+                async { self.performer.generations(&submitter.resolve(&output.destination)?, &submitter.user).await };
+            report.problems.extend(listed.await.err().map(|problem| self.placed(&uri, problem)));
         } else if let Some((problem, is_certain)) = self.taken(output, submitter).await {
             if is_certain { &mut report.problems } else { &mut report.warnings }.push(self.placed(&uri, problem));
         }
@@ -163,6 +167,7 @@ impl Checker<'_> {
             done_files: 0,
             done_bytes: 0,
             committed: false,
+            generation: None,
             problem: None,
             left_out: Vec::new(),
         });

@@ -4,6 +4,7 @@
 //! line: 0 ok, 2 usage, 3 source missing or denied, 4 quota or size, 5 staging failed, 6 stage-out failed, 7 still
 //! waiting, 8 stager, filesystem or cold tier unreachable, 9 version mismatch.
 
+mod copies;
 mod job_id;
 
 use std::fmt::Write as _;
@@ -14,8 +15,8 @@ use std::time::Duration;
 
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::{
-    CheckReport, InputStatus, JobPhase, JobStatus, OutputStatus, Problem, StagerCall, StagerReply, StagerRequest,
-    VERSION, WaitFor,
+    CheckReport, InputStatus, JobPhase, JobStatus, OutputStatus, Problem, Refusal, StagerCall, StagerReply,
+    StagerRequest, VERSION, WaitFor,
 };
 use forebay_wire::tier::LeftOut;
 use serde::Serialize;
@@ -120,10 +121,19 @@ impl StagerClient {
             .map_err(|error| ClientError::Malformed { socket: self.socket.clone(), reason: error.to_string() })
     }
 
+    /// Connects to the local socket. A stager that hangs still accepts connections, and a standby may have taken over.
+    fn connect(&self, request: &StagerRequest, wait_limit: Duration) -> std::io::Result<UnixStream> {
+        const GREETING: Duration = Duration::from_secs(10);
+        if self.route.is_some() && (wait_limit > GREETING || *request != StagerRequest::Ping) {
+            Self::new(&self.socket).exchange(StagerRequest::Ping, GREETING.min(wait_limit))?;
+        }
+        UnixStream::connect(&self.socket)
+    }
+
     fn exchange(&self, mut request: StagerRequest, wait_limit: Duration) -> std::io::Result<Vec<u8>> {
         let line_of =
             |request| serde_json::to_string(&StagerCall { version: VERSION, request }).map(|call| call + "\n");
-        let mut stream = match (UnixStream::connect(&self.socket), &self.route) {
+        let mut stream = match (self.connect(&request, wait_limit), &self.route) {
             (Err(local), Some(route)) => {
                 let both = |error| std::io::Error::other(format!("{local}; nor over the network: {error}"));
                 if let StagerRequest::SetKeys { keys: Some(keys), .. } = &mut request {
@@ -206,6 +216,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
             let exit_code = if output.problem.is_some() && !output.committed { 6 } else { 0 };
             Printed { exit_code, text: output_text(output, JobPhase::Outgoing), json: json(output) }
         }
+        StagerReply::Generations(all) => Printed { exit_code: 0, text: copies::generations_text(all), json: json(all) },
         StagerReply::Gate { is_open } => {
             Printed { exit_code: if *is_open { 0 } else { 7 }, text: String::new(), json: json(reply) }
         }
@@ -254,6 +265,15 @@ fn problem_code(problem: &Problem) -> u8 {
         3
     } else {
         8
+    }
+}
+
+/// The refusal of a request that has met this problem.
+pub(crate) fn refusal_of(problem: &Problem) -> Refusal {
+    Refusal {
+        exit_code: problem_code(problem),
+        code: problem.code.clone(),
+        text: format!("{}; {}", problem.text, problem.remedy),
     }
 }
 
@@ -350,7 +370,10 @@ fn table(jobs: &[JobStatus]) -> String {
 
 fn output_text(output: &OutputStatus, phase: JobPhase) -> String {
     if !output.committed && output.problem.is_none() {
+        let resumed = format!("has started from generation {}", output.generation.unwrap_or(0));
         let state = match phase {
+            _ if output.generation == Some(0) => "has started empty",
+            _ if output.generation.is_some() => &resumed,
             JobPhase::Done | JobPhase::Closed | JobPhase::Parked => "was not asked for after this ending",
             JobPhase::Outgoing => "is being delivered",
             _ if output.files > 0 => "is being delivered",
@@ -359,6 +382,7 @@ fn output_text(output: &OutputStatus, phase: JobPhase) -> String {
         return format!("out  {} {state}  {}\n", printable(&output.path), printable(&output.uri));
     }
     let state = if output.committed { "committed" } else { "not committed" };
+    let state = output.generation.map_or(state.to_owned(), |number| format!("{state} as generation {number}"));
     let (done, files) = (short_size(output.done_bytes), output.done_files);
     let mut out =
         format!("out  {} {state}, {done} in {files} files  {}\n", printable(&output.path), printable(&output.uri));

@@ -278,6 +278,7 @@ impl Daemon {
                 }
                 let jobs = self.complete(listing);
                 self.core.set_burst_buffer(self.slurm.has_burst_buffer());
+                self.core.set_priorities(self.slurm.priorities());
                 self.step(Input::Snapshot(jobs));
                 self.seek_endings();
             }

@@ -64,6 +64,10 @@ impl Slurm for OneJob {
     async fn set_comment(&self, _: &JobRef, text: &str) -> Result<(), SlurmError> {
         panic!("a job that its user never held needs no comment {text:?}");
     }
+    fn priorities(&self) -> crate::core::Priorities {
+        Default::default()
+    }
+
     fn has_burst_buffer(&self) -> bool {
         false
     }
@@ -111,6 +115,10 @@ impl crate::fs::DatasetFs for RecordingFs {
 
 #[async_trait]
 impl StagingFs for RecordingFs {
+    async fn trees(&self) -> Result<&dyn crate::fs::TreeFs, FsError> {
+        Err(forebay_wire::tier::TierError::Invalid { reason: "this filesystem has no files".into() }.into())
+    }
+
     fn fs_id(&self) -> FsId {
         FsId(1)
     }

@@ -12,10 +12,14 @@ mod directories;
 mod inspect;
 mod lease;
 mod paths;
+mod rest;
 mod segments;
 mod snapshots;
+mod trees;
 mod view;
 mod workspaces;
+
+pub(crate) use self::workspaces::parent_path as workspace_parent;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -27,6 +31,7 @@ use forebay_net::{ClusterKey, Role};
 use forebay_types::{Cred, FsId, InodeId, SessionId, TaskId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::EventBody;
+use forebay_wire::level::Level;
 use forebay_wire::node::PathReport;
 use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 use tokio::sync::{Mutex, watch};
@@ -102,7 +107,7 @@ impl ForebayFs {
 
     /// Appends to the cluster's event log. A cluster at level 1 has none, and the event is dropped.
     pub(crate) async fn record_event(&self, body: EventBody) -> Result<(), ClientError> {
-        if self.cluster.current_level().await? < forebay_wire::level::Level::TWO {
+        if self.cluster.current_level().await? < Level::TWO {
             return Ok(());
         }
         match self.cluster.ask(&ClusterRequest::RecordEvent { id: Cluster::new_task_id()?, body }).await? {
@@ -221,6 +226,16 @@ impl ForebayFs {
 
 #[async_trait]
 impl StagingFs for ForebayFs {
+    async fn trees(&self) -> Result<&dyn crate::fs::TreeFs, FsError> {
+        let mut level = self.cluster.level();
+        if level < Level::FOUR {
+            level = self.cluster.current_level().await.map_err(failed(self.name.clone()))?;
+        }
+        let allowed = level.require(Level::FOUR, "a checkpoint or a workspace's transfer");
+        allowed.map_err(|refusal| TierError::Invalid { reason: refusal.to_string() })?;
+        Ok(self)
+    }
+
     fn fs_id(&self) -> FsId {
         self.id
     }
@@ -273,9 +288,11 @@ impl StagingFs for ForebayFs {
     async fn clone_files(&self, view: &str, source: &CloneSource, user: TierUser) -> Result<(), FsError> {
         let shown = match source {
             CloneSource::Input { name, .. } => format!("input {name}"),
-            CloneSource::Output { path, .. } => path.replacen('/', ":", 1),
+            CloneSource::Output { files, .. } => files.path.replacen('/', ":", 1),
         };
-        self.with(&shown, |calls| async move { clone::run(&calls, view, source, user).await }).await
+        self.with(&shown, |calls| async move { clone::run(&calls, view, source, user).await })
+            .await?
+            .map_err(FsError::NotAtRest)
     }
 
     async fn find_workspace(&self, owner: &str, name: &str) -> Result<Option<Workspace>, FsError> {

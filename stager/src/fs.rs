@@ -11,7 +11,7 @@ use forebay_types::{Errno, FsId, InodeId, Owner, TaskId, TierId, Uuid};
 use forebay_wire::dataset::Donor;
 use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
+use forebay_wire::tier::{Generation, LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
 use crate::core::{CloneSource, NodeMark, Probed, ViewSpec};
@@ -29,7 +29,9 @@ pub const CONTROL: &str = ".forebay";
 pub const CLONED_INPUTS: &str = "in+cow";
 /// The directory in [`CONTROL`] that holds the clones of outputs, each named by its number.
 pub const CLONED_OUTPUTS: &str = "copies";
-/// The name of the cloned file or directory in such a clone.
+/// The directory in such a clone that stands for the view.
+pub const CLONED_VIEW: &str = "view";
+/// The cloned file or directory in a clone of release 0.3.0.
 pub const CLONE_ROOT: &str = "data";
 /// The directory of datasets, relative to a view's `in/<name>` symlink.
 pub const DATASETS_FROM_INPUT: &str = "../../../.forebay/datasets";
@@ -81,6 +83,9 @@ pub enum FsError {
         /// The underlying error.
         reason: String,
     },
+    /// A checkpoint's directory is being written.
+    #[error("no generation was taken, because {0}")]
+    NotAtRest(String),
 }
 
 /// A URI, resolved to a tier and a key prefix.
@@ -139,9 +144,59 @@ pub trait DatasetFs: Send + Sync {
     async fn set_donors(&self, dir: InodeId, source: &Located, donors: Vec<Donor>) -> Result<(), FsError>;
 }
 
+/// Where a tree is cloned to, for its user.
+#[derive(Clone, Copy, Debug)]
+pub struct Placement<'a> {
+    /// The absolute path of a scratch or a workspace.
+    pub base: &'a str,
+    /// The tree's path below it.
+    pub path: &'a str,
+    /// Whether what is there is removed.
+    pub replaces: bool,
+    /// Who gets it.
+    pub user: &'a TierUser,
+}
+
+/// The filesystem operations that checkpoints and the transfers of workspaces need.
+#[async_trait]
+pub trait TreeFs: Send + Sync {
+    /// Lists the generations of a checkpoint as `user`, newest first.
+    async fn generations(&self, at: &Located, user: &TierUser) -> Result<Vec<Generation>, FsError>;
+
+    /// Resolves an absolute path without following symlinks.
+    async fn directory(&self, path: &str) -> Result<Option<InodeId>, FsError>;
+
+    /// Returns a directory that only root can enter: that of a view's clones, or else one for workspaces.
+    async fn private_directory(&self, view: Option<&str>) -> Result<InodeId, FsError>;
+
+    /// Makes `name` in a private directory an empty directory that `user` owns.
+    async fn empty_directory(&self, parent: InodeId, name: &str, user: &TierUser) -> Result<InodeId, FsError>;
+
+    /// Removes `name` from a private directory, with everything below it.
+    async fn remove_tree(&self, parent: InodeId, name: &str) -> Result<(), FsError>;
+
+    /// Moves the tree at `path` in a private directory to `name` there, as the hot copy of a generation.
+    async fn keep_hot(&self, parent: InodeId, path: &str, name: &str, generation: &Generation) -> Result<(), FsError>;
+
+    /// Returns the hot copy `name` of a view, if it has all of a generation and belongs to `user`.
+    async fn find_hot(
+        &self,
+        view: &str,
+        name: &str,
+        generation: &Generation,
+        user: &TierUser,
+    ) -> Result<Option<InodeId>, FsError>;
+
+    /// Puts a writable clone of a directory in place, or an empty directory.
+    async fn place(&self, from: Option<InodeId>, to: Placement<'_>) -> Result<(), FsError>;
+}
+
 /// The filesystem operations that staging needs.
 #[async_trait]
 pub trait StagingFs: DatasetFs {
+    /// The operations for checkpoints and workspaces. They need cluster level 4.
+    async fn trees(&self) -> Result<&dyn TreeFs, FsError>;
+
     /// The filesystem's id, for task specifications.
     fn fs_id(&self) -> FsId;
     /// Whether it is certain that no other stager has taken over.
@@ -233,6 +288,11 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
     let infra = |rest: &str| make(FaultClass::Infra, format!("E-INFRA-{rest}"), "wait: it is retried automatically");
     match error {
         FsError::Unreachable { .. } => infra("FS"),
+        FsError::NotAtRest(_) => make(
+            FaultClass::User,
+            crate::core::NOT_AT_REST.into(),
+            "keep logs out of the directory, and write its marker last",
+        ),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
         FsError::Tier(tier) if tier.is_transient() => infra("STORE"),
         FsError::Tier(tier) => match tier {

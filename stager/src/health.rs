@@ -70,8 +70,8 @@ impl Probes {
         loop {
             // Nothing announces that access is lost or back.
             tokio::time::sleep(TRIAL_INTERVAL).await;
-            match fs.capacity().await {
-                Ok(_) => self.filesystem.succeeded(Instant::now()),
+            match fs.try_access().await {
+                Ok(()) => self.filesystem.succeeded(Instant::now()),
                 Err(error) => self.filesystem.failed(Instant::now(), error.to_string()),
             };
         }

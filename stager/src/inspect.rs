@@ -31,6 +31,8 @@ pub trait Inspect: Send + Sync {
     async fn quotas(&self, user: &TierUser) -> Result<Vec<QuotaStatus>, FsError>;
     /// Returns the hot tier's size and its free space, in bytes.
     async fn capacity(&self) -> Result<(u64, u64), FsError>;
+    /// Fails unless the stager can read and change the filesystem.
+    async fn try_access(&self) -> Result<(), FsError>;
     /// Returns the I/O counts that mounts have reported, and whether some may be missing.
     async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError>;
     /// The bytes that deduplication has saved in those rows of [`Self::activity`] that have these ids.

@@ -2,9 +2,12 @@
 //! a record: each action carries all the data it needs.
 
 mod batch;
+mod checkpoints;
 mod datasets;
 mod holds;
 mod tasks;
+
+pub(crate) use self::checkpoints::random_task;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +35,7 @@ const CONCURRENT_FS_CALLS: usize = 64;
 const CONCURRENT_PROBES: usize = 64;
 /// Timeout of one filesystem call.
 const FS_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum number of concurrent clones, and of removals.
+/// Maximum number of concurrent clones, of fetches and of removals.
 const CONCURRENT_TREES: usize = 32;
 
 /// Runs actions against Slurm and the filesystem, within concurrency limits.
@@ -43,6 +46,7 @@ pub struct Performer {
     fs_slots: Semaphore,
     probe_slots: Semaphore,
     clone_slots: Semaphore,
+    fetch_slots: Semaphore,
     removal_slots: Semaphore,
     holds: holds::Holds,
     access: Vec<forebay_site_config::AccessRule>,
@@ -101,6 +105,7 @@ impl Performer {
             fs_slots: Semaphore::new(CONCURRENT_FS_CALLS),
             probe_slots: Semaphore::new(CONCURRENT_PROBES),
             clone_slots: Semaphore::new(CONCURRENT_TREES),
+            fetch_slots: Semaphore::new(CONCURRENT_TREES),
             removal_slots: Semaphore::new(CONCURRENT_TREES),
             holds: holds::Holds::default(),
             access: Vec::new(),
@@ -152,6 +157,7 @@ impl Performer {
             | Action::Notify(_)
             | Action::UserComment { .. }
             | Action::Comment { .. } => self.in_slurm(action).await,
+            Action::AwaitJournal => Ok(Answer::Done),
             Action::Run { task, view, uid, gid, work } => {
                 self.run_task(task, &view, (uid, gid), work, stop, report).await
             }
@@ -308,14 +314,14 @@ impl Performer {
         }
     }
 
-    /// Finds a URI's tier.
     /// [`Self::locate`] that prefers the user's own keys.
     async fn locate_for(&self, uid: u32, uri: &str, doing: StagingDirection) -> Result<Located, Problem> {
         let at = self.locate(uri, doing).await?;
         self.call(doing, self.fs.with_own_keys(at, uid)).await
     }
 
-    async fn locate(&self, uri: &str, doing: StagingDirection) -> Result<Located, Problem> {
+    /// Finds a URI's tier.
+    pub(crate) async fn locate(&self, uri: &str, doing: StagingDirection) -> Result<Located, Problem> {
         self.call(doing, self.fs.locate(uri)).await?.ok_or_else(|| {
             let code = if doing == StagingDirection::Out { "E-OUT-TIER" } else { "E-IN-TIER" };
             let text = format!("{uri} is not below any tier attached to the filesystem");

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_wire::activity::{ActivityQuery, JobIo};
-use forebay_wire::stager::{Refusal, StagerCall, StagerReply, StagerRequest, VERSION};
+use forebay_wire::stager::{Amendment, Refusal, StagerCall, StagerReply, StagerRequest, VERSION};
 use forebay_wire::workspace::WorkspaceRequest;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 pub use self::network::NetworkServer;
 use self::slots::Slots;
 use crate::check::Checker;
+use crate::client::refusal_of;
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::fs::{FsError, StagingDirection, problem_of};
 use crate::health::Probes;
@@ -306,7 +307,24 @@ impl Service {
             StagerRequest::Report { job, io_only } => return self.report(caller, job, io_only).await,
             StagerRequest::Retry { job } => LoopRequest::Retry(job),
             StagerRequest::Cancel { job } => LoopRequest::Cancel(job),
-            StagerRequest::Amend { job, amendment } => LoopRequest::Amend(job, amendment),
+            StagerRequest::Generations { url } => {
+                let listed = async {
+                    self.performer.generations(&crate::workspaces::plain_url(&url)?, &tier_user(uid, gid).await?).await
+                };
+                return listed
+                    .await
+                    .map_or_else(|problem| StagerReply::Refused(refusal_of(&problem)), StagerReply::Generations);
+            }
+            StagerRequest::Amend { job, amendment } => {
+                if let Amendment::Redirect { destination, .. } = &amendment
+                    && !destination.split('/').take(4).any(|part| part.contains('%'))
+                    && forebay_directive::Uri::parse(destination).is_ok()
+                    && let Err(problem) = self.performer.locate(destination, StagingDirection::Out).await
+                {
+                    return StagerReply::Refused(refusal_of(&problem));
+                }
+                LoopRequest::Amend(job, amendment)
+            }
         };
         to_reply(handle.ask(caller, question).await, true)
     }

@@ -50,7 +50,7 @@ impl Throughput {
 
     /// Begins to count a task, if it stages data. Joining a task again changes nothing.
     pub(crate) fn started(&self, task: TaskId, spec: &TaskSpec) {
-        let is_output = matches!(spec, TaskSpec::Export { .. } | TaskSpec::Deliver(_));
+        let is_output = matches!(spec, TaskSpec::Export { .. } | TaskSpec::Deliver(_) | TaskSpec::Job(_));
         if is_output || matches!(spec, TaskSpec::Recall { .. }) {
             let (mut state, polled) = (self.state(), Instant::now());
             state.tasks.retain(|_, task| task.polled.elapsed() < ABANDONED_AFTER);

@@ -53,6 +53,22 @@ pub enum Command {
         #[arg(long, env = "SLURM_JOB_ID")]
         job: JobId,
     },
+    /// Take a generation of a running job's checkpoint. The files may be changed as soon as the command has returned.
+    Checkpoint {
+        /// The checkpoint's directory, if the job has several.
+        path: Option<String>,
+        /// Also wait until the generation is published.
+        #[arg(long)]
+        wait: bool,
+        /// Slurm's job id.
+        #[arg(long, env = "SLURM_JOB_ID")]
+        job: JobId,
+    },
+    /// List the generations of a checkpoint, newest first.
+    Generations {
+        /// Its place, as in the `checkpoint` directive.
+        url: String,
+    },
     /// Exit with 0 if Slurm may end a job's stage-in or stage-out, and otherwise with 7. burst_buffer.lua runs this.
     #[command(hide = true)]
     Gate {
@@ -169,10 +185,19 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
         Command::Wait { job, until, timeout } => stager.wait_for(job, until.into(), Duration::from_secs(timeout)),
         Command::Out { path, destination, is_async, overwrite, job } => {
             let (path, wait) = (in_scratch(path), !is_async);
-            stager
-                .call_for(job, |job| StagerRequest::Out(OutRequest { job, path, destination, overwrite, wait }))
-                .map(printed)
+            let request = OutRequest { path, destination, overwrite, wait, ..OutRequest::default() };
+            stager.with_plain_id(job, |job| stager.copy(OutRequest { job, ..request })).map(printed)
         }
+        Command::Checkpoint { path, wait, job } => {
+            let request = OutRequest {
+                path: path.map(in_scratch).unwrap_or_default(),
+                wait,
+                is_checkpoint: true,
+                ..OutRequest::default()
+            };
+            stager.with_plain_id(job, |job| stager.copy(OutRequest { job, ..request })).map(printed)
+        }
+        Command::Generations { url } => stager.call(StagerRequest::Generations { url }).map(printed),
         Command::Credentials(command) => stager.call(command.request()?).map(printed),
         Command::Gate { until, job, wait } => gate(&stager, job, until.into(), wait).map(printed),
         Command::Retry(retry) => retry.send(&stager).map(printed),

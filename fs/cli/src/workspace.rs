@@ -64,14 +64,44 @@ pub enum Command {
         #[command(flatten)]
         lifetime: Lifetime,
     },
+    /// Copy a source of a cold tier into a new directory of a workspace, and wait for it.
+    In {
+        #[command(flatten)]
+        target: Target,
+        /// The source, as in an `in` directive.
+        url: String,
+        /// The new directory [default: the last component of the source].
+        #[arg(long)]
+        path: Option<String>,
+    },
+    /// Deliver a workspace to a cold tier, and wait for it.
+    Out {
+        #[command(flatten)]
+        target: Target,
+        /// The destination, as in an `out` directive.
+        url: String,
+        /// Deliver only this file or directory.
+        #[arg(long, default_value = "", hide_default_value = true)]
+        path: String,
+        /// Also replace objects that did not come from this workspace.
+        #[arg(long)]
+        overwrite: bool,
+    },
+    /// Have a workspace delivered when it expires. Its files are not removed before that.
+    Archive {
+        #[command(flatten)]
+        target: Target,
+        /// The destination, or none.
+        url: String,
+    },
 }
 
 #[derive(Args)]
 pub struct Target {
     /// The workspace's name.
     name: String,
-    /// Its owner, if that is not you. Only for root.
-    #[arg(long, value_name = "USER")]
+    /// Its owner, if that is not you: one of your groups, as in @lab. Root can also name a user.
+    #[arg(long, value_name = "@GROUP|USER")]
     owner: Option<String>,
 }
 
@@ -100,6 +130,12 @@ fn request(command: Command) -> WorkspaceRequest {
             let is_group = group.is_some();
             (target, WorkspaceChange::Share(Share { name: user.or(group).unwrap_or_default(), is_group, access }))
         }
+        Command::In { target, url, path } => {
+            let path = path.unwrap_or_else(|| url.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into());
+            (target, WorkspaceChange::In { url, path })
+        }
+        Command::Out { target, url, path, overwrite } => (target, WorkspaceChange::Out { path, url, overwrite }),
+        Command::Archive { target, url } => (target, WorkspaceChange::Archive { url: (url != "none").then_some(url) }),
         Command::Delete { target, purge } => (target, WorkspaceChange::Delete { purge }),
         Command::Restore { target, lifetime } => (target, WorkspaceChange::Restore { lifetime_s: lifetime.seconds }),
     };
@@ -140,12 +176,16 @@ fn row(workspace: &WorkspaceStatus) -> Vec<String> {
     };
     let shares = workspace.shares.iter().map(share).collect::<Vec<_>>().join(",");
     let verb = if workspace.expired { "expired, removed" } else { "expires" };
+    let archive = workspace
+        .archive
+        .as_ref()
+        .map(|url| format!(", {} {url}", if workspace.archived { "archived at" } else { "to be archived at" }));
     let cells = [
         workspace.name.clone(),
         workspace.owner.clone(),
         bytes(workspace.used_bytes),
         bytes(workspace.size_bytes),
-        format!("{verb} in {}", short_duration(workspace.remaining_s)),
+        format!("{verb} in {}{}", short_duration(workspace.remaining_s), archive.unwrap_or_default()),
         if shares.is_empty() { "-".to_owned() } else { shares },
         if workspace.expired { "-".to_owned() } else { workspace.path.clone() },
     ];

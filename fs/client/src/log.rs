@@ -358,7 +358,8 @@ impl Shards {
     async fn report_open(&self, ino: InodeId) {
         if self.delegations().is_open(ino) {
             self.opens.tell(ino);
-            let op = ReadOp::Open { ino, read: false, write: false, turn: self.leases.next_attempt() };
+            let write = self.opens.lock().is_written(ino);
+            let op = ReadOp::Open { ino, read: false, write, turn: self.leases.next_attempt() };
             let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
             if let Err(error) = self.call(ino.shard(), call).await {
                 // A new leader learns of it from the registration.

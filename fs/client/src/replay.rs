@@ -26,6 +26,8 @@ const UNKNOWN_MS: i64 = -(1 << 50);
 struct Contact {
     expiry: u64,
     registered_at: u64,
+    /// The last registration that came after the leases had expired.
+    returned_at: Option<u64>,
     /// The files whose locks were lost while the log waits for its replay.
     lost_locks: HashSet<InodeId>,
 }
@@ -64,9 +66,20 @@ impl Leases {
     pub fn note_registration(&self, shard: ShardId) -> i64 {
         self.contacts.with(shard, |contact| {
             contact.registered_at = self.now();
+            if (1..contact.registered_at).contains(&contact.expiry) {
+                contact.returned_at = Some(contact.registered_at);
+            }
             // Leases end before their time only if this node's clock has stood still, as in a paused virtual machine.
             if contact.expiry > contact.registered_at { UNKNOWN_MS } else { millis(contact.expiry) - MARGIN_MS }
         })
+    }
+
+    /// Whether pages that the kernel wrote back `at` that time may hold stores from before an outage. The kernel has a lease
+    /// period after the return to write those back.
+    pub fn may_predate_outage(&self, shard: ShardId, at: u64) -> bool {
+        self.contacts
+            .with(shard, |it| it.returned_at)
+            .is_some_and(|returned| at < returned + limits::LEASE_MS * 1_000_000)
     }
 }
 

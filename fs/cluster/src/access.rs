@@ -170,10 +170,18 @@ impl Cluster {
             let mode = source.map(|source| self.access.dedup(source)).unwrap_or_default();
             self.access.set_dedup(fs, mode, stores);
             let source = source.map(|source| self.access.exports_of(source));
+            // The source's own rules may narrow those of its group.
+            let has_group_rules = |it: &&Exports| {
+                it.ownership
+                    .group
+                    .and_then(|id| self.access.groups.get(&id))
+                    .is_some_and(|group| !group.rules.is_empty())
+            };
+            let rules = source.as_ref().filter(has_group_rules).map(|it| it.rules.clone()).unwrap_or_default();
             let (mut read_set, ownership, keys) =
                 source.map(|it| (it.read_set, it.ownership, it.keys)).unwrap_or_default();
             read_set.insert(0, fs.0);
-            self.access.put_exports(Exports { fs, read_set, rules: Vec::new(), ownership, keys }, stores);
+            self.access.put_exports(Exports { fs, read_set, rules, ownership, keys }, stores);
         }
     }
 

@@ -147,6 +147,11 @@ impl Cluster {
         &self.map
     }
 
+    /// Returns the names of the mounts that are paused or cut off.
+    pub fn absent_mounts(&self, now_ms: u64) -> impl Iterator<Item = &str> {
+        self.sessions.absent(now_ms)
+    }
+
     /// Returns the earliest time at which a host or session times out, for scheduling [`Self::tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {

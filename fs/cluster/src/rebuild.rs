@@ -19,6 +19,10 @@ use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, SlotMove};
 
 /// The counter of a host for the stripes of its shards that lack more chunks than they have parity.
 pub const LOST_STRIPES: &str = "lost_stripes";
+/// The counter of a host for the drives that it has not yet checked for missing chunks since its start.
+pub const UNCHECKED_DRIVES: &str = "unchecked_drives";
+/// The counter of a host for the other hosts that are up, and that it cannot reach.
+pub const UNREACHED_HOSTS: &str = "unreached_hosts";
 /// Window for the reported rebuild rate, in milliseconds.
 const RATE_OVER_MS: u64 = 15_000;
 /// A moving slot is redirected after this many milliseconds without progress, if its target is full or unhealthy.

@@ -18,7 +18,7 @@ use crate::records::{Table, parse_number};
 pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 
 /// A kept session ends after this many milliseconds without renewal.
-const DORMANT_TIMEOUT_MS: u64 = 2 * 3_600_000;
+pub const DORMANT_TIMEOUT_MS: u64 = 2 * 3_600_000;
 
 /// Prefix of a record for each kept session, by id: one byte, which is 1 while it is dormant, and its grant of space
 /// in 8 bytes. Written from level 4 on.
@@ -257,6 +257,15 @@ impl Sessions {
         self.active()
             .map(|(id, s)| (*id, s.stored.client.clone(), s.stored.fs.clone(), now_ms.saturating_sub(s.renewed_ms)))
             .collect()
+    }
+
+    /// The clients of the mounts that have missed a renewal, and may still return.
+    pub fn absent(&self, now_ms: u64) -> impl Iterator<Item = &str> {
+        let kept = self.live.values().filter(|live| live.persistence != Persistence::Plain);
+        let is_late = move |live: &&Live| {
+            live.persistence == Persistence::Dormant || now_ms > live.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
+        };
+        kept.filter(is_late).map(|live| live.stored.client.as_str())
     }
 
     pub fn note_protocol(&mut self, id: SessionId, version: u16) {

@@ -11,7 +11,7 @@ use forebay_client::{ClientError, Filesystem, Loss};
 use forebay_fuse::Errno;
 use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::meta::XattrWhen;
-use forebay_wire::xattr::INCOMPLETE;
+use forebay_wire::xattr::{CUT, INCOMPLETE};
 use tokio::sync::{mpsc, watch};
 
 /// How long a failed call waits to learn its job. The process may hold a lock that the lookup needs.
@@ -57,10 +57,25 @@ impl JobErrors {
         let _ = self.unassigned.subscribe().wait_for(|count| *count == 0).await;
     }
 
-    /// Tells a process's job of a write that has found no space.
-    pub async fn note_failed_write(&self, caller: (u32, u32), errno: Errno) {
-        if matches!(errno, Errno::EDQUOT | Errno::ENOSPC) {
-            self.note_failed_call(caller, errno.desc().to_lowercase()).await;
+    /// Tells a process's job of a write up to `end` that has found no space, and marks its file as cut.
+    pub async fn note_failed_write(
+        &self,
+        fs: &Filesystem,
+        caller: (u32, u32),
+        (ino, end): (InodeId, u64),
+        errno: Errno,
+    ) {
+        if !matches!(errno, Errno::EDQUOT | Errno::ENOSPC) || !self.attached().keys().any(|(_, user)| *user == caller.1)
+        {
+            return;
+        }
+        self.note_failed_call(caller, errno.desc().to_lowercase()).await;
+        let mark = async {
+            let value = format!("{end} {}", fs.getattr(ino).await?.truncations);
+            fs.setxattr(&Cred::ROOT, ino, CUT.as_bytes(), value.as_bytes(), XattrWhen::Always).await
+        };
+        if let Err(error) = mark.await {
+            tracing::info!(%ino, %error, "cannot mark a file as cut");
         }
     }
 

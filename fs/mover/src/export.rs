@@ -7,20 +7,21 @@
 mod commit;
 mod outline;
 mod overwrite;
-mod source;
+pub(crate) mod source;
+mod unfinished;
 pub(crate) mod upload;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use forebay_object::{ObjectMeta, PutMode, Tier};
 use forebay_tier::export::{Digest, Keys, READ_BACK_MAX_BYTES, set_aside};
 use forebay_tier::import::Selection;
-use forebay_tier::manifest::{Attributes, Author, Manifest, SymlinkEntry};
+use forebay_tier::manifest::{Attributes, Author, FileEntry, Manifest, SymlinkEntry};
 use forebay_tier::name;
 use forebay_types::{Attr, ByteRange, Cred, FileKind, InodeId, TierId};
-use forebay_wire::tier::{Conflict, Delivery, LeftOut, LeftOutReason, TierError, TierUser};
+use forebay_wire::tier::{Conflict, Delivery, LeftOutReason, TierError, TierUser};
 
 use self::commit::Destination;
 use self::outline::{Node, NodeKind, Outline};
@@ -46,6 +47,16 @@ pub(crate) struct ExportTarget {
     pub id: String,
     /// Empty if the export has no alternative names to fall back on.
     pub tag: String,
+    pub series: Series,
+}
+
+/// How an export is related to others of the same files.
+pub(crate) enum Series {
+    Single,
+    /// Later ones replace it.
+    Copy,
+    /// It follows a checkpoint's generation with this prefix and these files, which the store can copy.
+    Generation(String, HashMap<String, FileEntry>),
 }
 
 impl ExportTarget {
@@ -88,21 +99,32 @@ pub(crate) async fn run(work: &Work, root: InodeId, to: ExportTarget) -> Result<
 }
 
 /// Exports an output of a job, or a path that an administrator has named.
-pub(crate) async fn deliver(work: &Work, delivery: Delivery) -> Result<(), TierError> {
+pub(crate) async fn deliver(work: &Work, delivery: Delivery, is_copy: bool) -> Result<(), TierError> {
+    let path = delivery.path.clone();
+    let (source, to) = open(work, delivery, if is_copy { Series::Copy } else { Series::Single }).await?;
+    export(work, &source, &path, &to).await
+}
+
+/// Finds a delivery's source.
+pub(crate) async fn open(
+    work: &Work,
+    delivery: Delivery,
+    series: Series,
+) -> Result<(Source<'_>, ExportTarget), TierError> {
     let selection = Selection::parse(&delivery.include, &delivery.exclude)?;
     let Delivery { view, view_path, path, tier, prefix, as_user, conflict, manifest, marker, label, id, tag, .. } =
         delivery;
     let cred = cred_of(Some(&as_user));
-    let to = ExportTarget { tier, prefix, as_user: Some(as_user), conflict, manifest, marker, label, id, tag };
+    let to = ExportTarget { tier, prefix, as_user: Some(as_user), conflict, manifest, marker, label, id, tag, series };
     let source = match view_path.is_empty() {
         true => Source::at(work, cred, view).await?.of_data(&path)?,
         false => Source::in_view(work, cred, View { ino: view, path: view_path }, &path).await?,
     };
-    export(work, &source.selecting(selection), &path, &to).await
+    Ok((source.selecting(selection), to))
 }
 
 /// `path` names the source in messages. Its last component is what a single file is called in a destination directory.
-async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget) -> Result<(), TierError> {
+pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget) -> Result<(), TierError> {
     let tier = work.retry(|| work.tier(to.tier)).await?.as_user(to.as_user.as_ref());
     work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
@@ -124,6 +146,7 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
     if let Some(earlier) = &earlier {
         export.prepare_update(source, earlier, &session).await?;
     }
+    let before = Box::pin(export.announce(source, &destination, earlier.is_some())).await?;
     if !work.task.has_failures() {
         let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites };
         let walk = |queue: Queue<UploadFile>| async move {
@@ -139,7 +162,7 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
     let mut manifest = Manifest { id: to.id.clone(), files, ..Manifest::new(&to.label) };
     let mut outline = std::mem::take(&mut *lock(&export.outline));
     outline.describe(&mut manifest);
-    let has_excluded = LeftOut::count_of(&outline.left_out, LeftOutReason::Excluded) > 0;
+    let has_excluded = outline.has_excluded_results;
     if has_excluded && manifest.files.is_empty() {
         // A mistyped pattern must not count as a delivery, after which the scratch would be removed.
         return Err(TierError::NoOutput { path: format!("a file of {path} that the patterns select") });
@@ -152,13 +175,14 @@ async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget)
     work.task.set_left_out(outline.left_out);
     // Not retried here: if the tier was unmounted meanwhile, the files must be copied again.
     identity::need_mounted(&work.stores, to.tier).await?;
+    unfinished::carry_over(&mut manifest, before, source.kind());
     destination.commit(manifest, 0o600 | export.readers.load(Ordering::Relaxed)).await?;
     session.close().await;
     Ok(())
 }
 
 /// BLAKE3 of an object, in hexadecimal.
-async fn digest_of(tier: &Tier, object: &ObjectMeta) -> Result<String, TierError> {
+pub(crate) async fn digest_of(tier: &Tier, object: &ObjectMeta) -> Result<String, TierError> {
     let mut digest = Digest::default();
     let mut at = 0;
     while at < object.size_bytes {
@@ -197,7 +221,10 @@ impl Export<'_> {
                 queue.push(self.upload_of(attr, mode, parents, self.keys.file(&placed), shown)).await;
                 return Ok(());
             }
-            Item::Link { attr, parents, target, resolves_to } => {
+            Item::Link { attr, parents, target, resolves_to, will_dangle } => {
+                if will_dangle {
+                    lock(&self.outline).leave_out(LeftOutReason::LinkTarget, &shown);
+                }
                 let resolves_to = resolves_to.map(|path| self.to.place(&path));
                 (attr, parents, NodeKind::Link(SymlinkEntry { path: shown.clone(), target, resolves_to }))
             }
@@ -209,7 +236,10 @@ impl Export<'_> {
                 return Ok(());
             }
             Item::Excluded => {
-                lock(&self.outline).leave_out(LeftOutReason::Excluded, &path);
+                let mut outline = lock(&self.outline);
+                outline.leave_out(LeftOutReason::Excluded, &path);
+                // `tmpdir=yes` creates and excludes this directory, whatever the job writes.
+                outline.has_excluded_results |= path != "tmp/";
                 return Ok(());
             }
         };
@@ -227,7 +257,25 @@ impl Export<'_> {
         self.readers.fetch_and(if other_group { 0 } else { readers }, Ordering::Relaxed);
         let is_unchanged = lock(&self.unchanged).remove(&key);
         let is_outdated = lock(&self.outdated).remove(&key);
-        UploadFile { size_bytes: attr.size, attr, key, shown, mode, directories, group, is_unchanged, is_outdated }
+        let same_as = match &self.to.series {
+            Series::Generation(prefix, files) => files
+                .get(&shown)
+                .filter(|old| (old.size, old.mtime, old.mode) == (attr.size, attr.mtime, attr.mode))
+                .map(|old| FileEntry { path: format!("{prefix}{shown}"), ..old.clone() }),
+            _ => None,
+        };
+        UploadFile {
+            size_bytes: attr.size,
+            attr,
+            key,
+            shown,
+            mode,
+            directories,
+            group,
+            is_unchanged,
+            is_outdated,
+            same_as,
+        }
     }
 }
 

@@ -63,7 +63,7 @@ async fn refusal(stores: &Stores, tier: &TierEntry, cause: &str, flags: &str) ->
 }
 
 /// Returns whether `store` has the tier's identity. Fails if it should have it and does not.
-pub(crate) async fn check(stores: &Arc<Stores>, id: TierId, store: &Tier) -> Result<bool, TierError> {
+pub async fn check(stores: &Arc<Stores>, id: TierId, store: &Tier) -> Result<bool, TierError> {
     let (tier, directory) = stores.place_of(id).await?;
     let key = key::identity(&directory, id);
     if has(store, &key).await? {
@@ -77,6 +77,39 @@ pub(crate) async fn check(stores: &Arc<Stores>, id: TierId, store: &Tier) -> Res
         return Ok(true);
     }
     Err(refusal(stores, &tier, &format!("the tier's identity, {key}, is missing"), "").await?)
+}
+
+fn text(tier: &TierEntry) -> Bytes {
+    format!("Forebay writes to tier '{}' only while this object exists.\n", tier.name).into()
+}
+
+/// [`check`] that also fails if the tier refuses writes now. Only a tier that was writable has an identity.
+pub(crate) async fn need_writable(stores: &Arc<Stores>, id: TierId, store: &Tier) -> Result<(), TierError> {
+    let (tier, directory) = stores.place_of(id).await?;
+    if !check(stores, id, store).await? {
+        return need_source(stores, &tier, store).await;
+    }
+    store.need_writable(&key::identity(&directory, id), text(&tier)).await
+}
+
+/// Fails if the tier lacks the upload that its filesystem was downloaded from and still needs.
+async fn need_source(stores: &Arc<Stores>, tier: &TierEntry, store: &Tier) -> Result<(), TierError> {
+    if tier.name != forebay_cluster::DOWNLOAD_TIER {
+        return Ok(());
+    }
+    let work = work_on(stores, tier);
+    let Some((upload, true)) = download::source_of(&work.filesystem().await?, store).await? else { return Ok(()) };
+    if has(store, &upload.locator().manifest_key()).await? {
+        return Ok(());
+    }
+    let is_needed = |fs: Filesystem| async move {
+        let mut found = false;
+        fs.checker().cold_files(|file| found |= file.tier == tier.id).await.map(|()| found)
+    };
+    if !work.on_fs("", is_needed).await? {
+        return Ok(());
+    }
+    Err(TierError::Missing { url: upload.locator().to_string() })
 }
 
 /// Whether the hosts could list the tier when it got its settings. Other tiers are meant to grant only some prefixes.
@@ -143,7 +176,7 @@ pub(crate) async fn write(stores: &Arc<Stores>, id: TierId, step: IdentityStep) 
         if step == IdentityStep::Write && lacks_its_data(&work, id, &store).await? {
             return Err(refusal(stores, &tier, "the tier's evicted data is not there", " --force").await?);
         }
-        let text = Bytes::from(format!("Forebay writes to tier '{}' only while this object exists.\n", tier.name));
+        let text = text(&tier);
         let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
         let size = Some(text.len() as u64);
         store.put_with_modes(&key, stream::iter([Ok(text)]), size, PutMode::Overwrite, None, private).await?;

@@ -5,9 +5,13 @@
 //! an error, because a dataset must not mix versions.
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use forebay_client::Filesystem;
+use forebay_object::Tier;
 use forebay_tier::exports::Directory;
 use forebay_tier::import::{Existing, directory_mode, existing, extents, file_mode, restored_directory_mode};
 use forebay_tier::name;
@@ -68,11 +72,16 @@ pub(crate) async fn run(work: &Work, staging: Staging) -> Result<(), TierError> 
     let (how, filter) = (Import { tier, into, uid, gid, mode, sealed }, &Filter { include, exclude, links });
     let (user, prefix) = (as_user.as_ref(), prefix.as_str());
     let tier = &work.retry(|| work.tier(tier)).await?.as_user(user);
+    if user.is_none() && uid == 0 {
+        keep_private(work, tier, prefix, into).await?;
+    }
     let scanned = &Mutex::new(Contents::default());
     let attempt = || {
         work.task.change(Account::start_over);
         let list = move |queue: spread::Queue<ImportEntry>| async move {
-            let request = Request { tier, user, filter, queue: Some(&queue), needs_data: true, step: &|| Ok(()) };
+            let level = work.stores.cluster().level();
+            let request =
+                Request { tier, user, filter, level, queue: Some(&queue), needs_data: true, step: &|| Ok(()) };
             let contents = scan::run(request, prefix).await?;
             *lock(scanned) = contents;
             Ok(())
@@ -90,6 +99,34 @@ pub(crate) async fn run(work: &Work, staging: Staging) -> Result<(), TierError> 
     let described: Vec<_> = directories.iter().filter(|(_, found)| found.mode.is_some()).collect();
     target.each(&described, &|(path, found)| target.restore(path, found).boxed()).await;
     Ok(())
+}
+
+/// Closes the target of an administrator's import to other users, if a directory that leads to the source is closed.
+async fn keep_private(work: &Work, tier: &Tier, prefix: &str, into: InodeId) -> Result<(), TierError> {
+    let Some(root) = tier.url("").strip_prefix("file://").map(PathBuf::from) else { return Ok(()) };
+    let paths: Vec<PathBuf> = name::with_parents(name::trim(prefix)).map(|path| root.join(path)).collect();
+    let is_closed = |path: &PathBuf| path.metadata().is_ok_and(|found| found.is_dir() && found.mode() & 0o001 == 0);
+    if !tokio::task::spawn_blocking(move || paths.iter().any(is_closed)).await.unwrap_or(true) {
+        return Ok(());
+    }
+    let close = |fs: Filesystem| {
+        async move {
+            let (entries, _) = fs.readdir(&Cred::ROOT, into, 0, 3, false).await?;
+            let mode = fs.getattr(into).await?.mode;
+            let is_new = into != InodeId::ROOT && entries.iter().all(|entry| matches!(&entry.name[..], b"." | b".."));
+            if is_new && mode & 0o007 != 0 {
+                fs.set(&Cred::ROOT, into, SetAttr { mode: Some(mode & !0o077), ..SetAttr::default() }).await?;
+            }
+            Ok(is_new || mode & 0o007 == 0)
+        }
+        .boxed()
+    };
+    if work.retry_on_fs("", close).await? {
+        return Ok(());
+    }
+    let reason =
+        format!("{} is closed to other users, but the target is open: import into a new directory", tier.url(prefix));
+    Err(TierError::Invalid { reason })
 }
 
 /// Creates one file, and counts it in the task.

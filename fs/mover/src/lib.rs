@@ -20,6 +20,7 @@
 //! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
 #![forbid(unsafe_code)]
 
+mod checkpoint;
 mod cold_check;
 mod creates;
 mod download;
@@ -54,7 +55,9 @@ use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
 use forebay_types::{FsId, TaskId, TierId, Uuid};
-use forebay_wire::tier::{Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use forebay_wire::tier::{
+    JobTask, Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest,
+};
 use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 
@@ -64,7 +67,7 @@ use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub use self::stores::Stores;
 use self::task::{Task, Work};
-pub use identity::LISTABLE_PREFIX;
+pub use identity::{LISTABLE_PREFIX, check as check_tier_identity};
 
 /// Maximum numbers of running tasks and of remembered finished tasks per host.
 const LIMITS: TableLimits = TableLimits { running: 1024, ended: 4096 };
@@ -153,6 +156,11 @@ impl Mover {
                 TierRequest::Survey { tier, prefix, as_user, write, include, exclude, links } => {
                     let survey = Some(scan::Filter { include, exclude, links: Some(links) });
                     return self.probe(Source { survey, ..Source::plain(tier, prefix, Some(as_user), write) }).await;
+                }
+                TierRequest::Generations { tier, prefix, as_user } => {
+                    return self
+                        .probe(Source { generations: true, ..Source::plain(tier, prefix, Some(as_user), false) })
+                        .await;
                 }
                 TierRequest::LeftOut { task } => {
                     return self.task(task).map_or_else(TierReply::Error, |task| TierReply::LeftOut(task.left_out()));
@@ -276,6 +284,7 @@ pub fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::ReleaseTier { fs, .. }
         | TaskSpec::Remove { fs, .. } => *fs,
         TaskSpec::Stage(staging) => staging.fs,
+        TaskSpec::Job(task) => task.place().0,
         TaskSpec::Deliver(delivery) => delivery.fs,
     }
 }
@@ -304,10 +313,26 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
         TaskSpec::Collect { dry_run, legacy, .. } => evict::collect(work, dry_run, legacy).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
             let (id, tag) = (String::new(), String::new());
-            let to = export::ExportTarget { tier, prefix, as_user, conflict, manifest, marker, label, id, tag };
+            let to = export::ExportTarget {
+                tier,
+                prefix,
+                as_user,
+                conflict,
+                manifest,
+                marker,
+                label,
+                id,
+                tag,
+                series: export::Series::Single,
+            };
             export::run(work, root, to).await
         }
-        TaskSpec::Deliver(delivery) => export::deliver(work, *delivery).await,
+        TaskSpec::Deliver(delivery) => export::deliver(work, *delivery, false).await,
+        TaskSpec::Job(task) => match *task {
+            JobTask::Copy(delivery) => export::deliver(work, delivery, true).await,
+            JobTask::Save { delivery, keep } => Box::pin(checkpoint::save(work, delivery, keep)).await,
+            JobTask::Verify(staging) => Box::pin(checkpoint::verify(work, staging)).await,
+        },
         TaskSpec::Remove { parent, name, .. } => remove::run(work, parent, &name).await,
         TaskSpec::Upload { snapshot, tier, .. } => upload::run(work, snapshot, tier).await,
         TaskSpec::Download { tier, manifest, .. } => download::run(work, tier, &manifest).await,

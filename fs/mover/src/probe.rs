@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use super::lock;
 use super::scan::{self, Contents, Filter, Request};
 use super::stores::Stores;
+use crate::{checkpoint, identity};
 
 /// Maximum time to reply. Callers time out after 5 s.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,12 +39,14 @@ pub(crate) struct Source {
     pub write: bool,
     /// For a survey: the patterns to apply.
     pub survey: Option<Filter>,
+    /// Whether the generations of a checkpoint are listed.
+    pub generations: bool,
 }
 
 impl Source {
     /// A location that is probed without patterns.
     pub fn plain(tier: TierId, prefix: String, user: Option<TierUser>, write: bool) -> Self {
-        Self { tier, prefix, user, write, survey: None }
+        Self { tier, prefix, user, write, survey: None, generations: false }
     }
 }
 
@@ -150,8 +153,8 @@ impl Probes {
 }
 
 /// Checks access to the source and lists it, or checks access to the destination.
-async fn see(stores: &Stores, look: &ProbeListing) -> Result<TierReply, TierError> {
-    let Source { tier, prefix, user, write, survey } = &look.source;
+async fn see(stores: &Arc<Stores>, look: &ProbeListing) -> Result<TierReply, TierError> {
+    let Source { tier, prefix, user, write, survey, generations } = &look.source;
     let (tier, filter) = (stores.tier(*tier).await?.as_user(user.as_ref()), survey.clone().unwrap_or_default());
     let reply = if survey.is_some() { Contents::surveyed } else { Contents::probed };
     if *write {
@@ -180,7 +183,12 @@ async fn see(stores: &Stores, look: &ProbeListing) -> Result<TierReply, TierErro
         Ok(())
     };
     let (user, needs_data) = (user.as_ref(), survey.is_some());
-    let request = Request { tier: &tier, user, filter: &filter, queue: None, needs_data, step: &step };
+    if *generations {
+        identity::need_mounted(stores, look.source.tier).await?;
+        return checkpoint::list(&tier, prefix, user, &step).await.map(TierReply::Generations);
+    }
+    let level = stores.cluster().level();
+    let request = Request { tier: &tier, level, user, filter: &filter, queue: None, needs_data, step: &step };
     scan::run(request, prefix).await.map(reply)
 }
 

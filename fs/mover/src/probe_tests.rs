@@ -12,7 +12,7 @@ fn stores() -> Arc<Stores> {
 }
 
 fn source(prefix: &str) -> Source {
-    Source { tier: TierId(1), prefix: prefix.into(), user: None, write: false, survey: None }
+    Source { tier: TierId(1), prefix: prefix.into(), user: None, write: false, survey: None, generations: false }
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use forebay_tier::clash::Clashes;
 use forebay_tier::exports::{Directory, Exports, Link, is_manifest_name};
 use forebay_tier::import::Selection;
 use forebay_tier::{metadata, name};
+use forebay_wire::level::Level;
 use forebay_wire::tier::{LeftOutReason, LinkScope, TierError, TierUser};
 use futures::stream::{self, BoxStream, StreamExt};
 
@@ -47,6 +48,8 @@ pub(crate) struct Request<'a> {
     pub queue: Option<&'a Queue<SourceFile>>,
     /// Whether an archived object is an error.
     pub needs_data: bool,
+    /// The cluster's level, which says what callers can decode.
+    pub level: Level,
     /// Called for each entry that is examined. The scan ends if it fails.
     pub step: &'a (dyn Fn() -> Result<(), TierError> + Sync),
 }
@@ -271,6 +274,9 @@ impl Scan<'_> {
         let usable = name::components(&path, &self.request.tier.url(&object.key)).and_then(|_| self.check(&object));
         if let Err(error) = usable {
             return self.contents.refuse(&path, error);
+        }
+        if self.request.level >= Level::FOUR && self.exports.is_earlier(&object.key) {
+            self.contents.leave_out(LeftOutReason::Earlier, &path);
         }
         self.release(&path).await;
         let file = self.source_file(object, path.clone());

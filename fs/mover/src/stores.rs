@@ -41,6 +41,8 @@ pub struct Stores {
     pub(crate) writes: Semaphore,
     /// For each filesystem, what its policy has evicted here and snapshots still hold.
     pub(crate) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
+    /// The last evicted object that has failed its checksums.
+    pub(crate) damage: std::sync::Mutex<Option<String>>,
     started: Instant,
 }
 
@@ -57,6 +59,7 @@ impl Stores {
             up: Limiter::new(UP_BYTES),
             writes: Semaphore::new(WRITES),
             retained: std::sync::Mutex::default(),
+            damage: std::sync::Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -103,8 +106,10 @@ impl Stores {
 
     /// Returns an attached tier, and the directory of its filesystem's objects there.
     pub(crate) async fn place_of(&self, id: TierId) -> Result<(TierEntry, String), TierError> {
-        // This fetches the map if the tier is newer.
-        self.tier(id).await?;
+        if self.map().await?.tiers.iter().all(|tier| tier.id != site_tier(id)) {
+            // This fetches a newer map.
+            self.tier(id).await?;
+        }
         let map = self.map().await?;
         let entry = map.tiers.iter().find(|tier| tier.id == site_tier(id)).ok_or(TierError::NoTier { tier: id })?;
         Ok((entry.clone(), key::directory(map.cluster, entry.fs)))

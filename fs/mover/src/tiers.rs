@@ -169,12 +169,7 @@ impl Mover {
                     return Err(TierError::Rejected { url, reason });
                 }
                 let store = Tier::open_with(&url, &settings, None)?;
-                // Only a tier that was writable has an identity.
-                if identity::check(&self.stores, id, &store).await?
-                    && let Some(directory) = store.directory()
-                {
-                    directory.need_writable().await?;
-                }
+                identity::need_writable(&self.stores, id, &store).await?;
                 Ok(report)
             }
             StoreRequest::Reload { tier } => {
@@ -182,6 +177,11 @@ impl Mover {
                 tiers.get(tier).await.map(|_| StoreReport::default())
             }
         }
+    }
+
+    /// Returns the damage to evicted data that a read has met since the last call.
+    pub fn take_damage(&self) -> Option<String> {
+        lock(&self.stores.damage).take()
     }
 
     /// Starts the background work on tiers. The host records its multipart uploads in the directory `uploads`.

@@ -80,7 +80,7 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
             work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
             return repository.remove(&locator.marker_key()).await;
         }
-        Stored::Nothing => (None, BTreeSet::new()),
+        Stored::Nothing => (None, repair::known_damage(work, &repository).boxed().await?),
         Stored::Damaged { layers, packs } => (Some(layers), packs),
     };
     let mode = if base.is_some() { PutMode::Overwrite } else { PutMode::Create };

@@ -196,6 +196,10 @@ impl FileTier {
                 "its filesystem has become read-only"
             } else if found.blocks() > 0 && found.blocks_available() == 0 {
                 "its filesystem is full"
+            } else if found.files() > 0 && found.files_available() == 0 {
+                "its filesystem has no free inodes"
+            } else if nix::unistd::access(&tier.root, nix::unistd::AccessFlags::W_OK) == Err(nix::errno::Errno::EPERM) {
+                "its directory is immutable"
             } else {
                 return Ok(());
             };

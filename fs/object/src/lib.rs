@@ -331,6 +331,24 @@ impl Tier {
         }
     }
 
+    /// Has the store copy one version of an object to `key`, without sending its data. `modes` are for a directory tier.
+    pub async fn copy(&self, (from, etag): (&str, &str), key: &str, modes: Modes) -> Result<ObjectMeta, TierError> {
+        self.get_range(from, etag, ByteRange::new(0, 1)).await?;
+        match &self.store {
+            Store::File(tier) => tier.clone().copy(from, key, modes).await,
+            Store::Remote(tier) => tier.copy(from, key).await,
+        }
+    }
+
+    /// Fails if the tier is read-only or full, and changes nothing. The object `key` must exist and hold `data`.
+    pub async fn need_writable(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        match (&self.store, self.directory()) {
+            (Store::Remote(tier), _) => tier.need_writable(key, data).await,
+            (_, Some(directory)) => directory.need_writable().await,
+            (_, None) => Ok(()),
+        }
+    }
+
     /// Deletes objects. Missing ones are ignored.
     pub async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
         match &self.store {

@@ -179,6 +179,13 @@ impl RemoteTier {
         if data.len() as u64 == range.len { Ok((data, object)) } else { Err(beyond_end()) }
     }
 
+    pub(crate) async fn copy(&self, from: &str, key: &str) -> Result<ObjectMeta, TierError> {
+        let (from, to) = (&self.path(from)?, &self.path(key)?);
+        let copied = self.request(Retry::Brief, |backend| async move { Ok(backend.api.copy(from, to).await?) });
+        copied.await.map_err(|fault| self.explain(key, fault))?;
+        self.head(key).await
+    }
+
     pub(crate) async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
         let deletions = stream::iter(keys).map(|key| async move { self.delete_one(&key).await }.boxed());
         deletions.buffer_unordered(CONCURRENT_DELETES).boxed().try_collect().await

@@ -94,6 +94,10 @@ impl Catalog {
         let remedy = "an administrator can create one with 'forebay s3 key create'";
         match found {
             Some(key) if key.expires_s.is_none_or(|end| wall_clock().secs < end) => Ok(key),
+            Some(key) if key.is_suspended() => Err(refusal!(
+                InvalidAccessKeyId,
+                "a recovery has suspended this access key: an administrator can run 'forebay s3 key reinstate'"
+            )),
             Some(_) => Err(refusal!(InvalidAccessKeyId, "this access key has expired: {remedy}")),
             None => Err(refusal!(InvalidAccessKeyId, "there is no such access key: {remedy}")),
         }

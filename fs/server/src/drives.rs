@@ -6,6 +6,7 @@
 
 pub(crate) mod damage;
 pub(crate) mod found;
+mod header;
 pub(crate) mod new_drive;
 pub(crate) mod reconcile;
 mod replacement;
@@ -51,6 +52,7 @@ struct Slot {
     state: State,
     gate: Gate,
     latest: LastStats,
+    header: Arc<header::HeaderCheck>,
 }
 
 /// The statistics that a drive reported last.
@@ -94,8 +96,8 @@ pub(crate) struct Drives {
     pub damage: Damage,
     /// Set when a drive turns out on opening to have lost durable data.
     has_lost: AtomicBool,
-    /// The drives that belonged to the cluster already when they were opened.
-    reopened: Mutex<Vec<DriveId>>,
+    /// The drives that were in use before they were opened, until the host has looked for all their chunks.
+    unchecked: Mutex<Vec<DriveId>>,
     /// `None` if the kernel refuses io_uring.
     rings: Option<ReadRings>,
     inline_reads: AtomicU64,
@@ -105,9 +107,9 @@ impl Drives {
     /// `store` is the host's store. The drives use one key prefix of it.
     pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>) -> Self {
         let index = Arc::new(Prefixed::new(store, Key::from_slice(INDEX_PREFIX)));
-        let (slots, damage, has_lost, reopened, inline_reads) = Default::default();
+        let (slots, damage, has_lost, unchecked, inline_reads) = Default::default();
         let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
-        Self { slots, receipt_key, map, index, damage, has_lost, reopened, rings: rings.ok(), inline_reads }
+        Self { slots, receipt_key, map, index, damage, has_lost, unchecked, rings: rings.ok(), inline_reads }
     }
 
     /// The number of reads that did not need a drive's thread.
@@ -120,8 +122,12 @@ impl Drives {
         self.has_lost.swap(false, Ordering::SeqCst)
     }
 
-    pub fn reopened(&self) -> Vec<DriveId> {
-        self.reopened.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn unchecked(&self) -> Vec<DriveId> {
+        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn mark_checked(&self, drive: DriveId) {
+        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != drive);
     }
 
     fn all(&self) -> BTreeMap<DriveId, Arc<Slot>> {
@@ -187,7 +193,7 @@ impl Drives {
     pub fn open(&self, entry: &DriveEntry, path: &Path, cluster: Uuid) -> Result<(), OpenError> {
         let id = entry.id;
         if drive::inspect(path).is_ok_and(|found| found.cluster == cluster) {
-            self.reopened.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+            self.unchecked.lock().unwrap_or_else(PoisonError::into_inner).push(id);
         }
         let state = match open(entry, path, cluster, self.index.clone()) {
             Ok((working, has_lost)) => {
@@ -200,7 +206,8 @@ impl Drives {
                 State::Broken { capacity_bytes: entry.capacity_bytes, reason: error.to_string() }
             }
         };
-        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default() });
+        let header = Arc::new(header::HeaderCheck::of(&state));
+        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default(), header });
         self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
         Ok(())
     }
@@ -211,7 +218,8 @@ impl Drives {
         tracing::error!(drive = %id, %uuid, "a drive assigned to this host is not configured on it");
         let reason = format!("no --drive option of this forebayd matches drive {uuid}");
         let state = State::Broken { capacity_bytes: entry.capacity_bytes, reason };
-        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default() });
+        let header = Arc::new(header::HeaderCheck::of(&state));
+        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default(), header });
         self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
     }
 
@@ -241,7 +249,10 @@ impl Drives {
     fn working(&self, drive: DriveId) -> Result<Drive, ChunkError> {
         let slot = self.slot(drive).ok_or(ChunkError::NoDrive { drive })?;
         match &slot.state {
-            State::Working(working) => Ok(working.clone()),
+            State::Working(working) => match slot.header.failure() {
+                None => Ok(working.clone()),
+                Some(reason) => Err(ChunkError::Failed { drive, reason }),
+            },
             State::Broken { reason, .. } => Err(ChunkError::Failed { drive, reason: reason.clone() }),
         }
     }
@@ -267,12 +278,9 @@ impl Drives {
     /// Whether the drive's last reported free space covers `bytes` in addition to the reserve for rebuilds.
     fn has_room(&self, drive: DriveId, bytes: usize) -> bool {
         let settings = self.map.get().settings;
-        if settings.spare_percent == 0 {
-            return true;
-        }
         let Some(slot) = self.slot(drive) else { return true };
         let mut latest = slot.latest.lock();
-        let Some(stats) = latest.as_mut() else { return true };
+        let Some(stats) = latest.as_mut().filter(|it| settings.spare_bytes(it.capacity_bytes) > 0) else { return true };
         let left = stats.free_bytes.saturating_sub(bytes as u64);
         let has_room = left >= settings.spare_bytes(stats.capacity_bytes);
         if has_room {
@@ -404,7 +412,14 @@ impl Drives {
     /// Space and health of every drive.
     pub async fn stats(&self) -> Vec<DriveStats> {
         let all = self.all();
-        futures::future::join_all(all.iter().map(|(&id, slot)| slot.latest.or(stats(id, &slot.state)))).await
+        let mut found =
+            futures::future::join_all(all.iter().map(|(&id, slot)| slot.latest.or(stats(id, &slot.state)))).await;
+        for (stats, slot) in found.iter_mut().zip(all.values()) {
+            if let Some(failure) = slot.header.failure() {
+                stats.failure = failure;
+            }
+        }
+        found
     }
 
     /// Closes every drive cleanly.

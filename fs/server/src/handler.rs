@@ -117,7 +117,13 @@ impl Inner {
         match request {
             ClusterRequest::Identify => ClusterReply::Identity(self.identity()),
             ClusterRequest::HostStats => ClusterReply::HostStats(self.stats().await),
-            ClusterRequest::KeyStatus => ClusterReply::KeyStatus(self.config.key.status()),
+            ClusterRequest::KeyStatus => {
+                let mut status = self.config.key.status();
+                if let Some(member) = self.member() {
+                    member.group.add_absent_mounts(&mut status).await;
+                }
+                ClusterReply::KeyStatus(status)
+            }
             ClusterRequest::PrepareDrive { host, path, size_bytes } => {
                 match self.prepare_drive(host, DriveSpec { path: path.into(), size_bytes }).await {
                     Ok(drive) => ClusterReply::Drive { uuid: drive.uuid, size_bytes: drive.size_bytes },

@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod identity;
 pub(crate) mod new_store;
+mod nudge;
 pub(crate) mod store;
 
 use std::net::SocketAddr;
@@ -150,6 +151,7 @@ pub(crate) struct Member {
     pub mover: Arc<Mover>,
     pub clock: Arc<Clock>,
     pub rebuilds: Rebuilds,
+    pub links: crate::cluster::links::Links,
     pub scrubs: Scrubs,
     pub receipt_key: ReceiptKey,
     /// Whether a recovery has stopped the replicas. Locked during each of its steps.
@@ -266,7 +268,9 @@ impl Inner {
         if let Some(member) = self.member() {
             let inline_reads = (forebay_wire::stats::INLINE_CHUNK_READS, member.drives.inline_reads());
             let lost = (forebay_cluster::LOST_STRIPES, member.rebuilds.lost_stripes(&member.metadata.led()));
-            let counts = member.metadata.lease_counts().into_iter().chain([inline_reads, lost]);
+            let unchecked = (forebay_cluster::UNCHECKED_DRIVES, member.drives.unchecked().len() as u64);
+            let unreached = (forebay_cluster::UNREACHED_HOSTS, member.links.unreached(member.map.epoch()));
+            let counts = member.metadata.lease_counts().into_iter().chain([inline_reads, lost, unchecked, unreached]);
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }
@@ -386,6 +390,7 @@ impl Inner {
             mover,
             clock,
             rebuilds,
+            links: Default::default(),
             scrubs,
             receipt_key: receipt_key.clone(),
             is_suspended: tokio::sync::Mutex::new(false),
@@ -416,6 +421,9 @@ impl Inner {
         tasks.spawn(member.clone().collect_garbage());
         tasks.spawn(member.clone().reconcile());
         tasks.spawn(member.clone().report_damage());
+        tasks.spawn(member.clone().watch_headers());
+        tasks.spawn(member.clone().watch_links());
+        tasks.spawn(nudge::run());
         tasks.spawn(Scrubber::new(member.clone()).run());
         tasks.spawn(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run());
         tasks.spawn(crate::tiering::run(member.clone(), self.config.name.clone()));

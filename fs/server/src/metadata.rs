@@ -17,6 +17,7 @@ mod lead;
 mod leases;
 mod locks;
 mod log_flush;
+mod orphans;
 mod outbox;
 pub(crate) mod placement;
 mod pulse;
@@ -40,8 +41,8 @@ use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use forebay_wire::raft::{DigestState, Members, RaftReply, RaftRequest};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use self::placement::MapPlacement;
 use crate::cluster::peers::SharedMap;
@@ -58,11 +59,6 @@ pub(crate) use replica::ReplicaHandle;
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 /// A contended directory is split at this fraction of the usual size.
 const CONTENDED_SPLIT_DIVISOR: u64 = 16;
-/// How long a new leader keeps all orphans, so that clients can register their open files. Longer than a client's
-/// session renewal interval.
-const REGISTRATION_GRACE: Duration = Duration::from_secs(45);
-/// Interval between sweeps for orphans that nothing else removes.
-const SWEEP: Duration = Duration::from_secs(600);
 
 pub(crate) type AnyShard = Shard<Arc<dyn Kv>>;
 /// Called when this host becomes the leader of a shard.
@@ -295,7 +291,7 @@ impl Metadata {
     pub async fn read_led<T>(&self, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         let served = self.table.get(shard)?;
         let permit = served.lead.begin(self.clock.nanos()).ok()?;
-        let value = read(&read_lock(&served.shard));
+        let value = read(&read_lock_in_background(&served.shard));
         served.lead.confirm(permit, self.clock.nanos()).await.ok()?;
         Some(value)
     }
@@ -309,7 +305,7 @@ impl Metadata {
     /// replica.
     pub fn read_applied<T>(&self, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         let served = self.table.get(shard)?;
-        let value = read(&read_lock(&served.shard));
+        let value = read(&read_lock_in_background(&served.shard));
         Some(value)
     }
 
@@ -453,45 +449,6 @@ impl Metadata {
         }
     }
 
-    /// A new leader's background work: loads the shard's sessions and, once clients have had time to register,
-    /// periodically removes orphans that are not open.
-    pub async fn settle_in(self: Arc<Self>, shard: ShardId) {
-        let Some(served) = self.table.get(shard) else { return };
-        let Some(term) = served.lead.get().ready else { return };
-        let sessions = read_lock(&served.shard).sessions();
-        match sessions {
-            Ok(sessions) => sessions.into_iter().for_each(|session| self.note_session(session)),
-            Err(error) => tracing::error!(%shard, %error, "sessions cannot be listed"),
-        }
-        let since = Instant::now();
-        loop {
-            tokio::time::sleep_until(since + REGISTRATION_GRACE).await;
-            if served.lead.get().ready != Some(term) {
-                return;
-            }
-            served.opens().complete();
-            self.sweep(&served).await;
-            tokio::time::sleep(SWEEP).await;
-        }
-    }
-
-    /// Removes the orphans that no session has open.
-    async fn sweep(&self, served: &ReplicaHandle) {
-        let mut after = None;
-        loop {
-            let page = read_lock(&served.shard).orphans(after, 256);
-            let page = match page {
-                Ok(page) => page,
-                Err(error) => return tracing::error!(shard = %served.id, %error, "orphans cannot be listed"),
-            };
-            let Some(&last) = page.last() else { return };
-            after = Some(last);
-            for (fs, ino) in page {
-                self.submit(served.id, Input::Reap { fs, ino }).await;
-            }
-        }
-    }
-
     /// Ends a session on every shard that this host leads.
     pub fn end_session(self: &Arc<Self>, session: SessionId) {
         let this = self.clone();
@@ -522,4 +479,14 @@ impl Metadata {
 
 pub(crate) fn read_lock(shard: &RwLock<AnyShard>) -> std::sync::RwLockReadGuard<'_, AnyShard> {
     shard.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// [`read_lock`] for periodic work, which would otherwise use up the workers while a shard stalls.
+fn read_lock_in_background(shard: &RwLock<AnyShard>) -> std::sync::RwLockReadGuard<'_, AnyShard> {
+    let has_workers = || Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    match shard.try_read() {
+        Ok(state) => state,
+        Err(_) if has_workers() => tokio::task::block_in_place(|| read_lock(shard)),
+        Err(_) => read_lock(shard),
+    }
 }

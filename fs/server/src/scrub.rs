@@ -24,7 +24,7 @@ use forebay_mover::Stores;
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
 use forebay_wire::chunk::ChunkError;
 use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
-use forebay_wire::scrub::{DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
+use forebay_wire::scrub::{Damage, DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
 use tokio::sync::Notify;
 
 use crate::host::Member;
@@ -63,6 +63,14 @@ impl Scrubs {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Reports damage that was found elsewhere, until the next scrub.
+    pub fn adopt(&self, damage: Damage) {
+        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        if findings.damage.iter().all(|known| known.kind != damage.kind) {
+            findings.damage.push(damage);
+        }
+    }
+
     /// Starts a scrub that reads all cold data, or makes the running one do so from now on.
     pub fn ask_full(&self) -> ScrubStatus {
         self.is_full.store(true, Ordering::Relaxed);
@@ -81,6 +89,15 @@ impl Scrubs {
             self.wanted.notify_one();
         }
         status.clone()
+    }
+}
+
+impl Member {
+    /// Adds the damage that recalls have met to the findings.
+    pub(crate) fn adopt_read_damage(&self) {
+        if let Some(example) = self.mover.take_damage() {
+            self.scrubs.adopt(Damage { kind: DamageKind::EvictedFile, count: 1, examples: vec![example] });
+        }
     }
 }
 
@@ -114,14 +131,15 @@ impl Scrubber {
 
     /// Looks for every chunk once after a restart, because a drive may have returned as an old copy of itself.
     async fn check_presence(mut self) {
-        let mut unchecked = self.member.drives.reopened();
-        while !unchecked.is_empty() {
+        loop {
             // A host that has just started may know no leaders, and nothing announces that all shards have one.
             tokio::time::sleep(LEADERLESS).await;
-            for drive in std::mem::take(&mut unchecked) {
+            for drive in self.member.drives.unchecked() {
                 self.silent.clear();
                 self.drive(drive).await;
-                unchecked.extend((!self.silent.is_empty()).then_some(drive));
+                if self.silent.is_empty() {
+                    self.member.drives.mark_checked(drive);
+                }
             }
         }
     }
@@ -162,11 +180,15 @@ impl Scrubber {
     /// Scrubs all of the host's drives once.
     async fn scrub(&mut self) {
         self.since = Instant::now();
+        self.member.adopt_read_damage();
         self.silent.clear();
         self.report = ScrubReport { begun_s: self.member.clock.wall().secs, ..ScrubReport::default() };
         self.show();
         let is_cold = |kind| matches!(kind, DamageKind::EvictedFile | DamageKind::UploadedFile);
         self.had_cold_damage = self.member.scrubs.findings().damage.iter().any(|damage| is_cold(damage.kind));
+        if let lost @ 1.. = self.member.rebuilds.lost_stripes(&self.member.metadata.led()) {
+            self.note_skipped(format!("{lost} stripes whose data is lost: 'forebay fsck FS' lists their files"));
+        }
         // Read once, while the other hosts do the same, so that each shard is covered whatever the leaders do later.
         let (map, me, led) = (self.member.map.get(), self.member.id, self.member.metadata.led());
         for shard in &led {

@@ -73,6 +73,8 @@ pub struct Exports {
     files: BTreeMap<FileId, Option<(u16, Timestamp)>>,
     /// The directory and size of each marker that a manifest implies.
     markers: HashSet<(u64, u64)>,
+    /// Hashes of the keys that only earlier deliveries had.
+    earlier: HashSet<u64>,
     /// The symlinks that exist only in manifests.
     pub links: BTreeMap<String, Link>,
     /// The directories that manifests describe.
@@ -90,20 +92,21 @@ pub struct Loading {
     links: Vec<SymlinkEntry>,
     empty: Vec<(String, u16)>,
     attributes: Vec<Attributes>,
+    earlier: Vec<u64>,
 }
 
 impl Loading {
     /// Begins to read the manifest `key`, for what it says about the key `source` and everything below it.
     #[must_use]
     pub fn new(key: &str, source: &str) -> Self {
-        let (files, links, empty, attributes) = Default::default();
+        let (files, links, empty, attributes, earlier) = Default::default();
         let (key, source) = (key.to_owned(), name::trim(source).to_owned());
-        Self { key, source, reader: Reader::default(), totals: (0, 0), files, links, empty, attributes }
+        Self { key, source, reader: Reader::default(), totals: (0, 0), files, links, empty, attributes, earlier }
     }
 
     /// Reads the next piece. Returns false if the text is not a manifest, so that the rest need not be fetched.
     pub fn feed(&mut self, piece: &[u8]) -> bool {
-        let Self { key, source, reader, totals, files, links, empty, attributes } = self;
+        let Self { key, source, reader, totals, files, links, empty, attributes, earlier } = self;
         let key_of = |path: &str| Some(name::join(name::split(key).0, path)).filter(|key| name::within(source, key));
         reader.feed(piece, |record| match record {
             Record::File(file) => {
@@ -112,6 +115,7 @@ impl Loading {
                 files.extend(known.map(|key| (file_id(&key, &file.etag), (file.mode, file.mtime))));
             }
             Record::Directory(directory) => empty.extend(key_of(&directory.path).map(|key| (key, directory.mode))),
+            Record::Earlier(file) => earlier.extend(key_of(&file.path).map(hash)),
             Record::Symlink(link) => links.push(link),
             Record::Attributes(entry) => {
                 let known = key_of(&entry.path).filter(|_| is_valid(entry.mtime));
@@ -119,6 +123,12 @@ impl Loading {
             }
         });
         !reader.is_invalid()
+    }
+
+    /// The label of the delivery, if it has begun to write and has not finished.
+    #[must_use]
+    pub fn unfinished(&self) -> Option<String> {
+        Manifest::decode(self.reader.header()).filter(|it| it.unfinished.is_some()).map(|it| it.label)
     }
 }
 
@@ -135,6 +145,7 @@ impl Exports {
         };
         let (directory, own_name) = name::split(&loaded.key);
         let (files, bytes) = loaded.totals;
+        self.earlier.extend(loaded.earlier);
         let named = (own_name != MANIFEST).then(|| own_name.to_owned());
         let marker = Marker { files, bytes, manifest: named, ..manifest.marker() };
         self.markers.insert((hash(directory), marker.encode().len() as u64));
@@ -172,6 +183,12 @@ impl Exports {
     pub fn lists(&self, key: &str) -> bool {
         let key = hash(key);
         self.files.range((key, 0)..=(key, u64::MAX)).next().is_some()
+    }
+
+    /// Whether only an earlier delivery than the last had `key`.
+    #[must_use]
+    pub fn is_earlier(&self, key: &str) -> bool {
+        self.earlier.contains(&hash(key)) && !self.lists(key)
     }
 
     /// Returns the recorded mode and modification time of this version of an object.

@@ -18,6 +18,7 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
         TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => site_tier(*tier) == fenced,
         TaskSpec::Upload { tier, .. } | TaskSpec::Download { tier, .. } => site_tier(*tier) == fenced,
         TaskSpec::Deliver(delivery) => site_tier(delivery.tier) == fenced,
+        TaskSpec::Job(task) => site_tier(task.place().1) == fenced,
         TaskSpec::Stage(staging) => site_tier(staging.tier) == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.
         TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } => *fs == of,

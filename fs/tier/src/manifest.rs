@@ -42,6 +42,12 @@ pub struct Manifest {
     /// Whether the destination is a directory tier that holds the symlinks, directories, modes and times itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub native: bool,
+    /// Files that earlier deliveries to this place had, and this one lacks. Their objects are still there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<FileEntry>,
+    /// Set while a delivery writes these paths. The place may then mix two deliveries, and has no marker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfinished: Option<Vec<String>>,
 }
 
 /// The mode and modification time of a directory or symlink.
@@ -162,6 +168,7 @@ impl Manifest {
         self.directories.sort_by(|a, b| a.path.cmp(&b.path));
         self.symlinks.sort_by(|a, b| a.path.cmp(&b.path));
         self.special_files.sort();
+        self.earlier.sort_by(|a, b| a.path.cmp(&b.path));
         self.attributes.sort_by(|a, b| a.path.cmp(&b.path));
         text(self)
     }

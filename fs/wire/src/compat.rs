@@ -183,6 +183,7 @@ impl Request for FsckRead {
             Self::Examine { .. } | Self::Watch { .. } | Self::Look { .. } | Self::Loans { .. } => V18,
             Self::ColdFiles { .. } | Self::EvictedObjects { .. } | Self::FileUse { .. } => V19,
             Self::ImportsInUse { .. } | Self::FreesSpace => V20,
+            Self::Writers { .. } => V21,
         }
     }
 }
@@ -291,6 +292,7 @@ impl Request for TierRequest {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
+            Self::Generations { .. } => V21,
             Self::Identity { .. } | Self::ReadColdOf { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {
                 V19
@@ -315,6 +317,7 @@ impl Request for TaskSpec {
             | Self::Download { .. }
             | Self::Collect { .. } => V19,
             Self::ReleaseTier { .. } => V20,
+            Self::Job(_) => V21,
         }
     }
 }

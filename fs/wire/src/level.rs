@@ -273,6 +273,7 @@ impl TaskSpec {
             // Both rely on the leader of every shard, and the collector on every mover.
             Self::ApplyPolicy { .. } | Self::Collect { .. } => Level::TWO,
             Self::Upload { .. } | Self::Download { .. } => Level::TWO,
+            Self::Job(_) => Level::FOUR,
         }
     }
 }

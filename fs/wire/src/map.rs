@@ -57,7 +57,9 @@ impl Settings {
     /// Bytes reserved for rebuilds on a drive of this capacity.
     #[must_use]
     pub fn spare_bytes(&self, capacity_bytes: u64) -> u64 {
-        capacity_bytes / 100 * u64::from(self.spare_percent)
+        // Compaction writes before it frees. On a smaller drive, the ends of segments would waste this share.
+        let for_compaction = if capacity_bytes >= 4 << 30 { capacity_bytes / 200 } else { 0 };
+        for_compaction.max(capacity_bytes / 100 * u64::from(self.spare_percent))
     }
 }
 

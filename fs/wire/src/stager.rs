@@ -134,10 +134,15 @@ pub enum StagerRequest {
         /// root can decode. `None` removes them.
         keys: Option<crate::store::Secret>,
     },
+    /// List the generations of a checkpoint.
+    Generations {
+        /// Its place.
+        url: String,
+    },
 }
 
 /// The arguments of `forebay job out`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct OutRequest {
     /// Slurm's job id.
     pub job: u32,
@@ -149,6 +154,13 @@ pub struct OutRequest {
     pub overwrite: bool,
     /// Whether the reply waits for the delivery. Otherwise it comes as soon as the files may be changed again.
     pub wait: bool,
+    /// Whether it asks for a generation of the `checkpoint` line with this path, or of the only one.
+    #[serde(default)]
+    pub is_checkpoint: bool,
+    /// Identifies the request, so that its caller can repeat it. The reply then comes within seconds, and is the refusal
+    /// [`GOES_ON`] until the copy is taken or delivered.
+    #[serde(default)]
+    pub token: String,
 }
 
 /// A user's decision about a job's results.
@@ -252,6 +264,8 @@ pub enum StagerReply {
     Workspaces(Vec<crate::workspace::WorkspaceStatus>),
     /// Reply to [`StagerRequest::ListKeys`] and [`StagerRequest::SetKeys`]: the URLs that now have the caller's keys.
     Keys(Vec<String>),
+    /// The generations of a checkpoint, newest first.
+    Generations(Vec<crate::tier::Generation>),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.
@@ -449,6 +463,9 @@ pub struct OutputStatus {
     /// What was left out.
     #[serde(default)]
     pub left_out: Vec<LeftOut>,
+    /// For a checkpoint: the generation that has its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
 }
 
 /// The job's I/O report.
@@ -492,3 +509,6 @@ pub struct JobPaths {
     #[serde(default)]
     pub unused: BTreeMap<String, String>,
 }
+
+/// The code of a refusal which only says that the work goes on.
+pub const GOES_ON: &str = "E-JOB-ACTIVE";

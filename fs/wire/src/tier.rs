@@ -4,12 +4,14 @@
 //! the task on any host resumes it, because every task skips work that is already done. A host remembers finished tasks
 //! for a while, so that callers can fetch their results.
 
+mod job;
 mod source;
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, FsId, InodeId, ObjectRef, TaskId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
+pub use self::job::{Generation, JobTask};
 pub use self::source::{LeftOut, LeftOutReason, LinkScope, Staging};
 
 /// A request to a host's movers.
@@ -117,6 +119,15 @@ pub enum TierRequest {
         object: ObjectRef,
         /// How many bytes, at most [`forebay_types::limits::COLD_READ_BYTES`].
         len: u32,
+    },
+    /// List the generations of a checkpoint. It is polled like a probe.
+    Generations {
+        /// The tier.
+        tier: TierId,
+        /// The checkpoint's prefix.
+        prefix: String,
+        /// The user whose access applies.
+        as_user: TierUser,
     },
 }
 
@@ -313,6 +324,8 @@ pub enum TaskSpec {
         /// The tier.
         tier: TierId,
     },
+    /// Deliver a running job's files, or work on a checkpoint.
+    Job(Box<JobTask>),
 }
 
 /// An export of a path in a job's view. Symbolic links are followed inside the view, with the user's permissions.
@@ -429,6 +442,8 @@ pub enum TierReply {
     Tried(crate::store::StoreReport),
     /// Reply to [`TierRequest::ReadCold`].
     Data(Bytes),
+    /// Reply to [`TierRequest::Generations`], newest first.
+    Generations(Vec<Generation>),
 }
 
 /// A task's progress.

@@ -10,7 +10,7 @@ pub enum WorkspaceRequest {
     List,
     /// Change one workspace.
     Change {
-        /// The owner's name, if that is not the caller. Only root may give it.
+        /// The owner's name, if that is not the caller. A group's starts with `@`. Only root may name another user.
         owner: Option<String>,
         /// The workspace's name.
         name: String,
@@ -48,6 +48,27 @@ pub enum WorkspaceChange {
     Restore {
         /// Seconds until it expires again; `None` for the site's default.
         lifetime_s: Option<u64>,
+    },
+    /// Copy a source of a cold tier to a new path in it.
+    In {
+        /// The source.
+        url: String,
+        /// The path.
+        path: String,
+    },
+    /// Deliver a path in it to a cold tier.
+    Out {
+        /// The path; empty for all of it.
+        path: String,
+        /// The destination.
+        url: String,
+        /// Whether other objects may be replaced.
+        overwrite: bool,
+    },
+    /// Have it delivered when it expires.
+    Archive {
+        /// The destination; `None` for no archive.
+        url: Option<String>,
     },
 }
 
@@ -93,4 +114,10 @@ pub struct WorkspaceStatus {
     pub remaining_s: u64,
     /// Who else has access.
     pub shares: Vec<Share>,
+    /// Where it is delivered when it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<String>,
+    /// Whether that has happened.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub archived: bool,
 }

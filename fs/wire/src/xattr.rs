@@ -49,3 +49,7 @@ pub const STAGER_PREFIX: &str = "trusted.forebay-";
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"trusted.forebay")
 }
+
+/// On a file in which a job's write has found no space: the end of that write, and the file's count of truncations. While
+/// the file is shorter and has not been truncated again, no copy is taken of it.
+pub const CUT: &str = "user.forebay.cut";

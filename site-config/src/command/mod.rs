@@ -1,6 +1,7 @@
 //! The parts of `forebay-site` that inspect or change this host: its programs, files and sockets.
 
 pub mod bootstrap;
+pub mod container_binds;
 pub mod doctor;
 pub mod init;
 pub mod install;

@@ -73,7 +73,7 @@ pub struct Key {
 pub enum KeyKind {
     /// Letters, digits, `.`, `_` and `-`.
     Name,
-    /// An integer and a unit.
+    /// A number and a unit.
     Capacity,
     /// An integer and `s`, `m`, `h` or `d`.
     Duration,
@@ -195,10 +195,23 @@ pub const VERBS: &[Verb] = &[
         keys: &[
             key("workspace", KeyKind::Name),
             key("owner", KeyKind::Name),
+            key("group", KeyKind::Name),
             key("mode", choice(&["rw", "ro"])),
             key("dataset", KeyKind::Unsupported),
         ],
         example: "use workspace=checkpoints",
+    },
+    Verb {
+        name: "checkpoint",
+        supported: true,
+        arguments: &[PATH, DESTINATION],
+        keys: &[
+            key("every", KeyKind::Duration),
+            key("keep", KeyKind::Name),
+            key("marker", KeyKind::Name),
+            key("from", KeyKind::Name),
+        ],
+        example: "checkpoint work:ckpt/ s3://bucket/run-7/ every=30m keep=3",
     },
 ];
 

@@ -40,7 +40,7 @@ pub use option::{join_options, option_in_script};
 pub use parse::has_statements;
 pub use pattern::matches as pattern_matches;
 pub use pattern_list::parse as pattern_list;
-pub use request::{StagingRequest, WorkspaceUse};
+pub use request::{Checkpoint, StagingRequest, WorkspaceUse};
 pub use statement::{Directives, Input, Options, Output, Scratch};
 pub use target::{Place, ScratchPath, Substitutions, Uri, expand, split_snapshot};
 pub use value::{

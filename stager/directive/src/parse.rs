@@ -3,13 +3,15 @@
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 use crate::error::{Code, DirectiveError, ValueError};
 use crate::grammar::{self, ArgumentKind, INPUT_VARIABLES, KeyKind, Later, VERBS, Verb};
-use crate::request::{StagingRequest, WorkspaceUse};
+use crate::request::{Checkpoint, StagingRequest, WorkspaceUse};
 use crate::scan::{Scanned, Statement, Word};
 use crate::statement::{Directives, Input, Output, Scratch};
 use crate::target::{ScratchPath, Uri};
 use crate::value::{check_name, env_name, parse_capacity, parse_duration_s};
 use crate::{lookalike, pattern_list};
 
+/// The generations of a checkpoint that stay without `keep=`.
+const DEFAULT_KEEP: u32 = 3;
 const LATER: &str = "is not available in this release";
 
 impl Directives {
@@ -115,6 +117,7 @@ impl Reader {
             "in" => self.input(said),
             "out" => self.output(said),
             "use" => self.workspace(said),
+            "checkpoint" => self.checkpoint(said),
             _ => self.options(said),
         }
     }
@@ -127,7 +130,11 @@ impl Reader {
         if let Some(other) = self.request.workspaces.iter().find(|other| env_name(&other.name) == env_name(&name)) {
             return Err(duplicate(said, "workspace", &name, &other.name, "workspace="));
         }
-        let (owner, read_only) = (said.text("owner").map(str::to_owned), said.text("mode") == Some("ro"));
+        if said.word("owner").and(said.word("group")).is_some() {
+            return Err(said.fail(Code::Duplicate, "'use' has both owner= and group=".into(), "keep one of them"));
+        }
+        let owner = said.text("owner").map(str::to_owned).or(said.text("group").map(|group| format!("@{group}")));
+        let read_only = said.text("mode") == Some("ro");
         self.request.workspaces.push(WorkspaceUse { name, owner, read_only });
         Ok(())
     }
@@ -203,6 +210,37 @@ impl Reader {
         Ok(())
     }
 
+    fn checkpoint(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
+        self.output(said)?;
+        let (keep, from) =
+            (said.read("keep", parse_keep)?.unwrap_or(DEFAULT_KEEP), said.read("from", parse_generation)?);
+        let index = self.directives.outputs.len() - 1;
+        let directory = |at: usize| format!("{}/", self.directives.outputs[at].path.to_string().trim_end_matches('/'));
+        let place = |at: usize| self.directives.outputs[at].destination.to_string().trim_end_matches('/').to_owned();
+        if (0..index).any(|at| place(at) == place(index)) {
+            return Err(said.fail(
+                Code::Duplicate,
+                format!("two outputs go to '{}'", place(index)),
+                "give each its own destination",
+            ));
+        }
+        let own = directory(index);
+        let overlaps = |other: String| other.starts_with(&own) || own.starts_with(&other);
+        if own.ends_with(":/") || self.request.checkpoints.keys().any(|at| overlaps(directory(*at))) {
+            return Err(said.fail(
+                Code::Value,
+                "a checkpoint needs a directory of its own".into(),
+                "name one as in work:ckpt/",
+            ));
+        }
+        let output = &mut self.directives.outputs[index];
+        (output.when, output.marker) = (When::Always, Output::DEFAULT_MARKER.into());
+        self.request
+            .checkpoints
+            .insert(index, Checkpoint { keep, marker: said.text("marker").map(str::to_owned), from });
+        Ok(())
+    }
+
     fn options(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
         for word in &said.keys {
             let key = word.key.as_deref().and_then(|key| said.verb.key(key)).map_or("", |key| key.name);
@@ -230,13 +268,16 @@ impl Reader {
     /// Runs the checks that span several statements.
     fn finish(self) -> Result<StagingRequest, DirectiveError> {
         let mut directives = self.directives;
-        if (self.request.tmpdir || self.request.chdir) && directives.scratch.is_empty() {
+        let needs_scratch = self.request.tmpdir || self.request.chdir || !self.request.checkpoints.is_empty();
+        if needs_scratch && directives.scratch.is_empty() {
             directives.scratch.push(Scratch { name: Scratch::DEFAULT_NAME.into(), capacity_bytes: None, keep_s: None });
         }
-        for (output, (line, column)) in directives.outputs.iter().zip(self.output_places) {
+        for (index, (output, (line, column))) in directives.outputs.iter().zip(self.output_places).enumerate() {
             let scratch = output.path.scratch();
             let is_drop_box = scratch == Output::DROP_BOX && output.path.path().is_empty();
-            if !is_drop_box && !directives.scratch.iter().any(|declared| declared.name == scratch) {
+            let is_workspace = self.request.checkpoint(index).is_none()
+                && self.request.workspaces.iter().any(|used| used.name == scratch);
+            if !is_drop_box && !is_workspace && !directives.scratch.iter().any(|declared| declared.name == scratch) {
                 let text = format!("'{}' refers to an undeclared scratch directory", output.path);
                 let remedy = format!("add '#FOREBAY scratch name={scratch}'");
                 return Err(ValueError::new(Code::Name, text, remedy).at(line, column));
@@ -244,6 +285,20 @@ impl Reader {
         }
         Ok(StagingRequest { directives, ..self.request })
     }
+}
+
+fn parse_keep(text: &str) -> Result<u32, ValueError> {
+    let count = text.parse().ok().filter(|count| (1..=1000).contains(count));
+    count.ok_or_else(|| {
+        ValueError::new(Code::Value, format!("'{text}' is not a number of generations"), "write 1 to 1000")
+    })
+}
+
+fn parse_generation(text: &str) -> Result<u64, ValueError> {
+    let number =
+        if text == "none" { Some(0) } else { text.parse().ok().filter(|number| (1..1_000_000_000).contains(number)) };
+    let remedy = "write a number that 'forebay job generations' shows, or none";
+    number.ok_or_else(|| ValueError::new(Code::Value, format!("'{text}' is not a generation"), remedy))
 }
 
 fn parse_interval_s(text: &str) -> Result<u64, ValueError> {

@@ -26,6 +26,19 @@ pub struct StagingRequest {
     /// `warm=yes`: each node reads the job's inputs into its caches.
     pub warm: bool,
     pub(crate) refuses_chmod: bool,
+    pub(crate) checkpoints: BTreeMap<usize, Checkpoint>,
+}
+
+/// What a `checkpoint` statement has beyond the path, the destination and the interval of an output.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Checkpoint {
+    /// The number of generations that stay.
+    pub keep: u32,
+    /// The file with which the program says that the directory is complete.
+    pub marker: Option<String>,
+    /// The generation to resume from, if not the newest; 0 for none.
+    pub from: Option<u64>,
 }
 
 /// A workspace that a job uses.
@@ -34,7 +47,7 @@ pub struct StagingRequest {
 pub struct WorkspaceUse {
     /// Its name.
     pub name: String,
-    /// Its owner, if that is not the job's user.
+    /// Its owner, if that is not the job's user. A group's name starts with `@`.
     pub owner: Option<String>,
     /// Whether the job only reads it.
     pub read_only: bool,
@@ -50,6 +63,12 @@ impl StagingRequest {
     #[must_use]
     pub fn refuses_chmod(&self) -> bool {
         self.refuses_chmod
+    }
+
+    /// The `checkpoint` statement that the output with this index stands for, if any.
+    #[must_use]
+    pub fn checkpoint(&self, output: usize) -> Option<&Checkpoint> {
+        self.checkpoints.get(&output)
     }
 
     /// Whether the job requests nothing beyond the defaults.

@@ -15,8 +15,7 @@ pub const MAX_DURATION_S: u64 = 10 * 365 * 86_400;
 pub const DURATION_UNITS: &[(&str, u64)] = &[("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
 
 const SIZE_REMEDY: &str = "write a number and one of K M G T P (powers of 1024, as KiB) or KB MB GB TB PB, as in 20GiB";
-const CAPACITY_REMEDY: &str =
-    "write an integer and one of K M G T P (powers of 1024, as KiB) or KB MB GB TB PB, as in 20GiB";
+
 const DURATION_REMEDY: &str = "write an integer and one of s m h d, as in 30m or 72h, at most 3650d";
 
 fn bad(text: String, remedy: &str) -> ValueError {
@@ -28,18 +27,21 @@ fn split_leading(text: &str, set: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !set(c)).unwrap_or(text.len()))
 }
 
-/// Parses a capacity into bytes. It must be an integer and a unit, because Slurm's size syntax has no decimals.
+/// Parses a capacity into bytes. It needs a unit, and may have up to three decimals.
 pub fn parse_capacity(text: &str) -> Result<u64, ValueError> {
     let (digits, suffix) = split_leading(text, |c| c.is_ascii_digit());
+    let decimals = suffix.strip_prefix('.').map(|rest| split_leading(rest, |c| c.is_ascii_digit()));
+    let (decimals, suffix) = decimals.filter(|(decimals, _)| (1..=3).contains(&decimals.len())).unwrap_or(("", suffix));
     let unit = unit_of(suffix);
     let (false, Some(unit)) = (digits.is_empty(), unit) else {
-        return Err(bad(format!("'{text}' is not a capacity"), CAPACITY_REMEDY));
+        return Err(bad(format!("'{text}' is not a capacity"), SIZE_REMEDY));
     };
     let bytes = digits.parse::<u64>().ok().and_then(|n| n.checked_mul(unit)).filter(|n| *n <= MAX_CAPACITY_BYTES);
-    match bytes {
+    let part = (format!("{decimals:0<3}").parse::<u64>().unwrap_or(0) * unit).div_ceil(1000);
+    match bytes.map(|bytes| (bytes + part).min(MAX_CAPACITY_BYTES)) {
         Some(0) => Err(bad(format!("capacity '{text}' is zero"), "request at least 1K, or omit capacity=")),
         Some(bytes) => Ok(bytes),
-        None => Err(bad(format!("capacity '{text}' is more than 8 EiB"), CAPACITY_REMEDY)),
+        None => Err(bad(format!("capacity '{text}' is more than 8 EiB"), SIZE_REMEDY)),
     }
 }
 

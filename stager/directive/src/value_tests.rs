@@ -16,7 +16,23 @@ fn capacities_are_integers_with_slurms_units() {
     ] {
         assert_eq!(parse_capacity(text).unwrap(), want, "{text}");
     }
-    for text in ["", "1", "G", "1.5G", "-1G", "1 G", "1X", "0G", "8192P", "99999999999999999999K", "10N", "1GiBs"] {
+    assert_eq!([parse_capacity("1.5G"), parse_capacity("0.001KB")], [Ok(3 << 29), Ok(1)]);
+    for text in [
+        "",
+        "1",
+        "G",
+        "1.G",
+        "1.2345G",
+        "0.0G",
+        "-1G",
+        "1 G",
+        "1X",
+        "0G",
+        "8192P",
+        "99999999999999999999K",
+        "10N",
+        "1GiBs",
+    ] {
         assert!(parse_capacity(text).is_err(), "{text}");
     }
 }

@@ -64,7 +64,7 @@ fn termination() -> anyhow::Result<impl Future<Output = ()>> {
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let config = SiteConfig::load(&arguments.config)?;
-    let limits = forebay_site_config::Additions::load(&arguments.config)?.workspace;
+    let limits = forebay_site_config::Additions::load(&arguments.config)?;
     let socket = arguments.socket.unwrap_or_else(|| config.socket.stagerd.clone());
     Server::check_free(&socket)?;
     let path = &config.store.journal;
@@ -91,13 +91,14 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 /// Does the work of the active stager, until it fails.
 async fn serve(
     config: &SiteConfig,
-    limits: forebay_site_config::Workspaces,
+    limits: forebay_site_config::Additions,
     socket: &Path,
     journal: Journal,
     fs: &Arc<ForebayFs>,
 ) -> anyhow::Result<()> {
     let mut settings = Settings::of(config);
     settings.policy.local_time = true;
+    settings.policy.max_keep_s = limits.max_job_keep().0;
     let slurm = Arc::new(
         SlurmCommands::new(config.slurm.squeue.clone(), config.slurm.scontrol.clone(), config.slurm.conf.clone())
             .recording_beside(&config.store.journal)
@@ -114,7 +115,8 @@ async fn serve(
         tracing::warn!("the filesystem was restored or replaced: every dataset is checked again before its next use");
     }
     let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone())?;
-    let workspaces = Workspaces::start(config, limits, fs.clone(), slurm, handle.clone());
+    let workspaces =
+        Workspaces::start(config, limits.workspace, fs.clone(), slurm, (handle.clone(), daemon.performer()));
     let daemon = daemon.with_audit(Audit::start(fs.clone()));
     if let Some(address) = config.metrics.at(config.metrics.stager_port) {
         match MetricsListener::bind(address).await {

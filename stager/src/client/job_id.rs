@@ -61,8 +61,17 @@ fn is_unknown(reply: &StagerReply) -> bool {
 impl StagerClient {
     /// Sends the request that `make` builds from the job's plain id.
     pub fn call_for(&self, id: JobId, make: impl FnOnce(u32) -> StagerRequest) -> Result<StagerReply, ClientError> {
+        self.with_plain_id(id, |job| self.call(make(job)))
+    }
+
+    /// Finds the plain id of a job or a task, and passes it to `call`.
+    pub fn with_plain_id(
+        &self,
+        id: JobId,
+        call: impl FnOnce(u32) -> Result<StagerReply, ClientError>,
+    ) -> Result<StagerReply, ClientError> {
         if id.task.is_none() {
-            return self.call(make(id.job));
+            return call(id.job);
         }
         let tasks = match self.call(StagerRequest::Tasks { array: id.job, task: id.task })? {
             StagerReply::Jobs(tasks) => tasks,
@@ -73,7 +82,7 @@ impl StagerClient {
                 format!("task {id} is not known to the stager: it is another user's, long over, or not yet its turn");
             return Ok(StagerReply::Refused(Refusal { exit_code: 2, code: "E-JOB-UNKNOWN".into(), text }));
         };
-        self.call(make(task.job))
+        call(task.job)
     }
 
     /// `forebay job status ID`. For an array's id it shows every task, the one that has that id first.

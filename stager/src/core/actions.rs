@@ -3,6 +3,7 @@
 use forebay_directive::{Conflict, Output};
 
 use crate::core::attach;
+use crate::core::delivery::{Export, OutputFiles};
 use crate::core::effect::{Action, CloneSource, ControlFile, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
@@ -44,7 +45,10 @@ pub(crate) fn action_of(
         }
         Slot::View => Action::CreateView(record.view_spec()),
         Slot::Aside => Action::MoveView { job, to: record.name_aside() },
-        Slot::Export(_) | Slot::Remove | Slot::RemoveClone(_) | Slot::Evict => run(record, slot, policy)?,
+        Slot::Confirm(_) => Action::AwaitJournal,
+        Slot::Export(_) | Slot::Remove | Slot::Restore(_) | Slot::RemoveClone(_) | Slot::Evict => {
+            run(record, slot, policy)?
+        }
         Slot::Workspace(index) => {
             Action::FindWorkspace { workspace: record.options.workspaces.get(index as usize)?.clone(), uid, gid }
         }
@@ -55,13 +59,8 @@ pub(crate) fn action_of(
         }
         Slot::Clone(index) => {
             let output = record.outputs.get(index as usize)?;
-            let (serial, path, view_path) = (output.copy.as_ref()?.serial, path_of(output), view_path(record, policy));
-            Action::Clone {
-                view: record.view_name(),
-                uid,
-                gid,
-                source: CloneSource::Output { serial, path, view_path },
-            }
+            let (serial, files, rest) = (output.copy.as_ref()?.serial, files_of(record, output, policy), output.rest());
+            Action::Clone { view: record.view_name(), uid, gid, source: CloneSource::Output { serial, files, rest } }
         }
         Slot::UserComment => Action::UserComment { job: reference, text: record.seen.comment_without_note() },
         Slot::Control(ControlFile::Attach) => {
@@ -99,6 +98,9 @@ fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
     let (kind, index, work) = match slot {
         Slot::Export(index) => (TaskKind::Export, index, export(record, index, policy)?),
         Slot::RemoveClone(_) => (TaskKind::Remove, 0, Work::RemoveClone(copy?.serial)),
+        Slot::Restore(index) => {
+            (TaskKind::Export, index, Work::Restore(record.outputs.get(index as usize)?.restore()?))
+        }
         Slot::Evict => (TaskKind::Evict, 0, Work::Evict),
         _ => (TaskKind::Remove, 0, Work::RemoveView),
     };
@@ -119,16 +121,14 @@ pub fn export_prefix(prefix: &str, conflict: Conflict, attempt: u32) -> String {
     format!("{}.attempt-{attempt}{slash}", prefix.trim_end_matches('/'))
 }
 
-fn path_of(output: &OutputRecord) -> String {
-    match output.path.trim_end_matches('/') {
-        "" => output.scratch.clone(),
-        below => format!("{}/{below}", output.scratch),
-    }
-}
-
-/// The path that the job itself used: its symlinks do not change when the view is moved aside.
-fn view_path(record: &Record, policy: &Policy) -> String {
-    format!("{}/job/{}", policy.mount.trim_end_matches('/'), record.key.job)
+fn files_of(record: &Record, output: &OutputRecord, policy: &Policy) -> OutputFiles {
+    let path = format!("{}/{}", output.scratch, output.path).trim_end_matches('/').to_owned();
+    let workspace = record.workspace_named(&output.scratch).and_then(|used| used.path.as_ref()?.rsplit_once('/'));
+    let workspaces = workspace.map(|(above, _)| above.to_owned());
+    // The path that the job itself used: its symlinks do not change when the view is moved aside.
+    let top = workspaces.clone().unwrap_or_else(|| format!("/job/{}", record.key.job));
+    let view_path = format!("{}{top}", policy.mount.trim_end_matches('/'));
+    OutputFiles { workspaces, view_path, path, include: output.include.clone(), exclude: output.exclude.clone() }
 }
 
 fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
@@ -139,21 +139,21 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
     let job = record.key.job;
     // An export may replace the objects of an earlier one with its id.
     let id = match output.copy.as_ref().map(|copy| copy.line) {
+        Some(_) if output.checkpoint.is_some() => format!("{} checkpoint {}", record.key, output.serial()),
         Some(None) => format!("{} copy {}", record.key, output.uri),
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
-    Some(Work::Export {
-        path: path_of(output),
+    Some(Work::Export(Box::new(Export {
+        files: files_of(record, output, policy),
         clone: output.copy.as_ref().map(|copy| copy.serial),
-        view_path: view_path(record, policy),
+
         uri: output.uri.clone(),
         conflict: output.conflict,
         attempt: record.attempt,
-        marker: output.marker.clone(),
+        marker: output.checkpoint.as_ref().and_then(|it| it.marker.as_ref()).unwrap_or(&output.marker).clone(),
         label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
         id,
-        job,
-        include: output.include.clone(),
-        exclude: output.exclude.clone(),
-    })
+        tag: format!("job-{job}"),
+        keep: output.checkpoint.as_ref().map(|it| it.keep),
+    })))
 }

@@ -117,6 +117,13 @@ impl Reconciler<'_> {
                 }
             }
             (Slot::Clone(index), _) => self.set_clone(index, CloneState::Made),
+            (Slot::Confirm(index), _) => self.confirmation_stored(index as usize),
+            (Slot::Restore(index), Answer::Generation(found, warnings)) => {
+                self.record.restored(index as usize, found, warnings)
+            }
+            (Slot::Export(index), Answer::Generation(Some(saved), warnings)) => {
+                self.record.saved(index as usize, &saved, warnings)
+            }
             (Slot::RemoveClone(index), _) => self.set_clone(index, CloneState::Removed),
             (Slot::Evict, _) => self.record.eviction = Eviction::Done,
             (Slot::UserComment, _) => self.record.seen.comment.clear(),

@@ -76,13 +76,17 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
     if let Some(work) = record.work() {
         set("FOREBAY_WORK".into(), format!("{view}/{work}"));
     }
+    if let Some((line, checkpoint)) = record.checkpoints().next() {
+        set("FOREBAY_CHECKPOINT".into(), format!("{view}/{}/{}", line.scratch, line.path.trim_end_matches('/')));
+        set("FOREBAY_GENERATION".into(), checkpoint.restored.unwrap_or(0).to_string());
+    }
     let mut read_only = Vec::new();
     for workspace in &record.options.workspaces {
         let (name, path) = (format!("FOREBAY_WS_{}", env_name(&workspace.name)), workspace.path.as_deref());
         read_only.extend(workspace.read_only.then(|| name.clone()));
         set(name, format!("{}{}", policy.mount.trim_end_matches('/'), path.unwrap_or_default()));
     }
-    let warnings = record.warnings.iter().chain(record.inputs.iter().filter_map(|input| input.skipped.as_ref()));
+    let warnings = record.all_warnings().chain(record.inputs.iter().filter_map(|input| input.skipped.clone()));
     let warnings: Vec<String> =
         warnings.map(|it| printable(&format!("{}; {} ({})", it.text, it.remedy, it.code))).collect();
     let flag = |is_set: bool| if is_set { "1" } else { "" }.to_owned();

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use forebay_directive::Conflict;
 use forebay_types::{FsId, InodeId, TaskId, TierId, Uuid};
 use forebay_wire::node::PathReport;
 use forebay_wire::stager::{InputSnapshot, Problem};
-use forebay_wire::tier::{LeftOut, Progress};
+use forebay_wire::tier::{Generation, LeftOut, Progress};
 use serde::{Deserialize, Serialize};
 
 use crate::core::datasets::DatasetEffect;
+use crate::core::delivery::{Export, OutputFiles, Rest, Restore};
 use crate::core::ids::JobKey;
 use crate::core::options::WorkspaceRecord;
 use crate::core::record::Record;
@@ -81,13 +81,26 @@ pub enum Slot {
     Evict,
     /// Remove the note of a hold or a release from the job's own comment.
     UserComment,
+    /// Wait until the cluster's journal has a copy's confirmation.
+    Confirm(u32),
+    /// Put a checkpoint's generation into the scratch.
+    Restore(u32),
 }
 
 impl Slot {
     /// Returns the index of the output that the effect works on.
     #[must_use]
     pub fn output(self) -> Option<u32> {
-        if let Self::Export(index) | Self::Clone(index) | Self::RemoveClone(index) = self { Some(index) } else { None }
+        if let Self::Export(index)
+        | Self::Clone(index)
+        | Self::RemoveClone(index)
+        | Self::Confirm(index)
+        | Self::Restore(index) = self
+        {
+            Some(index)
+        } else {
+            None
+        }
     }
 
     /// Whether the effect needs the view to stay where it is.
@@ -121,6 +134,7 @@ impl Slot {
                 | Self::Dataset(_)
                 | Self::View
                 | Self::Workspace(_)
+                | Self::Restore(_)
                 | Self::CloneInput(_)
                 | Self::Import(_)
                 | Self::Recall(_)
@@ -137,7 +151,7 @@ impl Slot {
     /// Whether the effect is a task on a storage host, which the stager polls until it ends.
     #[must_use]
     pub fn is_task(self) -> bool {
-        matches!(self, Self::Export(_) | Self::Remove | Self::Evict)
+        matches!(self, Self::Export(_) | Self::Remove | Self::Evict | Self::Restore(_))
     }
 }
 
@@ -227,32 +241,9 @@ pub struct ViewSpec {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
     /// Copy an output to a cold tier.
-    Export {
-        /// Path below the view.
-        path: String,
-        /// The number of the clone that is exported in place of that path.
-        clone: Option<u32>,
-        /// Absolute path at which the job saw its view.
-        view_path: String,
-        /// The destination. Its tier is looked up on each run, because it may have been reattached since submission.
-        uri: String,
-        /// What to do if a key already exists.
-        conflict: Conflict,
-        /// The attempt, which `conflict=version` puts in the prefix.
-        attempt: u32,
-        /// Name of the marker.
-        marker: String,
-        /// The label to store in the manifest.
-        label: String,
-        /// Distinguishes this export from others with the same label.
-        id: String,
-        /// The job id, used to make the prefix unique if another job has taken it.
-        job: u32,
-        /// Globs of the files to include.
-        include: Vec<String>,
-        /// Globs of the files to exclude.
-        exclude: Vec<String>,
-    },
+    Export(Box<Export>),
+    /// Put a checkpoint's generation into the scratch.
+    Restore(Restore),
     /// Replies [`Answer::NothingThere`] if `$FOREBAY_OUT` contains no file, and fails otherwise.
     CheckDropBox {
         /// The absolute path of `$FOREBAY_OUT`, for the error message.
@@ -280,10 +271,10 @@ pub enum CloneSource {
     Output {
         /// The clone's number.
         serial: u32,
-        /// Path below the view.
-        path: String,
-        /// Absolute path at which the job sees its view.
-        view_path: String,
+        /// What is cloned.
+        files: OutputFiles,
+        /// For a checkpoint: when its directory is at rest.
+        rest: Option<Rest>,
     },
 }
 
@@ -448,6 +439,8 @@ pub enum Action {
         /// The job.
         job: u32,
     },
+    /// Nothing. The reply shows that the cluster has the journal.
+    AwaitJournal,
 }
 
 /// A job's name in Slurm commands. Array tasks need `ARRAY_TASK`, because the plain id of an array's last task means
@@ -498,6 +491,8 @@ pub enum Answer {
     NothingThere,
     /// Reply to [`Action::ReadNodes`]: the attempt's marks, and the sum of the path reports in each marks directory.
     Nodes(Vec<NodeMark>, BTreeMap<String, PathReport>),
+    /// Reply to [`Action::Run`]: the generation that was saved or restored, if any, and what its user should know.
+    Generation(Option<Generation>, Vec<Problem>),
 }
 
 /// The result of probing a source or destination.

@@ -68,6 +68,10 @@ pub(crate) struct VolatileState {
     pub array_probes: BTreeMap<(ArrayKey, String), SharedProbe>,
     /// Scripts being fetched and arrays being split.
     pub fetching: BTreeSet<(u32, Slot)>,
+    /// When the last two job lists arrived, the older first.
+    pub listed_ms: [Millis; 2],
+    /// When the caller of each unconfirmed copy has last asked for it.
+    pub callers: BTreeMap<(JobKey, u32), Millis>,
 }
 
 impl VolatileState {
@@ -135,6 +139,7 @@ impl VolatileState {
         self.unqueue(key);
         self.progress.retain(|(k, _), _| k != key);
         self.rate_from.remove(key);
+        self.callers.retain(|(k, _), _| k != key);
         self.status_for.remove(key);
         self.attach_asked.remove(key);
         self.replaced.remove(key);

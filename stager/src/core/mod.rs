@@ -15,6 +15,7 @@ mod actions;
 mod answers;
 mod attach;
 pub mod datasets;
+mod delivery;
 mod effect;
 mod ids;
 mod live;
@@ -33,6 +34,7 @@ use forebay_wire::tier::Progress;
 
 pub use actions::{MANIFEST, export_prefix};
 pub use attach::{AttachDocument, environment};
+pub use delivery::{Export, OutputFiles, Rest, Restore};
 pub use effect::{
     Action, Answer, CloneSource, ControlFile, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed,
     ScratchDir, Slot, ViewSpec, Work,
@@ -41,7 +43,10 @@ pub use ids::{JobKey, Millis, TaskKind, dataset_id, task_id};
 pub use options::{JobOptions, WorkspaceRecord};
 pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
+pub use slurm::priorities::Priorities;
 pub use slurm::slurm_job::{Ending, SlurmJob, SlurmState};
+pub use stages::checkpoints::{CheckpointRecord, NOT_AT_REST};
+pub use stages::confirmation::Confirmation;
 pub use stages::copies::{CloneState, CopyRecord, CopyStatus};
 pub use stages::plan::{MARK, read_directives, substitutions, user_problem};
 pub use stages::relief::{Eviction, Pushback};
@@ -49,7 +54,7 @@ pub use stages::stage_out::{NO_PATH, selects};
 pub use user::comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_duration, short_size};
 pub use user::notice::{Channel, Notice, UserRecord};
 pub use user::paths::add_report;
-pub use user::status::printable;
+pub use user::status::{dangling_link, printable};
 
 use datasets::{Catalog, DatasetInput, Entry};
 use live::VolatileState;

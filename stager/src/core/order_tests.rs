@@ -1,7 +1,7 @@
 //! Property tests with reordered effects, lost and duplicate replies, and restarts. The invariants must hold
 //! throughout, and every job must finish once the faults stop.
 
-use forebay_wire::stager::JobPhase;
+use forebay_wire::stager::{JobPhase, OutRequest};
 use proptest::prelude::*;
 
 use super::world::{AfterEffect, SCRIPT, World};
@@ -9,9 +9,23 @@ use super::*;
 
 #[derive(Clone, Debug)]
 enum Event {
+    /// A caller of `job out` or `job checkpoint` asks, for the first time or again.
+    Copy(u32, u8),
+    /// An administrator holds or releases a job.
+    Hold(u32, bool),
+    /// A standby continues from the journal, once the session has ended.
+    Takeover,
+    /// Everything works for a second.
+    Round,
     List,
-    Perform { pick: usize, then: AfterEffect },
-    PerformForDataset { pick: usize, then: AfterEffect },
+    Perform {
+        pick: usize,
+        then: AfterEffect,
+    },
+    PerformForDataset {
+        pick: usize,
+        then: AfterEffect,
+    },
     Restart,
     Pass(Millis),
     Start(u32),
@@ -27,7 +41,9 @@ enum Event {
     Cancel(u32),
 }
 
-const JOBS: [u32; 3] = [1, 2, 3];
+/// Job 4 follows job 2, and shares its checkpoint with job 3. Jobs 5 and 6 are an array.
+const JOBS: [u32; 6] = [1, 2, 3, 4, 5, 6];
+const CHECKPOINT: &str = "#FOREBAY checkpoint work:c/ s3://b/run/ every=20s\n";
 
 fn job() -> impl Strategy<Value = u32> {
     prop::sample::select(JOBS.to_vec())
@@ -43,9 +59,13 @@ fn event() -> impl Strategy<Value = Event> {
         8 => (any::<usize>(), then()).prop_map(|(pick, then)| Event::Perform { pick, then }),
         5 => (any::<usize>(), then()).prop_map(|(pick, then)| Event::PerformForDataset { pick, then }),
         4 => Just(Event::List),
+        3 => (job(), 0u8..2).prop_map(|(job, caller)| Event::Copy(job, caller)),
+        1 => (job(), any::<bool>()).prop_map(|(job, holds)| Event::Hold(job, holds)),
+        1 => Just(Event::Takeover),
+        3 => Just(Event::Round),
         1 => Just(Event::Restart),
         2 => (1u64..120_000).prop_map(Event::Pass),
-        2 => job().prop_map(Event::Start),
+        4 => job().prop_map(Event::Start),
         1 => (job(), prop::sample::select(ends)).prop_map(|(job, state)| Event::End(job, state)),
         1 => job().prop_map(Event::Requeue),
         1 => job().prop_map(Event::Leave),
@@ -69,6 +89,31 @@ fn apply(world: &mut World, event: Event) {
             world.perform_for_dataset(pick % world.tier.pending.len(), then);
         }
         Event::Restart => world.restart(),
+        Event::Round => world.round(),
+        Event::Takeover => {
+            world.now += 40_000;
+            world.restart();
+        }
+        Event::Hold(job, holds)
+            if world.jobs[&job].state == SlurmState::Pending && world.jobs[&job].held_by_admin() != holds =>
+        {
+            world.set_hold(job, holds.then_some("JobHeldAdmin"));
+            world.list();
+        }
+        Event::Copy(job, caller) => {
+            let (path, destination) = ("work:c/".into(), format!("s3://b/copy/{job}/"));
+            let request = OutRequest {
+                job,
+                path,
+                destination,
+                is_checkpoint: caller == 0,
+                token: caller.to_string(),
+                ..OutRequest::default()
+            };
+            if let Some(key) = world.core.find(job).map(|record| record.key.clone()) {
+                world.input(Input::Copy(key, request));
+            }
+        }
         Event::Pass(ms) => {
             world.now += ms;
             world.input(Input::Tick);
@@ -99,6 +144,11 @@ fn apply(world: &mut World, event: Event) {
         }
         _ => {}
     }
+    let writers = world
+        .core
+        .records()
+        .filter(|it| it.checkpoints().next().is_some() && (Stage::Ready..=Stage::Running).contains(&it.stage));
+    assert!(writers.count() <= 1, "two jobs may write one checkpoint");
 }
 
 fn begin() -> World {
@@ -109,25 +159,44 @@ fn begin() -> World {
     for job in JOBS {
         let more = match job {
             2 => "#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n",
-            3 => "#FOREBAY in s3://b/more/\n",
+            3 => &format!("#FOREBAY in s3://b/more/\n{CHECKPOINT}"),
+            4 => CHECKPOINT,
+            5 | 6 => "#FOREBAY use workspace=w\n#FOREBAY out w:log/ s3://b/log/%j/ every=30s\n",
             _ => "#FOREBAY scratch name=big capacity=1K\n",
         };
         world.submit(job, &format!("{SCRIPT}{more}"));
     }
+    world.jobs.get_mut(&4).unwrap().dependency = "afterany:2(unfulfilled)".into();
+    for (job, task) in [(5, 0), (6, 1)] {
+        let entry = world.jobs.get_mut(&job).unwrap();
+        (entry.array_job, entry.array_task, entry.submit_s, entry.uid) = (Some(6), Some(task), 106, 1000);
+    }
     world
+}
+
+/// [`World::settle`] in fewer steps.
+fn settle(world: &mut World) {
+    for _ in 0..50 {
+        world.now += 9_000;
+        world.round();
+    }
 }
 
 /// Stops the faults, retries every job, and lets all jobs run to completion.
 fn calm_down(world: &mut World) {
     (world.store_down, world.tier.manual) = (false, false);
     world.unwatched = false;
-    for round in 0..7 {
-        world.settle();
+    JOBS.into_iter().for_each(|job| apply(world, Event::Hold(job, false)));
+    for round in 0..12 {
+        if round > 0 && world.jobs.values().all(|job| job.state.ending().is_some()) {
+            break;
+        }
+        settle(world);
         let keys: Vec<JobKey> = world.core.records().map(|record| record.key.clone()).collect();
         for key in keys {
             world.input(Input::Retry(key));
         }
-        world.settle();
+        settle(world);
         for job in JOBS {
             let entry = &world.jobs[&job];
             match entry.state {
@@ -276,4 +345,14 @@ fn restaging_waits_for_release_in_flight() {
     assert!(asks(&world, Slot::Hold), "what the release has set free is held again");
     world.settle();
     assert_eq!((world.phase(7), world.released.len()), (JobPhase::Ready, 2));
+}
+
+#[test]
+fn the_view_of_a_forgotten_start_goes_after_its_id_is_reused() {
+    use Event::{Forget, Reuse, Round, Save, Start};
+    let mut world = begin();
+    world.list();
+    [Round, Round, Save, Start(2), Forget, Save, Reuse(2)].into_iter().for_each(|event| apply(&mut world, event));
+    calm_down(&mut world);
+    assert!(world.views.is_empty(), "{:?}", world.core.records().find(|it| it.key.job == 2));
 }

@@ -14,6 +14,10 @@ pub struct Policy {
     pub lazy_by_default: bool,
     /// Whether Slurm runs Forebay's `burst_buffer.lua`.
     pub burst_buffer: bool,
+    /// How Slurm ranks and preempts jobs.
+    pub priorities: super::Priorities,
+    /// The longest time after a job's end for which its user can keep the scratch.
+    pub max_keep_s: u64,
     /// Maximum number of concurrent recalls and exports.
     pub max_transfers: usize,
     /// Maximum number of concurrent script fetches.
@@ -82,6 +86,8 @@ impl Default for Policy {
             mount: "/mnt/forebay".into(),
             lazy_by_default: false,
             burst_buffer: false,
+            priorities: Default::default(),
+            max_keep_s: forebay_directive::MAX_DURATION_S,
             max_transfers: 256,
             max_script_fetches: 8,
             array_window: 256,

@@ -16,6 +16,7 @@ use crate::core::effect::{InputLink, Probed, ScratchDir, Slot, ViewSpec};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::options::JobOptions;
 use crate::core::slurm::slurm_job::{Ending, SlurmJob};
+use crate::core::stages::checkpoints::CheckpointRecord;
 use crate::core::stages::copies::CopyRecord;
 use crate::core::stages::relief::{Eviction, Pushback};
 
@@ -179,6 +180,9 @@ pub struct OutputRecord {
     /// Set if this is no `out` line, but a copy that was taken while the job ran.
     #[serde(default)]
     pub copy: Option<CopyRecord>,
+    /// Set for a `checkpoint` line and its copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<CheckpointRecord>,
 }
 
 /// A failed effect that is retried automatically.
@@ -268,6 +272,9 @@ pub struct Record {
     /// Whether its user has chosen not to wait for other jobs' outputs.
     #[serde(default)]
     pub ignores_upstream: bool,
+    /// Whether its user has accepted that a parent did not deliver, until it has resolved its inputs again.
+    #[serde(default)]
+    pub accepts_upstream: bool,
     /// Whether the jobs before it have delivered their outputs, so that it may resolve its inputs.
     #[serde(default)]
     pub upstream_done: bool,
@@ -349,6 +356,9 @@ pub struct Record {
     /// Whether it was ready, and had to give its space to another job.
     #[serde(default)]
     pub pushback: Pushback,
+    /// Whether a limit of Slurm kept it from starting then. Its hold hides that reason.
+    #[serde(default)]
+    pub was_limited: bool,
     /// Whether its kept scratch has been moved to a cold tier.
     #[serde(default)]
     pub eviction: Eviction,

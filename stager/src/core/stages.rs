@@ -1,5 +1,7 @@
 //! The stages of a job's record, from its plan to its release.
 
+pub(crate) mod checkpoints;
+pub(crate) mod confirmation;
 pub(crate) mod copies;
 pub(crate) mod inputs;
 pub(crate) mod plan;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_types::{FsId, InodeId, TierId, Uuid};
 use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::stager::InputSnapshot;
-use forebay_wire::tier::{Progress, TaskState};
+use forebay_wire::tier::{Generation, Progress, TaskState};
 
 use super::tier_model::TierModel;
 use super::*;
@@ -52,6 +52,8 @@ pub struct World {
     pub clones: BTreeSet<(String, u32)>,
     /// The clones that were exported, by number.
     pub copied: Vec<u32>,
+    /// The ids of the generations at each place, oldest first.
+    pub generations: BTreeMap<String, Vec<String>>,
     pub released: Vec<u32>,
     pub comments: Vec<(u32, String)>,
     /// Views that a job has written to, each with the outputs that are due but not yet exported.
@@ -117,6 +119,7 @@ impl World {
             exported: vec![],
             clones: BTreeSet::new(),
             copied: vec![],
+            generations: BTreeMap::new(),
             released: vec![],
             comments: vec![],
             owed: BTreeMap::new(),
@@ -258,7 +261,10 @@ impl World {
         let ran = self.owed.contains_key(&job.to_string());
         let ending = state.ending().unwrap();
         if let Some(record) = self.core.find(job).filter(|_| ran) {
-            let due = record.outputs.iter().filter(|output| output.copy.is_none() && selects(output.when, ending));
+            let due = record
+                .outputs
+                .iter()
+                .filter(|output| output.copy.is_none() && output.checkpoint.is_none() && selects(output.when, ending));
             self.owed.insert(job.to_string(), due.map(|output| output.path.clone()).collect());
         }
         self.detach(job);
@@ -294,7 +300,9 @@ impl World {
         if let (Some(record), Some(owed)) = (self.core.find(job), self.owed.get_mut(&job.to_string()))
             && record.ending.is_none()
         {
-            let due = record.outputs.iter().filter(|output| selects(output.when, Ending::Unknown));
+            let due = record.outputs.iter().filter(|output| {
+                output.copy.is_none() && output.checkpoint.is_none() && selects(output.when, Ending::Unknown)
+            });
             *owed = due.map(|output| output.path.clone()).collect();
         }
         self.detach(job);
@@ -341,7 +349,7 @@ impl World {
     }
 
     fn entry(&mut self, reference: &JobRef) -> Option<&mut SlurmJob> {
-        self.jobs.get_mut(&reference.0.parse().ok()?)
+        self.jobs.values_mut().find(|job| JobRef::of(job) == *reference || job.job.to_string() == reference.0)
     }
 
     fn act(&mut self, id: &EffectId, action: Action) -> Result<Answer, Failure> {
@@ -369,6 +377,11 @@ impl World {
                 let from = job.to_string();
                 if self.views.remove(&from) {
                     assert!(self.views.insert(to.clone()), "{to} is there");
+                    self.clones = self
+                        .clones
+                        .iter()
+                        .map(|(view, n)| (if *view == from { &to } else { view }.clone(), *n))
+                        .collect();
                     self.nodes.retain(|(of, _), _| *of != job);
                     self.attach.remove(&job);
                     if let Some(owed) = self.owed.remove(&from) {
@@ -386,7 +399,7 @@ impl World {
             }
             Action::Notify(notice) => Ok(Answer::Notified(notice.topic)),
             Action::Release(job) => {
-                let id: u32 = job.0.parse().unwrap();
+                let id = id.key.job;
                 let options = self.core.find(id).map(|record| record.options.clone()).unwrap_or_default();
                 if !options.is_plain && !options.burst_buffer {
                     let document = self.attach.get(&id).expect("released without a view");
@@ -416,7 +429,7 @@ impl World {
                 // Slurm replies "Job has already finished" for an ended job, which the performer treats as success.
                 if let Some(entry) = self.entry(&job).filter(|entry| entry.state.ending().is_none()) {
                     entry.admin_comment.clone_from(&text);
-                    self.comments.push((job.0.parse().unwrap(), text));
+                    self.comments.push((id.key.job, text));
                 }
                 Ok(Answer::Done)
             }
@@ -431,7 +444,9 @@ impl World {
                 self.holds.remove(&(dataset, job));
                 Ok(Answer::Done)
             }
-            Action::SplitArray { .. } | Action::Clone { source: CloneSource::Input { .. }, .. } => Ok(Answer::Done),
+            Action::SplitArray { .. }
+            | Action::AwaitJournal
+            | Action::Clone { source: CloneSource::Input { .. }, .. } => Ok(Answer::Done),
             Action::Clone { .. } if self.nothing_written => Err(user_problem(NO_PATH, "no such path", "write it")),
             Action::Clone { view, source: CloneSource::Output { serial, .. }, .. } => {
                 assert!(self.views.contains(&view), "clone in {view} after its removal");
@@ -476,14 +491,30 @@ impl World {
         }))
     }
 
+    fn newest_generation(&self, uri: &str) -> Answer {
+        Answer::Generation(
+            self.generations.get(uri).map(|all| Generation { number: all.len() as u64, ..Generation::default() }),
+            Vec::new(),
+        )
+    }
+
     fn run(&mut self, id: &EffectId, view: &str, work: Work) -> Result<Answer, Failure> {
         if self.store_down && !matches!(work, Work::RemoveView | Work::RemoveClone(_) | Work::CheckDropBox { .. }) {
             return Err(infra());
         }
         match work {
-            Work::Export { clone: Some(serial), .. } => {
+            Work::Restore(restore) => Ok(self.newest_generation(&restore.uri)),
+            Work::Export(export) if export.clone.is_some() => {
+                let serial = export.clone.unwrap();
                 assert!(self.clones.contains(&(view.into(), serial)), "export of a clone that does not exist");
                 self.copied.push(serial);
+                if export.keep.is_some() {
+                    let all = self.generations.entry(export.uri.clone()).or_default();
+                    if !all.contains(&export.id) {
+                        all.push(export.id);
+                    }
+                    return Ok(self.newest_generation(&export.uri));
+                }
                 Ok(Answer::Finished(finished(3, 30)))
             }
             Work::RemoveClone(serial) => {
@@ -495,7 +526,8 @@ impl World {
                 self.tier.other_bytes -= bytes;
                 Ok(Answer::Finished(finished(1, bytes)))
             }
-            Work::Export { path, .. } => {
+            Work::Export(export) => {
+                let path = export.files.path;
                 assert!(self.views.contains(view), "export of {view} after its removal");
                 if self.nothing_written {
                     if let Some(owed) = self.owed.get_mut(view) {
@@ -504,7 +536,7 @@ impl World {
                     return Ok(Answer::NothingThere);
                 }
                 if let Some(owed) = self.owed.get_mut(view) {
-                    owed.retain(|of| path != format!("work/{}", of.trim_end_matches('/')));
+                    owed.retain(|of| path.split_once('/').unwrap_or_default().1 != of.trim_end_matches('/'));
                 }
                 self.exported.push((id.key.job, path));
                 Ok(Answer::Finished(finished(3, 30)))

@@ -104,8 +104,10 @@ impl Daemon {
             }
             LoopRequest::Using(path, owner) => {
                 let uses = |it: &&Record| it.options.workspaces.iter().any(|used| used.path.as_ref() == Some(path));
-                let counts =
-                    |it: &&Record| it.stage <= Stage::Flushing && (it.stage > Stage::Ready || it.seen.uid == *owner);
+                let counts = |it: &&Record| {
+                    (it.stage <= Stage::Flushing || (it.stage <= Stage::Outgoing && it.delivers_from_workspace()))
+                        && (it.stage > Stage::Ready || it.seen.uid == *owner)
+                };
                 list(&mut self.core.records().filter(counts).filter(uses).take(1))
             }
             LoopRequest::CheckFigures => {

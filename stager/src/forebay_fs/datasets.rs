@@ -73,6 +73,7 @@ impl DatasetFs for ForebayFs {
             return Ok(());
         }
         let publish = |calls: Calls| async move {
+            calls.fs.keep_space_for_jobs(bytes);
             let Some(jobs) = calls.find_own(JOBS).await? else { return Ok(()) };
             let value = format!("{bytes} {}", wall_clock().secs.saturating_add_unsigned(RESERVED_FOR.as_secs()));
             calls.fs.setxattr(&ROOT, jobs, xattr::RESERVED_BYTES.as_bytes(), value.as_bytes(), XattrWhen::Always).await

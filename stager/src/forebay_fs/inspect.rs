@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use forebay_client::ClientError;
-use forebay_types::Owner;
+use forebay_types::{Cred, Errno, Owner};
 use forebay_wire::access::{AccessChange, AuthMode, UserKeys, site_tier};
 use forebay_wire::activity::{ActivityQuery, ActivityRow};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
@@ -71,6 +71,21 @@ impl Inspect for ForebayFs {
         let fs = self.calls().await?.fs;
         let space = self.said(fs.session(), self.name.clone(), fs.statfs().await).await?;
         Ok((space.total_bytes, space.free_bytes))
+    }
+
+    async fn try_access(&self) -> Result<(), FsError> {
+        self.capacity().await?;
+        if !self.cluster.has_credential() {
+            return Ok(());
+        }
+        // An export rule can be read-only. This attribute never exists, so nothing changes.
+        self.with("/", async |calls| {
+            match calls.fs.removexattr(&Cred::ROOT, calls.fs.root(), b"user.forebay-trial").await {
+                Err(ClientError::Posix(Errno::NoData)) => Ok(()),
+                tried => tried,
+            }
+        })
+        .await
     }
 
     async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError> {

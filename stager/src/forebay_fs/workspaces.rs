@@ -28,7 +28,7 @@ const RECORD_XATTR: &[u8] = b"trusted.forebay-workspace";
 /// Inodes whose ACL is changed concurrently.
 const CONCURRENCY: usize = 32;
 
-fn parent_path(owner: &str, expired: bool) -> String {
+pub(crate) fn parent_path(owner: &str, expired: bool) -> String {
     if expired { format!("{WORKSPACES}/{EXPIRED}/{owner}") } else { format!("{WORKSPACES}/{owner}") }
 }
 
@@ -109,8 +109,13 @@ impl Calls {
         }
         workspace.dir = made.ino;
         self.limit_workspace(workspace).await?;
-        let (uid, gid) = (Some(workspace.uid), Some(workspace.gid));
-        self.fs.set(&ROOT, made.ino, SetAttr { uid, gid, ..SetAttr::default() }).await?;
+
+        let (is_groups, gid) = (workspace.owner.starts_with('@'), Some(workspace.gid));
+        let (uid, mode) = (Some(workspace.uid), is_groups.then_some(0o2770));
+        self.fs.set(&ROOT, made.ino, SetAttr { uid, gid, mode, ..SetAttr::default() }).await?;
+        if is_groups {
+            self.fs.setxattr(&ROOT, made.ino, acl::DEFAULT, &Acl::of_mode(0o770).encode(), XattrWhen::Always).await?;
+        }
         self.write_workspace(workspace).await
     }
 

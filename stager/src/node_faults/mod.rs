@@ -104,7 +104,10 @@ impl NodeFaults {
         match self.ending(&job).await {
             Some(SlurmState::Completed | SlurmState::Failed) => {}
             Some(state) => return Err(format!("it ended as {}", state.word())),
-            None => return Err("it is requeued already, or nothing has recorded how it ended".into()),
+            None => {
+                tokio::spawn(requeue_once_ended(self.slurm.clone(), job));
+                return Err("it is requeued already, or will be once Slurm shows how it ended".into());
+            }
         }
         let JobRef(name) = JobRef::of(&job);
         match self.slurm.control(&name, &["requeue", &name]).await {
@@ -126,5 +129,29 @@ impl NodeFaults {
             sleep(ENDING_LOOKUPS.1).await;
         }
         None
+    }
+}
+
+/// Requeues a job whose ending Slurm shows only after the last Epilog, as for a stager that is not on the controller's host.
+/// The jobs that depend on its success stay held meanwhile, because a node has not flushed.
+async fn requeue_once_ended(slurm: Arc<SlurmCommands>, seen: SlurmJob) {
+    const LOOKUPS: (u32, Duration) = (60, Duration::from_secs(2));
+    let name = JobRef::of(&seen);
+    for _ in 0..LOOKUPS.0 {
+        // Slurm announces the end of the Epilogs only to its own host.
+        tokio::time::sleep(LOOKUPS.1).await;
+        let Ok(listing) = slurm.list(Some(&name)).await else { continue };
+        let same = listing
+            .jobs
+            .iter()
+            .find(|job| (job.job, job.submit_s, job.restart) == (seen.job, seen.submit_s, seen.restart));
+        match same.map(|job| job.state) {
+            Some(SlurmState::Completing) => {}
+            Some(SlurmState::Completed | SlurmState::Failed) => {
+                let outcome = slurm.control(&name.0, &["requeue", &name.0]).await;
+                return tracing::info!(job = seen.job, ?outcome, "requeueing a job that has lost its client");
+            }
+            _ => return,
+        }
     }
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use forebay_directive::{Conflict, Output};
 use forebay_types::TaskId;
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierError};
+use forebay_wire::tier::{self, Delivery, JobTask, Progress, TaskSpec, TaskState, TierError};
 
 use super::{FS_TIMEOUT, Performer, Stop, infra, tier_user};
 use crate::access::Use;
-use crate::core::{Answer, MANIFEST, Work, export_prefix, user_problem};
-use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CONTROL, FsError, Located, StagingDirection, problem_of};
+use crate::core::{Answer, Export, MANIFEST, OutputFiles, Work, export_prefix, user_problem};
+use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CLONED_VIEW, CONTROL, FsError, Located, StagingDirection, problem_of};
 use crate::stall_detector::StallDetector;
 
 /// Maximum time for which a host holds a task poll open, in milliseconds.
@@ -28,52 +28,68 @@ impl Performer {
         Err(user_problem("E-OUT-UNCLAIMED", text, "move them elsewhere"))
     }
 
+    pub(super) async fn export_spec(
+        &self,
+        view: &str,
+        (uid, gid): (u32, u32),
+        export: Export,
+    ) -> Result<Option<TaskSpec>, Problem> {
+        let Export { files, clone, uri, conflict, attempt, marker, label, id, tag, keep } = export;
+        let OutputFiles { workspaces, mut view_path, path, include, exclude } = files;
+        let find = async {
+            match (clone, &workspaces) {
+                (None, None) => self.fs.resolve(view, "").await,
+                (None, Some(path)) => self.fs.trees().await?.directory(path).await,
+                (Some(serial), _) => {
+                    let clone = format!("{CONTROL}/{CLONED_OUTPUTS}/{serial}");
+                    if let Some(found) = self.fs.resolve(view, &format!("{clone}/{CLONED_VIEW}")).await? {
+                        return Ok(Some(found));
+                    }
+                    // Without the view's path, the mover exports the inode itself and follows no link.
+                    view_path.clear();
+                    self.fs.resolve(view, &format!("{clone}/{CLONE_ROOT}")).await
+                }
+            }
+        };
+        let Some(view) = self.call(StagingDirection::Out, find).await? else { return Ok(None) };
+        let Located { tier, prefix } = self.admit(&uri, (uid, gid), Use::Write(conflict)).await?;
+        let (fs, prefix, as_user) =
+            (self.fs.fs_id(), export_prefix(&prefix, conflict, attempt), tier_user(uid, gid).await?);
+        let conflict = match conflict {
+            Conflict::Fail => tier::Conflict::Fail,
+            Conflict::Overwrite => tier::Conflict::Overwrite,
+            Conflict::Version => tier::Conflict::Version,
+        };
+        let delivery = Delivery {
+            fs,
+            view,
+            view_path,
+            path,
+            tier,
+            prefix,
+            as_user,
+            conflict,
+            manifest: MANIFEST.into(),
+            marker,
+            label,
+            id,
+            tag,
+            include,
+            exclude,
+        };
+        let is_repeated = clone.is_some() || workspaces.is_some();
+        Ok(Some(match keep {
+            Some(keep) => TaskSpec::Job(Box::new(JobTask::Save { delivery, keep })),
+            None if is_repeated && self.fs.trees().await.is_ok() => TaskSpec::Job(Box::new(JobTask::Copy(delivery))),
+            None => TaskSpec::Deliver(Box::new(delivery)),
+        }))
+    }
+
     /// Builds the task specification for the movers; `None` if there is nothing to work on.
     async fn spec(&self, view: &str, (uid, gid): (u32, u32), work: Work) -> Result<Option<TaskSpec>, Problem> {
         let fs = self.fs.fs_id();
         Ok(Some(match work {
-            Work::Export {
-                path,
-                clone,
-                view_path,
-                uri,
-                conflict,
-                attempt,
-                marker,
-                label,
-                id,
-                job,
-                include,
-                exclude,
-            } => {
-                let root = clone.map(|serial| format!("{CONTROL}/{CLONED_OUTPUTS}/{serial}/{CLONE_ROOT}"));
-                let found = self.fs.resolve(view, root.as_deref().unwrap_or_default());
-                let Some(view) = self.call(StagingDirection::Out, found).await? else { return Ok(None) };
-                // Without the view's path, the mover exports the inode itself and follows no link.
-                let view_path = if clone.is_some() { String::new() } else { view_path };
-                let Located { tier, prefix } = self.admit(&uri, (uid, gid), Use::Write(conflict)).await?;
-                TaskSpec::Deliver(Box::new(Delivery {
-                    fs,
-                    view,
-                    view_path,
-                    path,
-                    tier,
-                    prefix: export_prefix(&prefix, conflict, attempt),
-                    as_user: tier_user(uid, gid).await?,
-                    conflict: match conflict {
-                        Conflict::Fail => tier::Conflict::Fail,
-                        Conflict::Overwrite => tier::Conflict::Overwrite,
-                        Conflict::Version => tier::Conflict::Version,
-                    },
-                    manifest: MANIFEST.into(),
-                    marker,
-                    label,
-                    id,
-                    tag: format!("job-{job}"),
-                    include,
-                    exclude,
-                }))
-            }
+            Work::Export(export) => return self.export_spec(view, (uid, gid), *export).await,
             Work::CheckDropBox { shown } => return self.check_drop_box(view, &shown).await.map(|()| None),
             Work::RemoveView => {
                 let parent = self.call(StagingDirection::Out, self.fs.jobs_directory()).await?;
@@ -84,7 +100,7 @@ impl Performer {
                 let parent = self.call(StagingDirection::Out, self.fs.resolve(view, &clones)).await?;
                 return Ok(parent.map(|parent| TaskSpec::Remove { fs, parent, name: serial.to_string() }));
             }
-            Work::Evict => return Ok(None),
+            Work::Evict | Work::Restore(_) => return Ok(None),
         }))
     }
 
@@ -102,6 +118,10 @@ impl Performer {
         // Cancelling an array ends thousands of jobs at once, and a host accepts only so many tasks.
         let _slot = if removing { Some(self.removal_slots.acquire().await) } else { None };
         match work {
+            Work::Restore(restore) => Box::pin(self.restore(view, owner, &restore, &stop)).await,
+            Work::Export(export) if export.keep.is_some() => {
+                Box::pin(self.save(task, view, owner, *export, stop, report)).await
+            }
             Work::Evict => Box::pin(self.evict(task, view, stop)).await,
             work => Box::pin(self.export_or_remove(task, view, owner, work, stop, report)).await,
         }

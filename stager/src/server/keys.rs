@@ -28,6 +28,7 @@ fn is_change(request: &StagerRequest) -> bool {
         | R::NodeFault(_)
         | R::Gate { .. }
         | R::ListKeys
+        | R::Generations { .. }
         | R::Dataset(DatasetRequest::List { .. })
         | R::Workspace(WorkspaceRequest::List) => false,
         R::Retry { .. } | R::Cancel { .. } | R::Amend { .. } | R::Out(_) | R::SetKeys { .. } => true,

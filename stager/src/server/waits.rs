@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forebay_wire::stager::{OutRequest, StagerReply, WaitFor};
+use forebay_wire::stager::{GOES_ON, OutRequest, OutputStatus, StagerReply, WaitFor};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{refused, to_reply};
@@ -55,24 +55,38 @@ pub(super) async fn job(
     }
 }
 
-pub(super) async fn copy(handle: &Handle, caller: Caller, request: OutRequest) -> StagerReply {
+/// Repeats the request for as long as its caller is connected, which is what confirms the copy.
+pub(super) async fn copy(handle: &Handle, caller: Caller, mut request: OutRequest) -> StagerReply {
+    /// How long one round waits, after which a caller with a token asks again.
+    const ROUND: Duration = Duration::from_secs(10);
     let (job, waits) = (request.job, request.wait);
-    let serial = match handle.ask(caller, LoopRequest::Out(request)).await {
-        Some(LoopReply::Copy(serial, _)) => serial,
-        other => return to_reply(other, true),
+    let deadline = Instant::now() + if request.token.is_empty() { WAIT_MAX } else { ROUND };
+    // The token goes into the journal.
+    request.token = match crate::perform::random_task() {
+        _ if !request.token.is_empty() => blake3::hash(request.token.as_bytes()).to_hex()[..32].to_owned(),
+        Ok(random) => random.to_string(),
+        Err(problem) => return refused(8, &problem.code, problem.text),
     };
-    let is_final = |reply: &LoopReply| match reply {
-        LoopReply::Copy(_, Some(copy)) => copy.is_over || (copy.is_cloned && !waits),
+    let has_news = |reply: &LoopReply| match reply {
+        LoopReply::Copy(_, Some(copy)) => copy.needs_caller || copy.is_over || (copy.is_cloned && !waits),
         _ => true,
     };
-    let reply = until(handle, caller, WAIT_MAX, || LoopRequest::Copy(job, serial), is_final).await;
-    match reply {
-        Some(LoopReply::Copy(_, Some(copy))) if is_final(&LoopReply::Copy(serial, Some(copy.clone()))) => {
-            StagerReply::Output(copy.output)
+    while Instant::now() < deadline {
+        let serial = match handle.ask(caller, LoopRequest::Out(request.clone())).await {
+            Some(LoopReply::Copy(serial, _)) => serial,
+            other => return to_reply(other, true),
+        };
+        match until(handle, caller, ROUND, || LoopRequest::Copy(job, serial), has_news).await {
+            Some(LoopReply::Copy(_, Some(copy)))
+                if !copy.needs_caller && (copy.is_over || (copy.is_cloned && !waits)) =>
+            {
+                // A delay is no failure: that copy is still delivered.
+                let problem = copy.output.problem.clone().filter(|_| copy.is_over);
+                return StagerReply::Output(OutputStatus { problem, ..copy.output });
+            }
+            Some(LoopReply::Copy(..)) => {}
+            other => return to_reply(other, true),
         }
-        Some(LoopReply::Copy(..)) => {
-            refused(7, "E-JOB-ACTIVE", format!("the copy goes on; see: forebay job status {job}"))
-        }
-        other => to_reply(other, true),
     }
+    refused(7, GOES_ON, format!("the copy goes on; see: forebay job status {job}"))
 }

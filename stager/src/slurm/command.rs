@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::core::{JobRef, Notice, SlurmJob};
+use crate::core::{JobRef, Notice, Priorities, SlurmJob};
 use crate::slurm::endings::{EndingFiles, Recording, SACCT_FORMAT, final_entry};
 use crate::slurm::{Listing, Slurm, SlurmError, compact, parse_jobs};
 
@@ -37,7 +37,7 @@ pub struct SlurmCommands {
     scontrol: PathBuf,
     conf: PathBuf,
     ending_files: Option<EndingFiles>,
-    config_read: AtomicBool,
+    config_read: std::sync::Mutex<Option<(std::time::Instant, Priorities)>>,
     has_burst_buffer: AtomicBool,
     uses_json: AtomicBool,
     mailed: notify::Mailed,
@@ -114,7 +114,7 @@ impl SlurmCommands {
             scontrol,
             conf,
             ending_files: None,
-            config_read: false.into(),
+            config_read: Default::default(),
             has_burst_buffer: false.into(),
             uses_json: false.into(),
             mailed: Default::default(),
@@ -153,7 +153,7 @@ impl SlurmCommands {
 
     /// Lists all jobs, or at least those that `job` names. Uses the compact format, or JSON if squeue does not support
     /// it.
-    async fn list(&self, job: Option<&JobRef>) -> Result<Listing, SlurmError> {
+    pub(crate) async fn list(&self, job: Option<&JobRef>) -> Result<Listing, SlurmError> {
         let only = job.map(|job| format!("--jobs={}", job.0));
         // Since 24.05 squeue leaves ended jobs out of every format unless they are asked for.
         let args: Vec<&str> = ["--all", "--states=all"].into_iter().chain(only.as_deref()).collect();
@@ -198,16 +198,46 @@ impl SlurmCommands {
         Ok(self.list(Some(job)).await?.jobs.iter().any(|entry| is_held(entry) && named(entry)))
     }
 
-    /// Runs once: gives `SlurmUser` access to the endings directory, and warns if nothing records endings.
-    async fn prepare_recording(&self) {
-        let Some(files) = self.ending_files.as_ref().filter(|_| !self.config_read.load(Ordering::Relaxed)) else {
+    fn config_read(&self) -> std::sync::MutexGuard<'_, Option<(std::time::Instant, Priorities)>> {
+        self.config_read.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    async fn read_priorities(&self, config: &str) -> Option<Priorities> {
+        /// The job list waits for these commands, and `slurmdbd` may be down.
+        const TIMEOUT: Duration = Duration::from_secs(3);
+        let partitions = self
+            .run(&self.scontrol, &["-a", "-o", "show", "partition"], TEXT_MAX_BYTES)
+            .await
+            .ok()
+            .filter(|it| it.ok)?;
+        let (mut qos, sacctmgr) = (Vec::new(), self.scontrol.with_file_name("sacctmgr"));
+        if config.contains("accounting_storage/slurmdbd") {
+            let listed = self.run(
+                &sacctmgr,
+                &["-nP", "show", "qos", "format=Name,Priority,Preempt,PreemptMode"],
+                TEXT_MAX_BYTES,
+            );
+            qos = tokio::time::timeout(TIMEOUT, listed).await.ok()?.ok().filter(|it| it.ok)?.stdout;
+        }
+        Some(Priorities::parse(config, &String::from_utf8_lossy(&partitions.stdout), &String::from_utf8_lossy(&qos)))
+    }
+
+    /// Reads the settings of Slurm that the stager follows. They change with `scontrol` and with each restart.
+    async fn read_settings(&self) {
+        const READ_EVERY: Duration = Duration::from_secs(30);
+        let age = self.config_read().as_ref().map(|(at, _)| at.elapsed());
+        let Some(files) = self.ending_files.as_ref().filter(|_| age.is_none_or(|age| age >= READ_EVERY)) else {
             return;
         };
         let Ok(output) = self.run(&self.scontrol, &["show", "config"], TEXT_MAX_BYTES).await else { return };
-        self.config_read.store(output.ok, Ordering::Relaxed);
+        if !output.ok {
+            return;
+        }
         let config = String::from_utf8_lossy(&output.stdout);
+        let priorities = self.read_priorities(&config).await.unwrap_or_else(|| self.priorities());
+        *self.config_read() = Some((std::time::Instant::now(), priorities));
         self.has_burst_buffer.store(self.runs_burst_buffer_gate(&config), Ordering::Relaxed);
-        let Some(recording) = Recording::parse(&config) else { return };
+        let Some(recording) = Recording::parse(&config).filter(|_| age.is_none()) else { return };
         if let Err(error) = files.chown_to(recording.slurm_uid) {
             tracing::warn!(%error, ?files, "cannot give the directory of job endings to SlurmUser");
         }
@@ -291,7 +321,7 @@ fn failure(job: &str, command: &str, reason: String) -> SlurmError {
 impl Slurm for SlurmCommands {
     async fn jobs(&self) -> Result<Listing, SlurmError> {
         let listing = self.list(None).await?;
-        self.prepare_recording().await;
+        self.read_settings().await;
         Ok(listing)
     }
 
@@ -366,6 +396,10 @@ impl Slurm for SlurmCommands {
 
     async fn set_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError> {
         self.control(&job.0, &["update", &format!("jobid={}", job.0), &format!("comment={text}")]).await
+    }
+
+    fn priorities(&self) -> Priorities {
+        self.config_read().as_ref().map(|(_, priorities)| priorities.clone()).unwrap_or_default()
     }
 
     fn has_burst_buffer(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::core::{SlurmJob, SlurmState};
 use crate::slurm::Listing;
 
 /// The fields of an entry, by their names for `squeue --Format`.
-const FIELDS: [&str; 22] = [
+const FIELDS: [&str; 24] = [
     "JobID",
     "SubmitTime",
     "RestartCnt",
@@ -30,6 +30,8 @@ const FIELDS: [&str; 22] = [
     "Nice",
     "StartTime",
     "Comment",
+    "Partition",
+    "QOS",
 ];
 /// Limit beyond which an oversized field is truncated. Slurm's own limits are far lower.
 const FIELD_MAX_BYTES: usize = 1 << 20;
@@ -145,7 +147,7 @@ impl Parser {
 fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
     let fields: [String; FIELDS.len()] = fields.try_into().ok()?;
     let [_, submit, restart, array, task, het, offset, state, uid, gid, batch, priority, texts @ ..] = fields;
-    let [nodes, reason, user, name, work_dir, admin_comment, dependency, nice, start, comment] = texts;
+    let [nodes, reason, user, name, work_dir, admin_comment, dependency, nice, start, comment, partition, qos] = texts;
     let unless_null = |text: String| if text == "(null)" { String::new() } else { text };
     let array_task: Option<u32> = task.parse().ok();
     let nodes = unless_null(nodes);
@@ -174,6 +176,8 @@ fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
         nodes,
         reason,
         dependency: unless_null(dependency),
+        partition,
+        qos: unless_null(qos),
         nice: nice.parse().unwrap_or(0),
         start_s: start.parse().ok().filter(|_| state == "PENDING"),
     })

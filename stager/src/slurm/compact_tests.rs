@@ -15,7 +15,7 @@ fn line(fields: &[&str]) -> String {
 
 fn job(id: &str, task: &str, state: &str, text: &str) -> String {
     let fixed = [id, "5", "0", id, task, "N/A", "N/A", state, "1", "1", "1", "0", "", "JobHeldUser", "alice"];
-    line(&[&fixed[..], &[text; 3], &["(null)", "0", "N/A", text]].concat())
+    line(&[&fixed[..], &[text; 3], &["(null)", "0", "N/A", text, "main", "(null)"]].concat())
 }
 
 #[test]

@@ -99,6 +99,9 @@ pub trait Slurm: Send + Sync {
     async fn set_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError>;
     /// Whether the controller runs Forebay's `burst_buffer.lua`, as far as the last job list has shown.
     fn has_burst_buffer(&self) -> bool;
+
+    /// How the controller ranks and preempts jobs, as of the last job list.
+    fn priorities(&self) -> crate::core::Priorities;
     /// Sends a notice to a job's user. Succeeds if the site lacks the notice's channel.
     async fn notify(&self, notice: &Notice) -> Result<(), SlurmError>;
     /// Gives tasks of a pending job array their own entries, by setting their admin comment to its current value.

@@ -130,6 +130,8 @@ fn job(value: &Value) -> Option<SlurmJob> {
         batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() > Some(0)),
         held: number(value.get("priority")) == Some(0),
         dependency: text(value.get("dependency")),
+        partition: text(value.get("partition")),
+        qos: text(value.get("qos")),
         nice: value.get("nice").and_then(Value::as_i64).unwrap_or(0),
         start_s: number(value.get("start_time")).filter(|at| *at != 0 && state == SlurmState::Pending),
         nodes: text(value.get("nodes")),

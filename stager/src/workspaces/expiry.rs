@@ -27,9 +27,14 @@ impl Workspaces {
     }
 
     /// Takes the steps that are due, and returns the time of the next one.
-    async fn sweep(&self) -> Result<u64, FsError> {
+    async fn sweep(self: &Arc<Self>) -> Result<u64, FsError> {
+        self.clear_incoming().await?;
         let mut next_s = u64::MAX;
         for listed in self.fs.workspaces().await? {
+            if listed.awaits_archive() {
+                next_s = next_s.min(self.start_archive(listed));
+                continue;
+            }
             let mut due_s = self.due_s(&listed);
             if due_s <= now_s() {
                 due_s = self.advance(&listed).await.unwrap_or_else(|error| {
@@ -56,6 +61,9 @@ impl Workspaces {
         let changing = self.changing.lock().await;
         let Some(mut found) = self.fs.find_workspace(&listed.owner, &listed.name).await? else { return Ok(u64::MAX) };
         let (now, name, grace_s) = (now_s(), found.name.clone(), self.limits.grace.0);
+        if found.awaits_archive() {
+            return Ok(now);
+        }
         if now < self.due_s(&found) {
             return Ok(self.due_s(&found));
         }
@@ -82,10 +90,10 @@ impl Workspaces {
         };
         drop(changing);
         self.tell(&found, &summary, &advice).await;
-        Ok(self.due_s(&found))
+        Ok(if found.awaits_archive() { now } else { self.due_s(&found) })
     }
 
-    async fn tell(&self, workspace: &Workspace, summary: &str, advice: &str) {
+    pub(super) async fn tell(&self, workspace: &Workspace, summary: &str, advice: &str) {
         let text = format!("workspace {} of {} {summary}", workspace.name, workspace.owner);
         let notice = Notice {
             channel: Channel::Mail,
@@ -93,7 +101,7 @@ impl Workspaces {
             id: 0,
             array: None,
             name: workspace.name.clone(),
-            user: workspace.owner.clone(),
+            user: super::user_name(workspace.uid).await,
             topic: String::new(),
             summary: format!("Forebay {text}"),
             body: format!("The {text}.\nPath: {}{}\n\n{advice}\n", self.mount.trim_end_matches('/'), workspace.path()),

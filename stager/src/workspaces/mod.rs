@@ -5,7 +5,12 @@
 
 mod expiry;
 mod requests;
+mod transfers;
 
+pub use self::transfers::Archive;
+pub(crate) use self::transfers::plain_url;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use forebay_types::InodeId;
@@ -18,6 +23,7 @@ use tokio::sync::{Mutex, Notify};
 use crate::core::{WorkspaceRecord, user_problem};
 use crate::daemon::Handle;
 use crate::forebay_fs::ForebayFs;
+use crate::perform::Performer;
 use crate::slurm::Slurm;
 
 /// The directory of workspaces: `<WORKSPACES>/<user>/<name>`.
@@ -28,7 +34,7 @@ pub const WORKSPACES: &str = "/workspace";
 pub struct Workspace {
     /// Its name.
     pub name: String,
-    /// Its owner's name.
+    /// Its owner's name, or `@` and that of its group.
     pub owner: String,
     /// Its owner.
     pub uid: u32,
@@ -42,6 +48,12 @@ pub struct Workspace {
     pub is_reminded: bool,
     /// Who else has access.
     pub grants: Vec<Grant>,
+    /// How often its users have extended or restored it.
+    #[serde(default)]
+    pub extensions: u32,
+    /// Its delivery at the expiry.
+    #[serde(default)]
+    pub archive: Option<Archive>,
     /// Its directory.
     #[serde(skip)]
     pub dir: InodeId,
@@ -70,13 +82,18 @@ impl Workspace {
         format!("{WORKSPACES}/{}/{}", self.owner, self.name)
     }
 
+    /// Whether a user may change it.
+    fn is_owned_by(&self, user: &TierUser) -> bool {
+        user.uid == 0 || if self.owner.starts_with('@') { is_member(user, self.gid) } else { user.uid == self.uid }
+    }
+
     fn access_of(&self, user: &TierUser) -> ShareAccess {
         let applies = |grant: &&Grant| match grant.is_group {
-            true => grant.id == user.gid || user.groups.contains(&grant.id),
+            true => is_member(user, grant.id),
             false => grant.id == user.uid,
         };
         let granted = self.grants.iter().filter(applies).map(|grant| grant.access).max();
-        if user.uid == self.uid || user.uid == 0 { ShareAccess::Write } else { granted.unwrap_or(ShareAccess::None) }
+        if self.is_owned_by(user) { ShareAccess::Write } else { granted.unwrap_or(ShareAccess::None) }
     }
 }
 
@@ -120,6 +137,11 @@ pub struct Workspaces {
     fs: Arc<ForebayFs>,
     slurm: Arc<dyn Slurm>,
     jobs: Handle,
+    performer: Arc<Performer>,
+    /// The workspaces that are being archived, and when those that have failed are tried again.
+    archiving: std::sync::Mutex<HashMap<InodeId, u64>>,
+    /// Set once the leftovers of earlier transfers are gone.
+    is_clean: tokio::sync::OnceCell<()>,
     limits: forebay_site_config::Workspaces,
     /// Where compute nodes mount the filesystem.
     mount: String,
@@ -136,11 +158,23 @@ impl Workspaces {
         limits: forebay_site_config::Workspaces,
         fs: Arc<ForebayFs>,
         slurm: Arc<dyn Slurm>,
-        jobs: Handle,
+        (jobs, performer): (Handle, Arc<Performer>),
     ) -> Arc<Self> {
         let (mount, sends_mail) = (config.node.mount.display().to_string(), config.notify.mail);
-        let (changing, changed) = Default::default();
-        let workspaces = Arc::new(Self { fs, slurm, jobs, limits, mount, sends_mail, changing, changed });
+        let (changing, changed, archiving, is_clean) = Default::default();
+        let workspaces = Arc::new(Self {
+            fs,
+            slurm,
+            jobs,
+            performer,
+            archiving,
+            is_clean,
+            limits,
+            mount,
+            sends_mail,
+            changing,
+            changed,
+        });
         tokio::spawn(workspaces.clone().watch_expiry());
         workspaces
     }
@@ -148,4 +182,8 @@ impl Workspaces {
 
 fn now_s() -> u64 {
     forebay_client::wall_clock().secs.try_into().unwrap_or(0)
+}
+
+fn is_member(user: &TierUser, gid: u32) -> bool {
+    user.gid == gid || user.groups.contains(&gid)
 }

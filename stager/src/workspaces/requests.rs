@@ -7,7 +7,8 @@ use forebay_wire::tier::TierUser;
 use forebay_wire::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
 use nix::unistd::{Group, User};
 
-use super::{Grant, Workspace, Workspaces, now_s, user_name};
+use super::{Grant, Workspace, Workspaces, is_member, now_s, user_name};
+use crate::client::refusal_of;
 use crate::fs::{FsError, StagingDirection, StagingFs, problem_of};
 
 /// The most users and groups that one workspace is shared with.
@@ -44,9 +45,7 @@ impl Workspaces {
     pub async fn serve(&self, caller: &TierUser, request: WorkspaceRequest) -> Result<Vec<WorkspaceStatus>, Refusal> {
         let WorkspaceRequest::Change { owner, name, change } = request else {
             let mut all = self.fs.workspaces().await?;
-            all.retain(|it| {
-                it.access_of(caller) != ShareAccess::None && (!it.expired || [0, it.uid].contains(&caller.uid))
-            });
+            all.retain(|it| it.access_of(caller) != ShareAccess::None && (!it.expired || it.is_owned_by(caller)));
             all.sort_by(|a, b| (&a.owner, &a.name).cmp(&(&b.owner, &b.name)));
             return self.status(all).await;
         };
@@ -54,6 +53,13 @@ impl Workspaces {
         let own_name = user_name(caller.uid).await;
         let (owner, ids) = match owner.filter(|owner| *owner != own_name) {
             None => (own_name, (caller.uid, caller.gid)),
+            Some(owner) if owner.starts_with('@') => {
+                let gid = look_up(&owner[1..], true).await?.0;
+                if caller.uid != 0 && !is_member(caller, gid) {
+                    return Err(refusal(3, "E-WS-403", format!("you are no member of the group {:?}", &owner[1..])));
+                }
+                (owner, (caller.uid, gid))
+            }
             Some(owner) if caller.uid == 0 => (owner.clone(), look_up(&owner, false).await?),
             Some(owner) => {
                 return Err(refusal(3, "E-WS-403", format!("only {owner:?} and root can change that workspace")));
@@ -61,6 +67,14 @@ impl Workspaces {
         };
         let changing = self.changing.lock().await;
         let found = self.fs.find_workspace(&owner, &name).await?;
+        // Another user or group may have had the name before.
+        if found.as_ref().is_some_and(|found| !found.is_owned_by(caller)) {
+            return Err(refusal(
+                3,
+                "E-WS-403",
+                format!("workspace {name} belongs to an earlier {owner:?}; choose another name"),
+            ));
+        }
         let changed = match (found, change) {
             (None, WorkspaceChange::Create { size_bytes, lifetime_s }) => {
                 let ((uid, gid), dir, grants) = (ids, InodeId::default(), Vec::new());
@@ -76,6 +90,8 @@ impl Workspaces {
                     grants,
                     dir,
                     expired: false,
+                    extensions: 0,
+                    archive: None,
                 };
                 Some(self.create(caller, new).await?)
             }
@@ -87,6 +103,22 @@ impl Workspaces {
                 // A large tree takes a while, and other users must not wait for it.
                 drop(changing);
                 Some(self.share(found, share).await?)
+            }
+            (Some(found), WorkspaceChange::In { url, path }) if !found.expired => {
+                drop(changing);
+                self.copy_in(&found, caller, &url, &path).await.map_err(|problem| refusal_of(&problem))?;
+                Some(found)
+            }
+            (Some(found), WorkspaceChange::Out { path, url, overwrite }) if !found.expired => {
+                drop(changing);
+                self.deliver(&found, (caller.uid, caller.gid), &path, &url, overwrite)
+                    .await
+                    .map_err(|problem| refusal_of(&problem))?;
+                Some(found)
+            }
+            (Some(found), WorkspaceChange::Archive { url }) => {
+                drop(changing);
+                Some(self.set_archive(&found, caller, url).await.map_err(|problem| refusal_of(&problem))?)
             }
             (Some(found), change) => self.change(caller, found, change).await?,
         };
@@ -111,6 +143,26 @@ impl Workspaces {
             return Err(refusal(4, "E-WS-LIMIT", text));
         }
         Ok(now_s().saturating_add(seconds))
+    }
+
+    fn count_extension(&self, caller: &TierUser, workspace: &mut Workspace) -> Result<(), Refusal> {
+        let most = self.limits.max_extensions();
+        if caller.uid != 0 && workspace.extensions >= most {
+            let text = format!(
+                "a workspace can be extended or restored {most} times at this site; to save its files: forebay workspace archive"
+            );
+            return Err(refusal(4, "E-WS-LIMIT", text));
+        }
+        workspace.extensions += u32::from(caller.uid != 0);
+        Ok(())
+    }
+
+    fn need_not_archiving(&self, workspace: &Workspace) -> Result<(), Refusal> {
+        if self.is_archiving(workspace) {
+            Err(refusal(2, "E-WS-BUSY", format!("workspace {} is being archived; try again later", workspace.name)))
+        } else {
+            Ok(())
+        }
     }
 
     async fn create(&self, caller: &TierUser, mut new: Workspace) -> Result<Workspace, Refusal> {
@@ -138,11 +190,17 @@ impl Workspaces {
                 found.size_bytes = size_bytes.map_or(Ok(found.size_bytes), |bytes| self.size(caller, bytes))?;
                 let only_resizes = size_bytes.is_some() && lifetime_s.is_none();
                 let expires_s = if only_resizes { 0 } else { self.expiry(caller, lifetime_s)? }.max(found.expires_s);
+                if expires_s > found.expires_s {
+                    self.count_extension(caller, &mut found)?;
+                }
                 found.is_reminded &= expires_s <= now_s().saturating_add(self.limits.remind.0);
                 found.expires_s = expires_s;
                 self.fs.update_workspace(&found, size_bytes.is_some()).await?;
             }
             (WorkspaceChange::Restore { lifetime_s }, true) => {
+                self.need_not_archiving(&found)?;
+                self.count_extension(caller, &mut found)?;
+                found.archive.iter_mut().for_each(|archive| archive.is_done = false);
                 found.expires_s = self.expiry(caller, lifetime_s)?;
                 found.is_reminded = found.expires_s <= now_s().saturating_add(self.limits.remind.0);
                 self.fs.update_workspace(&found, false).await?;
@@ -156,6 +214,7 @@ impl Workspaces {
                         format!("job {job} uses workspace {name}; wait for it, or cancel it"),
                     ));
                 }
+                self.need_not_archiving(&found)?;
                 if purge {
                     return Ok(self.fs.purge_workspace(&found).await.map(|()| None)?);
                 }
@@ -202,7 +261,10 @@ impl Workspaces {
     /// The access that a workspace's directory really gives, with the shares first.
     async fn real_grants(&self, workspace: &Workspace) -> Result<Vec<Grant>, Refusal> {
         let mut all = Vec::new();
-        for (is_group, id, writes) in self.fs.workspace_visitors(workspace.dir).await? {
+        // The creator of a group's workspace owns its directory, also after leaving the group.
+        let creator =
+            (workspace.owner.starts_with('@') && workspace.uid != 0).then_some((false, Some(workspace.uid), true));
+        for (is_group, id, writes) in self.fs.workspace_visitors(workspace.dir).await?.into_iter().chain(creator) {
             let shared = workspace.grants.iter().position(|grant| (grant.is_group, Some(grant.id)) == (is_group, id));
             let name = match (shared, id) {
                 (Some(at), _) => workspace.grants[at].name.clone(),
@@ -236,6 +298,8 @@ impl Workspaces {
                 .into_iter()
                 .map(|Grant { name, is_group, access, .. }| Share { name, is_group, access })
                 .collect(),
+            archived: it.archive.as_ref().is_some_and(|archive| archive.is_done),
+            archive: it.archive.map(|archive| archive.url),
             name: it.name,
             owner: it.owner,
             size_bytes: it.size_bytes,

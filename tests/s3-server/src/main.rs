@@ -47,6 +47,9 @@ struct Options {
     /// A further access key with the same secret. It may use only keys below home/KEY, which no other may use.
     #[arg(long, value_name = "KEY")]
     user: Vec<String>,
+    /// Refuse every change.
+    #[arg(long)]
+    read_only: bool,
     /// Serve TLS with the certificate and private key in this PEM file.
     #[arg(long)]
     tls: Option<PathBuf>,
@@ -55,17 +58,21 @@ struct Options {
     domain: Option<String>,
 }
 
-/// The policy of `--user`.
-struct Homes(Vec<String>);
+/// The policy of `--user` and `--read-only`.
+struct Policy {
+    users: Vec<String>,
+    read_only: bool,
+}
 
 #[async_trait::async_trait]
-impl S3Access for Homes {
+impl S3Access for Policy {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let signer = &request.credentials().ok_or_else(|| s3_error!(AccessDenied, "Signature is required"))?.access_key;
         let uri = request.uri().to_string().replace("%2F", "/");
         // A deletion of many objects has their keys in its body.
         let is_right = |user: &String| uri.contains(&format!("home/{user}/")) == (user == signer);
-        if request.s3_op().name() == "DeleteObjects" || self.0.iter().all(is_right) {
+        let is_own = request.s3_op().name() == "DeleteObjects" || self.users.iter().all(is_right);
+        if is_own && (!self.read_only || request.method().is_safe()) {
             return Ok(());
         }
         println!("refused {signer}: {} {uri}", request.method());
@@ -84,7 +91,7 @@ async fn main() -> anyhow::Result<()> {
         keys.register(key.clone(), options.secret_key.clone().into());
     }
     builder.set_auth(keys);
-    builder.set_access(Homes(options.user));
+    builder.set_access(Policy { users: options.user, read_only: options.read_only });
     if let Some(domain) = &options.domain {
         builder.set_host(SingleDomain::new(domain)?);
     }

@@ -47,7 +47,10 @@ const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("prolog", &["types", "wire", "program", "site-config", "directive", "hook"]),
     ("epilog", &["types", "wire", "program", "site-config", "directive", "hook"]),
     ("spank-plugin", &["types", "wire", "site-config", "directive", "hook"]),
-    ("stager", &["types", "wire", "program", "env", "net", "storage", "client", "site-config", "directive", "hook"]),
+    (
+        "stager",
+        &["types", "wire", "program", "env", "net", "storage", "tier", "client", "site-config", "directive", "hook"],
+    ),
 ];
 /// The job-side crates that the CLI and the admin crate may use, for site files, directives and the stager's client.
 const CLI_EXTRA: [&str; 3] = ["directive", "site-config", "stager"];

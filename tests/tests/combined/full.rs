@@ -69,3 +69,20 @@ check
 "#;
     run(&start(), &format!("{TRY}{script}"));
 }
+
+/// Drives of this size keep no reserve by themselves.
+#[test]
+fn long_compaction_frees_space_on_full_drives() {
+    let at = Mounted::start(1, &ClusterSettings { drive_mib: 64, ..small() }).unwrap();
+    let script = r#"
+fb cluster set --spare 30%
+mkdir $T/want; head -c 40000000 /dev/urandom | split -d -a 4 -b 40000 - $T/want/
+tar -C $T --sort=name -c want | tar -C $M -x; forebay local sync
+fill $M/ballast
+rm {$T,$M}/want/*[12346789]
+fits() { sleep 5; noise $M/new 20M || ! rm -f $M/new; }
+within 200 fits
+remount; diff -r $T/want $M/want
+"#;
+    run(&at, script);
+}

@@ -8,7 +8,7 @@ use crate::scenario::{run, run_on, small, start};
 /// Runs a Python program beside two mounts, `A` and `B`. Inside `with paused():`, the client of `A` is stopped.
 fn with_two_mounts(at: &Mounted, program: &str) {
     const START: &str = r#"
-import contextlib, errno, fcntl, os, signal, subprocess, sys
+import contextlib, errno, fcntl, mmap, os, signal, subprocess, sys
 from pathlib import Path
 A, B, MIB = Path("/mnt/forebay"), Path("/mnt/b"), 1 << 20
 @contextlib.contextmanager
@@ -75,11 +75,15 @@ fn a_conflict_drops_only_its_bytes_and_is_reported_everywhere() {
 one, two, other, image = create(A / "d/f"), create(A / "d/f"), create(A / "d/other"), create(A / "image")
 logged = create(A / "d/logged")
 fcntl.flock(logged, fcntl.LOCK_EX), fcntl.flock(image, fcntl.LOCK_EX)
+mapped = create(A / "mapped")
+os.write(mapped, b"." * 4096), os.fsync(mapped)
+stores = mmap.mmap(mapped, 4096)
+stores[:3] = b"aaa"
 os.write(one, b"a" * MIB), os.write(other, b"kept")
 # The close puts this write into the operation log.
 os.write(logged, b"late"), os.close(os.dup(logged))
 with paused():
-    patch(B / "d/f", 1000, b"bb")
+    patch(B / "d/f", 1000, b"bb"), patch(B / "mapped", 1, b"b")
     with open(B / "d/logged", "r+b") as taken:
         fcntl.flock(taken, fcntl.LOCK_EX)
         seen_under_lock = taken.read()
@@ -101,6 +105,8 @@ assert (B / "d/f").read_bytes() == b"a" * 1000 + b"bb" + b"a" * (MIB - 1002)
 assert (B / "d/logged").read_bytes() == seen_under_lock
 (B / "d/logged").unlink()
 assert (B / "d/other").read_bytes() == b"kept"
+fails(stores.flush)
+assert (B / "mapped").read_bytes()[:4] == b"aba."
 "#,
     );
     run(
@@ -120,7 +126,7 @@ cmp $M/d/f $COLD/accepted/f
 }
 
 #[test]
-fn files_survive_in_a_directory_that_both_nodes_have_created() {
+fn files_survive_when_both_nodes_have_used_a_name() {
     let at = start();
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);
     with_two_mounts(
@@ -128,8 +134,10 @@ fn files_survive_in_a_directory_that_both_nodes_have_created() {
         r#"
 (A / "d").mkdir(), (A / "d/result").write_text("result"), os.close(create(A / "d/result"))
 (A / "d/out").mkdir(), (A / "d/out/copy").write_text("result"), (A / "d/result").unlink()
-with paused(): (B / "d/out").mkdir(exist_ok=True)
+for name in "taken", "free": (A / "d/tmp").write_text(name), (A / "d/tmp").rename(A / "d" / name)
+with paused(): (B / "d/out").mkdir(exist_ok=True), (B / "d/taken").touch()
 synced = subprocess.run(["forebay", "local", "sync"]).returncode == 0
+assert (B / "d/free").read_text() == "free" and "taken" in [path.read_text() for path in B.glob("d/taken*")]
 [copy] = B.glob("d/out*/copy")
 assert copy.read_text() == "result" and synced == (copy.parent.name == "out"), copy
 "#,
@@ -196,4 +204,22 @@ done
 "#,
     );
     at.check_sound().unwrap();
+}
+
+#[test]
+fn long_a_paused_node_keeps_its_removed_files_under_new_leaders() {
+    let mut at = start();
+    at.lab.expect_logged(&[provoked::CLIENT_PAUSE, provoked::HOST_OUTAGE].concat());
+    run(
+        &at,
+        r#"
+noise $T/want 2M; cp $T/want $M/f; remount; mkfifo $T/go
+exec 3<$M/f; rm $M/f; sync $M
+(cat $T/go; cat <&3 >$T/read) &>/dev/null &
+exec 3<&-; pkill -STOP -x forebay-client
+"#,
+    );
+    at.cluster.restart(&["s1", "s2", "s3"]).unwrap();
+    // A new leader looks for unused files after 45 s.
+    run(&at, "sleep 60; pkill -CONT -x forebay-client; : >$T/go; within 60 cmp $T/want $T/read");
 }

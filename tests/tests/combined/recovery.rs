@@ -214,6 +214,7 @@ fn recovery_from_old_records_opens_nothing() {
         &[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, provoked::REVOKED_ACCESS, &[RECOVERY, lost]].concat(),
     );
     run(&at, "cd $T; for name in good stolen; do fb credential create $name --role node --fs demo; done; umount $M");
+    run(&at, "fb s3 key create --user alice; fb s3 key create --user bob --expires 9d; fb s3 key list >$T/keys");
     run(
         &at,
         r#"test "$(field 'sorted(j["shards"][0]["replicas"])' status)" = '[1, 2, 3]'; within 60 fb cluster host ok-to-stop s1"#,
@@ -234,6 +235,7 @@ refused 'recovery has lost' mount_fs secret $M
 fb fs delete secret --yes
 says 'stolen .* suspended' fb credential list
 fb credential reinstate good
+fb s3 key reinstate $(fb s3 key list | awk '/suspended/ { print $1 }'); fb s3 key list | diff - $T/keys
 KEY=$T/stolen.key refused revoked mount_fs demo $M
 KEY=$T/good.key mount_fs demo $M
 noise $M/after 1K

@@ -86,3 +86,39 @@ needs 1 1 1; forebay snapshot extract $(<two) restored --master-key new; cmp $M/
 "#,
     );
 }
+
+#[test]
+fn a_killed_creation_leaves_no_filesystem_without_its_capacity() {
+    let script = r#"
+for n in {10..90..4} {100..990..100}; do
+    timeout -s KILL $(printf 0.%03d $n) forebay --hosts $HOSTS --key $KEY fs create new --capacity 64MiB || true
+    if says new fb fs list; then break; fi
+done
+has() { test "$(field 'j["capacity_bytes"]' fs show new)" = $1; }
+within 30 has $((64 << 20))
+fb fs update new --capacity none; has None
+"#;
+    run(&crate::scenario::start(), script);
+}
+
+#[test]
+fn copies_are_neither_more_open_nor_as_damaged_as_their_source() {
+    let at = Mounted::start(1, &ClusterSettings { encrypt: true, ..small() }).unwrap();
+    at.lab.expect_logged(&["the scrub has found damage"]);
+    run(
+        &at,
+        r#"
+attach; install -d -m 700 $COLD/private $T/out; echo secret >$COLD/private/f
+fb fs import demo file://$COLD/private/ /private; refused denied as_user bob cat $M/private/f
+refused 'target is open' fb fs import demo file://$COLD/private/ /
+upload() { fb fs snapshot create demo $1 >&2; field 'j["locator"]' fs snapshot upload demo $1; }
+noise $M/file 1M; upload one
+printf damage | dd of=$(find $COLD -type f -size +900k) bs=1 seek=5000 conv=notrunc; refused upload-damaged fb scrub
+forebay snapshot extract $(upload two) $T/out; cmp $M/file $T/out/file; test $(stat -c %a $T/out) = 700
+fb fs create empty --encrypt; refused 'another capacity' fb fs download empty $(upload three) --capacity 5MiB
+fb fs keys; mount -t tmpfs bare $COLD; refused 'uploads are unknown' fb fs keys
+fb s3 bucket add data demo/private; fb s3 key create --user alice --bucket data; fb s3 bucket remove data
+says 'data \(removed\)' fb s3 key list
+"#,
+    );
+}

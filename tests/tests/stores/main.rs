@@ -165,6 +165,9 @@ fn a_store_that_begins_to_refuse_its_key_raises_an_alert() {
     let refusing = s3_server(node, "second", 9000, &["--user", "first"]);
     encryption::run(&at, "within 60 says 'tier-unreachable.*used to allow' fb alerts");
     refusing.kill().unwrap();
+    let read_only = s3_server(node, "first", 9000, &["--read-only"]);
+    encryption::run(&at, "within 60 says 'tier-unreachable.*was denied' fb alerts");
+    read_only.kill().unwrap();
     server.restart().unwrap();
     encryption::run(&at, "within 60 fb status --check");
 }

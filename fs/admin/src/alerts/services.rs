@@ -47,6 +47,11 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     for (host, counters) in status.hosts.iter().filter_map(|host| Some((&host.name, host.counters.as_ref()?))) {
         open_files(host, counters.get(stats::OPEN_FILES), counters.get(stats::OPEN_FILES_LIMIT), found);
+        if let others @ 1.. = counters.get(forebay_cluster::UNREACHED_HOSTS) {
+            let cause =
+                format!("host {host} cannot reach {} that the cluster counts as up", count(others as usize, "host"));
+            found.add(Warning, "host-partitioned", host, cause, "check the network between the hosts with this alert");
+        }
         if counters.get(stats::PANICKED) > 0 {
             let cause = format!("forebayd on {host} has panicked, which is a bug");
             let remedy = "report it with the host's log, and then delete the file last-panic in its --dir";

@@ -71,7 +71,7 @@ pub struct TokenOrganization {
     pub id: u32,
     /// Its name.
     pub name: String,
-    /// Its cluster. A cluster that is made anew gives out the same ids. Tokens of release 0.3.0 have none.
+    /// Its cluster. A cluster that is created again gives out the same ids. Tokens of release 0.3.0 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }

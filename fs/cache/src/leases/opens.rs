@@ -64,6 +64,12 @@ pub struct Opens {
 }
 
 impl Opens {
+    /// Whether any of the current opens of a file was for writing.
+    #[must_use]
+    pub fn is_written(&self, ino: InodeId) -> bool {
+        self.inodes.get(&ino).is_some_and(|opened| opened.write)
+    }
+
     /// Counts an open, which may still be in progress. Returns whether the shard already knows of it in this mode.
     pub fn open(&mut self, ino: InodeId, write: bool) -> bool {
         let opened = self.inodes.entry(ino).or_default();

@@ -79,6 +79,12 @@ pub enum KeyCommand {
         /// Its access key id.
         id: String,
     },
+    /// Make keys valid again that a recovery has suspended.
+    Reinstate {
+        /// Their access key ids.
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
 }
 
 fn bucket_name(text: &str) -> Result<String, String> {
@@ -128,6 +134,12 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             output.print(&value, || format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}", key.id, key.secret.0));
         }
         Command::Key(KeyCommand::List) => list_keys(&cluster, output).await?,
+        Command::Key(KeyCommand::Reinstate { ids }) => {
+            for id in &ids {
+                change(&cluster, S3Change::ReinstateKey { id: id.clone() }).await?;
+            }
+            output.print_line(&json!({ "ids": ids }), || format!("reinstated {}", ids.join(", ")));
+        }
         Command::Key(KeyCommand::Revoke { id }) => {
             change(&cluster, S3Change::RevokeKey { id: id.clone() }).await?;
             output.print_line(&json!({ "id": id }), || format!("revoked S3 key {id}"));
@@ -209,6 +221,7 @@ async fn list_keys(cluster: &Cluster, output: &Output) -> anyhow::Result<()> {
         json!({
             "id": key.id, "uid": key.uid, "organization": policy.organization_name(key.organization), "buckets": key.buckets,
             "read_only": key.read_only, "created_s": key.created_s, "expires_s": key.expires_s,
+            "suspended": key.is_suspended(),
         })
     };
     output.print(&keys.iter().map(describe).collect::<Value>(), || {
@@ -224,7 +237,11 @@ async fn list_keys(cluster: &Cluster, output: &Output) -> anyhow::Result<()> {
                 policy.organization_name(key.organization).into(),
                 if key.buckets.is_empty() { "all".into() } else { key.buckets.join(", ") },
                 access(key.read_only),
-                key.expires_s.and_then(time).unwrap_or("never".into()),
+                if key.is_suspended() {
+                    "suspended".into()
+                } else {
+                    key.expires_s.and_then(time).unwrap_or("never".into())
+                },
             ]
         }));
         table(&rows)

@@ -26,9 +26,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the command waits for the replicas to be copied.
 const COPY_WAIT: Duration = Duration::from_secs(90);
 
-const OLD_ACCESS: &str = "access: the settings may be old, so ALL CREDENTIALS ARE SUSPENDED. Check the export rules, the \
-    S3 keys and 'forebay cluster auth status', and then run 'forebay credential reinstate NAME' for each. A filesystem \
-    whose record is lost stays unreadable, because it may be encrypted";
+const OLD_ACCESS: &str = "access: the settings may be old, so ALL CREDENTIALS ARE SUSPENDED, and all S3 keys. Check \
+    the export rules and 'forebay cluster auth status', and then run 'forebay credential reinstate NAME' and 'forebay \
+    s3 key reinstate ID'. A filesystem whose record is lost stays unreadable, because it may be encrypted";
 
 #[derive(clap::Args)]
 #[command(after_help = "\

@@ -26,6 +26,7 @@ pub async fn run(repository: &Repository, dir: &Path, output: &Output) -> anyhow
     let manifest = repository.manifest().await.map_err(ClientError::Tier)?;
     let (tree, _) = repository.tree(&manifest).await.map_err(ClientError::Tier)?;
     let is_root = nix::unistd::geteuid().is_root();
+    let was_private = dir.metadata().is_ok_and(|found| found.permissions().mode() & 0o077 == 0);
     let root = claim(dir).with_context(|| format!("cannot extract into {}", dir.display()))?;
     if !is_root {
         forebay_program::message!(
@@ -64,8 +65,14 @@ pub async fn run(repository: &Repository, dir: &Path, output: &Output) -> anyhow
         bar.inc(len);
     }
     bar.finish_and_clear();
+
+    let mut top = tree.root().clone();
+    if was_private {
+        top.inode.mode &= !0o077;
+        top.xattrs.retain(|xattr| xattr.name.0 != b"system.posix_acl_access");
+    }
     // Deepest first, because a directory's mode may shut this process out.
-    for node in tree.levels().iter().rev().flatten().chain([tree.root()]) {
+    for node in tree.levels().iter().rev().flatten().chain([&top]) {
         if let Err(error) = target.place(node.id).and_then(|place| target.set_attributes(&place.path, node)) {
             failed(node.id, error.into());
         }

@@ -1,13 +1,16 @@
 //! `forebay fs keys` and `forebay snapshot rewrap`: what still needs an earlier master key, and how to end that.
 
+use std::sync::Arc;
+
 use anyhow::Context;
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::tier::StoreFlags;
 use forebay_client::ClientError;
+use forebay_mover::Stores;
 use forebay_mover::uploads::Repository;
 use forebay_server::master_key::MasterKey;
 use forebay_tier::upload::Locator;
-use forebay_types::FsId;
+use forebay_types::{FsId, TierId};
 use forebay_wire::access::WrappedKey;
 use serde::Serialize;
 
@@ -29,11 +32,21 @@ struct Need {
     locator: Option<String>,
     /// Which key of the file, counted from 1.
     key: Option<usize>,
+    /// Which version of that key, if it is in a key service.
+    version: Option<u32>,
     problem: Option<String>,
 }
 
-async fn keys_of_uploads(locator: Locator, store: &StoreFlags) -> anyhow::Result<Vec<(String, WrappedKey)>> {
-    let (repository, mut all) = (Repository::new(store.open(&locator.root)?, locator), Vec::new());
+async fn keys_of_uploads(
+    stores: &Arc<Stores>,
+    tier: TierId,
+    locator: Locator,
+    store: &StoreFlags,
+) -> anyhow::Result<Vec<(String, WrappedKey)>> {
+    let store = store.open(&locator.root)?;
+    // A bare mount point has no uploads either.
+    forebay_mover::check_tier_identity(stores, tier, &store).await?;
+    let (repository, mut all) = (Repository::new(store, locator), Vec::new());
     for number in repository.complete().await? {
         let upload = repository.with_number(number);
         all.extend(upload.manifest().await?.key.map(|key| (upload.locator().to_string(), key)));
@@ -45,29 +58,43 @@ pub async fn show(connection: &Connection, arguments: Arguments, output: &Output
     connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
     let (cluster, master, mut needs) = (connection.cluster()?, MasterKey(arguments.master.master_key), Vec::new());
     let (map, policy) = (cluster.current_map().await?, cluster.access_policy().await?);
+    let stores = Arc::new(Stores::new(cluster.clone(), "forebay@keys".into()));
     for fs in policy.filesystems.iter().filter(|fs| !fs.keys.is_empty()) {
         let mut keys: Vec<_> = fs.keys.iter().map(|key| (None, Ok(key.clone()))).collect();
         for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id) {
-            match keys_of_uploads(Locator::new(&tier.url, map.cluster, fs.id, FsId::FIRST_SNAPSHOT), &arguments.store)
-                .await
-            {
+            let first = Locator::new(&tier.url, map.cluster, fs.id, FsId::FIRST_SNAPSHOT);
+            match keys_of_uploads(&stores, tier.id, first, &arguments.store).await {
                 Ok(found) => keys.extend(found.into_iter().map(|(locator, key)| (Some(locator), Ok(key)))),
                 Err(error) => keys.push((Some(tier.url.clone()), Err(format!("its uploads are unknown: {error:#}")))),
             }
         }
         for (locator, key) in keys {
+            let version =
+                key.as_ref().ok().and_then(|key| key.wrapped.split(':').nth(1)?.strip_prefix('v')?.parse().ok());
             let found = async { master.find(&key?).await.map(|(number, _)| number).map_err(|it| it.to_string()) }.await;
-            needs.push(Need { filesystem: fs.name.clone(), locator, key: found.clone().ok(), problem: found.err() });
+            needs.push(Need {
+                filesystem: fs.name.clone(),
+                locator,
+                key: found.clone().ok(),
+                version,
+                problem: found.err(),
+            });
         }
     }
+    stores.close().await;
     output.print(&needs, || {
         let mut rows = vec![["FILESYSTEM", "UPLOAD", "NEEDS"].map(str::to_owned).to_vec()];
-        for Need { filesystem, locator, key, problem } in &needs {
-            let key = key.map(|number| format!("key {number}")).or(problem.clone()).unwrap_or_default();
+        for Need { filesystem, locator, key, version, problem } in &needs {
+            let version = version.map(|version| format!(", version {version}")).unwrap_or_default();
+            let key = key.map(|number| format!("key {number}{version}")).or(problem.clone()).unwrap_or_default();
             rows.push(vec![filesystem.clone(), locator.clone().unwrap_or("-".into()), key]);
         }
         if needs.is_empty() { "no filesystem is encrypted".into() } else { table(&rows) }
     });
+    anyhow::ensure!(
+        needs.iter().all(|need| need.problem.is_none()),
+        "some needs are unknown: remove no master key yet"
+    );
     Ok(())
 }
 

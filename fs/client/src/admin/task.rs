@@ -102,7 +102,9 @@ impl Cluster {
                     return Err(ClientError::TimedOut { timeout_ms, reason });
                 }
                 TierReply::Error(error) => return Err(error.into()),
-                probed @ (TierReply::Probed { .. } | TierReply::Surveyed { .. }) => return Ok(probed),
+                probed @ (TierReply::Probed { .. } | TierReply::Surveyed { .. } | TierReply::Generations(_)) => {
+                    return Ok(probed);
+                }
                 _ => return Err(ClientError::UnexpectedReply { what: "a probe" }),
             }
         }

@@ -82,6 +82,7 @@ impl Cluster {
         runtime.spawn(async move {
             loop {
                 let is_relayed = this.choose_relay(host).await.is_some();
+                // Nothing announces that the direct link works again.
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 if !is_relayed {
                     break;

@@ -38,6 +38,9 @@ struct State {
     drawn: u64,
     /// Bytes that were drawn and not stored at that request.
     held: u64,
+    /// Bytes that the session keeps promised for jobs, and the number that the cluster group has last got.
+    for_jobs: u64,
+    reported_for_jobs: u64,
     idle_renewals: u32,
     refusal: Option<(Instant, SpaceGrant)>,
     /// Since when every request has been refused.
@@ -69,6 +72,13 @@ impl DriveGrant {
         true
     }
 
+    /// Has the next renewal, which is due at once, keep `bytes` promised for jobs.
+    pub fn keep_for_jobs(&self, bytes: u64) {
+        if std::mem::replace(&mut self.lock().for_jobs, bytes) != bytes {
+            self.is_low.notify_one();
+        }
+    }
+
     /// Forgets the grant of a session that has ended.
     pub fn clear(&self) {
         self.lock().left = 0;
@@ -85,7 +95,7 @@ impl WriteBack {
             let has_any = {
                 let mut state = grant.lock();
                 state.idle_renewals = state.idle_renewals.saturating_add(1);
-                state.left + state.drawn + state.held > 0
+                state.left + state.drawn + state.held + state.for_jobs.max(state.reported_for_jobs) > 0
             };
             if has_any && let Err(error) = self.renew_space(0, Some(RENEW_EVERY)).await {
                 tracing::debug!(%error, "cannot renew the grant of space");
@@ -96,7 +106,7 @@ impl WriteBack {
     /// Replaces the grant. The caller holds the lock for requests.
     async fn renew_space(&self, need_bytes: u64, timeout: Option<Duration>) -> Result<SpaceGrant, ClientError> {
         let (grant, cluster) = (&self.files.space_grant, &self.shards.cluster);
-        let (request, drawn) = {
+        let (request, drawn, for_jobs) = {
             let mut state = grant.lock();
             let is_idle = need_bytes == 0 && (state.idle_renewals > IDLE_RENEWALS || state.refusal.is_some());
             if is_idle {
@@ -106,9 +116,11 @@ impl WriteBack {
             let most = 4 * cluster.options().dirty_limit_bytes;
             let want_bytes = if is_idle { 0 } else { state.drawn.saturating_mul(4).min(most).max(LEAST_BYTES) };
             let held_bytes = (state.held + state.drawn).min(self.files.dirty_bytes());
-            let (demand, stored_bytes) =
-                (Demand { held_bytes, need_bytes, want_bytes }, state.held + state.drawn - held_bytes);
-            (SpaceRequest { session: self.shards.session.id(), demand, stored_bytes }, state.drawn)
+            let (demand, stored_bytes) = (
+                Demand { held_bytes: held_bytes + state.for_jobs, need_bytes, want_bytes },
+                state.held + state.drawn - held_bytes,
+            );
+            (SpaceRequest { session: self.shards.session.id(), demand, stored_bytes }, state.drawn, state.for_jobs)
         };
         let reply = match timeout {
             Some(timeout) => cluster.ask_within(&ClusterRequest::GrantSpace(request), timeout).await,
@@ -124,7 +136,8 @@ impl WriteBack {
             Err(error) => return Err(error),
         };
         let mut state = grant.lock();
-        (state.drawn, state.held) = (state.drawn - drawn, request.demand.held_bytes);
+        (state.drawn, state.held) = (state.drawn - drawn, request.demand.held_bytes - for_jobs);
+        state.reported_for_jobs = for_jobs;
         (state.left, state.low) = (reply.bytes.saturating_sub(state.drawn), reply.bytes / 2);
         if need_bytes > 0 {
             let (now, is_refused) = (Instant::now(), reply.bytes == 0);
@@ -178,8 +191,8 @@ impl WriteBack {
                 if !may_change && !refusal.has_reservations {
                     return Ok(false);
                 }
-                if let Some(ino) = ino.filter(|_| refusal.has_reservations)
-                    && self.shards.charge(ino, range).await?.is_reserved
+                if let Some(ino) = ino
+                    && self.shards.is_reserved(ino, range).await?
                 {
                     return Ok(false);
                 }

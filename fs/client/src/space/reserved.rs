@@ -2,20 +2,22 @@
 //!
 //! The stager publishes the reserved bytes in [`xattr::RESERVED_BYTES`]. A client measures the space beside them, draws
 //! on a part of it without asking again, and measures again when that part or its time is used up. Clients do not
-//! coordinate, so each takes only a small part. The stager's high watermark absorbs what they overshoot together.
+//! coordinate, so each takes only a small part. That covers the filesystem's capacity. On the drives, the stager also holds
+//! the space as a [grant](crate::grants), which no writer of any filesystem can overshoot.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_types::{Cred, Errno, InodeId};
+use forebay_types::{ByteRange, Cred, Errno, InodeId};
 use forebay_wire::meta::{MetaReply, ReadOp};
 use forebay_wire::xattr;
 use tokio::time::Instant;
 
 use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
+use crate::shard::Shards;
 use crate::{ClientError, wall_clock};
 
 /// How long a measurement is used.
@@ -92,7 +94,37 @@ fn parse(value: &[u8], now_s: i64) -> Option<u64> {
     bytes.parse().ok().filter(|_| until_s.parse::<i64>().is_ok_and(|until_s| now_s < until_s))
 }
 
+impl Shards {
+    /// Whether `fallocate` or the stager has reserved the space for a write.
+    pub(crate) async fn is_reserved(&self, ino: InodeId, range: ByteRange) -> Result<bool, ClientError> {
+        Ok(self.charge(ino, range).await?.is_reserved || self.is_in_scratch(ino).await?)
+    }
+
+    async fn is_in_scratch(&self, ino: InodeId) -> Result<bool, ClientError> {
+        self.let_go(ino).await?;
+        let find = async {
+            let reply = self.read(ino.shard(), &Cred::ROOT, ReadOp::QuotaDir { ino }).await?;
+            let MetaReply::QuotaDir(Some(dir)) = reply else { return Ok(false) };
+            self.read(dir.shard(), &Cred::ROOT, ReadOp::GetXattr { ino: dir, name: xattr::RESERVATION.into() })
+                .await
+                .map(|_| true)
+        };
+        match find.await {
+            Err(ClientError::Posix(Errno::NoData | Errno::NoEntry)) => Ok(false),
+            found => found,
+        }
+    }
+}
+
 impl Filesystem {
+    /// Keeps `bytes` of the drives promised to the files in jobs' scratch directories, until the next call or the end of the
+    /// session. It has no effect below cluster level 4.
+    pub fn keep_space_for_jobs(&self, bytes: u64) {
+        if self.write_back.has_grants() {
+            self.files.space_grant.keep_for_jobs(bytes);
+        }
+    }
+
     /// From now on, a write fails with [`Errno::NoSpace`] if it needs space that is reserved for a job's scratch, and
     /// its file is not in such a scratch.
     pub fn respect_reservations(&self) {
@@ -168,17 +200,7 @@ impl Filesystem {
         let margin = (drives.total_bytes / 100 * MARGIN_PERCENT).min(most);
         let room = own.free_bytes.min(drives.free_bytes.saturating_sub(margin)).saturating_sub(reserved);
         let unreported = self.unreserved.lock().unreported_bytes().max(self.files.dirty_bytes());
-        Ok((room, room.saturating_sub(unreported) < len && self.has_reservation(ino).await?))
-    }
-
-    async fn has_reservation(&self, ino: InodeId) -> Result<bool, ClientError> {
-        self.shards.let_go(ino).await?;
-        let reply = self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::QuotaDir { ino }).await?;
-        let MetaReply::QuotaDir(Some(dir)) = reply else { return Ok(false) };
-        match self.getxattr(&Cred::ROOT, dir, xattr::RESERVATION.as_bytes()).await {
-            Err(ClientError::Posix(Errno::NoData)) => Ok(false),
-            found => found.map(|_| true),
-        }
+        Ok((room, room.saturating_sub(unreported) < len && self.shards.is_in_scratch(ino).await?))
     }
 
     async fn reserved_bytes(&self) -> Result<u64, ClientError> {

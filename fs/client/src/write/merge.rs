@@ -25,6 +25,8 @@ const BATCH_BYTES: usize = 8 << 20;
 const QUEUE_BYTES: usize = 64 << 20;
 /// Attempts to merge a batch, before the client writes its changed bytes one run at a time.
 const TRIES: u32 = 32;
+/// The smallest page of any kernel.
+const PAGE_BYTES: usize = 4096;
 
 /// Pages before and after an application's stores.
 #[derive(Clone)]
@@ -34,6 +36,8 @@ struct Patch {
     after: Bytes,
     /// The file's count of lost locks when the patch was queued.
     locks_lost: u64,
+    /// When it was queued, by the clock of the leases.
+    queued_at: u64,
 }
 
 impl Patch {
@@ -47,6 +51,23 @@ impl Patch {
         for (byte, (before, after)) in target.zip(self.before.iter().zip(&self.after)) {
             *byte = if before == after { *byte } else { *after };
         }
+    }
+
+    /// [`Self::apply`] that keeps the bytes which another node has changed too. Returns whether there were any.
+    fn apply_late(&self, offset: u64, data: &mut [u8]) -> bool {
+        let mut conflicts = false;
+        let pages = self.before.chunks(PAGE_BYTES).zip(self.after.chunks(PAGE_BYTES));
+        for (target, (before, after)) in data[(self.offset - offset) as usize..].chunks_mut(PAGE_BYTES).zip(pages) {
+            // A mount that has no copy of a page passes its complement.
+            let is_unknown = before.iter().zip(after).all(|(before, after)| *before == !after);
+            for (byte, (before, after)) in target.iter_mut().zip(before.iter().zip(after)) {
+                if is_unknown || byte == before {
+                    *byte = *after;
+                }
+                conflicts |= before != after && byte != after;
+            }
+        }
+        conflicts
     }
 
     /// The runs of changed bytes, each with its offset.
@@ -151,7 +172,9 @@ impl Filesystem {
         }
         let file = self.files.get(ino);
         // A request's buffer can be much larger than its data.
-        let patch = Patch { offset, before, after: Bytes::copy_from_slice(&after), locks_lost: file.times_lock_lost() };
+        let after = Bytes::copy_from_slice(&after);
+        let patch =
+            Patch { offset, before, after, locks_lost: file.times_lock_lost(), queued_at: self.shards.leases.now() };
         // After the count was taken, so that one of the two shows a loss.
         self.check_mapped_stores(ino)?;
         {
@@ -266,14 +289,24 @@ impl Filesystem {
             return Ok(None);
         }
         file.check_locks(batch[0].locks_lost)?;
-        let mut unsent = 0;
+        let (mut unsent, mut conflicts) = (0, false);
         for (offset, mut data) in current.into_iter().filter(|(_, data)| !data.is_empty()) {
             let span = forebay_types::ByteRange::new(offset, data.len() as u64);
             // A write that began before the patches were queued may have been buffered since the read.
             state.unstored(span).read(offset, &mut data);
             let inside = batch.iter().filter(|patch| (span.offset..span.end()).contains(&patch.offset));
-            inside.for_each(|patch| patch.apply(offset, &mut data));
+            for patch in inside {
+                if self.shards.leases.may_predate_outage(ino.shard(), patch.queued_at) {
+                    conflicts |= patch.apply_late(offset, &mut data);
+                } else {
+                    patch.apply(offset, &mut data);
+                }
+            }
             unsent = self.write_back.buffer_data(&mut state, offset, (None, data.into()));
+        }
+        if conflicts {
+            tracing::error!(%ino, "dropped mapped stores that conflict with another node's changes");
+            self.files.losses.report_data(ino, &mut state, ClientError::LeaseLost { ino });
         }
         Ok(Some(unsent))
     }

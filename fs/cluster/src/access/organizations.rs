@@ -1,13 +1,15 @@
 //! Organizations, their capacities and their filesystem groups.
 //!
 //! Each filesystem outside root has a capacity in its record. Requests are handled one at a time, so checking the sum
-//! before each change keeps it within the organization's.
+//! before each change keeps it within the organization's. In root a quota is the capacity. The record has it only from
+//! the creation until that quota is set, so that the hosts finish what an interrupted command has begun.
 
 use forebay_env::Batch;
 use forebay_types::FsId;
 use forebay_types::size::print_size;
 use forebay_wire::access::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 
 use super::{Access, Exports, STATE, invalid};
@@ -195,11 +197,16 @@ impl Cluster {
     pub(super) fn set_capacity(&mut self, name: &str, bytes: u64, stores: &mut Batch) -> Result<(), ClusterError> {
         let mut exports = self.access.exports_of(self.filesystem(name)?);
         if exports.ownership.organization == ROOT {
+            if bytes == 0 {
+                exports.ownership.capacity_bytes = None;
+                self.access.put_exports(exports, stores);
+                return Ok(());
+            }
             return invalid(format!("filesystem '{name}' is in the organization root, where a quota is its capacity"));
         }
         let before = exports.ownership.capacity_bytes.replace(bytes).unwrap_or(0);
         self.access.need_capacity(exports.ownership, Some(exports.fs))?;
-        if bytes < before && self.level() >= forebay_wire::level::Level::FOUR {
+        if bytes < before && self.level() >= Level::FOUR {
             self.snapshots.note_capacity(exports.fs, before, stores);
         }
         self.access.put_exports(exports, stores);
@@ -216,7 +223,7 @@ impl Cluster {
         let fs = self.new_filesystem_id(&new.name)?;
         let (organization, group) = self.access.owner_of_new(&new, own)?;
         let defaults = group.map(|group| group.defaults).unwrap_or_default();
-        let capacity_bytes = new.capacity_bytes.filter(|_| organization != ROOT);
+        let capacity_bytes = new.capacity_bytes.filter(|_| organization != ROOT || self.level() >= Level::FOUR);
         let ownership = Ownership { organization, group: group.map(|group| group.id), capacity_bytes };
         self.access.need_capacity(ownership, None)?;
         if (new.encrypt || defaults.encrypt) != new.key.is_some() {

@@ -41,6 +41,7 @@ impl Cluster {
         for credential in valid {
             self.access.put_credential(Credential { revoked_s: SUSPENDED, ..credential }, stores);
         }
+        self.access.s3.suspend_keys(stores);
         self.access.state.last_owner += SKIPPED_OWNERS;
         STATE.put(stores, b"", &self.access.state);
     }

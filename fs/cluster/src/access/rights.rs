@@ -42,7 +42,7 @@ fn object_of(request: &AdminRequest) -> String {
             S3Change::AddBucket(bucket) => named("filesystem", &bucket.fs),
             S3Change::RemoveBucket { name } => named("bucket", name),
             S3Change::CreateKey { .. } => "the organization of the new key".into(),
-            S3Change::RevokeKey { id } => named("S3 key", id),
+            S3Change::RevokeKey { id } | S3Change::ReinstateKey { id } => named("S3 key", id),
         },
         _ => "the organization that it names".into(),
     }

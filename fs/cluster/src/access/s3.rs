@@ -36,14 +36,30 @@ impl S3Records {
     }
 
     pub fn remove_buckets_of(&mut self, fs: FsId, stores: &mut Batch) {
-        for (name, _) in self.buckets.extract_if(.., |_, (of, _)| *of == fs) {
-            BUCKETS.delete(stores, name.as_bytes());
+        for (name, _) in self.buckets.extract_if(.., |_, (of, _)| *of == fs).collect::<Vec<_>>() {
+            self.forget_bucket(&name, stores);
+        }
+    }
+
+    /// Keys get a name that no later bucket can have. An empty list would open all buckets to them.
+    fn forget_bucket(&mut self, name: &str, stores: &mut Batch) {
+        BUCKETS.delete(stores, name.as_bytes());
+        for (id, key) in self.keys.iter_mut().filter(|(_, key)| key.buckets.iter().any(|it| it == name)) {
+            key.buckets.iter_mut().filter(|it| *it == name).for_each(|it| it.push_str(" (removed)"));
+            S3_KEYS.put(stores, id.as_bytes(), key);
         }
     }
 
     pub fn remove_keys_of(&mut self, organization: u32, stores: &mut Batch) {
         for (id, _) in self.keys.extract_if(.., |_, key| key.organization == organization) {
             S3_KEYS.delete(stores, id.as_bytes());
+        }
+    }
+
+    pub fn suspend_keys(&mut self, stores: &mut Batch) {
+        for (id, key) in &mut self.keys {
+            key.set_suspended(true);
+            S3_KEYS.put(stores, id.as_bytes(), key);
         }
     }
 }
@@ -62,7 +78,9 @@ impl Cluster {
                 let of_bucket = key.buckets.first().and_then(|name| self.owner_of_bucket(name)).filter(|_| own == ROOT);
                 self.access.organization_or(organization.as_deref(), of_bucket.unwrap_or(own)).ok()
             }
-            S3Change::RevokeKey { id } => self.access.s3.keys.get(id).map(|key| key.organization),
+            S3Change::RevokeKey { id } | S3Change::ReinstateKey { id } => {
+                self.access.s3.keys.get(id).map(|key| key.organization)
+            }
         }
     }
 
@@ -112,7 +130,7 @@ impl Cluster {
             }
             S3Change::RemoveBucket { name } => {
                 self.access.s3.buckets.remove(name).ok_or_else(|| missing("bucket", name))?;
-                BUCKETS.delete(stores, name.as_bytes());
+                self.access.s3.forget_bucket(name, stores);
             }
             S3Change::CreateKey { key, organization } => {
                 let unknown = || missing("organization", organization.as_deref().unwrap_or_default());
@@ -122,6 +140,11 @@ impl Cluster {
                 let key = S3Key { organization, created_s: self.events.time_s, ..key.clone() };
                 S3_KEYS.put(stores, key.id.as_bytes(), &key);
                 self.access.s3.keys.insert(key.id.clone(), key);
+            }
+            S3Change::ReinstateKey { id } => {
+                let key = self.access.s3.keys.get_mut(id).ok_or_else(|| missing("S3 key", id))?;
+                key.set_suspended(false);
+                S3_KEYS.put(stores, id.as_bytes(), key);
             }
             S3Change::RevokeKey { id } => {
                 self.access.s3.keys.remove(id).ok_or_else(|| missing("S3 key", id))?;

@@ -37,6 +37,7 @@ pub(crate) fn describe(change: &AccessChange) -> String {
         C::CreateGroup { name, defaults, .. } => format!("created group '{name}' with {}", of_defaults(defaults)),
         C::UpdateGroup { name, defaults } => format!("changed group '{name}' to {}", of_defaults(defaults)),
         C::DeleteGroup { name } => format!("deleted group '{name}'"),
+        C::SetCapacity { fs, capacity_bytes: 0 } => format!("applied the first capacity of filesystem '{fs}'"),
         C::SetCapacity { fs, capacity_bytes } => {
             format!("set the capacity of filesystem '{fs}' to {}", print_size(*capacity_bytes))
         }
@@ -61,6 +62,7 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             }
             S3Change::RemoveBucket { name } => format!("removed bucket '{name}'"),
             S3Change::CreateKey { key, .. } => format!("created S3 key {} for user {}", key.id, key.uid),
+            S3Change::ReinstateKey { id } => format!("reinstated S3 key {id}"),
             S3Change::RevokeKey { id } => format!("revoked S3 key {id}"),
         },
     }

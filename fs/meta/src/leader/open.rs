@@ -102,14 +102,15 @@ impl OpenTable {
         }
     }
 
+    /// Whether this leader knows which files the session has open.
+    #[must_use]
+    pub fn is_registered(&self, session: SessionId) -> bool {
+        session == OWN || self.introduced.as_ref().is_none_or(|introduced| introduced.contains(&session))
+    }
+
     /// Refuses a session that has not registered.
     pub(crate) fn need_registered(&self, shard: ShardId, session: SessionId) -> Result<(), MetaError> {
-        match &self.introduced {
-            Some(introduced) if session != OWN && !introduced.contains(&session) => {
-                Err(MetaError::NotIntroduced { shard })
-            }
-            _ => Ok(()),
-        }
+        if self.is_registered(session) { Ok(()) } else { Err(MetaError::NotIntroduced { shard }) }
     }
 
     /// Whether any session has, or may have, the inode open.
@@ -133,6 +134,15 @@ impl OpenTable {
     /// Whether any session has the inode open for writing.
     pub(crate) fn is_written(&self, fs: FsId, ino: InodeId) -> bool {
         self.open.get(&(fs, ino)).is_some_and(|sessions| sessions.values().any(|opened| opened.write))
+    }
+
+    /// Serves [`FsckRead::Writers`](forebay_wire::meta::FsckRead::Writers). `joined` are the sessions that may have leases.
+    #[must_use]
+    pub fn writers(&self, fs: FsId, mut inodes: Vec<InodeId>, joined: &[SessionId]) -> FsckReply {
+        if !self.incomplete || joined.iter().all(|session| self.is_registered(*session)) {
+            inodes.retain(|ino| self.is_written(fs, *ino));
+        }
+        FsckReply::Writers(inodes)
     }
 
     /// Closes the files of an absent session that are `named`, so that removing them frees their space. Its next

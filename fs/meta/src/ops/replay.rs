@@ -4,7 +4,7 @@
 //! its [history](crate::history).
 
 use forebay_types::{Errno, InodeId, limits};
-use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Overlap, ReplayedOp};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, ReplayedOp};
 
 use crate::error::Fault;
 use crate::namespace::dir;
@@ -24,7 +24,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
             Err(Fault::Refused(error)) => {
                 tx.rollback(before);
                 failed.push((place, error));
-                keep_directory(tx, m, &replayed.logged)?;
+                keep_aside(tx, m, replayed)?;
             }
         }
     }
@@ -32,14 +32,20 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
     Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
 }
 
-/// Creates a directory whose name is taken as `NAME.conflict-INODE`. The files in it are in no conflict, and may be the
-/// only copies of those that a later operation removes.
-fn keep_directory(tx: &mut Tx<'_>, m: &Mutation, refused: &LoggedOp) -> Result<(), Fault> {
-    let (MutateOp::Mkdir { parent, name, mode }, Some(ino)) = (refused.op.clone(), refused.ino) else { return Ok(()) };
+/// Gives a new directory or a renamed inode whose name is taken the name `NAME.conflict-INODE`. Its contents are in no
+/// conflict, and may be the only copy. Later operations also rely on its old name being free.
+fn keep_aside(tx: &mut Tx<'_>, m: &Mutation, refused: &ReplayedOp) -> Result<(), Fault> {
+    let mut aside = ReplayedOp::new(refused.logged.clone(), Named { victim: None, ..refused.named });
+    let ino = refused.logged.ino.or(refused.named.moved);
+    let (MutateOp::Mkdir { name, .. } | MutateOp::Rename { new_name: name, .. }, Some(ino)) =
+        (&mut aside.logged.op, ino)
+    else {
+        return Ok(());
+    };
     let suffix = format!(".conflict-{}", ino.0);
-    let name = [&name[..name.len().min(limits::NAME_MAX - suffix.len())], suffix.as_bytes()].concat().into();
+    *name = [&name[..name.len().min(limits::NAME_MAX - suffix.len())], suffix.as_bytes()].concat().into();
     let before = tx.savepoint();
-    match logged::one(tx, m, &LoggedOp { op: MutateOp::Mkdir { parent, name, mode }, ..refused.clone() }) {
+    match one(tx, m, &aside) {
         Err(Fault::Refused(error)) if error != MetaError::Busy => {
             tx.rollback(before);
             Ok(())

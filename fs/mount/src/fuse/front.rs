@@ -396,9 +396,10 @@ impl forebay_fuse::Filesystem for Front {
             self.ops.write(at, ino, write).await.map_err(refuse(at))?;
         } else {
             let unprivileged = write.kill_privileges.then(|| at.caller());
+            let (caller, end) = ((at.caller().pid, at.caller().uid), write.offset + write.data.len() as u64);
             let change = pin!(self.ops.write(at, ino, write));
             if let Err(errno) = self.ops.change_content(open, unprivileged, change).await.map_err(refuse(at)) {
-                Box::pin(self.traffic.jobs.note_failed_write((at.caller().pid, at.caller().uid), errno)).await;
+                Box::pin(self.traffic.jobs.note_failed_write(&self.ops.fs, caller, (ino, end), errno)).await;
                 return Err(errno);
             }
         }

@@ -58,6 +58,16 @@ pub(crate) async fn read_for_client(stores: &Stores, object: &ObjectRef, len: u3
 
 /// Reads `len` bytes from the object's offset on. An imported object that an export has replaced is read from its copy.
 pub async fn read_object(stores: &Stores, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
+    let read = read_any_copy(stores, object, len).await;
+    if let Err(error @ TierError::Verify { .. }) = &read
+        && key::is_evicted(&object.key)
+    {
+        *crate::lock(&stores.damage) = Some(error.to_string());
+    }
+    read
+}
+
+async fn read_any_copy(stores: &Stores, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
     let tier = stores.tier(object.tier).await?;
     if key::is_encrypted(&object.key) {
         let fs = stores.place_of(object.tier).await?.0.fs;

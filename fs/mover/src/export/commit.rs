@@ -124,6 +124,54 @@ impl<'a> Destination<'a> {
         Ok(None)
     }
 
+    /// The manifests that this export may take the place of, each with its name and its permission bits.
+    pub async fn manifests(&self) -> Result<Vec<(String, Manifest, u16)>, TierError> {
+        let mut found = Vec::new();
+        for suffix in suffixes(&self.to.tag).into_iter().take(2) {
+            let name = with_suffix(&self.manifest, &suffix);
+            let text = match self.work.retry(|| self.read(&name)).await {
+                Err(TierError::Forbidden { .. }) => continue,
+                text => text?,
+            };
+            let Some(text) = text else { break };
+            let is_replaced = self.to.conflict == Conflict::Overwrite || self.to.author().wrote(&text);
+            if let Some(manifest) = Manifest::decode(&text).filter(|_| is_replaced) {
+                let key = self.keys.beside(&name);
+                let bits = forebay_tier::metadata::mode(&self.work.retry(|| self.tier.head(&key)).await?.metadata);
+                found.push((name, manifest, bits.unwrap_or(0o644)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Removes the marker of the manifest `name`.
+    pub async fn withdraw_marker(&self, name: &str) -> Result<(), TierError> {
+        let names = suffixes(&self.to.tag).into_iter().take(2).map(|suffix| with_suffix(&self.to.marker, &suffix));
+        for marker in names.filter(|_| !self.to.marker.is_empty()).collect::<Vec<_>>() {
+            let found = self.work.retry(|| self.read(&marker)).await?.and_then(|text| Marker::decode(&text));
+            if found.is_some_and(|found| found.manifest.as_deref().unwrap_or(&self.to.manifest) == name) {
+                match self.work.retry(|| self.tier.delete(vec![self.keys.beside(&marker)])).await {
+                    // A key that may not delete can only take the marker's contents away.
+                    Err(TierError::Forbidden { .. }) => {
+                        let claim = self.to.author().claim().into();
+                        self.work.retry(|| self.put(&marker, &claim, PutMode::Overwrite, 0o644)).await?;
+                    }
+                    deleted => deleted?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes an unfinished manifest, in place of the one called `replaces` if that is given.
+    pub async fn begin(&self, mut manifest: Manifest, replaces: Option<&str>, bits: u16) -> Result<(), TierError> {
+        let text = Bytes::from(manifest.encode());
+        match replaces {
+            Some(name) => self.work.retry(|| self.put(name, &text, PutMode::Overwrite, bits)).await,
+            None => self.publish(&self.manifest, &text, bits, &manifest, &|_| false).await.map(drop),
+        }
+    }
+
     /// Writes the manifest with the permission bits `bits`, then the marker.
     pub async fn commit(&self, mut manifest: Manifest, bits: u16) -> Result<(), TierError> {
         let (overwrites, untagged) = (self.to.conflict == Conflict::Overwrite, self.to.tag.is_empty());
@@ -136,7 +184,7 @@ impl<'a> Destination<'a> {
             let name = self.publish(&self.manifest, &text, bits, &manifest, &outdated).await?;
             marker.manifest = (name != self.to.manifest).then_some(name);
         }
-        if !self.to.marker.is_empty() {
+        if !self.to.marker.is_empty() && manifest.unfinished.is_none() {
             // A marker belongs to the manifest that it names.
             let outdated =
                 |old: &[u8]| untagged || Marker::decode(old).map_or(overwrites, |old| old.manifest == marker.manifest);

@@ -42,6 +42,7 @@ pub(super) struct Outline {
     pub nodes: Vec<Node>,
     pub special_files: Vec<String>,
     pub left_out: Vec<LeftOut>,
+    pub has_excluded_results: bool,
 }
 
 impl Outline {

@@ -3,7 +3,7 @@
 //! An object is left alone if its file was imported from it and still equals it. Any other is [saved](replaced) first,
 //! if a file needs it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 
 use forebay_object::file::is_same_file;
@@ -50,9 +50,19 @@ impl Export<'_> {
         earlier: &Manifest,
         session: &OwnSession,
     ) -> Result<(), TierError> {
-        let written = &earlier.files.iter().map(|file| (file.path.as_str(), file)).collect::<HashMap<_, _>>();
+        let begun = &earlier.unfinished.iter().flatten().map(String::as_str).collect::<HashSet<_>>();
+        let written = &earlier
+            .earlier
+            .iter()
+            .chain(&earlier.files)
+            .map(|file| (file.path.as_str(), file))
+            .collect::<HashMap<_, _>>();
         let visit = |path: String, item: Item| async move {
             let path = self.to.place(&path);
+            if begun.contains(self.keys.shown(&path)) {
+                lock(&self.outdated).insert(self.keys.file(&path));
+                return Ok(());
+            }
             let (Item::File(attr, _), Some(old)) = (item, written.get(self.keys.shown(&path))) else { return Ok(()) };
             // The upload compares the contents of such a file with the object.
             if (attr.size, attr.mtime) == (old.size, old.mtime) {

@@ -25,18 +25,29 @@ use crate::task::Work;
 use crate::walk::{self, Found, WalkOptions};
 
 /// A job's view.
-pub(super) struct View {
+pub(crate) struct View {
     pub ino: InodeId,
     /// The path at which the job saw the view.
     pub path: String,
 }
 
+impl View {
+    /// Whether the link at `path` reaches `to`, outside the view, only while the view or a staged input exists.
+    fn is_needed_by(&self, path: &str, target: &str, to: &str) -> bool {
+        let mount = self.path.rsplitn(3, '/').last().unwrap_or_default();
+        let is_input =
+            to.strip_prefix(mount).is_some_and(|rest| rest.starts_with("/.forebay/") || rest.starts_with("-datasets/"));
+        let leaves_output = !target.starts_with('/') && forebay_tier::link::lexical(path, target).is_none();
+        is_input || leaves_output || target.starts_with(&format!("{}/", self.path))
+    }
+}
+
 /// One entry of an export.
-pub(super) enum Item {
+pub(crate) enum Item {
     /// A file, and the modes of the directories from the export's root down to it.
     File(Attr, Vec<u16>),
     /// A link to record; `resolves_to` is the path of its target in the export.
-    Link { attr: Attr, parents: Vec<u16>, target: String, resolves_to: Option<String> },
+    Link { attr: Attr, parents: Vec<u16>, target: String, resolves_to: Option<String>, will_dangle: bool },
     /// A directory below the root. The patterns may select only some of its contents, and not the directory.
     Directory { attr: Attr, parents: Vec<u16>, is_selected: bool },
     /// Something that the patterns leave out. A directory's path ends in `/`.
@@ -46,7 +57,7 @@ pub(super) enum Item {
 }
 
 /// Called with the path of each entry below the export's root.
-pub(super) type Visit<'v> = dyn Fn(String, Item) -> BoxFuture<'v, Result<(), TierError>> + Sync + 'v;
+pub(crate) type Visit<'v> = dyn Fn(String, Item) -> BoxFuture<'v, Result<(), TierError>> + Sync + 'v;
 
 /// A tree to walk: the output itself, or a directory that a link in it leads to.
 #[derive(Clone)]
@@ -68,7 +79,7 @@ impl Tree {
 }
 
 /// The entries of an export.
-pub(super) struct Source<'a> {
+pub(crate) struct Source<'a> {
     work: &'a Work,
     cred: Cred,
     /// `None` if links are not followed.
@@ -184,7 +195,7 @@ impl<'a> Source<'a> {
                 let resolves_to = copied_as(&copied, &tree.trail).into_iter().find(|path| self.selection.enters(path));
                 match tree {
                     Tree { path, parents, link: Some((attr, target)), .. } if resolves_to.is_some() => {
-                        visit(path, Item::Link { attr, parents, target, resolves_to }).await?;
+                        visit(path, Item::Link { attr, parents, target, resolves_to, will_dangle: false }).await?;
                     }
                     tree => {
                         copied.insert(tree.attr.ino, tree.path.clone());
@@ -272,15 +283,23 @@ impl<'a> Source<'a> {
         let target = String::from_utf8(read_link(self.work, path, found.attr.ino).await?.to_vec())
             .map_err(|_| not_copyable(path, "links to a name that is not UTF-8"))?;
         let parents = tree.parents_of(found);
-        let recorded = |resolves_to| {
-            Some(Item::Link { attr: found.attr, parents: parents.clone(), target: target.clone(), resolves_to })
+        let link = |resolves_to, will_dangle| {
+            Some(Item::Link {
+                attr: found.attr,
+                parents: parents.clone(),
+                target: target.clone(),
+                resolves_to,
+                will_dangle,
+            })
         };
+        let recorded = |resolves_to| link(resolves_to, false);
         let Some(view) = &self.view else { return Ok(recorded(None)) };
         let resolver = Resolver::new(view.ino, &view.path, tree.trail.clone(), found.path.as_bytes());
         let trail = match resolve(self.work, &self.cred, resolver, path).await? {
             Target::Inside(trail) => trail,
             Target::OtherScratch(to) => return Err(not_copyable(path, format!("links into another scratch, to {to}"))),
-            Target::Missing | Target::Loop | Target::Outside(_) => return Ok(recorded(None)),
+            Target::Missing | Target::Loop => return Ok(recorded(None)),
+            Target::Outside(to) => return Ok(link(None, view.is_needed_by(path, &target, &to))),
         };
         let inside = copied_as(&HashMap::from([(self.root.attr.ino, String::new())]), &trail).pop();
         let Some(&(_, ino)) = trail.last().filter(|_| inside.is_some() || !self.root.trail.starts_with(&trail)) else {

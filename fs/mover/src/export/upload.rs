@@ -10,7 +10,7 @@ use forebay_tier::export::{Digest, READ_BACK_MAX_BYTES, may_read};
 use forebay_tier::manifest::FileEntry;
 use forebay_tier::metadata;
 use forebay_tier::pieces::pieces;
-use forebay_types::{Attr, ByteRange, Errno, Extent, TierId};
+use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, TierId};
 use forebay_wire::tier::{TierError, TierUser};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub(crate) struct UploadFile {
     /// Whether the object is an earlier copy of the same output, and so is replaced.
     #[serde(default)]
     pub is_outdated: bool,
+    /// An object that may have the same contents, with its key as the path.
+    #[serde(default)]
+    pub same_as: Option<FileEntry>,
 }
 
 /// A copied file's entry in the manifest.
@@ -109,6 +112,16 @@ impl Copying<'_> {
             let reason = "it or its file has changed during the export: export again".to_owned();
             return self.accept(attr, TierError::Verify { url: self.tier.url(key), reason }).await;
         }
+        let modes = Modes { file: *mode, directories: directories.clone(), group: *group, mtime: Some(attr.mtime) };
+        if let Some(old) = self.file.same_as.as_ref().filter(|old| old.size > 0)
+            && digest_of_file(self.subject, attr).await? == old.blake3
+        {
+            match self.copy_in_store(old, modes.clone()).await {
+                Ok(copy) => return Ok((attr, copy, old.blake3.clone())),
+                Err(error) => tracing::debug!(%error, "the store has not copied an unchanged file, so it is sent"),
+            }
+        }
+        let replaces = self.how.overwrites || self.file.is_outdated || self.file.same_as.is_some();
         let digest = Mutex::new(Digest::default());
         let data = contents(self.subject, attr)
             .inspect_ok(|bytes| {
@@ -118,9 +131,9 @@ impl Copying<'_> {
             .boxed();
         let options = PutOptions {
             size_hint: Some(attr.size),
-            mode: if self.how.overwrites || self.file.is_outdated { PutMode::Overwrite } else { PutMode::Create },
+            mode: if replaces { PutMode::Overwrite } else { PutMode::Create },
             owner: self.how.as_user.clone(),
-            modes: Modes { file: *mode, directories: directories.clone(), group: *group, mtime: Some(attr.mtime) },
+            modes,
             metadata: metadata::encode(*mode, attr.mtime),
         };
         let put = match self.tier.put_with(key, data, options).await {
@@ -136,6 +149,19 @@ impl Copying<'_> {
             }
             verified => verified.map(|()| (attr, put, digest)),
         }
+    }
+
+    async fn copy_in_store(&self, old: &FileEntry, modes: Modes) -> Result<ObjectMeta, TierError> {
+        let copy = self.tier.copy((&old.path, &old.etag), &self.file.key, modes).await?;
+        self.verify(&copy, old.size, &old.blake3).await?;
+        // Unlike an object store, a filesystem may have no checksums, and would pass damage on to every generation.
+        if old.size > READ_BACK_MAX_BYTES
+            && !self.tier.is_object_store()
+            && digest_of(self.tier, &copy).await? != old.blake3
+        {
+            return Err(TierError::Verify { url: self.tier.url(&old.path), reason: "it differs from its hash".into() });
+        }
+        Ok(copy)
     }
 
     /// Fails with [`TierError::Changed`] if the object is no longer the one that was written.
@@ -176,12 +202,7 @@ impl Copying<'_> {
         if there.size_bytes != attr.size {
             return Err(refusal);
         }
-        let mut digest = Digest::default();
-        let mut data = contents(self.subject, attr);
-        while let Some(bytes) = data.next().await {
-            digest.update(&bytes?);
-        }
-        let digest = digest.text();
+        let digest = digest_of_file(self.subject, attr).await?;
         if digest_of(self.tier, &there).await? != digest {
             return Err(refusal);
         }
@@ -207,4 +228,19 @@ fn contents<'a>(subject: Subject<'a>, attr: Attr) -> BoxStream<'a, Result<Bytes,
     })
     .try_flatten()
     .boxed()
+}
+
+/// BLAKE3 of a file, in hexadecimal.
+pub(crate) async fn digest_of_file(subject: Subject<'_>, attr: Attr) -> Result<String, TierError> {
+    let (mut digest, mut data) = (Digest::default(), contents(subject, attr));
+    while let Some(bytes) = data.next().await {
+        digest.update(&bytes?);
+    }
+    Ok(digest.text())
+}
+
+/// [`digest_of_file`] of the current version, with retries.
+pub(crate) async fn current_digest(work: &Work, path: &str, ino: InodeId) -> Result<String, TierError> {
+    let subject = Subject { work, path, ino };
+    work.retry(|| async move { digest_of_file(subject, subject.look(ByteRange::new(0, 1)).await?.0).await }).await
 }

@@ -60,6 +60,21 @@ fn replaced(error: TierError) -> TierError {
     }
 }
 
+/// Fails if a manifest says that its place may mix two deliveries.
+fn need_finished(tier: &Tier, manifest: &ObjectMeta, loaded: &Loading, path: &str) -> Result<(), TierError> {
+    /// For this long, a reader waits for the delivery.
+    const RUNNING_SECS: u64 = 600;
+    let Some(label) = loaded.unfinished() else { return Ok(()) };
+    let url = tier.url(name::split(&manifest.key).0);
+    let reason = format!(
+        "the delivery of {label:?} has not finished, so old and new files may be mixed (exclude={path} accepts that)"
+    );
+    match forebay_client::wall_clock().secs.abs_diff(manifest.mtime.secs) < RUNNING_SECS {
+        true => Err(TierError::Unavailable { url, reason }),
+        false => Err(TierError::Invalid { reason: format!("{url}: {reason}") }),
+    }
+}
+
 impl Scan<'_> {
     /// Examines objects that are named like manifests. Those that no export wrote are data.
     pub(super) async fn manifests(&mut self, tree: &Tree, mut found: Vec<ObjectMeta>) -> Result<(), TierError> {
@@ -76,7 +91,12 @@ impl Scan<'_> {
                 let Some(path) = tree.path_of(&object.key) else { continue };
                 let is_own = match loaded {
                     _ if self.exports.lists(&object.key) => false,
-                    Ok(loaded) => self.exports.add(loaded, !tier.is_object_store()),
+                    Ok(loaded) => {
+                        if !self.selection.excludes(&path) {
+                            need_finished(tier, object, &loaded, &path)?;
+                        }
+                        self.exports.add(loaded, !tier.is_object_store())
+                    }
                     Err(error) if error.is_transient() => return Err(error),
                     Err(_) if self.selection.excludes(&path) => false,
                     // Without it, the source would silently lack its symlinks.

@@ -4,14 +4,22 @@
 //! That needs all its data to be in this snapshot. Otherwise the caller sends the snapshot's part to new packs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use forebay_net::call_cluster;
 use forebay_object::PutMode;
 use forebay_tier::upload::{Data, Manifest, Object, PACK_BYTES, hash};
 use forebay_types::ByteRange;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::map::HostState;
+use forebay_wire::scrub::DamageKind;
 use forebay_wire::tier::TierError;
 
 use super::source::Source;
+use crate::task::Work;
 use crate::uploads::Repository;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the store has of an upload.
 pub(super) enum Stored {
@@ -64,6 +72,34 @@ pub(super) async fn examine(source: Source<'_>, repository: &Repository) -> Resu
         }
     }
     Ok(if packs.is_empty() { Stored::Whole(manifest) } else { Stored::Damaged { layers: manifest.layers, packs } })
+}
+
+/// While a scrub reports a damaged upload, returns the keys of the damaged packs that a new upload would build on.
+pub(super) async fn known_damage(work: &Work, repository: &Repository) -> Result<BTreeSet<String>, TierError> {
+    let mut damaged = BTreeSet::new();
+    let Some(newest) = repository.complete().await?.pop_last() else { return Ok(damaged) };
+    let mut calls = Vec::new();
+    for host in work.stores.map().await?.hosts.iter().filter(|host| host.state == HostState::Up) {
+        let peer = work.stores.cluster().peer(&host.address);
+        calls.push(async move { call_cluster(&peer, &ClusterRequest::HostReport, REPORT_TIMEOUT).await });
+    }
+    let is_reported = futures::future::join_all(calls).await.iter().any(|reply| match reply {
+        Ok(ClusterReply::HostReport(report)) => {
+            report.findings.damage.iter().any(|it| it.kind == DamageKind::UploadedFile)
+        }
+        _ => false,
+    });
+    if is_reported {
+        let base = repository.with_number(newest);
+        for pack in base.tree(&base.manifest().await?).await?.1 {
+            match work.retry(|| base.verify(&pack, true)).await {
+                Err(TierError::Missing { .. } | TierError::Verify { .. }) => drop(damaged.insert(pack.key)),
+                Ok(()) | Err(TierError::Archived { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(damaged)
 }
 
 /// Writes a pack again. Returns false if the snapshot lacks some of its data.

@@ -76,6 +76,19 @@ impl FileTier {
         self.block(key, end).await
     }
 
+    /// Copies with `copy_file_range`, so that a file server or a filesystem with reflinks does the work.
+    pub(crate) async fn copy(self: Arc<Self>, from: &str, key: &str, modes: Modes) -> Result<ObjectMeta, TierError> {
+        let (from, to) = (from.to_owned(), key.to_owned());
+        let copy = move |tier: &Self| {
+            let copied = tier.begin(&to, &modes).and_then(|mut part| {
+                io::copy(&mut tier.open_file(&from)?.0, &mut part.file)?;
+                end(part, &to, PutMode::Overwrite)
+            });
+            copied.map_err(|e| tier.explain(&to, &e))
+        };
+        self.block(key, copy).await
+    }
+
     fn begin(&self, key: &str, modes: &Modes) -> io::Result<Part> {
         let (_, name) = name::split(key);
         if name.is_empty() || name.starts_with(TEMP_PREFIX) {

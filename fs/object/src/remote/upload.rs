@@ -106,6 +106,15 @@ impl RemoteTier {
         Ok(ObjectMeta { key, size_bytes, etag, mtime, metadata: metadata.clone(), ..ObjectMeta::default() })
     }
 
+    /// Sends an existing object again, on the condition that it does not exist. A store checks the right to write first.
+    pub(crate) async fn need_writable(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        let object = SmallObject { path: &self.path(key)?, data: data.into(), metadata: &UserMetadata::new() };
+        match self.put_once(&object, true).await {
+            Err(fault) if fault.cause == Cause::Denied || fault.status == 507 => Err(self.explain(key, fault)),
+            _ => Ok(()),
+        }
+    }
+
     /// Writes an object unless its key exists, and returns its ETag.
     pub(super) async fn create(&self, object: &SmallObject<'_>) -> Result<String, Fault> {
         if self.root.kind != Kind::S3 {

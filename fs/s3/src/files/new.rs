@@ -125,6 +125,16 @@ impl NewFile {
             .map(drop)?)
     }
 
+    /// Removes the rights of other users that `mode` lacks, as `cp` does. Clients move an object by copying it.
+    pub async fn restrict_to(&self, mode: u16) -> Result<()> {
+        let own = self.bucket.getattr(self.ino).await?.mode;
+        if own & !mode & 0o077 != 0 {
+            let set = forebay_wire::meta::SetAttr { mode: Some(own & (mode | 0o700)), ..Default::default() };
+            self.bucket.fs.set(&self.bucket.cred, self.ino, set).await?;
+        }
+        Ok(())
+    }
+
     /// Adds a name. Returns false if it exists.
     pub async fn link(&self, dir: InodeId, name: &str) -> Result<bool> {
         let linked = self.bucket.fs.link(&self.bucket.cred, self.ino, dir, name.as_bytes()).await;

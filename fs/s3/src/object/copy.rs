@@ -79,6 +79,7 @@ pub async fn copy(caller: Caller, request: S3Request<dto::CopyObjectInput>) -> R
         (true, _) => return Err(directory_with_data()),
         (false, size) => {
             let mut file = NewFile::create(&bucket, key.parent).await?;
+            file.restrict_to(source.object.attr.mode).await?;
             let is_missing = |wanted: &Algorithm| record.checksum.as_ref().is_none_or(|own| own.algorithm != *wanted);
             let mut hasher = algorithm.filter(is_missing).map(|algorithm| Hasher::new(Some(algorithm)));
             file.copy(&source, 0..size, hasher.as_mut()).await?;

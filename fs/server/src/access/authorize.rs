@@ -382,6 +382,7 @@ impl<'a> Principal<'a> {
             R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. }) if self.is_admin() => {
                 (false, false)
             }
+            R::Fsck(FsckRead::Writers { .. }) => (false, false),
             R::Fsck(_) | R::Snapshot(_) => return self.never("scan a filesystem's inodes"),
             R::Above { .. } | R::Movable { .. } => return self.never("act as a storage host"),
         };
@@ -524,7 +525,9 @@ impl<'a> Principal<'a> {
             // The host looks only among the tasks of its filesystems.
             T::Poll { .. } | T::Cancel { .. } | T::LeftOut { .. } => Ok(()),
             T::ReadColdOf { fs, .. } => self.readable(*fs).map(drop),
-            T::Probe { tier, .. } | T::Survey { tier, .. } => self.stager_of_tier(None, *tier),
+            T::Probe { tier, .. } | T::Survey { tier, .. } | T::Generations { tier, .. } => {
+                self.stager_of_tier(None, *tier)
+            }
             T::ReadCold { .. } => self.never("read an object by its key"),
             T::Fence { .. } | T::Share { .. } | T::Store(_) | T::Identity { .. } => self.never("manage cold tiers"),
         }
@@ -538,6 +541,7 @@ impl<'a> Principal<'a> {
             S::Import { fs, tier, .. } | S::Evict { fs, tier, .. } | S::Export { fs, tier, .. } => {
                 self.stager_of_tier(Some(*fs), *tier)
             }
+            S::Job(task) => self.stager_of_tier(Some(task.place().0), task.place().1),
             S::Stage(staging) => self.stager_of_tier(Some(staging.fs), staging.tier),
             S::Deliver(delivery) => self.stager_of_tier(Some(delivery.fs), delivery.tier),
             S::Upload { fs, snapshot, tier } => {

@@ -147,8 +147,8 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("note", "Hold Release"),
         ("mutate", "Quota"),
         ("quota", "Set Unset Whole Assign"),
-        ("tier", "Probe Survey"),
-        ("task", "Import Stage Evict Export Deliver Remove"),
+        ("tier", "Probe Survey Generations"),
+        ("task", "Import Stage Evict Export Deliver Remove Job"),
     ];
     check(&staging, CredentialRole::Stager, &[rule(false)]);
     let administering = [

@@ -42,13 +42,8 @@ impl Member {
         let mut reported = Vec::new();
         loop {
             timer.tick().await;
-            let metadata = self.metadata.clone();
-            // A worker that waits for a stalled shard's lock can keep the runtime from polling sockets and timers.
-            let read = tokio::task::spawn_blocking(move || {
-                let of = |shard| Some((shard, metadata.read_applied(shard, |state| state.reserved_bytes())?.ok()?));
-                metadata.led().into_iter().filter_map(of).collect::<Vec<(ShardId, u64)>>()
-            });
-            let Ok(shards) = read.await else { return };
+            let of = |shard| Some((shard, self.metadata.read_applied(shard, |state| state.reserved_bytes())?.ok()?));
+            let shards: Vec<(ShardId, u64)> = self.metadata.led().into_iter().filter_map(of).collect();
             // A new leader of the group knows of no reservation, so those are repeated.
             let is_due = shards != reported || shards.iter().any(|(_, bytes)| *bytes > 0);
             if is_due

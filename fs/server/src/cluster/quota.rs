@@ -83,6 +83,17 @@ impl Member {
                 continue;
             }
             let set = async {
+                // An administrator may have changed both the record and the quota since this host got its policy.
+                self.client.current_map().await?;
+                if self
+                    .client
+                    .access_policy()
+                    .await?
+                    .filesystem(entry.id)
+                    .is_none_or(|fs| fs.ownership.capacity_bytes != Some(wanted))
+                {
+                    return Ok(());
+                }
                 let fs = Filesystem::mount(&self.client, &entry.name, "quotas").await?;
                 let session = QuotaDistributor { fs, usage: BTreeMap::new(), restorable: BTreeMap::new() };
                 if session.fs.id() == entry.id { session.fs.quota().set_capacity(Some(wanted)).await } else { Ok(()) }

@@ -12,6 +12,7 @@ use forebay_env::Batch;
 use forebay_meta::Input;
 use forebay_types::{FsId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::keys::{KeyStatus, PEERS_PER_KEY};
 use forebay_wire::meta::MetaReply;
 use tokio::sync::Notify;
 
@@ -83,6 +84,18 @@ impl ClusterGroup {
         let _ = self.lead(&mut led).await;
         let all = led.iter().flat_map(|led| &led.core.map().filesystems);
         all.filter(|fs| !fs.is_being_deleted() && !fs.is_being_restored()).map(|fs| fs.id).collect()
+    }
+
+    /// Counts the absent mounts among the users of every key but the current one, because theirs is unknown.
+    pub async fn add_absent_mounts(&self, status: &mut KeyStatus) {
+        self.inform(|core| {
+            for key in status.keys.iter_mut().skip(1) {
+                let absent =
+                    core.absent_mounts(self.clock.millis()).take(PEERS_PER_KEY.saturating_sub(key.peers.len()));
+                key.peers.extend(absent.map(|name| format!("{name} (absent)")));
+            }
+        })
+        .await;
     }
 
     fn not_here(&self) -> ClusterError {

@@ -96,6 +96,7 @@ impl Member {
         let mut unrepaired_checks = 0_u32;
         loop {
             timer.tick().await;
+            self.adopt_read_damage();
             let has_any = !self.drives.damage.known().damaged.is_empty();
             let is_unrepaired = has_any && self.drives.stats().await.iter().any(|stats| stats.damaged_chunks > 0);
             unrepaired_checks = if is_unrepaired { unrepaired_checks.saturating_add(1) } else { 0 };

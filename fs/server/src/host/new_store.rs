@@ -137,6 +137,7 @@ impl Inner {
                     return;
                 }
             }
+            // Nothing announces that the other hosts are a majority again.
             tokio::time::sleep(INTERVAL).await;
         }
     }

@@ -1,5 +1,6 @@
 //! Releases what a long silent session holds in a shard, except what it needs to return: see [`forebay_meta::Absences`].
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use forebay_meta::Input;
@@ -32,6 +33,14 @@ impl Metadata {
                 return;
             }
             let shard = read_lock(&served.shard);
+            // The first pass only lists the files.
+            let own = RefCell::new(Vec::new());
+            opens.close_named(session, |fs, ino| {
+                own.borrow_mut().push((fs, ino));
+                false
+            });
+            let written = own.take().into_iter().filter(|(fs, ino)| opens.holds_for_write(*fs, session, *ino));
+            leader_state.left_open.entry(session).or_default().extend(written);
             opens.close_named(session, |fs, ino| shard.is_orphan(fs, ino).is_ok_and(|is_orphan| !is_orphan));
             leader_state.absences.remove(session);
             if reply == MetaReply::Error(MetaError::Busy) {

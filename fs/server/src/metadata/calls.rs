@@ -1,6 +1,7 @@
 //! Request handlers of the metadata service. They decide when a reply may be sent, and which leases it grants.
 
 mod claims;
+mod quorum;
 mod split;
 
 use std::sync::Arc;
@@ -50,7 +51,12 @@ impl Metadata {
                         op => self.read(&served, &reader, &op).await,
                     }
                 }
-                MetaCall::Mutate(mutation) => self.mutate(&served, number, mutation).await,
+                MetaCall::Mutate(mutation) => {
+                    let short = self.stripes_below_quorum(&mutation.op);
+                    let answer = self.mutate(&served, number, mutation).await;
+                    self.until_quorum(shard, short).await;
+                    answer
+                }
                 MetaCall::Peer(step) => self.peer(&served, step).await.into(),
                 MetaCall::Stripes(call) => self.about_stripes(shard, call).await.into(),
             }

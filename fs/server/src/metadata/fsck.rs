@@ -147,6 +147,24 @@ impl Metadata {
                 Ok(frees) => MetaReply::Fsck(Box::new(FsckReply::FreesSpace(frees))),
                 Err(error) => MetaReply::Error(error),
             },
+            FsckRead::Writers { inodes } => {
+                let joined = read_lock(&served.shard).joined();
+                match joined {
+                    Ok(joined) => {
+                        let mut reply = served.opens().writers(fs, inodes.clone(), &joined);
+                        if let FsckReply::Writers(open) = &mut reply {
+                            served.leases.with(|state| {
+                                for (_, left) in state.left_open.iter().filter(|(session, _)| !joined.contains(session))
+                                {
+                                    open.extend(inodes.iter().filter(|ino| left.contains(&(fs, **ino))));
+                                }
+                            });
+                        }
+                        MetaReply::Fsck(Box::new(reply))
+                    }
+                    Err(error) => MetaReply::Error(MetaError::Storage { reason: error.to_string() }),
+                }
+            }
             FsckRead::FileUse { inodes } => {
                 let mut reply = served.opens().file_use(self.clock.wall(), fs, &inodes);
                 if let FsckReply::FileUse { open, .. } = &mut reply {

@@ -1,6 +1,7 @@
 //! The lease service. Wraps the shard leader's lease table and held replies ([`LeaderLeases`]) in a mutex, and wakes the
 //! [requests that wait](super::waiters) for them to change.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(crate) struct LeaderState {
     pub locks: ShardLocks,
     pub quota_grants: QuotaGrants,
     pub absences: Absences,
+    /// The files that each absent session had open for writing. They are not at rest until it returns or ends.
+    pub left_open: BTreeMap<SessionId, BTreeSet<(FsId, InodeId)>>,
     waiters: Waiters,
 }
 
@@ -178,6 +181,7 @@ impl SharedLeaderState {
             leader_state.locks.end_session(session);
             leader_state.quota_grants.end_session(session);
             leader_state.absences.remove(session);
+            leader_state.left_open.remove(&session);
         });
     }
 

@@ -64,7 +64,11 @@ impl Packer {
         if won == 0 {
             return false;
         }
-        look.emptying = won >= room_bytes / if look.emptying { ENOUGH } else { WORTH };
+        let (drives, settings) = (self.member.drives.stats().await, self.member.map.get().settings);
+        // Writers that are short of space cannot wait until more is deleted.
+        let is_short =
+            drives.iter().any(|it| it.free_bytes < settings.spare_bytes(it.capacity_bytes) + it.capacity_bytes / WORTH);
+        look.emptying = won >= room_bytes / if look.emptying || is_short { ENOUGH } else { WORTH };
         if !look.emptying {
             return false;
         }

@@ -92,10 +92,10 @@ impl Scrubber {
                 continue;
             }
             bytes += if reads && key::has_checksums(&extent.object.key) { extent.len } else { 0 };
-            checks.push(check(stores, extent, owner, reads).map(move |checked| (extent, checked)).boxed());
+            checks.push(check(stores, extent, owner, reads).map(move |checked| (extent, owner, checked)).boxed());
         }
         self.throttle(bytes).await;
-        for (extent, checked) in join_all(checks).await {
+        for (extent, owner, checked) in join_all(checks).await {
             self.findings.cold_extents += 1;
             let Err(error) = checked else { continue };
             if error.is_transient() {
@@ -113,7 +113,8 @@ impl Scrubber {
                 };
                 let files = lost.entry(extent.fs).or_default();
                 if files.len() < NAMED_MAX {
-                    files.entry(extent.ino).or_insert((extent.until, kind, error.to_string()));
+                    let whose = owner.map(|uid| format!(" (owner: uid {uid})")).unwrap_or_default();
+                    files.entry(extent.ino).or_insert((extent.until, kind, format!("{error}{whose}")));
                 } else {
                     self.findings.add(kind, format!("{} of {}: {error}", extent.ino, extent.fs));
                 }

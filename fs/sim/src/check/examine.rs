@@ -53,6 +53,7 @@ impl Pages {
             FsckRead::EvictedObjects { .. }
             | FsckRead::ImportsInUse { .. }
             | FsckRead::FreesSpace
+            | FsckRead::Writers { .. }
             | FsckRead::FileUse { .. } => {
                 unreachable!("only tiering sends these")
             }

@@ -95,6 +95,36 @@ pub fn inspect(path: &Path) -> Result<Superblock, OpenError> {
     superblock(&open_to_read(path)?, path)
 }
 
+/// Checks a drive that is in use. It holds no lock.
+pub struct SuperblockReader {
+    file: File,
+    path: PathBuf,
+    expected: Superblock,
+}
+
+impl SuperblockReader {
+    /// Opens the drive whose superblock is `expected`.
+    ///
+    /// # Errors
+    /// The drive cannot be opened.
+    pub fn open(path: &Path, expected: Superblock) -> Result<Self, OpenError> {
+        Ok(Self { file: open_to_read(path)?, path: path.to_owned(), expected })
+    }
+
+    /// Reads the superblock from the device.
+    ///
+    /// # Errors
+    /// The drive cannot be read, or has been truncated or overwritten.
+    pub fn check(&self) -> Result<(), OpenError> {
+        check_size(&self.file, &self.path, self.expected.layout.device_bytes())?;
+        if superblock(&self.file, &self.path)? == self.expected {
+            return Ok(());
+        }
+        let source = io::Error::other("it was replaced while in use; restart the host");
+        Err(OpenError::Io { path: self.path.clone(), action: "trust the superblock", source })
+    }
+}
+
 /// Assigns a drive that belongs to no cluster to `cluster`. A drive that already has this cluster and id is unchanged.
 ///
 /// # Errors

@@ -47,7 +47,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 pub use device::IoEngine;
 pub use error::{DriveError, OpenError};
-pub use file::{NewDrive, adopt, check_unclaimed, create, inspect};
+pub use file::{NewDrive, SuperblockReader, adopt, check_unclaimed, create, inspect};
 pub use forebay_drive::{ChunkInfo, ChunkKey, ChunkPut, CoreStats, RecoveryReport, Superblock};
 pub use read_rings::ReadRings;
 pub use rows::forget_rows;

@@ -17,6 +17,8 @@ pub enum Record {
     Symlink(SymlinkEntry),
     /// An entry of `attributes`.
     Attributes(Attributes),
+    /// A file that only an earlier delivery had.
+    Earlier(FileEntry),
 }
 
 /// Splits the JSON text of a manifest into the entries of its lists and the rest.
@@ -96,6 +98,7 @@ impl Reader {
     fn record(&self) -> serde_json::Result<Option<Record>> {
         Ok(Some(match self.key.as_slice() {
             b"files" => Record::File(serde_json::from_slice(&self.entry)?),
+            b"earlier" => Record::Earlier(serde_json::from_slice(&self.entry)?),
             b"directories" => Record::Directory(serde_json::from_slice(&self.entry)?),
             b"symlinks" => Record::Symlink(serde_json::from_slice(&self.entry)?),
             b"attributes" => Record::Attributes(serde_json::from_slice(&self.entry)?),

@@ -43,6 +43,20 @@ pub struct S3Key {
     pub expires_s: Option<i64>,
 }
 
+impl S3Key {
+    /// Whether a recovery has suspended it. Its expiry is then negated, or 0 for none, so gateways of any release refuse it.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.expires_s.is_some_and(|end| end <= 0)
+    }
+
+    /// Suspends or reinstates it.
+    pub fn set_suspended(&mut self, is_suspended: bool) {
+        let end = self.expires_s.unwrap_or(0).saturating_abs();
+        self.expires_s = if is_suspended { Some(-end) } else { (end > 0).then_some(end) };
+    }
+}
+
 /// The buckets and keys that a caller may see.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct S3Catalog {
@@ -73,6 +87,11 @@ pub enum S3Change {
     },
     /// Delete a key.
     RevokeKey {
+        /// Its access key id.
+        id: String,
+    },
+    /// Make a key valid again that a recovery has suspended.
+    ReinstateKey {
         /// Its access key id.
         id: String,
     },

@@ -118,6 +118,11 @@ pub enum FsckRead {
     },
     /// Ask whether deleted data is about to be erased, in any filesystem. Returns [`FsckReply::FreesSpace`].
     FreesSpace,
+    /// Ask which of these files are open for writing. Returns [`FsckReply::Writers`].
+    Writers {
+        /// Files of this shard.
+        inodes: Vec<InodeId>,
+    },
 }
 
 impl FsckRead {
@@ -167,6 +172,8 @@ pub enum FsckReply {
     ImportsInUse(Option<Vec<crate::tier::ImportInUse>>),
     /// Whether deleted data is about to be erased.
     FreesSpace(bool),
+    /// Reply to [`FsckRead::Writers`]. A new leader names all of them until the sessions have registered.
+    Writers(Vec<InodeId>),
 }
 
 /// One page of a scan's results.

@@ -73,6 +73,8 @@ pub enum LeftOutReason {
     Excluded,
     /// It is the manifest or marker of an export.
     Manifest,
+    /// A file that only an earlier delivery had. It is staged all the same. Reported from cluster level 4.
+    Earlier,
 }
 
 /// The entries that were left out for one reason.
@@ -119,6 +121,7 @@ impl fmt::Display for LeftOut {
             LeftOutReason::LinkTarget => "targets of symlinks that lead out of the source",
             LeftOutReason::Special => "pipes, sockets or devices",
             LeftOutReason::Excluded => "not selected by the patterns",
+            LeftOutReason::Earlier => "from the last delivery, but staged from an earlier one",
             LeftOutReason::Manifest => "Forebay's manifests and markers",
         };
         let names: Vec<String> = self.names.iter().map(|name| format!("{name:?}")).collect();

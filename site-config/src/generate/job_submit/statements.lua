@@ -138,6 +138,35 @@ function add.out(all, at, arguments, said)
    all.paths[#all.paths + 1] = arguments[1]
 end
 
+local function is_count(word, most)
+   local number = word.value:match("^%d+$") and tonumber(word.value)
+   return number and number >= 1 and number <= most
+end
+
+function add.checkpoint(all, at, arguments, said)
+   add.out(all, at, arguments, said)
+   if said.keep and not is_count(said.keep, 1000) then
+      refuse(said.keep.value_at, "E-DIR-VALUE", "'" .. said.keep.value .. "' is not a number of generations",
+         "write 1 to 1000")
+   elseif said.from and said.from.value ~= "none" and not is_count(said.from, 999999999) then
+      refuse(said.from.value_at, "E-DIR-VALUE", "'" .. said.from.value .. "' is not a generation",
+         "write a number that 'forebay job generations' shows, or none")
+   end
+   local place = arguments[2].value:gsub("/+$", "")
+   if contains(all.destinations, place) and contains(all.destinations, place .. "/") then
+      refuse(at, "E-DIR-DUPLICATE", "two outputs go to '" .. place .. "'", "give each its own destination")
+   end
+   local own = arguments[1].value:gsub("/+$", "") .. "/"
+   local overlaps = own:sub(-2) == ":/"
+   for _, other in pairs(all.checkpoints) do
+      overlaps = overlaps or starts_with(other, own) or starts_with(own, other)
+   end
+   if overlaps then
+      refuse(at, "E-DIR-VALUE", "a checkpoint needs a directory of its own", "name one as in work:ckpt/")
+   end
+   all.checkpoints[arguments[1]] = own
+end
+
 function add.use(all, at, _, said)
    if not said.workspace then
       refuse(at, "E-DIR-ARGUMENT", "'use' has no workspace=", "write it as in '" .. by_name(VERBS, "use").example .. "'")
@@ -145,6 +174,9 @@ function add.use(all, at, _, said)
    local name = said.workspace.value
    for _, other in ipairs(all.workspaces) do
       if env_name(other) == env_name(name) then refuse_duplicate(at, "workspace", name, other, "workspace=") end
+   end
+   if said.owner and said.group then
+      refuse(at, "E-DIR-DUPLICATE", "'use' has both owner= and group=", "keep one of them")
    end
    all.workspaces[#all.workspaces + 1] = name
 end
@@ -166,17 +198,19 @@ local function read_directives(script, option)
    local from_script = #scanned
    scan_text(scanned, option, 0, 1)
    local all = { scratch = {}, inputs = {}, destinations = {}, paths = {}, workspaces = {}, options = {} }
+   all.checkpoints = {}
    for _, words in ipairs(scanned) do
       local verb, arguments, said = check_statement(words)
       add[verb.name](all, words[1].at, arguments, said, words)
    end
-   if #all.scratch == 0 and (all.options.tmpdir == "yes" or all.options.chdir == "yes") then
+   if #all.scratch == 0 and (all.options.tmpdir == "yes" or all.options.chdir == "yes" or next(all.checkpoints)) then
       all.scratch[1] = DEFAULT_SCRATCH
    end
    for _, path in ipairs(all.paths) do
       local scratch = path.value:match("^[^:]*")
+      local is_workspace = not all.checkpoints[path] and contains(all.workspaces, scratch)
       -- "out:" is all of $FOREBAY_OUT, which every job has.
-      if path.value ~= "out:" and not contains(all.scratch, scratch) then
+      if path.value ~= "out:" and not is_workspace and not contains(all.scratch, scratch) then
          refuse(path.value_at, "E-DIR-NAME", "'" .. path.value .. "' refers to an undeclared scratch directory",
             "add '#FOREBAY scratch name=" .. scratch .. "'")
       end

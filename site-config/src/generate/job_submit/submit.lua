@@ -77,7 +77,8 @@ local function accept(job_desc, script, all)
       -- The stager finds all directives in the script.
       local lines = {}
       for i, statement in ipairs(all.option_statements) do lines[i] = MAGIC .. " " .. statement end
-      if all.options.gate == "bb" then lines[#lines + 1] = BURST_BUFFER end
+      -- Slurm refuses burst buffers to root, so those jobs are held instead.
+      if all.options.gate == "bb" and job_desc.user_id ~= 0 then lines[#lines + 1] = BURST_BUFFER end
       if #lines > 0 then job_desc.script = with_lines(script, lines) end
       set_comment(job_desc, job_desc.priority == 0 and COMMENT_USER_HOLD or COMMENT_WAITING)
       set_marker(job_desc, "1")

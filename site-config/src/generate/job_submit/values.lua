@@ -16,12 +16,13 @@ end
 
 local function check_capacity(at, text)
    local digits, suffix = text:match("^([0-9]*)(.*)$")
+   suffix = suffix:gsub("^%.%d%d?%d?", "")
    local most = CAPACITY_UNITS[suffix:lower()]
    if digits == "" or not most then
       refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not a capacity", CAPACITY_REMEDY)
    elseif not at_most(digits, most) then
       refuse(at, "E-DIR-VALUE", "capacity '" .. text .. "' is more than 8 EiB", CAPACITY_REMEDY)
-   elseif not digits:find("[1-9]") then
+   elseif not text:find("[1-9]") then
       refuse(at, "E-DIR-VALUE", "capacity '" .. text .. "' is zero",
          "request at least 1K, or omit capacity=")
    end

@@ -12,7 +12,7 @@ local PATH_REMEDY = "write the scratch directory's name, a colon and a relative 
 local QUOTE_REMEDY = "put the whole value in double quotes"
 local VARIABLE_REMEDY = "shell variables are not expanded: use %j (job id), %A %a (array), %u (user), " ..
    "%x (job name) or %d (directory)"
-local CAPACITY_REMEDY = "write an integer and one of K M G T P (powers of 1024, as KiB) or KB MB GB TB PB, as in 20GiB"
+local CAPACITY_REMEDY = "write a number and one of K M G T P (powers of 1024, as KiB) or KB MB GB TB PB, as in 20GiB"
 local DURATION_REMEDY = "write an integer and one of s m h d, as in 30m or 72h, at most 3650d"
 local LATER = "is not available in this release"
 

@@ -44,6 +44,7 @@ impl Core {
             *with_space.entry(record.seen.uid).or_default() += 1;
         }
         let count = |record: &Record| with_space.get(&record.seen.uid).copied().unwrap_or(0);
+        let urgency = |record: &Record| self.policy.priorities.urgency(&record.seen);
         let can_push_back = |record: &Record| {
             let is_released = record.seen.state == SlurmState::Pending && record.release == Release::Seen;
             let is_sibling = record.seen.array_job.is_some() && record.seen.array_job == first.seen.array_job;
@@ -52,7 +53,7 @@ impl Core {
             is_released
                 && !record.seen.held
                 && !record.options.burst_buffer
-                && (is_idle || count(record) > count(first) + 1)
+                && (is_idle || (urgency(first), count(record)) > (urgency(record), count(first) + 1))
         };
         let has_data = |id| self.catalog.get(id).is_some_and(|dataset| dataset.hot_bytes > 0);
         let can_yield = |record: &&Record| {
@@ -68,12 +69,30 @@ impl Core {
                 && (scratch || record.used_inputs().any(|(_, id)| has_data(id)))
         };
         let needs_hold = |record: &Record| record.stage == Stage::Ready && !self.cannot_start(record, now);
-        let order =
-            |record: &&Record| (!needs_hold(record), !record.is_staging(), is_limited(record), self.rank(record, now));
+        let order = |record: &&Record| {
+            (
+                !needs_hold(record),
+                !record.is_staging(),
+                is_limited(record),
+                std::cmp::Reverse(urgency(record)),
+                self.rank(record, now),
+            )
+        };
         let last = self.scheduled().filter(can_yield).max_by_key(order);
         if let Some((key, needs_hold)) = last.map(|record| (record.key.clone(), needs_hold(record))) {
-            self.touch(now, &key, effects, |job| if needs_hold { job.push_back() } else { job.give_way() });
+            self.touch(now, &key, effects, |job| {
+                if needs_hold { job.push_back(is_limited(job.record)) } else { job.give_way() }
+            });
         }
+    }
+
+    /// The unwritten reservations of the running jobs that Slurm may preempt for `job`. It does so only for a job that is
+    /// not held, so they must not keep `job` held.
+    pub(super) fn preemptible_bytes(&self, job: &Record) -> u64 {
+        let is_victim = |it: &&Record| {
+            it.stage == Stage::Running && it.has_space() && self.policy.priorities.preempts(&job.seen, &it.seen)
+        };
+        self.scheduled().filter(is_victim).map(|it| self.unwritten_bytes(it)).fold(0, u64::saturating_add)
     }
 
     /// Whether a hold or a distant begin time keeps a ready job from starting. The scheduler's estimate does not: it

@@ -4,6 +4,7 @@
 //! yet written. A claim is granted only if it fits below the high watermark beside everything committed. Evicted bytes
 //! count as free for that test only once the drives report them free.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_types::{Owner, Uuid};
@@ -215,7 +216,7 @@ impl Core {
                 space.and_then(|space| too_large(total, space, self.policy.high_percent)).filter(|_| need > 0)
             {
                 self.refuse(now, &claim, problem, effects);
-            } else if need == 0 || (!is_blocked && committed.saturating_add(need) <= high) {
+            } else if need == 0 || (!is_blocked && self.fits(&claim, committed.saturating_add(need), high)) {
                 committed += need;
                 covered.extend(self.catalog.contents(&claim));
                 granted += 1;
@@ -249,15 +250,37 @@ impl Core {
         self.measure(now, is_tight, effects);
     }
 
+    fn fits(&self, claim: &Claim, bytes: u64, high: u64) -> bool {
+        let job =
+            claim.job.as_ref().filter(|_| claim.displaces == Worth::Queued).and_then(|(_, key)| self.records.get(key));
+        // The first comparison with the excess spares most claims the scan of all jobs.
+        bytes <= high
+            || job.is_some_and(|job| {
+                bytes - high <= self.catalog.ledger.reserved_bytes && bytes - high <= self.preemptible_bytes(job)
+            })
+    }
+
+    pub(super) fn unwritten_bytes(&self, record: &Record) -> u64 {
+        record
+            .scratch_capacity()
+            .saturating_sub(self.catalog.ledger.scratch_used.get(&record.key.job).copied().unwrap_or(0))
+    }
+
     fn committed_bytes(&mut self) -> u64 {
         let ledger = &self.catalog.ledger;
-        let unwritten = |record: &Record| {
-            record.scratch_capacity().saturating_sub(ledger.scratch_used.get(&record.key.job).copied().unwrap_or(0))
-        };
-        let scratch = self.scheduled().filter(|record| record.has_space()).map(unwritten);
+        let scratch = self.scheduled().filter(|record| record.has_space()).map(|record| self.unwritten_bytes(record));
         let scratch = scratch.fold(0, u64::saturating_add);
         let reserved = scratch.saturating_add(self.catalog.unrecalled_bytes());
         let used = ledger.space.map_or(0, Space::used_bytes) + ledger.recalled.iter().sum::<u64>();
+        // The inputs of an urgent job must fit into the reservations that it has overtaken.
+        let excess = used
+            .saturating_add(reserved)
+            .saturating_sub(ledger.space.map_or(0, |it| it.percent(self.policy.high_percent)));
+        let urgent = self
+            .scheduled()
+            .filter(|it| excess > 0 && it.has_space())
+            .max_by_key(|it| self.policy.priorities.urgency(&it.seen));
+        let scratch = scratch.saturating_sub(urgent.map_or(0, |job| self.preemptible_bytes(job).min(excess)));
         (self.catalog.ledger.reserved_bytes, self.catalog.ledger.scratch_reserved.0) = (reserved, scratch);
         used.saturating_add(reserved)
     }
@@ -279,7 +302,8 @@ impl Core {
         catalog.ledger.space.map_or(0, Space::used_bytes).saturating_sub(passing).saturating_add(need) <= high
     }
 
-    /// Returns the claims in the order of service. Users take turns, those with fewer jobs that have space first. Then
+    /// Returns the claims in the order of service. Urgent jobs come first. Among equal ones
+    /// users take turns, those with fewer jobs that have space first. Then
     /// come the inputs that stream in behind their jobs, the prefetches, and the jobs that cannot start soon.
     fn claims(&self, now: Millis, demands: &Demands) -> Vec<Claim> {
         let mut turns: BTreeMap<u32, usize> = BTreeMap::new();
@@ -306,17 +330,18 @@ impl Core {
             *turn += 1;
             // Otherwise two jobs could take the space from each other for ever.
             let record = claim.job.as_ref().and_then(|(_, key)| self.records.get(key));
-            if *turn > 1 && record.is_some_and(|record| record.pushback == Pushback::Done) {
+            let urgency = Reverse(record.map(|record| self.policy.priorities.urgency(&record.seen)));
+            if record.is_some_and(|record| record.pushback == Pushback::Done && (*turn > 1 || record.was_limited)) {
                 claim.displaces = Worth::Unused;
             }
-            claims.push(((if claim.displaces == Worth::Queued { 0 } else { 3 }, *turn), claim));
+            claims.push(((if claim.displaces == Worth::Queued { 0 } else { 3 }, urgency, *turn), claim));
         }
         for (id, demand) in demands.iter().filter(|(_, demand)| demand.wants_data()) {
             let is_due = |d: &&Dataset| d.residency == Residency::Cold && d.imported.is_some() && d.refusal().is_none();
             let Some(dataset) = self.catalog.get(*id).filter(is_due) else { continue };
             let (uid, datasets) = (dataset.source.uid, BTreeSet::from([*id]));
             let claim = Claim { job: None, uid, scratch_bytes: 0, datasets, displaces: Worth::Donor };
-            claims.push(((if demand.first_job.is_some() { 1 } else { 2 }, 0), claim));
+            claims.push(((if demand.first_job.is_some() { 1 } else { 2 }, Reverse(None), 0), claim));
         }
         claims.sort_by_key(|(order, _)| *order);
         claims.into_iter().map(|(_, claim)| claim).collect()

@@ -106,6 +106,10 @@ impl Record {
         !self.options.is_plain && (is_missing || (Stage::Flushing..=Stage::Outgoing).contains(&self.stage))
     }
 
+    fn checkpoint_places(&self) -> impl Iterator<Item = &str> {
+        self.checkpoints().map(|(line, _)| line.uri.trim_end_matches('/'))
+    }
+
     fn has_lost(&self, output: &OutputRecord) -> bool {
         (output.state == OutputState::Dropped && !output.is_periodic_copy()) || self.skipped_for_ending(output)
     }
@@ -155,12 +159,27 @@ impl Core {
             first
         });
         let mut verdicts = Vec::new();
+        let mut places = BTreeMap::new();
+        let has_turn = |it: &&Record| it.upstream_done && it.blocked.is_none() && it.stage <= Stage::Outgoing;
+        self.scheduled()
+            .filter(has_turn)
+            .for_each(|record| places.extend(record.checkpoint_places().map(|uri| (uri, record))));
         for record in self.scheduled().filter(|record| record.stage == Stage::Resolving && !record.upstream_done) {
             let is_pending = record.seen.state == SlurmState::Pending;
             let follows_unread = || unread.get(&record.seen.uid).is_some_and(|first| *first < record.submitted().1);
             let verdict = if is_pending && record.seen.awaits_dependency() {
                 Err(format!("waiting for its dependency {}", record.seen.dependency))
-            } else if record.inputs.is_empty() && record.parents.is_empty() {
+            } else if let Some(other) = record.checkpoint_places().find_map(|uri| places.get(uri)) {
+                let who = if other.seen.uid == record.seen.uid {
+                    format!("job {}", other.key.job)
+                } else {
+                    "another user's job".into()
+                };
+                Err(format!("waiting for {who}, which has the same checkpoint"))
+            } else if record.inputs.is_empty()
+                && record.parents.is_empty()
+                && record.checkpoint_places().next().is_none()
+            {
                 Ok((Vec::new(), None))
             } else if is_pending && follows_unread() {
                 continue;
@@ -168,6 +187,12 @@ impl Core {
                 let can_wait = is_pending && !record.ignores_upstream;
                 self.warnings_of(record, can_wait, &undelivered, now).map(|found| (found, lost(record, &undelivered)))
             };
+            places.extend(
+                record
+                    .checkpoint_places()
+                    .filter(|_| verdict.is_ok() && record.blocked.is_none())
+                    .map(|uri| (uri, record)),
+            );
             verdicts.push((record.key.clone(), verdict));
         }
         let mut started = 0;
@@ -190,7 +215,9 @@ impl Core {
                 (record.upstream_done, record.ignores_upstream, record.wait_since_ms) = (true, false, now);
                 record.warnings.retain(|warning| warning.code != STALE);
                 record.warnings.extend(warnings);
-                if let Some((slot, text)) = lost {
+                if !std::mem::take(&mut record.accepts_upstream)
+                    && let Some((slot, text)) = lost
+                {
                     let remedy = "deliver that output, or accept the source as it is";
                     reconciler.input_refused(slot, user_problem(UPSTREAM, text, remedy));
                 }
@@ -269,6 +296,7 @@ impl Core {
                 // A parent that has not ended was named by `after:`, so the two are meant to run together.
                 let runs_beside = is_parent
                     || output.every_ms.is_some()
+                    || output.checkpoint.is_some()
                     || output.when != When::Success && output.when != When::Always;
                 let is_stuck = writer.blocked.is_some() || self.rank(writer, now).deferred && writer.seen.held;
                 if is_own && !(is_peer || runs_beside || is_stuck) { wait() } else { warn("has not delivered it yet") }

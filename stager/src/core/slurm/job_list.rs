@@ -26,7 +26,11 @@ impl Core {
                     self.live.expected_start_s.extend(job.start_s.take().map(|at| (key.clone(), at)));
                     if !self.waits_unchanged(&key, &job) {
                         self.touch(now, &key, effects, |reconciler| {
+                            let parents = reconciler.record.parents.len();
                             reconciler.record.observe(&job);
+                            if reconciler.record.parents.len() > parents {
+                                reconciler.await_new_parent();
+                            }
                             reconciler.note_comment();
                         });
                     }
@@ -46,6 +50,7 @@ impl Core {
         self.live.array_probes.retain(|(array, _), _| arrays.contains(array));
         self.catalog.dirty = true;
         self.live.unsplit.clear();
+        self.live.listed_ms = [self.live.listed_ms[1], now];
         let mut open = BTreeMap::new();
         for array in self.records.values().filter(|record| record.stage <= Stage::Ready).map(|it| it.seen.array_job) {
             *open.entry(array).or_insert(0) += 1;
@@ -90,7 +95,12 @@ impl Core {
     /// Whether an entry without a record is that of a Forebay job which has yet to be examined.
     fn is_unseen(&self, job: &SlurmJob) -> bool {
         let is_ignored = self.live.ignored.get(&job.job) == Some(&job.submit_s);
-        !job.leaves_its_nodes() && is_marked(job) && job.het_leader.is_none() && !is_ignored
+        // `job_submit.lua` cannot mark a job whose dependency is added later.
+        let delivers =
+            |parent| self.find(parent).is_some_and(|it| it.stage <= Stage::Outgoing && !it.outputs.is_empty());
+        let follows =
+            || job.state == SlurmState::Pending && job.array_pending.is_empty() && job.ok_parents().any(delivers);
+        !job.leaves_its_nodes() && (is_marked(job) || follows()) && job.het_leader.is_none() && !is_ignored
     }
 
     /// Decides whether a job without a record is ignored, admitted, or needs its script fetched.

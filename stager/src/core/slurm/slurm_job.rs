@@ -59,6 +59,12 @@ pub struct SlurmJob {
     /// For a pending job: its begin time, or when the scheduler expects to start it.
     #[serde(skip)]
     pub start_s: Option<u64>,
+    /// Its partitions, separated by commas.
+    #[serde(default)]
+    pub partition: String,
+    /// Its quality of service.
+    #[serde(default)]
+    pub qos: String,
 }
 
 /// Returns the job ids in one term of a dependency, such as `afterok:7_*(unfulfilled)`.

@@ -8,15 +8,17 @@ use forebay_directive::{Conflict, Output, Scratch, ScratchPath, Uri, ValueError,
 use forebay_wire::stager::{OutRequest, OutputStatus, Problem, Refusal};
 use serde::{Deserialize, Serialize};
 
-use crate::core::Core;
 use crate::core::datasets::overlap;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputRecord, OutputState, Record, Stage};
+use crate::core::stages::checkpoints::BUSY_RETRY_MS;
+use crate::core::stages::confirmation::Confirmation;
 use crate::core::stages::plan::substitutions;
 use crate::core::stages::stage_out::NO_PATH;
 use crate::core::user::status;
+use crate::core::{Core, WorkspaceRecord};
 
 /// The most copies in a record. The oldest one that is over makes room for a new one.
 const COPIES_MAX: usize = 32;
@@ -34,6 +36,12 @@ pub struct CopyRecord {
     pub at_ms: Millis,
     /// The state of its clone.
     pub clone: CloneState,
+    /// What it needs before it is exported.
+    #[serde(default)]
+    pub confirmation: Confirmation,
+    /// [`OutRequest::token`], if the job has asked for it.
+    #[serde(default)]
+    pub token: String,
 }
 
 /// The state of a copy's clone.
@@ -50,6 +58,8 @@ pub enum CloneState {
 /// How far a copy has come.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CopyStatus {
+    /// Whether its clone exists, and its caller must ask again.
+    pub needs_caller: bool,
     /// Whether the job may change the files again.
     pub is_cloned: bool,
     /// Whether it has been delivered or has failed.
@@ -63,22 +73,33 @@ fn without_code(error: ValueError) -> String {
 }
 
 impl OutputRecord {
+    /// A line's next copy.
+    pub(super) fn as_copy(&self) -> Self {
+        Self { every_ms: None, probed: None, problem: None, ..self.clone() }
+    }
+
+    /// Whether a retry may take or send it again. An old state must not become a checkpoint's newest generation.
+    pub(in crate::core) fn can_be_retried(&self) -> bool {
+        !self.is_periodic_copy()
+            && (self.state == OutputState::Parked || (self.state == OutputState::Dropped && self.checkpoint.is_none()))
+    }
+
     pub(in crate::core) fn is_periodic_copy(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.is_periodic)
     }
 
     /// Whether it is a copy that needs nothing more.
     fn is_spent_copy(&self) -> bool {
-        let is_given_up = self.state == OutputState::Dropped && self.is_periodic_copy();
+        let is_given_up = self.state == OutputState::Dropped && !self.can_be_retried();
         self.copy.is_some() && (matches!(self.state, OutputState::Committed | OutputState::Skipped) || is_given_up)
     }
 
-    fn has_clone(&self) -> bool {
+    pub(super) fn has_clone(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.clone == CloneState::Made)
     }
 
     /// Orders the outputs by when their files were taken.
-    fn serial(&self) -> u32 {
+    pub(in crate::core) fn serial(&self) -> u32 {
         self.copy.as_ref().map_or(u32::MAX, |copy| copy.serial)
     }
 }
@@ -86,12 +107,34 @@ impl OutputRecord {
 impl Record {
     /// Whether a copy has failed, and can be retried although the job is still running.
     pub(in crate::core) fn has_failed_copy(&self) -> bool {
-        let has_failed = |output: &OutputRecord| matches!(output.state, OutputState::Parked | OutputState::Dropped);
-        self.outputs.iter().any(|output| output.copy.is_some() && !output.is_periodic_copy() && has_failed(output))
+        self.outputs.iter().any(|output| output.copy.is_some() && output.can_be_retried())
+    }
+
+    /// Why a copy has failed, unless a later one has made up for it.
+    pub(in crate::core) fn copy_problem(&self) -> Option<&Problem> {
+        self.outputs.iter().filter(|output| output.copy.is_some()).find_map(|output| output.problem.as_ref())
+    }
+
+    /// The workspace that an output's first component names, unless a scratch has that name.
+    pub(in crate::core) fn workspace_named(&self, name: &str) -> Option<&WorkspaceRecord> {
+        let is_scratch = name == Output::DROP_BOX || self.scratch.iter().any(|dir| dir.name == name);
+        self.options.workspaces.iter().find(|used| used.name == name && !is_scratch)
+    }
+
+    /// Whether an output's files are in a workspace.
+    #[must_use]
+    pub fn delivers_from_workspace(&self) -> bool {
+        self.outputs.iter().any(|output| self.workspace_named(&output.scratch).is_some())
+    }
+
+    fn copy_with(&self, token: &str) -> Option<usize> {
+        self.outputs
+            .iter()
+            .position(|output| output.copy.as_ref().is_some_and(|copy| copy.token == token && !token.is_empty()))
     }
 
     /// Returns the index that the next copy gets, if there is room for one.
-    fn free_index(&self) -> Option<usize> {
+    pub(super) fn free_index(&self) -> Option<usize> {
         let copies = || self.outputs.iter().enumerate().filter(|(_, output)| output.copy.is_some());
         if copies().count() < COPIES_MAX {
             return Some(self.outputs.len());
@@ -109,7 +152,17 @@ impl Record {
                 let (scratch, path) = below.split_once('/').unwrap_or((below, ""));
                 (scratch.to_owned(), path.to_owned())
             }
-            None if text.starts_with('/') => return Err("it is not in the job's scratch".into()),
+            None if text.starts_with('/') => {
+                let below = |used: &WorkspaceRecord| {
+                    Some((
+                        used.name.clone(),
+                        format!("{text}/").split_once(&format!("{}/", used.path.as_ref()?))?.1.to_owned(),
+                    ))
+                };
+                let mut usable =
+                    self.options.workspaces.iter().filter(|used| self.workspace_named(&used.name).is_some());
+                usable.find_map(below).ok_or("it is not in the job's scratch or workspaces")?
+            }
             None => {
                 let parsed = ScratchPath::parse(text).map_err(without_code)?;
                 let path = parsed.resolve(&substitutions(&self.seen)).map_err(|error| error.to_string())?;
@@ -117,10 +170,26 @@ impl Record {
             }
         };
         let is_own = [Output::DROP_BOX, crate::fs::CLONED_INPUTS].contains(&scratch.as_str());
-        if is_own || self.scratch.iter().any(|dir| dir.name == scratch) {
+        if is_own || self.scratch.iter().any(|dir| dir.name == scratch) || self.workspace_named(&scratch).is_some() {
             return Ok((scratch, path));
         }
         Err(format!("the job has no scratch directory '{scratch}'"))
+    }
+
+    fn requested_generation(&self, request: &OutRequest) -> Result<OutputRecord, String> {
+        let named = (!request.path.is_empty()).then(|| self.scratch_path(&request.path)).transpose()?;
+        let is_named = |line: &&OutputRecord| {
+            named.as_ref().is_none_or(|(scratch, path)| {
+                *scratch == line.scratch && path.trim_end_matches('/') == line.path.trim_end_matches('/')
+            })
+        };
+        let mut copy = match self.checkpoints().map(|(line, _)| line).filter(is_named).collect::<Vec<_>>()[..] {
+            [line] => OutputRecord { required: !request.wait, ..line.as_copy() },
+            [] => return Err("the job has no such line; add one as in '#FOREBAY checkpoint work:ckpt/ URL'".into()),
+            _ => return Err("the job has several; name its directory".into()),
+        };
+        copy.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.marker = None);
+        Ok(copy)
     }
 
     /// Builds the output that a request stands for.
@@ -130,10 +199,16 @@ impl Record {
             code: "E-DIR-VALUE".into(),
             text: format!("{what:?}: {reason}"),
         };
+        if request.is_checkpoint {
+            return self.requested_generation(request).map_err(|reason| invalid("checkpoint", reason));
+        }
         let (scratch, path) = self.scratch_path(&request.path).map_err(|reason| invalid(&request.path, reason))?;
         let uri = Uri::parse(&request.destination).map_err(without_code);
         let uri = uri.and_then(|uri| uri.resolve(&substitutions(&self.seen)).map_err(|error| error.to_string()));
         let uri = uri.map_err(|reason| invalid(&request.destination, reason))?.to_string();
+        if self.checkpoints().any(|(line, _)| line.uri.trim_end_matches('/') == uri.trim_end_matches('/')) {
+            return Err(invalid(&uri, "it is the place of a checkpoint; use: forebay job checkpoint".into()));
+        }
         let conflict = if request.overwrite { Conflict::Overwrite } else { Conflict::Fail };
         let mut output = OutputRecord::new(scratch, path, uri, When::Always);
         // A caller who waits learns of a mistake while the job can still correct it.
@@ -143,12 +218,26 @@ impl Record {
     }
 
     /// Makes `output` the job's newest copy, at `index`.
-    fn put_copy(&mut self, index: usize, mut output: OutputRecord, is_periodic: bool, now: Millis) {
+    pub(super) fn put_copy(
+        &mut self,
+        index: usize,
+        mut output: OutputRecord,
+        is_periodic: bool,
+        confirmation: Confirmation,
+        now: Millis,
+    ) {
         self.copies += 1;
         let line = self.outputs.iter().position(|line| line.copy.is_none() && line.uri == output.uri);
         let line = line.map(|line| line as u32);
-        output.copy =
-            Some(CopyRecord { serial: self.copies, line, is_periodic, at_ms: now, clone: CloneState::Wanted });
+        output.copy = Some(CopyRecord {
+            serial: self.copies,
+            line,
+            is_periodic,
+            at_ms: now,
+            clone: CloneState::Wanted,
+            confirmation,
+            token: String::new(),
+        });
         output.state = OutputState::Selected;
         self.retries.retain(|retry| retry.slot.output() != Some(index as u32));
         match self.outputs.get_mut(index) {
@@ -163,7 +252,10 @@ impl Record {
         let place = |output: &OutputRecord| (output.scratch.clone(), output.path.trim_end_matches('/').to_owned());
         for older in self.outputs.iter_mut().filter(|older| older.serial() < newer.serial() && older.uri == newer.uri) {
             let has_failed = matches!(older.state, OutputState::Parked | OutputState::Dropped);
-            if has_failed && (place(older) == place(&newer) || !older.has_clone()) {
+            // A periodic copy carries the failure of the one before it.
+            if (has_failed || older.state == OutputState::Skipped)
+                && (place(older) == place(&newer) || !older.has_clone())
+            {
                 (older.state, older.problem) = (OutputState::Skipped, None);
             }
         }
@@ -175,6 +267,9 @@ impl Core {
     pub fn may_copy(&self, record: &Record, request: &OutRequest) -> Result<u32, Refusal> {
         let job = record.key.job;
         let refusal = |code: &str, text: String| Refusal { exit_code: 2, code: code.into(), text };
+        if let Some(index) = record.copy_with(&request.token) {
+            return Ok(record.outputs[index].serial());
+        }
         if !(Stage::Ready..=Stage::Running).contains(&record.stage) || !record.view {
             let text = format!("job {job} is not running with a scratch; after its end, use: forebay job redirect");
             return Err(refusal("E-JOB-IDLE", text));
@@ -191,9 +286,15 @@ impl Core {
         if self.records.get(key).is_none_or(|record| self.may_copy(record, request).is_err()) {
             return;
         }
-        self.touch(now, key, effects, |Reconciler { record, .. }| {
+        self.touch(now, key, effects, |reconciler| {
+            let record = &mut *reconciler.record;
+            if let Some(index) = record.copy_with(&request.token) {
+                return reconciler.caller_asked(index);
+            }
             if let (Ok(output), Some(index)) = (record.requested_copy(request), record.free_index()) {
-                record.put_copy(index, output, false, now);
+                let confirmation = if request.token.is_empty() { Confirmation::Stored } else { Confirmation::ByCaller };
+                record.put_copy(index, output, false, confirmation, now);
+                record.outputs[index].copy.iter_mut().for_each(|copy| copy.token.clone_from(&request.token));
             }
         });
     }
@@ -203,8 +304,10 @@ impl Core {
     pub fn copy_status(&self, record: &Record, serial: u32) -> Option<CopyStatus> {
         let index = record.outputs.iter().position(|output| output.serial() == serial)?;
         let output = &record.outputs[index];
+        let copy = output.copy.as_ref()?;
         Some(CopyStatus {
-            is_cloned: output.copy.as_ref()?.clone != CloneState::Wanted,
+            needs_caller: output.is_unconfirmed() && (output.has_clone() || copy.token.is_empty()),
+            is_cloned: copy.clone != CloneState::Wanted && copy.confirmation == Confirmation::Stored,
             is_over: output.state != OutputState::Selected,
             output: status::output_status(record, &self.live, index),
         })
@@ -219,6 +322,9 @@ impl Reconciler<'_> {
             return;
         }
         for index in 0..self.record.outputs.len() {
+            if self.record.outputs[index].state == OutputState::Selected {
+                self.confirm(index);
+            }
             self.copy_if_due(index);
         }
         for index in 0..self.record.outputs.len() {
@@ -240,7 +346,7 @@ impl Reconciler<'_> {
         let goes_first = |other: &OutputRecord| {
             other.state == OutputState::Selected && other.serial() < output.serial() && overlap(&other.uri, &output.uri)
         };
-        if !self.record.outputs.iter().any(goes_first) {
+        if !output.is_unconfirmed() && !self.record.outputs.iter().any(goes_first) {
             self.want(Slot::Export(index as u32));
         }
     }
@@ -259,29 +365,52 @@ impl Reconciler<'_> {
             return;
         }
         let taken_ms = last.and_then(|last| last.copy.as_ref()).map_or(0, |copy| copy.at_ms);
-        let due_ms = taken_ms.max(record.since_ms).saturating_add(every_ms);
+        let checkpoint = record.outputs[line].checkpoint.as_ref();
+        let pause_ms = if checkpoint.is_some_and(|it| it.busy_since_ms.is_some()) {
+            every_ms.min(BUSY_RETRY_MS)
+        } else {
+            every_ms
+        };
+        let due_ms = taken_ms.max(record.since_ms).saturating_add(pause_ms);
         if self.now < due_ms {
             return self.wake_at(due_ms);
         }
         // An earlier failure stays visible until a copy succeeds.
         let problem = last.and_then(|last| last.problem.clone());
-        let copy =
-            OutputRecord { every_ms: None, probed: None, required: false, problem, ..record.outputs[line].clone() };
-        self.record.put_copy(index, copy, true, self.now);
+        let copy = OutputRecord { required: false, problem, ..record.outputs[line].as_copy() };
+        let confirmation = if checkpoint.is_some_and(|it| it.marker.is_none()) {
+            Confirmation::BySlurm(self.now)
+        } else {
+            Confirmation::Stored
+        };
+        self.record.put_copy(index, copy, true, confirmation, self.now);
     }
 
     pub(in crate::core) fn set_clone(&mut self, index: u32, state: CloneState) {
         if let Some(copy) = self.record.outputs.get_mut(index as usize).and_then(|output| output.copy.as_mut()) {
             copy.clone = state;
+            if let Confirmation::BySlurm(cloned_ms) = &mut copy.confirmation {
+                *cloned_ms = self.now;
+            }
+        }
+        if let Some(line) = self.record.line_of(index as usize).filter(|_| state == CloneState::Made) {
+            line.busy_since_ms = None;
         }
     }
 
     /// Handles files that cannot be cloned. There is nothing to park.
     pub(in crate::core) fn clone_refused(&mut self, index: u32, problem: Problem) {
-        let Some(output) = self.record.outputs.get_mut(index as usize) else { return };
+        let Some(copy) = self.record.outputs.get_mut(index as usize).and_then(|output| output.copy.as_mut()) else {
+            return;
+        };
+        // A retry is its user's own decision.
+        copy.confirmation = Confirmation::Stored;
+        let may_skip = self.may_skip_generation(index as usize, &problem);
+        let output = &mut self.record.outputs[index as usize];
         (output.state, output.problem) = match output.is_periodic_copy() && problem.code == NO_PATH {
             // The job has not written its first checkpoint yet.
             true => (OutputState::Skipped, None),
+            false if may_skip => (OutputState::Skipped, output.problem.take()),
             false => (OutputState::Dropped, Some(problem)),
         };
     }

@@ -16,7 +16,7 @@ fn running(script: &str) -> World {
 
 fn copy(world: &mut World, path: &str) -> Result<u32, String> {
     let destination = "s3://b/ckpt/%j/".into();
-    let request = OutRequest { job: JOB, path: path.into(), destination, overwrite: false, wait: true };
+    let request = OutRequest { job: JOB, path: path.into(), destination, wait: true, ..OutRequest::default() };
     let record = world.core.find(JOB).unwrap();
     let (key, allowed) = (record.key.clone(), world.core.may_copy(record, &request));
     world.input(Input::Copy(key, request));

@@ -12,6 +12,7 @@ use crate::core::options::JobOptions;
 use crate::core::policy::Policy;
 use crate::core::record::{InputRecord, OutputRecord, Record, Release, Stage};
 use crate::core::slurm::slurm_job::SlurmJob;
+use crate::core::stages::checkpoints::CheckpointRecord;
 
 /// The start of Forebay's part of an admin comment, which marks a job as a Forebay job.
 pub const MARK: &str = mark::COMMENT_PREFIX;
@@ -33,9 +34,9 @@ pub fn is_marked(job: &SlurmJob) -> bool {
     !own_comment(job).is_empty()
 }
 
-/// Whether the job has no directives, and was marked only because it depends on a job that has.
+/// Whether the job has no directives, and has a record only because it depends on a job that has.
 pub(in crate::core) fn is_plain_dependant(job: &SlurmJob) -> bool {
-    own_comment(job).starts_with(mark::COMMENT_AFTER)
+    own_comment(job).starts_with(mark::COMMENT_AFTER) || !is_marked(job)
 }
 
 /// Returns the part of the job's admin comment that lists its parents.
@@ -118,6 +119,7 @@ fn outputs(request: &StagingRequest, with: &Substitutions) -> Result<Vec<OutputR
             include: output.path.include().to_vec(),
             exclude: output.path.exclude().to_vec(),
             redirected_from: None,
+            checkpoint: request.checkpoint(index).map(CheckpointRecord::of),
             every_ms: request.intervals_s.get(&index).map(|seconds| seconds.saturating_mul(1000)),
             ..OutputRecord::new(Scratch::directory(output.path.scratch()), path, uri, output.when)
         })
@@ -196,6 +198,7 @@ pub fn new_record(
         components: BTreeSet::new(),
         ok_parents,
         ignores_upstream: false,
+        accepts_upstream: false,
         follows_task: false,
         upstream_done: false,
         reserved: false,
@@ -230,6 +233,7 @@ pub fn new_record(
         copies: 0,
         hold_relabelled: false,
         pushback: Default::default(),
+        was_limited: false,
         eviction: Default::default(),
         seen: job,
     };

@@ -57,7 +57,8 @@ impl Record {
 
 impl Reconciler<'_> {
     /// Starts to take a ready job back to staging.
-    pub(in crate::core) fn push_back(&mut self) {
+    pub(in crate::core) fn push_back(&mut self, is_limited: bool) {
+        self.record.was_limited = is_limited;
         (self.record.pushback, self.record.hold_wanted) = (Pushback::Holding, true);
     }
 

@@ -43,7 +43,7 @@ impl Record {
 
     /// Whether the output was skipped only because the job's ending is unknown.
     pub(in crate::core) fn skipped_for_unknown_ending(&self, output: &OutputRecord) -> bool {
-        let exportable = output.probed.is_some() && output.when != When::Requeue;
+        let exportable = output.probed.is_some() && output.when != When::Requeue && output.checkpoint.is_none();
         self.ending == Some(Ending::Unknown) && output.state == OutputState::Skipped && exportable
     }
 
@@ -55,7 +55,7 @@ impl Record {
     }
 
     fn wants_requeue_outputs(&self) -> bool {
-        self.outputs.iter().any(|output| output.when == When::Requeue)
+        self.has_checkpoint() || self.outputs.iter().any(|output| output.when == When::Requeue)
     }
 }
 
@@ -94,7 +94,7 @@ impl Reconciler<'_> {
         self.record.hold_wanted = false;
         // A job that was ready can have run, ended and been forgotten while the stager was stopped.
         let unobserved = self.record.stage == Stage::Ready && ending == Some(Ending::Unknown);
-        if !self.record.started && !self.record.resumed && !unobserved {
+        if !self.record.started && !self.record.resumed && !unobserved && self.record.copies == 0 {
             return self.enter(Stage::Cancelling);
         }
         self.enter(Stage::Flushing);
@@ -175,8 +175,12 @@ impl Reconciler<'_> {
     /// Starts the next attempt with the scratch that the last one left. The inputs are still staged and held.
     pub(in crate::core) fn begin_attempt(&mut self, next: u32) {
         self.abandon();
-        self.settle_hold();
         self.reset_attempt(next);
+        if self.record.has_checkpoint() {
+            self.record.wait_since_ms = self.now;
+            return self.enter(Stage::Staging);
+        }
+        self.settle_hold();
         self.enter(Stage::Ready);
     }
 
@@ -187,6 +191,8 @@ impl Reconciler<'_> {
         record.next_attempt = None;
         record.started = record.seen.restart == next && record.seen.state.on_nodes();
         record.nodes.clear();
+        record.was_limited = false;
+        record.forget_restores();
         record.nodes_read_ms = None;
         record.ended_ms = None;
         record.ending = None;
@@ -220,9 +226,26 @@ impl Reconciler<'_> {
         self.enter(Stage::Resolving);
     }
 
+    /// Stages a pending job again that `scontrol update` has given a new parent, whose outputs may be its inputs.
+    pub(in crate::core) fn await_new_parent(&mut self) {
+        let record = &*self.record;
+        if record.upstream_done
+            && record.stage <= Stage::Ready
+            && record.blocked.is_none()
+            && record.seen.state == SlurmState::Pending
+        {
+            self.abandon();
+            let record = &mut *self.record;
+            (record.round, record.restage, record.upstream_done) = (record.round + 1, true, false);
+            record.hold_wanted |= !record.seen.held;
+            self.enter(Stage::Resolving);
+        }
+    }
+
     /// Clears the state of the inputs, so that they are probed and held again.
     pub(in crate::core) fn reset_inputs(&mut self) {
         (self.record.view, self.record.reserved, self.record.yielded) = (false, false, false);
+        self.record.forget_restores();
         self.record.options.workspaces.iter_mut().for_each(|workspace| workspace.path = None);
         for input in &mut self.record.inputs {
             input.probed = None;
@@ -238,7 +261,8 @@ impl Reconciler<'_> {
     /// Waits until every node that attached the attempt has flushed, or the flush budget has run out.
     pub(in crate::core) fn flushing(&mut self) {
         let (Some(ended), Some(_)) = (self.record.ended_ms, self.record.ending) else { return };
-        if !self.record.view {
+        // A view moves aside only after its nodes have flushed, and none can attach it there.
+        if !self.record.view || self.record.aside {
             return self.enter(Stage::Sealed);
         }
         if let Some(read) = self.record.nodes_read_ms {
@@ -262,7 +286,7 @@ impl Reconciler<'_> {
         if self.record.started || self.record.resumed || self.record.ending != Some(Ending::Unknown) {
             return self.enter(Stage::Sealed);
         }
-        if self.is_replaced() {
+        if self.is_replaced() && self.record.copies == 0 {
             return self.enter(Stage::Cancelling);
         }
         // Export nothing until the user retries, but keep the scratch as after any unknown ending.

@@ -143,7 +143,11 @@ impl Reconciler<'_> {
             return;
         }
         let staged = (0..self.record.inputs.len()).filter(|index| self.take_dataset_state(*index)).count();
-        if staged == self.record.inputs.len() && self.record.reserved && self.record.blocked.is_none() {
+        if self.restore_checkpoints()
+            && staged == self.record.inputs.len()
+            && self.record.reserved
+            && self.record.blocked.is_none()
+        {
             self.settle_hold();
             return self.enter(Stage::Ready);
         }

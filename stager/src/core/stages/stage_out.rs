@@ -60,6 +60,7 @@ impl OutputRecord {
             every_ms: None,
             redirected_from: None,
             copy: None,
+            checkpoint: None,
         }
     }
 }
@@ -85,13 +86,15 @@ impl Reconciler<'_> {
             user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
         });
         for output in self.record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
-            let chosen = has_view && output.probed.is_some() && selects(output.when, ending);
+            let chosen =
+                has_view && output.checkpoint.is_none() && output.probed.is_some() && selects(output.when, ending);
             output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
             if chosen && incomplete.is_some() {
                 output.state = if output.required { OutputState::Parked } else { OutputState::Dropped };
                 output.problem.clone_from(&incomplete);
             }
         }
+        self.take_last_generations(ending);
         self.enter(Stage::Outgoing);
     }
 
@@ -156,7 +159,7 @@ impl Reconciler<'_> {
         let all_out = record.outputs.iter().any(|output| output.copy.is_none()) && committed && flushed;
         let keep_ms = if record.is_discarded() {
             0
-        } else if record.ending == Some(Ending::Unknown) {
+        } else if record.ending == Some(Ending::Unknown) || record.lacks_last_generation() {
             record.keep_s.saturating_mul(1000).max(self.policy.keep_parked_ms)
         } else if all_out && !record.keep_claimed {
             0

@@ -1,6 +1,6 @@
 //! A user's decisions about results: `forebay job redirect`, `discard` and `keep`.
 
-use forebay_directive::{MAX_DURATION_S, Output, Uri};
+use forebay_directive::{Output, Uri};
 use forebay_wire::stager::{Amendment, Refusal};
 
 use crate::core::Core;
@@ -98,8 +98,12 @@ impl Core {
             Amendment::Redirect { output, destination } if is_blocked || (has_ended && self.has_scratch(record)) => {
                 record.redirection(output.as_deref(), destination).map(drop)
             }
-            Amendment::Keep { seconds } if *seconds > MAX_DURATION_S => {
-                Err(refusal("E-DIR-VALUE", "a scratch can be kept for at most 3650d".into()))
+            Amendment::Keep { seconds } if *seconds > self.policy.max_keep_s => {
+                let most = forebay_directive::print_duration(self.policy.max_keep_s);
+                Err(refusal(
+                    "E-DIR-VALUE",
+                    format!("a scratch can be kept for at most {most} after its job; move the files to a workspace"),
+                ))
             }
             Amendment::Keep { .. } if record.stage < Stage::Outgoing || self.has_scratch(record) => Ok(()),
             Amendment::Discard if has_ended && self.has_scratch(record) => Ok(()),
@@ -167,7 +171,8 @@ impl Reconciler<'_> {
     }
 
     fn keep(&mut self, seconds: u64) {
-        let until = Some(self.now.saturating_add(seconds * 1000)).max(self.record.user.keep_until_ms);
+        let limit = self.record.ended_ms.unwrap_or(self.now).saturating_add(self.policy.max_keep_s * 1000);
+        let until = Some(self.now.saturating_add(seconds * 1000).min(limit)).max(self.record.user.keep_until_ms);
         self.record.user.keep_until_ms = until;
         if self.record.stage == Stage::Done {
             self.record.remove_at_ms = self.record.remove_at_ms.max(until);

@@ -111,7 +111,7 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         _ if record.entered(JobPhase::Cancelling).is_some() && record.ending.is_none() => "never started".to_owned(),
         _ => match record.paths.values().find_map(|report| report.loss.as_ref()) {
             Some(paths) => format!("OUT=FAILED E-OUT-INCOMPLETE a node has lost the job's changes to {paths}"),
-            None => "ok".to_owned(),
+            None => record.dangling_link().map_or("ok".to_owned(), |it| format!("ok, but {} {}", it.code, it.text)),
         },
     };
     format!("forebay:v1 in={}/{stage_in}s out={}/{stage_out}s {verdict}", short_size(bytes_in), short_size(out))
@@ -133,6 +133,9 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
             format!("resolving {sources} source{s}")
         }
         JobPhase::Admitted => format!("preparing, {} to stage in", short_size(totals(record, live).bytes)),
+        JobPhase::Staging if live.running(&record.key).iter().any(|(slot, _)| matches!(slot, Slot::Restore(_))) => {
+            "restoring its checkpoint".to_owned()
+        }
         JobPhase::Staging => staging(record, live, policy, now),
         JobPhase::WaitUser => record.blocked.as_ref().map_or_else(String::new, |problem| {
             if problem.remedy.contains("forebay job") || record.stage == Stage::New {
@@ -153,10 +156,7 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
             format!("data ready, except for a skipped input; see: forebay job status {job}")
         }
         JobPhase::Ready => "data ready".to_owned(),
-        JobPhase::Bound | JobPhase::Running if record.has_failed_copy() => {
-            format!("running, but a copy has failed; see: forebay job status {job}")
-        }
-        JobPhase::Bound | JobPhase::Running => "running".to_owned(),
+        JobPhase::Bound | JobPhase::Running => running(record, live),
         JobPhase::Flushing => "waiting for the nodes to write their data".to_owned(),
         JobPhase::Sealed | JobPhase::Outgoing => outgoing(record, live, policy),
         JobPhase::Parked => parked(record),
@@ -167,6 +167,18 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
         JobPhase::Cancelling => "cancelled, releasing data".to_owned(),
     };
     clip(&format!("{MARK} {text}"))
+}
+
+fn running(record: &Record, live: &VolatileState) -> String {
+    let is_delayed =
+        (0..record.outputs.len()).any(|index| crate::core::user::status::delay(record, live, index).is_some());
+    let trouble = match (record.copy_problem(), record.dangling_link()) {
+        (Some(problem), _) => format!("a copy has failed ({})", problem.code),
+        _ if is_delayed => "a copy is delayed".to_owned(),
+        (None, Some(warning)) => format!("a delivered link dangles ({})", warning.code),
+        (None, None) => return "running".to_owned(),
+    };
+    format!("running, but {trouble}; see: forebay job status {}", record.key.job)
 }
 
 fn outgoing(record: &Record, live: &VolatileState, policy: &Policy) -> String {

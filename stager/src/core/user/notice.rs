@@ -70,7 +70,8 @@ fn trouble(record: &Record) -> Option<(&'static str, &str)> {
         let outputs = record.outputs.iter().filter(|output| output.state == state);
         outputs.filter_map(|output| output.problem.as_ref()).map(|problem| problem.code.as_str()).next()
     };
-    match record.phase() {
+    let found = match record.phase() {
+        JobPhase::Running => record.copy_problem().map(|problem| ("copy failed", problem.code.as_str())),
         JobPhase::WaitUser => record.blocked.as_ref().map(|problem| ("inputs not staged", problem.code.as_str())),
         JobPhase::Parked => code_of(OutputState::Parked).map(|code| ("output parked", code)),
         JobPhase::Done if record.outputs.iter().any(|output| record.skipped_for_unknown_ending(output)) => {
@@ -78,7 +79,8 @@ fn trouble(record: &Record) -> Option<(&'static str, &str)> {
         }
         JobPhase::Done | JobPhase::Closed => code_of(OutputState::Dropped).map(|code| ("output failed", code)),
         _ => None,
-    }
+    };
+    found.or_else(|| record.dangling_link().map(|_| ("link dangles", status::LINK)))
 }
 
 /// Returns the topic that a channel has yet to deliver.
@@ -117,7 +119,7 @@ pub(in crate::core) fn due(
     let (id, name) = (record.key.job, printable(&record.seen.name));
     let (kind, code) = trouble(record).unwrap_or_default();
     let mut body = format!("Job {id} ({name}) on {}: {kind}.\n\n", policy.cluster);
-    body.extend(record.blocked.iter().map(explained));
+    body.extend(record.blocked.iter().chain(&record.dangling_link()).map(explained));
     for output in &status.outputs {
         if let Some(problem) = &output.problem {
             body +=
@@ -125,7 +127,7 @@ pub(in crate::core) fn due(
         }
     }
     body += &format!("\nSee: forebay job status {id}\n");
-    if let Some(seconds) = status.expires_in_s {
+    if let Some(seconds) = status.expires_in_s.filter(|_| code != status::LINK) {
         body += &format!(
             "The files stay in {} for {}. After fixing the cause, run: forebay job retry {id}\n\
              Other choices: forebay job redirect {id} URL, forebay job keep {id} --for 7d, forebay job discard {id}\n",

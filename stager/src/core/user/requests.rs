@@ -28,10 +28,10 @@ impl Core {
         let stuck_out = record.stage == Stage::Outgoing && (record.parked_ms.is_some() || !record.retries.is_empty());
         let lost = record.stage == Stage::Done
             && self.has_scratch(record)
-            && record
-                .outputs
-                .iter()
-                .any(|output| output.state == OutputState::Dropped || record.skipped_for_ending(output));
+            && record.outputs.iter().any(|output| {
+                (output.state == OutputState::Dropped && output.checkpoint.is_none())
+                    || record.skipped_for_ending(output)
+            });
         let waits = record.waits_for_delivery() && self.live.delays.contains_key(&record.key);
         if stuck_in || stuck_out || lost || waits || (record.attachable() && record.has_failed_copy()) {
             return Ok(());
@@ -76,7 +76,10 @@ impl Reconciler<'_> {
         if self.record.before_ready() {
             // Other jobs may have begun to write its sources meanwhile, unless its user has just accepted them.
             let blocked = self.record.blocked.take();
-            self.record.upstream_done &= blocked.is_some_and(|problem| problem.code == UPSTREAM);
+            let accepts = blocked.is_some_and(|problem| problem.code == UPSTREAM);
+            // A job with a checkpoint must wait for its turn again.
+            self.record.upstream_done &= accepts && self.record.checkpoints().next().is_none();
+            self.record.accepts_upstream = accepts && !self.record.upstream_done;
             self.record.withdrawn = false;
             self.record.wait_since_ms = self.now;
             self.record.restage = true;
@@ -84,7 +87,11 @@ impl Reconciler<'_> {
         }
         // Skipped outputs are selected only in `Done`, once all others are settled. Retrying a parked or missing log
         // must not also publish results that may be bad.
-        let has_failure = self.record.outputs.iter().any(|output| output.state == OutputState::Dropped);
+        let has_failure = self
+            .record
+            .outputs
+            .iter()
+            .any(|output| output.state == OutputState::Dropped && output.checkpoint.is_none());
         for index in 0..self.record.outputs.len() {
             let output = &self.record.outputs[index];
             let is_meant =
@@ -93,9 +100,8 @@ impl Reconciler<'_> {
                 self.record.outputs[index].state = OutputState::Selected;
             }
         }
-        let stuck = |state| matches!(state, OutputState::Parked | OutputState::Dropped);
-        for output in self.record.outputs.iter_mut().filter(|output| stuck(output.state) && !output.is_periodic_copy())
-        {
+
+        for output in self.record.outputs.iter_mut().filter(|output| output.can_be_retried()) {
             output.state = OutputState::Selected;
             output.problem = None;
         }

@@ -2,7 +2,7 @@
 
 pub use forebay_program::console::printable;
 use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
-use forebay_wire::tier::TaskState;
+use forebay_wire::tier::{LeftOut, LeftOutReason, TaskState};
 
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;
@@ -15,6 +15,9 @@ use crate::core::user::comment::{self, short_size};
 use crate::core::user::paths;
 use crate::fs::{StagingDirection, problem_of};
 use crate::snapshot_input::describe;
+
+/// The code of [`dangling_link`].
+pub(super) const LINK: &str = "W-OUT-LINK";
 
 /// Sums over a job's inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -79,6 +82,7 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
         done_bytes,
         committed: output.state == OutputState::Committed,
         left_out: output.left_out.clone(),
+        generation: output.generation(),
         problem: output
             .problem
             .clone()
@@ -128,11 +132,14 @@ pub(in crate::core) fn not_copied(record: &Record, output: &OutputRecord) -> Opt
 
 /// Iterates over the outputs with their indices, except copies that had nothing to copy or have become obsolete.
 fn shown_outputs(record: &Record) -> impl Iterator<Item = (usize, &OutputRecord)> {
-    record
-        .outputs
-        .iter()
-        .enumerate()
-        .filter(|(_, output)| output.copy.is_none() || output.state != OutputState::Skipped)
+    record.outputs.iter().enumerate().filter(|(_, output)| {
+        let is_newer = |other: &OutputRecord| {
+            other.uri == output.uri && other.committed.is_some() && other.serial() > output.serial()
+        };
+        let is_old_generation = output.checkpoint.is_some() && record.outputs.iter().any(is_newer);
+        output.copy.is_none()
+            || ((output.state != OutputState::Skipped || output.problem.is_some()) && !is_old_generation)
+    })
 }
 
 /// Returns the job's status, as `forebay job status` shows it.
@@ -157,7 +164,7 @@ pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy,
         array_job: record.seen.array_job,
         array_task: record.seen.array_task,
         expires_in_s: expiry(record, policy).map(|at| at.saturating_sub(now) / 1000),
-        warnings: record.warnings.clone(),
+        warnings: record.all_warnings().chain(record.dangling_link()).collect(),
     }
 }
 
@@ -241,6 +248,9 @@ fn text(record: &Record, report: &JobReport) -> String {
     }
     for (output, kept) in status.outputs.iter().zip(shown_outputs(record).map(|(_, kept)| kept)) {
         let word = match kept.state {
+            OutputState::Waiting | OutputState::Skipped if kept.checkpoint.is_some() && kept.copy.is_none() => {
+                "checkpoint"
+            }
             OutputState::Waiting => "waiting",
             OutputState::Selected => "copying",
             OutputState::Committed => "COMMITTED",
@@ -270,4 +280,30 @@ fn text(record: &Record, report: &JobReport) -> String {
     }
     lines.push(format!(" timings  flush {:.1}s  out {:.1}s", report.flush_s, report.stage_out_s));
     lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+impl Record {
+    /// The warnings that the job's tasks print when they start.
+    pub(in crate::core) fn all_warnings(&self) -> impl Iterator<Item = Problem> {
+        let mixed = self.inputs.iter().filter_map(|input| {
+            let count = LeftOut::count_of(&input.probed.as_ref()?.left_out, LeftOutReason::Earlier);
+            let text = format!("{} also has {count} files of an earlier delivery, which the last one lacks", input.uri);
+            (count > 0)
+                .then(|| user_problem("W-IN-MIXED", text, "delete or exclude them, or use '#FOREBAY checkpoint'"))
+        });
+        self.warnings.iter().filter(|warning| warning.code != LINK).cloned().chain(mixed)
+    }
+
+    /// Warns of a delivered link that leads nowhere at its destination.
+    pub(in crate::core) fn dangling_link(&self) -> Option<Problem> {
+        let output = self.outputs.iter().find(|it| LeftOut::count_of(&it.left_out, LeftOutReason::LinkTarget) > 0);
+        let of_checkpoint = || self.warnings.iter().find(|warning| warning.code == LINK).cloned();
+        output.map(|output| dangling_link(&output.uri)).or_else(of_checkpoint)
+    }
+}
+
+/// The warning about a link at the destination `uri` that worked only inside its job.
+#[must_use]
+pub fn dangling_link(uri: &str) -> Problem {
+    user_problem(LINK, format!("a link in {uri} will dangle: its target was not delivered"), "copy the target instead")
 }

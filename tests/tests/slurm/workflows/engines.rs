@@ -57,3 +57,24 @@ print(lmdb.open(os.environ["FOREBAY_IN_FROZEN"], readonly=True).begin().get(b"ke
 with lmdb.open("db").begin(write=True) as db: db.put(b"key", b"value")'"#;
     run("lmdb", ("job.sh", job), fill, r#"j=$(submit alice <job.sh); completes $j; same "$(<$j.log)" value"#);
 }
+
+/// The image has a C library, and the library path that `apptainer build` gives every image.
+const JOB_OUT_IN_APPTAINER: &str = r#"
+home=/run/lab/bin/apptainer; test -e $home || fail "run tests/run --long slurm, which installs Apptainer"
+mkdir -p image/{dev,etc,proc,sys,tmp,var/tmp,.singularity.d/libs}; touch image/etc/{hosts,passwd,group}
+mkdir -p image/.singularity.d/env; echo "export LD_LIBRARY_PATH=/.singularity.d/libs" >image/.singularity.d/env/99-base.sh
+cp --parents /bin/sh $(ldd $(command -v forebay) | grep -o '/[^ ]*') image
+{ cat $home/etc/apptainer/apptainer.conf; forebay-site gen apptainer; } >apptainer.conf
+j=$(submit alice <<END
+#FOREBAY scratch
+echo weights >\$FOREBAY_WORK/model
+$home/bin/apptainer --config apptainer.conf exec --no-home image $(readlink -f $(command -v forebay)) job out work:model $U/out/
+END
+)
+completes $j; same "$(<out/model)" weights
+"#;
+
+#[test]
+fn long_apptainer_runs_job_out_with_the_generated_binds() {
+    Workflows::start(&SiteSettings::default()).run("apptainer", JOB_OUT_IN_APPTAINER);
+}

@@ -2,17 +2,21 @@
 
 mod burst_buffer;
 mod chains;
+mod checkpoints;
 mod configless;
+mod deliveries;
 mod engines;
 mod job;
 mod soak;
 mod space;
 mod standby;
+mod training;
 mod workspaces;
 
 use std::time::Duration;
 
-use forebay_tests::{Cluster, ClusterSettings, Lab, Site, SiteSettings, script};
+use forebay_tests::node::own_program;
+use forebay_tests::{Cluster, ClusterSettings, Daemon, Lab, Site, SiteSettings, paths, script};
 
 const DEADLINE: Duration = Duration::from_secs(330);
 
@@ -35,6 +39,8 @@ is_in() { says "\"phase\": ?\"($2)\"" forebay --json job status $1 || { sleep 1;
 reaches() { within 200 is_in $1 $2; }
 shows() { within 200 says "$2" comment $1; }
 appears() { within 200 test -e $1; }
+# hurry JOB: skips the minute for which Slurm delays a requeued job.
+hurry() { within 100 says PENDING state $1; sleep 2; scontrol update job=$1 starttime=now; }
 # same TEXT EXPECTED
 same() { [ "$1" = "$2" ] || fail "'$1' is not '$2'"; }
 "#;
@@ -57,6 +63,22 @@ impl Workflows {
         cluster.equip(&lab.node("n1")).unwrap();
         script::run(&cluster, &lab.node("n1"), "attach", DEADLINE).unwrap();
         Self { site: Site::start_with(&lab, &cluster, more).unwrap(), cluster, lab }
+    }
+
+    /// Starts an S3 server, and attaches its bucket `s3://org-out`, whose objects are in `$COLD/org-out`.
+    fn attach_store(&self) -> Daemon {
+        forebay_tests::site::cold_folder(&self.lab.cold(), "org-out").unwrap();
+        let host = &self.cluster.hosts()[0];
+        let store = Daemon::start(host, "forebay-s3-server", |node| {
+            let server = own_program(node, "forebay-s3-server")?.args(["--root", paths::COLD, "--access-key", "site"]);
+            Ok(server.args(["--secret-key", "dummy", "--listen", &format!("{}:9000", node.address())]))
+        })
+        .unwrap();
+        store.wait_log("listening at", DEADLINE).unwrap();
+        let keys = r"umask 077; printf '[default]\naws_access_key_id=site\naws_secret_access_key=dummy\n' >keys";
+        let attach = "fb fs tier attach demo store s3://org-out --credentials keys";
+        self.run("store", &format!("{keys}; {attach} --endpoint http://{}:9000", host.address()));
+        store
     }
 
     fn try_case(&self, name: &str, text: &str, deadline: Duration) -> Result<String, String> {

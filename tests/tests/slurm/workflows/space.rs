@@ -43,22 +43,38 @@ refused 'No space' as_user alice dd if=/dev/urandom of=$M/free/f bs=1M count=90 
 touch filled; completes $b
 "#;
 
-fn with_100_mib() -> Workflows {
-    let at = Workflows::start(&SiteSettings::default());
+const SLURM_DECIDES_WHO_GETS_SPACE: &str = r#"
+scontrol create PartitionName=short Nodes=n2 MaxTime=10; scontrol create PartitionName=urgent Nodes=ALL PriorityTier=2
+job() { printf '#FOREBAY scratch capacity=60MiB\n%s\n' "$1" | submit "${@:2}"; }
+blocked=$(job true alice -p short -t 60); reaches $blocked READY
+low=$(job 'sleep 300' bob -N2 --exclusive --requeue); reaches $low RUNNING; scancel $blocked
+test "$(grep -c "release hold on JobId=$blocked " $LOG/ctl-slurmctld-file.log)" -le 2
+completes $(job 'head -c 50M /dev/urandom >$FOREBAY_WORK/f' alice -p urgent); scancel $low
+"#;
+
+pub const PREEMPTION: &str = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\n";
+
+#[test]
+fn space_follows_slurms_limits_and_preemption() {
+    with_100_mib(PREEMPTION).run("urgent", SLURM_DECIDES_WHO_GETS_SPACE);
+}
+
+fn with_100_mib(slurm_conf: &str) -> Workflows {
+    let at = Workflows::start(&SiteSettings { slurm_conf: slurm_conf.into(), ..SiteSettings::default() });
     at.run("start", "fb fs update demo --capacity 100MiB; within 60 says 'of 100.00 MiB' forebay dataset list");
     at
 }
 
 #[test]
 fn idle_inputs_and_finished_scratch_give_way() {
-    let at = with_100_mib();
+    let at = with_100_mib("");
     at.run("quota", QUOTA_IS_NOT_FILLED_BY_OLD_INPUTS);
     at.run("finished", FINISHED_SCRATCH_GIVES_WAY);
 }
 
 #[test]
 fn reservations_hold_and_are_shared() {
-    let at = with_100_mib();
+    let at = with_100_mib("");
     at.run("queued", QUEUED_JOBS_DO_NOT_RESERVE_EVERYTHING);
     at.run("reserved", RESERVATION_HOLDS_AGAINST_READS_AND_WRITES);
 }

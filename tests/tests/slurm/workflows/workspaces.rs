@@ -40,3 +40,16 @@ within 10 test ! -e $w; says expired bob list
 bob restore short --lifetime 1h; bob extend short --lifetime 2d; bob extend short --size 2G
 says '2.00 GiB +expires in (2 days|47 h)' bob list; same "$(as_user bob cat $w/f)" kept
 "#;
+
+pub const STAGES_IN_AND_OUT_AND_IS_ARCHIVED: &str = r#"
+team() { as_user alice forebay workspace "$@" --owner @alice; }
+noise set/sub/f 2M; install -d -m 700 -o bob private; echo secret >private/f
+w=$(team create data --size 16MiB --lifetime 1d); refused E-WS-403 as_user bob forebay workspace delete data --owner @alice
+team in data $U/set/; mv set moved; diff -r moved $w/set; refused E-IN-403 team in data $U/private/
+team out data $U/copy/ --path set; cmp moved/sub/f copy/sub/f; same "$(stat -c %a $w/set/sub{,/f} | xargs)" '2775 664'
+as_user alice sh -c "mkdir -p $w/other/sub; echo x >$w/other/sub/f"; refused E-OUT-EXISTS team out data $U/copy/ --path other
+j=$(printf '#FOREBAY use workspace=data group=alice\n#FOREBAY out data:set/ %s\necho new >$FOREBAY_WS_DATA/set/g\n' $U/out/ | submit alice)
+delivers $j; same "$(<out/g)" new
+says '@alice:rw,alice:rw' team extend data --lifetime 2d; refused E-WS-LIMIT team extend data --lifetime 3d
+team archive data $U/archive/; within 60 team delete data; appears archive/_FOREBAY_SUCCESS; cmp moved/sub/f archive/set/sub/f
+"#;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use forebay_client::{ClientError, Filesystem};
 use forebay_types::Owner;
-use forebay_wire::access::AccessChange;
+use forebay_wire::access::{AccessChange, ROOT};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::level::Level;
 
@@ -47,6 +47,13 @@ pub(super) async fn set(connection: &Connection, name: &str, capacity: Option<u6
 }
 
 async fn store(connection: &Connection, fs: &Filesystem, capacity: Option<u64>) -> anyhow::Result<()> {
+    let policy = access::visible_policy(fs.cluster()).await?;
+    let ownership = policy.filesystem(fs.id()).map(|found| found.ownership);
+    let mut given = ownership.and_then(|it| it.capacity_bytes);
+    if let Some(first) = given.take_if(|_| ownership.is_some_and(|it| it.organization == ROOT)) {
+        until_applied(fs, Some(first)).await?;
+        change_record(fs, None).await?;
+    }
     let (name, usage) = (fs.name(), Usage::of(fs).await?);
     if let Some(capacity) = capacity {
         fs.cluster().require_level(Level::TWO, "a filesystem's capacity").await?;
@@ -55,20 +62,11 @@ async fn store(connection: &Connection, fs: &Filesystem, capacity: Option<u64>) 
             return Err(UsageError::CapacityBelowUse { fs: name.into(), capacity, used }.into());
         }
     }
-    let policy = access::visible_policy(fs.cluster()).await?;
-    if let Some(given) = policy.filesystem(fs.id()).and_then(|found| found.ownership.capacity_bytes) {
+    if let Some(given) = given {
         if capacity != Some(given) {
-            let change = AccessChange::SetCapacity { fs: name.into(), capacity_bytes: capacity.unwrap_or(0) };
-            fs.cluster().administer(AdminRequest::Access(change)).await?;
+            change_record(fs, capacity).await?;
         }
-        let applied = async {
-            while fs.cluster().filesystem_capacity(fs.id()).await?.map(|(bytes, _)| bytes) != capacity {
-                // A host applies the new capacity in the background, and does not announce it.
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            Ok::<_, ClientError>(())
-        };
-        tokio::time::timeout(IN_FORCE_WITHIN, applied).await.context(LATE)??;
+        until_applied(fs, capacity).await?;
         // A shard that was full refuses writes until its next budget.
         tokio::time::sleep(BUDGET_ROUND).await;
     } else if capacity != usage.capacity_bytes {
@@ -103,4 +101,21 @@ async fn is_in_force(fs: &Filesystem, capacity: Option<u64>) -> Result<bool, Cli
         }
     }
     Ok(capacity.is_none_or(|capacity| allowed <= capacity))
+}
+
+/// Changes the capacity in the filesystem's record, from which the hosts set its quota.
+async fn change_record(fs: &Filesystem, capacity: Option<u64>) -> Result<(), ClientError> {
+    let change = AccessChange::SetCapacity { fs: fs.name().into(), capacity_bytes: capacity.unwrap_or(0) };
+    fs.cluster().administer(AdminRequest::Access(change)).await.map(drop)
+}
+
+async fn until_applied(fs: &Filesystem, capacity: Option<u64>) -> anyhow::Result<()> {
+    let applied = async {
+        while fs.cluster().filesystem_capacity(fs.id()).await?.map(|(bytes, _)| bytes) != capacity {
+            // A host applies the new capacity in the background, and does not announce it.
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok::<_, ClientError>(())
+    };
+    Ok(tokio::time::timeout(IN_FORCE_WITHIN, applied).await.context(LATE)??)
 }

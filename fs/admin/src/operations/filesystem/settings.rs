@@ -34,7 +34,7 @@ impl Operation for Create {
         let cluster = connection.cluster()?;
         let owner = access::Owner::of(&*crate::operations::access::policy(&cluster).await?, fs);
         let compression = cluster.map().await?.compression(fs).to_string();
-        let capacity_bytes = self.new.capacity.and_then(|capacity| capacity.0);
+        let capacity_bytes = self.new.capacity_bytes();
         Ok(CreatedFilesystem { id: fs.0, name: self.name.clone(), compression, capacity_bytes, owner })
     }
 }
@@ -57,6 +57,10 @@ pub(crate) struct New {
 }
 
 impl New {
+    pub fn capacity_bytes(&self) -> Option<u64> {
+        self.capacity.and_then(|capacity| capacity.0)
+    }
+
     /// Fails if an existing filesystem lacks one of these settings that it cannot be given later.
     pub async fn need_same(&self, cluster: &forebay_client::Cluster, name: &str) -> anyhow::Result<()> {
         let policy = crate::operations::access::visible_policy(cluster).await?;
@@ -87,21 +91,23 @@ impl New {
         if capacity_bytes.is_some() {
             cluster.require_level(Level::TWO, "a filesystem's capacity").await?;
         }
-        let request = if organization.is_some() || group.is_some() || encrypt || cluster.has_credential() {
-            cluster.require_level(Level::THREE, "an organization, a group or encryption").await?;
-            let new = NewFilesystem {
-                name: name.into(),
-                organization,
-                group,
-                compression,
-                capacity_bytes,
-                encrypt,
-                key: None,
+        let has_capacity = capacity_bytes.is_some() && cluster.current_level().await? >= Level::FOUR;
+        let request =
+            if has_capacity || organization.is_some() || group.is_some() || encrypt || cluster.has_credential() {
+                cluster.require_level(Level::THREE, "an organization, a group or encryption").await?;
+                let new = NewFilesystem {
+                    name: name.into(),
+                    organization,
+                    group,
+                    compression,
+                    capacity_bytes,
+                    encrypt,
+                    key: None,
+                };
+                AdminRequest::CreateOwnedFs(Box::new(new))
+            } else {
+                AdminRequest::CreateFs { name: name.into(), compression: compression.unwrap_or_default() }
             };
-            AdminRequest::CreateOwnedFs(Box::new(new))
-        } else {
-            AdminRequest::CreateFs { name: name.into(), compression: compression.unwrap_or_default() }
-        };
         let ClusterReply::Filesystem { fs, .. } = cluster.administer(request).await? else {
             anyhow::bail!("unexpected reply from the cluster to CreateFs");
         };

@@ -56,6 +56,14 @@ impl Operation for Download {
             new.need_same(&cluster, name).await?;
         }
         let work = async |fs: &Filesystem| {
+            if !may_fill(fs, &locator.manifest_key()).await? {
+                return Err(invalid(format!("filesystem '{name}' exists and is not empty: choose another name")));
+            }
+            if let Some(bytes) = self.new.capacity_bytes()
+                && fs.quota().capacity().await? != Some(bytes)
+            {
+                return Err(invalid(format!("filesystem '{name}' exists with another capacity: choose another name")));
+            }
             Ok((fs.id().0, fill(connection, fs, &locator, &upload.store).await?, claim_warning(fs).await?))
         };
         let (id, done, unclaimed) = connection.with_filesystem(name, work).await?;
@@ -90,9 +98,7 @@ async fn fill(
     store: &StoreFlags,
 ) -> anyhow::Result<Progress> {
     let (name, manifest) = (fs.name(), locator.manifest_key());
-    if !may_fill(fs, &manifest).await? {
-        return Err(invalid(format!("filesystem '{name}' exists and is not empty: choose another name")));
-    }
+
     let unfinished = || format!("the download is incomplete (run it again, or 'forebay fs delete {name}')");
     let tier = attach(fs, locator, store).await.with_context(unfinished)?;
     let spec = TaskSpec::Download { fs: fs.id(), tier, manifest };

@@ -85,6 +85,7 @@ impl World {
                     FsckRead::EvictedObjects { .. }
                     | FsckRead::ImportsInUse { .. }
                     | FsckRead::FreesSpace
+                    | FsckRead::Writers { .. }
                     | FsckRead::FileUse { .. } => {
                         unreachable!("only tiering sends these")
                     }

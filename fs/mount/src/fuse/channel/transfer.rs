@@ -76,7 +76,9 @@ impl Channel {
                     Outcome::Refused if done > 0 => break,
                     Outcome::Failed(errno) => {
                         let refusal = forebay_fuse::Errno::from_raw(errno);
-                        self.channels.traffic.jobs.note_failed_write((self.pid, self.uid), refusal).await;
+                        let (fs, write) =
+                            (&self.channels.ops.fs, (open_id(&piece).0, piece.offset + u64::from(piece.len)));
+                        self.channels.traffic.jobs.note_failed_write(fs, (self.pid, self.uid), write, refusal).await;
                         return Outcome::Failed(errno);
                     }
                     outcome => return outcome,

@@ -1,0 +1,66 @@
+//! `forebay job out`, `checkpoint` and `generations`.
+
+use std::time::{Duration, Instant};
+
+use forebay_wire::stager::{GOES_ON, OutRequest, Refusal, StagerReply, StagerRequest};
+use forebay_wire::tier::Generation;
+
+use super::{ClientError, StagerClient};
+use crate::core::{printable, short_size};
+
+/// How long the stager may be away. A takeover needs about 40 s.
+const AWAY_MAX: Duration = Duration::from_secs(300);
+/// How long a stager that knows tokens may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(45);
+const PAUSE: Duration = Duration::from_secs(1);
+
+impl StagerClient {
+    /// Has a copy taken, and waits through a restart or a takeover of the stager.
+    pub fn copy(&self, mut request: OutRequest) -> Result<StagerReply, ClientError> {
+        request.token = crate::perform::random_task()
+            .map_err(|it| ClientError::Away { socket: self.socket.clone(), reason: it.text })?
+            .to_string();
+        let (mut heard, mut was_sent) = (Instant::now(), false);
+        loop {
+            let reply = self.call_within(StagerRequest::Ping, REPLY_TIMEOUT).and_then(|pong| {
+                let StagerReply::Pong { version, .. } = &pong else { return Ok(pong) };
+                was_sent = true;
+                // Release 0.3 replies only at the end, and would take a repeated request for a new one.
+                let asked = StagerRequest::Out(request.clone());
+                if version.starts_with("0.3.") { self.call(asked) } else { self.call_within(asked, REPLY_TIMEOUT) }
+            });
+            let is_away = match &reply {
+                Ok(StagerReply::Refused(refusal)) if refusal.code == GOES_ON => {
+                    heard = Instant::now();
+                    continue;
+                }
+                Ok(StagerReply::Refused(refusal)) => refusal.exit_code == 8,
+                other => matches!(other, Err(ClientError::Away { .. })),
+            };
+            if !is_away || (heard.elapsed() >= AWAY_MAX && !was_sent) {
+                return reply;
+            }
+            if heard.elapsed() >= AWAY_MAX {
+                let text = "the stager is away; it delivers the files only if it has taken them already, as 'forebay job status' will show".into();
+                return Ok(StagerReply::Refused(Refusal { exit_code: 7, code: GOES_ON.into(), text }));
+            }
+            // Nothing tells a command that a stager is back.
+            std::thread::sleep(PAUSE);
+        }
+    }
+}
+
+pub(super) fn generations_text(all: &[Generation]) -> String {
+    if all.is_empty() {
+        return "no generations\n".into();
+    }
+    let mut out = format!("{:>10}  {:<20}  {:>7}  {:>6}  TAKEN BY\n", "GENERATION", "PUBLISHED", "FILES", "SIZE");
+    for Generation { number, taken_by, time_s, files, bytes, damage, .. } in all {
+        let time = chrono::DateTime::from_timestamp(*time_s, 0).unwrap_or_default().format("%F %R UTC");
+        let damage = damage.as_ref().map(|cause| format!("  DAMAGED: {cause}")).unwrap_or_default();
+        out +=
+            &(printable(&format!("{number:>10}  {time}  {files:>7}  {:>6}  {taken_by}{damage}", short_size(*bytes)))
+                + "\n");
+    }
+    out
+}

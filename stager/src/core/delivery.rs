@@ -1,0 +1,65 @@
+//! What the effects that clone, export and restore a job's files need to know.
+
+use forebay_directive::Conflict;
+
+/// The files of an output.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct OutputFiles {
+    /// The directory above their workspace, which takes the place of the view. `None` for a scratch.
+    pub workspaces: Option<String>,
+    /// Absolute path at which the job sees the view.
+    pub view_path: String,
+    /// Path below the view.
+    pub path: String,
+    /// Globs of the files to include.
+    pub include: Vec<String>,
+    /// Globs of the files to exclude.
+    pub exclude: Vec<String>,
+}
+
+/// What a checkpoint's directory must satisfy, besides not changing while it is cloned.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Rest {
+    /// Whether the program may be in the middle of a save, so that no file may be open for writing.
+    pub is_unannounced: bool,
+    /// The file that must have been written last.
+    pub marker: Option<String>,
+}
+
+/// The delivery of an output.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Export {
+    /// What is delivered.
+    pub files: OutputFiles,
+    /// The number of the clone that takes the place of the view.
+    pub clone: Option<u32>,
+    /// The destination. Its tier is looked up on each run, because it may have been reattached since submission.
+    pub uri: String,
+    /// What to do if a key already exists.
+    pub conflict: Conflict,
+    /// The attempt, which `conflict=version` puts in the prefix.
+    pub attempt: u32,
+    /// Name of the marker.
+    pub marker: String,
+    /// The label to store in the manifest.
+    pub label: String,
+    /// Distinguishes this export from others with the same label.
+    pub id: String,
+    /// Makes a name unique that another export has taken.
+    pub tag: String,
+    /// For a checkpoint: the number of generations that stay.
+    pub keep: Option<u32>,
+}
+
+/// The restore of a checkpoint.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Restore {
+    /// The scratch directory.
+    pub scratch: String,
+    /// Path below it.
+    pub path: String,
+    /// The place of the generations.
+    pub uri: String,
+    /// The only generation to try; 0 for none.
+    pub from: Option<u64>,
+}

@@ -1,0 +1,97 @@
+//! The `checkpoint` directive.
+
+use forebay_tests::SiteSettings;
+
+use super::Workflows;
+
+/// `$P` is the place, and `$F` the directory with its objects.
+const RESUMES_PRUNES_AND_FALLS_BACK: &str = r#"
+noise frozen 1M; mkdir -m 777 $F; echo mine >$F/notes
+# Each job counts one step up.
+job() { submit alice <<END
+#FOREBAY checkpoint work:ckpt/ $P/ keep=2 ${1:-}
+cd \$FOREBAY_CHECKPOINT; [ -e step ] || { echo 0 >step; mkdir sub; cp $D/frozen sub; ln -s sub/frozen last; }
+test ! -e stray; cmp last $D/frozen; step=\$(<step); echo "from \$step of \$FOREBAY_GENERATION"; echo \$((step + 1)) >step
+END
+}
+a=$(job); b=$(job); c=$(job); delivers $c
+same "$(cat $a.log $b.log $c.log | xargs)" 'from 0 of 0 from 1 of 1 from 2 of 2'
+same "$(cat $F/*/step $F/notes | xargs)" '2 3 mine'; cmp frozen $F/gen-000003/sub/frozen
+for j in $b $c; do forebay job discard $j; within 60 test ! -e $M/job/$j; done
+echo 7 >$F/gen-000003/step; echo stray >$F/gen-000002/stray
+j=$(job); delivers $j; says 'from 2 of 2' cat $j.log; says W-CKPT-DAMAGED cat $j.log
+says 'differs from its hash' as_user alice forebay job generations $P/
+j=$(job from=2); delivers $j; same "$(<$j.log)" 'from 2 of 2'
+j=$(job from=1); shows $j E-CKPT-404; scancel $j
+newest=$(ls $F); delivers $(printf '#FOREBAY checkpoint work:ckpt/ %s/\ntrue\n' $P | submit alice); same "$(ls $F)" "$newest"
+rm $F/*/_FOREBAY_SUCCESS; j=$(job); shows $j E-CKPT-DAMAGED; scancel $j
+"#;
+
+const A_KILLED_SAVE_IS_NOT_RESUMED: &str = r#"
+j=$(submit alice --requeue <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ every=2s marker=done
+cd \$FOREBAY_CHECKPOINT
+if [ -e done ]; then cat a b; exit; fi
+echo 1 | tee a >b; touch done; forebay job checkpoint >/dev/null
+echo 2 | tee a >b; touch done; until grep -qs 2 $D/run/*/b; do sleep 1; done
+echo 3 >a; sleep 8; touch $D/half; sleep 300
+END
+)
+appears half; scontrol requeue $j; hurry $j; delivers $j
+same "$(tail -2 $j.log | xargs)" '2 2'; same "$(cat run/*/a | uniq | xargs)" '1 2'
+"#;
+
+const AN_OPEN_FILE_IS_NOT_TAKEN: &str = r#"
+j=$(submit alice <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ every=2s
+cd \$FOREBAY_CHECKPOINT; echo whole >model; until [ -e $D/run/gen-000001/_FOREBAY_SUCCESS ]; do sleep 1; done
+exec 3>model; echo cut >&3; sleep 12; kill -9 \$\$
+END
+)
+within 200 is_over $j; reaches $j 'DONE|CLOSED'; same "$(cat run/*/model)" whole
+"#;
+
+const ONLY_A_NEW_AND_WHOLE_MARKER_COUNTS: &str = r#"
+killed() {
+    j=$(printf '#FOREBAY checkpoint work:c/ %s marker=done\ncd $FOREBAY_CHECKPOINT; %s; kill -9 $$\n' $U/$1/ "$2" | submit alice)
+    within 200 is_over $j; reaches $j 'DONE|CLOSED'
+}
+first='echo 2 >../a; echo 1 >a; echo 1 >done; forebay job checkpoint'
+killed empty "$first; echo 2 >a; exec 3>done"; killed old "$first; cp -p ../a a"
+killed steps 'mkdir s1 new; touch s1/done; echo 2 >new/a; touch new/done; mv new s2; ln -s s2 last; rm -r s1'
+same "$(cat empty/*/a old/*/a steps/*/last/a | xargs)" '1 1 2'
+refused E-DIR-DUPLICATE as_user alice sbatch --forebay="checkpoint work:c/ $U/one/; checkpoint work:d/ $U/one" --wrap true
+"#;
+
+#[test]
+fn jobs_resume_from_the_newest_whole_generation() {
+    let at = Workflows::start(&SiteSettings::default());
+    let _store = at.attach_store();
+
+    at.run_all(&[
+        ("directory", &format!("P=$U/run F=$D/run{RESUMES_PRUNES_AND_FALLS_BACK}")),
+        ("s3", &format!("P=s3://org-out/run F=$COLD/org-out/run{RESUMES_PRUNES_AND_FALLS_BACK}")),
+        ("markers", ONLY_A_NEW_AND_WHOLE_MARKER_COUNTS),
+        ("killed", A_KILLED_SAVE_IS_NOT_RESUMED),
+        ("open", AN_OPEN_FILE_IS_NOT_TAKEN),
+    ]);
+}
+
+const A_PAUSED_WRITER_AND_A_TIGHT_QUOTA: &str = r#"
+fb fs quota set demo --user alice --hard-limit 10MiB
+j=$(submit alice -w n1 <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ every=2s keep=20
+cd \$FOREBAY_CHECKPOINT; exec 3>model; echo half >&3; sync model; touch $D/open; until [ -e $D/go ]; do sleep 1; done
+for step in 1 2; do head -c 4M /dev/urandom >model; forebay job checkpoint --wait; cmp model $D/run/gen-00000\$step/model; done
+END
+)
+appears open; pkill -STOP -x forebay-client; sleep 60; pkill -CONT -x forebay-client
+test ! -e run/gen-000001; touch go; delivers $j
+"#;
+
+#[test]
+fn long_a_paused_writer_stops_generations_and_a_hot_copy_does_not() {
+    let at = Workflows::start(&SiteSettings::default());
+    at.lab.expect_logged(forebay_tests::logs::provoked::ENDED_SESSIONS);
+    at.run("paused", A_PAUSED_WRITER_AND_A_TIGHT_QUOTA);
+}

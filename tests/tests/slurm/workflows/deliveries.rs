@@ -1,0 +1,114 @@
+//! `out`, `job out` and `every=` follow the same rules.
+
+use forebay_tests::SiteSettings;
+
+use super::{Workflows, workspaces};
+
+const A_FAILED_PERIODIC_COPY_SHOWS: &str = r#"
+as_user alice sh -c 'mkdir ckpt; echo old >ckpt/model'
+j=$(printf '#FOREBAY scratch\n#FOREBAY out work: %s every=3s\necho new >$FOREBAY_WORK/model; sleep 300\n' $U/ckpt/ | submit alice)
+shows $j E-OUT-EXISTS; scancel $j; same "$(<ckpt/model)" old
+"#;
+
+const AN_EXCLUDED_FILE_MAY_CHANGE: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch
+#FOREBAY out work: $U/ckpt/ every=3s exclude=*.tmp
+cd \$FOREBAY_WORK; exec 3>next.tmp; echo 1 >model
+until [ -e $D/go ]; do echo more >&3; sync next.tmp; sleep 0.02; done
+END
+)
+appears ckpt/model; if says E-OUT forebay job status $j; then false; fi
+touch go; delivers $j; test ! -e ckpt/next.tmp
+"#;
+
+const NO_MARKER_STANDS_BESIDE_A_MIXTURE: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch
+cd \$FOREBAY_WORK; mkdir -p c/model c/optimizer
+save() { echo \$1 | tee c/model/f >c/optimizer/f; forebay job out c $U/ckpt/; }
+save 1; chmod 555 $D/ckpt/optimizer; if save 2; then false; fi; chmod 755 $D/ckpt/optimizer
+test ! -e $D/ckpt/_FOREBAY_SUCCESS; save 3
+END
+)
+delivers $j; same "$(cat ckpt/*/f | xargs)" '3 3'; test -e ckpt/_FOREBAY_SUCCESS
+"#;
+
+const A_CUT_FILE_IS_NOT_DELIVERED: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch capacity=7.5M
+cd \$FOREBAY_WORK; head -c 2M /dev/urandom >model; forebay job out model $U/ckpt/
+head -c 200M /dev/urandom >model || true; forebay job out model $U/ckpt/ 2>&1 | grep 'is cut short'
+test \$(stat -c %s $D/ckpt/model) = $((2 << 20)); echo whole >model; forebay job out model $U/ckpt/
+END
+)
+completes $j; same "$(<ckpt/model)" whole
+"#;
+
+const LINKS_WORK_OR_ARE_REPORTED: &str = r#"
+echo data >input
+j=$(submit alice <<END
+#FOREBAY in $U/input
+#FOREBAY scratch
+cd \$FOREBAY_WORK; mkdir c; echo weights >c/step-9; echo settings >beside
+ln -s \$PWD/c/step-9 c/last; ln -s ../beside c/outer; ln -s \$FOREBAY_IN_INPUT c/dangling; forebay job out c $U/ckpt/
+until [ -e $D/go ]; do sleep 1; done
+END
+)
+shows $j W-OUT-LINK; touch go
+delivers $j; same "$(cat ckpt/last ckpt/outer | xargs)" 'weights settings'; says W-OUT-LINK forebay job status $j
+"#;
+
+const EARLIER_COPIES_NEITHER_BLOCK_NOR_PASS_UNSEEN: &str = r#"
+a=$(submit alice <<END
+#FOREBAY scratch
+save() { rm -rf c; mkdir c; for i in \$(seq \$2); do echo \$1 >c/shard-\$i; done; forebay job out c s3://org-out/shards/; }
+cd \$FOREBAY_WORK; save earlier 4; save later 2
+for epoch in 1 2; do for f in model optimizer; do echo \$epoch >\$f; forebay job out \$f s3://org-out/files/; done; done
+END
+)
+b=$(printf '#FOREBAY in s3://org-out/shards/ as=c\ncat $FOREBAY_IN_C/shard-[12] >got\n' | submit alice -d afterok:$a)
+delivers $a; completes $b; same "$(cat got $COLD/org-out/files/{model,optimizer} | xargs)" 'later later 2 2'
+says '2 files of an earlier delivery' cat $b.log
+"#;
+
+const A_STEP_STARTS_WHERE_THE_SCRIPT_IS: &str = r#"
+j=$(submit alice --export=NONE <<END
+#FOREBAY opt chdir=yes
+#FOREBAY scratch
+#FOREBAY out work:run/ $U/out/
+mkdir run; cd run; $(command -v srun) /bin/sh -c 'echo 42 >result'
+END
+)
+delivers $j; same "$(<out/result)" 42
+"#;
+
+const A_LATER_DEPENDENCY_WAITS_FOR_THE_DELIVERY: &str = r#"
+as_user alice sh -c 'mkdir out; echo old >out/f'
+a=$(printf '#FOREBAY scratch\n#FOREBAY out work: %s\necho new >$FOREBAY_WORK/f; until [ -e go ]; do sleep 1; done\n' $U/out/ | submit alice)
+b=$(echo 'cat out/f' | submit alice --begin=now+1hour)
+as_user alice scontrol update job=$b dependency=afterok:$a starttime=now; shows $b $a
+touch go; reaches $a PARKED; same "$(state $b)" PENDING
+refused E-OUT as_user alice forebay job redirect $a file:///nowhere/
+refused 'at most 2d' as_user alice forebay job keep $a --for 3d
+rm out/f; as_user alice forebay job retry $a; completes $b; same "$(<$b.log)" new
+"#;
+
+#[test]
+fn every_kind_of_delivery_follows_the_same_rules() {
+    let site_toml = "[workspace]\nmax_extensions = 1\n[job_keep]\nmax = \"2d\"\n".into();
+    let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
+    let _store = at.attach_store();
+
+    at.run_all(&[
+        ("failed", A_FAILED_PERIODIC_COPY_SHOWS),
+        ("excluded", AN_EXCLUDED_FILE_MAY_CHANGE),
+        ("mixture", NO_MARKER_STANDS_BESIDE_A_MIXTURE),
+        ("cut", A_CUT_FILE_IS_NOT_DELIVERED),
+        ("links", LINKS_WORK_OR_ARE_REPORTED),
+        ("earlier", EARLIER_COPIES_NEITHER_BLOCK_NOR_PASS_UNSEEN),
+        ("step", A_STEP_STARTS_WHERE_THE_SCRIPT_IS),
+        ("dependency", A_LATER_DEPENDENCY_WAITS_FOR_THE_DELIVERY),
+        ("workspace", workspaces::STAGES_IN_AND_OUT_AND_IS_ARCHIVED),
+    ]);
+}
