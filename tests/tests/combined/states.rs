@@ -1,10 +1,12 @@
 //! Takes each part of a cluster through each state in which it can fail. Every state raises its alert or is repaired
 //! without one, reads return exact bytes or an error, and the cluster is OK again after the repair.
 
+use std::time::Duration;
+
 use forebay_tests::cluster::{DIR, MASTER_KEY};
 use forebay_tests::logs::provoked;
 use forebay_tests::paths::DISK;
-use forebay_tests::{ClusterSettings, Mounted};
+use forebay_tests::{Cluster, ClusterSettings, Lab, Mounted, Site};
 
 use crate::health::FLIP;
 use crate::scenario::{run, run_on, small};
@@ -16,8 +18,10 @@ enum While {
     Stopped,
     /// It is stopped, and cannot start until the repair.
     Down,
+    /// They run on the client instead.
+    Elsewhere,
 }
-use While::{Down, Running, Stopped};
+use While::{Down, Elsewhere, Running, Stopped};
 
 /// Name, time, the script that causes the state, a command that succeeds once it is noticed, and the repair.
 type State = (&'static str, While, &'static str, &'static str, &'static str);
@@ -43,6 +47,54 @@ const DRIVE: &[State] = &[
     ),
     ("old copy", Stopped, "cp $DRIVE.old $DRIVE", "logged 'chunks are missing'", ""),
     ("flipped bit", Running, FLIP, "{ fb scrub || true; }; logged 'chunk is damaged'", ""),
+];
+
+/// States that take long to notice. A stopped `bindfs` makes a path hang.
+const SLOW: &[State] = &[
+    (
+        "truncated drive",
+        Running,
+        "cp $DRIVE $DRIVE.now; truncate -s 0 $DRIVE",
+        "alert drive-failed",
+        "cp $DRIVE.now $DRIVE",
+    ),
+    (
+        "drive on FUSE",
+        Stopped,
+        "mkdir $DRIVE.d; mv $DRIVE $DRIVE.d/it; ln -s $DRIVE.d/it $DRIVE; bindfs $DRIVE.d $DRIVE.d",
+        "is_ok",
+        "",
+    ),
+    ("hung drive", Running, "pkill -STOP bindfs", "alert 'drive-failed|host-down'", "pkill -CONT bindfs"),
+    ("hung tier", Running, "bindfs $COLD $COLD; pkill -n -STOP bindfs", "alert tier-unreachable", "pkill -CONT bindfs"),
+    (
+        "tier without inodes",
+        Running,
+        "cp -a $COLD $T/copy; mount -t tmpfs -o nr_inodes=99 small $COLD; cp -a $T/copy/. $COLD; refused space touch $COLD/{1..99}",
+        "alert 'tier-unreachable.*inodes'",
+        "umount $COLD",
+    ),
+    (
+        "small metadata disk",
+        Stopped,
+        "cp -a $DIR $DIR.now; mount -t tmpfs -o size=400M small $DIR; cp -a $DIR.now/. $DIR",
+        "is_ok",
+        "",
+    ),
+    (
+        "full metadata disk",
+        Running,
+        "refused space cp /dev/zero $DIR",
+        "alert metadata-disk-full && says 'metadata disk' fb cluster host ok-to-stop s1",
+        "rm $DIR/zero",
+    ),
+    (
+        "broken link",
+        Running,
+        "cut_off $(cut -d, -f2 <<<$HOSTS)",
+        "alert 'host-partitioned|host-down' && ! fb cluster host ok-to-stop s1",
+        "mend",
+    ),
 ];
 
 const METADATA: &[State] = &[
@@ -86,7 +138,7 @@ const TIER: &[State] = &[
         "flipped bit",
         Running,
         "for it in $(objects); do flip $it 300000; done",
-        "refused /cold fb scrub; alert cold-data-lost",
+        "mount_fs demo $M; refused . cat $M/cold; umount $M; within 30 alert cold-data-lost; refused '/cold.*uid 0' fb scrub",
         "for it in $(objects); do flip $it 300000; done; fb scrub",
     ),
 ];
@@ -115,7 +167,11 @@ fn on_host(at: &mut Mounted, script: &str, stops: bool, starts: bool) {
 }
 
 fn go_through(states: &[State], logged: &[&'static str]) {
-    let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 64, encrypt: true, ..small() }).unwrap();
+    go_through_with(64, states, logged);
+}
+
+fn go_through_with(drive_mib: u64, states: &[State], logged: &[&'static str]) {
+    let mut at = Mounted::start(1, &ClusterSettings { drive_mib, encrypt: true, ..small() }).unwrap();
     at.lab.expect_logged(provoked::HOST_OUTAGE);
     at.lab.expect_logged(logged);
     on_host(&mut at, "cp -a $DIR $DIR.old; cp $DRIVE $DRIVE.old; cp -a $MASTER $MASTER.good", true, true);
@@ -124,12 +180,17 @@ fn go_through(states: &[State], logged: &[&'static str]) {
     for &(name, when, fault, noticed, repair) in states {
         println!("state: {name}");
         check(&at, "fb fs evict demo /cold; umount $M");
-        on_host(&mut at, fault, when != Running, when == Stopped);
+        match when {
+            Elsewhere => drop(check(&at, fault)),
+            _ => on_host(&mut at, fault, when != Running, when == Stopped),
+        }
         check(&at, &format!("is_noticed() {{ {noticed}; }}; within 90 is_noticed"));
         check(&at, "within 60 mount_fs demo $M timeo=20; cmp $T/want $M/hot");
         // Status 1 means that the bytes differ.
         check(&at, "cmp $T/want $M/cold || test $? = 2");
-        if !repair.is_empty() {
+        if when == Elsewhere {
+            check(&at, repair);
+        } else if !repair.is_empty() {
             on_host(&mut at, repair, when == Stopped, when != Running);
         }
         check(&at, "within 120 is_ok; remount; cmp $T/want $M/cold");
@@ -157,4 +218,71 @@ fn a_tier_in_each_state() {
 #[test]
 fn a_master_key_in_each_state() {
     go_through(KEY, &["cannot unwrap the key of an encrypted filesystem"]);
+}
+
+#[test]
+fn long_each_part_hung_or_full() {
+    go_through(SLOW, &["cannot erase chunks"]);
+}
+
+/// On smaller drives, the margin of the grants ends writing below the alert's 98%.
+#[test]
+fn long_full_drives() {
+    let fill = "mount_fs demo $M; fill $M/filler; umount $M";
+    go_through_with(2048, &[("full", Elsewhere, fill, "alert capacity-full", "rm -r $M/filler")], &[]);
+}
+
+/// Like the others, but on Slurm's controller. `$J` is the journal.
+const STAGER: &[State] = &[
+    ("gone", Down, "", "alert stager-away", ""),
+    ("hung", Running, "pkill -STOP -x forebay-stagerd", "alert stager-away", "pkill -CONT -x forebay-stagerd"),
+    ("refused", Running, "drop_rule", "alert stager-disconnected", "add_rule"),
+    ("read-only", Running, "drop_rule; add_rule --ro", "alert stager-disconnected", "drop_rule; add_rule"),
+    ("small disk", Stopped, " mount -t tmpfs -o size=200M,mode=700 small $J", "is_ok", ""),
+    ("full", Running, "refused space cp /dev/zero $J", "alert journal-disk-full", "rm $J/zero"),
+    ("old copy", Stopped, "umount $J", "is_ok", ""),
+    (
+        "flipped bit",
+        Down,
+        "flip $J/$(<$J/CURRENT) 20; refused Corruption timeout 30 forebay-stagerd",
+        "alert stager-away",
+        "rm -r $J",
+    ),
+];
+
+const STAGER_FUNCTIONS: &str = r#"
+KEY=$T/admin.key J=/run/lab/disk/stagerd
+add_rule() { fb fs access add demo --credential stager "$@"; }
+drop_rule() { fb fs access remove demo $(fb fs access list demo | awk '/stager/ { print $1 }'); }
+job() {
+    local id=$(as_user alice sbatch --parsable -o /dev/null --forebay="scratch; out work: file://$COLD/%j/" --wrap "cp $T/want \$FOREBAY_WORK")
+    echo $id >>$T/jobs
+    for id in $(<$T/jobs); do forebay job wait $id --for out --timeout 120; cmp $T/want $COLD/$id/want; done
+}
+"#;
+
+#[test]
+fn long_a_stager_in_each_state() {
+    let lab = Lab::builder().slurm_nodes(1).storage_hosts(3).start().unwrap();
+    let mut cluster = Cluster::start(&lab, &small()).unwrap();
+    cluster.secure().unwrap();
+    lab.expect_logged(&["this client has lost its access"]);
+    run_on(&cluster, &lab.node("s1"), "cp -a $KEY $T/admin.key; chmod 777 $COLD; attach; noise $T/want 1M");
+    let mut site = Site::start(&lab, &cluster).unwrap();
+    let run = |script: &str| run_on(&cluster, &lab.node("ctl"), &format!("{FUNCTIONS}{STAGER_FUNCTIONS}{script}"));
+    for &(name, when, fault, noticed, repair) in STAGER {
+        println!("state: {name}");
+        if when != Running {
+            site.stagerd.stop(Duration::from_secs(60)).unwrap();
+        }
+        run(fault);
+        if when == Stopped {
+            site.stagerd.restart().unwrap();
+        }
+        run(&format!("within 150 {noticed}\n{repair}"));
+        if when == Down {
+            site.stagerd.restart().unwrap();
+        }
+        run("within 120 is_ok; job");
+    }
 }
