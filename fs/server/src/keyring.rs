@@ -59,13 +59,6 @@ impl Keyring {
         Ok(())
     }
 
-    /// Why the master key does not open an earlier wrapping of a key, although it opens a new one.
-    pub async fn outdated(&self, wrapped: &WrappedKey) -> Option<MasterKeyError> {
-        let error = self.master.unwrap(wrapped).await.err()?;
-        let new = self.master.wrap(&self.get(wrapped).await.ok()?).await.ok()?;
-        self.master.unwrap(&new).await.ok().map(|_| error)
-    }
-
     async fn get(&self, wrapped: &WrappedKey) -> Result<DataKey, MasterKeyError> {
         let known = lock(&self.keys).get(&wrapped.id).cloned();
         match known {

@@ -54,11 +54,6 @@ impl Scrubber {
     /// Returns the path of each file that cannot be restored, with the cause.
     async fn damaged_files(&mut self, upload: &Repository, checked: &mut Checked) -> Result<Vec<String>, TierError> {
         let manifest = upload.manifest().await?;
-        if let Some(key) = &manifest.key
-            && let Some(error) = self.member.keyring.outdated(key).await
-        {
-            return Ok(vec![format!("all files: {error}; then run 'forebay snapshot rewrap'")]);
-        }
         let (tree, packs) = upload.tree(&manifest).await?;
         let mut is_whole = true;
         for pack in packs {
