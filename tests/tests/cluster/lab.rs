@@ -80,11 +80,12 @@ fn power_failure_spares_the_disk_and_other_nodes() {
 fn failed_or_hung_command_reports_its_output() {
     let lab = Lab::builder().node("a").start().expect("the lab starts");
     let a = lab.node("a");
-    let error = a.shell(&User::root(), "echo out; echo err >&2; exit 3").unwrap_err().to_string();
-    for part in ["on a:", "exit status: 3", "out", "err"] {
+    // Errors quote the command, so backslashes keep the expected output out of it.
+    let error = a.shell(&User::root(), "echo o\\ut1; echo e\\rr2 >&2; exit 3").unwrap_err().to_string();
+    for part in ["on a:", "exit status: 3", "out1", "err2"] {
         assert!(error.contains(part), "{error}");
     }
-    let hang = a.command("/bin/bash").args(["-c", "echo begun; sleep 600"]).deadline(Duration::from_millis(300));
+    let hang = a.command("/bin/bash").args(["-c", "echo b\\egun; sleep 600"]).deadline(Duration::from_secs(3));
     let error = hang.run().unwrap_err().to_string();
     assert!(error.contains("has ended: timed out after") && error.contains("begun"), "{error}");
     assert!(matches!(a.command("no-such-program").run(), Err(LabError::Io { .. })));

@@ -61,6 +61,7 @@ def do(words):
         for _ in range(int(rest[1])): os.close(os.open(rest[0], os.O_RDONLY))
     elif what == "lock": lock(*rest)
     elif what == "pid": return str(os.getpid())
+    elif what == "pause": os.kill(int(rest[0]), signal.SIGSTOP)
     elif what == "close": os.close(fds.pop(rest[0]))
 for line in sys.stdin:
     try: said = do(line.split())
@@ -412,6 +413,7 @@ fn stalled_client_loses_only_conflicting_directory_operations() {
     let at = start();
     let (mut still, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     let shell = |place, script: &str| at.client(place).shell(&User::root(), &format!("cd /mnt/forebay; {script}"));
+    let client_pid = at.local_status(0).unwrap()["pid"].as_u64().unwrap();
     shell(0, "mkdir d").unwrap();
     still.does("open kept d/kept O_CREAT|O_RDWR");
     still.does("pwrite kept 0 kept");
@@ -422,7 +424,8 @@ fn stalled_client_loses_only_conflicting_directory_operations() {
     ]);
     still.does("open late d/other O_CREAT|O_RDWR");
     still.does("open replayed d/replayed O_CREAT|O_RDWR");
-    at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
+    // An idle client sends its log after 0.25 s. On a busy machine, starting a shell and `pkill` can take longer.
+    still.does(&format!("pause {client_pid}"));
     let since = Instant::now();
     other.does("open other d/other O_CREAT|O_RDWR");
     assert!(since.elapsed() < LEASE, "{:?}", since.elapsed());

@@ -346,12 +346,15 @@ fn cancel_early_release_and_outage_during_stage_in() {
 #[test]
 fn stager_recovers_from_a_crash_in_every_phase() {
     let mut at = start(false, Recipe { small_files: 300, large_mib: 64, ..SMALL });
-    let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{WORK}{RECORD}"));
+    // Without this wait, the whole job could run while the stager restarts after the previous phase.
+    let hold = "until [ -e /run/lab/shared/crashed-in-RUNNING ]; do sleep 0.1; done\n";
+    let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{WORK}{RECORD}{hold}"));
     let (mut killed, start) = (Vec::new(), Instant::now());
     loop {
         let phase = at.site.phase(id);
         if !phase.is_empty() && !killed.contains(&phase) {
             at.site.crash_stagerd().unwrap();
+            std::fs::write(at.lab.shared().join(format!("crashed-in-{phase}")), "").unwrap();
             killed.push(phase.clone());
         }
         if phase == "CLOSED" {

@@ -55,6 +55,21 @@ async fn make_behind_its_back(fs: &Filesystem, dir: InodeId, name: &'static str)
     panic!("no registration number is valid");
 }
 
+/// Creates and syncs the file `first` under a delegation. A client that is not granted one promptly goes on without it,
+/// and asks again only later.
+async fn make_first_delegated(fs: &Filesystem, dir: InodeId) {
+    let is_delegated = async || {
+        make(fs, dir, "first", "1".into()).await;
+        let was_local = fs.operations_not_sent() > 0;
+        if !was_local {
+            fs.unlink(&ROOT, dir, b"first").await.unwrap();
+        }
+        fs.sync_names().await.unwrap();
+        was_local
+    };
+    until("the directory is delegated", SOON, is_delegated).await;
+}
+
 /// Sends the leader a forged release of a client's delegation.
 async fn forge_release(fs: &Filesystem, dir: InodeId, (peer, numbers): LeaderConnection) {
     for number in numbers {
@@ -69,8 +84,7 @@ async fn rejected_log_operation_fails_sync_and_the_shard_wins() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
-    make(&one, dir, "first", "1".into()).await;
-    one.sync_names().await.unwrap();
+    make_first_delegated(&one, dir).await;
     make_behind_its_back(&one, dir, "f").await;
     let made = make(&one, dir, "f", "mine".into()).await;
     make(&one, dir, "g", "kept".into()).await;
@@ -98,8 +112,7 @@ async fn background_log_rejection_fails_the_next_sync() {
     let world = Testbed::start(Plan::SIX).await;
     let one = world.mount_delegating("one").await;
     let dir = directory(&one, b"d").await;
-    make(&one, dir, "first", "1".into()).await;
-    one.sync_names().await.unwrap();
+    make_first_delegated(&one, dir).await;
     make_behind_its_back(&one, dir, "f").await;
     make(&one, dir, "f", "mine".into()).await;
     until("the log has gone", SOON, async || one.operations_not_sent() == 0).await;
@@ -316,15 +329,20 @@ async fn client_crash_between_two_shards_keeps_operation_order() {
     let world = Testbed::start_wired(Plan::SIX).await;
     let other = world.mount("other").await;
     let (markers, results) = (directory_of(&other, ShardId(1)).await, directory_of(&other, ShardId(2)).await);
+    // Any other leader would hand over to the first replica a few seconds later, in the middle of the crash.
+    let map = other.cluster().map().await.unwrap();
+    for shard in [markers.shard(), results.shard()] {
+        let first = map.shards[usize::from(shard.0)].replicas[0];
+        until("the first replica leads", SOON, async || map.hosts[leader(&other, shard).await.0].id == first).await;
+    }
     let apart = async || leader(&other, markers.shard()).await.0 != leader(&other, results.shard()).await.0;
     until("leaders are spread", SOON, apart).await;
     let unreached = leader(&other, results.shard()).await.0;
     let life = async {
         let one = world.mount_delegating("one").await;
         for dir in [markers, results] {
-            make(&one, dir, "first", "1".into()).await;
+            make_first_delegated(&one, dir).await;
         }
-        one.sync_names().await.unwrap();
         world.stall("one", unreached);
         for (dir, name) in [(results, "result"), (markers, "done")] {
             one.create(&ROOT, dir, name.as_bytes(), NewNode::File, 0o644, true).await.unwrap();

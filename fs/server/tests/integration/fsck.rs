@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,15 +37,14 @@ async fn read(fs: &Filesystem, path: &str) -> Bytes {
     content
 }
 
-/// Randomly creates, removes, links and renames entries across shards until `stop` is set. Returns the number of
-/// successful operations.
-async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBool>) -> u64 {
+/// Randomly creates, removes, links and renames entries across shards until `stop` is set. Counts the successful
+/// operations in `done`.
+async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) {
     let mut dice = me as u64 + 1;
     let mut roll = move |sides: usize| {
         dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (dice >> 33) as usize % sides
     };
-    let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
         let (a, b) = (dirs[roll(dirs.len())], dirs[roll(dirs.len())]);
         let (from, to) = (format!("n{}", roll(12)), format!("n{}", roll(12)));
@@ -63,9 +62,8 @@ async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBo
             6 => fs.rename(&ROOT, (a, from), (b, to), RenameHow::Exchange).await.is_ok(),
             _ => fs.rename(&ROOT, (a, from), (b, to), RenameHow::Replace).await.is_ok(),
         };
-        done += u64::from(worked);
+        done.fetch_add(u64::from(worked), Ordering::Relaxed);
     }
-    done
 }
 
 pub(crate) async fn assert_clean(fs: &Filesystem) {
@@ -82,27 +80,33 @@ async fn no_findings_during_namespace_churn() {
     for n in 0..8 {
         dirs.push(fs.mkdir(&ROOT, fs.root(), format!("d{n}").as_bytes(), 0o755).await.unwrap().ino);
     }
-    let stop = Arc::new(AtomicBool::new(false));
+    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut workers = Vec::new();
     let mut mounts = Vec::new();
     for me in 0..4 {
         // Three clients without delegation, and one with it.
         let mount = if me < 3 { world.mount("worker").await } else { world.mount_delegating("worker").await };
         mounts.push(mount.clone());
-        workers.push(tokio::spawn(churn(mount, me, dirs.clone(), stop.clone())));
+        workers.push(tokio::spawn(churn(mount, me, dirs.clone(), stop.clone(), done.clone())));
     }
-    for round in 0..6 {
-        let summary = fs.checker().run(round == 5, |_| {}).await.unwrap();
+    let until = Instant::now() + 3 * TIMEOUT;
+    for round in 0_u32.. {
+        // On a busy machine, the workers may get little done in six rounds.
+        let has_churned = done.load(Ordering::Relaxed) > 30;
+        assert!(has_churned || Instant::now() < until, "only {done:?} operations have succeeded");
+        let is_last = round >= 5 && has_churned;
+        let summary = fs.checker().run(is_last, |_| {}).await.unwrap();
         assert_eq!(summary.findings, [], "round {round}");
         assert!(summary.complete && summary.shards == 4 && summary.inodes >= 9, "{summary:?}");
+        if is_last {
+            break;
+        }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     stop.store(true, Ordering::Relaxed);
-    let mut done = Vec::new();
     for worker in workers {
-        done.push(worker.await.unwrap());
+        worker.await.unwrap();
     }
-    assert!(done.iter().sum::<u64>() > 30, "there was churn: {done:?}");
     for mount in mounts {
         mount.unmount().await.unwrap();
     }

@@ -240,8 +240,10 @@ async fn returning_drives_stale_chunks_are_erased_and_not_served() {
 async fn chunks_of_deleted_stripes_are_erased_at_startup() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
-    write_files(&fs, 2).await;
+    write_file(&fs, 0).await;
     let mine = world.chunks(3).await;
+    write_file(&fs, 1).await;
+    write_file(&fs, 4).await;
     fs.unlink(&ROOT, fs.root(), b"f0").await.unwrap();
     let until = tokio::time::Instant::now() + SOON;
     let gone = loop {
@@ -252,7 +254,8 @@ async fn chunks_of_deleted_stripes_are_erased_at_startup() {
         assert!(tokio::time::Instant::now() < until, "nothing is erased");
         tokio::time::sleep(Duration::from_millis(200)).await;
     };
-    let kept: Vec<_> = world.chunks(3).await;
+    let mut kept = world.chunks(3).await;
+    kept.retain(|chunk| !mine.contains(chunk));
     let payload = Bytes::from(vec![7; 4096]);
     let crcs = forebay_erasure::crc::block_crcs(&payload);
     let put = PutChunk {

@@ -222,20 +222,27 @@ async fn listing_during_a_split_returns_each_entry_once() {
     let (fs, other) = (world.mount("one").await, world.mount("other").await);
     let dir = directory(&fs, b"d").await;
     fill(&fs, dir, 0..FEW as usize).await;
-    let maker = tokio::spawn(async move { fill(&other, dir, 1000..1600).await });
-    let mut listings = 0;
-    loop {
-        let done = maker.is_finished();
+    let list = async || {
         let found = names_by(&fs, dir, 7).await;
         let distinct: BTreeSet<&String> = found.iter().collect();
         assert_eq!(distinct.len(), found.len(), "entries listed twice");
         assert!((0..FEW as usize).all(|n| distinct.contains(&name(n))), "a name is missing");
-        listings += 1;
-        if done {
-            break;
+        found
+    };
+    let mut listings = 0;
+    // A listing also returns new entries, so one can last as long as the creates do. Each batch starts another.
+    for first in [1000, 1200, 1400] {
+        let other = other.clone();
+        let maker = tokio::spawn(async move { fill(&other, dir, first..first + 200).await });
+        loop {
+            list().await;
+            listings += 1;
+            if maker.is_finished() {
+                break;
+            }
         }
+        maker.await.unwrap();
     }
-    maker.await.unwrap();
     assert!(listings > 2);
-    assert_complete(&names_by(&fs, dir, 7).await, FEW as usize + 600);
+    assert_complete(&list().await, FEW as usize + 600);
 }
