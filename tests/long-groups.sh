@@ -56,7 +56,9 @@ prepare_group() {
         programs)
             install_pjdfstest
             with_micromamba training::long_ tests/training-programs ;;
-        faults) also_install bindfs ;;
+        faults)
+            also_install bindfs
+            with_micromamba states::long_vault ;;
         stores) with_micromamba vault::long_ ;;
         slurm | slurm-*)
             also_install slurmdbd mariadb-server-core

@@ -35,6 +35,7 @@ pub mod slurm_config;
 pub mod slurm_release;
 pub mod spec;
 pub mod tidy;
+pub mod vault;
 pub mod wait;
 
 pub use cluster::{Cluster, ClusterSettings};

@@ -71,6 +71,9 @@ fn failed_work_and_scarce_resources_of_daemons_raise_alerts() {
     assert!(cause.starts_with("s2 uses 1000 of its 1024"), "{cause}");
     let counts = vec![(forebay_wire::stats::PANICKED.to_owned(), 1)];
     only("host-panicked", Warning, |s| s.hosts[1].counters = Some(HostStats { name: "s2".into(), counts }));
+    only("download-unfinished", Warning, |s| {
+        s.filesystems = vec![crate::status::Filesystem { unfinished_download: error(), ..Default::default() }]
+    });
     only("upload-unclaimed", Warning, |s| {
         s.filesystems = vec![crate::status::Filesystem { unclaimed_upload: error(), ..Default::default() }]
     });

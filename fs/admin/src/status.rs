@@ -18,7 +18,7 @@ use serde::Serialize;
 pub use self::collector::{Collector, collect, collect_hosts};
 pub(crate) use self::probe::SAMPLING_CLIENT;
 pub use self::probe::{filesystem_usage, tier_status};
-pub use self::probe::{host_report, storage_health};
+pub use self::probe::{host_report, storage_status};
 pub use self::stager::{ParkedOutput, Stager, StagingJob};
 
 /// A snapshot of the whole installation.
@@ -288,6 +288,8 @@ pub struct Filesystem {
     pub policy_error: Option<String>,
     /// Why another cluster could delete the upload from which it was downloaded.
     pub unclaimed_upload: Option<String>,
+    /// The manifest of a download into it that is running, or was interrupted.
+    pub unfinished_download: Option<String>,
 }
 
 /// What the files of a filesystem use.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_admin::operations::Connection;
-use forebay_admin::status::{Health, storage_health};
+use forebay_admin::status::{Health, Status, margin, storage_status};
 use forebay_admin::upgrade::{self, HostVersion};
 use forebay_client::Cluster;
 use forebay_types::{FsId, HostId, ShardId};
@@ -33,13 +33,13 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         status.map.tiers.iter().filter_map(|tier| connection.open_tier_warning(&tier.url)).collect();
     let mut value = as_json(&status);
     value["warnings"] = json!(warnings);
-    let (health, level, hosts, capacities) = tokio::join!(
-        storage_health(&cluster, &status, DETAIL_TIMEOUT),
+    let (judged, level, hosts, capacities) = tokio::join!(
+        storage_status(&cluster, &status, DETAIL_TIMEOUT),
         tokio::time::timeout(DETAIL_TIMEOUT, cluster.current_level()),
         upgrade::host_versions(&cluster, &status.map, DETAIL_TIMEOUT),
         capacities(&cluster, &status.map)
     );
-    value["health"] = json!(health);
+    value["health"] = json!(judged.health);
     let level = level.ok().and_then(Result::ok);
     value["level"] = json!(level.map(|level| level.0));
     for (at, host) in hosts.iter().enumerate() {
@@ -52,7 +52,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         value["filesystems"][at]["capacity_bytes"] = json!(capacity_bytes);
         value["filesystems"][at]["hot_bytes"] = json!(hot_bytes);
     }
-    output.print(&value, || as_text(&status, health, &warnings, versions(level, &hosts), &capacities, verbose));
+    output.print(&value, || as_text(&status, &judged, &warnings, versions(level, &hosts), &capacities, verbose));
     Ok(())
 }
 
@@ -231,7 +231,7 @@ fn draining(status: &ClusterStatus) -> Vec<String> {
 
 fn as_text(
     status: &ClusterStatus,
-    health: Health,
+    judged: &Status,
     warnings: &[String],
     versions: String,
     capacities: &Capacities,
@@ -244,7 +244,7 @@ fn as_text(
     let corrupt: u64 = status.drives.iter().map(|stats| stats.corrupt_chunks).sum();
     let (total, free): (u64, u64) =
         status.drives.iter().fold((0, 0), |(t, f), s| (t + s.capacity_bytes, f + s.free_bytes));
-    let spare = forebay_admin::status::margin::tolerated_failures(status);
+    let (health, spare) = (judged.health, judged.redundancy.as_ref().map_or(0, |state| state.tolerated_failures));
     let mut lines = vec![
         format!("cluster {}  epoch {}  erasure code {}", map.name, map.epoch.0, map.geometry),
         format!("hosts   {} up of {}", map.hosts.len() - down.len(), map.hosts.len()),
@@ -269,6 +269,7 @@ fn as_text(
             None => "        too few hosts are up to write safely: writes wait".into(),
         });
     }
+    lines.extend(margin::weaknesses(judged, None).iter().map(|reason| format!("CAUTION {reason}")));
     lines.extend(redundancy::lines(status));
     lines.extend(draining(status));
     let slow: Vec<&str> = map.hosts.iter().filter(|host| host.slow).map(|host| host.name.as_str()).collect();

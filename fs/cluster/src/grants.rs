@@ -68,6 +68,12 @@ fn certain_bytes(map: &ClusterMap, drive: &DriveStats) -> u64 {
     drive.free_bytes.saturating_sub(map.settings.spare_bytes(drive.capacity_bytes) + margin)
 }
 
+/// Whether a drive has too little room for clients to be granted any.
+#[must_use]
+pub fn is_full(map: &ClusterMap, drive: &DriveStats) -> bool {
+    certain_bytes(map, drive) <= (drive.capacity_bytes / 50).min(2 << 20)
+}
+
 /// The file data that fits into the writable groups. Each group has an equal part of its drives, and takes stripes
 /// while a write quorum of them has space.
 fn room_bytes<'a>(map: &ClusterMap, drives: impl Iterator<Item = &'a DriveStats>) -> u64 {

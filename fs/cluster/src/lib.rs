@@ -47,6 +47,7 @@ pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED};
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
 pub use drives::spare_capacity::{RebuildShortfall, no_room};
 pub use form::{check_name, form, replica_count};
+pub use grants::is_full;
 pub use hosts::addresses::check_addresses;
 pub use hosts::latency::LatencyStats;
 pub use hosts::replicas::{metadata_is_fully_replicated, missing_hosts};

@@ -314,6 +314,10 @@ impl Inner {
         crate::host::store::write(&*self.kv, batch, Durability::Flushed).map_err(storage)?;
         let epoch = map.epoch;
         self.become_member(Membership { host: you, map }).await.map_err(|error| invalid(error.to_string()))?;
+        // A new cluster has no chunk to look for.
+        if let Some(member) = self.member().filter(|_| new.is_some()) {
+            member.drives.unchecked().into_iter().for_each(|drive| member.drives.mark_checked(drive));
+        }
         Ok(epoch)
     }
 

@@ -46,7 +46,9 @@ fn a_host_that_returns_as_an_old_copy_is_rebuilt_without_a_command() {
     run(
         &at,
         r#"
-within 90 grep -q 'chunks are missing' $LOG/s3-forebayd.log
+is_repaired() { grep -q 'chunks are missing' $LOG/s3-forebayd.log; }
+{ says 'any 0' fb status && ! fb cluster host ok-to-stop s1; } || is_repaired
+within 90 is_repaired
 within 90 says '^1$' field 'len({it["chunks"] for it in j["drives"]})' status
 within 60 fb cluster host ok-to-stop s1
 "#,
@@ -73,7 +75,7 @@ noise $T/want 3M; cat $T/want >$M/thesis; chown alice $M/thesis; fb fs snapshot 
 mount_fs demo $M timeo=3; refused . dd if=$M/thesis of=/dev/null bs=1M iflag=direct; remount
 within 60 says 'data-lost' fb alerts; says CRITICAL fb status --check
 within 60 says '^/thesis: 3145728 of its 3145728 bytes.*user alice' fb fsck demo
-refused '/.snapshots/monday/thesis' fb fsck demo
+refused '/.snapshots/monday/thesis' fb fsck demo; refused 'have lost data' fb fs snapshot restore demo monday </dev/null
 cat $T/want >$M/new; mv $M/new $M/thesis; remount; cmp $T/want $M/thesis
 fb fs snapshot delete demo monday
 is_repaired() { ! says data-lost fb alerts; }; within 90 is_repaired; fb fsck demo

@@ -6,6 +6,7 @@ use std::time::Duration;
 use forebay_tests::cluster::{DIR, MASTER_KEY};
 use forebay_tests::logs::provoked;
 use forebay_tests::paths::DISK;
+use forebay_tests::vault::Vault;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Mounted, Site};
 
 use crate::health::FLIP;
@@ -155,6 +156,32 @@ const KEY: &[State] = &[
     ("damaged", Stopped, "sed -i 's/.$/z/' $MASTER", "alert key-unavailable", "cp -a $MASTER.good $MASTER"),
 ];
 
+/// Vault runs on s3, and only a host that restarts needs it.
+const KEY_SERVICE: &[State] = &[
+    ("hung", Stopped, "pkill -STOP -x vault", "alert key-unavailable", "pkill -CONT -x vault"),
+    (
+        "refusing",
+        Stopped,
+        ". $T/vault; vault policy delete hosts",
+        "alert 'key-unavailable.*403'",
+        ". $T/vault; allow_hosts",
+    ),
+    (
+        "gone",
+        Stopped,
+        ". $T/vault; vault secrets move transit away",
+        "alert key-unavailable",
+        ". $T/vault; vault secrets move away transit",
+    ),
+    (
+        "another key",
+        Stopped,
+        ". $T/vault; vault secrets move transit away; set_up_vault",
+        "alert key-unavailable",
+        ". $T/vault; vault secrets disable transit; vault secrets move away transit",
+    ),
+];
+
 fn on_host(at: &mut Mounted, script: &str, stops: bool, starts: bool) {
     if stops {
         at.cluster.kill(&["s3"]).unwrap();
@@ -166,70 +193,87 @@ fn on_host(at: &mut Mounted, script: &str, stops: bool, starts: bool) {
     }
 }
 
-fn go_through(states: &[State], logged: &[&'static str]) {
-    go_through_with(64, states, logged);
+fn start() -> Mounted {
+    Mounted::start(1, &ClusterSettings { drive_mib: 64, encrypt: true, ..small() }).unwrap()
 }
 
-fn go_through_with(drive_mib: u64, states: &[State], logged: &[&'static str]) {
-    let mut at = Mounted::start(1, &ClusterSettings { drive_mib, encrypt: true, ..small() }).unwrap();
+fn go_through(at: &mut Mounted, states: &[State], logged: &[&'static str]) {
     at.lab.expect_logged(provoked::HOST_OUTAGE);
     at.lab.expect_logged(logged);
-    on_host(&mut at, "cp -a $DIR $DIR.old; cp $DRIVE $DRIVE.old; cp -a $MASTER $MASTER.good", true, true);
+    on_host(at, "cp -a $DIR $DIR.old; cp $DRIVE $DRIVE.old; cp -a $MASTER $MASTER.good", true, true);
     let check = |at: &Mounted, script: &str| run(at, &format!("{FUNCTIONS}{script}"));
-    check(&at, "within 90 is_ok; attach; noise $T/want 1M; cat $T/want >$M/hot; cat $T/want >$M/cold; sync $M/*");
+    check(at, "within 90 is_ok; attach; noise $T/want 1M; cat $T/want >$M/hot; cat $T/want >$M/cold; sync $M/*");
     for &(name, when, fault, noticed, repair) in states {
         println!("state: {name}");
-        check(&at, "fb fs evict demo /cold; umount $M");
+        check(at, "fb fs evict demo /cold; umount $M");
         match when {
-            Elsewhere => drop(check(&at, fault)),
-            _ => on_host(&mut at, fault, when != Running, when == Stopped),
+            Elsewhere => drop(check(at, fault)),
+            _ => on_host(at, fault, when != Running, when == Stopped),
         }
-        check(&at, &format!("is_noticed() {{ {noticed}; }}; within 90 is_noticed"));
-        check(&at, "within 60 mount_fs demo $M timeo=20; cmp $T/want $M/hot");
+        check(at, &format!("is_noticed() {{ {noticed}; }}; within 90 is_noticed"));
+        check(at, "within 60 mount_fs demo $M timeo=20; cmp $T/want $M/hot");
         // Status 1 means that the bytes differ.
-        check(&at, "cmp $T/want $M/cold || test $? = 2");
+        check(at, "cmp $T/want $M/cold || test $? = 2");
         if when == Elsewhere {
-            check(&at, repair);
+            check(at, repair);
         } else if !repair.is_empty() {
-            on_host(&mut at, repair, when == Stopped, when != Running);
+            on_host(at, repair, when == Stopped, when != Running);
         }
-        check(&at, "within 120 is_ok; remount; cmp $T/want $M/cold");
+        check(at, "within 120 is_ok; remount; cmp $T/want $M/cold");
     }
     // The repaired host can stand in for another.
     at.cluster.kill(&["s1"]).unwrap();
-    check(&at, "remount; cmp $T/want $M/hot; mkdir $M/new; sync $M");
+    check(at, "remount; cmp $T/want $M/hot; mkdir $M/new; sync $M");
 }
 
 #[test]
 fn a_drive_in_each_state() {
-    go_through(DRIVE, &["chunks are missing from their drive", "chunk is damaged", "drive cannot be used"]);
+    go_through(
+        &mut start(),
+        DRIVE,
+        &["chunks are missing from their drive", "chunk is damaged", "drive cannot be used"],
+    );
 }
 
 #[test]
 fn a_metadata_store_in_each_state() {
-    go_through(METADATA, &["the metadata store was damaged or missing", "the metadata store is damaged"]);
+    go_through(&mut start(), METADATA, &["the metadata store was damaged or missing", "the metadata store is damaged"]);
 }
 
 #[test]
 fn a_tier_in_each_state() {
-    go_through(TIER, &["the scrub has found damage", "request failed op=\"Read\""]);
+    go_through(&mut start(), TIER, &["the scrub has found damage", "request failed op=\"Read\""]);
 }
 
 #[test]
 fn a_master_key_in_each_state() {
-    go_through(KEY, &["cannot unwrap the key of an encrypted filesystem"]);
+    go_through(&mut start(), KEY, &["cannot unwrap the key of an encrypted filesystem"]);
+}
+
+#[test]
+fn long_vault_in_each_state() {
+    let mut at = start();
+    let vault = Vault::start(&at.lab.node("s3"));
+    let old = run(
+        &at,
+        &format!("cat >$T/vault <<'END'{}END\n. $T/vault; set_up_vault >&2; cat {MASTER_KEY}", vault.functions),
+    );
+    for host in at.cluster.hosts() {
+        Cluster::install_secret(host, MASTER_KEY, &(vault.master_key("token", true) + &old)).unwrap();
+    }
+    run(&at, "fb fs rewrap");
+    go_through(&mut at, KEY_SERVICE, &["cannot unwrap the key of an encrypted filesystem"]);
 }
 
 #[test]
 fn long_each_part_hung_or_full() {
-    go_through(SLOW, &["cannot erase chunks"]);
+    go_through(&mut start(), SLOW, &["cannot erase chunks"]);
 }
 
-/// On smaller drives, the margin of the grants ends writing below the alert's 98%.
 #[test]
 fn long_full_drives() {
     let fill = "mount_fs demo $M; fill $M/filler; umount $M";
-    go_through_with(2048, &[("full", Elsewhere, fill, "alert capacity-full", "rm -r $M/filler")], &[]);
+    go_through(&mut start(), &[("full", Elsewhere, fill, "alert capacity-full", "rm -r $M/filler")], &[]);
 }
 
 /// Like the others, but on Slurm's controller. `$J` is the journal.

@@ -29,6 +29,10 @@ within 30 physics fs update copy --capacity 1MiB
 refused 'capacity 10' physics fs snapshot restore copy full --yes
 refused 'capacity 10' physics fs clone copy@full second
 physics fs update copy --capacity 10MiB; physics fs snapshot restore copy full --yes
+fb credential create viewer --role node; fb fs group create all; fb fs group access add all --credential viewer
+fb fs create narrow --group all; fb fs access add narrow --credential viewer --ro
+fb fs snapshot create narrow one; fb fs clone narrow@one clone
+KEY=$T/viewer.key mount_fs clone /mnt/clone; refused Read-only touch /mnt/clone/file
 physics fs snapshot delete copy full; physics fs delete copy --yes
 "#,
     );
@@ -90,8 +94,8 @@ needs 1 1 1; forebay snapshot extract $(<two) restored --master-key new; cmp $M/
 #[test]
 fn a_killed_creation_leaves_no_filesystem_without_its_capacity() {
     let script = r#"
-for n in {10..90..4} {100..990..100}; do
-    timeout -s KILL $(printf 0.%03d $n) forebay --hosts $HOSTS --key $KEY fs create new --capacity 64MiB || true
+for n in {10..90..4} {100..990..100} 30000; do
+    timeout -s KILL ${n}e-3 forebay --hosts $HOSTS --key $KEY fs create new --capacity 64MiB || true
     if says new fb fs list; then break; fi
 done
 has() { test "$(field 'j["capacity_bytes"]' fs show new)" = $1; }
@@ -121,4 +125,22 @@ fb s3 bucket add data demo/private; fb s3 key create --user alice --bucket data;
 says 'data \(removed\)' fb s3 key list
 "#,
     );
+}
+
+#[test]
+fn long_a_key_stays_while_an_absent_mount_needs_it() {
+    let at = start();
+    let change_keys = |script: &str| {
+        run(&at, &format!("{script}; cp -a $KEY $T/keys"));
+        for host in at.cluster.hosts() {
+            run_on(&at.cluster, host, "cp -a $T/keys $KEY.new; mv $KEY.new $KEY");
+        }
+    };
+    run(&at, "fb cluster key status | awk 'NR == 2 { print $2 }' >$T/old; pkill -STOP -x forebay-client");
+    change_keys("fb cluster key add >$T/added");
+    change_keys("within 60 fb cluster key promote $(awk '{ print $4; exit }' $T/added)");
+    // The hosts close a silent mount's connections, and then only its session shows that it may return.
+    run(&at, "sleep 70; refused $(hostname) fb cluster key retire $(<$T/old); pkill -CONT -x forebay-client");
+    change_keys("within 120 fb cluster key retire $(<$T/old)");
+    run(&at, "mkdir $M/new; sync $M");
 }

@@ -1,55 +1,20 @@
 //! A master key in the transit engine of a real Vault.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use forebay_tests::cluster::MASTER_KEY;
+use forebay_tests::vault::Vault;
 use nix::sys::signal::Signal;
 
 use super::encryption::{install_master_key, run, start_encrypted};
 use super::*;
 
-const PACKAGE: &str = "vault=2.0.1";
-
-/// Installs Vault beside the build's programs, and returns its path on a node.
-fn install() -> PathBuf {
-    let prefix = paths::build_dir().join("vault");
-    if !prefix.join("bin/vault").exists() {
-        let mut create = Command::new("micromamba");
-        create.args(["create", "-q", "-y", "-c", "conda-forge", PACKAGE, "-p"]).arg(prefix);
-        assert!(create.status().expect("micromamba is installed").success());
-    }
-    paths::inside("vault/bin/vault").unwrap()
-}
-
 #[test]
 fn long_vault_wraps_the_keys_and_its_outage_stops_no_mount() {
-    let (program, mut at) = (install(), start_encrypted(3));
-    let (address, shared) = (at.client(0).address(), paths::SHARED);
-    let vault = format!(
-        "export HOME=/tmp VAULT_ADDR=https://{address}:8200 VAULT_CACERT={shared}/vault-ca.pem VAULT_TOKEN={SECRET}
-        vault() {{ {} \"$@\"; }}\n",
-        program.display()
-    );
-    let server = Daemon::start(at.client(0), "vault", move |node| {
-        let flags =
-            ["server", "-dev-tls", "-dev-no-store-token", "-dev-tls-cert-dir", shared, "-dev-root-token-id", SECRET];
-        let own = [format!("-dev-listen-address={address}:8200"), format!("-dev-tls-san={address}")];
-        Ok(node.command(&program).args(flags).args(own).env("HOME", "/tmp"))
-    })
-    .unwrap();
-    server.wait_log("Root Token", SOON).unwrap();
-    let policy = r#"path "transit/+/forebay" { capabilities = ["update"] }"#;
-    let prepare = format!(
-        "{vault} vault secrets enable transit; vault write -f transit/keys/forebay; echo '{policy}' | vault policy write hosts -
-        vault token create -policy hosts -field token >$T/token; echo wrong >$T/wrong; fill $M demo"
-    );
-    run(&at, &prepare);
-    let service =
-        |token: &str| format!("transit https://{address}:8200/v1/transit/keys/forebay\ntoken-file {shared}/{token}\n");
-    let trusting = |token| format!("{}ca-file {shared}/vault-ca.pem\n", service(token));
+    let (mut at, shared) = (start_encrypted(3), paths::SHARED);
+    let service = Vault::start(at.client(0));
+    let (vault, server, trusting) = (&service.functions, &service.server, |token| service.master_key(token, true));
+    run(&at, &format!("{vault}set_up_vault; echo wrong >$T/wrong; fill $M demo"));
     let old = shell(at.client(0), &format!("cat {MASTER_KEY}"));
-    for (lines, cause) in [(service("token"), "certificate"), (trusting("wrong"), "403")] {
+    for (lines, cause) in [(service.master_key("token", false), "certificate"), (trusting("wrong"), "403")] {
         install_master_key(&at, &(lines + &old));
         run(&at, &format!("refused {cause} fb fs rewrap"));
     }

@@ -24,6 +24,11 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         if let Some(cause) = &filesystem.unclaimed_upload {
             found.add(Warning, "upload-unclaimed", &filesystem.name, cause.clone(), "keep the upload until then");
         }
+        if filesystem.unfinished_download.is_some() {
+            let cause = format!("the download into filesystem {} is running, or was interrupted", filesystem.name);
+            let remedy = "wait for it, or run the same 'forebay fs download' again";
+            found.add(Warning, "download-unfinished", &filesystem.name, cause, remedy);
+        }
         if let Some(error) = &filesystem.policy_error {
             let cause = format!("the tiering policy of filesystem {} has left files hot: {error}", filesystem.name);
             let remedy = "fix that cause; the policy tries again by itself, as 'forebay fs tier policy show' reports";

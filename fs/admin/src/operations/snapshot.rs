@@ -125,6 +125,15 @@ impl Operation for Restore {
         let Self { fs, name, yes, wait } = self;
         let (cluster, id) = connect(connection, fs).await?;
         let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
+        let search = async |fs: &forebay_client::Filesystem| Ok(fs.checker().lost_files().await?);
+        // A restore may be the remedy for a filesystem that cannot be searched, and a credential may not search.
+        let lost = if cluster.has_credential() { None } else { connection.with_filesystem(fs, search).await.ok() };
+        let (lost, within) = (lost.unwrap_or_default(), format!("/.snapshots/{name}/"));
+        if let count @ 1.. = lost.iter().filter(|file| file.path.starts_with(&within)).count() {
+            connection.frontend.notice(&format!(
+                "warning: {count} of the snapshot's files have lost data; 'forebay fsck {fs}' lists them"
+            ));
+        }
         let warning = format!("This undoes every change to filesystem '{fs}' since snapshot '{name}'.");
         if !yes && !connection.frontend.confirm(&warning, fs)? {
             return Err(UsageError::RestoreNotConfirmed { fs: fs.clone() }.into());

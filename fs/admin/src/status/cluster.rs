@@ -99,9 +99,7 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
         (_, DriveHealth::Slow) => DriveCondition::Slow,
         (_, DriveHealth::Damaging) => DriveCondition::Damaging,
     };
-    let is_full = |stats: &DriveStats| {
-        stats.failure.is_empty() && stats.free_bytes <= map.settings.spare_bytes(stats.capacity_bytes)
-    };
+    let is_full = |stats: &DriveStats| stats.failure.is_empty() && forebay_cluster::is_full(map, stats);
     Drive {
         id: entry.id.0,
         host: map.host(entry.host).map_or_else(|| entry.host.to_string(), |host| host.name.clone()),

@@ -9,7 +9,6 @@ use futures::future::{OptionFuture, join_all};
 use tokio::task::JoinHandle;
 
 use super::{Capacity, Filesystem, Host, Status, Tier, Trend, probe, stager};
-use crate::alerts;
 
 /// How long a [`Collector`] reuses the filesystems' usage and the tiers' reachability.
 const DETAILS_EVERY: Duration = Duration::from_secs(30);
@@ -25,11 +24,7 @@ pub async fn collect(cluster: &Cluster, stager: Option<&StagerClient>) -> Status
 
 /// Takes a snapshot without the filesystems' usage, the tiers' reachability and the stager.
 pub async fn collect_hosts(cluster: &Cluster) -> Status {
-    judged(probe::cluster_and_hosts(cluster).await)
-}
-
-fn judged(status: Status) -> Status {
-    Status { health: alerts::health(&alerts::evaluate(&status)), ..status }
+    probe::cluster_and_hosts(cluster).await.judged()
 }
 
 /// Takes snapshots every few seconds at little cost. It measures the filesystems' usage and tries the tiers in the
@@ -54,7 +49,7 @@ impl Collector {
         let stager = OptionFuture::from(self.stager.clone().map(stager::probe));
         let (mut status, stager) = tokio::join!(self.storage(), stager);
         status.stager = stager;
-        judged(status)
+        status.judged()
     }
 
     async fn storage(&mut self) -> Status {
@@ -111,6 +106,7 @@ impl Details {
                 (filesystem.usage, filesystem.error) = (known.usage, known.error.clone());
                 filesystem.policy_error.clone_from(&known.policy_error);
                 filesystem.unclaimed_upload.clone_from(&known.unclaimed_upload);
+                filesystem.unfinished_download.clone_from(&known.unfinished_download);
             }
         }
         for tier in &mut status.tiers {
@@ -129,7 +125,7 @@ async fn with_usage(cluster: &Cluster, mut filesystem: Filesystem) -> Filesystem
     match probe::filesystem_usage(cluster, &filesystem.name).await {
         Ok((usage, problems)) => {
             filesystem.usage = Some(usage);
-            [filesystem.policy_error, filesystem.unclaimed_upload] = problems;
+            [filesystem.policy_error, filesystem.unclaimed_upload, filesystem.unfinished_download] = problems;
         }
         Err(error) => filesystem.error = Some(error.to_string()),
     }

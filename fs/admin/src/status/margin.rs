@@ -4,9 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use forebay_cluster::{UNCHECKED_DRIVES, UNREACHED_HOSTS};
 use forebay_types::{HostId, ShardId};
 use forebay_wire::cluster::{ClusterStatus, ReplicaStatus};
 use forebay_wire::map::{ClusterMap, HostState, PlacementGroup};
+
+use super::{Host, Status};
 
 pub(crate) fn is_up(map: &ClusterMap, host: HostId) -> bool {
     map.host(host).is_some_and(|entry| entry.state == HostState::Up)
@@ -57,4 +60,41 @@ pub fn tolerated_failures(report: &ClusterStatus) -> usize {
     let of_shards = report.map.shards.iter().map(|shard| lacking_voters(report, shard.id).map(spare_voters));
     let least = of_shards.chain(used_groups(report).map(|group| spare_slots(&report.map, group))).min().flatten();
     least.filter(|_| super::slots::lacking(report) == 0).unwrap_or(0)
+}
+
+/// Returns what hosts report about themselves that keeps them from standing in for `stopping`, or for any host.
+#[must_use]
+pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
+    let (own, others): (Vec<&Host>, Vec<&Host>) =
+        status.hosts.iter().filter(|host| host.up).partition(|host| Some(HostId(host.id)) == stopping);
+    let sum =
+        |hosts: &[&Host], name| hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).sum::<u64>();
+    let mut reasons = Vec::new();
+    for host in others.iter().filter(|host| sum(&[host], UNCHECKED_DRIVES) > 0) {
+        reasons.push(format!("host {} is still checking its drives after its start: wait for that", host.name));
+    }
+    let is_locked = |host: &&Host| host.report.as_ref().is_some_and(|report| report.key_problem.is_some());
+    for alert in crate::alerts::evaluate(status) {
+        let matters = match alert.code {
+            "metadata-disk-full" | "metadata-failed" => true,
+            // A broken link counts at both its ends, and those of the stopping host do no harm.
+            "host-partitioned" => sum(&others, UNREACHED_HOSTS) > sum(&own, UNREACHED_HOSTS),
+            "key-unavailable" => others.iter().all(is_locked),
+            _ => false,
+        };
+        if matters && others.iter().any(|host| host.name == alert.subject) {
+            reasons.push(format!("{}: {}", alert.cause, alert.remedy));
+        }
+    }
+    reasons
+}
+
+impl Status {
+    /// Adds the verdict, once the hosts' own reports are in.
+    pub(super) fn judged(mut self) -> Self {
+        if !weaknesses(&self, None).is_empty() {
+            self.redundancy.iter_mut().for_each(|state| state.tolerated_failures = 0);
+        }
+        Self { health: crate::alerts::health(&crate::alerts::evaluate(&self)), ..self }
+    }
 }

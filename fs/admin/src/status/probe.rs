@@ -15,8 +15,7 @@ use forebay_wire::tier::{TierReply, TierRequest};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::{ClusterFailure, Health, Host, Status, Tier, Usage};
-use crate::alerts;
+use super::{ClusterFailure, Host, Status, Tier, Usage};
 
 /// The client name of the session in which a filesystem's usage is measured.
 pub(crate) const SAMPLING_CLIENT: &str = "forebay-status";
@@ -89,8 +88,8 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
     status
 }
 
-/// The verdict on the cluster group's report, and on what its hosts report within `limit`, such as a panic or a full disk.
-pub async fn storage_health(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Health {
+/// A snapshot of the cluster group's report, and of what its hosts report within `limit`, such as a panic or a full disk.
+pub async fn storage_status(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Status {
     let mut status = Status::of_cluster(report);
     let mut calls = Vec::new();
     for host in status.hosts.iter_mut().filter(|host| host.up) {
@@ -99,7 +98,7 @@ pub async fn storage_health(cluster: &Cluster, report: &ClusterStatus, limit: Du
         });
     }
     join_all(calls).await;
-    alerts::health(&alerts::evaluate(&status))
+    status.judged()
 }
 
 /// Requests a host's own report. Returns `None` if its release has none.
@@ -142,15 +141,17 @@ fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i
     (host_ms > 0 && round_trip <= CLOCK_ROUND_TRIP).then(|| (host_ms as i64).saturating_sub(ours_ms as i64))
 }
 
-/// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass, and
-/// the warning about an unclaimed upload.
-pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [Option<String>; 2]), ClientError> {
+/// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass,
+/// the warning about an unclaimed upload, and the manifest of an unfinished download.
+pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [Option<String>; 3]), ClientError> {
     let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, SAMPLING_CLIENT)).await?;
     let problems = async {
         // A filesystem without a policy has no report.
         let stored = fs.getxattr(&Cred::ROOT, fs.root(), REPORT_XATTR.as_bytes()).await.ok();
         let unclaimed = crate::operations::snapshot::download::claim_warning(&fs).await.unwrap_or_default();
-        Ok([stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error), unclaimed])
+        let download = fs.getxattr(&Cred::ROOT, fs.root(), forebay_tier::upload::DOWNLOAD_XATTR.as_bytes()).await.ok();
+        let download = download.map(|key| String::from_utf8_lossy(&key).into_owned());
+        Ok([stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error), unclaimed, download])
     };
     let measured = within(DETAIL_TIMEOUT, futures::future::try_join(Usage::of(&fs), problems)).await;
     fs.abandon().await;

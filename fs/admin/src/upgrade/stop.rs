@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use forebay_client::{ClientError, Cluster};
 use forebay_cluster::placement::geometry_for;
-use forebay_cluster::{UNCHECKED_DRIVES, UNREACHED_HOSTS};
 use forebay_net::call_cluster;
 use forebay_types::HostId;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
@@ -16,8 +15,8 @@ use forebay_wire::map::{ClusterMap, HostState};
 use futures::future::join_all;
 
 use super::{HOST_TIMEOUT, report};
-use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups};
-use crate::status::{Host, Status, collect_hosts};
+use crate::status::collect_hosts;
+use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups, weaknesses};
 
 /// Time between the two reports. Every live host sends at least two heartbeats in it.
 const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
@@ -26,7 +25,7 @@ const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
 pub async fn reasons_not_to_stop(cluster: &Cluster, host: HostId) -> Result<Vec<String>, ClientError> {
     let before = report(cluster).await?;
     // Before the pause, so that the second report has what a finished check of a drive has found.
-    let weaknesses = weaknesses(&collect_hosts(cluster).await, host);
+    let weaknesses = weaknesses(&collect_hosts(cluster).await, Some(host));
     let mut silent = silent_hosts(cluster, &before.map).await;
     tokio::time::sleep(BETWEEN_REPORTS).await;
     let mut after = report(cluster).await?;
@@ -36,32 +35,6 @@ pub async fn reasons_not_to_stop(cluster: &Cluster, host: HostId) -> Result<Vec<
         entry.state = HostState::Down;
     }
     Ok([judge(&before, &after, host), weaknesses].concat())
-}
-
-/// Returns what the other hosts report about themselves that keeps them from standing in for `stopping`.
-fn weaknesses(status: &Status, stopping: HostId) -> Vec<String> {
-    let (own, others): (Vec<&Host>, Vec<&Host>) =
-        status.hosts.iter().filter(|host| host.up).partition(|host| host.id == stopping.0);
-    let sum =
-        |hosts: &[&Host], name| hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).sum::<u64>();
-    let mut reasons = Vec::new();
-    for host in others.iter().filter(|host| sum(&[host], UNCHECKED_DRIVES) > 0) {
-        reasons.push(format!("host {} is still checking its drives after its start: try again", host.name));
-    }
-    let is_locked = |host: &&Host| host.report.as_ref().is_some_and(|report| report.key_problem.is_some());
-    for alert in crate::alerts::evaluate(status) {
-        let matters = match alert.code {
-            "metadata-disk-full" | "metadata-failed" => true,
-            // A broken link counts at both its ends, and those of the stopping host do no harm.
-            "host-partitioned" => sum(&others, UNREACHED_HOSTS) > sum(&own, UNREACHED_HOSTS),
-            "key-unavailable" => others.iter().all(is_locked),
-            _ => false,
-        };
-        if matters && others.iter().any(|host| host.name == alert.subject) {
-            reasons.push(format!("{}: {}", alert.cause, alert.remedy));
-        }
-    }
-    reasons
 }
 
 /// Returns the hosts that count as up, but do not reply.
