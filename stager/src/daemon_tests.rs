@@ -50,6 +50,10 @@ impl Slurm for OneJob {
     async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError> {
         panic!("{job:?} has no dependency");
     }
+    async fn requeue(&self, _: &JobRef) -> Result<(), SlurmError> {
+        unreachable!("a single job has no rival")
+    }
+
     async fn cancel(&self, _: &JobRef) -> Result<(), SlurmError> {
         Ok(())
     }

@@ -291,7 +291,7 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
         FsError::NotAtRest(_) => make(
             FaultClass::User,
             crate::core::NOT_AT_REST.into(),
-            "keep logs out of the directory, and write its marker last",
+            "complete the save, keep logs out of the directory, and write any marker last",
         ),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
         FsError::Tier(tier) if tier.is_transient() => infra("STORE"),

@@ -154,6 +154,7 @@ impl Performer {
             | Action::Hold(_)
             | Action::ReclaimHold(_)
             | Action::CancelJob(_)
+            | Action::Requeue(_)
             | Action::Notify(_)
             | Action::UserComment { .. }
             | Action::Comment { .. } => self.in_slurm(action).await,
@@ -230,8 +231,10 @@ impl Performer {
             return Ok(Answer::Done);
         }
         let _slot = self.slurm_slots.acquire().await;
-        if matches!(action, Action::Release(_) | Action::Hold(_) | Action::ReclaimHold(_) | Action::CancelJob(_))
-            && !self.fs.has_lease()
+        if matches!(
+            action,
+            Action::Release(_) | Action::Hold(_) | Action::ReclaimHold(_) | Action::CancelJob(_) | Action::Requeue(_)
+        ) && !self.fs.has_lease()
         {
             return Err(infra("E-INFRA-FS", "the stager cannot confirm that no other has taken over".into()));
         }
@@ -249,6 +252,10 @@ impl Performer {
             Action::ReclaimHold(job) => unless_gone(slurm.reclaim_hold(&job).await),
             Action::Hold(job) => unless_gone(slurm.hold(&job).await),
             Action::UserComment { job, text } => unless_gone(slurm.set_comment(&job, &text).await),
+            Action::Requeue(job) => {
+                tracing::info!(job = job.0, "requeueing a preemptible job, whose reserved space an urgent job needs");
+                unless_gone(slurm.requeue(&job).await)
+            }
             Action::CancelJob(job) => unless_gone(slurm.cancel(&job).await),
             Action::Comment { job: JobRef(job), text } => {
                 unless_gone(slurm.set_admin_comment(&JobRef(job), &text).await)

@@ -23,6 +23,8 @@ pub(crate) const CREDENTIAL_MAX_BYTES: u64 = 4096;
 /// Stands in for the credential of a reply that refuses a caller who is not authenticated.
 pub(crate) const UNSIGNED: &[u8] = b"unsigned\n";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this long without a greeting, the next host is tried as well.
+const NEXT_HOST_AFTER: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The `munge` and `unmunge` programs. They give up by themselves if `munged` does not reply.
@@ -169,12 +171,21 @@ impl Route {
     pub(crate) fn exchange(&self, call: &[u8], timeout: Duration, most: u64) -> io::Result<Vec<u8>> {
         let mut failures = Vec::new();
         // Only the active stager listens.
-        for host in self.hosts()? {
+        let (mut hosts, (sender, results), mut pending) = (self.hosts()?.into_iter(), std::sync::mpsc::channel(), 0);
+        while pending + hosts.len() > 0 {
+            if let Some(host) = hosts.next() {
+                let (route, sender) = (self.clone(), sender.clone());
+                std::thread::Builder::new()
+                    .spawn(move || drop(sender.send((route.connect(&host).and_then(greeted), host))))?;
+                pending += 1;
+            }
+            let Ok((connected, host)) = results.recv_timeout(NEXT_HOST_AFTER) else { continue };
+            pending -= 1;
             let text = |error: io::Error| match error.kind() {
                 io::ErrorKind::WouldBlock => format!("{host}:{}: no answer in time", self.port),
                 _ => format!("{host}:{}: {error}", self.port),
             };
-            match self.connect(&host).and_then(greeted) {
+            match connected {
                 Ok(stream) => {
                     return self.talk(stream, call, timeout, most).map_err(|error| io::Error::other(text(error)));
                 }

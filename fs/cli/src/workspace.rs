@@ -180,12 +180,16 @@ fn row(workspace: &WorkspaceStatus) -> Vec<String> {
         .archive
         .as_ref()
         .map(|url| format!(", {} {url}", if workspace.archived { "archived at" } else { "to be archived at" }));
+    let state = match &workspace.archive {
+        Some(url) if workspace.expired && !workspace.archived => format!("expired, NOT YET ARCHIVED at {url}"),
+        _ => format!("{verb} in {}{}", short_duration(workspace.remaining_s), archive.unwrap_or_default()),
+    };
     let cells = [
         workspace.name.clone(),
         workspace.owner.clone(),
         bytes(workspace.used_bytes),
         bytes(workspace.size_bytes),
-        format!("{verb} in {}{}", short_duration(workspace.remaining_s), archive.unwrap_or_default()),
+        state,
         if shares.is_empty() { "-".to_owned() } else { shares },
         if workspace.expired { "-".to_owned() } else { workspace.path.clone() },
     ];

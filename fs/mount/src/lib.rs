@@ -17,6 +17,7 @@
 
 mod accounting;
 mod cache_file;
+mod checkpoints;
 pub mod daemon;
 mod datasets;
 mod error;

@@ -31,6 +31,7 @@ pub struct Traffic {
     fills: Mutex<FxHashMap<(DataPath, u64), (u64, Instant)>>,
     /// What has gone wrong in the attached jobs.
     pub(crate) jobs: Arc<crate::losses::JobErrors>,
+    pub(crate) checkpoints: crate::checkpoints::Checkpoints,
 }
 
 impl Traffic {

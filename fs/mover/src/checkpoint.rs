@@ -61,8 +61,13 @@ pub(crate) async fn save(work: &Work, delivery: Delivery, keep: u32) -> Result<(
             .files
             .iter()
             .all(|it| objects.get(&it.path).is_some_and(|now| now.etag.trim_matches('"') == it.etag.trim_matches('"')));
-        if lacks_new_marker(&found, newest, &to.marker) || (is_intact && is_unchanged(work, &found, newest).await?) {
+        let is_unchanged = is_unchanged(work, &found, newest).await?;
+        if is_unchanged && is_intact {
             return Ok(());
+        }
+        if !is_unchanged && lacks_new_marker(&found, newest, &to.marker) {
+            let reason = "is that of the last generation, or has become empty".into();
+            return Err(TierError::NotCopyable { path: to.marker, reason });
         }
         to.series =
             Series::Generation(prefix.clone(), newest.files.iter().map(|it| (it.path.clone(), it.clone())).collect());

@@ -140,7 +140,8 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     // Ends with the export.
     let session = OwnSession::default();
     if overwrites {
-        export.prepare_overwrite(source, &session).await?;
+        let replaced = export.prepare_overwrite(source, &session).await?;
+        Box::pin(destination.outdate_nested(&replaced)).await?;
     }
     let earlier = destination.earlier_copy().await?;
     if let Some(earlier) = &earlier {

@@ -59,7 +59,8 @@ pub(crate) fn action_of(
         }
         Slot::Clone(index) => {
             let output = record.outputs.get(index as usize)?;
-            let (serial, files, rest) = (output.copy.as_ref()?.serial, files_of(record, output, policy), output.rest());
+            let (serial, files, rest) =
+                (output.copy.as_ref()?.serial, files_of(record, output, policy), output.rest(record.marks()));
             Action::Clone { view: record.view_name(), uid, gid, source: CloneSource::Output { serial, files, rest } }
         }
         Slot::UserComment => Action::UserComment { job: reference, text: record.seen.comment_without_note() },
@@ -77,6 +78,7 @@ pub(crate) fn action_of(
         Slot::Hold if record.hold_relabelled => Action::ReclaimHold(reference),
         Slot::Hold => Action::Hold(reference),
         Slot::CancelJob => Action::CancelJob(reference),
+        Slot::Requeue => Action::Requeue(reference),
         Slot::Comment => Action::Comment {
             text: comment::merge(&record.seen.admin_comment, &comment::of(record, live, policy, now)),
             job: reference,
@@ -140,7 +142,10 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
     // An export may replace the objects of an earlier one with its id.
     let id = match output.copy.as_ref().map(|copy| copy.line) {
         Some(_) if output.checkpoint.is_some() => format!("{} checkpoint {}", record.key, output.serial()),
-        Some(None) => format!("{} copy {}", record.key, output.uri),
+        Some(None) => {
+            let first = record.outputs.iter().filter(|it| it.has_place_of(output)).min_by_key(|it| it.serial());
+            format!("{} copy {}", record.key, first?.uri)
+        }
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
     Some(Work::Export(Box::new(Export {

@@ -150,6 +150,7 @@ impl Reconciler<'_> {
             }
             (Slot::Release, _) => (self.record.held, self.record.release) = (false, Release::Unseen),
             (Slot::Hold, _) => self.record.hold_relabelled = false,
+            (Slot::Requeue, _) => self.record.pushback = crate::core::stages::relief::Pushback::Requeued,
             (Slot::CancelJob, _) => self.record.on_error = OnError::Hold,
             (Slot::Nodes, Answer::Nodes(marks, paths)) => self.nodes_read(marks, paths),
             (Slot::DropHold(index), _) => {

@@ -40,6 +40,9 @@ pub struct AttachDocument {
     /// The names of the inputs that use the read-only dataset mount, where an open needs no request and `chmod` fails.
     #[serde(default)]
     pub read_only: Vec<String>,
+    /// The checkpoint directories that have no marker, as paths below the view.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmarked_checkpoints: Vec<String>,
 }
 
 impl Record {
@@ -138,6 +141,11 @@ pub fn document(record: &Record, policy: &Policy) -> String {
         env: environment(record, policy),
         view: record.view_path(&policy.mount),
         marks: record.marks(),
+        unmarked_checkpoints: record
+            .checkpoints()
+            .filter(|(_, it)| it.marker.is_none())
+            .map(|(line, _)| format!("{}/{}", line.scratch, line.path))
+            .collect(),
         directories: record.input_names(|input| input.probed.as_ref().is_some_and(|probed| probed.file.is_none())),
         read_only: record.input_names(|input| record.options.refuses_chmod && !input.cow),
     };

@@ -18,12 +18,14 @@ pub struct OutputFiles {
 }
 
 /// What a checkpoint's directory must satisfy, besides not changing while it is cloned.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Rest {
     /// Whether the program may be in the middle of a save, so that no file may be open for writing.
     pub is_unannounced: bool,
     /// The file that must have been written last.
     pub marker: Option<String>,
+    /// The directory of the marks that the attempt's nodes have left.
+    pub marks: String,
 }
 
 /// The delivery of an output.

@@ -55,6 +55,8 @@ pub enum Slot {
     Hold,
     /// Cancel the job in Slurm.
     CancelJob,
+    /// Requeue the job in Slurm.
+    Requeue,
     /// Set the admin comment.
     Comment,
     /// Read which nodes are attached.
@@ -145,7 +147,7 @@ impl Slot {
     /// Whether the effect changes the job in Slurm.
     #[must_use]
     pub fn is_for_slurm(self) -> bool {
-        matches!(self, Self::Release | Self::Hold | Self::CancelJob | Self::Comment | Self::UserComment)
+        matches!(self, Self::Release | Self::Hold | Self::CancelJob | Self::Requeue | Self::Comment | Self::UserComment)
     }
 
     /// Whether the effect is a task on a storage host, which the stager polls until it ends.
@@ -416,6 +418,8 @@ pub enum Action {
     ReclaimHold(JobRef),
     /// `scancel`.
     CancelJob(JobRef),
+    /// Requeue a running job.
+    Requeue(JobRef),
     /// `scontrol update admincomment=`.
     Comment {
         /// The job.

@@ -176,6 +176,7 @@ impl Reconciler<'_> {
             | Slot::Nodes
             | Slot::Release
             | Slot::Hold
+            | Slot::Requeue
             | Slot::CancelJob => {
                 let at_ms = self.now + self.policy.backoff_ms.1;
                 self.record.retries.push(Retry { slot, tries: 1, since_ms: self.now, at_ms, problem });

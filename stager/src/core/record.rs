@@ -284,6 +284,9 @@ pub struct Record {
     /// Whether it has given up its space and its dataset holds, in favour of a job that starts sooner.
     #[serde(default)]
     pub yielded: bool,
+    /// Whether its space includes what is reserved for jobs that Slurm may preempt for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overtook: bool,
     /// Whether the view exists, with all its links.
     pub view: bool,
     /// Whether any part of the view may exist.

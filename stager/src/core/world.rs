@@ -418,6 +418,10 @@ impl World {
                 }
                 Ok(Answer::Done)
             }
+            Action::Requeue(job) => {
+                self.entry(&job).map(|entry| entry.job).into_iter().for_each(|job| self.requeue(job));
+                Ok(Answer::Done)
+            }
             Action::CancelJob(job) => {
                 if let Some(entry) = self.entry(&job) {
                     entry.state = SlurmState::Cancelled;

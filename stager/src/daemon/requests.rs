@@ -118,6 +118,13 @@ impl Daemon {
                 Some(reply) => reply,
                 None => return self.answer_about(caller, *array, &LoopRequest::Status(Some(*array))),
             },
+            LoopRequest::Amend(job, Amendment::Keep { .. }) => {
+                // An array's id is also that of its last task.
+                let tasks = self.core.records().filter(|it| it.seen.array_job == Some(*job)).map(|it| it.key.job);
+                let others: Vec<u32> = tasks.filter(|task| task != job).collect();
+                let answers = others.into_iter().chain([*job]).map(|task| self.answer_about(caller, task, question));
+                return answers.max_by_key(|(_, has_changed)| *has_changed).expect("the job itself is among them");
+            }
             LoopRequest::Status(Some(job))
             | LoopRequest::Report(job)
             | LoopRequest::Retry(job)

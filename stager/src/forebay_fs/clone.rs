@@ -27,9 +27,8 @@ use crate::fs::{CLONED_INPUTS, CLONED_OUTPUTS, CLONED_VIEW, CONTROL, JOBS};
 const DATASET_XATTR: &[u8] = b"trusted.forebay-dataset";
 /// A directory without a marker must not change for this long, because no file is open between two files of a save.
 const QUIET: Duration = Duration::from_secs(2);
-
-/// The time in which a removal is credited to a quota.
-const CREDIT_DELAY: Duration = Duration::from_secs(4);
+/// The waits for a removal to be credited to a quota. A new shard leader frees nothing until all nodes have reported.
+const CREDIT_PAUSES_S: [u64; 5] = [2, 4, 8, 16, 32];
 
 impl Calls {
     /// Removes the clones of published generations. Returns whether there were any.
@@ -58,15 +57,20 @@ pub(super) async fn run(
     source: &CloneSource,
     user: TierUser,
 ) -> Result<Result<(), String>, ClientError> {
-    let cloned = attempt(calls, view, source, user.clone()).await;
-    if !matches!(cloned, Err(ClientError::Posix(Errno::Quota | Errno::NoSpace)))
-        || !calls.remove_hot_copies(view).await?
-    {
+    let lacks_room = |cloned: &_| matches!(cloned, Err(ClientError::Posix(Errno::Quota | Errno::NoSpace)));
+    let mut cloned = attempt(calls, view, source, user.clone()).await;
+    if !lacks_room(&cloned) || !calls.remove_hot_copies(view).await? {
         return cloned;
     }
-    // Nothing announces a shard's next budget.
-    tokio::time::sleep(CREDIT_DELAY).await;
-    attempt(calls, view, source, user).await
+    for pause_s in CREDIT_PAUSES_S {
+        // Nothing announces a shard's next budget.
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        cloned = attempt(calls, view, source, user.clone()).await;
+        if !lacks_room(&cloned) {
+            break;
+        }
+    }
+    cloned
 }
 
 async fn attempt(
@@ -146,6 +150,9 @@ async fn output(
     let cloned = cloner.linked_trees((view, &files.view_path), Place { trail, path: String::new() }).await;
     if let (Some(rest), Some((before, since))) = (rest, before) {
         if rest.is_unannounced && rest.marker.is_none() {
+            if let Some(node) = super::rest::silent_node(cloner.fs, view, &rest.marks).await? {
+                return Ok(Err(format!("node {node} is silent, and may be in a save")));
+            }
             // The absence of a change has no event.
             tokio::time::sleep_until(since + QUIET).await;
         }

@@ -1,6 +1,6 @@
 //! Finds out whether a checkpoint's directory is at rest. Two equal surveys show that nothing has changed between them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
@@ -16,6 +16,10 @@ use crate::core::Rest;
 /// Directory entries per request, and lookups at a time.
 const PAGE: u32 = 1024;
 const CONCURRENCY: usize = 32;
+/// A node sets it to a file's modification time if the file's writer has died with it open.
+const ABANDONED: &str = "user.forebay.abandoned";
+/// A mount renews its session every 10 s. After this long it has missed a renewal.
+const SILENT_MS: u64 = 15_000;
 
 /// The names in a directory, a page at a time. One that has been removed has none.
 pub(super) struct Names {
@@ -96,7 +100,12 @@ impl Survey {
                 }
             }
         }
-        all.iter().for_each(|(path, attr)| survey.note(path, attr));
+        for (path, attr) in &all {
+            survey.note(path, attr);
+            if survey.unrest.is_none() && is_abandoned(fs, attr).await? {
+                survey.unrest = Some(format!("the writer of {path} has died with it open ('touch' accepts it)"));
+            }
+        }
         survey.unrest = survey.unrest.or_else(|| after_marker(&all, rest.marker.as_ref()?));
         Ok(survey)
     }
@@ -109,6 +118,37 @@ impl Survey {
             (self.files, self.bytes) = (self.files + 1, self.bytes.saturating_add(attr.size));
         }
     }
+}
+
+async fn is_abandoned(fs: &Filesystem, attr: &Attr) -> Result<bool, ClientError> {
+    if !attr.xattrs || attr.kind != FileKind::Regular {
+        return Ok(false);
+    }
+    match unless_gone(fs.getxattr(&ROOT, attr.ino, ABANDONED.as_bytes()).await) {
+        Err(ClientError::Posix(Errno::NoData)) => Ok(false),
+        value => Ok(value?.is_some_and(|at| at == format!("{}.{:09}", attr.mtime.secs, attr.mtime.nanos))),
+    }
+}
+
+/// Returns a node of an attempt that is paused, cut off or dead. A new shard leader cannot know what it has open.
+pub(super) async fn silent_node(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Option<String>, ClientError> {
+    let mut dir = view;
+    for name in [crate::fs::CONTROL, "nodes", marks] {
+        let Some(found) = unless_gone(fs.lookup(&ROOT, dir, name.as_bytes()).await)? else { return Ok(None) };
+        dir = found.ino;
+    }
+    let (entries, sessions) = (fs.list(&ROOT, dir).await?, fs.status().await?.sessions);
+    let heard: BTreeSet<u64> =
+        sessions.iter().filter(|(.., age_ms)| *age_ms < SILENT_MS).map(|(id, ..)| id.0).collect();
+    let mut is_safe = BTreeMap::<&str, bool>::new();
+    for (node, mark) in entries.iter().filter_map(|entry| std::str::from_utf8(&entry.name).ok()?.rsplit_once('.')) {
+        if let Some(session) = mark.strip_prefix("session-").and_then(|id| id.parse().ok()) {
+            *is_safe.entry(node).or_default() |= heard.contains(&session);
+        } else if mark == "detached" {
+            is_safe.insert(node, true);
+        }
+    }
+    Ok(is_safe.into_iter().find(|(_, is_safe)| !is_safe).map(|(node, _)| node.to_owned()))
 }
 
 /// Says what has happened since the marker was written. Without one at the top, the newest one below counts.

@@ -202,8 +202,7 @@ impl TreeFs for ForebayFs {
             {
                 return Ok(None);
             }
-            let found =
-                Survey::of(&calls.fs, &cred_of(user), tree.ino, &Rest { is_unannounced: false, marker: None }).await?;
+            let found = Survey::of(&calls.fs, &cred_of(user), tree.ino, &Rest::default()).await?;
             // An export rewrites or replaces a link that leaves the tree.
             Ok(((found.files, found.bytes) == (generation.files, generation.bytes) && !found.has_outer_link)
                 .then_some(tree.ino))

@@ -111,7 +111,8 @@ impl Calls {
         self.limit_workspace(workspace).await?;
 
         let (is_groups, gid) = (workspace.owner.starts_with('@'), Some(workspace.gid));
-        let (uid, mode) = (Some(workspace.uid), is_groups.then_some(0o2770));
+        // Root owns that of a group, or its creator would keep access after leaving the group.
+        let (uid, mode) = ((!is_groups).then_some(workspace.uid), is_groups.then_some(0o2770));
         self.fs.set(&ROOT, made.ino, SetAttr { uid, gid, mode, ..SetAttr::default() }).await?;
         if is_groups {
             self.fs.setxattr(&ROOT, made.ino, acl::DEFAULT, &Acl::of_mode(0o770).encode(), XattrWhen::Always).await?;
@@ -122,10 +123,10 @@ impl Calls {
     /// Applies a grant to one inode, as the workspace's owner. What is private or another user's stays as it is.
     async fn grant(&self, workspace: &Workspace, attr: Attr, grant: &Grant) -> Result<(), ClientError> {
         let is_private = attr.mode & 0o077 == 0 && attr.ino != workspace.dir && grant.access != ShareAccess::None;
-        if attr.uid != workspace.uid || attr.kind == FileKind::Symlink || is_private {
+        if (attr.uid != workspace.uid && attr.ino != workspace.dir) || attr.kind == FileKind::Symlink || is_private {
             return Ok(());
         }
-        let owner = Cred { uid: workspace.uid, gid: workspace.gid, groups: Vec::new() };
+        let owner = Cred { uid: attr.uid, gid: workspace.gid, groups: Vec::new() };
         let is_dir = attr.kind == FileKind::Directory;
         let bits = match grant.access {
             ShareAccess::None => 0,
@@ -139,7 +140,7 @@ impl Calls {
                 value => Acl::decode(&value?),
             };
             list.set(grant.is_group, grant.id, bits);
-            if name == acl::DEFAULT {
+            if name == acl::DEFAULT && !workspace.owner.starts_with('@') {
                 // The owner keeps access to what others create.
                 list.set(false, workspace.uid, 0o7);
             }

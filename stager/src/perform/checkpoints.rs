@@ -8,12 +8,12 @@ use forebay_types::{InodeId, TaskId};
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::{
-    Generation, JobTask, LeftOut, LeftOutReason, LinkScope, Progress, Staging, TaskSpec, TierUser,
+    Generation, JobTask, LeftOut, LeftOutReason, LinkScope, Progress, Staging, TaskSpec, TierError, TierUser,
 };
 
 use super::{Performer, Stop, infra, tier_user};
 use crate::access::Use;
-use crate::core::{Answer, Export, Restore, dangling_link, user_problem};
+use crate::core::{Answer, Export, OLD_MARKER, Restore, dangling_link, user_problem};
 use crate::fs::StagingDirection::{In, Out};
 use crate::fs::{CLONED_VIEW, FsError, JOBS, Located, Placement, problem_of};
 
@@ -54,7 +54,13 @@ impl Performer {
         let (trees, user) = (self.fs.trees().await.map_err(writing)?, tier_user(owner.0, owner.1).await?);
         let at = self.admit(&export.uri, owner, Use::Write(Conflict::Fail)).await?;
         let Some(spec) = self.export_spec(view, owner, export.clone()).await? else { return Ok(Answer::NothingThere) };
-        let ended = self.follow_task(task, spec, Out, stop, report).await?.map_err(writing);
+        let ended = match self.follow_task(task, spec, Out, stop, report).await? {
+            Err(FsError::Tier(TierError::NotCopyable { path, reason })) if path == export.marker => {
+                let text = format!("the last save is no generation, because its marker {path} {reason}");
+                Err(user_problem(OLD_MARKER, text, "write the marker anew at the end of each save"))
+            }
+            ended => ended.map_err(writing),
+        };
         if let Err(problem) = &ended
             && problem.class != FaultClass::User
         {
@@ -63,11 +69,13 @@ impl Performer {
         let mut whole = trees.generations(&at, &user).await.map_err(writing)?;
         whole.retain(|it| it.damage.is_none());
         let Some(saved) = whole.iter().find(|it| it.id == export.id) else {
-            // The newest generation has the same files.
+            // The newest generation has the last complete save.
+            let warnings = match ended {
+                Err(problem) if problem.code == OLD_MARKER => vec![problem],
+                ended => ended.map(|_| Vec::new())?,
+            };
             let gone = || infra("E-INFRA-STORE", format!("{} lists no generation", export.uri));
-            return ended
-                .and_then(|_| whole.first().cloned().ok_or_else(gone))
-                .map(|same| Answer::Generation(Some(same), Vec::new()));
+            return Ok(Answer::Generation(Some(whole.first().cloned().ok_or_else(gone)?), warnings));
         };
         let warning = match ended {
             Ok(_) => (LeftOut::count_of(&self.call(Out, self.fs.left_out(task)).await?, LeftOutReason::LinkTarget) > 0)

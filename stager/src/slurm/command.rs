@@ -382,6 +382,10 @@ impl Slurm for SlurmCommands {
         self.control(&job.0, &["uhold", &job.0]).await
     }
 
+    async fn requeue(&self, job: &JobRef) -> Result<(), SlurmError> {
+        self.control(&job.0, &["requeue", &job.0]).await
+    }
+
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError> {
         // scontrol cannot cancel a job; scancel is in the same directory.
         let scancel = self.scontrol.with_file_name("scancel");

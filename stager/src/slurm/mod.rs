@@ -91,6 +91,8 @@ pub trait Slurm: Send + Sync {
     async fn hold(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Turns any hold into a user hold.
     async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError>;
+    /// Requeues a running job.
+    async fn requeue(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Cancels a job.
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Sets a job's admin comment.

@@ -129,7 +129,7 @@ fn job(value: &Value) -> Option<SlurmJob> {
         stages_out: value.get("job_state").is_some_and(|state| state.to_string().contains(SlurmJob::STAGE_OUT)),
         batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() > Some(0)),
         held: number(value.get("priority")) == Some(0),
-        dependency: text(value.get("dependency")),
+        dependency: SlurmJob::with_noted_parents(&text(value.get("dependency")), &text(value.get("comment"))),
         partition: text(value.get("partition")),
         qos: text(value.get("qos")),
         nice: value.get("nice").and_then(Value::as_i64).unwrap_or(0),

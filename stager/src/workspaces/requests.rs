@@ -237,7 +237,7 @@ impl Workspaces {
         // A user or group that no longer exists can still be removed.
         let known = found.grants.iter().find(|grant| (&grant.name, grant.is_group) == (&name, is_group));
         let id = if let Some(known) = known { known.id } else { look_up(&name, is_group).await?.0 };
-        if !is_group && id == found.uid {
+        if !is_group && id == found.uid && !found.owner.starts_with('@') {
             return Err(refusal(2, "E-WS-NAME", format!("{name} owns the workspace; name another user")));
         }
         if known.is_none() && found.grants.len() >= GRANTS_MAX {
@@ -261,10 +261,8 @@ impl Workspaces {
     /// The access that a workspace's directory really gives, with the shares first.
     async fn real_grants(&self, workspace: &Workspace) -> Result<Vec<Grant>, Refusal> {
         let mut all = Vec::new();
-        // The creator of a group's workspace owns its directory, also after leaving the group.
-        let creator =
-            (workspace.owner.starts_with('@') && workspace.uid != 0).then_some((false, Some(workspace.uid), true));
-        for (is_group, id, writes) in self.fs.workspace_visitors(workspace.dir).await?.into_iter().chain(creator) {
+
+        for (is_group, id, writes) in self.fs.workspace_visitors(workspace.dir).await? {
             let shared = workspace.grants.iter().position(|grant| (grant.is_group, Some(grant.id)) == (is_group, id));
             let name = match (shared, id) {
                 (Some(at), _) => workspace.grants[at].name.clone(),

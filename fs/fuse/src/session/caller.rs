@@ -93,6 +93,15 @@ pub fn is_ending(pid: u32) -> bool {
     flags(&stat).is_some_and(|flags| flags & EXITING != 0)
 }
 
+/// Whether a thread is closing its files because its process was killed, or exits with an error.
+#[must_use]
+pub fn is_failing(pid: u32) -> bool {
+    const EXIT_CODE: usize = 52;
+    let read = |name| std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/{name}")).unwrap_or_default();
+    // `stat` takes a lock that `execve` holds while it closes files. `statm` takes none, and an exit has freed the memory.
+    read("statm").starts_with("0 ") && field(&read("stat"), EXIT_CODE).is_some_and(|code: i32| code != 0)
+}
+
 /// Whether a thread of this process is in an uninterruptible wait, such as for a page.
 pub(super) fn is_held(thread: nix::unistd::Pid) -> bool {
     std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).is_ok_and(|stat| field(&stat, 3) == Some('D'))

@@ -36,7 +36,7 @@ use dispatch::{Dispatcher, MAX_REQUESTS};
 use requests::Requests;
 
 pub use blocking::Blocking;
-pub use caller::{is_ending, is_killed_program_stuck};
+pub use caller::{is_ending, is_failing, is_killed_program_stuck};
 pub use negotiate::{Negotiated, Settings};
 pub use notifier::Notifier;
 pub use pending::Context;

@@ -387,6 +387,7 @@ impl forebay_fuse::Filesystem for Front {
         let ino = inode(node);
         if !write.from_cache {
             self.ops.write_errors.check(write.handle, at.caller().pid, Call::Write).map_err(refuse(at))?;
+            self.traffic.checkpoints.written(write.handle, (at.caller().pid, at.caller().uid));
         }
         let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // The kernel does not sync direct writes itself.
@@ -413,6 +414,9 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn flush(&self, at: &Context, node: NodeId, handle: Handle, owner: LockOwner) -> Result<(), Errno> {
         self.ops.kernel.sizes.closed(inode(node), at.caller().pid);
+        if writes(handle) {
+            self.traffic.checkpoints.closed(handle, (at.caller().pid, at.caller().uid));
+        }
         let unlock = pin!(self.ops.unlock_process(inode(node), owner));
         // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
@@ -429,7 +433,7 @@ impl forebay_fuse::Filesystem for Front {
         at: &Context,
         node: NodeId,
         handle: Handle,
-        _flags: u32,
+        flags: u32,
         flock: Option<LockOwner>,
     ) -> Result<(), Errno> {
         let ino = inode(node);
@@ -441,6 +445,9 @@ impl forebay_fuse::Filesystem for Front {
         if self.ops.open_files.release((ino, handle)) && writes(handle) {
             // A killed program can leave a write in its channel.
             self.ops.writes.until_done(ino, 0..u64::MAX).await;
+        }
+        if writes(handle) {
+            self.traffic.checkpoints.release(&self.ops.fs, (ino, handle), flags.cast_signed(), flock.is_some()).await;
         }
         self.ops.write_errors.release(handle);
         let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));

@@ -68,6 +68,10 @@ impl Service {
             Err(reply) => return Ok(reply),
         };
         self.mark_attached(control, &document.marks, &asked.node).await?;
+        if !document.unmarked_checkpoints.is_empty() {
+            let attempt = self.attempt_directory(control, &document.marks).await?;
+            self.mark(attempt, &asked.node, &format!("session-{}", self.fs.session().0)).await?;
+        }
         let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
         let mut env = document.env_at(&view);
         // An attempt that was requeued before any node attached it has left nothing to resume from.
@@ -79,7 +83,7 @@ impl Service {
                 env.remove(RESUMED);
             }
         }
-        let paths = self.paths.attach((asked.job, asked.uid), &view, &document.read_only, &mut env).await;
+        let paths = self.paths.attach((asked.job, asked.uid), &view, &document, &mut env).await;
         document.mark_directories(&view, &mut env);
         if let Entry::Vacant(new) = self.jobs().attached.entry(asked.job) {
             new.insert(paths);
@@ -101,9 +105,12 @@ impl Service {
                 return Ok(());
             }
         }
+        self.mark(self.attempt_directory(control, marks).await?, node, ATTACHED).await
+    }
+
+    async fn attempt_directory(&self, control: InodeId, marks: &str) -> Result<InodeId, ClientError> {
         let nodes = self.fs.make_dir(&Cred::ROOT, control, NODES.as_bytes(), 0o755).await?;
-        let attempt = self.fs.make_dir(&Cred::ROOT, nodes.ino, marks.as_bytes(), 0o755).await?;
-        self.mark(attempt.ino, node, ATTACHED).await
+        Ok(self.fs.make_dir(&Cred::ROOT, nodes.ino, marks.as_bytes(), 0o755).await?.ino)
     }
 
     /// Reads `attach.json`, which the stager replaces whenever its content changes.

@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use forebay_client::Cluster;
 use forebay_wire::node::{PathBytes, PathReport};
 
+use super::document::Document;
 use crate::Traffic;
+use crate::checkpoints::Watched;
 use crate::datasets::{DatasetMount, Warming};
 use crate::fuse::Channels;
 use crate::losses::ErrorsOfJob;
@@ -32,6 +34,7 @@ pub(super) struct JobPaths {
     main_mount_reason: Option<String>,
     errors: Arc<ErrorsOfJob>,
     _warming: Vec<Arc<Warming>>,
+    _watched: Arc<Watched>,
 }
 
 impl DataPaths {
@@ -57,11 +60,11 @@ impl DataPaths {
         &self,
         job: (u32, u32),
         view: &str,
-        read_only: &[String],
+        document: &Document,
         env: &mut BTreeMap<String, String>,
     ) -> JobPaths {
         let main_mount_reason = match &self.datasets {
-            Ok(datasets) => datasets.redirect(job, view, read_only, env).await,
+            Ok(datasets) => datasets.redirect(job, view, &document.read_only, env).await,
             Err(reason) => Some(reason.clone()),
         };
         let wants_warm = env.remove(WARM).is_some();
@@ -73,7 +76,13 @@ impl DataPaths {
             reason => reason,
         };
         let (start, errors) = (self.bytes(), self.traffic.jobs.watch(job));
-        JobPaths { start, main_mount_reason, errors, _warming: warming.unwrap_or_default() }
+        JobPaths {
+            start,
+            main_mount_reason,
+            errors,
+            _warming: warming.unwrap_or_default(),
+            _watched: self.traffic.checkpoints.watch(job, &document.unmarked_checkpoints),
+        }
     }
 
     /// Ends what [`Self::attach`] began.

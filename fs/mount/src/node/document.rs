@@ -31,6 +31,9 @@ pub(super) struct Document {
     /// The names of the inputs that use the read-only dataset mount.
     #[serde(default)]
     pub read_only: Vec<String>,
+    /// The checkpoint directories that have no marker, as paths below the view.
+    #[serde(default)]
+    pub unmarked_checkpoints: Vec<String>,
 }
 
 /// Whether a job may attach.

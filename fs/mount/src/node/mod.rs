@@ -4,7 +4,8 @@
 //! [`forebay_wire::node`]. [`node_call`] sends them, and [`force_unmount`] ends a mount whose daemon does not respond.
 //!
 //! The stager describes a job's view in `/job/<id>/.forebay/attach.json`. Next to it, each node creates the empty file
-//! `nodes/<marks>/<node>.attached`, and then `.detached` once everything it wrote is durable.
+//! `nodes/<marks>/<node>.attached`, and then `.detached` once everything it wrote is durable. For a checkpoint without a
+//! marker it adds `.session-<id>`, by which the stager notices that the node has fallen silent.
 //!
 //! Invariants:
 //!

@@ -144,6 +144,40 @@ impl<'a> Destination<'a> {
         Ok(found)
     }
 
+    /// Withdraws the markers of the deliveries above and below this place that list any of the `replaced` keys.
+    pub async fn outdate_nested(&self, replaced: &[String]) -> Result<(), TierError> {
+        let replaced: HashSet<&str> = replaced.iter().map(String::as_str).collect();
+        let parents = replaced.iter().flat_map(|key| key.match_indices('/').map(|(at, _)| &key[..=at]).chain([""]));
+        let directories: HashSet<&str> = parents.collect();
+        for directory in directories {
+            let (keys, manifest) =
+                (Keys::for_output(FileKind::Directory, "", directory, ""), forebay_tier::exports::MANIFEST.to_owned());
+            if keys.beside("") == self.keys.beside("") {
+                continue;
+            }
+            match (Self { keys, manifest, directory_mode: None, ..*self }).outdate(&replaced).await {
+                // The user's rights may end below that delivery.
+                Ok(()) | Err(TierError::Forbidden { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn outdate(&self, replaced: &HashSet<&str>) -> Result<(), TierError> {
+        for (name, mut manifest, bits) in self.manifests().await? {
+            let listed = manifest.files.len();
+            manifest.files.retain(|it| !replaced.contains(&*self.keys.file(&it.path)));
+            if manifest.files.len() < listed && !replaced.contains(&*self.keys.beside(&name)) {
+                self.withdraw_marker(&name).await?;
+                // A reader is warned of what is left.
+                manifest.earlier.append(&mut manifest.files);
+                self.begin(manifest, Some(&name), bits).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the marker of the manifest `name`.
     pub async fn withdraw_marker(&self, name: &str) -> Result<(), TierError> {
         let names = suffixes(&self.to.tag).into_iter().take(2).map(|suffix| with_suffix(&self.to.marker, &suffix));

@@ -20,7 +20,12 @@ use crate::transfer::Subject;
 use crate::{lock, replaced};
 
 impl Export<'_> {
-    pub(super) async fn prepare_overwrite(&self, source: &Source<'_>, session: &OwnSession) -> Result<(), TierError> {
+    /// Returns the keys of the objects that will be replaced.
+    pub(super) async fn prepare_overwrite(
+        &self,
+        source: &Source<'_>,
+        session: &OwnSession,
+    ) -> Result<Vec<String>, TierError> {
         let doomed = &Mutex::new(Vec::new());
         let visit = |path: String, item: Item| async move {
             let file = match item {
@@ -38,9 +43,10 @@ impl Export<'_> {
         }
         let doomed = std::mem::take(&mut *lock(doomed));
         if self.work.task.has_failures() {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        replaced::save_needed(self.work, session, self.to.tier, &doomed).await
+        replaced::save_needed(self.work, session, self.to.tier, &doomed).await?;
+        Ok(doomed)
     }
 
     /// Prepares to replace the objects of an `earlier` copy of this output, except those that others have written since.

@@ -8,7 +8,7 @@ use super::Dataset;
 use super::schedule::Demands;
 use super::space::Worth;
 use crate::core::Core;
-use crate::core::effect::Effect;
+use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::record::{Record, Release, Stage};
 use crate::core::slurm::slurm_job::SlurmState;
@@ -93,6 +93,44 @@ impl Core {
             it.stage == Stage::Running && it.has_space() && self.policy.priorities.preempts(&job.seen, &it.seen)
         };
         self.scheduled().filter(is_victim).map(|it| self.unwritten_bytes(it)).fold(0, u64::saturating_add)
+    }
+
+    /// Takes back `excess` bytes that are promised twice. Slurm preempts only for nodes, so it may have started an urgent
+    /// job beside those whose reservations it has overtaken.
+    pub(super) fn end_overtaken(&mut self, now: Millis, mut excess: u64, effects: &mut Vec<Effect>) {
+        let priorities = &self.policy.priorities;
+        let urgent: Vec<&Record> = self
+            .scheduled()
+            .filter(|it| it.overtook && it.stage == Stage::Running && self.unwritten_bytes(it) > 0)
+            .collect();
+        let is_victim = |it: &&Record| {
+            let has_refused = it.retries.iter().any(|retry| retry.slot == Slot::Requeue);
+            it.has_space()
+                && !has_refused
+                && self.unwritten_bytes(it) > 0
+                && urgent.iter().any(|job| priorities.preempts(&job.seen, &it.seen))
+        };
+        let mut victims: Vec<&Record> = self.scheduled().filter(is_victim).collect();
+        // The job that has run for the shortest time loses least.
+        victims.sort_by_key(|it| {
+            (it.stage == Stage::Running, priorities.urgency(&it.seen), std::cmp::Reverse(it.since_ms))
+        });
+        let mut due = Vec::new();
+        for victim in victims {
+            let is_leaving = matches!(victim.pushback, Pushback::Requeued | Pushback::Holding)
+                || self.live.runs(&victim.key, Slot::Requeue);
+            let can_hold = victim.stage == Stage::Ready
+                && !victim.seen.held
+                && victim.release == Release::Seen
+                && !victim.options.burst_buffer;
+            if excess > 0 && !is_leaving && (can_hold || victim.stage == Stage::Running) {
+                due.push((victim.key.clone(), can_hold));
+            }
+            excess = excess.saturating_sub(self.unwritten_bytes(victim));
+        }
+        for (key, can_hold) in due {
+            self.touch(now, &key, effects, |job| if can_hold { job.push_back(false) } else { job.want(Slot::Requeue) });
+        }
     }
 
     /// Whether a hold or a distant begin time keeps a ready job from starting. The scheduler's estimate does not: it

@@ -220,7 +220,11 @@ impl Core {
                 committed += need;
                 covered.extend(self.catalog.contents(&claim));
                 granted += 1;
-                if granted <= JOBS_AT_ONCE { self.grant(now, &claim, effects) } else { self.catalog.dirty = true }
+                if granted <= JOBS_AT_ONCE {
+                    self.grant(now, &claim, need > 0 && committed > high, effects)
+                } else {
+                    self.catalog.dirty = true
+                }
             } else if space.is_some() {
                 if let Some((_, key)) = &claim.job {
                     let order = if is_blocked { ", behind other jobs" } else { "" };
@@ -242,6 +246,10 @@ impl Core {
         }
         if let Some(space) = space {
             self.make_room(now, space, (committed, backlog), first_waiting, effects);
+            let passing = self.catalog.leaving_bytes() + self.catalog.ledger.recalled.iter().sum::<u64>();
+            if let excess @ 1.. = committed.saturating_sub(passing).saturating_sub(space.total_bytes) {
+                self.end_overtaken(now, excess, effects);
+            }
         }
         if lacks_space {
             self.evict_scratch(now, |_| true, effects);
@@ -347,14 +355,16 @@ impl Core {
         claims.into_iter().map(|(_, claim)| claim).collect()
     }
 
-    fn grant(&mut self, now: Millis, claim: &Claim, effects: &mut Vec<Effect>) {
+    fn grant(&mut self, now: Millis, claim: &Claim, overtakes: bool, effects: &mut Vec<Effect>) {
         // A dataset that is being evicted cannot take its space yet. The end of that task brings another pass.
         if claim.datasets.iter().any(|id| self.catalog.get(*id).is_some_and(Dataset::is_leaving)) {
             return;
         }
         if let Some((_, key)) = &claim.job {
             self.live.delays.remove(key);
-            self.touch(now, key, effects, |reconciler| reconciler.record.reserved = reconciler.resume());
+            self.touch(now, key, effects, |reconciler| {
+                (reconciler.record.reserved, reconciler.record.overtook) = (reconciler.resume(), overtakes)
+            });
             if !self.records.get(key).is_some_and(Record::has_space) {
                 return;
             }

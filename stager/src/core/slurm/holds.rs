@@ -24,6 +24,24 @@ impl SlurmJob {
         if comment.ends_with(USER_HELD) || comment.ends_with(USER_RELEASED) { comment } else { String::new() }
     }
 
+    /// Adds the dependencies that Slurm may have forgotten, and that `job_submit.lua` has noted in the job's comment.
+    #[must_use]
+    pub fn with_noted_parents(dependency: &str, comment: &str) -> String {
+        let ids = comment.strip_prefix("[forebay afterok:").and_then(|rest| Some(rest.split_once(']')?.0));
+        match ids.filter(|ids| ids.split(':').all(|id| id.parse::<u32>().is_ok())) {
+            Some(ids) => {
+                // The timed terms only give the stager time to hold the job.
+                let is_delay =
+                    |term: &str| term.is_empty() || ids.split(':').any(|id| term.starts_with(&format!("after:{id}+")));
+                dependency
+                    .split(',')
+                    .filter(|term| !is_delay(term))
+                    .fold(format!("afterok:{ids}"), |all, term| all + "," + term)
+            }
+            None => dependency.to_owned(),
+        }
+    }
+
     /// Whether its user has held it while the stager held it too.
     #[must_use]
     pub fn held_by_user(&self) -> bool {

@@ -3,6 +3,7 @@
 //! A line is an output that is never exported itself. Each generation is a [copy](super::copies) of it, and each attempt
 //! begins with a restore.
 
+use forebay_directive::{StagingRequest, Substitutions};
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::Generation;
 use serde::{Deserialize, Serialize};
@@ -11,10 +12,13 @@ use super::confirmation::Confirmation;
 use super::plan::user_problem;
 use super::stage_out::NO_PATH;
 use crate::core::reconciler::Reconciler;
-use crate::core::{Ending, Millis, OutputRecord, OutputState, Record, Rest, Restore, Slot};
+use crate::core::record::Stage;
+use crate::core::{Core, Ending, Millis, OutputRecord, OutputState, Record, Rest, Restore, Slot};
 
 /// The code of a directory that is being written.
 pub const NOT_AT_REST: &str = "E-CKPT-BUSY";
+/// The code of a save that no new marker has completed.
+pub const OLD_MARKER: &str = "W-CKPT-MARKER";
 /// How soon a periodic generation is tried again after that, and how long at least that is no failure.
 pub(super) const BUSY_RETRY_MS: Millis = 5_000;
 const BUSY_FOR_MS: Millis = 60_000;
@@ -38,6 +42,23 @@ pub struct CheckpointRecord {
     pub busy_since_ms: Option<Millis>,
 }
 
+/// Warns of each checkpoint whose place is the same for all tasks of an array.
+pub(super) fn shared_by_array(request: &StagingRequest, with: &Substitutions) -> Vec<Problem> {
+    let next = Substitutions {
+        job: with.job.wrapping_add(1),
+        array_task: Some(with.array_task.unwrap_or(0).wrapping_add(1)),
+        ..with.clone()
+    };
+    let lines = request.directives.outputs.iter().enumerate();
+    let lines = lines.filter(|(index, _)| with.array_job.is_some() && request.checkpoint(*index).is_some());
+    let warning = |(_, line): (usize, &forebay_directive::Output)| {
+        let [own, other] = [with, &next].map(|with| line.destination.resolve(with).ok().map(|it| it.to_string()));
+        let text = format!("the tasks of this array run in turn, and resume from each other at {}", own.as_ref()?);
+        (own == other).then(|| user_problem("W-ARRAY-CKPT", text, "put %a in that place, unless they are one run"))
+    };
+    lines.filter_map(warning).collect()
+}
+
 impl CheckpointRecord {
     pub(super) fn of(line: &forebay_directive::Checkpoint) -> Self {
         Self { keep: line.keep, marker: line.marker.clone(), from: line.from, ..Self::default() }
@@ -45,8 +66,8 @@ impl CheckpointRecord {
 }
 
 impl OutputRecord {
-    pub(in crate::core) fn rest(&self) -> Option<Rest> {
-        Some(Rest { is_unannounced: self.is_periodic_copy(), marker: self.checkpoint.as_ref()?.marker.clone() })
+    pub(in crate::core) fn rest(&self, marks: String) -> Option<Rest> {
+        Some(Rest { is_unannounced: self.is_periodic_copy(), marker: self.checkpoint.as_ref()?.marker.clone(), marks })
     }
 
     pub(in crate::core) fn restore(&self) -> Option<Restore> {
@@ -58,6 +79,14 @@ impl OutputRecord {
     pub(in crate::core) fn generation(&self) -> Option<u64> {
         let checkpoint = self.checkpoint.as_ref()?;
         if self.copy.is_some() { checkpoint.saved } else { checkpoint.restored }
+    }
+
+    /// Whether it is a periodic copy that was skipped, and still stands for the generation before it.
+    pub(in crate::core) fn keeps_generation(&self) -> bool {
+        self.state == OutputState::Skipped
+            && self.checkpoint.is_some()
+            && self.committed.is_some()
+            && self.problem.is_none()
     }
 }
 
@@ -105,7 +134,7 @@ impl Record {
         (copy.state, copy.committed, copy.problem) = (OutputState::Committed, Some((saved.files, saved.bytes)), None);
         copy.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.saved = Some(saved.number));
         self.line_of(index).into_iter().for_each(|line| line.from = None);
-        self.warnings.retain(|old| warnings.iter().all(|new| new.code != old.code));
+        self.warnings.retain(|old| old.code != OLD_MARKER && warnings.iter().all(|new| new.code != old.code));
         self.warnings.extend(warnings);
         self.supersede_copies(index);
     }
@@ -126,6 +155,32 @@ impl Record {
         {
             (copy.state, copy.problem) = (OutputState::Skipped, None);
         }
+    }
+}
+
+impl Core {
+    /// The failed last generations that a retry may take. An old state must not overtake that of a later job.
+    pub(in crate::core) fn retriable_generations(&self, record: &Record) -> Vec<usize> {
+        let is_retriable = |index: &usize| {
+            let output = &record.outputs[*index];
+            let is_newest = || {
+                record
+                    .outputs
+                    .iter()
+                    .all(|it| it.copy.is_none() || !it.has_place_of(output) || it.serial() <= output.serial())
+            };
+            let follows = |other: &Record| {
+                let is_later = other.upstream_done && other.ended_ms.is_none_or(|at| Some(at) > record.ended_ms);
+                is_later && other.key != record.key && other.checkpoints().any(|(line, _)| line.has_place_of(output))
+            };
+            output.checkpoint.is_some()
+                && output.state == OutputState::Dropped
+                && is_newest()
+                && !self.records().any(follows)
+        };
+        let has_succeeded =
+            record.stage == Stage::Done && record.ending == Some(Ending::Success) && self.has_scratch(record);
+        (0..record.outputs.len()).filter(|_| has_succeeded).filter(is_retriable).collect()
     }
 }
 

@@ -78,6 +78,10 @@ impl OutputRecord {
         Self { every_ms: None, probed: None, problem: None, ..self.clone() }
     }
 
+    pub(in crate::core) fn has_place_of(&self, other: &Self) -> bool {
+        self.uri.trim_end_matches('/') == other.uri.trim_end_matches('/')
+    }
+
     /// Whether a retry may take or send it again. An old state must not become a checkpoint's newest generation.
     pub(in crate::core) fn can_be_retried(&self) -> bool {
         !self.is_periodic_copy()
@@ -185,6 +189,7 @@ impl Record {
         };
         let mut copy = match self.checkpoints().map(|(line, _)| line).filter(is_named).collect::<Vec<_>>()[..] {
             [line] => OutputRecord { required: !request.wait, ..line.as_copy() },
+            [] if self.has_checkpoint() => return Err(format!("no line has the directory {:?}", request.path)),
             [] => return Err("the job has no such line; add one as in '#FOREBAY checkpoint work:ckpt/ URL'".into()),
             _ => return Err("the job has several; name its directory".into()),
         };
@@ -227,7 +232,7 @@ impl Record {
         now: Millis,
     ) {
         self.copies += 1;
-        let line = self.outputs.iter().position(|line| line.copy.is_none() && line.uri == output.uri);
+        let line = self.outputs.iter().position(|line| line.copy.is_none() && line.has_place_of(&output));
         let line = line.map(|line| line as u32);
         output.copy = Some(CopyRecord {
             serial: self.copies,
@@ -377,7 +382,11 @@ impl Reconciler<'_> {
         }
         // An earlier failure stays visible until a copy succeeds.
         let problem = last.and_then(|last| last.problem.clone());
-        let copy = OutputRecord { required: false, problem, ..record.outputs[line].as_copy() };
+        let mut copy = OutputRecord { required: false, problem, ..record.outputs[line].as_copy() };
+        // So does the last generation.
+        if let (Some(checkpoint), Some(last)) = (&mut copy.checkpoint, last) {
+            (checkpoint.saved, copy.committed) = (last.generation(), last.committed);
+        }
         let confirmation = if checkpoint.is_some_and(|it| it.marker.is_none()) {
             Confirmation::BySlurm(self.now)
         } else {

@@ -148,7 +148,7 @@ pub fn new_record(
     options.burst_buffer &= policy.burst_buffer;
     let remedy = "it needs sbatch, and a site that has set up Slurm's burst buffer plugin for Forebay";
     let no_gate = || user_problem("W-GATE-BB", "gate=bb is not available, so the job was held instead", remedy);
-    let warnings = Vec::from_iter((request.burst_buffer && !options.burst_buffer).then(no_gate));
+    let mut warnings = Vec::from_iter((request.burst_buffer && !options.burst_buffer).then(no_gate));
     let ok_parents = after_comment(&job).split(' ').map_while(|id| id.parse().ok()).collect::<BTreeSet<u32>>();
     let gate = match directives.options.gate {
         Gate::Auto if policy.lazy_by_default => Gate::Lazy,
@@ -156,6 +156,7 @@ pub fn new_record(
         gate => gate,
     };
     let with = substitutions(&job);
+    warnings.extend(super::checkpoints::shared_by_array(&request, &with));
     let both = inputs(&request, &with, gate == Gate::Lazy).and_then(|i| Ok((i, outputs(&request, &with)?)));
     let (inputs, outputs) = both.unwrap_or_else(|problem| {
         blocked = Some(problem);
@@ -203,6 +204,7 @@ pub fn new_record(
         upstream_done: false,
         reserved: false,
         yielded: false,
+        overtook: false,
         view: false,
         view_begun: false,
         aside: false,

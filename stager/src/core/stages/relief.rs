@@ -18,6 +18,8 @@ pub enum Pushback {
     /// Not at all.
     #[default]
     Never,
+    /// It was running, and has been requeued for an urgent job.
+    Requeued,
     /// It keeps its space until Slurm shows it held, because it may start meanwhile.
     Holding,
     /// It has given up its space.

@@ -192,6 +192,9 @@ impl Reconciler<'_> {
         record.started = record.seen.restart == next && record.seen.state.on_nodes();
         record.nodes.clear();
         record.was_limited = false;
+        if record.pushback == super::relief::Pushback::Requeued {
+            record.pushback = Default::default();
+        }
         record.forget_restores();
         record.nodes_read_ms = None;
         record.ended_ms = None;

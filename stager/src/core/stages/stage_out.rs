@@ -81,17 +81,24 @@ impl Reconciler<'_> {
         let loss =
             self.record.paths.values().find_map(|report| report.loss.as_ref()).filter(|_| ending != Ending::Requeue);
         let loss = loss.map(|paths| format!("a node has lost the job's changes to {paths}"));
-        let incomplete = loss.or(cause.filter(|_| ending == Ending::Success)).map(|cause| {
+        let problem = |cause: String| {
             let text = format!("a file may be cut short, because {cause}");
             user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
-        });
-        for output in self.record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
+        };
+        // A job that has failed still delivers its logs and partial results, unless they would replace whole ones.
+        let cut = cause.clone().filter(|_| close_error.is_some()).map(problem);
+        let incomplete = loss.or(cause.filter(|_| ending == Ending::Success)).map(problem);
+        let copied: Vec<u32> = self.record.outputs.iter().filter_map(|it| it.copy.as_ref()?.line).collect();
+        for (line, output) in (0..).zip(&mut self.record.outputs).filter(|(_, output)| output.copy.is_none()) {
             let chosen =
                 has_view && output.checkpoint.is_none() && output.probed.is_some() && selects(output.when, ending);
             output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
-            if chosen && incomplete.is_some() {
-                output.state = if output.required { OutputState::Parked } else { OutputState::Dropped };
-                output.problem.clone_from(&incomplete);
+            let replaces =
+                copied.contains(&line) || output.conflict == Conflict::Overwrite || ending == Ending::Requeue;
+            if chosen && let Some(problem) = incomplete.as_ref().or(cut.as_ref().filter(|_| replaces)) {
+                let parks = output.required && ending != Ending::Requeue;
+                output.state = if parks { OutputState::Parked } else { OutputState::Dropped };
+                output.problem = Some(problem.clone());
             }
         }
         self.take_last_generations(ending);

@@ -149,6 +149,10 @@ impl Reconciler<'_> {
         output.uri = uri;
         if let Some(copy) = &mut output.copy {
             copy.line = None;
+            // At a place of its own, a failed generation overtakes no newer one.
+            if output.checkpoint.is_some() && output.state == OutputState::Dropped && !copy.is_periodic {
+                output.state = OutputState::Parked;
+            }
         }
         self.try_again_with(Some(index));
     }

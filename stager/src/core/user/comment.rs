@@ -111,7 +111,10 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         _ if record.entered(JobPhase::Cancelling).is_some() && record.ending.is_none() => "never started".to_owned(),
         _ => match record.paths.values().find_map(|report| report.loss.as_ref()) {
             Some(paths) => format!("OUT=FAILED E-OUT-INCOMPLETE a node has lost the job's changes to {paths}"),
-            None => record.dangling_link().map_or("ok".to_owned(), |it| format!("ok, but {} {}", it.code, it.text)),
+            None => record
+                .old_marker()
+                .or(record.dangling_link())
+                .map_or("ok".to_owned(), |it| format!("ok, but {} {}", it.code, it.text)),
         },
     };
     format!("forebay:v1 in={}/{stage_in}s out={}/{stage_out}s {verdict}", short_size(bytes_in), short_size(out))
@@ -175,6 +178,7 @@ fn running(record: &Record, live: &VolatileState) -> String {
     let trouble = match (record.copy_problem(), record.dangling_link()) {
         (Some(problem), _) => format!("a copy has failed ({})", problem.code),
         _ if is_delayed => "a copy is delayed".to_owned(),
+        _ if record.old_marker().is_some() => "its last save has no new marker".to_owned(),
         (None, Some(warning)) => format!("a delivered link dangles ({})", warning.code),
         (None, None) => return "running".to_owned(),
     };

@@ -33,7 +33,13 @@ impl Core {
                     || record.skipped_for_ending(output)
             });
         let waits = record.waits_for_delivery() && self.live.delays.contains_key(&record.key);
-        if stuck_in || stuck_out || lost || waits || (record.attachable() && record.has_failed_copy()) {
+        if stuck_in
+            || stuck_out
+            || lost
+            || !self.retriable_generations(record).is_empty()
+            || waits
+            || (record.attachable() && record.has_failed_copy())
+        {
             return Ok(());
         }
         Err(refusal(2, "E-RETRY-NOTHING", format!("job {job} has nothing to retry (it is {:?})", record.stage)))
@@ -51,8 +57,12 @@ impl Core {
     }
 
     pub(in crate::core) fn retry(&mut self, now: Millis, key: &JobKey, effects: &mut Vec<Effect>) {
-        if self.records.get(key).is_some_and(|record| self.may_retry(record).is_ok()) {
-            self.touch(now, key, effects, |reconciler| reconciler.try_again());
+        if let Some(record) = self.records.get(key).filter(|record| self.may_retry(record).is_ok()) {
+            let generations = self.retriable_generations(record);
+            self.touch(now, key, effects, |reconciler| {
+                generations.into_iter().for_each(|index| reconciler.record.outputs[index].state = OutputState::Parked);
+                reconciler.try_again();
+            });
         }
     }
 

@@ -80,7 +80,7 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
         bytes,
         done_files,
         done_bytes,
-        committed: output.state == OutputState::Committed,
+        committed: output.state == OutputState::Committed || output.keeps_generation(),
         left_out: output.left_out.clone(),
         generation: output.generation(),
         problem: output
@@ -91,10 +91,10 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
     }
 }
 
-/// Returns the error that an output's export is retrying after, and since when if a whole try has failed.
+/// Returns the error that an output's clone or export is retrying after, and since when if a whole try has failed.
 pub(in crate::core) fn delay(record: &Record, live: &VolatileState, index: usize) -> Option<(Option<Millis>, Problem)> {
     let slot = Slot::Export(index as u32);
-    let retry = record.retries.iter().find(|retry| retry.slot == slot);
+    let retry = record.retries.iter().find(|retry| [slot, Slot::Clone(index as u32)].contains(&retry.slot));
     let since = retry.map(|retry| retry.since_ms);
     match live.progress.get(&(record.key.clone(), slot)).map(|progress| (&progress.state, progress.done_bytes)) {
         Some((TaskState::Retrying(error), _)) => {
@@ -134,11 +134,17 @@ pub(in crate::core) fn not_copied(record: &Record, output: &OutputRecord) -> Opt
 fn shown_outputs(record: &Record) -> impl Iterator<Item = (usize, &OutputRecord)> {
     record.outputs.iter().enumerate().filter(|(_, output)| {
         let is_newer = |other: &OutputRecord| {
-            other.uri == output.uri && other.committed.is_some() && other.serial() > output.serial()
+            other.uri == output.uri
+                && other.committed.is_some()
+                && match output.state == OutputState::Committed || output.keeps_generation() {
+                    true => (other.generation(), other.serial()) > (output.generation(), output.serial()),
+                    false => other.state == OutputState::Committed && other.serial() > output.serial(),
+                }
         };
         let is_old_generation = output.checkpoint.is_some() && record.outputs.iter().any(is_newer);
         output.copy.is_none()
-            || ((output.state != OutputState::Skipped || output.problem.is_some()) && !is_old_generation)
+            || ((output.state != OutputState::Skipped || output.problem.is_some() || output.keeps_generation())
+                && !is_old_generation)
     })
 }
 
@@ -252,6 +258,7 @@ fn text(record: &Record, report: &JobReport) -> String {
                 "checkpoint"
             }
             OutputState::Waiting => "waiting",
+            OutputState::Skipped if kept.keeps_generation() => "COMMITTED",
             OutputState::Selected => "copying",
             OutputState::Committed => "COMMITTED",
             OutputState::Skipped if record.skipped_for_ending(kept) => "NOT COPIED",
@@ -292,6 +299,11 @@ impl Record {
                 .then(|| user_problem("W-IN-MIXED", text, "delete or exclude them, or use '#FOREBAY checkpoint'"))
         });
         self.warnings.iter().filter(|warning| warning.code != LINK).cloned().chain(mixed)
+    }
+
+    /// Warns that the latest save has not become a generation.
+    pub(in crate::core) fn old_marker(&self) -> Option<Problem> {
+        self.warnings.iter().find(|warning| warning.code == crate::core::OLD_MARKER).cloned()
     }
 
     /// Warns of a delivered link that leads nowhere at its destination.

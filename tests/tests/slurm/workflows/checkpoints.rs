@@ -48,7 +48,34 @@ cd \$FOREBAY_CHECKPOINT; echo whole >model; until [ -e $D/run/gen-000001/_FOREBA
 exec 3>model; echo cut >&3; sleep 12; kill -9 \$\$
 END
 )
-within 200 is_over $j; reaches $j 'DONE|CLOSED'; same "$(cat run/*/model)" whole
+within 200 is_over $j; reaches $j 'DONE|CLOSED'; same "$(cat run/*/model)" whole; says 'as generation 1' forebay job status $j
+"#;
+
+const THE_FILE_OF_A_DEAD_PROCESS_IS_NOT_TAKEN: &str = r#"
+j=$(submit alice <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ every=2s keep=9
+cd \$FOREBAY_CHECKPOINT; echo whole >model; forebay job checkpoint --wait
+( flock 9; false ) 9>lock || forebay job checkpoint
+{ bash -c 'echo cut; kill -9 \$\$'; } >model || sleep 12
+forebay job checkpoint 2>&1 | grep 'writer of model has died'
+python3 -c 'import os; os.write(os.open("model", os.O_WRONLY), b"new\n"); os.execv("/bin/false", ["false"])' || true
+END
+)
+delivers $j; same "$(cat run/*/model | uniq | xargs)" 'whole new'
+j=$(submit alice <<END
+#FOREBAY checkpoint work:ckpt/ $U/last/
+bash -c 'exec 3>\$FOREBAY_CHECKPOINT/log; kill -9 \$\$' || until getfattr -n user.forebay.abandoned \$FOREBAY_CHECKPOINT/log; do sleep 1; done
+END
+)
+completes $j; refused E-CKPT-BUSY forebay job wait $j --for out
+touch $M/job/$j/work/ckpt/log; forebay job retry $j; delivers $j; test -e last/gen-000001/log
+"#;
+
+const AN_ARRAY_WITH_ONE_PLACE_IS_WARNED: &str = r#"
+task() { printf '#FOREBAY checkpoint work:c/ %s\ntrue\n' $U/$1/ | submit alice -a $2; }
+one=$(task all 3); own=$(task %a 3-4); delivers $one; delivers $own
+says W-ARRAY-CKPT forebay job report $one; ! says W-ARRAY forebay job report $own || fail "%a is warned of"
+forebay job keep $own --for 9d; says '(8|9) days' forebay job status ${own}_3
 "#;
 
 const ONLY_A_NEW_AND_WHOLE_MARKER_COUNTS: &str = r#"
@@ -58,6 +85,7 @@ killed() {
 }
 first='echo 2 >../a; echo 1 >a; echo 1 >done; forebay job checkpoint'
 killed empty "$first; echo 2 >a; exec 3>done"; killed old "$first; cp -p ../a a"
+says 'ok, but W-CKPT-MARKER' forebay job status $j
 killed steps 'mkdir s1 new; touch s1/done; echo 2 >new/a; touch new/done; mv new s2; ln -s s2 last; rm -r s1'
 same "$(cat empty/*/a old/*/a steps/*/last/a | xargs)" '1 1 2'
 refused E-DIR-DUPLICATE as_user alice sbatch --forebay="checkpoint work:c/ $U/one/; checkpoint work:d/ $U/one" --wrap true
@@ -74,6 +102,8 @@ fn jobs_resume_from_the_newest_whole_generation() {
         ("markers", ONLY_A_NEW_AND_WHOLE_MARKER_COUNTS),
         ("killed", A_KILLED_SAVE_IS_NOT_RESUMED),
         ("open", AN_OPEN_FILE_IS_NOT_TAKEN),
+        ("dead", THE_FILE_OF_A_DEAD_PROCESS_IS_NOT_TAKEN),
+        ("array", AN_ARRAY_WITH_ONE_PLACE_IS_WARNED),
     ]);
 }
 
@@ -85,13 +115,21 @@ cd \$FOREBAY_CHECKPOINT; exec 3>model; echo half >&3; sync model; touch $D/open;
 for step in 1 2; do head -c 4M /dev/urandom >model; forebay job checkpoint --wait; cmp model $D/run/gen-00000\$step/model; done
 END
 )
-appears open; pkill -STOP -x forebay-client; sleep 60; pkill -CONT -x forebay-client
-test ! -e run/gen-000001; touch go; delivers $j
+echo $j >$T/job; appears open; pkill -STOP -x forebay-client; sleep 60
+"#;
+
+const THE_PAUSED_WRITER_RETURNS: &str = r#"
+j=$(<$T/job); within 120 says 'node n1 is silent' forebay job status $j; pkill -CONT -x forebay-client
+cd ../paused; test ! -e run/gen-000001; touch go; delivers $j
 "#;
 
 #[test]
 fn long_a_paused_writer_stops_generations_and_a_hot_copy_does_not() {
-    let at = Workflows::start(&SiteSettings::default());
+    let mut at = Workflows::start(&SiteSettings::default());
     at.lab.expect_logged(forebay_tests::logs::provoked::ENDED_SESSIONS);
+    at.lab.expect_logged(forebay_tests::logs::provoked::HOST_OUTAGE);
     at.run("paused", A_PAUSED_WRITER_AND_A_TIGHT_QUOTA);
+    // New leaders do not know what the node has open.
+    at.cluster.restart(&["s1", "s2", "s3"]).unwrap();
+    at.run("returned", THE_PAUSED_WRITER_RETURNS);
 }

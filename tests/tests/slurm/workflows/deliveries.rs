@@ -72,6 +72,28 @@ delivers $a; completes $b; same "$(cat got $COLD/org-out/files/{model,optimizer}
 says '2 files of an earlier delivery' cat $b.log
 "#;
 
+const A_FAILED_JOB_REPLACES_NO_COPY_WITH_A_CUT_FILE: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch capacity=2MiB
+#FOREBAY out work:d/ $U/out/ when=always
+cd \$FOREBAY_WORK; mkdir d; echo whole >d/a; forebay job out d $U/out; head -c 9M /dev/urandom >d/a
+END
+)
+reaches $j PARKED; same "$(<out/a)" whole; forebay job discard $j
+"#;
+
+const A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER: &str = r#"
+delivers $(submit alice <<END
+#FOREBAY scratch
+cd \$FOREBAY_WORK; mkdir -p d/s; echo 0 | tee d/a >d/s/b; forebay job out d $U/above/; forebay job out d/s $U/below/s/
+echo 1 >d/a; forebay job out d $U/above
+echo 2 >d/s/b; forebay job out d/s $U/above/s/ --overwrite; forebay job out d $U/below/ --overwrite
+END
+)
+same "$(find above below -name '_FOREBAY_SUCCESS*' -printf '%h ')" 'above/s below '
+j=$(printf '#FOREBAY in %s\ntrue\n' $U/above/ | submit alice); completes $j; says W-IN-MIXED cat $j.log
+"#;
+
 const A_STEP_STARTS_WHERE_THE_SCRIPT_IS: &str = r#"
 j=$(submit alice --export=NONE <<END
 #FOREBAY opt chdir=yes
@@ -89,9 +111,11 @@ a=$(printf '#FOREBAY scratch\n#FOREBAY out work: %s\necho new >$FOREBAY_WORK/f; 
 b=$(echo 'cat out/f' | submit alice --begin=now+1hour)
 as_user alice scontrol update job=$b dependency=afterok:$a starttime=now; shows $b $a
 touch go; reaches $a PARKED; same "$(state $b)" PENDING
+c=$(echo 'cat out/f' | submit alice --begin=now+1hour); as_user alice scontrol update job=$c dependency=afterok:$a starttime=now
+shows $c 'parked outputs'
 refused E-OUT as_user alice forebay job redirect $a file:///nowhere/
 refused 'at most 2d' as_user alice forebay job keep $a --for 3d
-rm out/f; as_user alice forebay job retry $a; completes $b; same "$(<$b.log)" new
+rm out/f; as_user alice forebay job retry $a; completes $b; same "$(<$b.log)" new; completes $c; same "$(<$c.log)" new
 "#;
 
 #[test]
@@ -105,6 +129,8 @@ fn every_kind_of_delivery_follows_the_same_rules() {
         ("excluded", AN_EXCLUDED_FILE_MAY_CHANGE),
         ("mixture", NO_MARKER_STANDS_BESIDE_A_MIXTURE),
         ("cut", A_CUT_FILE_IS_NOT_DELIVERED),
+        ("replaces", A_FAILED_JOB_REPLACES_NO_COPY_WITH_A_CUT_FILE),
+        ("nested", A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER),
         ("links", LINKS_WORK_OR_ARE_REPORTED),
         ("earlier", EARLIER_COPIES_NEITHER_BLOCK_NOR_PASS_UNSEEN),
         ("step", A_STEP_STARTS_WHERE_THE_SCRIPT_IS),

@@ -52,6 +52,19 @@ test "$(grep -c "release hold on JobId=$blocked " $LOG/ctl-slurmctld-file.log)" 
 completes $(job 'head -c 50M /dev/urandom >$FOREBAY_WORK/f' alice -p urgent); scancel $low
 "#;
 
+const AN_URGENT_JOB_ON_AN_IDLE_NODE_GETS_ITS_SPACE: &str = r#"
+scontrol create PartitionName=urgent Nodes=ALL PriorityTier=2
+job() { printf '#FOREBAY scratch capacity=60MiB\n%s\n' "$1" | submit "${@:2}"; }
+low=$(job 'sleep 300' bob -w n1 --requeue); reaches $low RUNNING
+urgent=$(job 'until [ -e go ]; do sleep 1; done' alice -w n2 -p urgent); shows $low 'free space'
+touch go; completes $urgent; hurry $low; reaches $low RUNNING; scancel $low
+"#;
+
+#[test]
+fn long_space_is_not_promised_twice() {
+    with_100_mib(PREEMPTION).run("idle", AN_URGENT_JOB_ON_AN_IDLE_NODE_GETS_ITS_SPACE);
+}
+
 pub const PREEMPTION: &str = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\n";
 
 #[test]

@@ -50,6 +50,8 @@ team out data $U/copy/ --path set; cmp moved/sub/f copy/sub/f; same "$(stat -c %
 as_user alice sh -c "mkdir -p $w/other/sub; echo x >$w/other/sub/f"; refused E-OUT-EXISTS team out data $U/copy/ --path other
 j=$(printf '#FOREBAY use workspace=data group=alice\n#FOREBAY out data:set/ %s\necho new >$FOREBAY_WS_DATA/set/g\n' $U/out/ | submit alice)
 delivers $j; same "$(<out/g)" new
-says '@alice:rw,alice:rw' team extend data --lifetime 2d; refused E-WS-LIMIT team extend data --lifetime 3d
+refused denied setpriv --reuid alice --regid bob --clear-groups ls $w
+team share data --user bob; as_user bob cmp moved/sub/f $w/set/sub/f
+says ' bob:ro,@alice:rw ' team extend data --lifetime 2d; refused E-WS-LIMIT team extend data --lifetime 3d
 team archive data $U/archive/; within 60 team delete data; appears archive/_FOREBAY_SUCCESS; cmp moved/sub/f archive/set/sub/f
 "#;

@@ -1,0 +1,119 @@
+//! Marks a checkpoint's file whose writer has died with it open, so that the stager takes no generation of it.
+//!
+//! The kernel closes such a file like any other, and the directory then looks as if its save had ended. Only the state of
+//! the closing process tells the two apart.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use forebay_client::{ClientError, Filesystem};
+use forebay_fuse::abi::Handle;
+use forebay_types::{Cred, InodeId};
+use forebay_wire::meta::XattrWhen;
+
+use crate::accounting::process_of;
+
+/// Holds the file's modification time, so that any later write voids it. The stager reads it.
+const ABANDONED: &[u8] = b"user.forebay.abandoned";
+
+/// The checkpoint directories of a job. Each path ends with a slash.
+#[derive(Debug)]
+pub(crate) struct Watched {
+    uid: u32,
+    paths: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+struct OpenFile {
+    /// The thread of the last write, and its process. Other processes have only inherited the descriptor.
+    writer: Option<(u32, u32)>,
+    /// The jobs of the writer's user, once the writer has died.
+    affected: Vec<Arc<Watched>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    jobs: Vec<Weak<Watched>>,
+    files: HashMap<u64, OpenFile>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Checkpoints {
+    state: Mutex<State>,
+    /// Whether any directory may be watched, so that writes take no lock otherwise.
+    is_watching: AtomicBool,
+}
+
+impl Checkpoints {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn jobs_of(&self, uid: u32) -> Vec<Arc<Watched>> {
+        if !self.is_watching.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        self.state().jobs.iter().filter_map(Weak::upgrade).filter(|job| job.uid == uid).collect()
+    }
+
+    fn writer(&self, handle: Handle) -> Option<(u32, u32)> {
+        self.state().files.get(&handle.0)?.writer
+    }
+
+    /// Watches directories below a job's view for as long as the result exists.
+    pub fn watch(&self, (job, uid): (u32, u32), below: &[String]) -> Arc<Watched> {
+        let paths = below.iter().map(|path| format!("/job/{job}/{}/", path.trim_end_matches('/'))).collect();
+        let (watched, mut state) = (Arc::new(Watched { uid, paths }), self.state());
+        state.jobs.retain(|job| job.strong_count() > 0);
+        state.jobs.extend((!below.is_empty()).then(|| Arc::downgrade(&watched)));
+        self.is_watching.store(!state.jobs.is_empty(), Ordering::Relaxed);
+        watched
+    }
+
+    /// Notes a thread's `write`.
+    pub fn written(&self, handle: Handle, (thread, uid): (u32, u32)) {
+        if !self.jobs_of(uid).is_empty() && self.writer(handle).is_none_or(|(last, _)| last != thread) {
+            let file = OpenFile { writer: Some((thread, process_of(thread))), affected: Vec::new() };
+            self.state().files.insert(handle.0, file);
+        }
+    }
+
+    /// Notes that a thread closes a descriptor that can write. Without a known writer, the last close decides.
+    pub fn closed(&self, handle: Handle, (thread, uid): (u32, u32)) {
+        let jobs = self.jobs_of(uid);
+        if !jobs.is_empty()
+            && self.writer(handle).is_none_or(|(last, process)| last == thread || process == process_of(thread))
+        {
+            let affected = if forebay_fuse::session::is_failing(thread) { jobs } else { Vec::new() };
+            self.state().files.entry(handle.0).or_default().affected = affected;
+        }
+    }
+
+    /// Call it after the last close, while the shard still has the file as open.
+    pub async fn release(&self, fs: &Filesystem, (ino, handle): (InodeId, Handle), flags: i32, has_flock: bool) {
+        let Some(OpenFile { writer, affected: jobs }) = self.state().files.remove(&handle.0) else { return };
+        // A log is valid at any length, and a lock file needs no contents.
+        if jobs.is_empty() || flags & nix::libc::O_APPEND != 0 || (has_flock && writer.is_none()) {
+            return;
+        }
+        // A timeout has taken its time, and any other error would come again.
+        while let Err(error) = Box::pin(mark(fs, ino, &jobs)).await {
+            tracing::info!(%ino, %error, "cannot mark a file whose writer has died");
+            if !matches!(error, ClientError::TimedOut { .. }) {
+                break;
+            }
+        }
+    }
+}
+
+async fn mark(fs: &Filesystem, ino: InodeId, jobs: &[Arc<Watched>]) -> Result<(), ClientError> {
+    fs.fsync(ino).await?;
+    let dir = format!("{}/", fs.path_of(fs.origin_of(ino).await?).await?);
+    if !jobs.iter().flat_map(|job| &job.paths).any(|path| dir.starts_with(path)) {
+        return Ok(());
+    }
+    let mtime = fs.getattr(ino).await?.mtime;
+    let value = format!("{}.{:09}", mtime.secs, mtime.nanos);
+    fs.setxattr(&Cred::ROOT, ino, ABANDONED, value.as_bytes(), XattrWhen::Always).await
+}
