@@ -107,7 +107,7 @@ fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
         _ => (TaskKind::Remove, 0, Work::RemoveView),
     };
     // A copy outlives its attempt, and a later one may get its index.
-    let (attempt, index) = copy.map_or((record.attempt, index), |copy| (u32::MAX, copy.serial));
+    let (attempt, index) = copy.map_or((record.attempt, index), |copy| (u32::MAX - copy.tries, copy.serial));
     let task = task_id(&record.key, attempt, kind, index, record.round);
     Some(Action::Run { task, view: record.view_name(), uid: record.seen.uid, gid: record.seen.gid, work })
 }
@@ -139,9 +139,11 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         return Some(Work::CheckDropBox { shown: format!("{}/{}", record.view_path(&policy.mount), Output::DROP_BOX) });
     }
     let job = record.key.job;
+    let is_overtaken = output.copy.as_ref().is_some_and(|copy| copy.is_overtaken);
     // An export may replace the objects of an earlier one with its id.
     let id = match output.copy.as_ref().map(|copy| copy.line) {
         Some(_) if output.checkpoint.is_some() => format!("{} checkpoint {}", record.key, output.serial()),
+        Some(_) if is_overtaken => format!("{} old copy {}", record.key, output.serial()),
         Some(None) => {
             let first = record.outputs.iter().filter(|it| it.has_place_of(output)).min_by_key(|it| it.serial());
             format!("{} copy {}", record.key, first?.uri)
@@ -153,7 +155,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         clone: output.copy.as_ref().map(|copy| copy.serial),
 
         uri: output.uri.clone(),
-        conflict: output.conflict,
+        conflict: if is_overtaken { Conflict::Fail } else { output.conflict },
         attempt: record.attempt,
         marker: output.checkpoint.as_ref().and_then(|it| it.marker.as_ref()).unwrap_or(&output.marker).clone(),
         label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),

@@ -117,13 +117,17 @@ impl VolatileState {
     }
 
     /// Returns the next transfer to start. Users with fewer running transfers go first; ties go to the longest wait.
-    pub fn next_transfer(&self) -> Option<(JobKey, Slot)> {
+    pub fn next_transfer(&self, may_start: impl Fn(&(JobKey, Slot)) -> bool) -> Option<(JobKey, Slot)> {
         let mut running: BTreeMap<u32, usize> = BTreeMap::new();
         for uid in self.transfers.values() {
             *running.entry(*uid).or_default() += 1;
         }
         let rank = |uid: &u32| running.get(uid).copied().unwrap_or(0);
-        self.queue.iter().min_by_key(|(id, (since, uid))| (rank(uid), *since, *id)).map(|(id, _)| id.clone())
+        self.queue
+            .iter()
+            .filter(|(id, _)| may_start(id))
+            .min_by_key(|(id, (since, uid))| (rank(uid), *since, *id))
+            .map(|(id, _)| id.clone())
     }
 
     /// Returns a job's position in the transfer queue, from 1 to [`QUEUE_PLACE_MAX`].

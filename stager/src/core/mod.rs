@@ -224,7 +224,7 @@ impl Core {
     fn start_transfers(&mut self, now: Millis, effects: &mut Vec<Effect>) {
         let slots = self.policy.max_transfers.saturating_sub(self.catalog.recalls());
         while self.live.transfers.len() < slots {
-            let Some((key, slot)) = self.live.next_transfer() else { return };
+            let Some((key, slot)) = self.next_transfer() else { return };
             let queued = self.live.queue.remove(&(key.clone(), slot));
             let Some(record) = self.records.get_mut(&key) else { continue };
             let mut reconciler = Reconciler {

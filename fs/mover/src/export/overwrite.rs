@@ -70,8 +70,10 @@ impl Export<'_> {
                 return Ok(());
             }
             let (Item::File(attr, _), Some(old)) = (item, written.get(self.keys.shown(&path))) else { return Ok(()) };
-            // The upload compares the contents of such a file with the object.
-            if (attr.size, attr.mtime) == (old.size, old.mtime) {
+            // `tar` and `cp -p` give other contents an old time.
+            if (attr.size, attr.mtime) == (old.size, old.mtime)
+                && super::upload::current_digest(self.work, &path, attr.ino).await? == old.blake3
+            {
                 return Ok(());
             }
             let key = self.keys.file(&path);

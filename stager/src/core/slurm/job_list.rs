@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::Core;
 use crate::core::effect::{Action, Answer, Effect, EffectId, Failure, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::record::{Record, Stage};
 use crate::core::slurm::slurm_job::{SlurmJob, SlurmState};
 use crate::core::stages::plan::{is_marked, is_plain_dependant, new_record, option_text, read_directives};
-use crate::core::user::comment::shows;
+use crate::core::user::comment::{merge, shows};
+use crate::core::{Core, JobRef};
+
+use forebay_directive::mark::{COMMENT_AFTER, COMMENT_AFTER_HELD};
 
 impl Core {
     pub(in crate::core) fn take_job_list(&mut self, now: Millis, mut jobs: Vec<SlurmJob>, effects: &mut Vec<Effect>) {
@@ -62,6 +64,8 @@ impl Core {
             }
             if job.array_pending.is_empty() {
                 self.consider(now, job, effects);
+            } else if is_plain_dependant(&job) && !(is_marked(&job) && job.held) && self.follows_delivery(&job) {
+                self.adopt_array(&job, effects);
             } else if self.is_unseen(&job) && job.held {
                 let open = open.get(&job.array_job).copied().unwrap_or(0);
                 self.live.unsplit.insert(job.job, (job.uid, open));
@@ -95,12 +99,33 @@ impl Core {
     /// Whether an entry without a record is that of a Forebay job which has yet to be examined.
     fn is_unseen(&self, job: &SlurmJob) -> bool {
         let is_ignored = self.live.ignored.get(&job.job) == Some(&job.submit_s);
-        // `job_submit.lua` cannot mark a job whose dependency is added later.
+
+        !job.leaves_its_nodes()
+            && (is_marked(job) || (job.array_pending.is_empty() && self.follows_delivery(job)))
+            && job.het_leader.is_none()
+            && !is_ignored
+    }
+
+    /// Whether a job must wait for another's outputs. `job_submit.lua` cannot mark one whose dependency is added later.
+    fn follows_delivery(&self, job: &SlurmJob) -> bool {
         let delivers =
             |parent| self.find(parent).is_some_and(|it| it.stage <= Stage::Outgoing && !it.outputs.is_empty());
-        let follows =
-            || job.state == SlurmState::Pending && job.array_pending.is_empty() && job.ok_parents().any(delivers);
-        !job.leaves_its_nodes() && (is_marked(job) || follows()) && job.het_leader.is_none() && !is_ignored
+        job.state == SlurmState::Pending && job.ok_parents().any(delivers)
+    }
+
+    /// Marks and then holds such an array, as its submission would have. The mark records whether its user holds it.
+    fn adopt_array(&mut self, job: &SlurmJob, effects: &mut Vec<Effect>) {
+        let (array, parents) =
+            (JobRef(job.job.to_string()), job.ok_parents().map(|id| id.to_string()).collect::<Vec<_>>());
+        let ours = format!("{COMMENT_AFTER}{}{}", parents.join(" "), if job.held { COMMENT_AFTER_HELD } else { "" });
+        let action = if is_marked(job) {
+            Action::Hold(array)
+        } else {
+            Action::Comment { job: array, text: merge(&job.admin_comment, &ours) }
+        };
+        if self.live.fetching.insert((job.job, Slot::Split)) {
+            self.ask(job, Slot::Split, action, effects);
+        }
     }
 
     /// Decides whether a job without a record is ignored, admitted, or needs its script fetched.

@@ -42,6 +42,12 @@ pub struct CopyRecord {
     /// [`OutRequest::token`], if the job has asked for it.
     #[serde(default)]
     pub token: String,
+    /// Whether newer files have reached its place, which a retry must not replace.
+    #[serde(default)]
+    pub is_overtaken: bool,
+    /// How often a newer copy has had it tried again.
+    #[serde(default)]
+    pub tries: u32,
 }
 
 /// The state of a copy's clone.
@@ -96,6 +102,11 @@ impl OutputRecord {
     fn is_spent_copy(&self) -> bool {
         let is_given_up = self.state == OutputState::Dropped && !self.can_be_retried();
         self.copy.is_some() && (matches!(self.state, OutputState::Committed | OutputState::Skipped) || is_given_up)
+    }
+
+    /// Whether it is a parked copy whose caller was told that it would be delivered.
+    fn has_undelivered_files(&self) -> bool {
+        self.state == OutputState::Parked && self.required && self.has_clone() && self.checkpoint.is_none()
     }
 
     pub(super) fn has_clone(&self) -> bool {
@@ -231,6 +242,7 @@ impl Record {
         confirmation: Confirmation,
         now: Millis,
     ) {
+        self.resume_parked_copies(&output);
         self.copies += 1;
         let line = self.outputs.iter().position(|line| line.copy.is_none() && line.has_place_of(&output));
         let line = line.map(|line| line as u32);
@@ -242,6 +254,8 @@ impl Record {
             clone: CloneState::Wanted,
             confirmation,
             token: String::new(),
+            is_overtaken: false,
+            tries: 0,
         });
         output.state = OutputState::Selected;
         self.retries.retain(|retry| retry.slot.output() != Some(index as u32));
@@ -251,11 +265,29 @@ impl Record {
         }
     }
 
+    /// Tries the parked copies to a place again, before `newer` goes there. They may have files that it lacks.
+    pub(super) fn resume_parked_copies(&mut self, newer: &OutputRecord) {
+        for older in self.outputs.iter_mut().filter(|it| it.has_undelivered_files() && it.has_place_of(newer)) {
+            let is_cancelled = older.problem.as_ref().is_some_and(|problem| problem.code == "E-OUT-CANCELLED");
+            if let Some(copy) = older.copy.as_mut().filter(|copy| !copy.is_overtaken && !is_cancelled) {
+                // The task of the last try would only repeat its result.
+                copy.tries += 1;
+                (older.state, older.problem) = (OutputState::Selected, None);
+            }
+        }
+    }
+
     /// Ends the failed copies that a delivered output has made obsolete. A retry would put older files in its place.
     pub(in crate::core) fn supersede_copies(&mut self, index: usize) {
         let Some(newer) = self.outputs.get(index).cloned() else { return };
         let place = |output: &OutputRecord| (output.scratch.clone(), output.path.trim_end_matches('/').to_owned());
-        for older in self.outputs.iter_mut().filter(|older| older.serial() < newer.serial() && older.uri == newer.uri) {
+        for older in
+            self.outputs.iter_mut().filter(|older| older.serial() < newer.serial() && overlap(&older.uri, &newer.uri))
+        {
+            older.copy.iter_mut().for_each(|copy| copy.is_overtaken = true);
+            if older.has_undelivered_files() || !older.has_place_of(&newer) {
+                continue;
+            }
             let has_failed = matches!(older.state, OutputState::Parked | OutputState::Dropped);
             // A periodic copy carries the failure of the one before it.
             if (has_failed || older.state == OutputState::Skipped)
@@ -316,6 +348,21 @@ impl Core {
             is_over: output.state != OutputState::Selected,
             output: status::output_status(record, &self.live, index),
         })
+    }
+
+    /// The next queued transfer. Two jobs that overwrite one place at once would leave a mixture, so they take turns.
+    pub(in crate::core) fn next_transfer(&self) -> Option<(JobKey, Slot)> {
+        let output = |(key, slot): &(JobKey, Slot)| match slot {
+            Slot::Export(index) => self.records.get(key)?.outputs.get(*index as usize),
+            _ => None,
+        };
+        let running: Vec<&OutputRecord> = self.live.transfers.keys().filter_map(output).collect();
+        let collides = |next: &OutputRecord| {
+            running
+                .iter()
+                .any(|it| [it.conflict, next.conflict].contains(&Conflict::Overwrite) && overlap(&it.uri, &next.uri))
+        };
+        self.live.next_transfer(|id| !output(id).is_some_and(collides))
     }
 }
 

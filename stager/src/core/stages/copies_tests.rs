@@ -91,3 +91,29 @@ fn a_mistake_that_the_caller_was_told_does_not_park_the_job() {
     world.settle();
     assert!(world.phase(JOB) == JobPhase::Done && world.comment(JOB).contains("E-OUT-TIER"), "{}", world.comment(JOB));
 }
+
+#[test]
+fn jobs_that_overwrite_one_place_take_turns() {
+    for (conflict, at_once) in [("overwrite", 1), ("fail", 2)] {
+        let mut world = World::new();
+        for job in [7, 8] {
+            world.submit(
+                job,
+                &format!("#!/bin/sh\n#FOREBAY scratch\n#FOREBAY out work: s3://b/all/ conflict={conflict}\n"),
+            );
+            world.settle();
+            world.start(job);
+        }
+        for job in [7, 8] {
+            let (path, destination, overwrite) = ("work:".into(), "s3://b/all/".into(), at_once == 1);
+            let request = OutRequest { job, path, destination, overwrite, ..OutRequest::default() };
+            world.input(Input::Copy(world.core.find(job).unwrap().key.clone(), request));
+        }
+        while let Some(at) = world.pending.iter().position(|(id, _)| !matches!(id.slot, Slot::Export(_))) {
+            world.perform(at, AfterEffect::Answered);
+        }
+        assert_eq!(world.pending.len(), at_once);
+        world.settle();
+        assert_eq!(world.copied.len(), 2);
+    }
+}

@@ -101,6 +101,11 @@ impl Reconciler<'_> {
                 output.problem = Some(problem.clone());
             }
         }
+        for line in
+            self.record.outputs.clone().iter().filter(|it| it.copy.is_none() && it.state == OutputState::Selected)
+        {
+            self.record.resume_parked_copies(line);
+        }
         self.take_last_generations(ending);
         self.enter(Stage::Outgoing);
     }
@@ -188,7 +193,13 @@ impl Reconciler<'_> {
             let parks = output.required || (is_requested && problem.code == "E-STAGE-GIVEUP");
             output.state = if parks { OutputState::Parked } else { OutputState::Dropped };
             if is_requested && problem.code == "E-OUT-EXISTS" {
-                problem.remedy = "remove it, or add --overwrite".into();
+                let is_overtaken = output.copy.as_ref().is_some_and(|copy| copy.is_overtaken);
+                problem.remedy = if is_overtaken {
+                    "a newer copy is there, so redirect or discard this one"
+                } else {
+                    "remove it, or add --overwrite"
+                }
+                .into();
             }
             output.problem = Some(problem);
         }

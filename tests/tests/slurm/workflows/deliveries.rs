@@ -86,12 +86,27 @@ const A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER: &str = r#"
 delivers $(submit alice <<END
 #FOREBAY scratch
 cd \$FOREBAY_WORK; mkdir -p d/s; echo 0 | tee d/a >d/s/b; forebay job out d $U/above/; forebay job out d/s $U/below/s/
-echo 1 >d/a; forebay job out d $U/above
+cp -p d/a old; echo 1 >d/a; touch -r old d/a; forebay job out d $U/above; cmp d/a $D/above/a
 echo 2 >d/s/b; forebay job out d/s $U/above/s/ --overwrite; forebay job out d $U/below/ --overwrite
 END
 )
 same "$(find above below -name '_FOREBAY_SUCCESS*' -printf '%h ')" 'above/s below '
 j=$(printf '#FOREBAY in %s\ntrue\n' $U/above/ | submit alice); completes $j; says W-IN-MIXED cat $j.log
+"#;
+
+const A_PARKED_COPY_IS_NEITHER_LOST_NOR_PUT_OVER_A_NEWER_ONE: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch
+cd \$FOREBAY_WORK; mkdir d
+for place in freed taken; do
+    mkdir $D/\$place; echo other >$D/\$place/b; echo 1 | tee d/a >d/b; forebay job out d $U/\$place/ --async
+    until forebay job status \$SLURM_JOB_ID | grep -q E-OUT-EXISTS; do sleep 1; done
+    [ \$place = taken ] || rm $D/freed/b; rm d/b; echo 2 >d/a; forebay job out d $U/\$place/
+done
+END
+)
+reaches $j PARKED; rm taken/b; forebay job retry $j; within 100 says 'a newer copy' forebay job status $j
+forebay job redirect $j $U/old/; delivers $j; same "$(cat freed/[ab] taken/a old/[ab] | xargs)" '2 1 2 1 1'
 "#;
 
 const A_STEP_STARTS_WHERE_THE_SCRIPT_IS: &str = r#"
@@ -111,8 +126,8 @@ a=$(printf '#FOREBAY scratch\n#FOREBAY out work: %s\necho new >$FOREBAY_WORK/f; 
 b=$(echo 'cat out/f' | submit alice --begin=now+1hour)
 as_user alice scontrol update job=$b dependency=afterok:$a starttime=now; shows $b $a
 touch go; reaches $a PARKED; same "$(state $b)" PENDING
-c=$(echo 'cat out/f' | submit alice --begin=now+1hour); as_user alice scontrol update job=$c dependency=afterok:$a starttime=now
-shows $c 'parked outputs'
+c=$(echo 'cat out/f' | submit alice --begin=now+1hour -a 0-1); as_user alice scontrol update job=$c dependency=afterok:$a starttime=now
+shows ${c}_0 'parked outputs'; shows ${c}_1 'parked outputs'
 refused E-OUT as_user alice forebay job redirect $a file:///nowhere/
 refused 'at most 2d' as_user alice forebay job keep $a --for 3d
 rm out/f; as_user alice forebay job retry $a; completes $b; same "$(<$b.log)" new; completes $c; same "$(<$c.log)" new
@@ -129,6 +144,7 @@ fn every_kind_of_delivery_follows_the_same_rules() {
         ("excluded", AN_EXCLUDED_FILE_MAY_CHANGE),
         ("mixture", NO_MARKER_STANDS_BESIDE_A_MIXTURE),
         ("cut", A_CUT_FILE_IS_NOT_DELIVERED),
+        ("parked", A_PARKED_COPY_IS_NEITHER_LOST_NOR_PUT_OVER_A_NEWER_ONE),
         ("replaces", A_FAILED_JOB_REPLACES_NO_COPY_WITH_A_CUT_FILE),
         ("nested", A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER),
         ("links", LINKS_WORK_OR_ARE_REPORTED),
