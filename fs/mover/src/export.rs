@@ -5,6 +5,7 @@
 //! copied, because the stager then removes the job's scratch.
 
 mod commit;
+mod nested;
 mod outline;
 mod overwrite;
 pub(crate) mod source;
@@ -131,17 +132,23 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     let keys = &destination.keys;
     let (outline, unchanged, outdated) = Default::default();
     let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, readers: 0o044.into() };
+    let may_follow = matches!(to.series, Series::Copy) && to.conflict == Conflict::Fail;
+    let own = if may_follow { Box::pin(export.own_objects(source, &destination)).await? } else { HashMap::new() };
     // Checked before anything is written, so that an earlier job's results are not mixed with a part of this job's.
-    let taken = &destination.files_of_another().await?;
+    let mut taken = destination.files_of_another().await?;
+    taken.retain(|path| !own.contains_key(&keys.beside(path)));
     if !taken.is_empty() {
-        source.each(&|path, item| Box::pin(export.check_free(taken, path, item))).await?;
+        source.each(&|path, item| Box::pin(export.check_free(&taken, path, item))).await?;
     }
     let (files, overwrites) = (Mutex::new(Vec::new()), to.conflict == Conflict::Overwrite);
     // Ends with the export.
     let session = OwnSession::default();
+    let mut replaced: Vec<String> = own.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect();
     if overwrites {
-        let replaced = export.prepare_overwrite(source, &session).await?;
-        Box::pin(destination.outdate_nested(&replaced)).await?;
+        replaced = export.prepare_overwrite(source, &session).await?;
+    } else if !replaced.is_empty() {
+        crate::replaced::save_needed(work, &session, to.tier, &replaced).await?;
+        lock(&export.outdated).extend(replaced.iter().cloned());
     }
     let earlier = destination.earlier_copy().await?;
     if let Some(earlier) = &earlier {
@@ -149,6 +156,7 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     }
     let before = Box::pin(export.announce(source, &destination, earlier.is_some())).await?;
     if !work.task.has_failures() {
+        Box::pin(export.outdate_neighbours(&destination, &replaced)).await?;
         let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites };
         let walk = |queue: Queue<UploadFile>| async move {
             let queue = &queue;

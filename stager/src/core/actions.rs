@@ -161,6 +161,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
         id,
         tag: format!("job-{job}"),
+        meets_copy: record.outputs.iter().any(|it| it.copy.is_some() && super::datasets::overlap(&it.uri, &output.uri)),
         keep: output.checkpoint.as_ref().map(|it| it.keep),
     })))
 }

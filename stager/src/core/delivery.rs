@@ -51,6 +51,8 @@ pub struct Export {
     pub tag: String,
     /// For a checkpoint: the number of generations that stay.
     pub keep: Option<u32>,
+    /// Whether its job has sent a copy to, above or below its place.
+    pub meets_copy: bool,
 }
 
 /// The restore of a checkpoint.

@@ -34,7 +34,7 @@ impl Performer {
         (uid, gid): (u32, u32),
         export: Export,
     ) -> Result<Option<TaskSpec>, Problem> {
-        let Export { files, clone, uri, conflict, attempt, marker, label, id, tag, keep } = export;
+        let Export { files, clone, uri, conflict, attempt, marker, label, id, tag, keep, meets_copy } = export;
         let OutputFiles { workspaces, mut view_path, path, include, exclude } = files;
         let find = async {
             match (clone, &workspaces) {
@@ -77,7 +77,7 @@ impl Performer {
             include,
             exclude,
         };
-        let is_repeated = clone.is_some() || workspaces.is_some();
+        let is_repeated = meets_copy || workspaces.is_some();
         Ok(Some(match keep {
             Some(keep) => TaskSpec::Job(Box::new(JobTask::Save { delivery, keep })),
             None if is_repeated && self.fs.trees().await.is_ok() => TaskSpec::Job(Box::new(JobTask::Copy(delivery))),

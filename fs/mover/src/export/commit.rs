@@ -126,16 +126,26 @@ impl<'a> Destination<'a> {
 
     /// The manifests that this export may take the place of, each with its name and its permission bits.
     pub async fn manifests(&self) -> Result<Vec<(String, Manifest, u16)>, TierError> {
+        self.manifests_that(2, &|text| self.to.conflict == Conflict::Overwrite || self.to.author().wrote(text)).await
+    }
+
+    /// The same for those of the first `most` manifests whose text is wanted.
+    pub async fn manifests_that(
+        &self,
+        most: usize,
+        is_wanted: &(dyn Fn(&[u8]) -> bool + Sync),
+    ) -> Result<Vec<(String, Manifest, u16)>, TierError> {
         let mut found = Vec::new();
-        for suffix in suffixes(&self.to.tag).into_iter().take(2) {
+        for suffix in suffixes(&self.to.tag).into_iter().take(most) {
             let name = with_suffix(&self.manifest, &suffix);
             let text = match self.work.retry(|| self.read(&name)).await {
-                Err(TierError::Forbidden { .. }) => continue,
+                // The plain name may be another user's. Beyond that, the whole directory is closed.
+                Err(TierError::Forbidden { .. }) if suffix.is_empty() => continue,
+                Err(TierError::Forbidden { .. }) => break,
                 text => text?,
             };
             let Some(text) = text else { break };
-            let is_replaced = self.to.conflict == Conflict::Overwrite || self.to.author().wrote(&text);
-            if let Some(manifest) = Manifest::decode(&text).filter(|_| is_replaced) {
+            if let Some(manifest) = Manifest::decode(&text).filter(|_| is_wanted(&text)) {
                 let key = self.keys.beside(&name);
                 let bits = forebay_tier::metadata::mode(&self.work.retry(|| self.tier.head(&key)).await?.metadata);
                 found.push((name, manifest, bits.unwrap_or(0o644)));
@@ -144,43 +154,17 @@ impl<'a> Destination<'a> {
         Ok(found)
     }
 
-    /// Withdraws the markers of the deliveries above and below this place that list any of the `replaced` keys.
-    pub async fn outdate_nested(&self, replaced: &[String]) -> Result<(), TierError> {
-        let replaced: HashSet<&str> = replaced.iter().map(String::as_str).collect();
-        let parents = replaced.iter().flat_map(|key| key.match_indices('/').map(|(at, _)| &key[..=at]).chain([""]));
-        let directories: HashSet<&str> = parents.collect();
-        for directory in directories {
-            let (keys, manifest) =
-                (Keys::for_output(FileKind::Directory, "", directory, ""), forebay_tier::exports::MANIFEST.to_owned());
-            if keys.beside("") == self.keys.beside("") {
-                continue;
-            }
-            match (Self { keys, manifest, directory_mode: None, ..*self }).outdate(&replaced).await {
-                // The user's rights may end below that delivery.
-                Ok(()) | Err(TierError::Forbidden { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    async fn outdate(&self, replaced: &HashSet<&str>) -> Result<(), TierError> {
-        for (name, mut manifest, bits) in self.manifests().await? {
-            let listed = manifest.files.len();
-            manifest.files.retain(|it| !replaced.contains(&*self.keys.file(&it.path)));
-            if manifest.files.len() < listed && !replaced.contains(&*self.keys.beside(&name)) {
-                self.withdraw_marker(&name).await?;
-                // A reader is warned of what is left.
-                manifest.earlier.append(&mut manifest.files);
-                self.begin(manifest, Some(&name), bits).await?;
-            }
-        }
-        Ok(())
+    /// The directory with this key prefix, for reading and changing what other exports have left there.
+    pub fn at(&self, directory: &str) -> Self {
+        let keys = Keys::for_output(FileKind::Directory, "", directory, "");
+        Self { keys, manifest: forebay_tier::exports::MANIFEST.to_owned(), directory_mode: None, ..*self }
     }
 
     /// Removes the marker of the manifest `name`.
     pub async fn withdraw_marker(&self, name: &str) -> Result<(), TierError> {
-        let names = suffixes(&self.to.tag).into_iter().take(2).map(|suffix| with_suffix(&self.to.marker, &suffix));
+        let all = suffixes(&self.to.tag);
+        let place = all.iter().position(|suffix| with_suffix(&self.manifest, suffix) == name).unwrap_or(0);
+        let names = all.into_iter().take(place + 2).map(|suffix| with_suffix(&self.to.marker, &suffix));
         for marker in names.filter(|_| !self.to.marker.is_empty()).collect::<Vec<_>>() {
             let found = self.work.retry(|| self.read(&marker)).await?.and_then(|text| Marker::decode(&text));
             if found.is_some_and(|found| found.manifest.as_deref().unwrap_or(&self.to.manifest) == name) {

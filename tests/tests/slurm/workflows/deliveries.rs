@@ -92,6 +92,15 @@ END
 )
 same "$(find above below -name '_FOREBAY_SUCCESS*' -printf '%h ')" 'above/s below '
 j=$(printf '#FOREBAY in %s\ntrue\n' $U/above/ | submit alice); completes $j; says W-IN-MIXED cat $j.log
+delivers $(submit alice <<END
+#FOREBAY scratch
+#FOREBAY out work:d/ $U/own/
+cd \$FOREBAY_WORK; mkdir -p d/s
+for path in s/ '' a s/b s/ a; do echo \$((++n)) | tee d/a >d/s/b; forebay job out d/\$path $U/own/\$path; diff -rx '_*' {d,$D/own}/\$path; done
+echo last | tee d/a >d/s/b
+END
+)
+same "$(cat own/a own/s/b | xargs) $(find own -name '_FOREBAY_SUCCESS*')" 'last last own/_FOREBAY_SUCCESS'
 "#;
 
 const A_PARKED_COPY_IS_NEITHER_LOST_NOR_PUT_OVER_A_NEWER_ONE: &str = r#"
