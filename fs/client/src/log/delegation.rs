@@ -316,10 +316,14 @@ impl Delegations {
     /// See [`DelegationCache::answered`]. Unless the batch succeeded, also returns the inodes that were in the shard's mirror.
     pub fn answered(&self, shard: ShardId, batch: u64, answer: &MetaAnswer) -> (BatchOutcome, Vec<InodeId>) {
         let (sent, all) = {
-            let State { core, numbers, .. } = &mut *self.lock();
+            let State { core, numbers, refused, .. } = &mut *self.lock();
             let is_done = matches!(&answer.reply, MetaReply::Logged { failed, .. } if failed.is_empty());
             let all = if is_done { Vec::new() } else { core.all_of(shard) };
             let sent = core.answered(shard, batch, answer);
+            // Under the same lock, or a sync could find the loss without its cause.
+            if let BatchOutcome::Refused { failed, reason } = &sent {
+                refused.get_or_insert(ClientError::LogRefused { shard, failed: *failed, reason: reason.clone() });
+            }
             if sent != BatchOutcome::Odd {
                 numbers.remove(&batch);
             }
@@ -389,11 +393,6 @@ impl Delegations {
         let state = &mut *self.lock();
         let ops = state.core.take_lost()?;
         Some(state.refused.take().unwrap_or(ClientError::DelegationLost { ops }))
-    }
-
-    /// Records that operations were lost because the shard rejected them. This error is reported instead of the loss.
-    pub fn note_refused(&self, refused: ClientError) {
-        self.lock().refused.get_or_insert(refused);
     }
 
     /// Drops all delegations of a shard with their unsent operations. Returns the inodes that were in its mirror.

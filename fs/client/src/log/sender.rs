@@ -97,9 +97,7 @@ impl<'a> OperationLog<'a> {
                 tracing::error!(%shard, failed, %reason, "the shard rejected logged operations");
                 // The mirror has diverged from the shard.
                 self.shards.invalidate_inodes(all);
-                let refused = ClientError::LogRefused { shard, failed, reason };
-                self.delegations().note_refused(refused.clone());
-                Err(refused)
+                Err(ClientError::LogRefused { shard, failed, reason })
             }
             BatchOutcome::Odd => Err(ClientError::UnexpectedReply { what: "a log" }),
         }
