@@ -14,6 +14,8 @@ cut_off() {
     for host in ${hosts//,/ }; do ip neigh replace ${host%:*} lladdr 02:00:00:00:00:01 dev eth0 nud permanent; done
 }
 mend() { ip neigh flush dev eth0 nud permanent; }
+# own_sessions: prints the sessions of this node's main mount.
+own_sessions() { field "*(it['id'] for it in j['sessions'] if it['client'] == '$(hostname)')" status | grep .; }
 # fill DIRECTORY: writes files until the drives are full.
 fill() {
     local size n=0

@@ -157,7 +157,7 @@ impl Detach<'_> {
     }
 
     async fn check_files(&self) -> anyhow::Result<()> {
-        let started = Instant::now();
+        let (started, mut recalled) = (Instant::now(), std::collections::BTreeSet::new());
         loop {
             let Some(usage) = usage::scan(self.fs).await?.remove(&self.tier.id) else { return Ok(()) };
             let found = format!("{} files have {} only there", usage.files, bytes(usage.bytes));
@@ -168,7 +168,19 @@ impl Detach<'_> {
                 }
             }
             if started.elapsed() >= REMOVAL_WAIT {
-                return Err(self.in_use(format!("{found}, which are removed but still open; close them")));
+                // Nobody can close the files of a node that has crashed, and one that is only paused needs their data.
+                let due: Vec<InodeId> =
+                    usage.examples.iter().map(|it| it.0).filter(|ino| recalled.insert(*ino)).collect();
+                if due.is_empty() {
+                    return Err(self.in_use(format!("{found}, which are removed but still open; close them")));
+                }
+                forebay_program::message!("forebay: recalling {} files that are removed but still open", due.len());
+                for root in due {
+                    let recall = TaskSpec::Recall { fs: self.fs.id(), root, range: None };
+                    if let Err(error) = task::run_quietly(self.fs.cluster(), recall).await {
+                        tracing::warn!("cannot recall {root}: {error}");
+                    }
+                }
             }
             tokio::time::sleep(REMOVAL_POLL).await;
         }
