@@ -477,6 +477,7 @@ impl Cluster {
         beat.drives.iter().for_each(|stats| self.health.note(now_ms, stats));
         self.rebuilds.note(&self.map, beat.rebuilds, beat.lacking);
         self.drives.insert(beat.host, beat.drives);
+        self.grants.note_report(now_ms, beat.host);
         self.reported_epochs.insert(beat.host, beat.epoch);
         let unwanted = self.unwanted(beat.host, &beat.replicas);
         self.stalls.note(now_ms, beat.host, &beat.replicas);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use forebay_env::Batch;
-use forebay_types::{DriveId, SessionId, ShardId};
+use forebay_types::{DriveId, HostId, SessionId, ShardId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::grant::{SpaceGrant, SpaceRequest};
@@ -16,7 +16,7 @@ use crate::Cluster;
 
 /// A grant is at most this fraction of the unpromised space. The rest covers padding, and serves the other sessions.
 const PART: u64 = 4;
-/// How long stored bytes may be missing from the measured space.
+/// The least time for which stored bytes may be missing from the measured space.
 const REPORT_DELAY_MS: u64 = 1_000;
 /// How long a measurement of the space is used.
 const MEASUREMENT_MS: u64 = 200;
@@ -33,6 +33,8 @@ pub(crate) struct SpaceGrants {
     pub reserved: BTreeMap<ShardId, u64>,
     /// When the drives' space was last measured, and the result.
     measured: Option<(u64, u64)>,
+    /// When each host's last two reports have arrived.
+    reports_ms: BTreeMap<HostId, [u64; 2]>,
 }
 
 impl SpaceGrants {
@@ -45,10 +47,21 @@ impl SpaceGrants {
         self.promises.retain(|session, _| is_live(*session));
     }
 
+    pub fn note_report(&mut self, now_ms: u64, host: HostId) {
+        let times = self.reports_ms.entry(host).or_default();
+        *times = [times[1], now_ms];
+    }
+
+    /// Forgets the stored bytes that all `hosts` have reported. A host measures only after it has sent the report before.
+    fn forget_reported(&mut self, now_ms: u64, hosts: impl Iterator<Item = HostId>) {
+        let covered_ms = hosts.map(|host| self.reports_ms.get(&host).map_or(0, |times| times[0])).min();
+        let is_reported = |at_ms| Some(at_ms) < covered_ms && now_ms >= at_ms + REPORT_DELAY_MS;
+        while self.unreported.pop_front_if(|(at_ms, _)| is_reported(*at_ms)).is_some() {}
+    }
+
     fn grant(&mut self, now_ms: u64, room_bytes: u64, request: SpaceRequest) -> SpaceGrant {
         let SpaceRequest { session, demand, stored_bytes } = request;
         let before = self.promises.remove(&session);
-        while self.unreported.pop_front_if(|(at_ms, _)| now_ms >= *at_ms + REPORT_DELAY_MS).is_some() {}
         self.unreported.push_back((now_ms, stored_bytes.min(before.unwrap_or(room_bytes))));
         let promised_bytes = self.promises.values().copied().fold(demand.held_bytes, u64::saturating_add);
         let reserved = self.reserved.values().copied().fold(0, u64::saturating_add);
@@ -57,7 +70,11 @@ impl SpaceGrants {
         let bytes =
             if free < demand.need_bytes { 0 } else { (free / PART).min(demand.want_bytes).max(demand.need_bytes) };
         self.promises.insert(session, bytes.saturating_add(demand.held_bytes));
-        SpaceGrant { bytes, promised_bytes, has_reservations: reserved > 0, is_incomplete: false }
+        // A refusal without promises lets the client write through, and those bytes are not counted. So it is final only if
+        // the reports themselves leave no room.
+        let is_incomplete =
+            promised_bytes == 0 && reserved == 0 && free < demand.need_bytes && demand.need_bytes <= room_bytes;
+        SpaceGrant { bytes, promised_bytes, has_reservations: reserved > 0, is_incomplete }
     }
 }
 
@@ -102,11 +119,14 @@ impl Cluster {
         let recent = self.grants.measured.filter(|(at_ms, _)| now_ms < at_ms + MEASUREMENT_MS);
         let measured = recent.unwrap_or_else(|| (now_ms, room_bytes(&self.map, self.drives.values().flatten())));
         let mut up = self.map.hosts.iter().filter(|host| host.state == forebay_wire::map::HostState::Up);
+        if recent.is_none() {
+            self.grants.forget_reported(now_ms, up.clone().map(|host| host.id));
+        }
         let is_incomplete = up.any(|host| !self.drives.contains_key(&host.id));
         self.grants.measured = (!is_incomplete).then_some(measured);
         let grant = self.grants.grant(now_ms, measured.1, request);
         self.sessions.note_grant(request.session, self.grants.promises[&request.session], stores);
-        Ok(ClusterReply::SpaceGrant(SpaceGrant { is_incomplete, ..grant }))
+        Ok(ClusterReply::SpaceGrant(SpaceGrant { is_incomplete: is_incomplete || grant.is_incomplete, ..grant }))
     }
 }
 

@@ -4,10 +4,29 @@ use super::*;
 
 const MIB: u64 = 1 << 20;
 const ROOM: u64 = 1000 * MIB;
+const HOSTS: [HostId; 2] = [HostId(1), HostId(2)];
 const WRITE: Demand = Demand { held_bytes: 0, need_bytes: MIB, want_bytes: 64 * MIB };
 
 fn ask(grants: &mut SpaceGrants, now_ms: u64, session: u64, demand: Demand, stored_bytes: u64) -> SpaceGrant {
     grants.grant(now_ms, ROOM, SpaceRequest { session: SessionId(session), demand, stored_bytes })
+}
+
+fn report(grants: &mut SpaceGrants, now_ms: u64, hosts: &[HostId]) {
+    hosts.iter().for_each(|host| grants.note_report(now_ms, *host));
+    grants.forget_reported(now_ms, HOSTS.into_iter());
+}
+
+#[test]
+fn a_writer_waits_for_a_late_report_and_does_not_write_through() {
+    let mut grants = SpaceGrants::default();
+    ask(&mut grants, 0, 1, Demand::default(), ROOM);
+    for (now_ms, hosts) in [(500, &HOSTS[..1]), (2_000, &HOSTS[..1]), (2_500, &HOSTS[..])] {
+        report(&mut grants, now_ms, hosts);
+        assert_eq!(ask(&mut grants, now_ms, 1, WRITE, 0), SpaceGrant { is_incomplete: true, ..SpaceGrant::default() });
+    }
+    report(&mut grants, 3_000, &HOSTS);
+    assert_eq!(ask(&mut grants, 3_000, 1, WRITE, 0).bytes, WRITE.want_bytes);
+    assert_eq!(ask(&mut grants, 3_000, 1, Demand { need_bytes: ROOM + 1, ..WRITE }, 0), SpaceGrant::default());
 }
 
 #[test]
@@ -28,7 +47,10 @@ fn held_unreported_and_reserved_bytes_are_not_granted() {
     ask(&mut grants, 0, 1, Demand { held_bytes: ROOM, ..Demand::default() }, 0);
     assert_eq!(ask(&mut grants, 0, 2, WRITE, 0).bytes, 0);
     ask(&mut grants, 0, 1, Demand::default(), ROOM);
+    report(&mut grants, 1, &HOSTS);
+    report(&mut grants, REPORT_DELAY_MS - 1, &HOSTS);
     assert_eq!(ask(&mut grants, REPORT_DELAY_MS - 1, 2, WRITE, 0).bytes, 0);
+    report(&mut grants, REPORT_DELAY_MS, &HOSTS);
     grants.reserved.insert(ShardId(3), ROOM - 8 * MIB);
     let grant = ask(&mut grants, REPORT_DELAY_MS, 2, WRITE, 0);
     assert_eq!((grant.bytes, grant.has_reservations), (2 * MIB, true));

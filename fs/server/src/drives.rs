@@ -65,7 +65,10 @@ impl LastStats {
     async fn or(&self, now: impl Future<Output = DriveStats>) -> DriveStats {
         let known = self.lock().clone();
         let said = match known {
-            Some(known) => tokio::time::timeout(STATS_TIMEOUT, now).await.unwrap_or(known),
+            Some(known) => match tokio::time::timeout(STATS_TIMEOUT, now).await {
+                Ok(said) => said,
+                Err(_) => return self.lock().clone().unwrap_or(known),
+            },
             None => now.await,
         };
         *self.lock() = Some(said.clone());
@@ -280,11 +283,11 @@ impl Drives {
         let settings = self.map.get().settings;
         let Some(slot) = self.slot(drive) else { return true };
         let mut latest = slot.latest.lock();
-        let Some(stats) = latest.as_mut().filter(|it| settings.spare_bytes(it.capacity_bytes) > 0) else { return true };
+        let Some(stats) = latest.as_mut() else { return true };
         let left = stats.free_bytes.saturating_sub(bytes as u64);
         let has_room = left >= settings.spare_bytes(stats.capacity_bytes);
         if has_room {
-            // An estimate until the drive next reports its statistics.
+            // A busy drive reports late, and the cluster group grants space by this estimate meanwhile.
             stats.free_bytes = left;
         }
         has_room

@@ -13,4 +13,9 @@ async fn hung_drive_reports_its_previous_stats() {
     assert_eq!(latest.or(std::future::pending()).await, said);
     let newer = DriveStats { chunks: 8, ..said };
     assert_eq!(latest.or(async { newer.clone() }).await, newer);
+    let takes_chunks = async {
+        latest.lock().as_mut().unwrap().free_bytes = 1;
+        std::future::pending().await
+    };
+    assert_eq!(latest.or(takes_chunks).await.free_bytes, 1);
 }

@@ -162,7 +162,7 @@ impl WriteBack {
                     {
                         return Ok(Err(refusal));
                     }
-                    // A new leader waits for the drives' first reports, and does not announce them.
+                    // The leader waits for the drives' next reports, and does not announce them.
                     tokio::time::sleep(REFUSED_FOR / 5).await;
                 }
                 self.shards.session.until_open(&attempts).await?;
