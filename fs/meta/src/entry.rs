@@ -121,6 +121,15 @@ pub enum Input {
         /// The session.
         session: SessionId,
     },
+    /// Like [`Self::Displace`], for the locks on some files only.
+    DisplaceFrom {
+        /// The sessions.
+        sessions: Vec<SessionId>,
+        /// The number of this mark.
+        number: u64,
+        /// The files, in addition to those of the sessions' earlier marks.
+        files: Vec<InodeId>,
+    },
 }
 
 impl Input {
@@ -143,7 +152,16 @@ impl Input {
             | Self::Displace { .. }
             | Self::Heard { .. } => Level::ONE,
             Self::Digest { .. } => Level::THREE,
-            Self::Leave { .. } => Level::FOUR,
+            Self::Leave { .. } | Self::DisplaceFrom { .. } => Level::FOUR,
+        }
+    }
+
+    /// Returns a mark of lost locks in the form that `level` allows, and any other input as it is.
+    #[must_use]
+    pub fn for_level(self, level: Level) -> Self {
+        match self {
+            Self::DisplaceFrom { sessions, number, .. } if level < Level::FOUR => Self::Displace { sessions, number },
+            other => other,
         }
     }
 

@@ -91,7 +91,7 @@ pub use leader::grants::{MutationContext, PendingFlushes, Requester, can_propose
 pub use leader::held_replies::{HeldReply, LeaderLeases};
 pub use leader::host_mutations::host_mutation;
 pub use leader::lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable, News, RangeGrant};
-pub use leader::lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
+pub use leader::lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, LostLockMark, SessionLocks, WaitId};
 pub use leader::open::OpenTable;
 pub use leader::quota_grants::QuotaGrants;
 pub use leader::txn_driver::{Progress, TxnDriver};

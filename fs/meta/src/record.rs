@@ -3,6 +3,8 @@
 //! A row is decoded by its version byte and always encoded in the current version, so old rows are converted when they
 //! next change. `docs/internals/formats.md` says how to change a row type.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use forebay_types::{
     Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, Space, Timestamp,
@@ -15,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::reservation::Reservation;
 use crate::error::ShardError;
+use crate::leader::lock::LostLockMark;
 use crate::namespace::split::Names;
 use crate::quota::BudgetRecord;
 use crate::snapshot::SnapshotState;
@@ -24,6 +27,8 @@ use crate::txn::{Plan, Round};
 const FROZEN: Tag = Tag::required(1);
 /// The inode has reserved ranges. The value is a [`Reservation`].
 const RESERVED: Tag = Tag::required(2);
+/// The files that a session's mark of lost locks is limited to.
+const DISPLACED_FROM: Tag = Tag::optional(1);
 
 /// A type that is stored as a row. Each has golden bytes in `record_tests.rs`.
 pub(crate) trait Record: Serialize + DeserializeOwned {
@@ -63,13 +68,31 @@ impl Record for MetaReply {}
 impl Record for QuotaState {}
 impl Record for FragmentedRecord {}
 impl Record for ReplyRecord {}
-impl Record for SessionRecord {}
 impl Record for SlotRecord {}
 impl Record for SnapshotState {}
 impl Record for Space {}
 impl Record for StripeRecord {}
 impl Record for TxnId {}
 impl Record for TxnRecord {}
+
+impl Record for SessionRecord {
+    fn extensions(&self) -> Extensions {
+        let mut extensions = self.unknown_extensions.clone();
+        if !self.displaced_from.is_empty() {
+            extensions.set(DISPLACED_FROM, forebay_wire::encode(&self.displaced_from).into());
+        }
+        extensions
+    }
+
+    fn set_extensions(&mut self, mut extensions: Extensions) -> Result<(), FormatError> {
+        if let Some(value) = extensions.take(DISPLACED_FROM) {
+            self.displaced_from =
+                forebay_wire::decode(&value).map_err(|error| FormatError::Corrupt(error.to_string()))?;
+        }
+        self.unknown_extensions = extensions.into_unknown()?;
+        Ok(())
+    }
+}
 
 impl Record for Inode {
     fn extensions(&self) -> Extensions {
@@ -233,7 +256,7 @@ pub(crate) struct SlotRecord {
     pub since: Epoch,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub(crate) struct SessionRecord {
     pub ended: bool,
     /// Whether it may have leases.
@@ -241,6 +264,17 @@ pub(crate) struct SessionRecord {
     pub acknowledged_below: u64,
     /// The number of the mark saying that it may have lost locks without knowing it; 0 if there is no mark.
     pub displaced: u64,
+    /// That mark's files. Stored as the extension [`DISPLACED_FROM`].
+    #[serde(skip)]
+    pub displaced_from: BTreeSet<InodeId>,
+    #[serde(skip)]
+    pub unknown_extensions: Extensions,
+}
+
+impl SessionRecord {
+    pub fn mark(&self) -> LostLockMark {
+        LostLockMark { number: self.displaced, files: self.displaced_from.clone() }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

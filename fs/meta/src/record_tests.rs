@@ -105,3 +105,9 @@ fn golden_bytes() {
     golden.check("log entry", Entry::encode, Entry::decode);
     golden.finish();
 }
+
+#[test]
+fn a_session_keeps_the_files_of_its_mark() {
+    let session = SessionRecord { displaced: 3, displaced_from: [InodeId(5), InodeId(9)].into(), ..Default::default() };
+    assert_eq!(decode("session", &encode(&session)), Ok(session));
+}

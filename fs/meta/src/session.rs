@@ -1,6 +1,6 @@
 //! Exactly-once mutations: each reply is stored under the mutation's id until its session acknowledges it.
 
-use forebay_types::{Errno, Geometry, OpId, PgId, SessionId};
+use forebay_types::{Errno, Geometry, InodeId, OpId, PgId, SessionId};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
 
 use crate::data::stripes;
@@ -118,11 +118,18 @@ pub(crate) fn set_joined(tx: &mut Tx<'_>, id: SessionId, joined: bool) -> Result
 }
 
 /// Marks sessions as possibly losing locks from now on. Skips ended sessions, which hold none.
-pub(crate) fn displace(tx: &mut Tx<'_>, sessions: &[SessionId], number: u64) -> Result<MetaReply, Fault> {
+pub(crate) fn displace(
+    tx: &mut Tx<'_>,
+    sessions: &[SessionId],
+    number: u64,
+    files: &[InodeId],
+) -> Result<MetaReply, Fault> {
     for id in sessions {
         let session = load(tx, *id)?;
         if !session.ended {
-            tx.put(tx.keys.session(*id), &SessionRecord { displaced: number, ..session });
+            let mut mark = session.mark();
+            mark.widen(number, files);
+            tx.put(tx.keys.session(*id), &SessionRecord { displaced: number, displaced_from: mark.files, ..session });
         }
     }
     Ok(MetaReply::Done)
@@ -132,7 +139,7 @@ pub(crate) fn displace(tx: &mut Tx<'_>, sessions: &[SessionId], number: u64) -> 
 pub(crate) fn heard(tx: &mut Tx<'_>, id: SessionId, number: u64) -> Result<MetaReply, Fault> {
     let session = load(tx, id)?;
     if !session.ended && session.displaced == number {
-        tx.put(tx.keys.session(id), &SessionRecord { displaced: 0, ..session });
+        tx.put(tx.keys.session(id), &SessionRecord { displaced: 0, displaced_from: Default::default(), ..session });
     }
     Ok(MetaReply::Done)
 }

@@ -13,6 +13,7 @@ use crate::entry::{Applied, Entry, Input};
 use crate::error::{Fault, ShardError};
 use crate::fsck::Watch;
 use crate::key::{self, Keys, StatePrefix};
+use crate::leader::lock::LostLockMark;
 use crate::leader::open::OpenTable;
 use crate::namespace::split;
 use crate::quota::{self, Enforce};
@@ -164,6 +165,7 @@ impl<K: Kv> Shard<K> {
             | Input::Lost { .. }
             | Input::Packed { .. }
             | Input::Displace { .. }
+            | Input::DisplaceFrom { .. }
             | Input::Heard { .. }
             | Input::Cluster { .. } => {}
         }
@@ -373,10 +375,10 @@ impl<K: Kv> Shard<K> {
         Ok(joined.map(|(session, _)| session).collect())
     }
 
-    /// Sessions that may have lost file locks without knowing it, each with the number of its mark.
-    pub fn displaced(&self) -> Result<Vec<(SessionId, u64)>, ShardError> {
+    /// Sessions that may have lost file locks without knowing it, each with its mark.
+    pub fn displaced(&self) -> Result<Vec<(SessionId, LostLockMark)>, ShardError> {
         let displaced = self.live_sessions()?.into_iter().filter(|(_, record)| record.displaced > 0);
-        Ok(displaced.map(|(session, record)| (session, record.displaced)).collect())
+        Ok(displaced.map(|(session, record)| (session, record.mark())).collect())
     }
 
     fn live_sessions(&self) -> Result<Vec<(SessionId, SessionRecord)>, ShardError> {
@@ -565,7 +567,8 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Packed { fs, ino, version } => ragged::packed(tx, *fs, *ino, *version).map(Some),
         Input::Join { session } => session::set_joined(tx, *session, true).map(Some),
         Input::Leave { session } => session::set_joined(tx, *session, false).map(Some),
-        Input::Displace { sessions, number } => session::displace(tx, sessions, *number).map(Some),
+        Input::Displace { sessions, number } => session::displace(tx, sessions, *number, &[]).map(Some),
+        Input::DisplaceFrom { sessions, number, files } => session::displace(tx, sessions, *number, files).map(Some),
         Input::Heard { session, number } => session::heard(tx, *session, *number).map(Some),
         Input::Split { fs, .. } if tx.snapshots.pause(*fs).is_some() => Err(MetaError::Busy.into()),
         Input::Split { fs, dir, parts } => {

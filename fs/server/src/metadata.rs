@@ -346,7 +346,7 @@ impl Metadata {
 
     /// Proposes an input in `term` without waiting for the result.
     fn put_into_log(&self, shard: ShardId, term: u64, input: Input) {
-        let queue = self.drivers.of(shard).clone();
+        let (queue, input) = (self.drivers.of(shard).clone(), input.for_level(self.client.level()));
         tokio::spawn(async move {
             let input = Box::new(input);
             // If the term has ended, the input is obsolete.

@@ -25,6 +25,7 @@ use forebay_types::limits::{LOCKS_PER_SESSION, LOCKS_PER_SHARD};
 use forebay_types::{FileLock, LockKind, LockSet, LockSpan, SessionId};
 use forebay_wire::lock::LockRefusal;
 
+pub use self::lost_marks::LostLockMark;
 pub use self::session_locks::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks};
 use crate::leader::lease::Inode;
 

@@ -317,6 +317,7 @@ fn removed_by(entry: &Entry) -> Vec<Inode> {
         | Input::Packed { .. }
         | Input::Split { .. }
         | Input::Displace { .. }
+        | Input::DisplaceFrom { .. }
         | Input::Heard { .. }
         | Input::Digest { .. }
         | Input::Cluster { .. } => return Vec::new(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use forebay_meta::{Input, LockCaller, LockOutcome, LocksExpired, SessionLocks, WaitId};
+use forebay_meta::{Input, LockCaller, LockOutcome, LocksExpired, LostLockMark, SessionLocks, WaitId};
 use forebay_types::{FileLock, FsId, InodeId, SessionId};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::{MetaError, MetaReply};
@@ -24,7 +24,7 @@ pub(crate) struct ShardLocks {
 impl ShardLocks {
     /// Creates the state for a new leadership term. `sessions` may hold locks from earlier leaders, and the `displaced`
     /// sessions may have lost theirs.
-    pub fn new(sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>) -> Self {
+    pub fn new(sessions: Vec<SessionId>, displaced: Vec<(SessionId, LostLockMark)>) -> Self {
         Self { book: SessionLocks::new(sessions, displaced), ..Self::default() }
     }
 
@@ -134,7 +134,7 @@ impl Metadata {
             if let Some(then) = then {
                 self.put_into_log(shard, term, then);
             }
-            if let Some(first) = first {
+            if let Some(first) = first.map(|first| first.for_level(self.client.level())) {
                 let recorded = timeout_at(until, self.submit_holding(shard, term, first, ())).await;
                 if recorded != Ok(MetaReply::Done) {
                     break reply;

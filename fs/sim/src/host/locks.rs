@@ -2,7 +2,7 @@
 
 use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
 use forebay_meta::{Input, LockCaller, LockOutcome, WaitId};
-use forebay_types::{SessionId, ShardId};
+use forebay_types::{InodeId, SessionId, ShardId};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::MetaError;
 
@@ -25,7 +25,7 @@ enum Stage {
     /// The request is to be applied to the lock table.
     Look,
     /// Waiting for the log to record that these sessions may lose locks.
-    Record(Vec<SessionId>),
+    Record(Vec<SessionId>, InodeId),
     /// Waiting for the lock; true once it is granted.
     Listen(bool),
     /// The reply awaits confirmation of leadership, with the request time and the deadline.
@@ -100,7 +100,7 @@ impl Host {
             Stage::Look => {
                 let outcome = call(replica, &wait.request, now, step.bug);
                 wait.stage = match (&outcome.first, wait.wait()) {
-                    (Some(Input::Displace { sessions, .. }), _) => Stage::Record(sessions.clone()),
+                    (Some(Input::DisplaceFrom { sessions, files, .. }), _) => Stage::Record(sessions.clone(), files[0]),
                     (_, Some(_)) if outcome.reply == LockReply::Waits => Stage::Listen(false),
                     _ => confirm(outcome.reply),
                 };
@@ -111,14 +111,14 @@ impl Host {
                 }
                 Some(true)
             }
-            Stage::Record(sessions) if lead.ready.is_some() && now < wait.until_ns => {
-                let is_marked = replica.book.is_marked(sessions);
+            Stage::Record(sessions, file) if lead.ready.is_some() && now < wait.until_ns => {
+                let is_marked = replica.book.is_marked(sessions, *file);
                 if is_marked {
                     wait.stage = Stage::Look;
                 }
                 Some(is_marked)
             }
-            Stage::Record(_) => {
+            Stage::Record(..) => {
                 wait.stage = confirm(LockReply::Error(MetaError::Busy));
                 self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
                 Some(true)

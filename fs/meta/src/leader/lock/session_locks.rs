@@ -17,7 +17,7 @@ use forebay_types::{Errno, FileLock, FsId, InodeId, LockKind, LockMode, LockSpan
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply};
 use forebay_wire::meta::MetaError;
 
-use super::lost_marks::LostLockMarks;
+use super::lost_marks::{LostLockMark, LostLockMarks};
 use super::{LockAttempt, LockTable, WaitId};
 use crate::entry::Input;
 use crate::leader::lease::Inode;
@@ -126,11 +126,11 @@ impl LockOutcome {
 
 impl SessionLocks {
     /// Creates the state for a new leader. `sessions` may hold locks from earlier leaders. For those in `displaced`
-    /// ([`Shard::displaced`](crate::Shard::displaced)), it is unknown which locks they still hold.
+    /// ([`Shard::displaced`](crate::Shard::displaced)), those on the marked files count as lost.
     #[must_use]
     pub fn new(
         sessions: impl IntoIterator<Item = SessionId>,
-        displaced: impl IntoIterator<Item = (SessionId, u64)>,
+        displaced: impl IntoIterator<Item = (SessionId, LostLockMark)>,
     ) -> Self {
         let lost_marks = LostLockMarks::new(displaced);
         Self { missing: sessions.into_iter().collect(), lost_marks, ..Self::default() }
@@ -138,15 +138,17 @@ impl SessionLocks {
 
     /// Takes note of an applied entry.
     pub fn applied(&mut self, input: &Input) {
-        if let Input::Displace { sessions, number } = input {
-            self.lost_marks.recorded(sessions, *number);
+        match input {
+            Input::Displace { sessions, number } => self.lost_marks.recorded(sessions, *number, &[]),
+            Input::DisplaceFrom { sessions, number, files } => self.lost_marks.recorded(sessions, *number, files),
+            _ => {}
         }
     }
 
-    /// Whether the log marks all these sessions as possibly having lost locks.
+    /// Whether the log marks all these sessions as possibly having lost their locks on the file.
     #[must_use]
-    pub fn is_marked(&self, sessions: &[SessionId]) -> bool {
-        sessions.iter().all(|session| self.lost_marks.is_marked(*session))
+    pub fn is_marked(&self, sessions: &[SessionId], file: InodeId) -> bool {
+        sessions.iter().all(|session| self.lost_marks.is_marked(*session, file))
     }
 
     /// Remembers the locks now held on a file, so that missing sessions cannot reclaim conflicting ones later.
@@ -220,8 +222,7 @@ impl SessionLocks {
         if member.answers.len() >= MAX_REPLIES {
             return LockOutcome::only(LockReply::Error(MetaError::Busy));
         }
-        let unmarked_sessions = self.unmarked_sessions(by, call, is_silent);
-        if let Some(first) = self.lost_marks.record(unmarked_sessions) {
+        if let Some(first) = self.needed_mark(by, call, is_silent) {
             return LockOutcome { first: Some(first), ..LockOutcome::only(LockReply::Error(MetaError::Busy)) };
         }
         let outcome = self.carry_out(by, call, now, is_silent);
@@ -241,19 +242,20 @@ impl SessionLocks {
         outcome
     }
 
-    /// The sessions that must be marked in the log before a call is executed.
-    fn unmarked_sessions(
-        &self,
+    /// The mark that must be in the log before a call is executed.
+    fn needed_mark(
+        &mut self,
         by: &LockCaller,
         call: &LockCall,
         is_silent: &dyn Fn(SessionId) -> bool,
-    ) -> BTreeSet<SessionId> {
-        let (LockCall::Try { ino, lock } | LockCall::Wait { ino, lock, .. }) = call else { return BTreeSet::new() };
+    ) -> Option<Input> {
+        let (LockCall::Try { ino, lock } | LockCall::Wait { ino, lock, .. }) = call else { return None };
         let lock = FileLock { session: by.session, ..*lock };
         let conflicting = self.table.conflicting((by.fs, *ino), lock).map(|held| held.session);
         let silent = conflicting.filter(|session| *session != by.session && is_silent(*session));
         let others = silent.chain(self.missing.iter().copied());
-        others.filter(|session| !self.lost_marks.is_marked(*session)).collect()
+        let unmarked = others.filter(|session| !self.lost_marks.is_marked(*session, *ino)).collect();
+        self.lost_marks.record(unmarked, vec![*ino])
     }
 
     fn carry_out(
@@ -406,7 +408,6 @@ impl SessionLocks {
         let before = std::mem::take(member);
         member.answered_below = before.answered_below;
         let late = self.missing.contains(&session);
-        let unacknowledged = self.lost_marks.has_unacknowledged_loss(session);
         let files = self.table.files_of(session);
         let mut claims: BTreeMap<Inode, Vec<FileLock>> = files.into_iter().map(|inode| (inode, Vec::new())).collect();
         let (mut lost, mut gone_on) = (Vec::new(), Vec::new());
@@ -416,7 +417,7 @@ impl SessionLocks {
             // The session is late, and this leader has granted a conflicting lock to another session meanwhile.
             let given = self.given.get(&inode).into_iter().flatten();
             let taken = late && given.into_iter().any(|given| given.session != session && given.conflicts(&lock));
-            if unacknowledged || taken || before.displaced.iter().any(gone) {
+            if self.lost_marks.has_unacknowledged_loss(session, *ino) || taken || before.displaced.iter().any(gone) {
                 lost.push((*ino, lock));
             } else {
                 claims.entry(inode).or_default().push(lock);
@@ -468,15 +469,16 @@ impl SessionLocks {
             }
         }
         changed.into_iter().for_each(|inode| self.note_given(inode));
-        let mut unmarked_sessions = BTreeSet::new();
+        let (mut unmarked_sessions, mut files) = (BTreeSet::new(), Vec::new());
         for session in newly_silent {
             for inode in self.table.files_of(session) {
                 let wanted = self.table.waited_for(inode);
                 let conflicting =
                     |held: &FileLock| held.session == session && wanted.iter().any(|lock| lock.conflicts(held));
-                if !self.lost_marks.is_marked(session) {
+                if !self.lost_marks.is_marked(session, inode.1) {
                     if self.table.held(inode).any(conflicting) {
                         unmarked_sessions.insert(session);
+                        files.push(inode.1);
                     }
                     continue;
                 }
@@ -492,7 +494,7 @@ impl SessionLocks {
             self.members.entry(*session).or_default().passed_by = false;
         }
         let asks = !unmarked_sessions.is_empty() && now >= self.recording_until;
-        let first = if asks { self.lost_marks.record(unmarked_sessions) } else { None };
+        let first = if asks { self.lost_marks.record(unmarked_sessions, files) } else { None };
         if asks {
             self.recording_until = now + RECORD_AGAIN_NS;
         }

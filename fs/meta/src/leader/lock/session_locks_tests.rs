@@ -223,7 +223,7 @@ struct World {
     clients: BTreeMap<u64, Client>,
     calls: Vec<(LockCaller, LockCall)>,
     /// The lost-locks marks in the shard's log.
-    log: BTreeMap<SessionId, u64>,
+    log: BTreeMap<SessionId, LostLockMark>,
     /// Locks that other clients held while their owner was silent: client, file, lock.
     taken: Vec<(u64, u64, FileLock)>,
 }
@@ -242,9 +242,11 @@ impl World {
 
     fn put_into_log(&mut self, input: Option<Input>) {
         match &input {
-            Some(Input::Displace { sessions, number }) => self.log.extend(sessions.iter().map(|of| (*of, *number))),
+            Some(Input::DisplaceFrom { sessions, number, files }) => {
+                sessions.iter().for_each(|of| self.log.entry(*of).or_default().widen(*number, files));
+            }
             Some(Input::Heard { session, number }) => {
-                if self.log.get(session) == Some(number) {
+                if self.log.get(session).is_some_and(|mark| mark.number == *number) {
                     self.log.remove(session);
                 }
             }
@@ -600,12 +602,15 @@ fn next_leader_knows_that_a_lock_was_taken_away() {
     let outcome = session_locks.call(&by(2, 1), &take(2), 0, &|session| session == SessionId(1));
     assert_eq!(outcome.reply, LockReply::Error(MetaError::Busy), "the mark is not logged yet");
     let displace = Input::Displace { sessions: vec![SessionId(1)], number: 1 };
-    assert_eq!(outcome.first, Some(displace.clone()));
+    assert_eq!(outcome.first.unwrap().for_level(forebay_wire::level::Level::THREE), displace);
     session_locks.applied(&displace);
     assert_eq!(recorded(&mut session_locks, (by(2, 1), &take(2)), 0, &|of| of == SessionId(1)).reply, LockReply::Held);
     call(&mut session_locks, by(2, 2), unlock(exclusive(2)));
-    let mut next = SessionLocks::new([SessionId(1), SessionId(2)], [(SessionId(1), 1)]);
+    let after =
+        |files| SessionLocks::new([SessionId(1), SessionId(2)], [(SessionId(1), LostLockMark { number: 1, files })]);
     let claims = [(ino(0), exclusive(1)), (ino(1), exclusive(1))];
+    assert_eq!(after([ino(0)].into()).introduce(FS, SessionId(1), &claims).lost, claims[..1]);
+    let mut next = after(BTreeSet::new());
     for _ in 0..2 {
         // The registration may be stale, and its reply may be lost.
         assert_eq!(next.introduce(FS, SessionId(1), &claims).lost, claims, "it is not known which");
