@@ -65,6 +65,8 @@ fn failed_work_and_scarce_resources_of_daemons_raise_alerts() {
         []
     );
     stager("open-files-high", Warning, StagerHealth { open_files: 80, open_files_limit: 100, ..well() });
+    let counts = vec![(forebay_cluster::UNCHECKED_DRIVES.to_owned(), 1)];
+    only("drives-unchecked", Warning, |s| s.hosts[1].counters = Some(HostStats { name: "s2".into(), counts }));
     let counts = vec![(OPEN_FILES.to_owned(), 1000), (OPEN_FILES_LIMIT.to_owned(), 1024)];
     let cause =
         only("open-files-high", Warning, |s| s.hosts[1].counters = Some(HostStats { name: "s2".into(), counts }));

@@ -23,6 +23,8 @@ pub const LOST_STRIPES: &str = "lost_stripes";
 pub const UNCHECKED_DRIVES: &str = "unchecked_drives";
 /// The counter of a host for the other hosts that are up, and that it cannot reach.
 pub const UNREACHED_HOSTS: &str = "unreached_hosts";
+/// The name of a host's count of the uploads whose master key it lacked in its last scrub.
+pub const KEYLESS_UPLOADS: &str = "keyless_uploads";
 /// Window for the reported rebuild rate, in milliseconds.
 const RATE_OVER_MS: u64 = 15_000;
 /// A moving slot is redirected after this many milliseconds without progress, if its target is full or unhealthy.

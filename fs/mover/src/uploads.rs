@@ -82,6 +82,19 @@ impl Repository {
         self.numbers(MARKERS).await
     }
 
+    /// Whether the repository has data and no upload, which only an interrupted deletion or a loss in the store leaves.
+    pub async fn has_lost_its_manifests(&self) -> Result<bool, TierError> {
+        if !self.complete().await?.is_empty() {
+            return Ok(false);
+        }
+        // In this order, an upload or a deletion that is running shows itself.
+        let objects = self.objects().await?;
+        Ok(!objects.is_empty()
+            && self.unfinished().await?.is_empty()
+            && self.complete().await?.is_empty()
+            && self.objects().await? == objects)
+    }
+
     async fn numbers(&self, directory: &str) -> Result<BTreeSet<u32>, TierError> {
         Ok(self.list(directory).await?.keys().filter_map(|name| number_of(name)).collect())
     }

@@ -270,7 +270,9 @@ impl Inner {
             let lost = (forebay_cluster::LOST_STRIPES, member.rebuilds.lost_stripes(&member.metadata.led()));
             let unchecked = (forebay_cluster::UNCHECKED_DRIVES, member.drives.unchecked().len() as u64);
             let unreached = (forebay_cluster::UNREACHED_HOSTS, member.links.unreached(member.map.epoch()));
-            let counts = member.metadata.lease_counts().into_iter().chain([inline_reads, lost, unchecked, unreached]);
+            let keyless = (forebay_cluster::KEYLESS_UPLOADS, member.scrubs.keyless_uploads());
+            let counts =
+                member.metadata.lease_counts().into_iter().chain([inline_reads, lost, unchecked, unreached, keyless]);
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }

@@ -52,6 +52,11 @@ impl Keyring {
         Ok(key)
     }
 
+    /// Whether this host has the master key of `wrapped`.
+    pub async fn opens(&self, wrapped: &WrappedKey) -> bool {
+        self.master.unwrap(wrapped).await.is_ok()
+    }
+
     /// Fails unless this host would have wrapped the key with the same master key.
     pub async fn try_new(&self, wrapped: &WrappedKey) -> Result<(), MasterKeyError> {
         let key = self.master.unwrap_with_first(wrapped).await?;

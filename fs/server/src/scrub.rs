@@ -13,7 +13,7 @@ mod replicas;
 mod uploads;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_mover::Stores;
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
 use forebay_wire::chunk::ChunkError;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
 use forebay_wire::scrub::{Damage, DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
 use tokio::sync::Notify;
@@ -31,6 +32,7 @@ use crate::host::Member;
 
 pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
 const LAST_FINDINGS: Table<ScrubFindings> = Table::new("findings of the last scrub", b"h/findings");
+const KEYLESS_UPLOADS: Table<u64> = Table::new("uploads without a master key", b"h/keyless-uploads");
 /// Delay in milliseconds before the very first scrub, and before repeating a scrub that skipped something.
 const RETRY_DELAY_MS: u64 = 3_600_000;
 /// How long to retry a shard that does not reply. Longer than an election takes.
@@ -45,6 +47,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Scrubs {
     status: Mutex<ScrubStatus>,
     findings: Mutex<ScrubFindings>,
+    keyless_uploads: AtomicU64,
     /// Whether the requested or running scrub is to read all cold data.
     is_full: AtomicBool,
     wanted: Notify,
@@ -55,7 +58,18 @@ impl Scrubs {
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let last = LAST_REPORT.get(kv, b"")?.map(|(report, _)| report);
         let findings = Mutex::new(LAST_FINDINGS.get(kv, b"")?.unwrap_or_default().0);
-        Ok(Self { status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }), findings, ..Self::default() })
+        let keyless_uploads = KEYLESS_UPLOADS.get(kv, b"")?.unwrap_or_default().0.into();
+        Ok(Self {
+            status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }),
+            findings,
+            keyless_uploads,
+            ..Self::default()
+        })
+    }
+
+    /// The uploads that none of this host's master keys opened in the last scrub.
+    pub fn keyless_uploads(&self) -> u64 {
+        self.keyless_uploads.load(Ordering::Relaxed)
     }
 
     /// The findings of the last scrub.
@@ -132,9 +146,18 @@ impl Scrubber {
     /// Looks for every chunk once after a restart, because a drive may have returned as an old copy of itself.
     async fn check_presence(mut self) {
         loop {
-            // A host that has just started may know no leaders, and nothing announces that all shards have one.
-            tokio::time::sleep(LEADERLESS).await;
+            // Nothing announces that a drive has been opened, or that all shards have a leader again.
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            // A drive that has noticed a loss is scrubbed at once, and that scrub's report should count the chunks.
+            if self.since.elapsed() < LEADERLESS && self.member.scrubs.status().current.is_some() {
+                continue;
+            }
             for drive in self.member.drives.unchecked() {
+                // An old map lacks the slots that the drive has got since.
+                let request = ClusterRequest::GetMap { newer_than: self.member.map.epoch() };
+                if !matches!(self.member.call_group(request).await, Ok(ClusterReply::Map(None))) {
+                    break;
+                }
                 self.silent.clear();
                 self.drive(drive).await;
                 if self.silent.is_empty() {
@@ -199,9 +222,7 @@ impl Scrubber {
         }
         let stores = Stores::new(self.member.client.clone(), "scrub".to_owned());
         self.cold_data(&stores, &led).await;
-        if led.contains(&ShardId(0)) {
-            self.uploads(&stores).await;
-        }
+        let keyless = if led.contains(&ShardId(0)) { self.uploads(&stores).await } else { 0 };
         stores.close().await;
         let findings = std::mem::take(&mut self.findings);
         self.show();
@@ -210,6 +231,9 @@ impl Scrubber {
         let mut batch = Batch::default();
         LAST_REPORT.put(&mut batch, b"", &report);
         LAST_FINDINGS.put(&mut batch, b"", &findings);
+        if self.member.scrubs.keyless_uploads.swap(keyless, Ordering::Relaxed) != keyless {
+            KEYLESS_UPLOADS.put(&mut batch, b"", &keyless);
+        }
         if let Err(error) = crate::host::store::write(&*self.member.kv, batch, Durability::Flushed) {
             tracing::warn!(%error, "cannot save the scrub time: the scrub will run again when the host restarts");
         }

@@ -85,8 +85,20 @@ fn after_a_rewrap_the_old_master_key_can_go() {
 cd $T; needs() { test "$(field '*(it["key"] for it in j)' fs keys --master-key both)" = "$*"; }
 needs 2 2 2; fb fs rewrap
 needs 1 2 2; fb fs snapshot upload demo one
-needs 1 1 2; forebay snapshot rewrap $(<two) --master-key both
-needs 1 1 1; forebay snapshot extract $(<two) restored --master-key new; cmp $M/file restored/file
+needs 1 1 2
+"#,
+    );
+    (0..3).for_each(|host| drop(install(host, "new")));
+    at.lab.expect_logged(&["the scrub has found damage"]);
+    run(
+        &at,
+        r#"
+cd $T; has_alert() { { fb alerts || true; } | grep upload-needs-old-key; }
+fb scrub; has_alert; forebay snapshot rewrap $(<two) --master-key both; fb scrub; if has_alert; then false; fi
+test "$(field '*(it["key"] for it in j)' fs keys --master-key both)" = '1 1 1'
+forebay snapshot extract $(<two) restored --master-key new; cmp $M/file restored/file
+rm $(sed s,file://,, one two); refused 'every manifest is gone' fb scrub
+forebay snapshot delete $(<one); fb scrub
 "#,
     );
 }

@@ -57,6 +57,15 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
                 format!("host {host} cannot reach {} that the cluster counts as up", count(others as usize, "host"));
             found.add(Warning, "host-partitioned", host, cause, "check the network between the hosts with this alert");
         }
+        if counters.get(forebay_cluster::UNCHECKED_DRIVES) > 0 {
+            let cause = format!("host {host} is still checking its drives after its start");
+            found.add(Warning, "drives-unchecked", host, cause, "wait for that");
+        }
+        if let uploads @ 1.. = counters.get(forebay_cluster::KEYLESS_UPLOADS) {
+            let cause = format!("host {host} lacks the master key of {}", count(uploads as usize, "upload"));
+            let remedy = "'forebay fs keys' lists them: upload again, rewrap or delete each, and run 'forebay scrub'";
+            found.add(Warning, "upload-needs-old-key", host, cause, remedy);
+        }
         if counters.get(stats::PANICKED) > 0 {
             let cause = format!("forebayd on {host} has panicked, which is a bug");
             let remedy = "report it with the host's log, and then delete the file last-panic in its --dir";

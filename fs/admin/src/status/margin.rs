@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use forebay_cluster::{UNCHECKED_DRIVES, UNREACHED_HOSTS};
+use forebay_cluster::UNREACHED_HOSTS;
 use forebay_types::{HostId, ShardId};
 use forebay_wire::cluster::{ClusterStatus, ReplicaStatus};
 use forebay_wire::map::{ClusterMap, HostState, PlacementGroup};
@@ -70,13 +70,11 @@ pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
     let sum =
         |hosts: &[&Host], name| hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).sum::<u64>();
     let mut reasons = Vec::new();
-    for host in others.iter().filter(|host| sum(&[host], UNCHECKED_DRIVES) > 0) {
-        reasons.push(format!("host {} is still checking its drives after its start: wait for that", host.name));
-    }
+
     let is_locked = |host: &&Host| host.report.as_ref().is_some_and(|report| report.key_problem.is_some());
     for alert in crate::alerts::evaluate(status) {
         let matters = match alert.code {
-            "metadata-disk-full" | "metadata-failed" => true,
+            "drives-unchecked" | "metadata-disk-full" | "metadata-failed" => true,
             // A broken link counts at both its ends, and those of the stopping host do no harm.
             "host-partitioned" => sum(&others, UNREACHED_HOSTS) > sum(&own, UNREACHED_HOSTS),
             "key-unavailable" => others.iter().all(is_locked),

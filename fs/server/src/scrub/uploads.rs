@@ -6,6 +6,7 @@ use forebay_mover::Stores;
 use forebay_mover::uploads::Repository;
 use forebay_tier::upload::{Locator, Object};
 use forebay_types::FsId;
+use forebay_wire::access::WrappedKey;
 use forebay_wire::map::TierEntry;
 use forebay_wire::scrub::DamageKind;
 use forebay_wire::tier::TierError;
@@ -16,23 +17,33 @@ use super::Scrubber;
 type Checked = BTreeMap<Object, Option<String>>;
 
 impl Scrubber {
-    pub(super) async fn uploads(&mut self, stores: &Stores) {
+    /// Returns how many of them need a master key that this host lacks.
+    pub(super) async fn uploads(&mut self, stores: &Stores) -> u64 {
+        let mut keyless = 0;
         for tier in &self.member.map.get().tiers {
             match self.repository(stores, tier).await {
+                Ok(count) => keyless += count,
                 // A tier that this cluster may not list has none of its uploads.
-                Ok(()) | Err(TierError::Forbidden { .. } | TierError::NoTier { .. }) => {}
+                Err(TierError::Forbidden { .. } | TierError::NoTier { .. }) => {}
                 Err(error) => self.note_skipped(format!("the uploads in tier '{}': {error}", tier.name)),
             }
         }
+        keyless
     }
 
-    async fn repository(&mut self, stores: &Stores, tier: &TierEntry) -> Result<(), TierError> {
+    async fn repository(&mut self, stores: &Stores, tier: &TierEntry) -> Result<u64, TierError> {
         let store = stores.tier(tier.id).await?;
         let locator = Locator::new(&store.url(""), self.member.map.get().cluster, tier.fs, FsId(0));
         let (repository, mut checked) = (Repository::new(store, locator), Checked::new());
+        if repository.has_lost_its_manifests().await? {
+            let cause = "their data is there, but every manifest is gone";
+            self.note_damage(DamageKind::UploadedFile, format!("the uploads beside {}: {cause}", repository.locator()));
+        }
+        let mut keyless = 0;
         for number in repository.complete().await? {
             let mut upload = repository.with_number(number);
-            if upload.manifest().await.is_ok_and(|manifest| manifest.key.is_some()) {
+            if let Some(wrapped) = upload.manifest().await.ok().and_then(|manifest| manifest.key) {
+                keyless += u64::from(self.lacks_master_key(tier.fs, &wrapped).await);
                 upload = upload.with_key(stores.keys(tier.fs).await?.first().cloned());
             }
             let damage = match self.damaged_files(&upload, &mut checked).await {
@@ -48,7 +59,14 @@ impl Scrubber {
                 }
             }
         }
-        Ok(())
+        Ok(keyless)
+    }
+
+    /// A key service that is down also refuses the filesystem's own key, and has its own alert.
+    async fn lacks_master_key(&self, fs: FsId, wrapped: &WrappedKey) -> bool {
+        let (policy, keyring) = (self.member.access.policy(), &self.member.keyring);
+        let Some(own) = policy.filesystem(fs).and_then(|fs| fs.keys.first()) else { return false };
+        own != wrapped && !keyring.opens(wrapped).await && keyring.opens(own).await
     }
 
     /// Returns the path of each file that cannot be restored, with the cause.

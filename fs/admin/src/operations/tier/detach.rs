@@ -168,7 +168,7 @@ impl Detach<'_> {
                 }
             }
             if started.elapsed() >= REMOVAL_WAIT {
-                // Nobody can close the files of a node that has crashed, and one that is only paused needs their data.
+                // No program can close the files of a node that has crashed, and one that is only paused needs their data.
                 let due: Vec<InodeId> =
                     usage.examples.iter().map(|it| it.0).filter(|ino| recalled.insert(*ino)).collect();
                 if due.is_empty() {
