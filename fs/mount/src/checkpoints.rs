@@ -1,4 +1,4 @@
-//! Marks a checkpoint's file whose writer has died with it open, so that the stager takes no generation of it.
+//! Marks a checkpoint's file whose writer has died with it open, so that it replaces no whole copy.
 //!
 //! The kernel closes such a file like any other, and the directory then looks as if its save had ended. Only the state of
 //! the closing process tells the two apart.
@@ -61,9 +61,10 @@ impl Checkpoints {
         self.state().files.get(&handle.0)?.writer
     }
 
-    /// Watches directories below a job's view for as long as the result exists.
+    /// Watches directories, absolute or below a job's view, for as long as the result exists.
     pub fn watch(&self, (job, uid): (u32, u32), below: &[String]) -> Arc<Watched> {
-        let paths = below.iter().map(|path| format!("/job/{job}/{}/", path.trim_end_matches('/'))).collect();
+        let view = std::path::PathBuf::from(format!("/job/{job}"));
+        let paths = below.iter().map(|path| format!("{}/", view.join(path.trim_end_matches('/')).display())).collect();
         let (watched, mut state) = (Arc::new(Watched { uid, paths }), self.state());
         state.jobs.retain(|job| job.strong_count() > 0);
         state.jobs.extend((!below.is_empty()).then(|| Arc::downgrade(&watched)));

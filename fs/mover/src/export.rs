@@ -6,6 +6,7 @@
 
 mod commit;
 mod nested;
+mod open_files;
 mod outline;
 mod overwrite;
 pub(crate) mod source;
@@ -82,6 +83,8 @@ struct Export<'a> {
     unchanged: Mutex<HashSet<String>>,
     /// The keys of the objects that an earlier copy of this output wrote, and whose files have changed since.
     outdated: Mutex<HashSet<String>>,
+    /// For [`Manifest::open`].
+    open: Mutex<Vec<String>>,
     /// The permission bits of those who may read every file, and so the manifest with its names and hashes.
     readers: AtomicU16,
 }
@@ -130,8 +133,8 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
-    let (outline, unchanged, outdated) = Default::default();
-    let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, readers: 0o044.into() };
+    let (outline, unchanged, outdated, open) = Default::default();
+    let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, open, readers: 0o044.into() };
     let may_follow = matches!(to.series, Series::Copy) && to.conflict == Conflict::Fail;
     let own = if may_follow { Box::pin(export.own_objects(source, &destination)).await? } else { HashMap::new() };
     // Checked before anything is written, so that an earlier job's results are not mixed with a part of this job's.
@@ -168,7 +171,8 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
         return Ok(());
     }
     let files = std::mem::take(&mut *lock(&files));
-    let mut manifest = Manifest { id: to.id.clone(), files, ..Manifest::new(&to.label) };
+    let open = std::mem::take(&mut *lock(&export.open));
+    let mut manifest = Manifest { id: to.id.clone(), files, open, ..Manifest::new(&to.label) };
     let mut outline = std::mem::take(&mut *lock(&export.outline));
     outline.describe(&mut manifest);
     let has_excluded = outline.has_excluded_results;

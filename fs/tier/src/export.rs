@@ -13,6 +13,15 @@ const SET_ASIDE: &str = ".earlier";
 /// Maximum number of names to try for a manifest, marker or version.
 const NAMES_MAX: u32 = 100;
 
+/// The attribute of a file whose writer has died with it open, and of the clone of a file that was being written.
+pub const ABANDONED: &str = "user.forebay.abandoned";
+
+/// The value with which [`ABANDONED`] is in force: the modification time, so that any later write voids it.
+#[must_use]
+pub fn abandoned_value(file: &Attr) -> String {
+    format!("{}.{:09}", file.mtime.secs, file.mtime.nanos)
+}
+
 /// An incremental hash of a file's contents.
 #[derive(Clone, Debug, Default)]
 pub struct Digest(blake3::Hasher);

@@ -48,6 +48,9 @@ pub struct Manifest {
     /// Set while a delivery writes these paths. The place may then mix two deliveries, and has no marker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<Vec<String>>,
+    /// The files that were copied before their writers had finished, such as logs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub open: Vec<String>,
 }
 
 /// The mode and modification time of a directory or symlink.
@@ -168,6 +171,7 @@ impl Manifest {
         self.directories.sort_by(|a, b| a.path.cmp(&b.path));
         self.symlinks.sort_by(|a, b| a.path.cmp(&b.path));
         self.special_files.sort();
+        self.open.sort();
         self.earlier.sort_by(|a, b| a.path.cmp(&b.path));
         self.attributes.sort_by(|a, b| a.path.cmp(&b.path));
         text(self)

@@ -40,7 +40,7 @@ pub struct AttachDocument {
     /// The names of the inputs that use the read-only dataset mount, where an open needs no request and `chmod` fails.
     #[serde(default)]
     pub read_only: Vec<String>,
-    /// The checkpoint directories that have no marker, as paths below the view.
+    /// Where nodes mark the files of writers that die: paths below the view, or from the root for a workspace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmarked_checkpoints: Vec<String>,
 }
@@ -141,15 +141,22 @@ pub fn document(record: &Record, policy: &Policy) -> String {
         env: environment(record, policy),
         view: record.view_path(&policy.mount),
         marks: record.marks(),
-        unmarked_checkpoints: record
-            .checkpoints()
-            .filter(|(_, it)| it.marker.is_none())
-            .map(|(line, _)| format!("{}/{}", line.scratch, line.path))
-            .collect(),
+        unmarked_checkpoints: record.outputs.iter().filter_map(|line| watched_path(record, line)).collect(),
         directories: record.input_names(|input| input.probed.as_ref().is_some_and(|probed| probed.file.is_none())),
         read_only: record.input_names(|input| record.options.refuses_chmod && !input.cow),
     };
     serde_json::to_string(&document).unwrap_or_default()
+}
+
+/// The directory in which only the node can tell that a save of this line was cut off.
+fn watched_path(record: &Record, line: &OutputRecord) -> Option<String> {
+    let workspace = record.workspace_named(&line.scratch).and_then(|used| used.path.clone());
+    let top = workspace.unwrap_or_else(|| line.scratch.clone());
+    match &line.checkpoint {
+        Some(it) => (line.copy.is_none() && it.marker.is_none()).then(|| format!("{top}/{}", line.path)),
+        // An output may be one file, or link to others.
+        None => line.every_ms.map(|_| top),
+    }
 }
 
 impl Reconciler<'_> {

@@ -17,11 +17,13 @@ pub struct OutputFiles {
     pub exclude: Vec<String>,
 }
 
-/// What a checkpoint's directory must satisfy, besides not changing while it is cloned.
+/// What the files of a checkpoint or of a periodic copy must satisfy.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Rest {
     /// Whether the program may be in the middle of a save, so that no file may be open for writing.
     pub is_unannounced: bool,
+    /// Whether files may be open and change all the same, as an output's logs do. The export then judges each of them.
+    pub allows_open_files: bool,
     /// The file that must have been written last.
     pub marker: Option<String>,
     /// The directory of the marks that the attempt's nodes have left.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use forebay_client::ClientError;
 use forebay_tier::import::Selection;
 use forebay_types::{Cred, Errno, FileKind, InodeId};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{RenameHow, XattrWhen};
 use forebay_wire::tier::{TierError, TierUser};
 use forebay_wire::view_path::{Resolver, Target, Trail};
@@ -108,7 +109,9 @@ async fn attempt(
             let top = if let Some(path) = &files.workspaces { fs.resolve(&ROOT, path).await?.ino } else { top };
             let dir = fs.mkdir(&ROOT, clones, at.1, 0o700).await?.ino;
             let roots = (top, fs.mkdir(&ROOT, dir, CLONED_VIEW.as_bytes(), 0o755).await?.ino);
-            let cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
+            let mut cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
+            cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files)
+                && fs.cluster().current_level().await? >= Level::FOUR;
             match output(&cloner, top, files, rest.as_ref()).await {
                 Ok(Ok(())) => fs.rename(&ROOT, at, (clones, name.as_bytes()), RenameHow::NoReplace).await.map(Ok),
                 failed => calls.remove_tree(clones, &unfinished).await.and(failed),
@@ -134,7 +137,7 @@ async fn output(
     };
     let root = trail[trail.len() - 1].1;
     let mut before = None;
-    if let Some(rest) = rest {
+    if let Some(rest) = rest.filter(|rest| !rest.allows_open_files) {
         if cloner.fs.getattr(root).await?.kind != FileKind::Directory {
             return Err(not_copyable(named, "is no directory"));
         }
@@ -148,11 +151,13 @@ async fn output(
         before = Some((found, tokio::time::Instant::now()));
     }
     let cloned = cloner.linked_trees((view, &files.view_path), Place { trail, path: String::new() }).await;
+    if let Some(rest) = rest.filter(|rest| rest.is_unannounced && rest.marker.is_none())
+        && let Some(node) = super::rest::silent_node(cloner.fs, view, &rest.marks).await?
+    {
+        return Ok(Err(format!("node {node} is silent, and may be in a save")));
+    }
     if let (Some(rest), Some((before, since))) = (rest, before) {
         if rest.is_unannounced && rest.marker.is_none() {
-            if let Some(node) = super::rest::silent_node(cloner.fs, view, &rest.marks).await? {
-                return Ok(Err(format!("node {node} is silent, and may be in a save")));
-            }
             // The absence of a change has no event.
             tokio::time::sleep_until(since + QUIET).await;
         }

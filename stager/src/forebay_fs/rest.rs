@@ -5,8 +5,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_tier::export::{ABANDONED, abandoned_value};
 use forebay_tier::{link, name};
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, ShardId};
 use forebay_wire::meta::{FsckRead, FsckReply};
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -16,8 +17,6 @@ use crate::core::Rest;
 /// Directory entries per request, and lookups at a time.
 const PAGE: u32 = 1024;
 const CONCURRENCY: usize = 32;
-/// A node sets it to a file's modification time if the file's writer has died with it open.
-const ABANDONED: &str = "user.forebay.abandoned";
 /// A mount renews its session every 10 s. After this long it has missed a renewal.
 const SILENT_MS: u64 = 15_000;
 
@@ -89,11 +88,7 @@ impl Survey {
                     }
                 }
                 for (shard, files) in files {
-                    let FsckReply::Writers(open) =
-                        fs.checker().ask(shard, FsckRead::Writers { inodes: files.keys().copied().collect() }).await?
-                    else {
-                        return Err(ClientError::UnexpectedReply { what: "Writers" });
-                    };
+                    let open = being_written(fs, shard, files.keys().copied().collect()).await?;
                     if let Some(path) = open.first().and_then(|ino| files.get(ino)) {
                         survey.unrest = Some(format!("{path} is open for writing"));
                     }
@@ -120,13 +115,25 @@ impl Survey {
     }
 }
 
-async fn is_abandoned(fs: &Filesystem, attr: &Attr) -> Result<bool, ClientError> {
+/// Those of a shard's files that any node has open for writing.
+pub(super) async fn being_written(
+    fs: &Filesystem,
+    shard: ShardId,
+    inodes: Vec<InodeId>,
+) -> Result<Vec<InodeId>, ClientError> {
+    match fs.checker().ask(shard, FsckRead::Writers { inodes }).await? {
+        FsckReply::Writers(open) => Ok(open),
+        _ => Err(ClientError::UnexpectedReply { what: "Writers" }),
+    }
+}
+
+pub(super) async fn is_abandoned(fs: &Filesystem, attr: &Attr) -> Result<bool, ClientError> {
     if !attr.xattrs || attr.kind != FileKind::Regular {
         return Ok(false);
     }
     match unless_gone(fs.getxattr(&ROOT, attr.ino, ABANDONED.as_bytes()).await) {
         Err(ClientError::Posix(Errno::NoData)) => Ok(false),
-        value => Ok(value?.is_some_and(|at| at == format!("{}.{:09}", attr.mtime.secs, attr.mtime.nanos))),
+        value => Ok(value?.is_some_and(|at| at == abandoned_value(attr))),
     }
 }
 

@@ -57,7 +57,7 @@ impl Performer {
         let ended = match self.follow_task(task, spec, Out, stop, report).await? {
             Err(FsError::Tier(TierError::NotCopyable { path, reason })) if path == export.marker => {
                 let text = format!("the last save is no generation, because its marker {path} {reason}");
-                Err(user_problem(OLD_MARKER, text, "write the marker anew at the end of each save"))
+                Err(user_problem(OLD_MARKER, text, "write the marker again at the end of each save"))
             }
             ended => ended.map_err(writing),
         };

@@ -82,6 +82,9 @@ impl Export<'_> {
             {
                 lock(paths).insert(shown.to_owned());
             }
+            if self.is_open(shown, &attr).await? {
+                Box::pin(self.check_open(&key, shown, &attr, own)).await?;
+            }
             Ok(())
         };
         source.each(&|path, item| Box::pin(visit(path, item))).await?;
@@ -108,11 +111,13 @@ pub(super) fn carry_over(new: &mut Manifest, mut before: Manifest, kind: FileKin
     before.files.retain(|file| !written.contains(file.path.as_str()));
     before.earlier.retain(|file| !written.contains(file.path.as_str()));
     before.unfinished.iter_mut().for_each(|paths| paths.retain(|path| !written.contains(path.as_str())));
+    before.open.retain(|path| !written.contains(path.as_str()));
     new.earlier = before.earlier;
     if kind == FileKind::Directory {
         return new.earlier.append(&mut before.files);
     }
     new.files.append(&mut before.files);
+    new.open.append(&mut before.open);
     (new.symlinks, new.directories, new.attributes) = (before.symlinks, before.directories, before.attributes);
     new.unfinished = before.unfinished.filter(|paths| !paths.is_empty());
 }

@@ -241,6 +241,15 @@ pub(crate) async fn digest_of_file(subject: Subject<'_>, attr: Attr) -> Result<S
 
 /// [`digest_of_file`] of the current version, with retries.
 pub(crate) async fn current_digest(work: &Work, path: &str, ino: InodeId) -> Result<String, TierError> {
+    digest_of_start(work, path, ino, u64::MAX).await
+}
+
+/// The same for at most the first `bytes`.
+pub(super) async fn digest_of_start(work: &Work, path: &str, ino: InodeId, bytes: u64) -> Result<String, TierError> {
     let subject = Subject { work, path, ino };
-    work.retry(|| async move { digest_of_file(subject, subject.look(ByteRange::new(0, 1)).await?.0).await }).await
+    work.retry(|| async move {
+        let attr = subject.look(ByteRange::new(0, 1)).await?.0;
+        digest_of_file(subject, Attr { size: attr.size.min(bytes), ..attr }).await
+    })
+    .await
 }

@@ -21,7 +21,7 @@ pub const NOT_AT_REST: &str = "E-CKPT-BUSY";
 pub const OLD_MARKER: &str = "W-CKPT-MARKER";
 /// How soon a periodic generation is tried again after that, and how long at least that is no failure.
 pub(super) const BUSY_RETRY_MS: Millis = 5_000;
-const BUSY_FOR_MS: Millis = 60_000;
+pub(super) const BUSY_FOR_MS: Millis = 60_000;
 /// The newest generations that may wait behind the one being delivered. Each keeps its data in the hot tier.
 const QUEUED_MAX: usize = 2;
 
@@ -67,7 +67,14 @@ impl CheckpointRecord {
 
 impl OutputRecord {
     pub(in crate::core) fn rest(&self, marks: String) -> Option<Rest> {
-        Some(Rest { is_unannounced: self.is_periodic_copy(), marker: self.checkpoint.as_ref()?.marker.clone(), marks })
+        let (is_unannounced, checkpoint) = (self.is_periodic_copy(), self.checkpoint.as_ref());
+        let rest = Rest {
+            is_unannounced,
+            allows_open_files: checkpoint.is_none(),
+            marker: checkpoint.and_then(|it| it.marker.clone()),
+            marks,
+        };
+        (is_unannounced || checkpoint.is_some()).then_some(rest)
     }
 
     pub(in crate::core) fn restore(&self) -> Option<Restore> {

@@ -108,7 +108,7 @@ fn only_a_job_that_slurm_may_preempt_gives_its_reservation_to_an_urgent_one() {
         assert_eq!(world.phase(8), phase, "{kind}");
         assert_eq!(world.phase(7), JobPhase::Running);
         if phase == JobPhase::Ready {
-            // Slurm has found an idle node, and preempts nobody.
+            // Slurm has found an idle node, and preempts no job.
             world.start(8);
             pass(&mut world, 30);
             assert_eq!((world.phase(7), world.jobs[&7].restart, world.jobs[&7].held), (JobPhase::Staging, 1, true));

@@ -8,6 +8,7 @@ use forebay_directive::{Conflict, Output, Scratch, ScratchPath, Uri, ValueError,
 use forebay_wire::stager::{OutRequest, OutputStatus, Problem, Refusal};
 use serde::{Deserialize, Serialize};
 
+use super::checkpoints::BUSY_FOR_MS;
 use crate::core::datasets::overlap;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
@@ -420,6 +421,9 @@ impl Reconciler<'_> {
         let checkpoint = record.outputs[line].checkpoint.as_ref();
         let pause_ms = if checkpoint.is_some_and(|it| it.busy_since_ms.is_some()) {
             every_ms.min(BUSY_RETRY_MS)
+        } else if last.and_then(|last| last.problem.as_ref()).is_some_and(|problem| problem.code == "E-OUT-COPY") {
+            // The job may save at the same interval, so that each copy would meet a save.
+            every_ms.min(BUSY_FOR_MS)
         } else {
             every_ms
         };

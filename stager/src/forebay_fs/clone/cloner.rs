@@ -6,17 +6,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_tier::export::{ABANDONED, abandoned_value};
 use forebay_tier::import::Selection;
 use forebay_tier::name;
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId};
-use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime};
+use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime, XattrWhen};
 use forebay_wire::tier::TierError;
 use forebay_wire::view_path::{Entry, Resolver, Step, Target, Trail};
 use forebay_wire::xattr;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::forebay_fs::ROOT;
-use crate::forebay_fs::rest::Names;
+use crate::forebay_fs::rest::{Names, being_written, is_abandoned};
 
 /// Entries that are cloned concurrently.
 const CONCURRENCY: usize = 32;
@@ -32,6 +33,8 @@ pub(in crate::forebay_fs) struct Cloner<'a> {
     pub(super) user: Cred,
     /// Whether the source is a job's, which may change it meanwhile.
     is_output: bool,
+    /// Whether the clone of a file that is open for writing is marked as unfinished.
+    pub(super) marks_open_files: bool,
     /// The bits that clones get in a directory which a group or a share may write.
     shared_mode: u16,
     selection: Selection,
@@ -67,6 +70,7 @@ impl<'a> Cloner<'a> {
             fs,
             user,
             is_output: true,
+            marks_open_files: false,
             shared_mode: 0,
             selection,
             directories: Mutex::new(HashMap::from([(view, (clone, None))])),
@@ -85,6 +89,7 @@ impl<'a> Cloner<'a> {
             fs,
             user,
             is_output: false,
+            marks_open_files: false,
             shared_mode,
             selection: Selection::default(),
             directories: Mutex::default(),
@@ -288,6 +293,8 @@ impl<'a> Cloner<'a> {
             }
             let to = made.attr.ino;
             self.data(&from, to).await?;
+            let is_open =
+                self.marks_open_files && !being_written(self.fs, from.ino.shard(), vec![from.ino]).await?.is_empty();
             let now = self.fs.getattr(from.ino).await?;
             if self.fs.is_incomplete(&now).await? {
                 return Err(not_copyable(shown.into(), xattr::INCOMPLETE_REASON));
@@ -298,6 +305,10 @@ impl<'a> Cloner<'a> {
             // A log that keeps growing is taken as far as it had come.
             let has_grown = tries == TRIES && now.size > from.size && now.truncations == from.truncations;
             if has_grown || (now.size, now.mtime) == (from.size, from.mtime) {
+                if self.is_output && (is_open || has_grown || is_abandoned(self.fs, &now).await?) {
+                    let value = abandoned_value(&from);
+                    self.fs.setxattr(&ROOT, to, ABANDONED.as_bytes(), value.as_bytes(), XattrWhen::Always).await?;
+                }
                 return self.describe(to, &from).await;
             }
             self.fs.unlink(&ROOT, dir, name).await?;

@@ -22,6 +22,22 @@ appears ckpt/model; if says E-OUT forebay job status $j; then false; fi
 touch go; delivers $j; test ! -e ckpt/next.tmp
 "#;
 
+const A_HALF_WRITTEN_FILE_REPLACES_NO_WHOLE_ONE: &str = r#"
+j=$(submit alice <<END
+#FOREBAY scratch
+#FOREBAY out work: $U/ckpt/ every=2s when=always
+cd \$FOREBAY_WORK; arrives() { until grep -qs \$1 $D/ckpt/\$2 && [ -e $D/ckpt/_FOREBAY_SUCCESS ]; do sleep 0.2; done; }
+echo whole >model; echo one >history; exec 3>progress; echo one >&3; arrives one progress
+exec 4>>history; echo two >&3; echo two >&4; arrives two progress; arrives two history
+rm model; sh -c 'exec >model; echo half; until [ -e $D/go ]; do sleep 0.2; done; kill -9 \$\$'
+END
+)
+is_whole() { same "$(<ckpt/model)" whole; test -e ckpt/_FOREBAY_SUCCESS; }
+shows $j E-OUT-COPY; is_whole; touch go
+if forebay job wait $j --for out; then false; fi; is_whole
+touch /mnt/forebay/job/$j/work/model; forebay job retry $j; within 60 grep half ckpt/model
+"#;
+
 const NO_MARKER_STANDS_BESIDE_A_MIXTURE: &str = r#"
 j=$(submit alice <<END
 #FOREBAY scratch
@@ -151,6 +167,7 @@ fn every_kind_of_delivery_follows_the_same_rules() {
     at.run_all(&[
         ("failed", A_FAILED_PERIODIC_COPY_SHOWS),
         ("excluded", AN_EXCLUDED_FILE_MAY_CHANGE),
+        ("half", A_HALF_WRITTEN_FILE_REPLACES_NO_WHOLE_ONE),
         ("mixture", NO_MARKER_STANDS_BESIDE_A_MIXTURE),
         ("cut", A_CUT_FILE_IS_NOT_DELIVERED),
         ("parked", A_PARKED_COPY_IS_NEITHER_LOST_NOR_PUT_OVER_A_NEWER_ONE),
