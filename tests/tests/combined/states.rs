@@ -271,6 +271,18 @@ fn long_each_part_hung_or_full() {
 }
 
 #[test]
+fn long_tasks_avoid_the_hosts_of_a_broken_link() {
+    let mut at = start();
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
+    run(
+        &at,
+        "attach; noise $T/want 1M; for n in {1..12}; do mkdir $M/$n; cat $T/want >$M/$n/f; done; fb fs evict demo /; remount",
+    );
+    on_host(&mut at, "cut_off $(cut -d, -f2 <<<$HOSTS)", false, false);
+    run(&at, "within 90 says 'host-partitioned|host-down' fb alerts; for file in $M/*/f; do cmp $T/want $file; done");
+}
+
+#[test]
 fn long_full_drives() {
     let fill = "mount_fs demo $M; fill $M/filler; umount $M";
     go_through(&mut start(), &[("full", Elsewhere, fill, "alert capacity-full", "rm -r $M/filler")], &[]);

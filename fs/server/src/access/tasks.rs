@@ -45,6 +45,26 @@ impl From<Refusal> for TierError {
 impl Member {
     /// Authorizes and serves a request to the movers.
     pub(crate) async fn answer_tier(&self, peer: &PeerInfo, request: TierRequest) -> Result<TierReply, TierError> {
+        if !self.links.has_suspect(self.map.epoch()) || matches!(request, TierRequest::Share { .. }) {
+            return Box::pin(self.serve_tier(peer, request)).await;
+        }
+        // A new task would stall here at the first shard that the other host leads. This refusal makes clients of every
+        // release go on to the next host, also when they look for the task.
+        let serve_known = |request| async move {
+            match Box::pin(self.serve_tier(peer, request)).await {
+                Ok(TierReply::Error(TierError::NoTask)) | Err(TierError::NoTask) => {
+                    Err(TierError::TooManyTasks { limit: 0 })
+                }
+                reply => reply,
+            }
+        };
+        if let TierRequest::Start { task, .. } = request {
+            serve_known(TierRequest::Poll { task, wait_ms: 0, version: 0 }).await?;
+        }
+        serve_known(request).await
+    }
+
+    async fn serve_tier(&self, peer: &PeerInfo, request: TierRequest) -> Result<TierReply, TierError> {
         let Some(credential) = peer.credential else { return Ok(self.mover.handle(request).await) };
         self.authorize(peer, Request::Tier(&request)).await?;
         let policy = self.access.policy();

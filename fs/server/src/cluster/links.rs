@@ -21,13 +21,23 @@ const PER_ROUND: usize = 8;
 /// Failures in a row after which a link counts as broken. By then the map shows a host that has stopped as down.
 const FAILURES: u32 = 4;
 
-/// The number of broken links, and the epoch of the map under which they failed.
+/// How often each link has failed in a row, and the epoch of the map under which it did.
 #[derive(Default)]
-pub(crate) struct Links(Mutex<Option<(Epoch, u64)>>);
+pub(crate) struct Links(Mutex<Option<(Epoch, Vec<u32>)>>);
 
 impl Links {
+    fn failed(&self, epoch: Epoch, times: u32) -> u64 {
+        let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        found.iter().filter(|(at, _)| *at == epoch).flat_map(|it| &it.1).filter(|count| **count >= times).count() as u64
+    }
+
     pub fn unreached(&self, epoch: Epoch) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).filter(|(at, _)| *at == epoch).map_or(0, |found| found.1)
+        self.failed(epoch, FAILURES)
+    }
+
+    /// Whether a link may be broken. It needs less evidence than an alert.
+    pub fn has_suspect(&self, epoch: Epoch) -> bool {
+        self.failed(epoch, FAILURES / 2) > 0
     }
 }
 
@@ -68,8 +78,8 @@ impl Member {
                     self.scrubs.adopt(damage);
                 }
             }
-            let broken = failures.values().filter(|count| **count >= FAILURES).count() as u64;
-            *self.links.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((map.epoch, broken));
+            *self.links.0.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((map.epoch, failures.values().copied().collect()));
         }
     }
 }
