@@ -63,7 +63,16 @@ impl Run {
     /// A reservation takes the drives' space, because writing it would take minutes. About 100 MiB cannot be reserved.
     pub(super) fn fill_drives(&mut self) {
         let dir = self.directory();
-        self.shell(0, "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130))M $M/ballast; }; within 60 reserve");
+        // A killed client looks like a paused one, so it keeps its grant until its session ends.
+        self.shell(0, "if [ -e $T/killed ]; then forebay-expire $HOSTS $KEY $(<$T/killed); fi");
+        let reserve =
+            "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - $(uneven)))M $M/ballast; }";
+        // A stripe needs room on each drive of its group, so what the others have beyond the fullest one is not certain.
+        let uneven = r#"uneven() { field '(lambda free: sum(free) - len(free) * min(free) >> 20)([it["free_bytes"] for it in j["drives"]])' status; }"#;
+        println!(
+            "{}",
+            self.shell(0, &format!("{uneven}; {reserve}; within 60 reserve; echo drives differ by $(uneven) MiB"))
+        );
         self.shell(0, "mkdir $M/rest; setfattr -n trusted.forebay.hold.fill -v 1 $M/rest; fill $M/rest; rm $M/rest/[12]; sync $M/rest");
         self.write_until(&dir, ErrorKind::StorageFull);
         self.shell(0, "truncate -s 0 $M/ballast; rm -r $M/ballast $M/rest; sync $M; has_room() { noise $M/room 1M; }; within 60 has_room; rm $M/room; sync $M");
