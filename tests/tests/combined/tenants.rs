@@ -86,6 +86,8 @@ cd $T; needs() { test "$(field '*(it["key"] for it in j)' fs keys --master-key b
 needs 2 2 2; fb fs rewrap
 needs 1 2 2; fb fs snapshot upload demo one
 needs 1 1 2
+# Hosts learn of the new wrapping with a heartbeat, which no command shows. One that sends none for this long is down.
+sleep 3
 "#,
     );
     (0..3).for_each(|host| drop(install(host, "new")));
