@@ -5,7 +5,7 @@ mod block;
 
 use std::collections::HashSet;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,12 +30,15 @@ const UNIT_INODES: i32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval between searches for volumes whose client has been restarted.
 const HEAL_EVERY: Duration = Duration::from_secs(2);
+/// How long a call waits for a path on which another call or the healer is working.
+const CLAIM_WAIT: Duration = Duration::from_secs(20);
 
 pub struct Node {
     mount: PathBuf,
     id: String,
     /// The targets and the images on which a thread is working.
     busy: Mutex<HashSet<PathBuf>>,
+    released: Condvar,
 }
 
 /// Keeps a path in [`Node::busy`].
@@ -44,6 +47,7 @@ struct Claim<'a>(&'a Node, PathBuf);
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         self.0.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        self.0.released.notify_all();
     }
 }
 
@@ -73,7 +77,7 @@ fn failed(what: impl std::fmt::Display) -> impl FnOnce(std::io::Error) -> Status
 
 impl Node {
     pub fn start(mount: PathBuf, id: String) -> Arc<Self> {
-        let node = Arc::new(Self { mount, id, busy: Mutex::default() });
+        let node = Arc::new(Self { mount, id, busy: Mutex::default(), released: Condvar::new() });
         let healer = node.clone();
         std::thread::spawn(move || {
             loop {
@@ -86,7 +90,14 @@ impl Node {
     }
 
     fn claim(&self, path: &Path) -> Result<Claim<'_>> {
-        match self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(path.into()) {
+        self.claim_within(path, CLAIM_WAIT)
+    }
+
+    fn claim_within(&self, path: &Path, wait: Duration) -> Result<Claim<'_>> {
+        let busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.released.wait_timeout_while(busy, wait, |busy| busy.contains(path));
+        let (mut busy, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        match busy.insert(path.into()) {
             true => Ok(Claim(self, path.into())),
             false => Err(status!(Aborted, "another call is working on {}; this one can be repeated", path.display())),
         }
@@ -180,3 +191,7 @@ impl Plugin for Node {
         Ok(())
     }
 }
+
+#[cfg(test)]
+#[path = "node_tests.rs"]
+mod tests;

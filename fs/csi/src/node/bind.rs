@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use forebay_mount::mounts::{self, MountEntry};
 use nix::errno::Errno;
@@ -111,7 +112,7 @@ impl Node {
             let target = &old.mountpoint;
             let is_volume = target.iter().any(|name| name == KUBELET_DIRECTORY);
             let (Ok(path), true) = (old.root.strip_prefix(&live.root), is_volume) else { continue };
-            let Ok(_claim) = self.claim(target) else { continue };
+            let Ok(_claim) = self.claim_within(target, Duration::ZERO) else { continue };
             if !mounted_at(target).is_ok_and(|top| top.as_ref() == Some(old)) || !is_dead(target) {
                 continue;
             }
