@@ -1,6 +1,7 @@
 //! One replica of a Raft group. [`Group`] wraps the `raft` crate's node; the crate documentation shows how to drive it.
 
 mod forgotten;
+mod restart;
 
 use bytes::Bytes;
 use forebay_env::{Batch, Kv};
@@ -9,6 +10,7 @@ use forebay_wire::raft::{Members, MembersChange, RaftBody, RaftMessage};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
 
+use self::restart::Restart;
 use crate::FIRST;
 use crate::codec;
 use crate::log::{ConsensusError, Log};
@@ -110,6 +112,8 @@ pub struct Group<K: Kv> {
     last_leader: u64,
     /// Ticks left until this replica may vote.
     quiet: u32,
+    /// Present until this replica knows of a leader.
+    restart: Option<Restart>,
     ticks: u32,
     /// The term in which this replica began a leadership transfer. Its leader lease is void in that term.
     handed_over: Option<u64>,
@@ -198,6 +202,7 @@ impl<K: Kv> Group<K> {
             timeout: ELECTION_TICKS,
             last_leader: 0,
             quiet: if fresh { 0 } else { ELECTION_TICKS },
+            restart: (!fresh).then(Restart::default),
             ticks: 0,
             handed_over: None,
             transfer_ticks_left: 0,
@@ -230,7 +235,7 @@ impl<K: Kv> Group<K> {
     /// Processes an incoming message, dropping it if it is stale. Returns `true` if the caller must fetch a snapshot
     /// from the sender and pass it to [`Self::install`].
     pub fn step(&mut self, message: RaftMessage) -> bool {
-        if message.to != self.me {
+        if message.to != self.me || self.withholds_vote(&message) {
             return false;
         }
         match &message.body {

@@ -133,7 +133,7 @@ fn log_without_a_delegation_is_detected() {
     let rules = [Rule::LogAgrees, Rule::Linearizable, Rule::Namespace, Rule::SyncedStays];
     // This is rare: a listing makes the holder send its log first, so few logs arrive after their delegation is lost.
     // The search starts at the seed that is known to find it.
-    let run = |seed, bug| run((seed + 210) % (4 * SEEDS), bug);
+    let run = |seed, bug| run(seed + 313, bug);
     noticed_by(run, 4 * SEEDS, InjectedBug::LogsFromAnybody, &rules, true);
 }
 

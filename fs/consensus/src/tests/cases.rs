@@ -42,9 +42,7 @@ fn a_replica_from_an_old_copy_catches_up_by_log_or_snapshot() {
         let (mut world, host) = (World::new(3, 0, 4), HostId(3));
         world.log_kept = log_kept;
         world.ticks(6);
-        let kv = world.replicas[&host].kv.clone();
-        let rows = || kv.scan(b"", &[0xff], usize::MAX).unwrap();
-        let copy = rows();
+        let put_back = copy_store(&world, host);
         if changes_leader {
             world.hand_over(HostId(1), HostId(2));
             world.ticks(6);
@@ -53,13 +51,47 @@ fn a_replica_from_an_old_copy_catches_up_by_log_or_snapshot() {
             world.propose(world.leader().unwrap()).unwrap();
             world.ticks(4);
         }
-        let mut batch = Batch::default();
-        rows().into_iter().for_each(|(key, _)| batch.delete(key));
-        copy.into_iter().for_each(|(key, value)| batch.put(key, value));
-        kv.write(batch, Durability::Flushed).unwrap();
+        put_back();
         world.restart(host);
         assert!(world.replicas[&host].applied.len() < 10);
         world.until("it has everything", |world| world.replicas[&host].applied == world.replicas[&HostId(1)].applied);
+        world.settle();
+    }
+}
+
+/// Copies a replica's store, and returns the function that puts the copy in its place.
+fn copy_store(world: &World, host: HostId) -> impl FnOnce() + use<> {
+    let kv = world.replicas[&host].kv.clone();
+    let copy = kv.scan(b"", &[0xff], usize::MAX).unwrap();
+    move || {
+        let mut batch = Batch::default();
+        kv.scan(b"", &[0xff], usize::MAX).unwrap().into_iter().for_each(|(key, _)| batch.delete(key));
+        copy.into_iter().for_each(|(key, value)| batch.put(key, value));
+        kv.write(batch, Durability::Flushed).unwrap();
+    }
+}
+
+/// The two form a majority, and campaign before the only replica that has the entries.
+#[test]
+fn an_old_copy_and_a_lagging_replica_do_not_elect_each_other() {
+    for (old, lagging, restarts) in [(1, 2, true), (2, 1, true), (1, 2, false), (2, 1, false)] {
+        let (mut world, old, lagging, whole) = (World::new(3, 0, 4), HostId(old), HostId(lagging), HostId(3));
+        world.ticks(6);
+        world.hand_over(HostId(1), whole);
+        world.ticks(6);
+        let put_back = copy_store(&world, old);
+        world.cut_off = BTreeSet::from([lagging]);
+        for _ in 0..10 {
+            world.propose(whole).unwrap();
+            world.ticks(4);
+        }
+        assert_eq!(world.replicas[&whole].applied.len(), 10);
+        put_back();
+        [old, whole].into_iter().chain(restarts.then_some(lagging)).for_each(|host| world.restart(host));
+        world.cut_off.clear();
+        world.until("a leader", |world| world.leader().is_some());
+        assert_eq!(world.leader(), Some(whole));
+        world.until("all have everything", |world| world.replicas.values().all(|it| it.applied.len() == 10));
         world.settle();
     }
 }
