@@ -10,7 +10,8 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::key;
-use forebay_types::{Cred, Errno, InodeId, TierId};
+use forebay_tier::upload::Locator;
+use forebay_types::{Cred, Errno, FsId, InodeId, TierId};
 use forebay_wire::map::TierEntry;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{IdentityStep, TierError};
@@ -20,6 +21,7 @@ use futures::stream;
 use super::evict::OwnSession;
 use super::stores::Stores;
 use super::task::{Task, Work};
+use super::uploads::Repository;
 use super::{download, error};
 
 /// On a root directory, followed by the id of a tier: `1` if the hosts could list it with its present settings.
@@ -187,7 +189,7 @@ pub(crate) async fn write(stores: &Arc<Stores>, id: TierId, step: IdentityStep) 
     work.on_fs("", record).await
 }
 
-/// Removes the filesystem's identity, claim and empty directories from a tier that is about to be detached.
+/// Removes the filesystem's identity, receipts, claim and empty directories from a tier that is about to be detached.
 pub(crate) async fn release(work: &Work, id: TierId) -> Result<(), TierError> {
     let ((tier, directory), store) = (work.stores.place_of(id).await?, work.tier(id).await?);
     if tier.fs != work.fs {
@@ -207,6 +209,8 @@ pub(crate) async fn release(work: &Work, id: TierId) -> Result<(), TierError> {
         repository.remove_claim(work.stores.map().await?.cluster, work.fs).await?;
     }
     if is_there {
+        let locator = Locator::new(&store.url(""), work.stores.map().await?.cluster, work.fs, FsId(0));
+        Repository::new(store.clone(), locator).remove_receipts().await?;
         store.delete(vec![key]).await?;
     }
     if let Some(files) = store.directory() {

@@ -1,7 +1,8 @@
 //! Upload: writes a snapshot to a tier, as its differences from the newest upload there.
 //!
-//! The order is marker, objects, manifest, and removal of the marker. While the marker exists, no deletion frees the
-//! objects that this upload writes or builds on. A restarted upload forms the same objects, and skips those that exist.
+//! The order is marker, objects, manifest, receipt, and removal of the marker. While the marker exists, no deletion
+//! frees the objects that this upload writes or builds on. A restarted upload forms the same objects, and skips those
+//! that exist.
 
 mod repair;
 mod source;
@@ -78,6 +79,7 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
                 repository.rewrap(&manifest, new_manifest(work, snapshot, true).await?.key).await?;
             }
             work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
+            repository.put_receipt().await?;
             return repository.remove(&locator.marker_key()).await;
         }
         Stored::Nothing => (None, repair::known_damage(work, &repository).boxed().await?),
@@ -96,6 +98,7 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
         _ if repository.complete().await?.contains(&locator.number) => {}
         _ => return Err(repository.deleted()),
     }
+    repository.put_receipt().await?;
     repository.remove(&locator.marker_key()).await
 }
 

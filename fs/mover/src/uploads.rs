@@ -5,6 +5,7 @@ mod claims;
 mod commit;
 mod delete;
 mod reader;
+mod receipts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,14 +108,17 @@ impl Repository {
 
     /// Returns the sizes of the objects in a directory of the repository, by their keys below that directory.
     async fn list(&self, directory: &str) -> Result<BTreeMap<String, u64>, TierError> {
-        let prefix = self.locator.key(directory);
-        let (mut listing, mut found) = (self.tier.list(&prefix, None), BTreeMap::new());
+        self.list_below(&self.locator.key(directory)).await
+    }
+
+    async fn list_below(&self, prefix: &str) -> Result<BTreeMap<String, u64>, TierError> {
+        let (mut listing, mut found) = (self.tier.list(prefix, None), BTreeMap::new());
         while let Some(listed) = listing.next().await {
             let object = match listed {
                 Err(TierError::Missing { .. }) => continue,
                 listed => listed?,
             };
-            if let Some(name) = object.key.strip_prefix(prefix.as_str()).and_then(|rest| rest.strip_prefix('/')) {
+            if let Some(name) = object.key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/')) {
                 found.insert(name.to_owned(), object.size_bytes);
             }
         }

@@ -99,7 +99,13 @@ cd $T; has_alert() { { fb alerts || true; } | grep upload-needs-old-key; }
 fb scrub; has_alert; forebay snapshot rewrap $(<two) --master-key both; fb scrub; if has_alert; then false; fi
 test "$(field '*(it["key"] for it in j)' fs keys --master-key both)" = '1 1 1'
 forebay snapshot extract $(<two) restored --master-key new; cmp $M/file restored/file
-rm $(sed s,file://,, one two); refused 'every manifest is gone' fb scrub
+first=$(sed s,file://,, one); second=$(sed s,file://,, two); repository=${first%/uploads/*}
+mv $repository $repository.away; refused "$first: all files: its manifest is gone" fb scrub; mv $repository.away $repository
+# Without receipts, the uploads are as an earlier release has left them.
+rm ${repository/\/snapshots/}/receipts/*; fb scrub
+rm $second; refused "$second: all files: its manifest is gone" fb scrub; { fb alerts || true; } | grep upload-damaged
+forebay snapshot delete $(<two) --master-key both; fb scrub
+rm $first; refused 'every manifest is gone' fb scrub
 forebay snapshot delete $(<one); fb scrub
 "#,
     );

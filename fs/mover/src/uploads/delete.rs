@@ -17,7 +17,7 @@ const DELETES: usize = 1000;
 /// The result of deleting an upload.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Deletion {
-    /// Whether the upload had a manifest or a marker.
+    /// Whether the upload had a manifest, a marker or a receipt.
     pub existed: bool,
     /// Packs and segments deleted.
     pub objects: u64,
@@ -44,9 +44,11 @@ impl Repository {
     /// records of another upload cannot be read.
     pub async fn delete(&self) -> Result<Deletion, TierError> {
         let number = self.locator.number;
-        let existed = self.complete().await?.contains(&number) || self.unfinished().await?.contains(&number);
+        let existed = self.remove_receipt().await?
+            || self.complete().await?.contains(&number)
+            || self.unfinished().await?.contains(&number);
         self.remove(&self.locator.marker_key()).await?;
-        self.remove(&self.locator.manifest_key()).await?;
+        self.remove_manifest().await?;
 
         let mut garbage = self.objects().await?;
         let complete = self.complete().await?;
@@ -71,10 +73,16 @@ impl Repository {
         }
         if !complete.contains(&number) {
             // This upload may have been running, and have written its manifest during the sweep.
-            self.remove(&self.locator.manifest_key()).await?;
+            self.remove_manifest().await?;
         }
         self.remove_empty_directories(&keys, complete.is_empty()).await?;
         Ok(Deletion { existed, objects: keys.len() as u64, bytes: garbage.values().sum(), blocked_by })
+    }
+
+    async fn remove_manifest(&self) -> Result<(), TierError> {
+        self.remove(&self.locator.manifest_key()).await?;
+        // An upload or a scrub may have written it just before.
+        self.remove_receipt().await.map(drop)
     }
 
     /// In a directory tier, removes the directories that the `deleted` objects and this upload's claims have left empty.

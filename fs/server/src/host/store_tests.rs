@@ -132,5 +132,6 @@ fn golden_bytes() {
     check::<ScrubReport>(&mut golden, "v/h/scrub");
     check::<forebay_wire::scrub::ScrubFindings>(&mut golden, "v/h/findings");
     check::<forebay_wire::access::AuthMode>(&mut golden, "v/h/auth");
+    check::<u64>(&mut golden, "v/h/keyless-uploads");
     golden.finish();
 }

@@ -39,9 +39,17 @@ impl Scrubber {
             let cause = "their data is there, but every manifest is gone";
             self.note_damage(DamageKind::UploadedFile, format!("the uploads beside {}: {cause}", repository.locator()));
         }
+        for number in repository.lost().await? {
+            let locator = repository.locator().with_number(number);
+            self.note_damage(DamageKind::UploadedFile, format!("upload {locator}: all files: its manifest is gone"));
+        }
         let mut keyless = 0;
         for number in repository.complete().await? {
             let mut upload = repository.with_number(number);
+            // The uploads of release 0.3.0 and before have none. A tier that refuses writes has its own alert.
+            if let Err(error) = upload.put_receipt().await {
+                tracing::debug!(%error, "cannot write an upload's receipt");
+            }
             if let Some(wrapped) = upload.manifest().await.ok().and_then(|manifest| manifest.key) {
                 keyless += u64::from(self.lacks_master_key(tier.fs, &wrapped).await);
                 upload = upload.with_key(stores.keys(tier.fs).await?.first().cloned());
