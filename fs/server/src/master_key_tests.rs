@@ -41,3 +41,20 @@ async fn an_unusable_file_is_named_without_its_secret() {
     assert!(open.wrap(&key).await.unwrap_err().reason.contains("chmod 600"));
     assert!(MasterKey(dir.path().join("none")).wrap(&key).await.unwrap_err().reason.contains("does not exist"));
 }
+
+#[tokio::test]
+async fn a_standby_that_redirects_names_the_active_node() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let (dir, key) = (tempfile::tempdir().unwrap(), DataKey::from_bytes(&[7; KEY_BYTES]).unwrap());
+    let standby = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let text = format!("transit http://{}/v1/transit/keys/k\ntoken hush", standby.local_addr().unwrap());
+    let serve = async {
+        let (mut stream, _) = standby.accept().await.unwrap();
+        while stream.read_u8().await.unwrap() != b'}' {}
+        let reply = b"HTTP/1.1 307 Moved\r\nLocation: https://127.0.0.1:1/v1/transit\r\nContent-Length: 0\r\n\r\n";
+        stream.write_all(reply).await.unwrap();
+    };
+    let master = write(dir.path(), &text);
+    let reason = tokio::join!(master.wrap(&key), serve).0.unwrap_err().reason;
+    assert!(reason.contains("a standby that redirects to https://127.0.0.1:1: name the active node"), "{reason}");
+}

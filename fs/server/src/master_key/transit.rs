@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use reqwest::header::HeaderValue;
+use reqwest::header::{HeaderValue, LOCATION};
 use reqwest::{Certificate, Client, Url};
 use serde_json::{Value, json};
 
@@ -86,6 +86,12 @@ impl Transit {
         let request = self.client()?.post(format!("{engine}/{verb}/{}", self.name));
         let request = request.header("X-Vault-Token", self.token()?).body(body.to_string());
         let (mut response, mut bytes) = (request.send().await.map_err(unreachable)?, Vec::new());
+        if response.status().is_redirection() {
+            let location = response.headers().get(LOCATION).and_then(|value| Url::parse(value.to_str().ok()?).ok());
+            let active = location.map_or("another node".into(), |url| url.origin().ascii_serialization());
+            let remedy = "name the active node or a load balancer before it, or turn on request forwarding";
+            return Err(format!("the key service {engine} is a standby that redirects to {active}: {remedy}"));
+        }
         while let Some(chunk) = response.chunk().await.map_err(unreachable)?.filter(|_| bytes.len() < REPLY_BYTES) {
             bytes.extend_from_slice(&chunk);
         }
