@@ -5,11 +5,11 @@
 //! such a loop device.
 
 mod metrics;
+mod nbd;
 
 use std::fs::{File, TryLockError};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command as Program;
@@ -18,9 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use forebay_fuse::transport::LoopDevice;
-use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc::{O_DIRECT, O_EXCL, O_NONBLOCK};
-use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::stat::{major, minor};
 use serde_json::json;
 
@@ -31,9 +29,6 @@ const BLOCK_BYTES: u64 = 4096;
 const SECTOR_BYTES: u64 = 512;
 /// How long a lock is tried. The kernel closes the file of a detached device a moment later.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
-/// What names the settings of GnuTLS, and where Debian and RHEL have them.
-const GNUTLS_VARIABLE: &str = "GNUTLS_SYSTEM_PRIORITY_FILE";
-const GNUTLS_FILES: [&str; 2] = ["/etc/gnutls/config", "/etc/crypto-policies/back-ends/gnutls.config"];
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -145,7 +140,9 @@ fn act(command: Command, output: &Output) -> anyhow::Result<()> {
             let devices = detach(&path)?;
             output.print_line(&json!({ "devices": devices }), || format!("detached {}", devices.join(", ")));
         }
-        Command::Serve { path, listen, tls_psk, ro, metrics } => return serve(&path, (listen, metrics), &tls_psk, ro),
+        Command::Serve { path, listen, tls_psk, ro, metrics } => {
+            return nbd::serve(&path, (listen, metrics), &tls_psk, ro);
+        }
     }
     Ok(())
 }
@@ -238,49 +235,4 @@ fn detach(path: &Path) -> anyhow::Result<Vec<String>> {
         flushed.with_context(|| format!("{device} is detached, but its last writes are lost"))?;
     }
     Ok(devices)
-}
-
-/// With a pre-shared key, GnuTLS prefers ChaCha20, which takes several times the CPU time of AES. Returns the machine's
-/// settings with that cipher turned off, or `None` if they list the allowed ciphers.
-fn cipher_settings() -> anyhow::Result<Option<File>> {
-    let mut paths = std::env::var_os(GNUTLS_VARIABLE).into_iter().chain(GNUTLS_FILES.map(Into::into));
-    let own = paths.find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
-    if own.contains("allowlist") {
-        return Ok(None);
-    }
-    let mut file = File::from(memfd_create("gnutls", MFdFlags::empty())?);
-    writeln!(file, "{own}\n[overrides]\ntls-disabled-cipher = CHACHA20-POLY1305")?;
-    Ok(Some(file))
-}
-
-/// Runs `nbdkit`. The device, and so the lock, goes when that ends. It is a child, because Debian 12's build ends with its
-/// parent in any case, which would be the caller's shell.
-fn serve(
-    path: &Path,
-    (listen, metrics): (SocketAddr, Option<SocketAddr>),
-    keys: &Path,
-    read_only: bool,
-) -> anyhow::Result<()> {
-    let mode = keys.metadata().with_context(|| format!("--tls-psk {}", keys.display()))?.mode();
-    ensure!(mode & 0o077 == 0, "other users can access the keys: chmod 600 {}", keys.display());
-    let (device, read_only) = attach(path, read_only)?;
-    metrics.map(|address| metrics::start(path, device.path(), address)).transpose()?;
-    let (held, served) = (File::open(device.path())?, device.path().to_owned());
-    fcntl(&held, FcntlArg::F_SETFD(FdFlag::empty()))?;
-    drop(device);
-    let mut nbdkit = Program::new("nbdkit");
-    let ciphers = cipher_settings().context("cannot choose the ciphers")?;
-    nbdkit.envs(ciphers.as_ref().map(|file| (GNUTLS_VARIABLE, format!("/proc/self/fd/{}", file.as_raw_fd()))));
-    nbdkit.args(["--foreground", "--exit-with-parent", "--tls=require", "--tls-psk"]).arg(std::path::absolute(keys)?);
-    nbdkit.args(["--ipaddr", &listen.ip().to_string(), "--port", &listen.port().to_string()]);
-    match read_only {
-        true => nbdkit.args(["--readonly", "file"]).arg(served),
-        false => nbdkit
-            .args(["--filter=limit", "--filter=multi-conn", "file"])
-            .arg(served)
-            .args(["limit=1", "multi-conn-mode=disable"]),
-    };
-    let status = nbdkit.status().context("cannot run nbdkit; install the package nbdkit")?;
-    ensure!(status.success(), "nbdkit has ended with {status}");
-    Ok(())
 }

@@ -112,6 +112,10 @@ within 60 nbdcopy --flush $T/data $(url keys); cmp -n 20M $T/data $I
 metrics() { curl -sf http://127.0.0.1:9450/metrics; }; says 'io_bytes_total{image=".*disk.img",operation="write"} 20971520' metrics
 # The first client waits for its reader.
 nbdcopy $(url keys) - | { head -c 1 >/dev/null; refused . nbdinfo --size $(url keys); touch $T/refused; } || true
-test -e $T/refused; kill -KILL $server; within 60 forebay block delete $I; within 60 says ^gone eval "metrics >/dev/null || echo gone""#,
+test -e $T/refused
+# An idle client is probed, and does not keep the image once the server is killed.
+is_idle() { test -z "$(ss -Htn sport = :10809)"; }; within 60 is_idle
+connect() { exec 7<>/dev/tcp/127.0.0.1/10809; test "$(head -c 8 <&7)" = NBDMAGIC; }; within 60 connect
+within 60 says keepalive ss -Htno sport = :10809; kill -KILL $server; within 60 forebay block delete $I; within 60 says ^gone eval "metrics >/dev/null || echo gone""#,
     );
 }
