@@ -83,12 +83,15 @@ pub fn smb_conf(config: &SiteConfig, shares: &[Share]) -> String {
     level2 oplocks = no
     strict locking = yes
     case sensitive = yes
+    vfs objects = catia shadow_copy2
+    # What Windows forbids in a name becomes a private character, which macOS and Linux clients turn back.
+    mangled names = no
+    catia:mappings = 0x22:0xf020,0x2a:0xf021,0x3a:0xf022,0x3c:0xf023,0x3e:0xf024,0x3f:0xf025,0x5c:0xf026,0x7c:0xf027
     # Scheduled snapshots are the previous versions.
-    vfs objects = shadow_copy2
     shadow:mountpoint = {}
     shadow:snapdir = .snapshots
     shadow:snapprefix = .*
-    shadow:delimiter = -2
+    shadow:delimiter = -20
     shadow:format = -%Y%m%d-%H%M%S
 ",
             share.name,

@@ -37,9 +37,10 @@ fn samba_serves_the_files_of_other_nodes_and_their_snapshots() {
     let at = Mounted::start(1, &settings()).unwrap();
     let checks = r#"
 noise $T/data 5M; smb alice "put $T/data f"; cmp $T/data "$O/f"; test "$(stat -c %U:%G "$O/f")" = alice:team
-fb fs snapshot create demo every-hour-20260102-150000
+fb fs snapshot create demo every-2h-20260102-150000
 echo changed >"$O/f"; smb bob "get f $T/new"; test "$(cat $T/new)" = changed
 within 20 smb bob "get @GMT-2026.01.02-15.00.00/f $T/old"; cmp $T/data $T/old
+noise "$O/out/12:30/a:*?<>|.log" 1K; mkdir $T/got; smb bob "lcd $T/got; recurse; prompt; mget out"; cmp "$O"/out/*/* $T/got/out/*/*
 setfacl -m u:bob:- "$O/f"; refused ACCESS_DENIED smb bob "get f $T/new"; refused ACCESS_DENIED smb root ls
 refused ACCESS_DENIED smbclient //$(getent hosts c1 | cut -d ' ' -f 1)/team -U alice%pw -c ls
 install -d -o alice "$O/q"; fb fs quota set demo --path '/our team/q' --hard-limit 4MiB; refused DISK_FULL smb alice "put $T/data q/f"
