@@ -11,7 +11,7 @@ type Fault = (&'static str, &'static str, &'static str);
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct Ldap {
-    /// `ldaps://HOST`, or `ldap://HOST` for StartTLS; empty for no sign-in.
+    /// `ldaps://HOST`, or `ldap://HOST` for StartTLS. Blanks separate several servers. It is empty for no sign-in.
     pub url: String,
     /// PEM file with the CAs to trust; empty for the system's.
     pub ca_file: PathBuf,
@@ -44,9 +44,10 @@ impl Default for Ldap {
 impl Ldap {
     pub(crate) fn impossible(&self, has_roles: bool) -> Option<Fault> {
         let is_relative = |path: &PathBuf| !path.as_os_str().is_empty() && !path.is_absolute();
+        let is_url = |url: &str| url.starts_with("ldaps://") || url.starts_with("ldap://");
         Some(match &self.url {
             _ if *self == Self::default() && !has_roles => return None,
-            url if !url.starts_with("ldaps://") && !url.starts_with("ldap://") => {
+            url if !is_url(url) || !url.split_whitespace().all(is_url) => {
                 ("url", "this is not the URL of a directory", "write it as in \"ldaps://ldap.example.org\"")
             }
             _ if !has_roles => ("url", "no group has a role, so no user could sign in", "add an [[ldap_role]] entry"),

@@ -15,6 +15,7 @@ openssl $new -keyout ldap.key -out ldap.crt -subj /CN=ldap -CA ca.pem -CAkey ca.
 cat >slapd.conf <<END
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema
+include /etc/ldap/schema/nis.schema
 moduleload /usr/lib/ldap/back_mdb.so
 allow bind_anon_dn
 TLSCertificateFile $PWD/ldap.crt
@@ -27,11 +28,12 @@ access to * by dn.exact=uid=reader,dc=lab read by * none
 END
 {
     printf 'dn: dc=lab\nobjectClass: domain\ndc: lab\n\n'
-    for user in reader ann ben cy; do
+    for user in reader ann ben cy JSmith; do
         printf 'dn: uid=%s,dc=lab\nobjectClass: account\nobjectClass: simpleSecurityObject\n' $user
         printf 'uid: %s\nuserPassword: hush-%s\n\n' $user $user
     done
     printf 'dn: cn=%s,dc=lab\nobjectClass: groupOfNames\ncn: %s\nmember: uid=%s,dc=lab\n\n' hpc hpc ann ours ours ben
+    printf 'dn: cn=posix,dc=lab\nobjectClass: posixGroup\ncn: posix\ngidNumber: 9\nmemberUid: JSmith\n\n'
 } | slapadd -f slapd.conf
 printf 'hush-reader\r\n' | install -m 600 /dev/stdin password
 "#;
@@ -41,6 +43,7 @@ fn settings(url: &str, authority: &str) -> String {
         "[ldap]\nurl = '{url}'\nca_file = '{0}/{authority}'\nuser_base = 'dc=lab'\nbind_dn = 'uid=reader,dc=lab'\n\
          bind_password_file = '{0}/password'\n[[ldap_role]]\ngroup = 'cn=absent,dc=lab'\nrole = 'read-only'\n\
          [[ldap_role]]\ngroup = 'cn=hpc,dc=lab'\nrole = 'admin'\n\
+         [[ldap_role]]\ngroup = 'cn=posix,dc=lab'\nrole = 'read-only'\n\
          [[ldap_role]]\ngroup = 'cn=ours,dc=lab'\nrole = 'org-admin'\norganization = 'ours'\n",
         paths::SHARED
     )
@@ -69,8 +72,14 @@ fn only_the_right_password_of_a_mapped_user_gets_a_token() {
         let (status, refusal) = login(&base, "ann", "hush-ann");
         assert!(status == 503 && refusal.to_string().contains("certificate"), "{refusal}");
     }
+    at.run("cd $T; openssl s_server -www -accept 127.0.0.1:637 -cert ca.pem -key ca.key </dev/null &>/dev/null &");
+    at.run("within 60 bash -c ': </dev/tcp/127.0.0.1/637'");
+    let (_daemon, base) = at.serve("self-signed", &settings("ldaps://127.0.0.1:637", "ca.pem"));
+    let refusal = login(&base, "ann", "hush-ann").1.to_string();
+    assert!(refusal.contains("basicConstraints=CA:FALSE"), "{refusal}");
     assert!(!slapd.log_text().contains("BIND"), "a password was sent to a server that is not trusted");
-    let (_daemon, base) = at.serve("trusting", &settings("ldap://127.0.0.1", "ca.pem"));
+    let (_daemon, base) = at.serve("trusting", &settings("ldaps://127.0.0.1:1 ldap://127.0.0.1", "ca.pem"));
+    assert_eq!(login(&base, "jsmith", "hush-JSmith").1["role"], "read-only");
     assert_eq!(login(&base, "ann", "hush-ann").0, 200);
 
     let (daemon, base) = at.serve("main", &settings("ldaps://127.0.0.1", "ca.pem"));

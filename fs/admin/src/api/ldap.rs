@@ -8,14 +8,19 @@ use std::time::Duration;
 use anyhow::Context;
 use forebay_program::input::read_limited;
 use forebay_site_config::{Ldap, LdapRole};
-use ldap3::{LdapConnAsync, LdapConnSettings, Scope, SearchEntry, ldap_escape};
+use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// The time for a whole sign-in.
+/// The time for a whole sign-in at one server.
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// The same while further servers remain.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 const NO_SUCH_OBJECT: u32 = 32;
+const INVALID_CREDENTIALS: u32 = 49;
+/// The codes for an account that is locked, disabled or without a password. Another server is not asked.
+const REFUSALS: [u32; 4] = [19, 48, 50, 53];
 /// Asks for no attributes.
 const NO_ATTRIBUTES: [&str; 1] = ["1.1"];
 
@@ -34,6 +39,8 @@ pub enum Verdict<'a> {
     Wrong,
     /// The user is in no group that has a role.
     NoRole,
+    /// The directory refuses the account with this code, as it does a locked one.
+    Refused(u32),
     Role(&'a LdapRole),
 }
 
@@ -41,6 +48,20 @@ pub enum Verdict<'a> {
 fn filter(template: &str, user: &str, dn: &str) -> String {
     let with_dn = |part: &str| part.replace("%d", &ldap_escape(dn));
     template.split("%u").map(with_dn).collect::<Vec<_>>().join(&ldap_escape(user))
+}
+
+/// The attributes that a filter compares with the user's name.
+fn name_attributes(template: &str) -> Vec<&str> {
+    template.split('(').filter_map(|test| Some(test.split_once("=%u")?.0)).chain(NO_ATTRIBUTES).collect()
+}
+
+fn explain(error: LdapError) -> anyhow::Error {
+    // The TLS library gives only this name.
+    if error.to_string().contains("CaUsedAsEndEntity") {
+        let remedy = "make it with 'openssl req -addext basicConstraints=CA:FALSE'";
+        return anyhow::anyhow!("its certificate is marked as that of a CA, as a self-signed one often is: {remedy}");
+    }
+    error.into()
 }
 
 fn read_password(path: &Path) -> anyhow::Result<String> {
@@ -59,8 +80,7 @@ fn read_password(path: &Path) -> anyhow::Result<String> {
 
 impl Directory {
     fn connection_settings(&self) -> anyhow::Result<LdapConnSettings> {
-        let (path, uses_starttls) = (&self.settings.ca_file, self.settings.url.starts_with("ldap://"));
-        let settings = LdapConnSettings::new().set_starttls(uses_starttls);
+        let (path, settings) = (&self.settings.ca_file, LdapConnSettings::new());
         if path.as_os_str().is_empty() {
             return Ok(settings);
         }
@@ -85,25 +105,45 @@ impl Directory {
         if password.is_empty() {
             return Ok(Verdict::Wrong);
         }
-        let asked = tokio::time::timeout(TIMEOUT, self.ask(user, password)).await;
-        asked.map_err(|_| anyhow::anyhow!("no reply within {} s", TIMEOUT.as_secs()))?
+        let (urls, mut causes) = (self.settings.url.split_whitespace().collect::<Vec<_>>(), Vec::new());
+        for url in &urls {
+            let limit = if causes.len() + 1 < urls.len() { FAILOVER_TIMEOUT } else { TIMEOUT };
+            causes.push(match tokio::time::timeout(limit, self.ask(url, user, password)).await {
+                Ok(Ok(verdict)) => return Ok(verdict),
+                Ok(Err(error)) => format!("{error:#}"),
+                Err(_) => format!("no reply within {} s", limit.as_secs()),
+            });
+            if let Some(next) = urls.get(causes.len()) {
+                tracing::warn!("the directory {url} cannot be asked: {}; trying {next}", causes[causes.len() - 1]);
+            }
+        }
+        anyhow::bail!("{}", causes.join("; the next server: "))
     }
 
-    async fn ask(&self, user: &str, password: &str) -> anyhow::Result<Verdict<'_>> {
-        let Ldap { url, bind_dn, bind_password_file, user_base, user_filter, group_filter, .. } = &self.settings;
-        let (connection, mut ldap) = LdapConnAsync::with_settings(self.connection_settings()?, url).await?;
+    async fn ask(&self, url: &str, user: &str, password: &str) -> anyhow::Result<Verdict<'_>> {
+        let Ldap { bind_dn, bind_password_file, user_base, user_filter, group_filter, .. } = &self.settings;
+        let settings = self.connection_settings()?.set_starttls(url.starts_with("ldap://"));
+        let (connection, mut ldap) = LdapConnAsync::with_settings(settings, url).await.map_err(explain)?;
         let conversation = async {
             if !bind_dn.is_empty() {
                 let bound = ldap.simple_bind(bind_dn, &read_password(bind_password_file)?).await?.success();
                 bound.context("the bind as [ldap] bind_dn failed")?;
             }
-            let found = ldap.search(user_base, Scope::Subtree, &filter(user_filter, user, ""), NO_ATTRIBUTES).await?;
+            let found = ldap
+                .search(user_base, Scope::Subtree, &filter(user_filter, user, ""), name_attributes(user_filter))
+                .await?;
             let (entries, _) = found.success().context("the search in [ldap] user_base failed")?;
             let Ok([entry]) = <[_; 1]>::try_from(entries) else { return Ok(Verdict::Wrong) };
-            let (dn, mut role) = (SearchEntry::construct(entry).dn, None);
+            let (SearchEntry { dn, attrs, .. }, mut role) = (SearchEntry::construct(entry), None);
+            // The search has ignored the case of the name, and `memberUid` does not.
+            let own = attrs.values().flatten().find(|name| *name != user && name.to_lowercase() == user);
+            let mut is_member = filter(group_filter, user, &dn);
+            if let Some(own) = own {
+                let enclosed = |test: String| if test.starts_with('(') { test } else { format!("({test})") };
+                is_member = format!("(|{}{})", enclosed(is_member), enclosed(filter(group_filter, own, &dn)));
+            }
             for candidate in &self.roles {
-                let found =
-                    ldap.search(&candidate.group, Scope::Base, &filter(group_filter, user, &dn), NO_ATTRIBUTES).await?;
+                let found = ldap.search(&candidate.group, Scope::Base, &is_member, NO_ATTRIBUTES).await?;
                 if found.1.rc == NO_SUCH_OBJECT {
                     tracing::warn!("the directory has no group '{}': correct that [[ldap_role]]", candidate.group);
                 } else if !found.success()?.0.is_empty() {
@@ -111,8 +151,15 @@ impl Directory {
                     break;
                 }
             }
-            let is_right = ldap.simple_bind(&dn, password).await?.rc == 0;
-            Ok(if is_right { role.map_or(Verdict::NoRole, Verdict::Role) } else { Verdict::Wrong })
+            let bound = ldap.simple_bind(&dn, password).await?;
+            if bound.rc == INVALID_CREDENTIALS {
+                return Ok(Verdict::Wrong);
+            }
+            if REFUSALS.contains(&bound.rc) {
+                return Ok(Verdict::Refused(bound.rc));
+            }
+            bound.success().context("it did not check the password")?;
+            Ok(role.map_or(Verdict::NoRole, Verdict::Role))
         };
         tokio::select! {
             biased;

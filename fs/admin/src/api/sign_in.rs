@@ -157,12 +157,19 @@ impl SignIn {
             ([format!("user {user}"), format!("address {address}")], principals.of(None).await?.cluster);
         self.count(&parties)?;
         let verdict = directory.authenticate(&user, &password).await;
-        if !matches!(verdict, Ok(Verdict::Wrong)) {
+        if !matches!(verdict, Ok(Verdict::Wrong | Verdict::Refused(_))) {
             self.uncount(&parties);
         }
         let (status, text) = match verdict {
             Ok(Verdict::Role(found)) => return self.admit(&user, found, address, (&cluster, principals)).await,
             Ok(Verdict::Wrong) => (StatusCode::UNAUTHORIZED, "the name or the password is wrong"),
+            Ok(Verdict::Refused(code)) => {
+                tracing::info!(user, code, "the directory refuses an account");
+                (
+                    StatusCode::UNAUTHORIZED,
+                    "the directory refuses this account, which may be locked: ask its administrator",
+                )
+            }
             Ok(Verdict::NoRole) => {
                 (StatusCode::FORBIDDEN, "none of your groups has a role: an administrator can add an [[ldap_role]]")
             }
