@@ -73,6 +73,7 @@ prepare_group() {
         gateways)
             also_install "${GATEWAY_PACKAGES[@]}" samba-testsuite keepalived
             tests/python-tools s3-clients
+            tests/python-tools s3-data-tools
             tests/python-tools deploy-tools
             with_micromamba csi::long_ tests/kubernetes ;;
         guests)

@@ -51,6 +51,8 @@ pub struct S3 {
     pub new_buckets: String,
     /// The permission bits that new files and directories lack, in octal.
     pub umask: String,
+    /// Whether to log a line for each request.
+    pub access_log: bool,
     /// The port of its metrics, if `[metrics]` is enabled.
     pub metrics_port: NonZeroU16,
     /// The port at which HAProxy listens.
@@ -67,6 +69,7 @@ impl Default for S3 {
             domain: String::new(),
             new_buckets: String::new(),
             umask: "022".into(),
+            access_log: false,
             metrics_port: port(9443),
             balancer_port: port(443),
         }

@@ -1,14 +1,21 @@
 """Objects and files are the same thing."""
 
+import base64
 import contextlib
 import hashlib
 import http.client
+import json
 import os
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from harness import (
     ALICE,
+    BOB,
     KIB,
     MIB,
     Gateway,
@@ -26,8 +33,8 @@ from harness import (
     until,
 )
 
-alice, _ = prepare()
-first, second = Gateway(7480, "--metrics", "127.0.0.1:9443"), Gateway(7481, tls=False)
+alice, bob = prepare()
+first, second = Gateway(7480, "--metrics", "127.0.0.1:9443"), Gateway(7481, "--access-log", tls=False)
 s3, other = first.client(alice), second.client(alice)
 
 
@@ -195,6 +202,73 @@ def check_deleting_a_marker_keeps_a_private_directory():
                 call(Bucket="markers", Key=key)
         assert "Contents" not in s3.list_objects_v2(Bucket="markers")
         assert tree(directory) == ["private"] and (directory / "private").stat().st_mode & 0o777 == 0o700
+
+
+def check_the_keys_of_directories_above_a_users_own_can_be_put():
+    directory, his = new_bucket("above"), second.client(bob)
+    sh(f"mkdir -m 711 {directory}/users; install -d -o bob {directory}/users/bob")
+    for key in ("users/", "users/bob/", "users/bob/table/"):
+        his.put_object(Bucket="above", Key=key, ContentType="application/x-directory")
+    assert os.listxattr(directory / "users") == [] and (directory / "users/bob/table").stat().st_uid == BOB
+    refused("AccessDenied", his.put_object, Bucket="above", Key="users/", Metadata={"a": "b"})
+    refused("AccessDenied", his.put_object, Bucket="above", Key="users/other/")
+
+
+def check_an_object_replaces_only_a_tree_that_has_nothing_to_lose():
+    directory = new_bucket("trees")
+    sh("mkdir -p {free,file,marker,mode,quota}/{0,1}; touch file/1/f; chmod 700 mode/1; umask 77; mkdir -p own/c/0", ALICE, cwd=directory)
+    fb("fs quota set demo --path /trees/quota/1 --hard-limit 1MiB")
+    s3.put_object(Bucket="trees", Key="marker/1/")
+    before = tree(directory)
+    for key in ("file", "marker", "mode", "own", "quota"):
+        refused("ObjectNameConflict", s3.put_object, Bucket="trees", Key=key)
+    assert tree(directory) == before
+    for key in ("free", "own/c"):
+        s3.put_object(Bucket="trees", Key=key, Body=b"x")
+        assert read(other, "trees", key) == b"x"
+
+
+def check_a_file_that_grows_is_sent_unless_its_start_changes_too():
+    path, body = new_bucket("logs") / "log", data(6, 24 * MIB)
+    path.write_bytes(body)
+    for is_rewritten in (False, True):
+        with contextlib.closing(second.connect()) as connection:
+            connection.request("GET", "/logs/log", headers=second.signed(alice, "GET", "/logs/log"))
+            reply = connection.getresponse()
+            sh(f"echo more >>{path}" + is_rewritten * f"; echo other | dd of={path} conv=notrunc status=none")
+            try:
+                assert reply.read() == body and not is_rewritten
+            except http.client.IncompleteRead:
+                assert is_rewritten
+
+
+def check_a_body_can_be_one_large_chunk():
+    directory, body = new_bucket("chunk"), data(7, 20 * MIB)
+    headers = {
+        "Content-Encoding": "aws-chunked",
+        "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+        "X-Amz-Decoded-Content-Length": str(len(body)),
+        "X-Amz-Trailer": "x-amz-checksum-crc32",
+    }
+    request = AWSRequest(method="PUT", url=second.url + "/chunk/k", headers=headers)
+    SigV4Auth(Credentials(alice["id"], alice["secret"]), "s3", "us-east-1").add_auth(request)
+    checksum = base64.b64encode(zlib.crc32(body).to_bytes(4, "big"))
+    whole = b"%x\r\n%b\r\n0\r\nx-amz-checksum-crc32:%b\r\n\r\n" % (len(body), body, checksum)
+    assert b"IncompleteBody" in second.send("PUT", "/chunk/k", whole[:MIB], dict(request.headers))[1] and not tree(directory)
+    assert second.send("PUT", "/chunk/k", whole, dict(request.headers))[0] == 200 and read(s3, "chunk", "k") == body
+
+
+def check_errors_have_their_fields_and_requests_are_logged():
+    new_bucket("logged")
+    put = other.put_object(Bucket="logged", Key="a\nb")["ResponseMetadata"]["RequestId"]
+    url = other.generate_presigned_url("get_object", {"Bucket": "logged", "Key": "a\nb"})
+    status, error = second.send("GET", url.removeprefix(second.url), None, {"Range": "bytes=0-9"})
+    assert status == 416 and b"<ActualObjectSize>0</" in error and b"<RangeRequested>bytes=0-9</" in error, error
+    until("the request is logged", lambda: '"status":416' in second.log.read_text())
+    lines = [json.loads(line.split("access: ")[1]) for line in second.log.read_text().splitlines() if "/logged/" in line]
+    assert [(it["method"], it["path"], it["user"]) for it in lines] == [(it, "/logged/a%0Ab", "alice") for it in ("PUT", "GET")]
+    assert lines[0]["id"] == put and f"<RequestId>{lines[1]['id']}</".encode() in error
+    assert "Signature" not in second.log.read_text() and "access: " not in first.log.read_text()
 
 
 run(globals())

@@ -1,6 +1,7 @@
 //! The steps on files and directories of which requests are made.
 
 pub mod directories;
+mod empty_tree;
 pub mod lock;
 pub mod new;
 mod permissions;

@@ -1,10 +1,13 @@
 //! The listener: connections and their limits, the readiness check, and a graceful stop.
 
 mod body;
+mod chunks;
+mod exchange;
 mod late_error;
 mod screen;
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +27,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 pub use self::body::Backlog;
+use self::exchange::Exchange;
+pub use self::exchange::Signer;
 use crate::gateway::Gateway;
 use crate::settings::Settings;
 
@@ -47,6 +52,7 @@ pub struct Server {
     gateway: Arc<Gateway>,
     service: S3Service,
     tls: Option<TlsAcceptor>,
+    access_log: bool,
 }
 
 fn plain(status: StatusCode, text: &str) -> HttpResponse {
@@ -57,10 +63,15 @@ fn plain(status: StatusCode, text: &str) -> HttpResponse {
 
 impl Server {
     pub fn new(gateway: Arc<Gateway>, settings: Settings) -> Self {
-        Self { service: crate::service::build(gateway.clone(), settings.domain), gateway, tls: settings.tls }
+        Self {
+            service: crate::service::build(gateway.clone(), settings.domain),
+            gateway,
+            tls: settings.tls,
+            access_log: settings.access_log,
+        }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> HttpResponse {
+    async fn answer(self: Arc<Self>, client: IpAddr, mut request: Request<Incoming>) -> HttpResponse {
         let is_signed = request.headers().contains_key(AUTHORIZATION) || request.uri().query().is_some();
         if request.uri().path() == READY_PATH && !is_signed {
             return match self.gateway.catalog.is_current() {
@@ -68,25 +79,31 @@ impl Server {
                 false => plain(StatusCode::SERVICE_UNAVAILABLE, "the gateway cannot reach the storage hosts"),
             };
         }
+        let exchange = Exchange::begin(&mut request);
         let is_post = request.method() == Method::POST;
         let response = match screen::check(request.method(), request.uri(), request.headers()) {
             Ok(()) => self.service.call(body::watched(request)).await.ok(),
             Err(refusal) => refusal.to_http_response().ok(),
         };
-        let response = response.unwrap_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR, "cannot write the reply"));
+        let mut response =
+            response.unwrap_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR, "cannot write the reply"));
+        exchange.label(&mut response);
+        if self.access_log {
+            exchange.log(client, &response);
+        }
         self.gateway.usage.count_reply(response.status());
         if is_post { late_error::with_one_declaration(response) } else { response }
     }
 
-    async fn serve_socket(self: Arc<Self>, socket: TcpStream, stopping: watch::Receiver<bool>) {
+    async fn serve_socket(self: Arc<Self>, client: IpAddr, socket: TcpStream, stopping: watch::Receiver<bool>) {
         // Both only tune the connection.
         let _ = socket.set_nodelay(true);
         let _ = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(STALL_TIME));
         match self.tls.clone() {
-            None => self.serve_stream(socket, stopping).await,
+            None => self.serve_stream(client, socket, stopping).await,
             Some(tls) => {
                 if let Ok(Ok(stream)) = timeout(HEADER_TIME, tls.accept(socket)).await {
-                    self.serve_stream(stream, stopping).await;
+                    self.serve_stream(client, stream, stopping).await;
                 }
             }
         }
@@ -94,12 +111,13 @@ impl Server {
 
     async fn serve_stream(
         self: Arc<Self>,
+        client: IpAddr,
         mut stream: impl AsyncRead + AsyncWrite + Unpin + Send,
         mut stopping: watch::Receiver<bool>,
     ) {
         // In a task of its own, a request is not dropped between two steps when its client goes away.
         let service = hyper::service::service_fn(move |request| {
-            let answering = tokio::spawn(self.clone().answer(request));
+            let answering = tokio::spawn(self.clone().answer(client, request));
             let failed = |_| plain(StatusCode::INTERNAL_SERVER_ERROR, "the request has failed: see the gateway's log");
             async move { Ok::<_, Infallible>(answering.await.unwrap_or_else(failed)) }
         });
@@ -136,7 +154,7 @@ pub async fn serve(listener: TcpListener, server: Arc<Server>, stop: impl Future
         match accepted {
             Ok((socket, peer)) => {
                 let Some(slot) = connections.admit(peer.ip()) else { continue };
-                let serving = server.clone().serve_socket(socket, stopping.clone());
+                let serving = server.clone().serve_socket(peer.ip(), socket, stopping.clone());
                 tasks.spawn(async move {
                     serving.await;
                     drop(slot);

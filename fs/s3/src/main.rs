@@ -48,7 +48,7 @@ fn main() -> ExitCode {
 fn run(arguments: Arguments) -> anyhow::Result<()> {
     // `s3s` logs each 404 as an error, and the signatures of requests at the level debug.
     let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    let filter = filter.add_directive("s3s=off".parse()?);
+    let filter = filter.add_directive("s3s=off".parse()?).add_directive("access=info".parse()?);
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| console::Log).with_ansi(false).init();
     let settings = Settings::of(arguments)?;
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(serve(settings))

@@ -11,6 +11,7 @@ use s3s::{S3, S3Request, S3Response, S3Result, dto, s3_error};
 use crate::bucket::{Bucket, Caller, Use};
 use crate::error::Result;
 use crate::gateway::Gateway;
+use crate::http::Signer;
 use crate::list::reply;
 use crate::multipart;
 use crate::object::{copy, delete, get, put, tags};
@@ -56,7 +57,13 @@ impl Service {
     /// `s3s` has verified the signature. The future does not borrow the request, which not all threads may share.
     fn caller<T>(&self, request: &S3Request<T>) -> impl Future<Output = Result<Caller>> + use<T> {
         let (gateway, id) = (self.0.clone(), request.credentials.as_ref().map(|it| it.access_key.clone()));
-        async move { Caller::of(gateway, &id.ok_or_else(|| s3_error!(AccessDenied, "the request is not signed"))?).await }
+        let signer = request.extensions.get::<Signer>().cloned().unwrap_or_default();
+        async move {
+            let caller =
+                Caller::of(gateway, &id.ok_or_else(|| s3_error!(AccessDenied, "the request is not signed"))?).await?;
+            signer.0.get_or_init(|| (caller.key.id.clone(), caller.user.name.clone()));
+            Ok(caller)
+        }
     }
 }
 

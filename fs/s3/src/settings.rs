@@ -35,6 +35,9 @@ pub struct Arguments {
     /// The permission bits that new files and directories lack, in octal [default: 022].
     #[arg(long, value_name = "BITS")]
     umask: Option<String>,
+    /// Log a line for each request.
+    #[arg(long)]
+    access_log: bool,
     /// Where to serve Prometheus metrics.
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
@@ -58,6 +61,7 @@ pub struct Settings {
     /// A filesystem, and a directory of it without a slash at either end.
     pub new_buckets: Option<(String, String)>,
     pub umask: u16,
+    pub access_log: bool,
     pub metrics: Option<SocketAddr>,
     pub hosts: Vec<String>,
     pub key: ClusterKey,
@@ -97,6 +101,7 @@ impl Settings {
             domain: Some(s3.domain.to_ascii_lowercase()).filter(|domain| !domain.is_empty()),
             new_buckets: s3.place_of_new_buckets().map(|(fs, dir)| (fs.to_owned(), dir.to_owned())),
             umask: s3.umask_bits().unwrap_or_default(),
+            access_log: given.access_log || s3.access_log,
             metrics: given.metrics.or_else(|| site.and_then(|site| site.metrics.at(s3.metrics_port))),
             hosts,
             key: ClusterKey::watch(&key_file.unwrap_or_else(|| "/etc/forebay/cluster.key".into()))?,

@@ -4,12 +4,16 @@ use super::*;
 
 /// Runs a program of `tests/gateways` as root on a client. It starts its own gateways.
 fn check(settings: &ClusterSettings, program: &str, deadline: Duration) {
+    check_with("s3-clients", settings, program, deadline);
+}
+
+fn check_with(tools: &str, settings: &ClusterSettings, program: &str, deadline: Duration) {
     let at = Mounted::start(1, settings).unwrap();
     share_scripts(&at.lab);
-    let clients = format!("{}/s3-clients", paths::BIN);
+    let clients = format!("{}/{tools}", paths::BIN);
     let seed = std::env::var("FOREBAY_SEED").unwrap_or("1".into());
     let script = format!(
-        "test -e {clients}/installed || fail 'run tests/python-tools s3-clients first'\nFOREBAY_SEED={seed} {clients}/bin/python $T/{program}"
+        "test -e {clients}/installed || fail 'run tests/python-tools {tools} first'\nFOREBAY_SEED={seed} {clients}/bin/python $T/{program}"
     );
     print!("{}", run(&at, 0, &script, deadline));
     at.cluster.ask(&["fsck", "demo"]).unwrap();
@@ -43,4 +47,9 @@ fn real_clients_copy_trees_and_survive_a_gateway() {
 #[test]
 fn long_the_last_page_of_a_large_directory_costs_as_much_as_the_first() {
     check(&settings(), "listing.py 200000", 5 * SOON);
+}
+
+#[test]
+fn long_data_tools_work_on_the_files_of_a_job() {
+    check_with("s3-data-tools", &settings(), "data_tools.py", SOON);
 }

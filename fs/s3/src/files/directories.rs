@@ -72,7 +72,12 @@ impl Bucket {
                     && self.fs.listxattr(&self.cred, dir.ino).await?.iter().all(|name| name == XATTR)
             }
         };
-        Ok(has_defaults && !self.has_bucket_at(path) && self.fs.quota().of_directory(dir.ino).await?.is_none())
+        Ok(has_defaults && self.is_unmanaged(path, dir).await?)
+    }
+
+    /// Whether a directory has neither a bucket nor a quota.
+    pub(super) async fn is_unmanaged(&self, path: &str, dir: &Attr) -> Result<bool> {
+        Ok(!self.has_bucket_at(path) && self.fs.quota().of_directory(dir.ino).await?.is_none())
     }
 
     /// Whether a directory is implicit and empty, and has got no permissions, quota or bucket of its own since.

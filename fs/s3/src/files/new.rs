@@ -148,7 +148,10 @@ impl NewFile {
             return Ok(());
         }
         let _lock = Lock::take(fs, dir, key.name, LockMode::Exclusive).await?;
-        let old = self.bucket.lookup(dir, key.name).await?;
+        let mut old = self.bucket.lookup(dir, key.name).await?;
+        if let Some(tree) = old.take_if(|old| old.kind == FileKind::Directory && !condition.needs_object()) {
+            self.bucket.remove_empty_tree(dir, key, tree).await?;
+        }
         if old.is_some_and(|old| old.kind != FileKind::Regular) {
             return Err(Errno::IsDirectory.into());
         }

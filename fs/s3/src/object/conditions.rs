@@ -52,7 +52,7 @@ impl WriteCondition {
         self.if_match.is_some()
     }
 
-    fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 

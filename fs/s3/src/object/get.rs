@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use s3s::dto::{self, ETag, StreamingBlob, TimestampFormat};
@@ -10,10 +9,10 @@ use s3s::{S3Error, S3ErrorCode, S3Response};
 use tokio::sync::mpsc;
 
 use super::conditions::ReadCondition;
+use super::download::Download;
 use crate::bucket::Bucket;
 use crate::checksum::Checksum;
-use crate::error::{Error, Result, custom, refusal};
-use crate::files::PIECE_BYTES;
+use crate::error::{Result, custom, refusal};
 use crate::files::source::{Source, no_such_key};
 use crate::key::Key;
 use crate::record::Object;
@@ -91,8 +90,15 @@ fn describe<T: Default>(object: &Object, wanted: &Wanted) -> Result<(Range<u64>,
     let range = match (wanted.range, wanted.part) {
         (Some(_), Some(_)) => return Err(refusal!(InvalidRequest, "give either a range or a part number")),
         (Some(range), None) => {
-            let outside =
-                || custom("InvalidRange", StatusCode::RANGE_NOT_SATISFIABLE, format!("the object has {size} bytes"));
+            let outside = || {
+                let mut error =
+                    custom("InvalidRange", StatusCode::RANGE_NOT_SATISFIABLE, format!("the object has {size} bytes"));
+                let mut headers = HeaderMap::new();
+                set(&mut headers, header::CONTENT_RANGE, format!("bytes */{size}"));
+                set(&mut headers, header::CONTENT_TYPE, "application/xml");
+                error.set_headers(headers);
+                error
+            };
             Some(range.check(size).ok().filter(|range| !range.is_empty()).ok_or_else(outside)?)
         }
         (None, Some(number)) => {
@@ -130,7 +136,8 @@ pub async fn head(bucket: Bucket, input: dto::HeadObjectInput) -> Result<S3Respo
 
 pub async fn get(bucket: Bucket, input: dto::GetObjectInput) -> Result<S3Response<dto::GetObjectOutput>> {
     let source = Source::open(&bucket, Key::parse(&input.key)?).await?;
-    let (mut range, mut response) = describe::<dto::GetObjectOutput>(&source.object, &wanted!(input))?;
+    let may_grow = input.if_match.is_none() && input.if_unmodified_since.is_none();
+    let (range, mut response) = describe::<dto::GetObjectOutput>(&source.object, &wanted!(input))?;
     // `s3s` takes the status from this field, and sets the headers that the request overrides.
     let content_range = response.headers.remove(header::CONTENT_RANGE);
     response.output.content_range = content_range.and_then(|value| value.to_str().ok().map(str::to_owned));
@@ -146,41 +153,12 @@ pub async fn get(bucket: Bucket, input: dto::GetObjectInput) -> Result<S3Respons
             response.headers.remove(name);
         }
     }
+    let mut download = Download::new(source, range, may_grow);
     // Until the first bytes are read, a failure can still be an error reply.
-    let first = next(&source, &mut range).await?;
+    let first = download.next().await?;
     let (sender, mut receiver) = mpsc::channel(1);
-    tokio::spawn(send(source, first, range, sender));
+    tokio::spawn(download.send(first, sender));
     response.output.body =
         Some(StreamingBlob::wrap(futures::stream::poll_fn(move |context| receiver.poll_recv(context))));
     Ok(response)
-}
-
-/// Reads the start of `rest`. The last bytes come only if the file has not changed.
-async fn next(source: &Source, rest: &mut Range<u64>) -> Result<Vec<Bytes>> {
-    let len = (PIECE_BYTES - rest.start % PIECE_BYTES).min(rest.end - rest.start);
-    let pieces = if len == 0 { Vec::new() } else { source.read(rest.start, len).await? };
-    rest.start += len;
-    if rest.is_empty() {
-        source.need_unchanged().await?;
-    }
-    Ok(pieces)
-}
-
-/// An error cuts the connection, so the client sees that the body is short.
-async fn send(source: Source, first: Vec<Bytes>, mut rest: Range<u64>, to: mpsc::Sender<s3s::S3Result<Bytes>>) {
-    let mut pieces: std::result::Result<_, Error> = Ok(first);
-    loop {
-        for piece in match pieces {
-            Ok(pieces) => pieces,
-            Err(error) => return drop(to.send(Err(error.into())).await),
-        } {
-            if to.send(Ok(piece)).await.is_err() {
-                return;
-            }
-        }
-        if rest.is_empty() {
-            return;
-        }
-        pieces = next(&source, &mut rest).await;
-    }
 }

@@ -103,7 +103,8 @@ impl Body {
     }
 }
 
-/// Makes a directory an object.
+/// Makes a directory an object. One that exists and that the user may not change stays as it is, unless the request has
+/// something to store: clients put the key of every directory above the one that they write.
 pub async fn put_directory(
     bucket: &Bucket,
     key: Key<'_>,
@@ -111,14 +112,19 @@ pub async fn put_directory(
     condition: &WriteCondition,
 ) -> Result<Object> {
     let record = Record { etag: Some(EMPTY_ETAG.into()), ..record };
+    let is_bare =
+        condition.is_empty() && record.tags.is_empty() && record.headers.keys().all(|name| name == "content-type");
     for _ in 0..ATTEMPTS {
         let attempt = async {
             let parent = bucket.make_directories(key.parent).await?;
             let _lock = Lock::take(&bucket.fs, parent, key.name, LockMode::Exclusive).await?;
             condition.check_in(bucket, parent, key).await?;
             let attr = bucket.make_directory(parent, key.name).await?;
-            let settings = bucket.record(&attr).await?.and_then(|old| old.settings);
-            bucket.set_record(&attr, &Record { settings, ..record.clone() }).await.map(|()| attr)
+            let mark = async {
+                let settings = bucket.record(&attr).await?.and_then(|old| old.settings);
+                bucket.set_record(&attr, &Record { settings, ..record.clone() }).await
+            };
+            unless(mark.await, if is_bare { &[Errno::Access, Errno::NotPermitted] } else { &[] }).map(|_| attr)
         };
         // Otherwise another request has just removed an empty directory.
         if let Some(attr) = unless(attempt.await, &[Errno::NoEntry])? {
