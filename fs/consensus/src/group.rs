@@ -1,6 +1,7 @@
 //! One replica of a Raft group. [`Group`] wraps the `raft` crate's node; the crate documentation shows how to drive it.
 
 mod forgotten;
+mod last_voter;
 mod restart;
 
 use bytes::Bytes;
@@ -192,7 +193,8 @@ impl<K: Kv> Group<K> {
             ..Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&config, log, &logger).map_err(|e| failed(shard, &e))?;
+        let mut raw = RawNode::new(&config, log, &logger).map_err(|e| failed(shard, &e))?;
+        last_voter::commit_removal(&mut raw, me, members).map_err(|e| failed(shard, &e))?;
         Ok(Self {
             raw,
             me,

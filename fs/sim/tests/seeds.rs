@@ -620,6 +620,12 @@ fn deduplication_loses_no_data_and_leaks_no_stripe() {
     assert!(shared > 20, "only {shared} blocks were shared");
 }
 
+#[test]
+fn a_shard_survives_a_crash_just_after_its_only_replica_has_moved() {
+    let seed = 5_245_430_647_887_072_817;
+    clean(seed, run_deduplicated(seed));
+}
+
 /// Runs seeds taken from the clock for `FOREBAY_SIM_SECONDS` (default 60), or only the seed `FOREBAY_SIM_SEED`.
 fn fresh_seeds(check: fn(u64) -> u64) {
     if let Ok(seed) = std::env::var("FOREBAY_SIM_SEED") {

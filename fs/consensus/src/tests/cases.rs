@@ -484,3 +484,17 @@ proptest! {
         members_storm(seed, true);
     }
 }
+
+#[test]
+fn the_last_of_two_voters_leads_again_after_losing_its_commit_index() {
+    let (mut world, last, removed) = (World::new(2, 0, 1), HostId(1), HostId(2));
+    world.ticks(6);
+    world.group(last).change_members(forebay_wire::raft::MembersChange::Remove(removed)).unwrap();
+    world.ticks(2);
+    assert_eq!(world.group(last).raft_status().members.voters, [last]);
+    world.kill(removed);
+    world.replicas[&last].kv.crash(0);
+    world.restart(last);
+    assert_eq!(world.group(last).raft_status().members.voters, [last, removed]);
+    world.until("it leads", |world| world.leader() == Some(last));
+}
