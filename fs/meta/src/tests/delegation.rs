@@ -159,6 +159,17 @@ impl Client {
                 }
                 _ => make(dir, ["f4", "f5", "f6", "f7"][rng.roll(4) as usize], NewNode::File, 0o644),
             };
+            // The leader revokes the delegation of a directory that is renamed.
+            if let MutateOp::Rename { name, new_name, .. } = &op {
+                for name in [name, new_name] {
+                    let lookup = ReadOp::Lookup { parent: dir, name: name.clone() };
+                    if let Ok(MetaReply::Entry { ino, .. }) = self.world.read(&Cred::ROOT, SHARD, &lookup)
+                        && self.delegated_tree.has_directory(ino)
+                    {
+                        self.forget_directory(ino);
+                    }
+                }
+            }
             // Ignore errors: some names are missing or already exist.
             let _ = self.world.call(&Cred::ROOT, SHARD, op);
             self.world.settle();
@@ -296,50 +307,59 @@ fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
     }
 }
 
+fn replay(seed: u64) {
+    let mut rng = Rng(seed);
+    let mut client = Client::new(seed);
+    let mut here = 0;
+    for _ in 0..120 {
+        let op = any_op(&mut rng, &mut client);
+        let cred = &users()[rng.roll(3) as usize];
+        let flushed = client.log.len();
+        client.mutate(cred, op);
+        here += usize::from(client.log.len() > flushed);
+        if rng.roll(12) == 0 {
+            let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
+            if let Some(dentry) = client.delegated_tree.dentry(dir, &name).unwrap() {
+                client.delegated_tree.read(&Cred::ROOT, &ReadOp::Close { ino: dentry.ino, turn: 0 });
+            }
+        }
+        match rng.roll(40) {
+            0 => client.check(),
+            1 => {
+                client.flush();
+                let dir = client.dirs[rng.roll(2) as usize];
+                client.forget_directory(dir);
+                client.is_visited(dir, &mut rng);
+                client.delegate(dir);
+            }
+            2..=6 => client.flush(),
+            7..=10 => {
+                let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
+                client.adopt(dir, &name, 1 + rng.roll(3) as usize);
+            }
+            11 => {
+                client.flush();
+                let found = client.delegated_tree.dentry(client.dirs[rng.roll(2) as usize], &name(&mut rng)).unwrap();
+                found.into_iter().for_each(|dentry| client.delegated_tree.thin_out(dentry.ino));
+            }
+            _ => {}
+        }
+    }
+    client.check();
+    assert!(here > 0, "nothing ran locally");
+}
+
+#[test]
+fn replay_matches_after_another_client_renames_a_delegated_directory() {
+    replay(292_502_927_535_479_516);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
     fn replay_matches_client_copy(seed in any::<u64>()) {
-        let mut rng = Rng(seed);
-        let mut client = Client::new(seed);
-        let mut here = 0;
-        for _ in 0..120 {
-            let op = any_op(&mut rng, &mut client);
-            let cred = &users()[rng.roll(3) as usize];
-            let flushed = client.log.len();
-            client.mutate(cred, op);
-            here += usize::from(client.log.len() > flushed);
-            if rng.roll(12) == 0 {
-                let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
-                if let Some(dentry) = client.delegated_tree.dentry(dir, &name).unwrap() {
-                    client.delegated_tree.read(&Cred::ROOT, &ReadOp::Close { ino: dentry.ino, turn: 0 });
-                }
-            }
-            match rng.roll(40) {
-                0 => client.check(),
-                1 => {
-                    client.flush();
-                    let dir = client.dirs[rng.roll(2) as usize];
-                    client.forget_directory(dir);
-                    client.is_visited(dir, &mut rng);
-                    client.delegate(dir);
-                }
-                2..=6 => client.flush(),
-                7..=10 => {
-                    let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
-                    client.adopt(dir, &name, 1 + rng.roll(3) as usize);
-                }
-                11 => {
-                    client.flush();
-                    let found = client.delegated_tree.dentry(client.dirs[rng.roll(2) as usize], &name(&mut rng)).unwrap();
-                    found.into_iter().for_each(|dentry| client.delegated_tree.thin_out(dentry.ino));
-                }
-                _ => {}
-            }
-        }
-        client.check();
-        prop_assert!(here > 0, "nothing ran locally");
+        replay(seed);
     }
 }
 
