@@ -356,3 +356,15 @@ fn the_view_of_a_forgotten_start_goes_after_its_id_is_reused() {
     calm_down(&mut world);
     assert!(world.views.is_empty(), "{:?}", world.core.records().find(|it| it.key.job == 2));
 }
+
+#[test]
+fn a_held_job_that_has_yielded_does_not_get_its_hot_data_back_at_once() {
+    use Event::{Hold, Pass, Perform, Round};
+    let mut world = begin();
+    world.list();
+    let answer = Perform { pick: 4_555_055_978_254_860_368, then: AfterEffect::Answered };
+    [Round, Pass(23_484), Round, Round, Hold(6, true), answer].into_iter().for_each(|event| apply(&mut world, event));
+    assert!(world.core.find(6).unwrap().yielded);
+    calm_down(&mut world);
+    assert!(world.jobs.values().all(|job| job.state.ending().is_some()));
+}

@@ -17,6 +17,8 @@ const ENTRIES_PER_MS: usize = 20;
 /// The pause after a pass, as a multiple of its time, and at most.
 const PAUSE_PER_PASS: Millis = 4;
 const PAUSE_MAX_MS: Millis = 5_000;
+/// The most passes of one step, so that decisions which undo each other cannot stop the stager.
+const PASSES_MAX: u32 = 1000;
 /// A dataset that is used again after this long is checked in the background, because root may have evicted it.
 const VERIFY_AFTER_MS: Millis = 3_600_000;
 
@@ -139,7 +141,14 @@ impl super::Catalog {
 impl Core {
     /// Runs passes until nothing more changes, or the next pass has to wait.
     pub(crate) fn schedule(&mut self, now: Millis, effects: &mut Vec<Effect>) {
+        let mut passes = 0;
         while self.catalog.next_wake().is_some_and(|at| at <= now) {
+            passes += 1;
+            debug_assert!(passes <= PASSES_MAX, "the passes undo each other's decisions");
+            if passes > PASSES_MAX {
+                self.catalog.earliest_pass_ms = now + PAUSE_MAX_MS;
+                return;
+            }
             let catalog = &mut self.catalog;
             (catalog.dirty, catalog.wake_ms, catalog.last_pass_ms) = (false, None, now);
             catalog.earliest_pass_ms = now + ((catalog.jobs.len() + catalog.datasets.len()) / ENTRIES_PER_MS) as Millis;

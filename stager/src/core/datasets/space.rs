@@ -210,10 +210,18 @@ impl Core {
         let (over_quota, mut lacks_space) = (self.relieve_quotas(now, demands, effects), false);
         for claim in self.claims(now, demands) {
             let (total, need) = self.catalog.size_of(&claim, &covered);
+            // Its data may still be hot. If it got that back for nothing, it would have to yield again at once.
+            let stays_back =
+                first_waiting.as_ref().is_some_and(|(first, _): &(Claim, u64)| first.displaces == Worth::Queued)
+                    && claim.job.as_ref().is_some_and(|(rank, key)| {
+                        rank.deferred && self.records.get(key).is_some_and(|job| job.yielded)
+                    });
+            let need = if stays_back && need == 0 { total } else { need };
             if let Some((_, key)) = claim.job.as_ref().filter(|_| over_quota.contains(&claim.uid)) {
                 self.show_delay(now, key, Some("making room within its user's quota".into()), effects);
-            } else if let Some(problem) =
-                space.and_then(|space| too_large(total, space, self.policy.high_percent)).filter(|_| need > 0)
+            } else if let Some(problem) = space
+                .and_then(|space| too_large(total, space, self.policy.high_percent))
+                .filter(|_| need > 0 && !stays_back)
             {
                 self.refuse(now, &claim, problem, effects);
             } else if need == 0 || (!is_blocked && self.fits(&claim, committed.saturating_add(need), high)) {
