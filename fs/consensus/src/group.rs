@@ -1,7 +1,6 @@
 //! One replica of a Raft group. [`Group`] wraps the `raft` crate's node; the crate documentation shows how to drive it.
 
 mod forgotten;
-mod last_voter;
 mod restart;
 
 use bytes::Bytes;
@@ -193,8 +192,7 @@ impl<K: Kv> Group<K> {
             ..Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let mut raw = RawNode::new(&config, log, &logger).map_err(|e| failed(shard, &e))?;
-        last_voter::commit_removal(&mut raw, me, members).map_err(|e| failed(shard, &e))?;
+        let raw = RawNode::new(&config, log, &logger).map_err(|e| failed(shard, &e))?;
         Ok(Self {
             raw,
             me,
@@ -509,6 +507,11 @@ impl<K: Kv> Group<K> {
         match self.raw.apply_conf_change(&codec::change(codec::change_of(entry))) {
             Ok(state) => {
                 let members = codec::members(&state);
+                // A last voter that forgot this commit would wait for ever for the vote of a replica that has been erased.
+                if members.voters == [self.me] && self.raw.store().members.voters.len() > 1 {
+                    // A store that fails here also fails to apply the entry, so the other replica stays.
+                    let _ = self.raw.store().flush_commit(entry.index);
+                }
                 self.raw.mut_store().members = state;
                 CommittedData::Members(members)
             }

@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 
-use forebay_env::{Batch, Key, Kv, KvError};
+use forebay_env::{Batch, Durability, Key, Kv, KvError};
 use forebay_types::{LogPosition, ShardId};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, StorageError};
@@ -255,6 +255,13 @@ impl<K: Kv> Log<K> {
             return;
         }
         batch.put(self.keys.promises(), bytes_of(&[promises.term, promises.vote, promises.commit]));
+    }
+
+    /// Makes it durable that the entries up to `index` are committed. No collected batch may be waiting.
+    pub fn flush_commit(&self, index: u64) -> Result<(), KvError> {
+        let mut batch = Batch::default();
+        batch.put(self.keys.promises(), bytes_of(&[self.promises.term, self.promises.vote, index]));
+        self.kv.write(batch, Durability::Flushed)
     }
 
     /// Resets the log to start after `at`, because a snapshot up to `at` has replaced the state.

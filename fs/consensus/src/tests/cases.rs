@@ -498,3 +498,16 @@ fn the_last_of_two_voters_leads_again_after_losing_its_commit_index() {
     assert_eq!(world.group(last).raft_status().members.voters, [last, removed]);
     world.until("it leads", |world| world.leader() == Some(last));
 }
+
+/// The other voter may still use an earlier membership, and be elected in that.
+#[test]
+fn a_removal_that_only_its_proposer_has_does_not_take_effect() {
+    let (mut world, proposer, other) = (World::new(2, 0, 1), HostId(1), HostId(2));
+    world.ticks(6);
+    world.kill(other);
+    world.group(proposer).change_members(forebay_wire::raft::MembersChange::Remove(other)).unwrap();
+    world.ticks(2);
+    world.restart(proposer);
+    world.ticks(200);
+    assert_eq!(world.group(proposer).raft_status().members.voters, [proposer, other]);
+}
