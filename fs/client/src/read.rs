@@ -15,7 +15,7 @@ use forebay_erasure::compress;
 use forebay_types::{ByteRange, Cred, Errno, Extent, FrameRef, InodeId, Location, StripeRef};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, ReadOp};
-use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError};
+use forebay_wire::tier::{TaskSpec, TierError};
 use futures::StreamExt;
 
 use self::extent_cache::KnownExtents;
@@ -422,25 +422,12 @@ impl Filesystem {
         }
         let spec = TaskSpec::Recall { fs: self.id(), root: file.ino, range: Some(fetched) };
         tracing::debug!(ino = %file.ino, ?fetched, "recalling for a read");
-        let (task, is_full) = (crate::admin::task::random_id()?, tokio::sync::Notify::new());
-        let watch = |progress: &Progress| {
-            if let TaskState::Retrying(error) | TaskState::Failed(error) = &progress.state
-                && matches!(error, TierError::Filesystem { errno: Errno::NoSpace, .. })
-                && can_read_through
-            {
-                is_full.notify_one();
-            }
+        let is_full = |error: &TierError| {
+            can_read_through && matches!(error, TierError::Filesystem { errno: Errno::NoSpace, .. })
         };
-        let has_recalled = tokio::select! {
-            ended = self.run_task(task, spec, watch) => match ended {
-                Err(ClientError::Tier(TierError::Filesystem { errno: Errno::NoSpace, .. })) if can_read_through => false,
-                ended => ended.map(|_| true)?,
-            },
-            () = is_full.notified() => {
-                // A task that goes on only makes later reads faster.
-                let _ = self.cluster().cancel_task(task).await;
-                false
-            }
+        let has_recalled = match self.run_recall(spec, is_full).await {
+            Err(ClientError::Tier(error)) if is_full(&error) => false,
+            ended => ended.map(|()| true)?,
         };
         file.lock().known.clear();
         Ok(has_recalled)

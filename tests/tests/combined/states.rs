@@ -283,6 +283,15 @@ fn long_tasks_avoid_the_hosts_of_a_broken_link() {
 }
 
 #[test]
+fn long_reads_avoid_a_host_whose_tier_hangs() {
+    let mut at = start();
+    run(&at, "attach; noise $T/want 1M; for n in {1..16}; do cat $T/want >$M/$n; done; fb fs evict demo /; remount");
+    on_host(&mut at, "bindfs $COLD $COLD; pkill -STOP bindfs", false, false);
+    run(&at, "for file in $M/*; do cmp $T/want $file; done");
+    on_host(&mut at, "pkill -CONT bindfs", false, false);
+}
+
+#[test]
 fn long_full_drives() {
     let fill = "mount_fs demo $M; fill $M/filler; umount $M";
     go_through(&mut start(), &[("full", Elsewhere, fill, "alert capacity-full", "rm -r $M/filler")], &[]);

@@ -17,6 +17,12 @@ const POLL_MS: u32 = 1000;
 /// How long the listing of a source may stall.
 const LISTING_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A reader's recall moves to another host if its own has not reached the tier for this long. The time doubles with
+/// each move, because the tier itself may be slow.
+const MOVE_AFTER: Duration = Duration::from_secs(5);
+/// Ids that are drawn to find one whose host is not avoided.
+const DRAWS: usize = 64;
+
 /// A task as its mover sees it.
 #[derive(Clone, Debug)]
 pub struct TaskRun {
@@ -110,6 +116,42 @@ impl Cluster {
         }
     }
 
+    /// Returns a new task id, and the address of its host. That is not an avoided one, unless nearly all are.
+    async fn choose_mover(&self) -> Result<(TaskId, String), ClientError> {
+        let map = self.map().await?;
+        let draw = || random_id().map(|task| (task, order(&map, task).into_iter().next().unwrap_or_default()));
+        let is_good = |drawn: &Result<(TaskId, String), _>| !drawn.as_ref().is_ok_and(|it| self.avoids_mover(&it.1));
+        std::iter::repeat_with(draw).take(DRAWS).find(is_good).unwrap_or_else(draw)
+    }
+
+    /// [`Self::run_task`] that leaves the task running, and returns its error, once it cannot reach the tier or
+    /// `gives_up` holds.
+    async fn run_until_stuck(
+        &self,
+        task: TaskId,
+        spec: TaskSpec,
+        patience: Duration,
+        gives_up: impl Fn(&TierError) -> bool,
+    ) -> Result<Option<TierError>, ClientError> {
+        let ((report, mut stuck), mut advanced) = (tokio::sync::mpsc::unbounded_channel(), (0, Instant::now()));
+        let watch = |progress: &Progress| {
+            if progress.moved_bytes != advanced.0 {
+                advanced = (progress.moved_bytes, Instant::now());
+            }
+            if let TaskState::Retrying(error) = &progress.state
+                && (gives_up(error)
+                    || matches!(error, TierError::Unavailable { .. }) && advanced.1.elapsed() >= patience)
+            {
+                // The receiver outlives this closure.
+                let _ = report.send(error.clone());
+            }
+        };
+        tokio::select! {
+            ended = self.run_task(task, spec, watch) => ended.map(|_| None),
+            Some(error) = stuck.recv() => Ok(Some(error)),
+        }
+    }
+
     /// Stops a task.
     pub async fn cancel_task(&self, task: TaskId) -> Result<Progress, ClientError> {
         progress(self.ask_mover(task, &TierRequest::Cancel { task }).await?)
@@ -142,21 +184,31 @@ impl Cluster {
 }
 
 impl Filesystem {
-    /// [`Cluster::run_task`] with a limit of ten times the operation timeout.
-    pub(crate) async fn run_task(
+    /// Runs a recall that a reader waits for, for at most ten times the operation timeout. It moves to another host if
+    /// its own cannot reach the tier. It stops, and returns the error, at one for which `gives_up` holds.
+    pub(crate) async fn run_recall(
         &self,
-        task: TaskId,
         spec: TaskSpec,
-        watch: impl FnMut(&Progress),
-    ) -> Result<Progress, ClientError> {
-        let timeout = self.cluster().options().timeout.max(Duration::from_secs(1)) * 10;
-        match tokio::time::timeout(timeout, self.cluster().run_task(task, spec, watch)).await {
-            Ok(result) => result,
-            Err(_) => Err(ClientError::TimedOut {
-                timeout_ms: timeout.as_millis() as u64,
-                reason: "the cold tier has not returned the data".into(),
-            }),
-        }
+        gives_up: impl Fn(&TierError) -> bool,
+    ) -> Result<(), ClientError> {
+        let budget = RetryBudget::new(self.cluster().options().timeout.max(Duration::from_secs(1)) * 10);
+        let recall = async {
+            let mut patience = MOVE_AFTER;
+            loop {
+                let (task, host) = self.cluster().choose_mover().await?;
+                let Some(error) = self.cluster().run_until_stuck(task, spec.clone(), patience, &gives_up).await? else {
+                    return Ok(());
+                };
+                // A task that goes on only makes later reads faster.
+                let _ = self.cluster().cancel_task(task).await;
+                if gives_up(&error) {
+                    return Err(error.into());
+                }
+                self.cluster().avoid_mover(host);
+                patience *= 2;
+            }
+        };
+        budget.within("the cold tier has not returned the data", recall).await
     }
 }
 

@@ -1,10 +1,10 @@
 //! What a client does when hosts do not answer: it calls a single one through another host, and a hard mount waits for
 //! the rest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_net::{Peer, Role};
 use forebay_types::{HostId, PgId};
@@ -19,6 +19,8 @@ const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Hosts that one check tries as the relay.
 const RELAYS_TRIED: usize = 3;
+/// How long recalls avoid a host that could not reach a tier.
+const MOVER_AVOIDED: Duration = Duration::from_secs(600);
 
 pub(crate) struct Outages {
     /// Hosts have no relays: the cluster group marks one as down that others cannot reach.
@@ -26,11 +28,18 @@ pub(crate) struct Outages {
     is_hard: AtomicBool,
     /// The hosts that a task is checking.
     checked: Mutex<BTreeSet<HostId>>,
+    /// When the host at an address last failed to reach a tier.
+    stuck_movers: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Outages {
     pub fn new(role: Role) -> Self {
-        Self { may_relay: role == Role::Client, is_hard: AtomicBool::new(false), checked: Mutex::default() }
+        Self {
+            may_relay: role == Role::Client,
+            is_hard: AtomicBool::new(false),
+            checked: Mutex::default(),
+            stuck_movers: Mutex::default(),
+        }
     }
 
     fn checked(&self) -> MutexGuard<'_, BTreeSet<HostId>> {
@@ -47,6 +56,15 @@ impl Cluster {
 
     pub(crate) fn is_hard(&self) -> bool {
         self.shared.outages.is_hard.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn avoid_mover(&self, address: String) {
+        self.shared.outages.stuck_movers.lock().unwrap_or_else(PoisonError::into_inner).insert(address, Instant::now());
+    }
+
+    pub(crate) fn avoids_mover(&self, address: &str) -> bool {
+        let stuck = self.shared.outages.stuck_movers.lock().unwrap_or_else(PoisonError::into_inner);
+        stuck.get(address).is_some_and(|since| since.elapsed() < MOVER_AVOIDED)
     }
 
     /// The budget of an operation that waits for hosts.
