@@ -24,6 +24,9 @@ use super::inline::DriveView;
 use super::rows::RowWriter;
 use super::{ChunkRead, DriveFigures, IO_DEADLINE};
 
+/// How much longer an overdue operation gets. After a pause of the process or its machine, all in flight are overdue.
+const LAST_CHANCE: Duration = Duration::from_secs(2);
+
 /// The reply channel of a request, with the request's semaphore permit. If the caller stops waiting, the permit is
 /// still held until the drive has finished the request.
 pub(super) struct Reply<T> {
@@ -150,7 +153,7 @@ impl Engine {
 
     /// Runs until the drive is closed and idle, or the device stops responding.
     pub(super) fn run(&mut self) {
-        let mut ended = Vec::new();
+        let (mut ended, mut overdue_since) = (Vec::new(), None);
         loop {
             self.take_requests();
             self.keep_row();
@@ -166,11 +169,10 @@ impl Engine {
                 self.complete(completion);
             }
             let now = self.device.now();
-            if self
-                .io_purposes
-                .first_key_value()
-                .is_some_and(|(_, (since, _))| now.duration_since(*since) > IO_DEADLINE)
-            {
+            let oldest = self.io_purposes.first_key_value();
+            let is_overdue = oldest.is_some_and(|(_, (since, _))| now.duration_since(*since) > IO_DEADLINE);
+            overdue_since = is_overdue.then(|| overdue_since.unwrap_or_else(Instant::now));
+            if overdue_since.is_some_and(|since| since.elapsed() >= LAST_CHANCE) {
                 self.give_up(&format!("the device did not answer within {} seconds", IO_DEADLINE.as_secs()));
                 return;
             }

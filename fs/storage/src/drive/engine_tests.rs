@@ -183,3 +183,17 @@ async fn hung_device_fails_only_after_the_deadline() {
     let later = tokio::time::timeout(SOON, bench.drive.put(chunk(3))).await.expect("a later caller gets the error");
     assert!(matches!(later, Err(DriveError::Closed { .. })), "{later:?}");
 }
+
+#[tokio::test]
+async fn a_pause_of_the_process_does_not_fail_the_device() {
+    let bench = Bench::new();
+    bench.drive.put(chunk(1)).await.unwrap();
+    bench.shut();
+    let drive = bench.drive.clone();
+    let put = tokio::spawn(async move { drive.put(chunk(2)).await });
+    bench.flush_waits().await;
+    bench.gate.lock().unwrap().passed = 100 * IO_DEADLINE;
+    bench.drive.stats().await.unwrap();
+    bench.open(|| Ok(None)).await;
+    put.await.unwrap().unwrap();
+}
