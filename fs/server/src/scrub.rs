@@ -9,6 +9,7 @@
 //! checks the [`uploads`].
 
 mod cold;
+mod presence;
 mod replicas;
 mod uploads;
 
@@ -23,7 +24,6 @@ use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_mover::Stores;
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
 use forebay_wire::chunk::ChunkError;
-use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
 use forebay_wire::scrub::{Damage, DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
 use tokio::sync::Notify;
@@ -141,30 +141,6 @@ impl Scrubber {
     pub async fn run(self) {
         let presence = Self { verifies: false, ..Self::new(self.member.clone()) };
         tokio::join!(self.run_scrubs(), presence.check_presence());
-    }
-
-    /// Looks for every chunk once after a restart, because a drive may have returned as an old copy of itself.
-    async fn check_presence(mut self) {
-        loop {
-            // Nothing announces that a drive has been opened, or that all shards have a leader again.
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            // A drive that has noticed a loss is scrubbed at once, and that scrub's report should count the chunks.
-            if self.since.elapsed() < LEADERLESS && self.member.scrubs.status().current.is_some() {
-                continue;
-            }
-            for drive in self.member.drives.unchecked() {
-                // An old map lacks the slots that the drive has got since.
-                let request = ClusterRequest::GetMap { newer_than: self.member.map.epoch() };
-                if !matches!(self.member.call_group(request).await, Ok(ClusterReply::Map(None))) {
-                    break;
-                }
-                self.silent.clear();
-                self.drive(drive).await;
-                if self.silent.is_empty() {
-                    self.member.drives.mark_checked(drive);
-                }
-            }
-        }
     }
 
     async fn run_scrubs(mut self) {
@@ -363,6 +339,7 @@ impl Scrubber {
             return Ok(());
         }
         let Some(lost) = self.member.report_lost(shard, drive, lost).await else {
+            self.silent.insert(shard);
             return Err(format!("cannot report to {shard} the {} chunks that {drive} has lost", absent.len()));
         };
         absent.retain(|key| lost.contains(key));
