@@ -84,9 +84,9 @@ pub fn smb_conf(config: &SiteConfig, shares: &[Share]) -> String {
     strict locking = yes
     case sensitive = yes
     vfs objects = catia shadow_copy2
-    # What Windows forbids in a name becomes a private character, which macOS and Linux clients turn back.
+    # What Windows forbids in a name becomes a private character. Not one from U+F000 on: clients store names with those.
     mangled names = no
-    catia:mappings = 0x22:0xf020,0x2a:0xf021,0x3a:0xf022,0x3c:0xf023,0x3e:0xf024,0x3f:0xf025,0x5c:0xf026,0x7c:0xf027
+    catia:mappings = 0x22:0xef20,0x2a:0xef21,0x3a:0xef22,0x3c:0xef23,0x3e:0xef24,0x3f:0xef25,0x5c:0xef26,0x7c:0xef27
     # Scheduled snapshots are the previous versions.
     shadow:mountpoint = {}
     shadow:snapdir = .snapshots

@@ -41,6 +41,7 @@ fb fs snapshot create demo every-2h-20260102-150000
 echo changed >"$O/f"; smb bob "get f $T/new"; test "$(cat $T/new)" = changed
 within 20 smb bob "get @GMT-2026.01.02-15.00.00/f $T/old"; cmp $T/data $T/old
 noise "$O/out/12:30/a:*?<>|.log" 1K; mkdir $T/got; smb bob "lcd $T/got; recurse; prompt; mget out"; cmp "$O"/out/*/* $T/got/out/*/*
+from_macos=$'12\xef\x80\xa230'; noise "$O/$from_macos" 1K; smb bob "get $from_macos $T/new"; cmp "$O/$from_macos" $T/new
 setfacl -m u:bob:- "$O/f"; refused ACCESS_DENIED smb bob "get f $T/new"; refused ACCESS_DENIED smb root ls
 refused ACCESS_DENIED smbclient //$(getent hosts c1 | cut -d ' ' -f 1)/team -U alice%pw -c ls
 install -d -o alice "$O/q"; fb fs quota set demo --path '/our team/q' --hard-limit 4MiB; refused DISK_FULL smb alice "put $T/data q/f"
