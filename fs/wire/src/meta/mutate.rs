@@ -426,7 +426,22 @@ pub struct LoggedOp {
     /// The caller's credentials.
     pub cred: Cred,
     /// The operation. It involves only one shard, and only inodes with a single link.
+    #[serde(deserialize_with = "shallow_op")]
     pub op: MutateOp,
+}
+
+/// Decodes a logged operation. The type allows logs within logs, and enough of them would overflow the stack.
+fn shallow_op<'de, D: serde::Deserializer<'de>>(from: D) -> Result<MutateOp, D::Error> {
+    const DEPTH_MAX: u8 = 4;
+    thread_local!(static DEPTH: std::cell::Cell<u8> = const { std::cell::Cell::new(0) });
+    let depth = DEPTH.get();
+    if depth == DEPTH_MAX {
+        return Err(serde::de::Error::custom("logs of operations are nested too deeply"));
+    }
+    DEPTH.set(depth + 1);
+    let op = MutateOp::deserialize(from);
+    DEPTH.set(depth);
+    op
 }
 
 /// The type of inode to create.
