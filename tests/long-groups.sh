@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # tests/run reads it
-LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds model model-encrypted)
+LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds simulator model model-encrypted)
 
 LONG='test(/(^|::)long_/)'
 GUESTS='test(/rdma::|in_a_guest/)'
@@ -17,6 +17,7 @@ declare -A LONG_TESTS=(
     [guests]=$GUESTS
     [install]='binary(release) & test(packages::)'
     [seeds]='package(forebay-sim) | package(forebay-channel)'
+    [simulator]='package(forebay-simulator)'
     [model]='test(/^model::long_every_byte/)'
     [model-encrypted]='test(/^model::long_every_encrypted_byte/)'
 )

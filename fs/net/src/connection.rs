@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_wire::frame::{FrameError, Kind, Service};
 use forebay_wire::{VERSION, compat};
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,6 +23,7 @@ use crate::key::ClusterKey;
 use crate::peer::Peer;
 use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
 use crate::send_queue::{OutgoingFrame, SendQueue};
+use crate::socket::TcpStream;
 use crate::stream::ReadHalf;
 use crate::{socket, tls};
 

@@ -30,12 +30,12 @@ use std::time::Duration;
 
 use forebay_wire::frame::FrameError;
 use forebay_wire::{VERSION, compat};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::error::{AuthFailure, NetError};
 use crate::key::ClusterKey;
 use crate::server::Rejection;
+use crate::socket::TcpStream;
 use crate::stream::{ReadHalf, WriteHalf, split};
 
 /// Timeout for a handshake.
@@ -162,7 +162,7 @@ pub(crate) async fn read_version(stream: &mut (impl AsyncRead + Unpin)) -> io::R
     Ok((theirs[..MAGIC.len()] == MAGIC).then_some(version))
 }
 
-async fn read_nonce(stream: &mut TcpStream) -> io::Result<[u8; NONCE_BYTES]> {
+async fn read_nonce(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; NONCE_BYTES]> {
     let mut nonce = [0; NONCE_BYTES];
     stream.read_exact(&mut nonce).await?;
     Ok(nonce)
@@ -197,7 +197,7 @@ pub(crate) async fn read_endpoint(stream: &mut (impl AsyncRead + Unpin)) -> io::
 }
 
 /// Reads an endpoint and its proof. The endpoint is parsed only after the proof has been verified.
-async fn read_proof(stream: &mut TcpStream) -> io::Result<(Vec<u8>, blake3::Hash)> {
+async fn read_proof(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Vec<u8>, blake3::Hash)> {
     let raw = read_endpoint(stream).await?;
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
@@ -226,7 +226,7 @@ fn proof(key: &ClusterKey, side: u8, version: u16, parts: &[&[u8]]) -> blake3::H
 /// Runs the connecting side of the handshake in `version`. `peer` is the address, for errors. The caller must apply a
 /// timeout.
 pub(crate) async fn connect(
-    stream: &mut TcpStream,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     key: &ClusterKey,
     us: &Endpoint,
     peer: &str,
@@ -264,7 +264,7 @@ pub(crate) fn foreign(peer: &str) -> NetError {
 /// Runs the accepting side of the handshake, and returns the peer, the connection's version and the key that the peer
 /// proved. The caller must apply a timeout.
 pub(crate) async fn accept(
-    stream: &mut TcpStream,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     key: &ClusterKey,
     us: &Endpoint,
     requires_tls: bool,

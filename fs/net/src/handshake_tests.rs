@@ -1,4 +1,4 @@
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
@@ -91,4 +91,23 @@ async fn other_protocols_are_rejected() {
 fn golden_proof() {
     let proof = proof(&key(7), b'C', 19, &[&[1; 32], &[2; 32], &[2, 1, b'x']]);
     assert_eq!(&proof.to_hex()[..32], "7a62eca9b9f642236cb8d494a59bcfe9");
+}
+
+/// A recorded handshake cannot succeed, because its proof is for another nonce. An intact one gets as far as that proof.
+#[test]
+fn mutated_handshakes_do_no_harm() {
+    let (runtime, us) = (tokio::runtime::Builder::new_current_thread().build().unwrap(), endpoint(Role::Host, "s1"));
+    let (hello, name) = (Hello { nonce: [3; NONCE_BYTES] }.encode(VERSION), encode_endpoint(&us));
+    forebay_golden::check_mutations(&[&[&hello[..], &name, &[4; PROOF_BYTES]].concat()], &|input| {
+        let mut stream = tokio::io::join(input, tokio::io::sink());
+        matches!(runtime.block_on(accept(&mut stream, &key(1), &us, false)).unwrap_err(), Refusal::Proof)
+    });
+    forebay_golden::check_mutations(&[&[&hello[..], &[1], &name, &[4; PROOF_BYTES]].concat()], &|input| {
+        let mut stream = tokio::io::join(input, tokio::io::sink());
+        let error = runtime.block_on(connect(&mut stream, &key(1), &us, "peer", VERSION)).unwrap_err();
+        matches!(error, NetError::Auth { failure: AuthFailure::Impostor, .. })
+    });
+    forebay_golden::check_mutations(&[&name], &|mut input| {
+        runtime.block_on(read_endpoint(&mut input)).is_ok_and(|raw| decode_endpoint(&raw).is_some())
+    });
 }

@@ -30,6 +30,8 @@ mod peer;
 mod rdma;
 mod send_queue;
 mod server;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod socket;
 mod stream;
 mod tls;

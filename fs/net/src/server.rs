@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_wire::frame::rdma::Offer;
 use forebay_wire::frame::{FrameError, Header, Kind, Service};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -27,6 +26,7 @@ use crate::frame_io::{FRAMES_PER_WRITE, Frame, FrameReader, ReadError, write_fra
 use crate::handshake::{self, Accepted, Endpoint, Refusal, Role};
 use crate::key::ClusterKey;
 use crate::rdma::RdmaPort;
+use crate::socket::{TcpListener, TcpStream};
 use crate::stream::{ReadHalf, WriteHalf};
 use crate::{socket, tls};
 

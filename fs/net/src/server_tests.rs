@@ -4,6 +4,7 @@ use forebay_types::limits;
 use forebay_wire::VERSION;
 use forebay_wire::frame::{HEADER_BYTES, Header};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 use super::*;

@@ -1,14 +1,18 @@
-//! TCP socket options and shutdown.
+//! TCP sockets, their options and their shutdown.
 
 use std::io;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
+#[cfg(not(feature = "simulation"))]
+pub(crate) use tokio::net::{TcpListener, TcpStream, tcp::OwnedReadHalf, tcp::OwnedWriteHalf};
+
+#[cfg(feature = "simulation")]
+pub(crate) use crate::simulation::{OwnedReadHalf, OwnedWriteHalf, TcpListener, TcpStream};
 
 /// A peer that acknowledges nothing for this long is considered dead.
-const DEAD_AFTER: Duration = Duration::from_secs(15);
+pub const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// Idle time before the first keepalive probe.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 /// Interval between keepalive probes.
@@ -16,6 +20,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Disables Nagle's algorithm, and enables keepalives and a timeout to detect a peer that vanishes silently.
 pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
+    #[cfg(feature = "simulation")]
+    let TcpStream::Real(stream) = stream else { return Ok(()) };
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     socket

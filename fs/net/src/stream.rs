@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::rustls::Connection;
+
+use crate::socket::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 
 /// The most ciphertext that one system call reads, and that waits to be written.
 const BUFFER_BYTES: usize = 128 << 10;

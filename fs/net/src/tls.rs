@@ -19,7 +19,6 @@ use std::io;
 use forebay_wire::access::PublicKey;
 use forebay_wire::{VERSION, compat};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::rustls::{self, Connection};
@@ -30,6 +29,7 @@ use crate::error::{AuthFailure, NetError};
 use crate::handshake::{self, Accepted, Connected, Endpoint, Refusal, Role};
 use crate::key::ClusterKey;
 use crate::server::{Handler, Rejection};
+use crate::socket::TcpStream;
 use crate::stream::split;
 
 /// The first byte of a TLS handshake.

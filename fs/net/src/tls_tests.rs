@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_wire::frame::Service;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::*;

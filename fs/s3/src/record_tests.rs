@@ -41,3 +41,15 @@ fn headers_come_back_as_they_were_sent() {
     sent.insert("authorization", HeaderValue::from_static("secret"));
     assert_eq!(Record::of_request(&sent).unwrap().header_map(), kept);
 }
+
+#[test]
+fn mutated_records_do_no_harm() {
+    for attr in [file(), Attr { kind: FileKind::Directory, ..file() }] {
+        forebay_golden::check_mutations(&[STORED.as_bytes()], &|bytes| {
+            let object = Record::decode(bytes, &attr).map(|record| Object { attr, record });
+            object
+                .map(|it| (HeaderValue::try_from(it.etag()).unwrap(), it.modified(), it.record.header_map()))
+                .is_some()
+        });
+    }
+}

@@ -18,7 +18,7 @@ use forebay_meta::{ReceiptKey, ShardError};
 use forebay_mover::Mover;
 use forebay_net::{ClusterKey, KeyError, RdmaMode, RdmaPort, RdmaRequired, Role, Server, ServerLimits};
 use forebay_storage::drive::{self, OpenError};
-use forebay_storage::kv::RocksKv;
+use forebay_storage::kv::Store;
 use forebay_types::{Epoch, FsId, HostId, InodeId, ShardId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::level::Level;
@@ -130,7 +130,7 @@ pub(crate) struct Inner {
     pub access: Arc<Access>,
     rdma_mode: RdmaMode,
     pub rdma: Arc<RdmaPort>,
-    pub kv: Arc<RocksKv>,
+    pub kv: Arc<dyn Store>,
     pub clock: Arc<Clock>,
     member: OnceLock<Arc<Member>>,
     forming: tokio::sync::Mutex<()>,
@@ -175,7 +175,7 @@ impl Host {
     /// Starts a host: opens its store and drives and, if it is in a cluster, serves what the map assigns to it.
     pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
-        let kv = Arc::new(crate::host::store::open(&config.dir)?);
+        let kv = crate::host::store::open(&config.dir)?;
         let recovery = config.dir.join(found::RECOVERY_FILE);
         if recovery.exists() {
             found::take_back(&*kv, &config.drives)?;

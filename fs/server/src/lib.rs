@@ -32,6 +32,8 @@ mod tiering;
 pub use forebay_drive::DriveSpec;
 pub use forebay_meta::DEFAULT_MAX_LEASES;
 pub use host::new_store::{mark_if_damaged, replace_if_needed};
+#[cfg(feature = "simulation")]
+pub use host::store::SIMULATED_STORE;
 pub use host::{Host, HostConfig, HostError};
 
 /// The file in a host's directory that describes its last panic. The host raises an alert while the file exists, so

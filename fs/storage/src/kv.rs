@@ -67,6 +67,15 @@ pub struct KvStats {
     pub log_flushes: u64,
 }
 
+/// A host's metadata store.
+pub trait Store: Kv {
+    /// Whether a write has failed for lack of space. The store must then be opened again.
+    fn is_out_of_space(&self) -> bool;
+
+    /// Returns the write counters since the store was opened.
+    fn stats(&self) -> KvStats;
+}
+
 /// A RocksDB database.
 pub struct RocksKv {
     db: DB,
@@ -111,12 +120,6 @@ impl RocksKv {
         options
     }
 
-    /// Whether a write has failed for lack of space. The database must then be opened again.
-    #[must_use]
-    pub fn is_out_of_space(&self) -> bool {
-        self.is_out_of_space.load(Ordering::Relaxed)
-    }
-
     /// Reads one key of the database in `path` without changing any file. Fails if there is no database.
     pub fn peek(path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         DB::open_for_read_only(&Self::options(), path, false).and_then(|db| db.get(key)).map_err(failed)
@@ -135,19 +138,6 @@ impl RocksKv {
             }
         })?;
         Ok(Self { db, options, put_bytes: AtomicU64::new(0), is_out_of_space: AtomicBool::new(false) })
-    }
-
-    /// Returns the write counters since the database was opened.
-    #[must_use]
-    pub fn stats(&self) -> KvStats {
-        let count = |ticker| self.options.get_ticker_count(ticker);
-        KvStats {
-            put_bytes: self.put_bytes.load(Ordering::Relaxed),
-            log_bytes: count(Ticker::WalFileBytes),
-            flush_bytes: count(Ticker::FlushWriteBytes),
-            compaction_bytes: count(Ticker::CompactWriteBytes),
-            log_flushes: count(Ticker::WalFileSynced),
-        }
     }
 
     fn write_failed(&self, error: rocksdb::Error) -> KvError {
@@ -169,6 +159,23 @@ impl RocksKv {
 
 fn failed(error: rocksdb::Error) -> KvError {
     KvError { reason: error.into_string() }
+}
+
+impl Store for RocksKv {
+    fn is_out_of_space(&self) -> bool {
+        self.is_out_of_space.load(Ordering::Relaxed)
+    }
+
+    fn stats(&self) -> KvStats {
+        let count = |ticker| self.options.get_ticker_count(ticker);
+        KvStats {
+            put_bytes: self.put_bytes.load(Ordering::Relaxed),
+            log_bytes: count(Ticker::WalFileBytes),
+            flush_bytes: count(Ticker::FlushWriteBytes),
+            compaction_bytes: count(Ticker::CompactWriteBytes),
+            log_flushes: count(Ticker::WalFileSynced),
+        }
+    }
 }
 
 impl Kv for RocksKv {

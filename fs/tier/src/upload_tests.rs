@@ -154,6 +154,7 @@ fn a_manifest_must_have_this_format_and_be_at_its_own_locator() {
     assert!(Manifest::decode(&locator, br#"{"format":3}"#).unwrap_err().0.contains("format 3"));
     let outside = text.replace("[]", r#"[[{"key":"../other.1","bytes":1}]]"#);
     assert!(Manifest::decode(&locator, outside.as_bytes()).is_err());
+    forebay_golden::check_mutations(&[text.as_bytes()], &|data| Manifest::decode(&locator, data).is_ok());
 }
 
 #[test]
@@ -174,4 +175,15 @@ fn only_a_tree_of_plain_names_is_accepted() {
     for id in [1, 2, 4] {
         assert!(tree(&[("x", id)]).is_err(), "{id}");
     }
+}
+
+#[test]
+fn mutated_segments_do_no_harm() {
+    let mut store = Store::default();
+    store.upload(&BTreeMap::from([(1, ("a", 1)), (2, ("b", 2))]), true);
+    forebay_golden::check_mutations(&[&store.objects[&store.layers[0][0].key]], &|data| {
+        let mut merge = Merge::new(&[vec![Object::of(Uuid([1; 16]), data, None)]]);
+        merge.feed(0, data).is_ok()
+            && std::iter::from_fn(|| merge.pop()).all(|(id, parts)| Node::new(id, parts).is_ok())
+    });
 }

@@ -92,3 +92,7 @@ pub(super) fn newest(names: &[Name]) -> Vec<Vec<Name>> {
     let Some(&(generation, _)) = segments.keys().rfind(|(_, segment)| *segment == 0) else { return Vec::new() };
     (0..).map_while(|segment| segments.remove(&(generation, segment))).collect()
 }
+
+#[cfg(test)]
+#[path = "segment_tests.rs"]
+mod tests;

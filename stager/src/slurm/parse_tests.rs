@@ -57,3 +57,10 @@ fn an_array_of_one_task_is_that_task() {
     let jobs = parse_jobs(text).unwrap().jobs;
     assert_eq!((jobs[0].array_job, jobs[0].array_task, jobs[0].array_pending.as_str()), (Some(13), Some(5), ""));
 }
+
+#[test]
+fn mutated_lists_do_no_harm() {
+    let samples: [&[u8]; 2] =
+        [include_bytes!("../../samples/squeue-22.05.json"), include_bytes!("../../samples/squeue-v0.0.43.json")];
+    forebay_golden::check_mutations(&samples, &|text| parse_jobs(text).is_ok());
+}

@@ -5,6 +5,7 @@
 //! has none. Running the test with `FOREBAY_WRITE_GOLDEN=1` appends the missing samples; it never changes a line.
 #![forbid(unsafe_code)]
 
+mod mutate;
 mod sample;
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use crate::mutate::check_mutations;
 use crate::sample::Sampler;
 
 const WRITE_VARIABLE: &str = "FOREBAY_WRITE_GOLDEN";

@@ -55,7 +55,8 @@ const JOB_SIDE: [(&str, &[&str]); 7] = [
 /// The job-side crates that the CLI and the admin crate may use, for site files, directives and the stager's client.
 const CLI_EXTRA: [&str; 3] = ["directive", "site-config", "stager"];
 /// Crates whose dependencies are unrestricted.
-const FREE: [&str; 8] = ["tests", "consumer", "golden", "memory-fs", "nodes", "s3-server", "skip", "testbed"];
+const FREE: [&str; 10] =
+    ["tests", "consumer", "golden", "memory-fs", "nodes", "s3-server", "simulated-os", "simulator", "skip", "testbed"];
 
 /// Checks every manifest.
 pub fn check(tree: &Tree) -> Vec<Finding> {

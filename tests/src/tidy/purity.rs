@@ -35,7 +35,7 @@ const IMPURE: [(&str, &str); 9] = [
 const IMPURE_CRATES: [&str; 8] =
     ["tokio", "rand", "getrandom", "rocksdb", "object_store", "fuser", "io-uring", "async-std"];
 /// Folders whose code may be `unsafe`.
-const UNSAFE: [&str; 11] = [
+const UNSAFE: [&str; 12] = [
     "fs/object/src/file/identity",
     "fs/erasure/",
     "fs/direct/src/heap",
@@ -47,6 +47,7 @@ const UNSAFE: [&str; 11] = [
     "fs/fuse/",
     "fs/bypass/",
     "spank-plugin/",
+    "tests/simulated-os/src/c_library",
 ];
 
 /// Checks sources and manifests.

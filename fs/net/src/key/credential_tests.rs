@@ -41,3 +41,9 @@ fn a_running_program_keeps_its_identity_and_a_rotation_needs_the_cluster_key() {
     assert_eq!((running.public_key(), with_key.is_credential()), (first.public_key(), false));
     assert!(KeyFile::open(&path).err().unwrap().to_string().contains("is not the cluster key"));
 }
+
+#[test]
+fn mutated_files_do_no_harm() {
+    let text = format!("credential nodes # note\nprivate {}\n{}\n", hex(&[1; 32]), host_line(&[2; 32]));
+    forebay_golden::check_mutations(&[text.as_bytes()], &|text| matches!(parse(Path::new("key"), text), Ok(Some(_))));
+}

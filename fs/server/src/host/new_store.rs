@@ -79,7 +79,7 @@ fn create(dir: &Path, Survey { me, map, level, replicas }: &Survey) -> anyhow::R
     if dir.join("meta").exists() {
         std::fs::rename(dir.join("meta"), dir.join(DAMAGED)).context("cannot move the store aside")?;
     }
-    let kv = std::sync::Arc::new(store::open(dir)?);
+    let kv = store::open(dir)?;
     store::migrate(&*kv, *level)?;
     let mut batch = identity::membership_batch(*me, map);
     store::put_cluster_level(&mut batch, *level);

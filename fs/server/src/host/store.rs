@@ -8,10 +8,10 @@ use std::fs::{DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use forebay_env::{Batch, Durability, Kv, KvError};
-use forebay_storage::kv::RocksKv;
+use forebay_storage::kv::{RocksKv, Store};
 use forebay_wire::level::Level;
 
 use crate::host::HostError;
@@ -32,9 +32,20 @@ const OWNER_ONLY: u32 = 0o700;
 const GROUP_AND_OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
+#[cfg(feature = "simulation")]
+type OpenStore = fn(&Path) -> Result<Arc<dyn Store>, forebay_storage::kv::OpenError>;
+
+/// Once this is set, the hosts of this process call it in place of RocksDB.
+#[cfg(feature = "simulation")]
+pub static SIMULATED_STORE: std::sync::OnceLock<OpenStore> = std::sync::OnceLock::new();
+
 /// Opens the store of the host in `dir`, creating both where they are missing.
-pub(crate) fn open(dir: &Path) -> Result<RocksKv, HostError> {
+pub(crate) fn open(dir: &Path) -> Result<Arc<dyn Store>, HostError> {
     let path = dir.join("meta");
+    #[cfg(feature = "simulation")]
+    if let Some(open) = SIMULATED_STORE.get() {
+        return Ok(open(&path)?);
+    }
     // Opening for writing replays and rewrites files, so a newer store is refused first. If this read fails, the open
     // below reports why, and the format is checked again in any case.
     if let Ok(value) = RocksKv::peek(&path, FORMAT_KEY) {
@@ -43,7 +54,7 @@ pub(crate) fn open(dir: &Path) -> Result<RocksKv, HostError> {
     make_private(dir, &path)?;
     let kv = RocksKv::open(&path)?;
     check_format(&path, kv.get(FORMAT_KEY)?)?;
-    Ok(kv)
+    Ok(Arc::new(kv))
 }
 
 /// Returns the level that a program must support to open the store.

@@ -1,0 +1,72 @@
+//! What a seed draws before its run. It leaves most kinds of fault out, so that the others meet often.
+
+use forebay_simulated_os::Machine;
+use forebay_simulated_os::random::{below, one_in, pick};
+use forebay_types::Geometry;
+
+use crate::faults::Fault;
+
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub hosts: usize,
+    pub drives_per_host: usize,
+    /// Their segments are cleaned often, and the grants of a few killed nodes use them up.
+    pub has_small_drives: bool,
+    pub geometry: Geometry,
+    pub shards: u16,
+    pub host_threads: usize,
+    pub split_above: u64,
+    pub rebuild_delay: &'static str,
+    pub compression: &'static str,
+    pub dedup: &'static str,
+    pub is_encrypted: bool,
+    pub has_tier: bool,
+    pub has_snapshots: bool,
+    pub nodes: usize,
+    pub delegates: bool,
+    pub is_hard: bool,
+    pub dirty_limit_bytes: u64,
+    /// Reads of another node's files end its delegations.
+    pub looks_at_others_one_in: usize,
+    pub syncs_one_in: usize,
+    pub preempts_one_in: Option<usize>,
+    pub faults: Vec<Fault>,
+    /// All faults of a single host strike this one.
+    pub unlucky_host: Option<Machine>,
+    pub fault_count: usize,
+    pub longest_fault_s: usize,
+}
+
+impl Plan {
+    pub fn draw() -> Self {
+        let (hosts, data, parity) = pick(&[(3, 2, 1), (3, 2, 1), (3, 2, 1), (4, 2, 1), (4, 3, 1), (5, 3, 2)]);
+        let is_long = one_in(50);
+        let faults = Vec::from_iter((0..1 + below(6)).map(|_| pick(&Fault::ALL)));
+        Self {
+            hosts,
+            drives_per_host: pick(&[1, 1, 2]),
+            has_small_drives: faults.contains(&Fault::FullDrives) || one_in(8),
+            geometry: Geometry { data, parity },
+            shards: pick(&[1, 2, 2, 3]),
+            host_threads: pick(&[1, 1, 2]),
+            split_above: pick(&[8, 1 << 16]),
+            rebuild_delay: pick(&["10s", "10m"]),
+            compression: pick(&["none", "lz4", "zstd"]),
+            dedup: pick(&["off", "off", "user", "filesystem"]),
+            is_encrypted: one_in(3),
+            has_tier: one_in(2),
+            has_snapshots: one_in(2),
+            nodes: 2 + below(2),
+            delegates: !one_in(4),
+            is_hard: one_in(2),
+            dirty_limit_bytes: pick(&[4 << 20, 256 << 20]),
+            looks_at_others_one_in: pick(&[3, 30]),
+            syncs_one_in: pick(&[2, 8, 30]),
+            preempts_one_in: pick(&[None, Some(1000), Some(50)]),
+            faults,
+            unlucky_host: one_in(3).then(|| Machine(1 + below(hosts))),
+            fault_count: if is_long { 3 } else { 4 + below(12) },
+            longest_fault_s: if is_long { 3600 } else { pick(&[20, 50, 100, 200]) },
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Runs each seed in a process of its own, and reports on all of them.
+
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::Mutex;
+use std::time::Instant;
+
+use crate::Arguments;
+
+/// Returns the simulated seconds, or `None` if the seed has failed.
+fn run_seed(seed: u64, processor: usize, log: &str) -> Option<u64> {
+    let program = std::env::current_exe().expect("/proc is mounted");
+    // tmpfs lists a directory in the same order every time.
+    let dir =
+        tempfile::Builder::new().prefix("forebay-simulator-").tempdir_in("/dev/shm").expect("/dev/shm is writable");
+    let mut command = Command::new(&program);
+    command.args([&seed.to_string(), "--processor", &processor.to_string(), "--log", log, "--inside"]).arg(dir.path());
+    let output = command.env_clear().env("FOREBAY_SITE", "none").stderr(Stdio::inherit()).output().expect("it starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let seconds = text.split(' ').next().and_then(|word| word.parse().ok()).filter(|_| output.status.success());
+    match seconds {
+        Some(_) => print!("seed {seed}: {text}"),
+        None => println!(
+            "seed {seed} FAILED ({}) {text}  repeat it: {} {seed} --log info",
+            output.status,
+            program.display()
+        ),
+    }
+    seconds
+}
+
+pub fn run(arguments: &Arguments) -> ExitCode {
+    let began = Instant::now();
+    let seeds = arguments.seeds.iter().copied().chain(arguments.from.into_iter().flat_map(|first| first..));
+    let seeds = Mutex::new(seeds.take_while(|_| arguments.seconds.is_none_or(|most| began.elapsed().as_secs() < most)));
+    let next = || seeds.lock().expect("no job panics").next();
+    let job = |n| {
+        Vec::from_iter(
+            std::iter::from_fn(next).map(|seed| run_seed(seed, std::process::id() as usize % 1024 + n, &arguments.log)),
+        )
+    };
+    let jobs = arguments.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
+    let results: Vec<Option<u64>> = std::thread::scope(|scope| {
+        let jobs: Vec<_> = (0..jobs).map(|n| scope.spawn(move || job(n))).collect();
+        jobs.into_iter().flat_map(|job| job.join().expect("no job panics")).collect()
+    });
+    let (passed, hours) = (results.iter().flatten().count(), results.iter().flatten().sum::<u64>() as f64 / 3600.0);
+    println!(
+        "{passed} of {} seeds passed, with {hours:.1} simulated hours in {} s",
+        results.len(),
+        began.elapsed().as_secs()
+    );
+    ExitCode::from(u8::from(passed < results.len()))
+}
