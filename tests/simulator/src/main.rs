@@ -3,6 +3,8 @@
 //! A seed draws a [`plan`]: a cluster, its features and its kinds of fault. The nodes' [`programs`] and the
 //! [`administrator`] then work while [`faults`] come and go. The [`model`] says what each read may return, and [`checks`]
 //! examines the cluster once the faults have stopped. Each seed runs in a process of its own.
+//!
+//! Every sleep here takes simulated time only.
 #![forbid(unsafe_code)]
 
 mod administrator;

@@ -61,6 +61,7 @@ pub async fn run_node(plan: &Plan) {
     let fs = loop {
         match attempt("mount", mount(plan)).await {
             Ok(fs) => break fs,
+            // Nothing announces the end of the outage.
             Err(_) => sleep(RETRY).await,
         }
     };
