@@ -3,7 +3,6 @@
 //! This is the contract of [`forebay_env::kv`], and the behaviour of a write-ahead log with a torn tail.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_env::{Batch, Durability, Kv, KvError, MemoryKv, Pair, Visitor};
 
@@ -17,17 +16,11 @@ pub(crate) struct Disk {
     kv: MemoryKv,
     /// Flushes are acknowledged but not performed.
     lies: bool,
-    changes: AtomicU64,
 }
 
 impl Disk {
     pub fn new(lies: bool) -> Store {
-        Arc::new(Self { kv: MemoryKv::new(), lies, changes: AtomicU64::new(0) })
-    }
-
-    /// Number of writes and flushes so far.
-    pub fn changes(&self) -> u64 {
-        self.changes.load(Ordering::Relaxed)
+        Arc::new(Self { kv: MemoryKv::new(), lies })
     }
 
     /// Simulates a power failure.
@@ -56,7 +49,6 @@ impl Kv for Disk {
         self.kv.visit(start, end, visit)
     }
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError> {
-        self.changes.fetch_add(u64::from(!batch.is_empty() || durability == Durability::Flushed), Ordering::Relaxed);
         self.kv.write(batch, if self.lies { Durability::Buffered } else { durability })
     }
 }

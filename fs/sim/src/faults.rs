@@ -54,18 +54,7 @@ pub enum InjectedBug {
     EarlyMoves,
     /// Clients return prefetched listings even if the directory has changed.
     OldListings,
-    /// Drives acknowledge flushes without performing them.
-    LyingDrives,
-    /// Drives return any valid record found at a location, without checking its identity.
-    UncheckedRecords,
-    /// Leaders do not log that slots have moved to other drives.
-    UntoldSlots,
-    /// Hosts erase chunks according to the map that they had at startup.
-    ErasesByOldMaps,
-    /// After a failed write-back, clients put the old data over newer writes.
-    OldBytesWin,
-    /// Defragmentation replaces extents without checking that the file is unchanged.
-    PacksWhatHasChanged,
+
     /// Snapshots are cut without flushing the clients first.
     UnflushedSnapshots,
     /// Shards take a snapshot one after the other, so that transactions run between their cuts.

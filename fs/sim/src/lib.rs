@@ -1,18 +1,12 @@
-//! A deterministic simulator of a whole cluster.
+//! A deterministic simulator of a cluster's metadata. File data and drives are left to `forebay-simulator`.
 //!
 //! It runs the real cores in virtual time under heavy faults, and checks their invariants ([`Rule`]). One seed
 //! determines a run, so a failing seed is a complete bug report. A run that exceeds its event limit also fails. The
 //! `survey` program runs many seeds and reports each failure.
 //!
-//! * The metadata simulation ([`run`]) covers Raft, shards, leases, locks, delegation, directory splits and write-back.
-//!   Messages are lost, duplicated, delayed and reordered; links break in one or both directions; hosts crash and lose
-//!   unflushed writes; processes stall; clocks drift; leaders change; and sessions end.
-//! * The data-path simulation ([`run_whole`], in `bytes`) adds drives, the cluster group, rebuild and defragmentation,
-//!   and moves replicas. [`run_bytes`] uses unreplicated shards instead, and [`run_crashed`] crashes at one chosen
-//!   effect boundary.
-//!
-//! [`run_snapshots`] and [`run_whole_snapshots`] add filesystem snapshots to each, and [`run_deduplicated`] adds
-//! deduplication to the latter.
+//! [`run`] covers Raft, shards, leases, locks, delegation, directory splits and write-back, and [`run_snapshots`] adds
+//! snapshots. Messages are lost, duplicated, delayed and reordered; links break in one or both directions; hosts crash and
+//! lose unflushed writes; processes stall; clocks drift; leaders change; and sessions end.
 //!
 //! The I/O shells are modelled, not run: `host` models `server`'s `metadata`, and `client` models the `client` crate.
 //! When a rule in a shell changes, its model must follow. Each file names the code that it models.
@@ -22,7 +16,6 @@
 //! Not simulated: acquiring other clients' files in a delegated directory, cold tiers, and the kernel's caches.
 #![forbid(unsafe_code)]
 
-mod bytes;
 mod check;
 mod client;
 mod clock;
@@ -39,10 +32,6 @@ mod rng;
 mod workload;
 mod world;
 
-pub use bytes::{
-    Victims, run_bytes, run_crashed, run_deduplicated, run_sound, run_unbuffered, run_uncopied, run_unshared,
-    run_whole, run_whole_snapshots,
-};
 pub use check::{Rule, Violation};
 pub use faults::InjectedBug;
 pub use world::{

@@ -517,7 +517,7 @@ impl World {
             reclaimed_range_writes: self.history.records.iter().filter(|write| write.ranged && write.reclaimed).count(),
             logged_reservations: self.history.logged_reservations(),
             snapshots: self.watch.snapshots.taken.len(),
-            shared_blocks: 0,
+
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
@@ -548,14 +548,12 @@ pub struct Outcome {
     pub logged_reservations: usize,
     /// Snapshots taken.
     pub snapshots: usize,
-    /// Blocks that deduplication has committed without writing them.
-    pub shared_blocks: u64,
+
     /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.
     pub virtual_ms: u64,
-    /// The longest operation of a surviving client, excluding lock waits, in virtual milliseconds. Metadata simulation
-    /// only.
+    /// The longest operation of a surviving client, excluding lock waits, in virtual milliseconds.
     pub longest_ms: u64,
     /// A description of the seed's fault profile.
     pub profile: String,

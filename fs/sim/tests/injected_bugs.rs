@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use forebay_sim::{InjectedBug, Outcome, Rule, run, run_bytes, run_shared_file, run_snapshots, run_whole};
+use forebay_sim::{InjectedBug, Outcome, Rule, run, run_shared_file, run_snapshots};
 
 /// Maximum number of seeds to try.
 const SEEDS: u64 = 60;
@@ -160,48 +160,4 @@ fn forgotten_lock_losses_are_noticed() {
 #[test]
 fn locks_granted_before_reclaim_are_noticed() {
     noticed(InjectedBug::EarlyLocks, &[Rule::LocksExclusive], false);
-}
-
-#[test]
-fn drives_that_lie_are_noticed() {
-    noticed_by(run_bytes, SEEDS, InjectedBug::LyingDrives, &[Rule::BytesRight, Rule::ComesToRest], false);
-}
-
-#[test]
-fn records_in_the_place_of_others_are_noticed() {
-    noticed_by(run_bytes, SEEDS, InjectedBug::UncheckedRecords, &[Rule::BytesRight, Rule::RedundancyWhole], false);
-}
-
-#[test]
-fn receipts_of_replaced_drives_are_noticed() {
-    noticed_by(run_bytes, SEEDS, InjectedBug::UntoldSlots, &[Rule::BytesRight, Rule::ComesToRest], false);
-}
-
-#[test]
-fn chunks_erased_by_old_maps_are_noticed() {
-    noticed_by(run_bytes, SEEDS, InjectedBug::ErasesByOldMaps, &[Rule::BytesRight, Rule::ComesToRest], false);
-}
-
-#[test]
-fn older_bytes_over_newer_ones_are_noticed() {
-    noticed_by(run_bytes, SEEDS, InjectedBug::OldBytesWin, &[Rule::BytesRight], false);
-}
-
-#[test]
-fn files_packed_though_they_have_changed_are_noticed() {
-    noticed_by(run_bytes, SEEDS, InjectedBug::PacksWhatHasChanged, &[Rule::BytesRight], false);
-}
-
-/// With lying stores a power failure loses entries that a majority acknowledged, so files revert or no majority forms.
-#[test]
-fn disks_that_lie_are_noticed_where_there_are_bytes() {
-    let rules = [Rule::BytesRight, Rule::ReplicasAgree, Rule::ComesToRest, Rule::WritesSeen];
-    noticed_by(run_whole, SEEDS, InjectedBug::LyingDisks, &rules, true);
-}
-
-#[test]
-fn stale_extent_maps_are_detected() {
-    // The search starts at the seed that is known to find it.
-    let run = |seed, bug| run_whole((seed + 39) % SEEDS, bug);
-    noticed_by(run, SEEDS, InjectedBug::AnswersWithoutBarrier, &[Rule::WritesSeen], false);
 }

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_deduplicated, run_killed, run_lookups, run_names, run_reservations, run_shared_file,
-    run_snapshots, run_sound, run_unbuffered, run_uncopied, run_unoffered, run_unshared, run_unsplit, run_unwritten,
-    run_whole, run_whole_snapshots, run_wrong_clocks,
+    Outcome, run, run_killed, run_lookups, run_names, run_reservations, run_shared_file, run_snapshots, run_unoffered,
+    run_unsplit, run_unwritten, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
@@ -23,27 +22,6 @@ impl Drop for Replay {
 fn check(seed: u64) -> u64 {
     let _replay = Replay(seed, "long_fresh_seeds_of_names");
     clean(seed, run(seed, None))
-}
-
-/// Checks a seed of the data-path simulation with replicated metadata.
-fn check_whole(seed: u64) -> u64 {
-    let _replay = Replay(seed, "long_fresh_seeds_of_bytes");
-    clean(seed, run_whole(seed, None))
-}
-
-/// Replays a seed without copies between files.
-fn check_uncopied(seed: u64) {
-    clean(seed, run_uncopied(seed));
-}
-
-/// Replays a seed without shared stripes.
-fn check_unshared(seed: u64) {
-    clean(seed, run_unshared(seed));
-}
-
-/// Replays a seed with unreplicated shards.
-fn check_bytes(seed: u64) -> u64 {
-    clean(seed, run_bytes(seed, None))
 }
 
 /// Replays a seed with undelegated namespace operations only.
@@ -64,16 +42,6 @@ fn check_unoffered(seed: u64) {
 /// Replays a seed without file writes.
 fn check_unwritten(seed: u64) {
     clean(seed, run_unwritten(seed));
-}
-
-/// Replays a seed without write-back.
-fn check_unbuffered(seed: u64) {
-    clean(seed, run_unbuffered(seed));
-}
-
-/// Replays a seed without silent device faults.
-fn check_sound(seed: u64) {
-    clean(seed, run_sound(seed));
 }
 
 /// The longest that a shard's operations may pause when its leader is killed, in virtual milliseconds.
@@ -145,11 +113,8 @@ fn clean(seed: u64, outcome: Outcome) -> u64 {
 fn same_seed_same_digest() {
     for seed in [1, 2, 3] {
         assert_eq!(check(seed), check(seed), "seed {seed}");
-        assert_eq!(check_bytes(seed), check_bytes(seed), "seed {seed}");
-        assert_eq!(check_whole(seed), check_whole(seed), "seed {seed}");
     }
     assert_ne!(check(1), check(2));
-    assert_ne!(check_bytes(1), check_bytes(2));
 }
 
 /// A change that awaited a revocation must not be answered in a later term of the same host, or its originator keeps
@@ -277,12 +242,6 @@ fn seed_309() {
 #[test]
 fn seed_15() {
     check_unsplit(15);
-}
-
-/// Unreadable blocks must not hide the blocks read with them when a drive is opened.
-#[test]
-fn seed_4990516481766835024_of_the_data_path() {
-    check_uncopied(4_990_516_481_766_835_024);
 }
 
 /// A call that waits for a directory across a loss and regain of leadership must not use the new, empty lease table.
@@ -490,69 +449,6 @@ fn seed_600313() {
     check_unoffered(600_313);
 }
 
-/// Two parts of a file share a stripe. The first is rewritten and slots move before the second is committed, so its
-/// receipts name drives that have erased the chunks.
-#[test]
-fn seed_5053_of_the_data_path() {
-    check_sound(5_053);
-}
-
-/// A slot that balancing gave to a full drive must move on, not wait forever beside an empty drive.
-#[test]
-fn seed_888000342_of_the_data_path() {
-    check_unbuffered(888_000_342);
-}
-
-/// The profile must not make files larger than all drives together, since writers wait for space forever.
-#[test]
-fn seed_12453371022621641459_of_the_data_path() {
-    check_sound(12_453_371_022_621_641_459);
-}
-
-/// A simulated host must not start defragmenting after quiescence, when its session has ended.
-#[test]
-fn seed_274_of_the_data_path() {
-    check_sound(274);
-}
-
-/// Replicas must store a shard's members in the same order.
-#[test]
-fn seed_10_of_the_data_path() {
-    check_unshared(10);
-}
-
-/// Two sessions ended at the same instant need distinct mutation ids, or the second keeps its stripes forever.
-#[test]
-fn seed_22_of_the_data_path() {
-    check_unshared(22);
-}
-
-/// A leader's heartbeat that refers to the entries of an erased replica must not panic the host.
-#[test]
-fn seed_5122_of_the_data_path() {
-    check_unshared(5_122);
-}
-
-/// Failed writes to full drives must be freed at once, or retries keep the drives full forever.
-#[test]
-fn seed_12949875092365628080_of_the_data_path() {
-    check_unshared(12_949_875_092_365_628_080);
-}
-
-/// A slot moves to a drive that another slot of its group is still leaving. Its old chunks must be kept, or that drive
-/// alone holds two chunks of a stripe.
-#[test]
-fn seed_11421511882452862782_of_the_data_path() {
-    check_whole(11_421_511_882_452_862_782);
-}
-
-/// The only host's store stalls for minutes. The model must renew its session independently of retrying programs, as
-/// the real client does.
-#[test]
-fn seed_1764235886157989264_of_the_data_path() {
-    check_whole(1_764_235_886_157_989_264);
-}
-
 /// Seeds of the ordinary run, which must give the same result every time.
 const FIXED_SEEDS: std::ops::Range<u64> = 4..16;
 
@@ -561,18 +457,6 @@ fn fixed_seeds_of_names() {
     for seed in FIXED_SEEDS {
         check(seed);
     }
-}
-
-#[test]
-fn fixed_seeds_of_bytes() {
-    for seed in FIXED_SEEDS {
-        check_whole(seed);
-    }
-}
-
-#[test]
-fn space_is_counted_right_when_balancing_starts_during_the_final_check() {
-    check_whole(7_990_266_891_977_463_269);
 }
 
 /// Checks a seed with snapshots, and returns how many it took.
@@ -594,36 +478,6 @@ fn snapshots_are_whole_and_hold_earlier_writes() {
 #[test]
 fn a_snapshot_is_deleted_on_stalling_disks() {
     check_snapshots(4_304_849_375_122_801_566);
-}
-
-#[test]
-fn snapshots_keep_their_data() {
-    let mut taken = 0;
-    for seed in 1..=3 {
-        let _replay = Replay(seed, "snapshots_keep_their_data");
-        let outcome = run_whole_snapshots(seed);
-        taken += outcome.snapshots;
-        clean(seed, outcome);
-    }
-    assert!(taken > 0, "no snapshot was taken");
-}
-
-#[test]
-fn deduplication_loses_no_data_and_leaks_no_stripe() {
-    let mut shared = 0;
-    for seed in 1..=4 {
-        let _replay = Replay(seed, "deduplication_loses_no_data_and_leaks_no_stripe");
-        let outcome = run_deduplicated(seed);
-        shared += outcome.shared_blocks;
-        clean(seed, outcome);
-    }
-    assert!(shared > 20, "only {shared} blocks were shared");
-}
-
-#[test]
-fn a_shard_survives_a_crash_just_after_its_only_replica_has_moved() {
-    let seed = 5_245_430_647_887_072_817;
-    clean(seed, run_deduplicated(seed));
 }
 
 /// Runs seeds taken from the clock for `FOREBAY_SIM_SECONDS` (default 60), or only the seed `FOREBAY_SIM_SEED`.
@@ -653,19 +507,6 @@ fn long_fresh_seeds_of_names() {
 }
 
 #[test]
-fn long_fresh_seeds_of_bytes() {
-    fresh_seeds(check_whole);
-}
-
-#[test]
 fn long_fresh_seeds_of_snapshots() {
     fresh_seeds(check_snapshots);
-}
-
-#[test]
-fn long_fresh_seeds_of_deduplication() {
-    fresh_seeds(|seed| {
-        let _replay = Replay(seed, "long_fresh_seeds_of_deduplication");
-        clean(seed, run_deduplicated(seed))
-    });
 }

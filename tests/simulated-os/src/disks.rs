@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ffi::c_int;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use forebay_env::{Batch, Durability, Kv, KvError, MemoryKv, Pair, Visitor};
@@ -22,6 +22,9 @@ const LATENCY_US: usize = 500;
 const HANG_STEP: Duration = Duration::from_millis(250);
 
 static MACHINES: Mutex<Vec<Disks>> = Mutex::new(Vec::new());
+
+/// Sees every block that is written to a drive.
+pub static ON_WRITE: OnceLock<fn(&[u8])> = OnceLock::new();
 
 type Blocks = BTreeMap<usize, Arc<[u8]>>;
 
@@ -113,6 +116,24 @@ impl Machine {
                 Arc::make_mut(block)[random::below(BLOCK)] ^= 1 << random::below(8);
                 durable.insert(*number, block.clone());
             }
+        });
+    }
+
+    /// Writes one record of a drive over another. `record_blocks` gives the length of the record that a block starts.
+    pub fn misdirect_write(self, drive: usize, record_blocks: fn(&[u8]) -> Option<usize>) {
+        self.with(|disks| {
+            let Drive { current, durable, .. } = &mut disks.drives[drive];
+            let records =
+                Vec::from_iter(current.iter().filter_map(|(number, block)| Some((*number, record_blocks(block)?))));
+            if records.is_empty() {
+                return;
+            }
+            let ((from, blocks), (to, room)) = (random::pick(&records), random::pick(&records));
+            let copy = Vec::from_iter(
+                current.range(from..from + blocks.min(room)).map(|(number, block)| (number - from + to, block.clone())),
+            );
+            current.extend(copy.clone());
+            durable.extend(copy);
         });
     }
 
@@ -211,6 +232,7 @@ pub(crate) fn write(inode: u64, at: usize, parts: &[&[u8]]) -> Option<Result<usi
     Device::of(inode).operate(true, |drive| {
         parts.iter().for_each(|part| check_alignment(at, part));
         for (number, block) in (at / BLOCK..).zip(parts.iter().flat_map(|part| part.chunks(BLOCK))) {
+            ON_WRITE.get().inspect(|see| see(block));
             let block: Arc<[u8]> = block.into();
             drive.current.insert(number, block.clone());
             drive.unflushed.push_back((scheduler::now(), number, block));

@@ -25,7 +25,7 @@ use crate::{checks, eventually};
 /// A drive's superblocks lie before this offset.
 const FIRST_SEGMENT: usize = 1 << 20;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub enum Fault {
     KilledHost,
     PowerLoss,
@@ -48,41 +48,13 @@ pub enum Fault {
     DrainedHost,
     ClockStep,
     FlippedBits,
+    MisdirectedWrites,
     OldDrive,
     OldStore,
     LostStore,
 }
 
 use Fault::*;
-
-impl Fault {
-    pub const ALL: [Self; 24] = [
-        KilledHost,
-        PowerLoss,
-        Blackout,
-        KilledNode,
-        PausedHost,
-        PausedNode,
-        CutLink,
-        IsolatedHost,
-        IsolatedNode,
-        SlowLink,
-        SlowDisk,
-        HungDisk,
-        FailingDrive,
-        FullMetadataDisk,
-        BrokenTier,
-        FullDrives,
-        Quota,
-        Capacity,
-        DrainedHost,
-        ClockStep,
-        FlippedBits,
-        OldDrive,
-        OldStore,
-        LostStore,
-    ];
-}
 
 /// Waits, and has the programs work hardest at the end of that time.
 async fn lead_up(time: Duration) {
@@ -104,22 +76,49 @@ pub async fn run(site: &Site) {
             }
         }
         let fault = pick(&site.plan.faults);
-        model().count("faults");
         if backups.is_empty() || one_in(3) {
             backups.extend(site.plan.host_machines().into_iter().map(|host| (host, host.back_up())));
         }
-        if !matches!(fault, FlippedBits | OldDrive | OldStore | LostStore) {
+        if !matches!(fault, FlippedBits | MisdirectedWrites | OldDrive | OldStore | LostStore) {
             active.push(strike(site, fault));
             continue;
         }
         while active.next().await.is_some() {}
         checks::await_margin(site).await;
         let host = pick(&site.plan.host_machines());
+        model().count("faults");
+        let sleeper = if fault == OldDrive && one_in(2) { pause_a_writer(site, host).await } else { None };
         destroy(site, fault, host, &backups[&host]).await;
+        if let Some((process, outage)) = sleeper {
+            checks::await_margin(site).await;
+            process.resume();
+            model().end_outage(outage);
+        }
         checks::margin(site).await;
     }
     while active.next().await.is_some() {}
     checks::margin(site).await;
+}
+
+/// Pauses a node that may hold a receipt of a host. Returns its process and its outage.
+async fn pause_a_writer(site: &Site, host: Machine) -> Option<(os::Process, usize)> {
+    lead_up(Duration::from_millis(500)).await;
+    let (node, latest) = (pick(&site.plan.node_machines()), os::now() + Duration::from_millis(500));
+    until_writing(host, latest).await;
+    tracing::info!("{PausedNode:?} of {}", site::name(node));
+    let process = site.process(node)?;
+    process.pause();
+    let outage = model().begin_outage(None);
+    // The receipts reach its socket.
+    sleep(Duration::from_millis(10)).await;
+    Some((process, outage))
+}
+
+async fn until_writing(host: Machine, latest: Duration) {
+    while !host.is_writing() && os::now() < latest {
+        // A drive announces no write.
+        sleep(Duration::from_micros(1)).await;
+    }
 }
 
 fn cut(from: Machine, to: Machine, is_cut: bool) {
@@ -158,13 +157,32 @@ async fn strike(site: &Site, fault: Fault) {
     };
     // Half of the faults are short, and end while the cluster is still reacting to them.
     let time = Duration::from_millis(1000 + below(pick(&[12, site.plan.longest_fault_s]) * 1000) as u64);
-    let (peer, is_outage) = (pick(&hosts), !matches!(fault, FullDrives | Quota | Capacity | DrainedHost | ClockStep));
+    let (peer, is_outage) = (
+        pick(&Vec::from_iter(hosts.iter().copied().filter(|host| *host != machine))),
+        !matches!(fault, FullDrives | Quota | Capacity | DrainedHost | ClockStep),
+    );
     // A host's drives are idle most of the time, so a fault waits a little for a write.
     let latest = os::now() + Duration::from_millis(pick(&[0, 500]));
-    while hosts.contains(&machine) && !machine.is_writing() && os::now() < latest {
-        sleep(Duration::from_micros(1)).await;
+    if hosts.contains(&machine) {
+        until_writing(machine, latest).await;
     }
-    tracing::info!("{fault:?} of {} for {time:.1?}", site::name(machine));
+    // Otherwise the end of a short fault would also end a longer one, whose outage would go on excusing errors.
+    let target = match fault {
+        SlowDisk | HungDisk | FailingDrive | FullMetadataDisk => Some((SlowDisk, machine)),
+        Quota | Capacity | FullDrives => Some((fault, Machine(0))),
+        KilledHost | KilledNode | SlowLink | BrokenTier | DrainedHost => Some((fault, machine)),
+        _ => None,
+    };
+    if target.is_some_and(|target| !model().struck.insert(target)) {
+        return;
+    }
+    model().count("faults");
+    let what = if matches!(fault, Quota | Capacity | FullDrives | Blackout) {
+        format!("{fault:?}")
+    } else {
+        format!("{fault:?} of {}", site::name(machine))
+    };
+    tracing::info!("{what} for {time:.1?}");
     let during = async |set: &dyn Fn(bool)| {
         set(true);
         lead_up(time).await;
@@ -183,7 +201,7 @@ async fn strike(site: &Site, fault: Fault) {
         }
         CutLink => {
             let ways = pick(&[vec![(machine, peer)], vec![(peer, machine)], vec![(machine, peer), (peer, machine)]]);
-            tracing::info!(?ways);
+            ways.iter().for_each(|way| tracing::info!("from {} to {}", site::name(way.0), site::name(way.1)));
             during(&|on| ways.iter().for_each(|&(from, to)| cut(from, to, on))).await;
         }
         IsolatedHost | IsolatedNode => during(&|on| isolate(machine, on)).await,
@@ -200,7 +218,8 @@ async fn strike(site: &Site, fault: Fault) {
         _ => break_device(site, fault, machine, time).await,
     }
     outage.into_iter().for_each(|outage| model().end_outage(outage));
-    tracing::info!("{fault:?} of {} has ended", site::name(machine));
+    model().struck.retain(|other| Some(*other) != target);
+    tracing::info!("{what} has ended");
 }
 
 async fn break_device(site: &Site, fault: Fault, host: Machine, time: Duration) {
@@ -224,9 +243,6 @@ async fn break_device(site: &Site, fault: Fault, host: Machine, time: Duration) 
 }
 
 async fn administer(site: &Site, fault: Fault, machine: Machine, time: Duration) {
-    if fault == DrainedHost && site.plan.hosts == site.plan.geometry.width() {
-        return;
-    }
     let limit = (fault != DrainedHost).then(|| model().begin_limit());
     let (user, size) = (format!("{FILESYSTEM} --user {}", USER.uid), pick(&["2MiB", "5MiB", "10MiB"]));
     let set = async |is_on: bool| {
@@ -265,8 +281,11 @@ async fn administer(site: &Site, fault: Fault, machine: Machine, time: Duration)
 async fn destroy(site: &Site, fault: Fault, host: Machine, backup: &Backup) {
     let drive = below(site.plan.drives_per_host);
     tracing::info!("{fault:?} of {}", site::name(host));
-    if fault == FlippedBits {
-        (0..pick(&[1, 30])).for_each(|_| host.flip_bit(drive, FIRST_SEGMENT));
+    if matches!(fault, FlippedBits | MisdirectedWrites) {
+        (0..pick(&[1, 30])).for_each(|_| match fault {
+            FlippedBits => host.flip_bit(drive, FIRST_SEGMENT),
+            _ => host.misdirect_write(drive, crate::chunks::record_blocks),
+        });
         lead_up(Duration::from_secs(3)).await;
         // Health cannot know of damage that nothing has read.
         return eventually("a clean scrub", async || {

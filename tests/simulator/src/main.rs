@@ -9,6 +9,7 @@
 
 mod administrator;
 mod checks;
+mod chunks;
 mod faults;
 mod model;
 mod plan;
@@ -26,6 +27,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
 use crate::administrator::Administrator;
+use crate::faults::Fault;
 use crate::plan::Plan;
 use crate::site::Site;
 
@@ -40,23 +42,34 @@ struct Arguments {
     /// The seeds to run.
     #[arg(required_unless_present = "from")]
     seeds: Vec<u64>,
-    /// Run this seed and those after it.
+    /// Run this seed and those after it, for --seconds.
     #[arg(long, value_name = "SEED", requires = "seconds")]
     from: Option<u64>,
     /// Start no seed after this much real time.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Seeds that run at once [default: one per processor].
     #[arg(long)]
     jobs: Option<std::num::NonZeroUsize>,
+    /// Strike with these kinds of fault, in place of those that each seed draws.
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    faults: Vec<Fault>,
     /// Print what all processes log, such as info or info,forebay_simulator=debug.
-    #[arg(long, value_name = "FILTER", default_value = "off")]
+    #[arg(long, value_name = "FILTER", default_value = "off", value_parser = log_filter)]
     log: String,
     /// Run the first seed in this process, in an empty directory.
     #[arg(long, hide = true)]
     inside: Option<PathBuf>,
     #[arg(long, hide = true, default_value_t = 0)]
     processor: usize,
+}
+
+/// A misspelt level would pass for the name of a module, and log nothing.
+fn log_filter(text: &str) -> anyhow::Result<String> {
+    for part in text.split(',') {
+        part.split_once('=').map_or(part, |(_, level)| level).parse::<tracing::level_filters::LevelFilter>()?;
+    }
+    Ok(text.into())
 }
 
 fn main() -> ExitCode {
@@ -76,15 +89,16 @@ fn main() -> ExitCode {
         os::exit(1)
     }));
     forebay_server::SIMULATED_STORE.get_or_init(|| os::disks::open_store);
+    os::disks::ON_WRITE.get_or_init(|| chunks::check_write);
     os::start(arguments.seeds[0], site::MACHINES);
-    Machine(0).spawn(|| site::runtime().block_on(simulate()));
+    Machine(0).spawn(|| site::runtime().block_on(simulate(arguments.faults)));
     loop {
         std::thread::park();
     }
 }
 
-async fn simulate() {
-    let plan = Plan::draw();
+async fn simulate(faults: Vec<Fault>) {
+    let plan = Plan::draw(faults);
     tracing::info!(?plan);
     os::set_preemption(plan.preempts_one_in);
     let site = finishes("the set-up", Site::start(plan)).await;

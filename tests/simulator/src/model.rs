@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_simulated_os::{self as os, Machine};
-use forebay_types::SessionId;
+use forebay_types::{InodeId, SessionId};
 
 /// A time in the order of the model's events.
 type Tick = u64;
@@ -118,6 +118,10 @@ pub struct Model {
     pub filler: Option<Machine>,
     /// Programs work without pauses around this time, at which a fault begins or ends.
     pub busy_at: Duration,
+    /// The file of each node that all nodes watch.
+    pub published: BTreeMap<Machine, (String, InodeId, FileNumber)>,
+    /// The targets of the faults in effect that must not overlap.
+    pub struck: BTreeSet<(crate::faults::Fault, Machine)>,
     pub is_ending: bool,
     pub working: BTreeSet<Machine>,
     pub sessions: Vec<SessionId>,
@@ -240,6 +244,31 @@ impl Model {
         (self.files[file].versions[0].value, name.versions[0].value) = (contents, Some(file));
         self.names.insert(path, name);
         file
+    }
+
+    /// Fails unless a file may have had this size.
+    pub fn check_size(&mut self, file: FileNumber, size: u64, window: Window) {
+        let window = self.close_window(window);
+        let sizes = BTreeSet::from_iter(self.files[file].possible(window).map(|bytes| bytes.len() as u64));
+        assert!(
+            (sizes.first()..=sizes.last()).contains(&Some(&size)),
+            "file {file} has {size} bytes, and not {sizes:?}; {window:?}"
+        );
+    }
+
+    /// Fails if a listing is wrong about a name that has not changed meanwhile.
+    pub fn check_listing(&self, dir: &str, found: &[String], window: Window) {
+        let is_in_dir =
+            |path: &str| path.rsplit_once('/').is_some_and(|(parent, name)| parent == dir && !name.contains('#'));
+        for (path, history) in self.names.iter().filter(|(path, _)| is_in_dir(path)) {
+            if let [file] = Vec::from_iter(history.possible(window))[..] {
+                let times = found.iter().filter(|listed| *listed == path).count();
+                assert!(
+                    times == usize::from(file.is_some()),
+                    "{path} is {file:?}, and listed {times} times; {window:?}"
+                );
+            }
+        }
     }
 
     /// Fails unless a path may have held what was found, or may have been missing.

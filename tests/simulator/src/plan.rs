@@ -1,10 +1,12 @@
 //! What a seed draws before its run. It leaves most kinds of fault out, so that the others meet often.
 
+use clap::ValueEnum;
 use forebay_simulated_os::Machine;
 use forebay_simulated_os::random::{below, one_in, pick};
 use forebay_types::Geometry;
 
 use crate::faults::Fault;
+use crate::programs::habits::Habit;
 
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -29,19 +31,27 @@ pub struct Plan {
     /// Reads of another node's files end its delegations.
     pub looks_at_others_one_in: usize,
     pub syncs_one_in: usize,
+    pub habit: Habit,
     pub preempts_one_in: Option<usize>,
     pub faults: Vec<Fault>,
-    /// All faults of a single host strike this one.
+    /// All faults of a single host strike this one, unless they destroy data.
     pub unlucky_host: Option<Machine>,
     pub fault_count: usize,
     pub longest_fault_s: usize,
 }
 
 impl Plan {
-    pub fn draw() -> Self {
+    pub fn draw(mut faults: Vec<Fault>) -> Self {
         let (hosts, data, parity) = pick(&[(3, 2, 1), (3, 2, 1), (3, 2, 1), (4, 2, 1), (4, 3, 1), (5, 3, 2)]);
+
         let is_long = one_in(50);
-        let faults = Vec::from_iter((0..1 + below(6)).map(|_| pick(&Fault::ALL)));
+        faults.sort_unstable();
+        if faults.is_empty() {
+            faults.extend((0..1 + below(6)).map(|_| pick(Fault::value_variants())));
+        }
+        // A drain needs a host to move to.
+        let data = if faults.contains(&Fault::DrainedHost) { 2 } else { data };
+        let hosts = hosts.max(3 + usize::from(faults.contains(&Fault::DrainedHost)));
         Self {
             hosts,
             drives_per_host: pick(&[1, 1, 2]),
@@ -54,7 +64,7 @@ impl Plan {
             compression: pick(&["none", "lz4", "zstd"]),
             dedup: pick(&["off", "off", "user", "filesystem"]),
             is_encrypted: one_in(3),
-            has_tier: one_in(2),
+            has_tier: one_in(2) || faults.contains(&Fault::BrokenTier),
             has_snapshots: one_in(2),
             nodes: 2 + below(2),
             delegates: !one_in(4),
@@ -62,6 +72,7 @@ impl Plan {
             dirty_limit_bytes: pick(&[4 << 20, 256 << 20]),
             looks_at_others_one_in: pick(&[3, 30]),
             syncs_one_in: pick(&[2, 8, 30]),
+            habit: pick(&[Habit::Scatter, Habit::Publish, Habit::Rewrite]),
             preempts_one_in: pick(&[None, Some(1000), Some(50)]),
             faults,
             unlucky_host: one_in(3).then(|| Machine(1 + below(hosts))),

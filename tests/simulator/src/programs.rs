@@ -2,15 +2,17 @@
 
 mod files;
 mod filler;
+pub mod habits;
 pub mod shared;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, ClientOptions, Filesystem};
+use forebay_client::{ClientError, ClientOptions, Filesystem, InvalidationListener};
 use forebay_simulated_os::random::{self, below, one_in, pick};
 use forebay_simulated_os::{self as os, Machine};
 use forebay_types::{ByteRange, Cred, Errno, InodeId};
+use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use crate::model::{Outcome, Window, model};
@@ -33,6 +35,23 @@ pub async fn prepare(fs: &Filesystem, top: InodeId) -> Result<(), ClientError> {
     fs.mkdir(&USER, top, SHARED.as_bytes(), 0o777).await.map(drop)
 }
 
+/// Stands for a kernel that caches nothing. Without one, a client uses its caches for root alone.
+struct Kernel;
+
+impl InvalidationListener for Kernel {
+    fn forget(&self, _: InodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn forget_names(&self, _: InodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn checks_permissions(&self) -> bool {
+        true
+    }
+}
+
 /// Sets a session up as `forebay-client` does.
 async fn mount(plan: &Plan) -> Result<Filesystem, ClientError> {
     let (name, Plan { dirty_limit_bytes, delegates, .. }) = (site::name(Machine::current()), plan.clone());
@@ -48,6 +67,7 @@ async fn mount(plan: &Plan) -> Result<Filesystem, ClientError> {
         fs.abandon().await;
         return Err(error);
     }
+    fs.set_invalidation_listener(std::sync::Arc::new(Kernel));
     fs.respect_reservations();
     fs.set_read_ahead(8 << 20);
 
@@ -65,7 +85,15 @@ pub async fn run_node(plan: &Plan) {
             Err(_) => sleep(RETRY).await,
         }
     };
-    tokio::join!(files::run(&fs, plan), files::run(&fs, plan), shared::run(&fs), filler::run(&fs));
+    tokio::join!(
+        files::run(&fs, plan),
+        files::run(&fs, plan),
+        files::run_habit(&fs, plan),
+        habits::watch(&fs),
+        habits::watch_cache(&fs),
+        shared::run(&fs),
+        filler::run(&fs)
+    );
     let window = model().open_window();
     crate::eventually("the last sync", async || Ok(fs.sync_all().await?)).await;
     model().sync(window, None);
@@ -143,6 +171,7 @@ async fn read_file(fs: &Filesystem, path: &str) -> Result<Vec<u8>, ClientError> 
         }
     };
     let (mut found, step) = (Vec::new(), pick(&[100_000, REQUEST_BYTES]));
+    fs.accessed(ino);
     let result = loop {
         let wanted =
             ByteRange::new(range.offset + found.len() as u64, (range.len - found.len() as u64).min(step as u64));
@@ -165,5 +194,20 @@ pub async fn check_path(fs: &Filesystem, path: &str, taken: Option<Window>) -> R
         Err(ClientError::Posix(Errno::NoEntry)) => model().check(path, None, window),
         Err(error) => return Err(error),
     }
+    Ok(())
+}
+
+/// Lists a directory and compares its files with the model.
+async fn check_listing(fs: &Filesystem, dir: &str) -> Result<(), ClientError> {
+    let window = model().open_window();
+    let entries = match async { fs.list(&USER, fs.resolve(&USER, dir).await?.ino).await }.await {
+        Err(ClientError::Posix(Errno::NoEntry)) => Vec::new(),
+        listed => listed?,
+    };
+    let (found, window) = (
+        Vec::from_iter(entries.iter().map(|entry| format!("{dir}/{}", entry.name.escape_ascii()))),
+        model().close_window(window),
+    );
+    model().check_listing(dir, &found, window);
     Ok(())
 }

@@ -1,26 +1,48 @@
 //! Runs each seed in a process of its own, and reports on all of them.
 
+use std::fs::File;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::time::Instant;
 
+use clap::ValueEnum;
+
 use crate::Arguments;
 
+const TMPFS: &str = "/dev/shm";
+const PREFIX: &str = "forebay-seed-";
+
+/// Removes the directories of runs that were killed. A run locks its own before it puts anything there.
+fn remove_leftovers() {
+    let entries = std::fs::read_dir(TMPFS).into_iter().flatten().flatten();
+    for dir in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).map(|entry| entry.path())
+    {
+        if dir.join("cluster.key").exists() && File::open(&dir).is_ok_and(|file| file.try_lock().is_ok()) {
+            // Another run may be doing the same.
+            let _ = std::fs::remove_dir_all(dir);
+        }
+    }
+}
+
 /// Returns the simulated seconds, or `None` if the seed has failed.
-fn run_seed(seed: u64, processor: usize, log: &str) -> Option<u64> {
+fn run_seed(seed: u64, processor: usize, Arguments { log, faults, .. }: &Arguments) -> Option<u64> {
+    let faults = String::from_iter(
+        faults.iter().filter_map(ValueEnum::to_possible_value).map(|kind| format!(" --faults={}", kind.get_name())),
+    );
     let program = std::env::current_exe().expect("/proc is mounted");
     // tmpfs lists a directory in the same order every time.
-    let dir =
-        tempfile::Builder::new().prefix("forebay-simulator-").tempdir_in("/dev/shm").expect("/dev/shm is writable");
+    let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(TMPFS).expect("it is writable");
+    let _in_use = File::open(&dir).and_then(|file| file.lock().map(|()| file)).expect("it has just been made");
     let mut command = Command::new(&program);
     command.args([&seed.to_string(), "--processor", &processor.to_string(), "--log", log, "--inside"]).arg(dir.path());
+    command.args(faults.split_whitespace());
     let output = command.env_clear().env("FOREBAY_SITE", "none").stderr(Stdio::inherit()).output().expect("it starts");
     let text = String::from_utf8_lossy(&output.stdout);
     let seconds = text.split(' ').next().and_then(|word| word.parse().ok()).filter(|_| output.status.success());
     match seconds {
         Some(_) => print!("seed {seed}: {text}"),
         None => println!(
-            "seed {seed} FAILED ({}) {text}  repeat it: {} {seed} --log info",
+            "seed {seed} FAILED ({}) {text}  repeat it: {} {seed}{faults} --log info",
             output.status,
             program.display()
         ),
@@ -29,13 +51,14 @@ fn run_seed(seed: u64, processor: usize, log: &str) -> Option<u64> {
 }
 
 pub fn run(arguments: &Arguments) -> ExitCode {
+    remove_leftovers();
     let began = Instant::now();
-    let seeds = arguments.seeds.iter().copied().chain(arguments.from.into_iter().flat_map(|first| first..));
+    let seeds = arguments.seeds.iter().copied().chain(arguments.from.into_iter().flat_map(|first| first..=u64::MAX));
     let seeds = Mutex::new(seeds.take_while(|_| arguments.seconds.is_none_or(|most| began.elapsed().as_secs() < most)));
     let next = || seeds.lock().expect("no job panics").next();
     let job = |n| {
         Vec::from_iter(
-            std::iter::from_fn(next).map(|seed| run_seed(seed, std::process::id() as usize % 1024 + n, &arguments.log)),
+            std::iter::from_fn(next).map(|seed| run_seed(seed, std::process::id() as usize % 1024 + n, arguments)),
         )
     };
     let jobs = arguments.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);

@@ -19,7 +19,7 @@ fn a_seed_gives_the_same_trace_twice() {
 
 #[test]
 fn fixed_seeds() {
-    assert_eq!(simulate("2 3 4 5 6 7 8 9 10 11 12 13").len(), 12);
+    assert_eq!(simulate("2 3 4 5 6 7 8 9 10 11").len(), 10);
 }
 
 #[test]

@@ -39,6 +39,9 @@ pub const FILESYSTEM: &str = "scratch";
 /// Pause between two attempts to start a host again.
 const RESTART_PAUSE: Duration = Duration::from_millis(20);
 
+/// Once this is set, hosts listen on fixed ports of this address of a simulated network.
+pub static SIMULATED_ADDRESS: std::sync::OnceLock<std::net::IpAddr> = std::sync::OnceLock::new();
+
 /// The shape of a test cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
@@ -131,7 +134,8 @@ impl Testbed {
         };
         let mut forming = Vec::new();
         for n in 0..plan.hosts {
-            let host = Host::start(bed.config(n, "127.0.0.1:0")).await.unwrap_or_else(|error| panic!("h{n}: {error}"));
+            let listen = SIMULATED_ADDRESS.get().map_or("127.0.0.1:0".into(), |ip| format!("{ip}:{}", 7000 + n));
+            let host = Host::start(bed.config(n, &listen)).await.unwrap_or_else(|error| panic!("h{n}: {error}"));
             let listens = host.address();
             let address = match &mut bed.wires {
                 Some(wires) => wires.lead_to(n, listens).await,

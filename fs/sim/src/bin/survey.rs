@@ -1,26 +1,19 @@
-//! `survey [bytes|copies|killed|snapshots|snapshot-bytes|dedup] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1),
+//! `survey [killed|snapshots] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1),
 //! and reports every failure instead of stopping at the first.
 //!
-//! By default it runs the metadata simulation. `bytes` selects the data-path simulation, `copies` the same with
-//! unreplicated shards, and `killed` a simulation whose only faults are killed daemons. `snapshots` and
-//! `snapshot-bytes` add snapshots to the two simulations, and `dedup` adds deduplication to the latter.
+//! With `killed`, the only faults are killed daemons. `snapshots` adds snapshots.
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 
-use forebay_sim::{
-    Outcome, run, run_bytes, run_deduplicated, run_killed, run_snapshots, run_whole, run_whole_snapshots,
-};
+use forebay_sim::{Outcome, run, run_killed, run_snapshots};
 
 fn main() -> ExitCode {
     let mut args: Vec<String> = std::env::args().skip(1).collect();
     let world: fn(u64) -> Outcome = match args.first().map(String::as_str) {
-        Some("bytes") => |seed| run_whole(seed, None),
-        Some("copies") => |seed| run_bytes(seed, None),
         Some("killed") => run_killed,
         Some("snapshots") => |seed| run_snapshots(seed, None),
-        Some("snapshot-bytes") => run_whole_snapshots,
-        Some("dedup") => run_deduplicated,
+
         _ => |seed| run(seed, None),
     };
     args.drain(..usize::from(args.first().is_some_and(|arg| arg.parse::<u64>().is_err())));
@@ -30,7 +23,7 @@ fn main() -> ExitCode {
         Some([first]) => (*first, 100),
         Some([first, count]) => (*first, *count),
         _ => {
-            eprintln!("usage: survey [bytes|copies|killed|snapshots|snapshot-bytes|dedup] [FIRST [COUNT]]");
+            eprintln!("usage: survey [killed|snapshots] [FIRST [COUNT]]");
             return ExitCode::FAILURE;
         }
     };

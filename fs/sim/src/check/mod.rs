@@ -21,7 +21,6 @@ pub(crate) mod linear;
 pub(crate) mod locks;
 pub(crate) mod log;
 pub(crate) mod namespace;
-pub(crate) mod news;
 pub(crate) mod replicas;
 pub(crate) mod snapshots;
 pub(crate) mod writes;
@@ -32,7 +31,7 @@ use std::fmt;
 use bytes::Bytes;
 use forebay_meta::{Applied, Effect, Entry, Input, Shard};
 use forebay_types::{Attr, Cred, FileKind, HostId, InodeId, LogPosition, OpId, SessionId, ShardId};
-use forebay_wire::meta::{MetaReply, MutateOp, Mutation, PeerAction, PeerStep, ReadOp, TxnId};
+use forebay_wire::meta::{MetaReply, MutateOp, PeerAction, PeerStep, ReadOp, TxnId};
 
 use crate::digest::Digest;
 use crate::disk::Store;
@@ -86,14 +85,7 @@ pub enum Rule {
     ComesToRest,
     /// When quiescent, every inode is reachable and there are no orphans.
     TreeWhole,
-    /// A read returns exactly the data that was written.
-    BytesRight,
-    /// A stripe id is written with only one content. Encryption depends on that.
-    OneContent,
-    /// When quiescent, every chunk of every referenced stripe is intact and on its assigned drive.
-    RedundancyWhole,
-    /// When quiescent, each drive's usage matches the referenced chunks that it holds.
-    SpaceCounted,
+
     /// A snapshot is a whole tree, holds every write that completed before it began, and never changes.
     SnapshotRight,
 }
@@ -135,21 +127,12 @@ pub(crate) struct Watch {
     parts: BTreeMap<InodeId, Vec<InodeId>>,
     /// The operations that transactions carry out.
     transactions: BTreeMap<TxnId, OpId>,
-    /// Mutations with unfinished transactions; tracked only if `news` is enabled.
-    pending: BTreeMap<OpId, Mutation>,
     pub log: log::Logs,
     pub taken: Vec<locks::Taken>,
     pub snapshots: snapshots::Snapshots,
-    /// Applied changes for the data-path oracle, or `None` if there is no oracle.
-    pub news: Option<Vec<news::AppliedChange>>,
 }
 
 impl Watch {
-    /// Creates a watch that also collects applied changes.
-    pub fn with_applied_changes() -> Self {
-        Self { news: Some(Vec::new()), ..Self::default() }
-    }
-
     pub fn violated(&mut self, rule: Rule, detail: String) {
         self.violations.push(Violation { rule, detail });
     }
@@ -203,9 +186,6 @@ impl Watch {
         digest.debug(&Applied { effects: effects.cloned().collect(), ..applied.clone() });
         if !self.note(shard.id(), at, digest.value(), &format!("{host} came to {applied:?}")) {
             return;
-        }
-        if let Some(news) = &mut self.news {
-            news.extend(news::AppliedChange::of(shard, entry, applied, &mut self.pending));
         }
         self.note_snapshot_step(shard, entry, applied);
         let operation = self.operation(entry, applied);

@@ -13,7 +13,6 @@ use crate::faults::InjectedBug;
 
 impl Host {
     pub(super) fn run_follow_up(&mut self, id: ShardId, todo: FollowUp, step: &mut Step<'_>) {
-        self.map_changed |= id == ShardId(0) && todo.cluster_changed;
         let Some(replica) = self.replicas.get(&id).filter(|replica| replica.leads()) else { return };
         let (lead, mut reaps, mut steps, mut crowded) = (replica.lead, Vec::new(), Vec::new(), BTreeSet::new());
         if todo.took_over {

@@ -2,10 +2,8 @@
 //! `metadata/driver.rs`.
 
 use forebay_consensus::{Group, next_change};
-use forebay_env::{Batch, Durability, Kv};
 use forebay_meta::ShardConfig;
 use forebay_types::{HostId, ShardId};
-use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::raft::MembersChange;
 
 use super::{BALANCE_TICKS, Host, LEAD_TICKS, Replica, receipt_key};
@@ -72,19 +70,6 @@ impl Host {
                 Some(change) => drop(replica.group.change_members(change)),
                 None => {}
             }
-        }
-    }
-
-    /// Erases a replica that should not be here any more.
-    pub(super) fn erase(&mut self, UnwantedReplica { shard, term, applied }: UnwantedReplica) {
-        let is_wanted = self.map.replicas(shard).contains(&self.id);
-        let Some(replica) = self.replicas.get(&shard).filter(|replica| !is_wanted && !replica.fetching) else { return };
-        let mut batch = Batch::default();
-        forebay_meta::forget(shard, &mut batch);
-        if replica.group.forget(&mut batch, term, applied).expect("the log can be read back") {
-            self.kv.write(batch, Durability::Flushed).expect("store failed");
-            self.replicas.remove(&shard);
-            forebay_meta::erase(&*self.kv, shard).expect("store failed");
         }
     }
 }

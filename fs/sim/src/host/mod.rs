@@ -13,14 +13,11 @@ mod replica;
 mod split;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
-use forebay_cluster::LatencyStats;
 use forebay_consensus::{FIRST, Group, MIN_TICK_NS, Outcome, encode_members};
 use forebay_env::{Batch, Durability, Kv};
 use forebay_meta::{Input, OpenTable, Placement, RaftSnapshotReceiver, ReceiptKey, Shard};
 use forebay_types::{FsId, Geometry, HostId, LifetimeClass, PgId, SessionId, ShardId};
-use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::meta::{MetaError, MetaReply};
 use forebay_wire::raft::{Members, RaftBody, RaftMessage};
 
@@ -28,7 +25,7 @@ use crate::clock::Clock;
 use crate::disk::Store;
 use crate::event::{Step, Timer};
 use crate::net::{Body, Node, Rows};
-use calls::{Call, CallKind};
+use calls::Call;
 use locks::LockWait;
 use outbox::Outbox;
 pub(crate) use outbox::next_replica;
@@ -40,7 +37,6 @@ use replica::Waiter;
 pub(crate) const FS: FsId = FsId(1);
 /// The tick interval of all groups.
 pub(crate) const TICK_NS: u64 = 50_000_000;
-const SECOND_NS: u64 = 1_000_000_000;
 const CONFIRM_TICKS: u32 = 2;
 const BALANCE_TICKS: u32 = 20;
 const LEAD_TICKS: u32 = 100;
@@ -51,8 +47,6 @@ const REGISTRATION_GRACE_NS: u64 = 45_000_000_000;
 const SWEEP_NS: u64 = 600_000_000_000;
 const HEARTBEAT_NS: u64 = 500_000_000;
 const FETCH_NS: u64 = 10_000_000_000;
-/// Timeout of a host's own mutations.
-const OWN_WAIT_NS: u64 = 60_000_000_000;
 
 /// A placement without drives, for the metadata simulation.
 pub(crate) struct NoDrives;
@@ -87,8 +81,6 @@ enum Work {
     Tick,
     Unreachable(ShardId, HostId),
     Fetched(ShardId, HostId, Option<Rows>),
-    /// A local replica was removed from its group.
-    Unwanted(UnwantedReplica),
 }
 
 /// One simulated host's metadata.
@@ -103,8 +95,6 @@ pub(crate) struct Host {
     /// Whether calls are refused at once while the host is down.
     pub refuses: bool,
     pub replicas: BTreeMap<ShardId, Replica>,
-    /// The cluster group has committed a newer map than this host has.
-    pub map_changed: bool,
     inbox: VecDeque<Work>,
     flushing: Option<Vec<(ShardId, Outcome)>>,
     calls: BTreeMap<u64, Call>,
@@ -116,10 +106,6 @@ pub(crate) struct Host {
     ending: BTreeSet<SessionId>,
     ticks: u32,
     last_tick_ns: u64,
-    /// Recent latency of its store.
-    pub pulse: LatencyStats,
-    /// The factor by which its store is slower than others.
-    pub sluggish: u64,
 }
 
 impl Host {
@@ -147,7 +133,6 @@ impl Host {
             up: false,
             refuses: true,
             replicas: BTreeMap::new(),
-            map_changed: false,
             inbox: VecDeque::new(),
             flushing: None,
             calls: BTreeMap::new(),
@@ -159,15 +144,12 @@ impl Host {
             ending: BTreeSet::new(),
             ticks: 0,
             last_tick_ns: 0,
-            pulse: LatencyStats::default(),
-            sluggish: 1,
         }
     }
 
     /// Starts the host from the contents of its store.
     pub fn start(&mut self, step: &mut Step<'_>) {
         self.up = true;
-        self.pulse = LatencyStats::default();
         self.open_all(step.faults);
         let (tick, heartbeat) = (step.rng.below(TICK_NS), step.rng.below(HEARTBEAT_NS));
         self.after(step, tick, Timer::Tick);
@@ -286,18 +268,6 @@ impl Host {
         self.pump(step);
     }
 
-    /// Submits one of the host's own inputs to a shard that it leads, and answers it as call `id`.
-    pub fn submit(&mut self, id: u64, shard: ShardId, input: Input, step: &mut Step<'_>) {
-        self.begin_call(Some((self.node(), id)), shard, 0, CallKind::Change { fs: FS, input }, OWN_WAIT_NS, step);
-        self.pump(step);
-    }
-
-    /// Handles the cluster group's report that a local replica was removed from its group.
-    pub fn unwanted(&mut self, replica: UnwantedReplica, step: &mut Step<'_>) {
-        self.inbox.push_back(Work::Unwanted(replica));
-        self.pump(step);
-    }
-
     /// Messages to a host were lost.
     pub fn unreachable(&mut self, shard: ShardId, host: HostId, step: &mut Step<'_>) {
         self.inbox.push_back(Work::Unreachable(shard, host));
@@ -352,7 +322,6 @@ impl Host {
                 }
             }
             Work::Fetched(shard, from, rows) => self.fetched(shard, from, rows, step),
-            Work::Unwanted(replica) => self.erase(replica),
         }
     }
 
@@ -427,8 +396,7 @@ impl Host {
             let faults = step.faults;
             let usual = step.rng.between(faults.flush_ns.0, faults.flush_ns.1);
             let stall = if step.rng.chance(faults.stalls) { step.rng.below(faults.stall_ns) } else { 0 };
-            let takes = (usual + stall) * self.sluggish;
-            self.pulse.flushed(step.now / SECOND_NS, Duration::from_nanos(takes));
+            let takes = usual + stall;
             self.after(step, takes, Timer::Flushed);
             self.flushing = Some(under_way);
         } else {

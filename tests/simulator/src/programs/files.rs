@@ -7,7 +7,8 @@ use forebay_simulated_os::random::{below, one_in, pick};
 use forebay_types::{ByteRange, Errno, InodeId};
 use forebay_wire::meta::{RenameHow, SetAttr};
 
-use super::{REQUEST_BYTES, SHARED, TOP, USER, attempt, check_path, data, store, think};
+use super::habits::OpenFile;
+use super::{REQUEST_BYTES, SHARED, TOP, USER, attempt, check_listing, check_path, data, store, think};
 use crate::model::{Change, FileNumber, Outcome, model};
 use crate::plan::Plan;
 
@@ -45,7 +46,22 @@ pub async fn run(fs: &Filesystem, plan: &Plan) {
     }
 }
 
-async fn change<T>(
+pub async fn run_habit(fs: &Filesystem, plan: &Plan) {
+    let mut program = Program { fs, plan, directories: BTreeMap::new(), files: Vec::new() };
+    while !model().is_ending {
+        // The model has the outcome.
+        let _ = if program.directories.is_empty() {
+            Box::pin(program.make_directory()).await
+        } else if program.files.is_empty() {
+            Box::pin(program.create()).await
+        } else {
+            Box::pin(program.follow_habit()).await
+        };
+        think().await;
+    }
+}
+
+pub async fn change<T>(
     what: &str,
     changes: &[Change],
     operation: impl Future<Output = Result<T, ClientError>>,
@@ -78,9 +94,20 @@ impl Program<'_> {
                 } else {
                     pick(&self.files).place.path
                 };
+                if let Some((dir, _)) = path.rsplit_once('/').filter(|_| one_in(3)) {
+                    attempt(&format!("list {dir}"), check_listing(self.fs, dir)).await?;
+                }
                 attempt(&format!("read {path}"), check_path(self.fs, &path, None)).await
             }
         }
+    }
+
+    async fn follow_habit(&mut self) -> Result<(), Outcome> {
+        let (fs, file) = (self.fs, self.take_file());
+        let open = OpenFile { fs, ino: file.ino, number: file.number, path: &file.place.path };
+        let worked = open.follow(self.plan.habit).await;
+        self.files.extend((worked != Err(Outcome::Unknown)).then_some(file));
+        worked
     }
 
     fn take_file(&mut self) -> File {

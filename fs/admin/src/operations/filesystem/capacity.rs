@@ -78,12 +78,17 @@ async fn store(connection: &Connection, fs: &Filesystem, capacity: Option<u64>) 
     }
     let in_force = async {
         while !is_in_force(fs, capacity).await? {
+            let stored = fs.cluster().filesystem_capacity(fs.id()).await?.map(|(bytes, _)| bytes);
+            anyhow::ensure!(
+                stored == capacity,
+                "another command has changed the capacity of '{name}': see 'forebay fs list'"
+            );
             // Shards get their budgets in rounds, and do not announce them.
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok::<_, ClientError>(())
+        Ok(())
     };
-    Ok(tokio::time::timeout(IN_FORCE_WITHIN, in_force).await.context(LATE)??)
+    tokio::time::timeout(IN_FORCE_WITHIN, in_force).await.context(LATE)?
 }
 
 /// Whether the shards' budgets are within the capacity, or are gone if there is none.
