@@ -38,7 +38,7 @@ pub use data::passthrough::{CopyJob, PassthroughCache};
 pub use data::read_around::{ReadAround, join, part, slices};
 pub use data::read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex};
 pub use delegation::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, ServerFallback};
-pub use leases::cache::{AttemptTracker, EntrySource, EvictionCandidate, LeaseCache, Target, Ticket, claims};
+pub use leases::cache::{AttemptTracker, EntrySource, EvictionCandidate, LeaseCache, Listing, Target, Ticket, claims};
 pub use leases::locks::{HeldLocks, LockNumbers};
 pub use leases::lookup_hints::LookupHints;
 pub use leases::opens::{CloseOutcome, Opens};

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::WriteBuffer;
-use forebay_types::{Attr, ByteRange, InodeId, Timestamp, limits};
+use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp, limits};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
@@ -63,6 +63,8 @@ pub(crate) struct FileState {
     pub owners: Option<KnownOwners>,
     /// Whether the last commit was refused because of the filesystem's capacity.
     pub is_at_capacity: bool,
+    /// The lifetime class, once a flush has asked for it.
+    pub class: Option<LifetimeClass>,
     /// Cached extents.
     pub known: ExtentCache,
     /// The last read of cold data came straight from its tier, because the hot tier had no room.

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{EntrySource, LeaseCache, LookupHints, Target, Ticket};
+use forebay_cache::{EntrySource, LeaseCache, Listing, LookupHints, Target, Ticket};
 use forebay_net::call_lease;
-use forebay_types::{Attr, HostId, InodeId, LeaseMode, ShardId, limits};
+use forebay_types::{Attr, Cred, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, leased_inode};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp};
 use futures::future::{BoxFuture, OptionFuture};
@@ -234,6 +234,12 @@ impl Leases {
             return None;
         }
         self.lock().name(dir, name, self.now())
+    }
+
+    /// A cached listing, unless the directory is delegated or was removed under a delegation.
+    pub fn listing(&self, dir: InodeId, cred: &Cred) -> Option<Arc<Listing>> {
+        let listing = self.lock().listing(dir, cred, self.now());
+        listing.filter(|_| !self.delegations.has_directory(dir) && !self.delegations.is_gone(dir))
     }
 
     pub fn lookup_hints(&self) -> MutexGuard<'_, LookupHints> {

@@ -218,15 +218,37 @@ impl Filesystem {
         {
             return Ok(page);
         }
-        let (entries, end) = self.list_parts(cred, dir, after, limit, with_attrs).await?;
-        self.prefetch.listings.lock().listed(&entries);
-        self.prefetch.stats.lock().listed(&entries);
+        let cached = (after == 0).then(|| self.cached_listing(cred, dir, with_attrs)).flatten();
+        let (entries, end) = match cached.filter(|entries| entries.len() <= limit as usize) {
+            Some(entries) => (entries, true),
+            None => self.list_parts(cred, dir, after, limit, with_attrs).await?,
+        };
+        self.prefetch.listed(&entries);
         Ok((entries, end))
+    }
+
+    /// All entries of a directory, unless its shard would tell more.
+    pub(crate) fn cached_listing(&self, cred: &Cred, dir: InodeId, with_attrs: bool) -> Option<Vec<DirEntry>> {
+        let mut entries = self.shards.leases.listing(dir, cred).filter(|_| self.may_skip_search_check(cred))?.entries();
+        for entry in entries.iter_mut().filter(|_| with_attrs) {
+            entry.attr = self.seen(entry.ino);
+            if entry.attr.is_none() && entry.ino.shard() == dir.shard() && is_plain(&entry.name) {
+                return None;
+            }
+        }
+        Some(entries)
     }
 
     /// Target of a symlink.
     pub async fn readlink(&self, cred: &Cred, ino: InodeId) -> Result<Bytes, ClientError> {
-        self.bytes(cred, ino, ReadOp::ReadLink { ino }).await
+        let leases = &self.shards.leases;
+        let cached = leases.lock().link_target(ino, leases.now());
+        if let Some(target) = cached.filter(|_| !leases.delegations.is_gone(ino)) {
+            return Ok(target);
+        }
+        self.bytes(cred, ino, ReadOp::ReadLink { ino })
+            .await
+            .inspect(|target| leases.lock().learn_link_target(ino, target))
     }
 
     pub(crate) async fn bytes(&self, cred: &Cred, ino: InodeId, op: ReadOp) -> Result<Bytes, ClientError> {

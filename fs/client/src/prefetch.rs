@@ -8,6 +8,8 @@ pub(crate) mod stats;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use forebay_cache::{ListPrefetcher, NamePrefetcher, OpenPrefetcher, StatPrefetcher};
+use forebay_types::{Attr, limits};
+use forebay_wire::meta::DirEntry;
 use tokio::sync::Notify;
 
 use crate::filesystem::Filesystem;
@@ -35,6 +37,14 @@ pub(crate) struct PrefetchState {
     pub stats: Predictor<StatPrefetcher>,
 }
 
+impl PrefetchState {
+    /// Tells the predictors of a listing.
+    pub fn listed(&self, entries: &[DirEntry]) {
+        self.listings.lock().listed(entries);
+        self.stats.lock().listed(entries);
+    }
+}
+
 /// Prefetches through a filesystem's session, into its caches.
 #[derive(Clone, Copy)]
 pub(crate) struct Prefetcher<'a> {
@@ -46,4 +56,9 @@ impl Filesystem {
     pub(crate) fn prefetcher(&self) -> Prefetcher<'_> {
         Prefetcher { fs: self, state: &self.prefetch }
     }
+}
+
+/// Whether one request opens all files of a directory.
+fn is_small(dir: &Attr) -> bool {
+    dir.parts == 0 && dir.size <= limits::FILES_PER_OPENING as u64
 }

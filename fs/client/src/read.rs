@@ -253,9 +253,9 @@ impl Filesystem {
         match &part.location {
             Location::Hole => Ok(zeros(0, part.range.len).into_iter().collect()),
             Location::Inline(bytes) => Ok(vec![bytes.clone()]),
-            Location::Stripe(at) => self.fetch_stored(*at, part.range.len as u32, attempts).await,
+            Location::Stripe(at) => self.fetch_stored(ino, *at, part.range.len as u32, attempts).await,
             Location::Compressed(frame) => {
-                self.fetch_frame(frame, part.range.len as u32, attempts).await.map(|bytes| vec![bytes])
+                self.fetch_frame(ino, frame, part.range.len as u32, attempts).await.map(|bytes| vec![bytes])
             }
             // A recall would change the snapshot.
             Location::Object(object) if self.id().is_snapshot() => {
@@ -267,10 +267,16 @@ impl Filesystem {
     }
 
     /// Reads `len` bytes of a compressed frame, fetching only the blocks that contain them.
-    async fn fetch_frame(&self, frame: &FrameRef, len: u32, attempts: &mut RetryBudget) -> Result<Bytes, ReadError> {
+    async fn fetch_frame(
+        &self,
+        ino: Option<InodeId>,
+        frame: &FrameRef,
+        len: u32,
+        attempts: &mut RetryBudget,
+    ) -> Result<Bytes, ReadError> {
         let window = frame.window(len);
         let at = StripeRef { offset: window.stored.start, ..frame.at };
-        let stored = self.fetch_stored(at, window.stored.len() as u32, attempts).await?;
+        let stored = self.fetch_stored(ino, at, window.stored.len() as u32, attempts).await?;
         compress::decompress(frame, &window, joined(stored)).map_err(|error| {
             tracing::error!(%error, stripe = %at.stripe, "stored data does not decompress");
             ReadError::Failed(Errno::Io.into())

@@ -81,25 +81,38 @@ impl Drop for TicketGuard<'_> {
     }
 }
 
-/// Guard for an operation that may change directories on several shards. Its reply normally lists them. If they cannot
+/// Guard for an operation that changes directories. One on several shards normally lists them in its reply. If they cannot
 /// be known, dropping the guard invalidates all directories under shared leases.
-struct CrossShardGuard<'a> {
+struct NamespaceGuard<'a> {
     leases: &'a Leases,
+    parents: [InodeId; 2],
+    changes_others: bool,
     attempted: AttemptTracker,
     answered: bool,
 }
 
-impl<'a> CrossShardGuard<'a> {
+impl<'a> NamespaceGuard<'a> {
     fn of(leases: &'a Leases, call: &MetaCall) -> Option<Self> {
+        use MutateOp::{Create, Link, Mkdir, Rename, Rmdir, Unlink};
         let MetaCall::Mutate(mutation) = call else { return None };
-        let changes = matches!(mutation.op, MutateOp::Rename { .. } | MutateOp::Rmdir { .. });
-        changes.then(|| Self { leases, attempted: AttemptTracker::default(), answered: false })
+        let (parents, changes_others) = match mutation.op {
+            Rename { parent, new_parent, .. } => ([parent, new_parent], true),
+            Rmdir { parent, .. } => ([parent; 2], true),
+            Create { parent, .. } | Mkdir { parent, .. } | Link { parent, .. } | Unlink { parent, .. } => {
+                ([parent; 2], false)
+            }
+            _ => return None,
+        };
+        Some(Self { leases, parents, changes_others, attempted: AttemptTracker::default(), answered: false })
     }
 }
 
-impl Drop for CrossShardGuard<'_> {
+impl Drop for NamespaceGuard<'_> {
     fn drop(&mut self) {
-        if self.attempted.is_uncertain(self.answered) {
+        if !self.answered {
+            self.parents.into_iter().for_each(|dir| self.leases.lock().doubt_listing(dir));
+        }
+        if self.changes_others && self.attempted.is_uncertain(self.answered) {
             self.leases.lock().invalidate_directories();
         }
     }
@@ -253,7 +266,7 @@ impl Shards {
         fence: Option<Fence<'a>>,
     ) -> BoxFuture<'a, Result<MetaAnswer, ClientError>> {
         Box::pin(async move {
-            let mut beside = CrossShardGuard::of(&self.leases, &call);
+            let mut beside = NamespaceGuard::of(&self.leases, &call);
             let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
             loop {
                 // A shard checks the session of a mutation only, and would serve a read from a restored filesystem.

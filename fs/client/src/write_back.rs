@@ -256,10 +256,14 @@ impl WriteBack {
     }
 
     async fn class_of(&self, file: &Arc<File>) -> Result<LifetimeClass, ClientError> {
-        if let Some((_, class)) = file.lock().known.file() {
-            return Ok(*class);
+        let known = {
+            let state = file.lock();
+            state.known.file().map(|(_, class)| *class).or(state.class)
+        };
+        match known {
+            Some(class) => Ok(class),
+            None => self.class_for_flush(file.ino).await.inspect(|class| file.lock().class = Some(*class)),
         }
-        self.class_for_flush(file.ino).await
     }
 
     /// Asks for the lifetime class of a file that is being flushed, without revoking any range lease.

@@ -15,6 +15,8 @@ use crate::error::ShardError;
 pub const ENTRY_VERSION: u8 = 11;
 /// Holds [`Entry::split_above`]. It is optional because release 0.2.0 may be a member: that one uses its own setting.
 const SPLIT_ABOVE: Tag = Tag::optional(1);
+/// Stands for [`Entry::quiet_accesses`].
+const QUIET_ACCESSES: Tag = Tag::required(2);
 
 /// A requested change to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -188,6 +190,9 @@ pub struct Entry {
     /// For [`Input::Split`]: the leader's threshold, which every replica applies. Earlier releases logged none.
     #[serde(skip)]
     pub split_above: Option<u64>,
+    /// For `AccessedAll`, from cluster level 4: the first read of a new file leaves its version and its leases alone.
+    #[serde(skip)]
+    pub quiet_accesses: bool,
 }
 
 impl Entry {
@@ -198,6 +203,9 @@ impl Entry {
         if let Some(threshold) = self.split_above {
             extensions.set(SPLIT_ABOVE, Bytes::copy_from_slice(&threshold.to_be_bytes()));
         }
+        if self.quiet_accesses {
+            extensions.set(QUIET_ACCESSES, Bytes::new());
+        }
         stored::encode(ENTRY_VERSION, self, &extensions)
     }
 
@@ -205,11 +213,16 @@ impl Entry {
     /// original bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, ShardError> {
         let unreadable = |error| ShardError::unreadable("log entry", error);
-        let (entry, mut extensions): (Self, _) = stored::decode(ENTRY_VERSION, bytes).map_err(unreadable)?;
+        let (entry, mut extensions): (Self, _) = match stored::split_version(bytes).map_err(unreadable)? {
+            (ENTRY_VERSION, body) => stored::decode_body(body).map_err(unreadable)?,
+            (found, _) => return Err(unreadable(FormatError::Version(found))),
+        };
         let threshold = extensions.take(SPLIT_ABOVE).map(|value| <[u8; 8]>::try_from(&value[..])).transpose();
         let threshold =
             threshold.map_err(|_| unreadable(FormatError::Corrupt("its split threshold is damaged".into())))?;
-        Ok(Self { split_above: threshold.map(u64::from_be_bytes), ..entry })
+        let quiet_accesses = extensions.take(QUIET_ACCESSES).is_some();
+        extensions.into_unknown().map_err(unreadable)?;
+        Ok(Self { split_above: threshold.map(u64::from_be_bytes), quiet_accesses, ..entry })
     }
 }
 

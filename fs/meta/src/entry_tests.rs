@@ -18,6 +18,7 @@ fn entry() -> Entry {
         placements: Vec::new(),
         input: Input::Mutate(Box::new(mutation)),
         split_above: None,
+        quiet_accesses: false,
     }
 }
 
@@ -47,4 +48,11 @@ fn unknown_extension_is_refused_only_if_required() {
     };
     assert_eq!(with(stored::Tag::optional(7)), Ok(entry()));
     assert_eq!(with(stored::Tag::required(7)), Err(ShardError::Extension { what: "log entry", number: 7 }));
+}
+
+#[test]
+fn quiet_accesses_are_an_empty_required_extension() {
+    let quiet = Entry { quiet_accesses: true, ..entry() };
+    assert_eq!(quiet.encode(), [entry().encode(), vec![5, 0]].concat());
+    assert_eq!(Entry::decode(&quiet.encode()), Ok(quiet));
 }

@@ -384,11 +384,17 @@ impl Reader<'_> {
             return Ok(MetaReply::Opened(Vec::new()));
         }
         let dir = dir::need_dir(&self.tx, self.fs, dir, self.cred)?;
-        let last = dir::find(&self.tx, self.fs, &dir, after)?.ok_or(Errno::NoEntry)?;
+        let last = if after.is_empty() {
+            // A caller that knows no name learns them all.
+            access::need(&dir, self.cred, READ)?;
+            0
+        } else {
+            dir::find(&self.tx, self.fs, &dir, after)?.ok_or(Errno::NoEntry)?.cookie
+        };
         let (start, end) = self.tx.keys.of_inode(b'K', self.fs, dir.attr.ino);
         let place = |cookie| self.tx.keys.cookie(self.fs, dir.attr.ino, cookie);
-        let mut page = self.tx.scan(&(place(last.cookie.saturating_add(1)), end), limit)?;
-        page.extend(self.tx.scan(&(start, place(last.cookie)), limit - page.len())?);
+        let mut page = self.tx.scan(&(place(last.saturating_add(1)), end), limit)?;
+        page.extend(self.tx.scan(&(start, place(last)), limit - page.len())?);
         let records = page.iter().map(|(_, value)| decode("directory entry", value));
         let mut records = records.collect::<Result<Vec<CookieRecord>, _>>()?;
         records.retain(|record| record.kind == FileKind::Regular && record.ino.shard() == self.tx.me);

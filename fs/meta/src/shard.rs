@@ -137,6 +137,7 @@ impl<K: Kv> Shard<K> {
             placements: Vec::new(),
             input: Input::Erased { stripes: Vec::new() },
             split_above: None,
+            quiet_accesses: false,
         };
         match &mut input {
             Input::Mutate(mutation) => self.prepare_mutation(mutation, placement, opens, &mut entry)?,
@@ -274,9 +275,13 @@ impl<K: Kv> Shard<K> {
         let mut tx = self.view(entry.now);
         tx.closed = entry.closed.iter().copied().collect();
         tx.held = entry.held;
+        tx.quietly_accessed = entry.quiet_accesses.then(Default::default);
         let reply = run(&mut tx, entry)?;
         let effects = std::mem::take(&mut tx.effects);
-        let (changed, author, operation) = (tx.changed(), tx.author, tx.operation);
+        let (mut changed, author, operation) = (tx.changed(), tx.author, tx.operation);
+        if let Some(quiet) = &tx.quietly_accessed {
+            changed.retain(|(_, ino)| !quiet.contains(ino));
+        }
         let by_anyone = match &entry.input {
             Input::Peer(_) => tx.files_of(&changed)?,
             _ => Vec::new(),

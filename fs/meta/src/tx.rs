@@ -89,6 +89,8 @@ pub(crate) struct Tx<'a> {
     pub given: Option<InodeId>,
     /// Whether the session has the inode open, in the mode that the operation requires.
     pub held: bool,
+    /// The inodes that got only an access time, and count as unchanged. `None` if the entry does not allow that.
+    pub quietly_accessed: Option<BTreeSet<InodeId>>,
     /// Whether this replays a client's operation log, so that the application has already seen the operation succeed.
     pub logged: bool,
     /// Whether these rows are a client's copy, which has no stripes, usage or transactions.
@@ -140,6 +142,7 @@ impl<'a> Tx<'a> {
             closed: BTreeSet::new(),
             given: None,
             held: false,
+            quietly_accessed: None,
             logged: false,
             is_copy: false,
             let_go: Vec::new(),

@@ -32,6 +32,10 @@ use crate::monitoring::counters::Counters;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A file is defragmented once it has been unchanged for this long.
 const QUIET_SECS: u64 = 5;
+/// Extents of this mean size cost readers little, and a rewrite would empty their caches. Such a file must be closed, and
+/// unchanged for longer.
+const MEDIUM_BYTES: u64 = 32 << 10;
+const MEDIUM_QUIET_SECS: u64 = 300;
 /// A file with this many extents is defragmented even while in use, because its extent map takes tens of MiB.
 const URGENT_EXTENTS: u64 = 1 << 20;
 /// Files per page of the shard's list.
@@ -103,7 +107,10 @@ impl Packer {
             let now = self.member.metadata.now().secs;
             let due = |file: &&FragmentedFile| {
                 // A time in the future is from before a clock step, and must not postpone the work.
-                now.abs_diff(file.changed.secs) >= QUIET_SECS || file.extents >= URGENT_EXTENTS
+                let quiet_secs = now.abs_diff(file.changed.secs);
+                let is_unused = || quiet_secs >= MEDIUM_QUIET_SECS && !self.member.metadata.is_open(file.fs, file.ino);
+                quiet_secs >= QUIET_SECS && (file.mean_bytes < MEDIUM_BYTES || is_unused())
+                    || file.extents >= URGENT_EXTENTS
             };
             for file in files.iter().filter(due) {
                 any = true;

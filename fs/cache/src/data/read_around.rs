@@ -15,7 +15,7 @@
 //! cached here too: call [`ReadAround::expect`] before fetching it. Call [`ReadAround::sweep`] periodically to free
 //! unused memory.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -33,11 +33,11 @@ const MISS_CREDIT: u64 = 4 << 10;
 
 /// A stripe and the index of a region in it.
 type Region = (StripeId, u32);
+/// A stripe and an offset in it.
+type Place = (StripeId, u32);
 
 #[derive(Debug)]
 struct CacheEntry {
-    /// Offset of the data in the stripe.
-    start: u32,
     pieces: Vec<Bytes>,
     /// Sequence number of the last use.
     used: u64,
@@ -53,16 +53,17 @@ impl CacheEntry {
 #[derive(Debug)]
 pub struct ReadAround {
     max_bytes: u64,
-    kept: HashMap<Region, CacheEntry>,
-    /// Cached regions in LRU order.
-    by_use: BTreeMap<u64, Region>,
+    /// Regions and prefetched records, by their start. None lies within another.
+    kept: BTreeMap<Place, CacheEntry>,
+    /// The same in LRU order.
+    by_use: BTreeMap<u64, Place>,
     bytes: u64,
     turn: u64,
     swept: u64,
     credit: u64,
     reuse: Reuse<Region>,
-    /// Regions with a prefetch in flight.
-    prefetching: HashSet<Region>,
+    /// The start and end of each prefetch in flight.
+    prefetching: BTreeMap<Place, u32>,
 }
 
 impl ReadAround {
@@ -71,26 +72,25 @@ impl ReadAround {
     pub fn new(max_bytes: u64) -> Self {
         Self {
             max_bytes,
-            kept: HashMap::new(),
+            kept: BTreeMap::new(),
             by_use: BTreeMap::new(),
             bytes: 0,
             turn: 0,
             swept: 0,
             credit: max_bytes,
             reuse: Reuse::new(max_bytes),
-            prefetching: HashSet::new(),
+            prefetching: BTreeMap::new(),
         }
     }
 
     /// Returns cached stripe data as slices, so that the caller can [`join`] them after releasing its lock.
     pub fn find(&mut self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
-        let region = (stripe, wanted.start / REGION_BYTES);
-        let kept = self.kept.get_mut(&region)?;
-        let from = wanted.start.checked_sub(kept.start)? as usize;
+        let (&place, kept) = self.kept.range_mut((stripe, 0)..=(stripe, wanted.start)).next_back()?;
+        let (region, from) = ((stripe, wanted.start / REGION_BYTES), (wanted.start - place.1) as usize);
         let found = slices(&kept.pieces, from..from + wanted.len())?;
         self.turn += 1;
         self.by_use.remove(&kept.used);
-        self.by_use.insert(self.turn, region);
+        self.by_use.insert(self.turn, place);
         kept.used = self.turn;
         self.reuse.read(region, kept.bytes());
         self.credit = (self.credit + HIT_CREDIT).min(self.max_bytes);
@@ -103,7 +103,7 @@ impl ReadAround {
         let start = region.1 * REGION_BYTES;
         let all = start..len.min(start.saturating_add(REGION_BYTES));
         self.credit = (self.credit + MISS_CREDIT).min(self.max_bytes);
-        if wanted.end > all.end || self.kept.get(&region).is_some_and(|kept| kept.bytes() >= all.len() as u64) {
+        if wanted.end > all.end || self.has(stripe, &all) {
             return wanted;
         }
         let (region_bytes, wanted_bytes) = (u64::from(all.end - all.start), u64::from(wanted.end - wanted.start));
@@ -130,35 +130,43 @@ impl ReadAround {
     }
 
     /// Announces a prefetch, which must end with [`keep`](Self::keep) or [`abort_prefetch`](Self::abort_prefetch). Returns false if
-    /// it should be skipped, as when data of the same region is already cached or being prefetched.
-    pub fn expect(&mut self, stripe: StripeId, start: u32) -> bool {
-        let region = (stripe, start / REGION_BYTES);
-        self.max_bytes >= u64::from(REGION_BYTES) && !self.kept.contains_key(&region) && self.prefetching.insert(region)
+    /// it should be skipped, as when its data is already cached or being prefetched.
+    pub fn expect(&mut self, stripe: StripeId, range: Range<u32>) -> bool {
+        self.max_bytes >= u64::from(REGION_BYTES)
+            && !self.has(stripe, &range)
+            && !self.is_prefetching(stripe, &range)
+            && self.prefetching.insert((stripe, range.start), range.end).is_none()
+    }
+
+    fn has(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
+        let before = self.kept.range((stripe, 0)..=(stripe, wanted.start)).next_back();
+        before.is_some_and(|((_, start), kept)| u64::from(*start) + kept.bytes() >= wanted.end.into())
     }
 
     /// Whether a prefetch in flight may deliver the wanted range.
     #[must_use]
     pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
-        self.prefetching.contains(&(stripe, wanted.start / REGION_BYTES))
+        self.prefetching.range((stripe, 0)..=(stripe, wanted.start)).any(|(_, end)| *end >= wanted.end)
     }
 
     /// Records that an announced prefetch failed.
     pub fn abort_prefetch(&mut self, stripe: StripeId, start: u32) {
-        self.prefetching.remove(&(stripe, start / REGION_BYTES));
+        self.prefetching.remove(&(stripe, start));
     }
 
-    /// Caches consecutive pieces that begin at `start`. Evicts the least recently used regions, and replaces a smaller
-    /// entry for the same region.
+    /// Caches consecutive pieces that begin at `start`. Evicts the least recently used entries, and replaces those within it.
     pub fn keep(&mut self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
-        let (region, new) = ((stripe, start / REGION_BYTES), CacheEntry { start, pieces, used: self.turn + 1 });
-        self.prefetching.remove(&region);
-        let len = new.bytes();
-        if len > self.max_bytes || self.kept.get(&region).is_some_and(|kept| kept.bytes() >= len) {
+        let (place, new) = ((stripe, start), CacheEntry { pieces, used: self.turn + 1 });
+        self.prefetching.remove(&place);
+        let (len, end) = (new.bytes(), start + new.bytes() as u32);
+        if len > self.max_bytes || self.has(stripe, &(start..end)) {
             return;
         }
-        if let Some(less) = self.kept.get(&region) {
+        for (_, less) in
+            self.kept.extract_if(place..=(stripe, end), |(_, from), kept| from + kept.bytes() as u32 <= end)
+        {
             self.by_use.remove(&less.used);
-            self.forget(region);
+            self.bytes -= less.bytes();
         }
         while self.bytes + len > self.max_bytes {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
@@ -166,23 +174,23 @@ impl ReadAround {
         }
         self.turn += 1;
         self.bytes += len;
-        self.by_use.insert(self.turn, region);
-        self.kept.insert(region, new);
+        self.by_use.insert(self.turn, place);
+        self.kept.insert(place, new);
     }
 
     /// Evicts the regions that were not used since the previous sweep.
     pub fn sweep(&mut self) {
-        while let Some((&used, &region)) = self.by_use.first_key_value()
+        while let Some((&used, &place)) = self.by_use.first_key_value()
             && used <= self.swept
         {
             self.by_use.remove(&used);
-            self.forget(region);
+            self.forget(place);
         }
         self.swept = self.turn;
     }
 
-    fn forget(&mut self, region: Region) {
-        if let Some(kept) = self.kept.remove(&region) {
+    fn forget(&mut self, place: Place) {
+        if let Some(kept) = self.kept.remove(&place) {
             self.bytes -= kept.bytes();
         }
     }

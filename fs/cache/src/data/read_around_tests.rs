@@ -79,9 +79,10 @@ fn sweep_evicts_unused_regions() {
 fn prefetch_is_announced_once_then_cached_or_abandoned() {
     let mut read_around = ReadAround::new(8 * MIB);
     assert!(
-        read_around.expect(stripe(1), 70_000)
-            && !read_around.expect(stripe(1), 90_000)
-            && read_around.expect(stripe(2), 0)
+        read_around.expect(stripe(1), 70_000..74_096)
+            && !read_around.expect(stripe(1), 71_000..72_000)
+            && read_around.expect(stripe(1), 90_000..91_000)
+            && read_around.expect(stripe(2), 0..9)
     );
     assert!(
         read_around.is_prefetching(stripe(1), &(70_000..70_100)) && !read_around.is_prefetching(stripe(3), &(0..1))
@@ -90,7 +91,7 @@ fn prefetch_is_announced_once_then_cached_or_abandoned() {
     assert!(!read_around.is_prefetching(stripe(2), &(0..1)));
     let wanted = 70_000..74_096;
     read_around.keep(stripe(1), wanted.start, vec![content(stripe(1), wanted.clone())]);
-    assert!(!read_around.is_prefetching(stripe(1), &wanted) && !read_around.expect(stripe(1), 70_000));
+    assert!(!read_around.is_prefetching(stripe(1), &wanted) && !read_around.expect(stripe(1), 70_000..74_096));
     assert_eq!(read_around.find(stripe(1), &(71_000..72_000)).map(join), Some(content(stripe(1), 71_000..72_000)));
     assert_eq!(read_around.find(stripe(1), &(69_000..70_001)), None);
     assert_eq!(read_around.find(stripe(1), &(74_000..74_097)), None);
@@ -98,7 +99,7 @@ fn prefetch_is_announced_once_then_cached_or_abandoned() {
     read_around.keep(stripe(1), 0, vec![content(stripe(1), 0..1 << 20)]);
     assert_eq!((read_around.bytes(), read_around.by_use.len()), (MIB, 1));
     assert_eq!(read_around.find(stripe(1), &(69_000..70_001)).map(join), Some(content(stripe(1), 69_000..70_001)));
-    assert!(!ReadAround::new(0).expect(stripe(1), 0));
+    assert!(!ReadAround::new(0).expect(stripe(1), 0..9));
 }
 
 /// Reads random 4 KiB blocks from `stripes` stripes of 1 MiB. Returns the mean bytes fetched per read in the second

@@ -10,11 +10,13 @@
 //! was leased throughout, because the reply may be late and another client may have changed the entry since.
 
 mod eviction;
+mod listings;
 mod names;
 mod ranges;
 mod short_ttl;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_types::{Attr, FileKind, InodeId, LeaseMode, ShardId};
@@ -23,6 +25,8 @@ use forebay_wire::meta::{Grant, LeaseReclaim, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 pub use eviction::EvictionCandidate;
+use listings::Bounded;
+pub use listings::Listing;
 pub use names::EntrySource;
 use names::Names;
 use ranges::RangeSet;
@@ -115,6 +119,10 @@ pub struct LeaseCache {
     written_back: FxHashMap<InodeId, WriteBack>,
     /// Cached entries, only of leased directories.
     names: Names,
+    listings: Bounded<Arc<Listing>>,
+    link_targets: Bounded<Bytes>,
+    /// Directories in which a change of this client has got no reply.
+    in_doubt: FxHashSet<InodeId>,
     last_ticket: u64,
 }
 
@@ -253,7 +261,10 @@ impl LeaseCache {
             Some(cached_lease) => {
                 let known = cached_lease.attr.version;
                 if attr.version >= known && (granted || known != UNKNOWN) {
-                    cached_lease.attr = *attr;
+                    // An access time can advance within a version.
+                    let atime =
+                        if attr.version == known { attr.atime.max(cached_lease.attr.atime) } else { attr.atime };
+                    cached_lease.attr = Attr { atime, ..*attr };
                 }
                 if granted {
                     cached_lease.mode = cached_lease.mode.max(mode);
@@ -301,6 +312,7 @@ impl LeaseCache {
     pub fn begin_change(&mut self, dir: InodeId, name: &Bytes) {
         let valid_lease = self.cached_leases.contains_key(&dir);
         self.names.remove(dir, name);
+        self.listings.remove(dir);
         let pending_changes = self.pending_changes.entry((dir, name.clone())).or_default();
         pending_changes.met |= pending_changes.changes > 0 || !valid_lease;
         pending_changes.changes += 1;
@@ -387,7 +399,7 @@ impl LeaseCache {
     #[must_use]
     pub fn name(&self, dir: InodeId, name: &[u8], now: Nanos) -> Option<Target> {
         match self.valid_lease(dir, now) {
-            Some(_) => self.names.get(dir, name),
+            Some(_) => self.names.get(dir, name).or_else(|| self.listed_name(dir, name, now)),
             None => self.ttl_entry(dir, now)?.1.get(name).copied(),
         }
     }
@@ -416,6 +428,8 @@ impl LeaseCache {
             _ => {
                 self.cached_leases.remove(&ino);
                 self.names.remove_directory(ino);
+                self.listings.remove(ino);
+                self.link_targets.remove(ino);
                 self.pending_changes
                     .iter_mut()
                     .filter(|((dir, _), _)| *dir == ino)

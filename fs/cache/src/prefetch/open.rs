@@ -7,6 +7,10 @@
 //! thus causes almost no extra opens. Once the hits on a large batch have paid for another, the files after it are
 //! requested as its *sequel*, so that a reader of a whole directory does not miss at the end of each batch.
 //!
+//! Hits also show that a program reads many files of each directory, as Python's imports do. The next small directories
+//! are then [listed](OpenPrefetcher::lists_at_once) at their first lookup, and [opened](OpenPrefetcher::opens_at_once) at
+//! their first open.
+//!
 //! Call [`OpenPrefetcher::found`] for each file lookup, and [`OpenPrefetcher::opened`] for each read-only open that needed an
 //! RPC. If that returns a [`OpenPrefetchRequest`], send it once. Call [`OpenPrefetcher::plan_sequel`] with the reply, and
 //! in any case [`OpenPrefetcher::ended`], which may return another request. So may [`OpenPrefetcher::used`], which is for
@@ -42,6 +46,8 @@ const SEQUEL_FILES: usize = limits::FILES_PER_OPENING / 2;
 const SEQUEL_HITS: u32 = limits::FILES_PER_OPENING as u32 / HIT_CREDIT;
 /// Maximum number of planned sequels.
 const MAX_SEQUELS: usize = 256;
+/// Requests for whole directories that may follow the last hit. Each hit earns one.
+const MAX_AT_ONCE: u32 = 16;
 
 /// A prefetch request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +56,7 @@ pub struct OpenPrefetchRequest {
     pub cred: Cred,
     /// The directory that contains the files.
     pub dir: InodeId,
-    /// Start with the files that were added after this name.
+    /// Start with the files that were added after this name, or with the first one if it is empty.
     pub after: Bytes,
     /// Maximum number of files. 0 only makes the shard close the files that it opened for a lost reply.
     pub limit: u32,
@@ -63,8 +69,8 @@ pub struct OpenPrefetchRequest {
 struct RequestState {
     /// The sequence number of the last reply received.
     heard: u64,
-    /// A request is in flight.
-    is_requested: bool,
+    /// The directory of the request in flight.
+    requested: Option<InodeId>,
     /// The directory of a request whose reply was lost. The shard may have opened files for it.
     unheard: Option<InodeId>,
     /// Queued directories, each with the name of the file that was opened and the caller's credentials.
@@ -93,6 +99,9 @@ pub struct OpenPrefetcher {
     sequel_files: usize,
     sequel_hits: u32,
     credit: u32,
+    /// Directories that were listed for a lookup.
+    listed: RecentMap<InodeId, ()>,
+    at_once: u32,
 }
 
 impl Default for OpenPrefetcher {
@@ -114,6 +123,8 @@ impl OpenPrefetcher {
             sequel_files,
             sequel_hits,
             credit: CREDIT,
+            listed: RecentMap::new(MAX_TOUCHED),
+            at_once: 0,
         }
     }
 
@@ -136,12 +147,51 @@ impl OpenPrefetcher {
         self.next(dir.shard())
     }
 
+    /// Whether a lookup that has missed in a small directory should list it.
+    pub fn lists_at_once(&mut self, dir: InodeId) -> bool {
+        let lists = self.at_once > 0 && !self.listed.note(dir, ());
+        self.at_once -= u32::from(lists);
+        lists
+    }
+
+    /// Returns the prefetch to send in place of the first open in a small directory, if any.
+    pub fn opens_at_once(&mut self, dir: InodeId, cred: &Cred) -> Option<OpenPrefetchRequest> {
+        if self.at_once == 0 || self.credit < MIN_FILES || self.is_in_flight(dir.shard()) || self.touched.note(dir, ())
+        {
+            return None;
+        }
+        self.at_once -= 1;
+        self.shards.entry(dir.shard()).or_default().wanted.push_front((dir, Bytes::new(), cred.clone()));
+        self.next(dir.shard())
+    }
+
+    /// The directory in which a file was looked up recently.
+    #[must_use]
+    pub fn directory_of(&self, file: InodeId) -> Option<InodeId> {
+        self.found.get(file).map(|(dir, _)| *dir)
+    }
+
+    /// Whether files of this directory are being opened.
+    #[must_use]
+    pub fn is_opening(&self, dir: InodeId) -> bool {
+        self.shards.get(&dir.shard()).is_some_and(|shard| shard.requested == Some(dir))
+    }
+
+    fn is_in_flight(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|shard| shard.requested.is_some())
+    }
+
+    /// Returns the credit that a request has not used, because its directory has only this many entries.
+    pub fn refund(&mut self, request: &OpenPrefetchRequest, entries: u64) {
+        self.earn(u64::from(request.limit).saturating_sub(entries.max(MIN_FILES.into())) as u32);
+    }
+
     /// The next prefetch for a shard, unless one is in flight.
     fn next(&mut self, shard: ShardId) -> Option<OpenPrefetchRequest> {
         let limit = self.credit.min(limits::FILES_PER_OPENING as u32);
-        let shard = self.shards.get_mut(&shard).filter(|shard| !shard.is_requested && limit >= MIN_FILES)?;
+        let shard = self.shards.get_mut(&shard).filter(|shard| shard.requested.is_none() && limit >= MIN_FILES)?;
         let (dir, after, cred) = shard.wanted.pop_front()?;
-        shard.is_requested = true;
+        shard.requested = Some(dir);
         // Charge the whole limit, which also pays for entries that the shard examines but does not open.
         self.credit -= limit;
         Some(OpenPrefetchRequest { cred, dir, after, limit, heard: shard.heard })
@@ -163,7 +213,7 @@ impl OpenPrefetcher {
         files: Option<&[InodeId]>,
     ) -> Option<OpenPrefetchRequest> {
         let shard = self.shards.entry(next.dir.shard()).or_default();
-        shard.is_requested = false;
+        shard.requested = None;
         let Some(files) = files else {
             shard.unheard = Some(next.dir);
             return None;
@@ -180,6 +230,7 @@ impl OpenPrefetcher {
     pub fn used(&mut self, file: InodeId) -> Option<OpenPrefetchRequest> {
         let turn = self.unused.remove(&file)?;
         self.earn(HIT_CREDIT);
+        self.at_once = MAX_AT_ONCE.min(self.at_once + 1);
         let sequel = self.sequels.get_mut(turn)?;
         sequel.hits += 1;
         if sequel.hits < self.sequel_hits {
@@ -201,8 +252,8 @@ impl OpenPrefetcher {
     /// Returns a cleanup request for a shard whose reply was lost, because it may have opened files that this client
     /// does not know of. Call [`Self::ended`] afterwards, as for any prefetch.
     pub fn unheard(&mut self) -> Option<OpenPrefetchRequest> {
-        let shard = self.shards.values_mut().find(|shard| shard.unheard.is_some() && !shard.is_requested)?;
-        shard.is_requested = true;
+        let shard = self.shards.values_mut().find(|shard| shard.unheard.is_some() && shard.requested.is_none())?;
+        shard.requested = shard.unheard;
         shard.unheard.map(|dir| OpenPrefetchRequest {
             cred: Cred::ROOT,
             dir,

@@ -56,6 +56,25 @@ fn handles_are_tracked_independently() {
     assert!(asked >= 4 * 4, "{asked}");
 }
 
+#[test]
+fn records_that_are_rounded_to_pages_are_prefetched_sixteen_ahead() {
+    const RECORD: u64 = 47_008;
+    for ranks in [5, 8, 13, 1000] {
+        let (mut strides, mut asked) = (StrideDetector::default(), Vec::<ByteRange>::new());
+        for (n, at) in (0..300).map(|n| (n, (n * ranks + 3) * RECORD)) {
+            let read = ByteRange::between(at / PAGE * PAGE, (at + RECORD).next_multiple_of(PAGE));
+            assert!(
+                n < 40 || asked.iter().any(|it| it.offset <= read.offset && read.end() <= it.end()),
+                "{ranks}: {n}"
+            );
+            asked.extend(strides.reads(1, read));
+            assert!(n < 40 || asked.iter().filter(|it| it.offset > at).count() == 16, "{ranks}: {n}");
+        }
+        let mean = asked.iter().map(|it| it.len).sum::<u64>() / asked.len() as u64;
+        assert!(mean <= RECORD + 4 * PAGE, "{ranks}: {mean}");
+    }
+}
+
 proptest! {
     #[test]
     fn extreme_offsets_do_not_overflow(reads in proptest::collection::vec((0_u64..4, any::<u64>(), 1_u64..MIB), 1..60)) {

@@ -149,6 +149,13 @@ impl Filesystem {
     /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
     pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         let opens = &self.shards.opens;
+        let is_closed = || {
+            let opens = opens.lock();
+            !opens.is_open(ino) && !opens.is_close_deferred(ino)
+        };
+        if read && !write && self.may_skip_search_check(cred) && is_closed() && self.may_defer_close(ino) {
+            Box::pin(self.prefetcher().before_open(cred, ino)).await;
+        }
         let _turn = opens.turn(ino).await;
         let is_known = opens.lock().open(ino, write);
         if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {

@@ -44,7 +44,7 @@ impl Filesystem {
         if let Some(file) = self.files.find(ino) {
             let mut state = file.lock();
             state.known.clear();
-            state.owners = None;
+            (state.owners, state.class) = (None, None);
         }
         self.whole(self.with_local_changes(attr)).await
     }

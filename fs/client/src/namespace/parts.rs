@@ -236,6 +236,7 @@ impl Filesystem {
         place: InodeId,
         op: ReadOp,
     ) -> Result<(Page, Option<u64>), ClientError> {
+        let is_from_start = matches!(op, ReadOp::ReadDir { after: 0, .. });
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(place.shard(), cred, op).await?;
         let version = grants.iter().find(|grant| grant.attr.ino == place).map(|grant| grant.attr.version);
         match reply {
@@ -245,6 +246,10 @@ impl Filesystem {
                     let named = entries.iter().filter(|entry| is_plain(&entry.name));
                     let names = named.map(|entry| (&entry.name, Some((entry.ino, entry.kind))));
                     self.shards.leases.learn_names(place, version, names, EntrySource::Ahead);
+                    if is_from_start && end {
+                        let listing = forebay_cache::Listing::new(cred.clone(), version, &entries);
+                        self.shards.leases.lock().learn_listing(place, listing);
+                    }
                 }
                 for entry in &mut entries {
                     // The attributes of a split directory are fetched separately.

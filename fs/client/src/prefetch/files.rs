@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{EntrySource, OpenPrefetchRequest};
-use forebay_types::{FileKind, InodeId};
+use forebay_types::{Cred, FileKind, InodeId};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, OpenedFile, ReadOp};
+use tokio::time::timeout;
 
-use super::Prefetcher;
+use super::{Prefetcher, is_small};
 use crate::cluster::RetryBudget;
 
 /// Timeout of a prefetch.
 const WAIT: Duration = Duration::from_secs(2);
+/// How long an open waits for a prefetch in flight before it sends its own RPC.
+const OPEN_WAIT: Duration = Duration::from_millis(250);
 
 impl Prefetcher<'_> {
     /// Records a lookup result, because the application may open the file next.
@@ -21,6 +24,30 @@ impl Prefetcher<'_> {
         }
     }
 
+    /// Before a read-only open that needs an RPC, waits for a prefetch of the file's whole directory, if one is due.
+    pub(crate) async fn before_open(self, cred: &Cred, ino: InodeId) {
+        let (files, leases) = (&self.state.files, &self.fs.shards.leases);
+        let dir = files.lock().directory_of(ino);
+        let Some(dir) = dir.filter(|dir| {
+            !leases.delegations.has_directory(*dir) && leases.attr(*dir).is_some_and(|attr| is_small(&attr))
+        }) else {
+            return;
+        };
+        let next = files.lock().opens_at_once(dir, cred);
+        next.into_iter().for_each(|next| self.open_next(next));
+        let opened = async {
+            loop {
+                // Subscribe before checking, so that no notification is missed.
+                let ended = files.ended.notified();
+                if !files.lock().is_opening(dir) {
+                    return;
+                }
+                ended.await;
+            }
+        };
+        let _ = timeout(OPEN_WAIT, opened).await;
+    }
+
     /// Starts a prefetch in the background.
     pub(crate) fn open_next(self, next: OpenPrefetchRequest) {
         let fs = self.fs.clone();
@@ -28,6 +55,7 @@ impl Prefetcher<'_> {
             let mut next = Some(next);
             while let Some(now) = next {
                 next = fs.prefetcher().send_open_prefetch(now).await;
+                fs.prefetch.files.ended.notify_waiters();
             }
         });
     }
@@ -48,6 +76,7 @@ impl Prefetcher<'_> {
                 if let Some(grant) = grants.iter().find(|grant| grant.attr.ino == dir) {
                     let names = files.iter().map(|file| (&file.name, Some((file.attr.ino, FileKind::Regular))));
                     leases.learn_names(dir, grant.attr.version, names, EntrySource::Ahead);
+                    self.state.files.lock().refund(&next, grant.attr.size);
                 }
                 if let Some(last) = files.last() {
                     self.state.files.lock().plan_sequel(&next, turn, files.len(), &last.name);

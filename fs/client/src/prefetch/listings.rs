@@ -7,7 +7,8 @@ use forebay_meta::listing::Page;
 use forebay_types::{Cred, InodeId};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Prefetcher;
+use super::{Prefetcher, is_small};
+use crate::leases::AttrPrefetch;
 
 /// Timeout of a prefetch. An application that lists the directory meanwhile waits for it too.
 const WAIT: Duration = Duration::from_secs(1);
@@ -17,6 +18,11 @@ impl Prefetcher<'_> {
     pub(crate) async fn prefetched_listing(self, cred: &Cred, dir: InodeId) -> Option<Page> {
         let next = self.state.listings.lock().begins(dir);
         for dir in next {
+            if self.fs.cached_listing(cred, dir, true).is_some() {
+                self.state.listings.lock().ended(dir, None);
+                self.state.listings.ended.notify_waiters();
+                continue;
+            }
             let (fs, cred) = (self.fs.clone(), cred.clone());
             tokio::spawn(async move { fs.prefetcher().list_prefetch(cred, dir).await });
         }
@@ -39,6 +45,19 @@ impl Prefetcher<'_> {
         }
     }
 
+    /// Lists a small directory for a program that reads many files, as an interpreter does that searches for modules.
+    pub(super) async fn list_for_lookups(self, cred: &Cred, dir: InodeId) {
+        let is_small = self.fs.shards.leases.attr(dir).is_some_and(|attr| is_small(&attr));
+        if is_small
+            && self.fs.has_lease_capacity(AttrPrefetch::Likely)
+            && self.state.files.lock().lists_at_once(dir)
+            && let Ok(Ok(((entries, _), _))) =
+                timeout(WAIT, self.fs.read_listing_head(cred, dir, MAX_PREFETCH_ENTRIES)).await
+        {
+            self.state.listed(&entries);
+        }
+    }
+
     async fn list_prefetch(self, cred: Cred, dir: InodeId) {
         let found = timeout(WAIT, self.fs.read_listing_head(&cred, dir, MAX_PREFETCH_ENTRIES)).await;
         let had = match found {
@@ -49,12 +68,10 @@ impl Prefetcher<'_> {
                 None
             }
         };
-        let mut core = self.state.listings.lock();
         if let Some(had) = &had {
-            core.listed(&had.entries);
+            self.state.listed(&had.entries);
         }
-        core.ended(dir, had);
-        drop(core);
+        self.state.listings.lock().ended(dir, had);
         self.state.listings.ended.notify_waiters();
     }
 }

@@ -23,6 +23,7 @@ impl Prefetcher<'_> {
         let mut cached = leases.name(dir, name);
         // A contended directory has no lease, and a delegated one has all its entries here.
         if cached.is_none() && leases.mode(dir) == Some(LeaseMode::Shared) {
+            Box::pin(self.list_for_lookups(cred, dir)).await;
             Box::pin(self.prefetch_names(cred, dir)).await;
             cached = leases.name(dir, name);
         }

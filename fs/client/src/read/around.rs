@@ -8,12 +8,15 @@ use bytes::Bytes;
 use forebay_cache::{ReadAround, StrideDetector, join, part};
 use forebay_direct::BufferPool;
 use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
+use futures::future::join_all;
+use rustc_hash::FxHashSet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
+use crate::read::PARTS_AT_ONCE;
 use crate::read::ahead::Source;
 use crate::stripe::{ReadError, Stripes};
 
@@ -23,10 +26,20 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 /// Timeout for a widened read or a prefetch. A hung drive must not stall a reader that needs none of its data.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
+/// Most files that are remembered as being read in strides.
+const STRIDED_FILES: usize = 1024;
+
+#[derive(Default)]
+struct Strides {
+    detector: StrideDetector,
+    /// The files whose last read was strided. Their reads are not widened.
+    files: FxHashSet<InodeId>,
+}
+
 /// The read-around cache ([`ReadAround`]) and the stride detector, shared between tasks.
 pub(crate) struct ReadAroundCache {
     core: Mutex<ReadAround>,
-    strides: Mutex<StrideDetector>,
+    strides: Mutex<Strides>,
     /// Signals that the cache holds data.
     some: Notify,
     /// Signals that a prefetch finished or failed.
@@ -46,6 +59,10 @@ impl ReadAroundCache {
 
     fn lock(&self) -> MutexGuard<'_, ReadAround> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn strides(&self) -> MutexGuard<'_, Strides> {
+        self.strides.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Caches consecutive pieces of a stripe from `start` on. Copies them out of the buffer pool, which they would
@@ -97,6 +114,7 @@ impl Filesystem {
     /// Reads `len` bytes of a stripe, as consecutive pieces.
     pub(crate) async fn fetch_stored(
         &self,
+        ino: Option<InodeId>,
         at: StripeRef,
         len: u32,
         attempts: &mut RetryBudget,
@@ -113,7 +131,12 @@ impl Filesystem {
             return Ok(vec![kept]);
         }
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
-        let range = self.read_around.lock().widen(at.stripe, data_bytes, wanted.clone());
+        let is_strided = ino.is_some_and(|ino| self.read_around.strides().files.contains(&ino));
+        let range = if is_strided {
+            wanted.clone()
+        } else {
+            self.read_around.lock().widen(at.stripe, data_bytes, wanted.clone())
+        };
         if range != wanted {
             // No retries: the wanted range may be readable even if the whole region is not.
             let (once, all) = (&mut RetryBudget::new(Duration::ZERO), StripeRef { offset: range.start, ..at });
@@ -154,7 +177,17 @@ impl Filesystem {
         if self.shards.cluster.options().read_around_bytes == 0 {
             return;
         }
-        let next = self.read_around.strides.lock().unwrap_or_else(PoisonError::into_inner).reads(handle, wanted);
+        let mut strides = self.read_around.strides();
+        let next = strides.detector.reads(handle, wanted);
+        if strides.files.len() >= STRIDED_FILES {
+            strides.files.clear();
+        }
+        if strides.detector.is_strided(handle) {
+            strides.files.insert(ino);
+        } else {
+            strides.files.remove(&ino);
+        }
+        drop(strides);
         for range in next {
             tokio::spawn(self.clone().prefetch_record(ino, range));
         }
@@ -173,12 +206,9 @@ impl Filesystem {
             Ok(known) => known,
             Err(error) => return tracing::debug!(%ino, ?range, %error, "read prefetch failed"),
         };
-        for part in known.parts(range) {
-            let Some((at, len)) = stored_range(&part) else { continue };
-            if self.read_around.lock().expect(at.stripe, at.offset) {
-                self.run_prefetch(at, len).await;
-            }
-        }
+        let mut parts = Vec::from_iter(known.parts(range).filter_map(|part| stored_range(&part)).take(PARTS_AT_ONCE));
+        parts.retain(|(at, len)| self.read_around.lock().expect(at.stripe, at.offset..at.offset + len));
+        join_all(parts.into_iter().map(|(at, len)| self.run_prefetch(at, len))).await;
     }
 
     /// Runs an announced prefetch.

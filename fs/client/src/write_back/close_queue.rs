@@ -35,10 +35,13 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const WRITERS: usize = 8;
 /// Number of files that a writer flushes concurrently when they share no stripe.
 const ALONE_AT_ONCE: usize = 16;
-/// A file with more dirty data justifies a stripe. Smaller files do once there are as many as one commit can hold.
+/// A file with more dirty data starts a stripe at once. A smaller one alone would be spread over all chunks of its
+/// stripe, and each of them would cost its readers a request.
+const ALONE_BYTES: u64 = 256 << 10;
+/// The same if a rename is likely to wait for the file. Less data needs no stripe.
 const ENOUGH_BYTES: u64 = limits::INLINE_MAX as u64;
-/// While a batch is being written, the next one starts only once this much is queued. A stripe costs a request and a
-/// flush on each of its drives however little it holds.
+/// A batch starts once this much is queued, also while others are being written. A stripe costs a request and a flush on
+/// each of its drives however little it holds.
 const CONCURRENT_BATCH_BYTES: u64 = 1 << 20;
 /// Files wait no longer than this for others to share a stripe with.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
@@ -52,12 +55,13 @@ struct ClosedFile {
     file: Arc<File>,
     bytes: u64,
     since: Instant,
+    is_urgent: bool,
 }
 
 #[derive(Default)]
 struct Waiting {
     files: VecDeque<ClosedFile>,
-    /// The number of queued files that are large enough to justify a stripe.
+    /// The number of queued files that start a stripe at once.
     large: usize,
     /// Bytes of all queued files and of those being written.
     bytes: u64,
@@ -72,13 +76,14 @@ struct Waiting {
 
 impl Waiting {
     fn has_enough(&self) -> bool {
-        let may_start = self.in_flight_bytes == 0 || self.bytes - self.in_flight_bytes >= CONCURRENT_BATCH_BYTES;
-        self.large > 0 && may_start || self.files.len() >= limits::FILES_PER_COMMIT
+        self.large > 0 && self.in_flight_bytes == 0
+            || self.bytes - self.in_flight_bytes >= CONCURRENT_BATCH_BYTES
+            || self.files.len() >= limits::FILES_PER_COMMIT
     }
 
     fn pop(&mut self) -> Option<ClosedFile> {
         let next = self.files.pop_front()?;
-        self.large -= usize::from(next.bytes > ENOUGH_BYTES);
+        self.large -= usize::from(next.is_urgent);
         Some(next)
     }
 }
@@ -119,9 +124,10 @@ impl CloseQueue {
     /// Queues a file. Returns whether to start another writer, which runs until [`Self::next`] ends it.
     fn add(&self, file: Arc<File>) -> bool {
         let (bytes, since) = (file.lock().dirty.bytes(), Instant::now());
+        let is_urgent = bytes > ALONE_BYTES || self.expects_rename(bytes);
         let mut waiting = self.lock();
-        waiting.files.push_back(ClosedFile { file, bytes, since });
-        waiting.large += usize::from(bytes > ENOUGH_BYTES);
+        waiting.files.push_back(ClosedFile { file, bytes, since, is_urgent });
+        waiting.large += usize::from(is_urgent);
         waiting.bytes += bytes;
         // The batch in flight may be stalled, so another writer has to watch the time for this file.
         let needs_timer = bytes > ENOUGH_BYTES && !waiting.gathers;
@@ -161,7 +167,7 @@ impl CloseQueue {
             }
         }
         for closed in others.into_iter().rev() {
-            waiting.large += usize::from(closed.bytes > ENOUGH_BYTES);
+            waiting.large += usize::from(closed.is_urgent);
             waiting.files.push_front(closed);
         }
         waiting.in_flight_bytes += next.bytes;

@@ -53,13 +53,14 @@ fn full_batch_starts_at_once_and_shards_do_not_mix() {
     assert_eq!(second.files.len(), limits::FILES_PER_COMMIT);
     assert!(matches!(close_queue.next(&second, STRIPE_BYTES), Task::End));
     // A large file justifies a stripe by itself.
-    assert!(close_queue.add(closed(1, 1 << 16).next().unwrap()));
-    assert_eq!(written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES)).bytes, 1 << 16);
+    assert!(close_queue.add(closed(1, 1 << 19).next().unwrap()));
+    assert_eq!(written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES)).bytes, 1 << 19);
 }
 
 /// A queue with one file of 100 KiB in flight and a second one waiting, and further such files.
 fn one_in_flight() -> (CloseQueue, WriteGroup, impl Iterator<Item = Arc<File>>) {
     let (close_queue, mut files) = (CloseQueue::default(), closed(1, 100 << 10));
+    close_queue.lock().renamed = Some(Instant::now());
     assert!(close_queue.add(files.next().unwrap()));
     let first = written(close_queue.next(&WriteGroup::default(), STRIPE_BYTES));
     assert!(close_queue.add(files.next().unwrap()));

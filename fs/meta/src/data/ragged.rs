@@ -41,6 +41,8 @@ pub struct FragmentedFile {
     pub version: u64,
     /// Its number of extents.
     pub extents: u64,
+    /// Their mean size.
+    pub mean_bytes: u64,
     /// When it was last changed, by the shard's clock.
     pub changed: Timestamp,
 }
@@ -50,10 +52,12 @@ pub type FragmentedPage = (Vec<FragmentedFile>, Option<(FsId, InodeId)>);
 
 /// Whether this inode is a fragmented file.
 pub(crate) fn is_fragmented(inode: &Inode) -> bool {
+    has_extents(inode.attr.kind) && inode.extents >= MIN_EXTENTS && mean_bytes(inode) < SMALL_BYTES
+}
+
+fn mean_bytes(inode: &Inode) -> u64 {
     let stored_bytes = inode.attr.allocated_bytes.saturating_sub(inode.reservation.unused_bytes);
-    has_extents(inode.attr.kind)
-        && inode.extents >= MIN_EXTENTS
-        && stored_bytes.saturating_sub(inode.attr.cold_bytes) / inode.extents < SMALL_BYTES
+    stored_bytes.saturating_sub(inode.attr.cold_bytes) / inode.extents.max(1)
 }
 
 /// Updates the list and the inode's flag before the inode is written.
@@ -98,7 +102,14 @@ impl<K: Kv> Shard<K> {
                 && (inode.extents >= MIN_SHARED_EXTENTS || !snapshot::shares_data(&tx, fs, ino)?)
             {
                 let (version, changed) = (inode.attr.version, inode.attr.ctime);
-                found.push(FragmentedFile { fs, ino, version, extents: inode.extents, changed });
+                found.push(FragmentedFile {
+                    fs,
+                    ino,
+                    version,
+                    extents: inode.extents,
+                    mean_bytes: mean_bytes(&inode),
+                    changed,
+                });
             }
         }
         Ok((found, next))

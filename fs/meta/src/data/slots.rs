@@ -152,6 +152,12 @@ impl<K: Kv> Shard<K> {
         self.kv().get(&key)?.map_or(Ok(None), |value| facts(&key, &value))
     }
 
+    /// The [sequence number](StripeId::sequence) that the next stripe gets.
+    pub fn next_stripe_number(&self) -> Result<u64, ShardError> {
+        let stored = self.kv().get(&self.keys().counters())?.map(|value| decode::<Counters>("counters", &value));
+        Ok(stored.transpose()?.unwrap_or_default().stripe)
+    }
+
     /// Of the chunks that a drive has lost, those that this shard still counts as present.
     pub fn counted_present(
         &self,

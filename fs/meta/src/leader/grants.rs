@@ -12,6 +12,7 @@ use forebay_wire::meta::{
 };
 
 use crate::error::ShardError;
+use crate::leader::early_read::EarlyRead;
 use crate::leader::held_replies::LeaderLeases;
 use crate::leader::lease::{Exclusive, LeasePriority, LeaseTable};
 use crate::leader::open::OpenTable;
@@ -63,14 +64,28 @@ pub fn try_read<K: Kv>(
     shard: &Shard<K>,
     opens: &mut OpenTable,
     table: &mut LeaseTable,
-    (now, wall): (u64, Timestamp),
+    times: (u64, Timestamp),
     by: Requester<'_>,
     op: &ReadOp,
     pending_flushes: &mut PendingFlushes,
 ) -> Result<Option<MetaAnswer>, ShardError> {
+    finish_read(shard, opens, table, times, by, (op, None), pending_flushes)
+}
+
+/// [`try_read`] that takes the reply from [`Shard::read_early`], if that is still current.
+pub fn finish_read<K: Kv>(
+    shard: &Shard<K>,
+    opens: &mut OpenTable,
+    table: &mut LeaseTable,
+    (now, wall): (u64, Timestamp),
+    by: Requester<'_>,
+    (op, early): (&ReadOp, Option<EarlyRead>),
+    pending_flushes: &mut PendingFlushes,
+) -> Result<Option<MetaAnswer>, ShardError> {
+    let early = early.filter(|_| opens.is_registered(by.session)).and_then(|early| early.if_current(shard));
     // A snapshot never changes, so it needs no leases.
     if by.fs.is_snapshot() {
-        return Ok(Some(shard.read(by.fs, by.session, by.cred, op, opens).into()));
+        return Ok(Some(early.unwrap_or_else(|| shard.read(by.fs, by.session, by.cred, op, opens)).into()));
     }
     table.make_room(now);
     let here = |ino: &InodeId| ino.shard() == shard.id();
@@ -111,7 +126,7 @@ pub fn try_read<K: Kv>(
             return Ok(None);
         }
     }
-    let mut reply = shard.read(by.fs, by.session, by.cred, op, opens);
+    let mut reply = early.unwrap_or_else(|| shard.read(by.fs, by.session, by.cred, op, opens));
     if let ReadOp::OpenNext { turn, heard, .. } = op {
         let files = if let MetaReply::Opened(files) = &reply { &files[..] } else { &[] };
         let found = files.iter().map(|file| file.attr.ino);
@@ -203,6 +218,8 @@ pub struct MutationContext {
     opens: bool,
     /// The inodes that the client created under a delegation.
     made: BTreeSet<InodeId>,
+    /// The inodes that it has read. Their access times may have changed without a revocation.
+    accessed: Vec<InodeId>,
 }
 
 impl MutationContext {
@@ -211,7 +228,8 @@ impl MutationContext {
     pub fn of(mutation: &Mutation) -> Self {
         let Mutation { fs, id, acknowledged_below, ref op, .. } = *mutation;
         let opens = matches!(op, MutateOp::Create { open: true, .. } | MutateOp::Tmpfile { .. });
-        Self { fs, id, acknowledged_below, opens, made: made_by_client(op) }
+        let accessed = if matches!(op, MutateOp::AccessedAll { .. }) { op.inodes() } else { Vec::new() };
+        Self { fs, id, acknowledged_below, opens, accessed, made: made_by_client(op) }
     }
 
     /// Builds the reply with its lease grants. Call this once the reply may be sent.
@@ -226,6 +244,9 @@ impl MutationContext {
         let (table, to) = (&mut leader_leases.table, self.id.session);
         let (mut grants, mut stale) =
             (GrantBuilder { shard, table, now, fs: self.fs, to, grants: Vec::new() }, Vec::new());
+        for ino in self.accessed.iter().take(limits::ACCESSES_PER_MESSAGE).filter(|ino| !own_changes.contains(ino)) {
+            grants.renewed(*ino)?;
+        }
         for ino in own_changes {
             if !grants.renewed(ino)? {
                 stale.push(ino);

@@ -5,6 +5,7 @@
 pub(crate) mod absences;
 pub(crate) mod admission;
 pub(crate) mod close_times;
+pub(crate) mod early_read;
 pub(crate) mod garbage;
 pub(crate) mod grants;
 pub(crate) mod held_replies;

@@ -16,6 +16,7 @@ fn entry(closed: &[InodeId], input: Input) -> Entry {
         placements: Vec::new(),
         input,
         split_above: None,
+        quiet_accesses: false,
     }
 }
 

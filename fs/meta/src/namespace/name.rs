@@ -29,3 +29,9 @@ pub(crate) fn check_new(name: &[u8]) -> Result<(), Errno> {
         NameKind::Dot | NameKind::DotDot => Err(Errno::Exists),
     }
 }
+
+/// Whether a directory can have an entry with this name.
+#[must_use]
+pub fn is_entry_name(name: &[u8]) -> bool {
+    check_new(name).is_ok()
+}

@@ -11,6 +11,9 @@ use crate::namespace::access::{self, READ};
 use crate::namespace::dir;
 use crate::tx::Tx;
 
+/// A larger step revokes leases, so that a node which purges by access time never takes a file in use for an old one.
+const QUIET_SECS: i64 = 24 * 60 * 60;
+
 /// Updates each file independently and ignores refusals, because access times are best effort.
 pub(super) fn apply_all(tx: &mut Tx<'_>, m: &Mutation, files: &[(InodeId, Timestamp)]) -> Result<MetaReply, Fault> {
     for (ino, at) in files.iter().take(limits::ACCESSES_PER_MESSAGE) {
@@ -31,7 +34,16 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, at: Timestamp) 
     // The client's clock may be ahead, and an access time must not be in the future.
     let at = at.min(tx.now);
     if attr.access_counts(at) && at >= attr.ctime {
+        let is_first_read = attr.atime <= attr.ctime && at.secs.saturating_sub(attr.atime.secs) < QUIET_SECS;
         attr.atime = at;
+        if let Some(quiet) = &mut tx.quietly_accessed {
+            if is_first_read {
+                quiet.insert(ino);
+                tx.set_inode(m.fs, &inode);
+                return Ok(MetaReply::Done);
+            }
+            quiet.remove(&ino);
+        }
         tx.put_inode(m.fs, &mut inode);
     }
     Ok(MetaReply::Done)

@@ -44,7 +44,8 @@ fn fragmented_file_is_listed_until_defragmented() {
     assert_eq!(listed(&world), []);
     world.ok(&ROOT, S0, commit(ino, pieces(MIN_EXTENTS - 1, MANY, 10), Vec::new()));
     let attr = world.attr(ino);
-    let want = FragmentedFile { fs: FS, ino, version: attr.version, extents: MANY, changed: attr.ctime };
+    let want =
+        FragmentedFile { fs: FS, ino, version: attr.version, extents: MANY, mean_bytes: 10, changed: attr.ctime };
     assert_eq!(listed(&world), [want]);
     world.check();
     let op = exchange(&mut world, ino, MANY);

@@ -132,8 +132,10 @@ impl Front {
     /// Returns `KEEP_CACHE` if the kernel may keep the file's pages on open, because stale ones have already been
     /// invalidated. Returns 0 if a read must update the access time, since page cache hits send no request.
     fn keeps(&self, ino: InodeId) -> u32 {
-        match self.ops.fs.cached_attr(ino) {
-            Some(attr) if self.no_atime || !attr.access_counts(wall_clock()) => opened::KEEP_CACHE,
+        let (fs, counts) = (&self.ops.fs, |attr: forebay_types::Attr| attr.access_counts(wall_clock()));
+        match fs.cached_attr(ino) {
+            // This node may have a read that it has yet to report.
+            Some(attr) if self.no_atime || !counts(attr) || !fs.seen(ino).is_none_or(counts) => opened::KEEP_CACHE,
             _ => 0,
         }
     }

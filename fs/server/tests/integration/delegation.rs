@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use forebay_client::Filesystem;
+use forebay_client::{ClientOptions, Filesystem};
 use forebay_testbed::directories::{directory, leader, make, names, read};
 use forebay_testbed::{Plan, Testbed, until};
 use forebay_types::{Attr, Cred, Errno, InodeId, Timestamp};
@@ -142,7 +142,10 @@ async fn access_times_are_sent_lazily() {
         assert!(one.getattr(*ino).await.unwrap().atime > before);
         // The access time is sent after the lease is released, and no request waits for it.
         let end = Instant::now() + Duration::from_secs(20);
-        while other.getattr(*ino).await.unwrap().atime <= before {
+        other.getattr(*ino).await.unwrap();
+        let uncached =
+            world.mount_delegating_with("uncached", ClientOptions { leases: false, ..ClientOptions::default() }).await;
+        while uncached.getattr(*ino).await.unwrap().atime <= before {
             assert!(Instant::now() < end, "{ino} was not read as far as others know");
             // Poll, because a shard does not notify clients of a new access time.
             tokio::time::sleep(Duration::from_millis(20)).await;
