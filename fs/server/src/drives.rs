@@ -10,6 +10,7 @@ mod header;
 pub(crate) mod new_drive;
 pub(crate) mod reconcile;
 mod replacement;
+pub(crate) mod unchecked;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -99,8 +100,7 @@ pub(crate) struct Drives {
     pub damage: Damage,
     /// Set when a drive turns out on opening to have lost durable data.
     has_lost: AtomicBool,
-    /// The drives that were in use before they were opened, until the host has looked for all their chunks.
-    unchecked: Mutex<Vec<DriveId>>,
+    pub unchecked: unchecked::Unchecked,
     /// `None` if the kernel refuses io_uring.
     rings: Option<ReadRings>,
     inline_reads: AtomicU64,
@@ -123,14 +123,6 @@ impl Drives {
     /// Whether a drive opened since the last call had lost durable data. Which chunks it lost is unknown.
     pub fn take_lost(&self) -> bool {
         self.has_lost.swap(false, Ordering::SeqCst)
-    }
-
-    pub fn unchecked(&self) -> Vec<DriveId> {
-        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub fn mark_checked(&self, drive: DriveId) {
-        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != drive);
     }
 
     fn all(&self) -> BTreeMap<DriveId, Arc<Slot>> {
@@ -196,7 +188,7 @@ impl Drives {
     pub fn open(&self, entry: &DriveEntry, path: &Path, cluster: Uuid) -> Result<(), OpenError> {
         let id = entry.id;
         if drive::inspect(path).is_ok_and(|found| found.cluster == cluster) {
-            self.unchecked.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+            self.unchecked.add(id);
         }
         let state = match open(entry, path, cluster, self.index.clone()) {
             Ok((working, has_lost)) => {

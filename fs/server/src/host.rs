@@ -268,7 +268,8 @@ impl Inner {
         if let Some(member) = self.member() {
             let inline_reads = (forebay_wire::stats::INLINE_CHUNK_READS, member.drives.inline_reads());
             let lost = (forebay_cluster::LOST_STRIPES, member.rebuilds.lost_stripes(&member.metadata.led()));
-            let unchecked = (forebay_cluster::UNCHECKED_DRIVES, member.drives.unchecked().len() as u64);
+            let unchecked =
+                (forebay_cluster::UNCHECKED_DRIVES, member.drives.unchecked.drives(&member.map.get()).len() as u64);
             let unreached = (forebay_cluster::UNREACHED_HOSTS, member.links.unreached(member.map.epoch()));
             let keyless = (forebay_cluster::KEYLESS_UPLOADS, member.scrubs.keyless_uploads());
             let counts =
@@ -296,6 +297,7 @@ impl Inner {
             return Err(ClusterError::OtherCluster { name: self.config.name.clone(), cluster: mine.cluster });
         }
         let invalid = |reason: String| ClusterError::Invalid { reason };
+        let mut unused = Vec::new();
         for entry in map.drives.iter().filter(|drive| drive.host == you) {
             let known = self.known_drives.borrow().iter().find(|known| known.uuid == entry.uuid).cloned();
             let known = match known {
@@ -304,6 +306,9 @@ impl Inner {
                 None if new.is_none() => continue,
                 None => return Err(invalid(format!("host {} has no drive {}", self.config.name, entry.uuid))),
             };
+            if new.is_some() || drive::inspect(&known.path).is_ok_and(|found| found.cluster != map.cluster) {
+                unused.push(entry.id);
+            }
             drive::adopt(&known.path, map.cluster, entry.id).map_err(|error| invalid(error.to_string()))?;
         }
         let mut batch = identity::membership_batch(you, &map);
@@ -316,9 +321,9 @@ impl Inner {
         crate::host::store::write(&*self.kv, batch, Durability::Flushed).map_err(storage)?;
         let epoch = map.epoch;
         self.become_member(Membership { host: you, map }).await.map_err(|error| invalid(error.to_string()))?;
-        // A new cluster has no chunk to look for.
-        if let Some(member) = self.member().filter(|_| new.is_some()) {
-            member.drives.unchecked().into_iter().for_each(|drive| member.drives.mark_checked(drive));
+        // A new drive has no chunk to look for.
+        if let Some(member) = self.member() {
+            unused.into_iter().for_each(|drive| member.drives.unchecked.remove(drive));
         }
         Ok(epoch)
     }

@@ -13,6 +13,7 @@ mod driver;
 mod drivers;
 mod evicted_objects;
 mod fsck;
+mod late_receipts;
 mod lead;
 mod leases;
 mod locks;
@@ -307,6 +308,11 @@ impl Metadata {
         let served = self.table.get(shard)?;
         let value = read(&read_lock_in_background(&served.shard));
         Some(value)
+    }
+
+    /// Whether a session may have a file open, on a shard that this host leads.
+    pub fn is_open(&self, fs: FsId, ino: InodeId) -> bool {
+        self.table.get(ino.shard()).is_none_or(|served| served.opens().is_open(fs, ino))
     }
 
     /// Records the time of recent closes, for the tiering policy. Must be called about once a second.

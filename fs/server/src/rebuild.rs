@@ -206,8 +206,7 @@ impl Rebuilder {
                 self.member.rebuilds.set_lost(shard, lost);
                 break;
             };
-            lost +=
-                page.iter().filter(|facts| facts.missing.count_ones() > facts.geometry.parity.into()).count() as u64;
+            let searches = self.member.metadata.searches(shard);
             after = Some(last.stripe);
             let repairs = page.iter().filter_map(|facts| {
                 let group =
@@ -220,7 +219,13 @@ impl Rebuilder {
             let results = self.repair_all(shard, map, repairs.collect()).await;
             failed |= results.iter().any(|result| result.failure.is_some());
             let chunks = results.into_iter().flat_map(|result| result.done).collect();
-            self.record_repaired(shard, chunks).await;
+            self.record_repaired(shard, chunks, searches).await;
+            // Only now, because a chunk that counts as missing may still have been readable.
+            let is_lost = |facts: &StripeFacts| facts.missing.count_ones() > facts.geometry.parity.into();
+            let current = |facts: &StripeFacts| {
+                self.member.metadata.read_applied(shard, |it| it.live_stripe(facts.stripe))?.ok()?
+            };
+            lost += page.iter().filter(|facts| is_lost(facts)).filter_map(current).filter(is_lost).count() as u64;
         }
         if failed {
             self.wait((shard, None));
@@ -277,11 +282,24 @@ impl Rebuilder {
         RepairOutcome { done, chunk_bytes: repair.chunk_bytes, left, failure }
     }
 
-    /// Records in the shard's log that these chunks are now present.
-    async fn record_repaired(&self, shard: ShardId, chunks: Vec<(StripeId, u8, DriveId)>) {
+    /// Records in the shard's log that these chunks are now present. `searches` is from before their drives said so.
+    async fn record_repaired(
+        &self,
+        shard: ShardId,
+        mut chunks: Vec<(StripeId, u8, DriveId)>,
+        searches: Option<(u64, u64)>,
+    ) {
+        let metadata = &self.member.metadata;
+        if metadata.searches(shard) != searches {
+            let denied = metadata.denied_chunks(shard, &chunks, pass::TIMEOUT).await;
+            chunks.retain(|chunk| !denied.contains(chunk));
+        }
         for chunks in chunks.chunks(REPAIRS_PER_ENTRY) {
             // If this fails, the next leader sees them listed as missing and finds them on the drives.
-            let _ = self.member.metadata.submit(shard, Input::Mended { chunks: chunks.to_vec() }).await;
+            let _ = metadata.submit(shard, Input::Mended { chunks: chunks.to_vec() }).await;
+            if metadata.searches(shard) != searches {
+                metadata.check_late_receipts(shard, chunks, pass::TIMEOUT).await;
+            }
         }
     }
 

@@ -28,6 +28,7 @@ use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
 use forebay_wire::scrub::{Damage, DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
 use tokio::sync::Notify;
 
+use crate::drives::unchecked::settled_slots;
 use crate::host::Member;
 
 pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
@@ -194,7 +195,7 @@ impl Scrubber {
             self.compare_replicas(*shard).await;
         }
         for drive in map.drives.iter().filter(|drive| drive.host == me) {
-            self.drive(drive.id).await;
+            self.slots(drive.id, settled_slots(&self.member.map.get(), drive.id)).await;
         }
         let stores = Stores::new(self.member.client.clone(), "scrub".to_owned());
         self.cold_data(&stores, &led).await;
@@ -249,16 +250,9 @@ impl Scrubber {
         }
     }
 
-    async fn drive(&mut self, drive: DriveId) {
+    async fn slots(&mut self, drive: DriveId, slots: Vec<(PgId, u8)>) {
         let map = self.member.map.get();
-        let groups: Vec<(PgId, u8)> = map
-            .groups
-            .iter()
-            .flat_map(|group| (0_u8..).zip(&group.drives).map(move |(index, holder)| (group, index, *holder)))
-            .filter(|(group, index, holder)| *holder == drive && group.moving(*index).is_none())
-            .map(|(group, index, _)| (group.id, index))
-            .collect();
-        for (pg, index) in groups {
+        for (pg, index) in slots {
             for shard in map.shards.iter().map(|shard| shard.id) {
                 if self.silent.contains(&shard) {
                     continue;

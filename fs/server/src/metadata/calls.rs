@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use forebay_meta::touch::{directory_of, is_commit, written};
 use forebay_meta::{
-    Claim, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError, can_propose,
-    try_read,
+    Claim, EarlyRead, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError,
+    can_propose, finish_read,
 };
 use forebay_types::{Cred, Errno, FsId, InodeId, SessionId};
 use forebay_wire::meta::{
@@ -21,6 +21,9 @@ use forebay_wire::meta::{
 use super::leases::{LeaderState, Wakeup};
 use super::{Metadata, ReplicaHandle, read_lock};
 use claims::Claimant;
+
+/// How long a commit waits for a drive to confirm a late receipt: half of what a client waits for the reply.
+const RECEIPT_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// The session, registration number and credentials of a read request.
 pub(super) struct Reader<'a> {
@@ -51,9 +54,15 @@ impl Metadata {
                         op => self.read(&served, &reader, &op).await,
                     }
                 }
-                MetaCall::Mutate(mutation) => {
+                MetaCall::Mutate(mut mutation) => {
+                    let chunks = self.drop_false_receipts(shard, &mut mutation.op, RECEIPT_TIMEOUT / 3).await;
                     let short = self.stripes_below_quorum(&mutation.op);
                     let answer = self.mutate(&served, number, mutation).await;
+                    if !matches!(answer.reply, MetaReply::Error(_))
+                        && self.check_late_receipts(shard, &chunks, RECEIPT_TIMEOUT).await.is_none()
+                    {
+                        return MetaReply::Error(MetaError::Busy).into();
+                    }
                     self.until_quorum(shard, short).await;
                     answer
                 }
@@ -145,8 +154,10 @@ impl Metadata {
         };
         self.note_session(by.session);
         let mut pending_flushes = PendingFlushes::default();
+        let mut early =
+            read_lock(&served.shard).read_early(Requester { fs: by.fs, session: by.session, cred: by.cred }, op);
         let (answer, reaps) = loop {
-            match self.look(served, by, op, &mut pending_flushes) {
+            match self.look(served, by, (op, early.take()), &mut pending_flushes) {
                 Ok(found) => break found,
                 Err(wakeup) => wakeup.wait(&self.clock).await,
             }
@@ -163,7 +174,7 @@ impl Metadata {
         &self,
         served: &ReplicaHandle,
         by: &Reader<'_>,
-        op: &ReadOp,
+        (op, early): (&ReadOp, Option<EarlyRead>),
         pending_flushes: &mut PendingFlushes,
     ) -> Result<(MetaAnswer, Result<Vec<Input>, ShardError>), Wakeup> {
         let mut opens = served.opens();
@@ -182,11 +193,18 @@ impl Metadata {
                     leader_state.quota_grants.grant((&*shard, table), (by.session, by.fs), (owners, demand), now);
                 return Some((granted.map_or_else(MetaReply::Error, MetaReply::QuotaGrant).into(), Ok(Vec::new())));
             }
-            let mut answer =
-                match try_read(&shard, &mut opens, table, (now, self.clock.wall()), requester, op, pending_flushes) {
-                    Ok(answer) => answer?,
-                    Err(error) => return Some((unreadable(served, &error).into(), Ok(Vec::new()))),
-                };
+            let mut answer = match finish_read(
+                &shard,
+                &mut opens,
+                table,
+                (now, self.clock.wall()),
+                requester,
+                (op, early),
+                pending_flushes,
+            ) {
+                Ok(answer) => answer?,
+                Err(error) => return Some((unreadable(served, &error).into(), Ok(Vec::new()))),
+            };
             if let (ReadOp::OwnerUsage { owners }, MetaReply::OwnerUsage(usage)) = (op, &mut answer.reply) {
                 served.wants.add_to(by.fs, owners, usage, now);
             }

@@ -13,6 +13,7 @@ use forebay_wire::stats;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use super::late_receipts::Searches;
 use super::locks::ShardLocks;
 use super::waiters::{Topic, Waiters};
 use super::{Metadata, ReplicaHandle};
@@ -30,6 +31,7 @@ pub(crate) struct LeaderState {
     pub locks: ShardLocks,
     pub quota_grants: QuotaGrants,
     pub absences: Absences,
+    pub searches: Searches,
     /// The files that each absent session had open for writing. They are not at rest until it returns or ends.
     pub left_open: BTreeMap<SessionId, BTreeSet<(FsId, InodeId)>>,
     waiters: Waiters,
@@ -137,13 +139,13 @@ impl SharedLeaderState {
 
     /// Resets the state for a new leadership term.
     pub fn begin(&self, term: u64, shard: &RwLock<AnyShard>, now_ns: u64) -> Result<(), ShardError> {
-        let (joined, mut all, displaced) = {
+        let (joined, mut all, displaced, searches) = {
             let shard = read_lock(shard);
-            (shard.joined()?, shard.sessions()?, shard.displaced()?)
+            (shard.joined()?, shard.sessions()?, shard.displaced()?, Searches::new(shard.next_stripe_number()?))
         };
         // A session that has left has no leases, but may return with locks.
         all.retain(|session| *session != HOST_SESSION);
-        let mut new = LeaderState { locks: ShardLocks::new(all, displaced), ..LeaderState::default() };
+        let mut new = LeaderState { locks: ShardLocks::new(all, displaced), searches, ..LeaderState::default() };
         for session in &joined {
             new.absences.admit(*session);
         }

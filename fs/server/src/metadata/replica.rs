@@ -245,7 +245,13 @@ impl Replica {
             Ok(entry) if level == Level::ONE => Entry { split_above: None, ..entry },
             // This host proposes a split only above the threshold, or for a smaller directory that is contended.
             Ok(entry) if level >= Level::THREE => {
-                Entry { split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR), ..entry }
+                let quiet_accesses = level >= Level::FOUR
+                    && matches!(&entry.input, Input::Mutate(it) if matches!(it.op, MutateOp::AccessedAll { .. }));
+                Entry {
+                    split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR),
+                    quiet_accesses,
+                    ..entry
+                }
             }
             Ok(entry) => entry,
             Err(error) => return answer(waiter, MetaReply::Error(error)),

@@ -55,6 +55,12 @@ impl Metadata {
     }
 
     async fn live(&self, shard: ShardId, pg: PgId, after: Option<StripeId>) -> MetaReply {
+        // Before the read, so that any commit which it misses finds this.
+        match self.table.get(shard).zip(self.read_led(shard, AnyShard::next_stripe_number).await) {
+            None => return self.not_served(shard, self.leader(shard)),
+            Some((_, Err(error))) => return storage(&error),
+            Some((served, Ok(next))) => served.leases.with(|leader| leader.searches.note(pg, next)),
+        }
         let read = |shard: &AnyShard| shard.stripes_of(pg, after, limits::STRIPES_PER_QUESTION);
         match self.read_led(shard, read).await {
             None => self.not_served(shard, self.leader(shard)),

@@ -21,7 +21,7 @@ const COUNT_PAGE: usize = 4096;
 /// Maximum chunks per drive listing.
 const LISTED: u32 = 4096;
 /// Timeout of a drive listing.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a pass ended.
 pub(super) enum PassOutcome {
@@ -116,7 +116,7 @@ impl Rebuilder {
     async fn restore_page(&self, shard: ShardId, map: &Arc<ClusterMap>, slots: &mut [Slot], stripes: &[StripeFacts]) {
         let (Some(first), Some(last)) = (stripes.first(), stripes.last()) else { return };
         let mut missing: BTreeMap<StripeId, Vec<u8>> = BTreeMap::new();
-        let mut in_place = Vec::new();
+        let (mut in_place, searches) = (Vec::new(), self.member.metadata.searches(shard));
         for slot in slots.iter_mut() {
             let index = slot.key.2;
             let held = match self.held(map, slot.drive, index, (first.stripe, last.stripe)).await {
@@ -157,7 +157,7 @@ impl Rebuilder {
             }
         }
         if !in_place.is_empty() {
-            self.record_repaired(shard, in_place).await;
+            self.record_repaired(shard, in_place, searches).await;
         }
     }
 

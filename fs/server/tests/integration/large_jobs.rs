@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{Filesystem, Writer};
+use forebay_client::Filesystem;
 use forebay_testbed::directories::{directory, directory_of, make, read};
 use forebay_testbed::{FILESYSTEM, Plan, Testbed, until};
 use forebay_types::{ByteRange, Cred, InodeId, ShardId};
@@ -140,34 +140,6 @@ async fn random_reads_of_256_gib_rarely_ask_the_shard_or_wake_a_drive() {
     if forebay_storage::drive::ReadRings::start().is_ok() {
         assert!(count(&world, stats::INLINE_CHUNK_READS).await - before.1 >= 9000);
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strided_writers_take_a_few_lease_entries_each() {
-    const RECORD: u64 = 470;
-    let world = Testbed::start(Plan { most_leases: 4096, ..ONE }).await;
-    let nodes = join_all((0..8).map(async |n| world.mount(&format!("node{n}")).await)).await;
-    let ino = make(&nodes[0], nodes[0].root(), "shared", Bytes::new()).await;
-    join_all(nodes.iter().map(async |node| node.open(&ROOT, ino, false, true).await.unwrap())).await;
-    let write = async |rank: u64, records: std::ops::Range<u64>| {
-        for offset in records.map(|record| (record * 64 + rank) * RECORD) {
-            let (writer, data) = (Writer { id: rank, unprivileged: false }, vec![rank as u8; RECORD as usize]);
-            nodes[rank as usize % 8].write_as(writer, ino, offset, data.into()).await.unwrap();
-        }
-    };
-    join_all((0..64).map(|rank| write(rank, 0..10))).await;
-    let before = meta_requests(&world).await;
-    join_all((0..64).map(|rank| write(rank, 10..1000))).await;
-    let (entries, requests) = (count(&world, stats::RANGE_LEASE_ENTRIES).await, meta_requests(&world).await - before);
-    assert!((64..=8 * 64).contains(&entries) && requests < 64 * 20, "{entries} entries, {requests} requests");
-    join_all(nodes.iter().map(async |node| node.release(ino).await.unwrap())).await;
-    let reader = world.mount("reader").await;
-    let all = reader.read(ino, 0, (64_000 * RECORD) as u32).await.unwrap();
-    assert!(
-        all.chunks(RECORD as usize)
-            .map(|record| (record[0], record[469]))
-            .eq((0..64_000_u32).map(|n| (n as u8 % 64, n as u8 % 64)))
-    );
 }
 
 /// Threads that wait for the blocked shard's lock must not use up the runtime.

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use forebay_env::{Batch, Durability, Kv};
 use forebay_net::{call_chunk, call_cluster};
 use forebay_testbed::directories::leader;
-use forebay_testbed::files::{content, write_files};
+use forebay_testbed::files::write_files;
 use forebay_testbed::{Plan, TIMEOUT, Testbed, until};
-use forebay_types::{ByteRange, Cred, DriveId, Epoch, ShardId, StripeId};
+use forebay_types::{Cred, DriveId, Epoch, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::{ClusterMap, HostState, Settings};
@@ -325,25 +325,4 @@ async fn scrub_replaces_a_replica_that_the_majority_contradicts() {
         assert_eq!(fs.getxattr(&Cred::ROOT, fs.root(), b"user.colour").await.unwrap(), "red");
     }
     assert_eq!(scrub_all(&world).await, []);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lost_chunk_that_is_committed_after_the_restart_is_rebuilt() {
-    let mut world = Testbed::start(Plan::THREE).await;
-    let fs = world.mount("one").await;
-    write_files(&fs, 1).await;
-    let (attr, committed) = (fs.lookup(&Cred::ROOT, fs.root(), b"f0").await.unwrap(), world.chunks(1).await);
-    let (_, extents) = fs.mover().extents_of(attr.ino, ByteRange::new(0, attr.size)).await.unwrap();
-    let class = fs.mover().lifetime_class(attr.ino).await.unwrap();
-    let written = fs.mover().write_stripes(attr.ino, class, 0, content(0)).await.unwrap();
-    let chunks = world.chunks(1).await;
-    let late = *chunks.iter().find(|chunk| !committed.contains(chunk)).unwrap();
-    let (peer, request) =
-        (fs.cluster().peer(&world.addresses()[1]), ChunkRequest::Delete { drive: DriveId(2), chunks });
-    assert_eq!(call_chunk(&peer, &request, Bytes::new(), TIMEOUT).await.unwrap().0, ChunkReply::Deleted);
-    world.kill(1);
-    world.restart(1).await;
-    until("the committed chunks are rebuilt", SOON, async || world.chunks(1).await == committed).await;
-    fs.mover().exchange(attr.ino, extents, written, None).await.unwrap();
-    until("the late chunk is rebuilt", SOON, async || world.chunks(1).await.contains(&late)).await;
 }

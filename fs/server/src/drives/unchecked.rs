@@ -1,0 +1,82 @@
+//! The slots whose chunks the host has yet to look for, on drives that were in use before it opened them.
+//!
+//! The chunks of a moving slot are spread over its old and new drives, so that slot waits for the end of its move.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use forebay_types::{DriveId, PgId};
+use forebay_wire::map::ClusterMap;
+
+type Slot = (PgId, u8);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Settled,
+    Leaving,
+    /// The old drive still has all chunks, or the slot counts as missing anyway.
+    Arriving,
+}
+
+fn role(map: &ClusterMap, drive: DriveId, (pg, index): Slot) -> Option<Role> {
+    let group = map.group(pg).filter(|group| group.holders(index).any(|holder| holder == drive))?;
+    Some(match group.moving(index) {
+        None => Role::Settled,
+        Some(slot) if slot.from.contains(&drive) => Role::Leaving,
+        Some(_) => Role::Arriving,
+    })
+}
+
+fn all_slots(map: &ClusterMap) -> impl Iterator<Item = Slot> {
+    map.groups.iter().flat_map(|group| (0..group.drives.len() as u8).map(|index| (group.id, index)))
+}
+
+/// The slots of which a drive must have every chunk.
+pub(crate) fn settled_slots(map: &ClusterMap, drive: DriveId) -> Vec<Slot> {
+    all_slots(map).filter(|slot| role(map, drive, *slot) == Some(Role::Settled)).collect()
+}
+
+/// `None` stands for all slots of a drive, until its first search.
+#[derive(Default)]
+pub(crate) struct Unchecked(Mutex<BTreeMap<DriveId, Option<Vec<Slot>>>>);
+
+impl Unchecked {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<DriveId, Option<Vec<Slot>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, drive: DriveId) {
+        self.lock().insert(drive, None);
+    }
+
+    pub fn remove(&self, drive: DriveId) {
+        self.lock().remove(&drive);
+    }
+
+    /// The drives with unchecked slots that the cluster relies on.
+    pub fn drives(&self, map: &ClusterMap) -> Vec<DriveId> {
+        let is_needed = |drive, slot| matches!(role(map, drive, slot), Some(Role::Settled | Role::Leaving));
+        let all = self.lock();
+        let due = all.iter().filter(|(drive, slots)| {
+            slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| is_needed(**drive, *slot)))
+        });
+        due.map(|(drive, _)| *drive).collect()
+    }
+
+    pub fn searchable(&self, map: &ClusterMap, drive: DriveId) -> Vec<Slot> {
+        let mut slots = settled_slots(map, drive);
+        if let Some(Some(left)) = self.lock().get(&drive) {
+            slots.retain(|slot| left.contains(slot));
+        }
+        slots
+    }
+
+    /// Records a search of the slots that were [searchable](Self::searchable) in this map.
+    pub fn searched(&self, map: &ClusterMap, drive: DriveId) {
+        if let Some(slots) = self.lock().get_mut(&drive) {
+            let is_moving = |slot: &Slot| matches!(role(map, drive, *slot), Some(Role::Leaving | Role::Arriving));
+            let before = slots.take().unwrap_or_else(|| all_slots(map).collect());
+            *slots = Some(before.iter().copied().filter(is_moving).collect());
+        }
+    }
+}
