@@ -103,7 +103,9 @@ impl Builder {
         };
         let hosts = self.names.iter().zip(0..).map(|(name, place)| (name.clone(), address(place))).collect();
         let mut binds = self.binds;
-        binds.push(("bin".to_owned(), paths::build_dir(), true));
+        if binds.iter().all(|(name, ..)| name != "bin") {
+            binds.push(("bin".to_owned(), paths::build_dir(), true));
+        }
         for name in ["shared", "cold", "log"] {
             binds.push((name.to_owned(), state.join(name), false));
         }

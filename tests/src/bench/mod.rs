@@ -14,6 +14,7 @@
 //!   [`nodes`] a large job with a small one, and [`security`] connections with and without TLS.
 
 pub mod accounting;
+pub mod against;
 pub mod bypass;
 pub mod cost;
 pub mod cross_node;
@@ -33,6 +34,7 @@ pub mod ours;
 pub mod packing;
 pub mod peers;
 pub mod place;
+pub mod python;
 pub mod queue;
 pub mod quiet;
 pub mod quorum;
@@ -52,7 +54,7 @@ use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
     ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, JOBS, NODES,
-    PACKING, SCALE, SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
+    PACKING, PYTHON, SCALE, SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -62,9 +64,14 @@ use self::usage::Usage;
 use crate::cluster::ClusterSettings;
 use crate::error::{Context, LabError};
 
+const PAIRS: u32 = 60;
+
 /// Runs the benchmark and prints the results. If one filesystem fails, the others are still measured, and all failures
 /// are reported at the end.
 pub fn run(options: &Options) -> Result<(), LabError> {
+    if let Some(other) = &options.against {
+        return save(options, &against::run(other, options.pairs.unwrap_or(PAIRS))?);
+    }
     let mut failures = Vec::new();
     let mut failed = |label: &str, error: LabError| {
         eprintln!("\n{label} failed: {error}");
@@ -86,9 +93,7 @@ pub fn run(options: &Options) -> Result<(), LabError> {
         peer_alone(peer, options, &mut report).unwrap_or_else(|error| failed(peer.label(), error));
     }
     print!("{}", report.tables());
-    if let Some(path) = &options.json {
-        write(path, &report.figures()).context(|| format!("write {}", path.display()))?;
-    }
+    save(options, &report.figures())?;
     if failures.is_empty() { Ok(()) } else { Err(LabError::Bench(failures.join("\n"))) }
 }
 
@@ -247,6 +252,7 @@ fn measure(group: &str, place: &dyn Place, options: &Options) -> Result<Vec<Meas
         "memory" => files::memory(place, options.entries),
         "shared" => mounts::shared(place, options.files_of_mount()),
         CROSS_NODE => cross_node::measure(place, options),
+        PYTHON => python::measure(place),
         TRAIN => train::measure(place),
         SCALE => mounts::scale(place, options.files_of_mount()),
         _ => files::metadata(place, options.files),
@@ -266,6 +272,10 @@ fn add(report: &mut Report, label: &'static str, measured: Vec<Measured>) {
         eprintln!("{label:<8} {:<34} {:>12.1} {}", one.metric, one.value, one.unit);
     }
     report.add(label, measured);
+}
+
+fn save(options: &Options, figures: &[Figure]) -> Result<(), LabError> {
+    options.json.iter().try_for_each(|path| write(path, figures).context(|| format!("write {}", path.display())))
 }
 
 fn write(path: &Path, figures: &[Figure]) -> std::io::Result<()> {

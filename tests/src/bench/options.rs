@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 27] = [
+pub const GROUPS: [&str; 28] = [
     "seq",
     "rand",
     "sync",
@@ -15,6 +16,7 @@ pub const GROUPS: [&str; 27] = [
     "memory",
     "shared",
     CROSS_NODE,
+    PYTHON,
     TRAIN,
     SCALE,
     PACKING,
@@ -36,6 +38,8 @@ pub const GROUPS: [&str; 27] = [
 ];
 /// The patterns of jobs that span nodes. Runs only when selected by name, because it needs `rclone`.
 pub const CROSS_NODE: &str = "cross_node";
+/// A Python environment on a cold client. Runs only when selected by name.
+pub const PYTHON: &str = "python";
 /// PyTorch and DLIO on a cold client. Runs only when selected by name.
 pub const TRAIN: &str = "train";
 /// What an operation costs the hosts as the number of nodes grows. Runs only when selected by name.
@@ -100,7 +104,7 @@ const OBJECTS: u32 = 1_000_000;
 pub struct Options {
     /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// The groups to run. If empty, all but [`CROSS_NODE`], [`TRAIN`], [`SCALE`] and those [`APART`] run.
+    /// The groups to run. If empty, all but [`CROSS_NODE`], [`PYTHON`], [`TRAIN`], [`SCALE`] and those [`APART`] run.
     pub only: Vec<String>,
     /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
@@ -113,6 +117,10 @@ pub struct Options {
     pub entries: u32,
     /// Number of objects in the very large import.
     pub objects: u32,
+    /// The folder of another build's programs, to compare this one with.
+    pub against: Option<PathBuf>,
+    /// The turns of each build in that comparison.
+    pub pairs: Option<u32>,
 }
 
 impl Default for Options {
@@ -125,6 +133,8 @@ impl Default for Options {
             files: FILES,
             entries: ENTRIES,
             objects: OBJECTS,
+            against: None,
+            pairs: None,
         }
     }
 }
@@ -139,12 +149,22 @@ impl Options {
                 "--json" => options.json = Some(PathBuf::from(value("a file")?)),
                 "--only" => options.only = groups(&value("a list of groups")?)?,
                 "--peers" => options.peers = peers(&value("a list of peers")?)?,
+                "--against" => options.against = Some(PathBuf::from(value("a folder")?)),
+                "--pairs" => options.pairs = Some(number("--pairs", &value("a number of pairs")?)?),
                 "--one-host" => options.one_host = true,
                 "--files" => options.files = number("--files", &value("a number of files")?)?,
                 "--entries" => options.entries = number("--entries", &value("a number of files")?)?,
                 "--objects" => options.objects = number("--objects", &value("a number of objects")?)?,
                 other => return Err(format!("unknown argument {other}")),
             }
+        }
+        if options.pairs.is_some_and(|pairs| pairs < MIN_PAIRS || options.against.is_none()) {
+            return Err(format!("--pairs needs --against, and at least {MIN_PAIRS}"));
+        }
+        if options.against.is_some()
+            && (Options { against: None, pairs: None, json: None, ..options.clone() }) != Options::default()
+        {
+            return Err("--against takes only --pairs and --json".to_owned());
         }
         Ok(options)
     }
@@ -157,7 +177,7 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            ![CROSS_NODE, TRAIN, SCALE].contains(&group) && !APART.contains(&group)
+            ![CROSS_NODE, PYTHON, TRAIN, SCALE].contains(&group) && !APART.contains(&group)
         } else {
             self.only.iter().any(|only| only == group || (only == STAGING && group.starts_with(STAGING)))
         }

@@ -30,6 +30,8 @@ fn invalid_arguments_are_reported() {
     assert!(refused("--only md,fio").starts_with("there is no group fio; there are: seq, "));
     assert_eq!(refused("--entries 0"), "--entries needs a number above 0, not \"0\"");
     assert_eq!(refused("--json"), "--json needs a file");
+    assert_eq!(refused("--against old --only md"), "--against takes only --pairs and --json");
+    assert_eq!(refused("--pairs 30"), "--pairs needs --against, and at least 20");
     assert_eq!(refused("--fast"), "unknown argument --fast");
 }
 

@@ -59,10 +59,19 @@ impl Ours {
 
     /// Starts a cluster with the given number of clients and any settings.
     pub fn start_as(clients: usize, settings: ClusterSettings) -> Result<Self, LabError> {
+        Self::start_build(clients, settings, &crate::paths::build_dir())
+    }
+
+    /// [`Self::start_as`] with the programs in a folder.
+    pub fn start_build(
+        clients: usize,
+        settings: ClusterSettings,
+        programs: &std::path::Path,
+    ) -> Result<Self, LabError> {
         let settings = ClusterSettings { log: "warn,forebayd=info".to_owned(), ..settings };
         let shards = settings.shards;
         let names: Vec<String> = (1..=clients).map(|number| format!("c{number}")).collect();
-        let builder = Lab::builder().storage_hosts(settings.hosts);
+        let builder = Lab::builder().bind("bin", programs).storage_hosts(settings.hosts);
         let lab = names.iter().fold(builder, |builder, name| builder.node(name)).start()?;
         lab.expect_logged(crate::logs::provoked::ANYTHING);
         let cluster = Cluster::start(&lab, &settings)?;
