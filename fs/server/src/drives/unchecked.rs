@@ -71,11 +71,13 @@ impl Unchecked {
         slots
     }
 
-    /// Records a search of the slots that were [searchable](Self::searchable) in this map.
-    pub fn searched(&self, map: &ClusterMap, drive: DriveId) {
+    /// Records a search of the slots that were [searchable](Self::searchable) in the first map. The second is from after it:
+    /// shards ignore the losses of a slot that has begun to move.
+    pub fn searched(&self, maps: [&ClusterMap; 2], drive: DriveId) {
         if let Some(slots) = self.lock().get_mut(&drive) {
-            let is_moving = |slot: &Slot| matches!(role(map, drive, *slot), Some(Role::Leaving | Role::Arriving));
-            let before = slots.take().unwrap_or_else(|| all_slots(map).collect());
+            let is_moving =
+                |slot: &Slot| maps.iter().any(|map| matches!(role(map, drive, *slot), Some(Role::Leaving | Role::Arriving)));
+            let before = slots.take().unwrap_or_else(|| all_slots(maps[0]).collect());
             *slots = Some(before.iter().copied().filter(is_moving).collect());
         }
     }

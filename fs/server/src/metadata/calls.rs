@@ -18,12 +18,10 @@ use forebay_wire::meta::{
     PeerStep, ReadOp,
 };
 
+use super::late_receipts::{PendingReceipts, RECEIPT_TIMEOUT};
 use super::leases::{LeaderState, Wakeup};
 use super::{Metadata, ReplicaHandle, read_lock};
 use claims::Claimant;
-
-/// How long a commit waits for a drive to confirm a late receipt: half of what a client waits for the reply.
-const RECEIPT_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// The session, registration number and credentials of a read request.
 pub(super) struct Reader<'a> {
@@ -35,7 +33,7 @@ pub(super) struct Reader<'a> {
 
 impl Metadata {
     /// Handles a request, and replies no later than its deadline.
-    pub async fn handle(&self, request: MetaRequest, deadline: Duration) -> MetaAnswer {
+    pub async fn handle(self: &Arc<Self>, request: MetaRequest, deadline: Duration) -> MetaAnswer {
         let MetaRequest { shard, number, mut call, .. } = request;
         let Some(served) = self.table.get(shard) else { return self.not_served(shard, None).into() };
         let answer = async {
@@ -57,10 +55,9 @@ impl Metadata {
                 MetaCall::Mutate(mut mutation) => {
                     let chunks = self.drop_false_receipts(shard, &mut mutation.op, RECEIPT_TIMEOUT / 3).await;
                     let short = self.stripes_below_quorum(&mutation.op);
+                    let receipts = PendingReceipts { metadata: self, shard, chunks };
                     let answer = self.mutate(&served, number, mutation).await;
-                    if !matches!(answer.reply, MetaReply::Error(_))
-                        && self.check_late_receipts(shard, &chunks, RECEIPT_TIMEOUT).await.is_none()
-                    {
+                    if receipts.check(&answer.reply).await.is_none() {
                         return MetaReply::Error(MetaError::Busy).into();
                     }
                     self.until_quorum(shard, short).await;

@@ -6,6 +6,7 @@
 //! a search may come in between.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use futures::future::join_all;
 use super::Metadata;
 
 type Chunk = (StripeId, u8, DriveId);
+
+/// How long a commit waits for a drive to confirm a late receipt: half of what a client waits for the reply.
+pub(super) const RECEIPT_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// The shard's next stripe number at each search. Stripes from that number on were written after it.
 #[derive(Default)]
@@ -55,6 +59,40 @@ fn retain_receipts(op: &mut MutateOp, keep: &mut dyn FnMut(Chunk) -> bool) {
         MutateOp::Logged { ops } => ops.iter_mut().for_each(|logged| retain_receipts(&mut logged.op, keep)),
         MutateOp::Replay(replay) => replay.ops.iter_mut().for_each(|it| retain_receipts(&mut it.logged.op, keep)),
         _ => {}
+    }
+}
+
+/// The receipts of a mutation in flight. It may apply after its caller has gone, so dropping this checks them in the background.
+pub(super) struct PendingReceipts<'a> {
+    pub metadata: &'a Arc<Metadata>,
+    pub shard: ShardId,
+    pub chunks: Vec<Chunk>,
+}
+
+impl PendingReceipts<'_> {
+    /// [`Metadata::check_late_receipts`], unless the mutation was refused.
+    pub async fn check(mut self, reply: &MetaReply) -> Option<()> {
+        if !matches!(reply, MetaReply::Error(_)) {
+            self.metadata.check_late_receipts(self.shard, &self.chunks, RECEIPT_TIMEOUT).await?;
+        }
+        self.chunks.clear();
+        Some(())
+    }
+}
+
+impl Drop for PendingReceipts<'_> {
+    fn drop(&mut self) {
+        let (shard, chunks) = (self.shard, std::mem::take(&mut self.chunks));
+        let Some(runtime) = (!chunks.is_empty()).then(tokio::runtime::Handle::try_current).and_then(Result::ok) else {
+            return;
+        };
+        let metadata = self.metadata.clone();
+        runtime.spawn(async move {
+            // This entry changes nothing, and applies after the mutation.
+            if metadata.submit(shard, Input::Lost { chunks: Vec::new() }).await == MetaReply::Done {
+                metadata.check_late_receipts(shard, &chunks, RECEIPT_TIMEOUT).await;
+            }
+        });
     }
 }
 

@@ -8,12 +8,13 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 
 use super::{LEADERLESS, RETRY_INTERVAL, Scrubber};
 
-/// A drive that lacked chunks stays unchecked for this long, in which the shards report their degraded stripes.
-const PAUSE_AFTER_LOSS: Duration = Duration::from_secs(8);
+/// A drive that lacked chunks or failed to list them is searched again after this time, in which the shards report their
+/// degraded stripes.
+const PAUSE: Duration = Duration::from_secs(8);
 
 impl Scrubber {
     pub(super) async fn check_presence(mut self) {
-        let mut losses: BTreeMap<DriveId, Instant> = BTreeMap::new();
+        let mut paused: BTreeMap<DriveId, Instant> = BTreeMap::new();
         loop {
             // Nothing announces that a drive has been opened, or that all shards have a leader again.
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -21,9 +22,9 @@ impl Scrubber {
             if self.since.elapsed() < LEADERLESS && self.member.scrubs.status().current.is_some() {
                 continue;
             }
-            losses.retain(|_, found| found.elapsed() < PAUSE_AFTER_LOSS);
+            paused.retain(|_, found| found.elapsed() < PAUSE);
             let mut due = self.member.drives.unchecked.drives(&self.member.map.get());
-            due.retain(|drive| !losses.contains_key(drive));
+            due.retain(|drive| !paused.contains_key(drive));
             for drive in due {
                 // An old map lacks the slots that the drive has got since.
                 let map = self.member.map.get();
@@ -34,10 +35,14 @@ impl Scrubber {
                 self.silent.clear();
                 let slots = self.member.drives.unchecked.searchable(&map, drive);
                 self.slots(drive, slots).await;
-                if std::mem::take(&mut self.report).absent > 0 {
-                    losses.insert(drive, Instant::now());
-                } else if self.silent.is_empty() {
-                    self.member.drives.unchecked.searched(&map, drive);
+                let report = std::mem::take(&mut self.report);
+                if !self.silent.is_empty() {
+                    continue;
+                }
+                if report.absent > 0 || !report.left_out.is_empty() {
+                    paused.insert(drive, Instant::now());
+                } else if let Ok(after) = self.member.client.current_map().await {
+                    self.member.drives.unchecked.searched([&map, &after], drive);
                 }
             }
         }
