@@ -10,7 +10,7 @@ use forebay_client::{ClientOptions, Cluster};
 use forebay_mount::daemon::MountRequest;
 use forebay_mount::{MountOptions, MountSource};
 use forebay_net::{ClusterKey, Role};
-use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
+use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig, HostMemory};
 use forebay_types::{Geometry, limits};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use serde_json::json;
@@ -98,6 +98,7 @@ async fn start(dir: &Path, key: &ClusterKey, drive_mib: u64, port: u16) -> anyho
             most_leases: DEFAULT_MAX_LEASES,
             metadata_threads: 1,
             split_above: limits::NAMES_PER_DIRECTORY_PART,
+            memory: HostMemory::SMALL,
         };
         hosts.push(Host::start(config).await?);
         addresses.push(listen);

@@ -42,6 +42,7 @@ mod stores;
 mod task;
 mod tiers;
 mod transfer;
+mod transfer_limits;
 mod upload;
 pub mod uploads;
 mod walk;
@@ -50,6 +51,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
+use forebay_net::ClusterKey;
 use forebay_program::panics;
 use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
@@ -67,6 +69,7 @@ use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub use self::stores::Stores;
 use self::task::{Task, Work};
+pub use self::transfer_limits::TransferLimits;
 pub use identity::{LISTABLE_PREFIX, check as check_tier_identity};
 
 /// Maximum numbers of running tasks and of remembered finished tasks per host.
@@ -129,9 +132,9 @@ impl Drop for Ending {
 impl Mover {
     /// Creates the mover service of the host `host_name`. Sessions and tiers are opened on first use.
     #[must_use]
-    pub fn new(cluster: Cluster, host_name: String) -> Arc<Self> {
+    pub fn new(cluster: Cluster, host_name: String, key: ClusterKey, limits: TransferLimits) -> Arc<Self> {
         Arc::new(Self {
-            stores: Arc::new(Stores::new(cluster, format!("mover@{host_name}"))),
+            stores: Arc::new(Stores::of_mover(cluster, host_name, key, limits)),
             table: Arc::new(Mutex::new(TaskTable::new(LIMITS))),
             running: Mutex::default(),
             probes: Probes::default(),

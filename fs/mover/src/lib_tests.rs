@@ -11,7 +11,8 @@ fn lonely() -> Arc<Mover> {
     let options = ClientOptions { timeout: Duration::from_millis(30), ..ClientOptions::default() };
     let key = ClusterKey::generate().unwrap();
     // Nothing listens on the discard port.
-    Mover::new(Cluster::new(vec!["127.0.0.1:9".into()], key, Role::Host, "h", options), "h".into())
+    let cluster = Cluster::new(vec!["127.0.0.1:9".into()], key.clone(), Role::Host, "h", options);
+    Mover::new(cluster, "h".into(), key, TransferLimits::LEAST)
 }
 
 fn start(root: u64) -> TierRequest {

@@ -40,3 +40,24 @@ fn memory_is_bounded_and_a_huge_transfer_still_fits() {
     drop(huge);
     assert!(limiter.reserve(1).now_or_never().is_some());
 }
+
+#[test]
+fn a_large_host_keeps_128_parts_in_flight_to_a_slow_store() {
+    const PART_BYTES: u64 = forebay_tier::recall::PART_AIM_BYTES;
+    let in_flight = |limits: crate::TransferLimits| {
+        let limiter = Limiter::new(limits.down_bytes);
+        // The replies of a round are held back until no further request can start.
+        let held_round = || {
+            let acquire = || unconstrained(limiter.acquire(TIER, PART_BYTES)).now_or_never();
+            let mut parts: Vec<_> = std::iter::from_fn(acquire).collect();
+            parts.iter_mut().for_each(|(_, slot)| slot.taken = Instant::now().checked_sub(Duration::from_secs(10)));
+            parts.len()
+        };
+        [held_round(), held_round(), held_round(), held_round()]
+    };
+    // That of a machine with 256 GiB.
+    let large = crate::TransferLimits::new(512 << 20, 12);
+    assert_eq!(in_flight(large), [16, 32, 64, 128]);
+    assert!(large.recall_shares() as u64 * forebay_tier::share::BYTES_MAX >= 128 * PART_BYTES);
+    assert_eq!(in_flight(crate::TransferLimits::LEAST), [16; 4]);
+}

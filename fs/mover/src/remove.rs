@@ -3,12 +3,15 @@
 //! A user can move other users' directories into a tree of their own. So this removes only what the owner of the top
 //! directory could remove. If anything is left, the top directory is renamed.
 
+mod batches;
+
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{DirEntry, RenameHow};
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
+use self::batches::Batches;
 use super::error::is_gone;
 use super::task::Work;
 
@@ -16,6 +19,8 @@ use super::task::Work;
 const CONCURRENCY: usize = 16;
 /// Entries per `readdir` request.
 const PAGE: u32 = 512;
+/// A directory with this many files in one page is emptied in [`batches`].
+const LARGE_FILES: usize = 256;
 /// Maximum retries for a directory that gains new entries while it is being emptied.
 const ROUNDS: u32 = 8;
 
@@ -29,6 +34,8 @@ struct Level {
     below: Vec<DirEntry>,
     after: u64,
     last: bool,
+    /// Whether [`batches`] have been tried.
+    is_batched: bool,
     rights: Rights,
     /// Whether it has an entry that must stay.
     is_kept: bool,
@@ -71,7 +78,19 @@ fn is_refused(error: &TierError) -> bool {
 impl Level {
     fn new(parent: InodeId, name: Vec<u8>, ino: InodeId, above: &str, rights: Rights) -> Self {
         let path = forebay_tier::name::join(above, &String::from_utf8_lossy(&name));
-        Self { parent, name, ino, path, rounds: 0, below: Vec::new(), after: 0, last: false, rights, is_kept: false }
+        Self {
+            parent,
+            name,
+            ino,
+            path,
+            rounds: 0,
+            below: Vec::new(),
+            after: 0,
+            last: false,
+            is_batched: false,
+            rights,
+            is_kept: false,
+        }
     }
 }
 
@@ -87,12 +106,13 @@ pub(crate) async fn run(work: &Work, parent: InodeId, name: &str) -> Result<(), 
     }
     let rights = if attr.uid == 0 { Rights::Tree } else { Rights::Owned };
     let mut levels = vec![Level::new(parent, name.as_bytes().to_vec(), attr.ino, "", rights)];
+    let mut batches = Batches::default();
     while let Some((level, above)) = levels.split_last_mut() {
         if let Some(entry) = level.below.pop() {
             let next = enter(work, level, entry, (&attr, above.is_empty())).await?;
             levels.extend(next);
         } else if !level.last {
-            empty(work, level).await?;
+            empty(work, level, &mut batches).await?;
         } else if let Some(above) = above.last_mut() {
             if remove_directory(work, above.rights.cred(), level).await? {
                 above.is_kept |= level.is_kept;
@@ -139,7 +159,7 @@ async fn set_aside(work: &Work, top: &Level) -> Result<(), TierError> {
 }
 
 /// Unlinks the files in one page of a directory, and queues its subdirectories.
-async fn empty(work: &Work, level: &mut Level) -> Result<(), TierError> {
+async fn empty(work: &Work, level: &mut Level, batches: &mut Batches) -> Result<(), TierError> {
     let (cred, dir, after) = (level.rights.cred(), level.ino, level.after);
     let read = |fs: forebay_client::Filesystem| async move { fs.readdir(cred, dir, after, PAGE, true).await };
     let (entries, end) = match work.retry_on_fs(&level.path, read).await {
@@ -147,6 +167,13 @@ async fn empty(work: &Work, level: &mut Level) -> Result<(), TierError> {
         Err(error) if is_refused(&error) => (Vec::new(), true),
         page => page?,
     };
+    let files = entries.iter().filter(|entry| entry.kind != FileKind::Directory).count();
+    if files >= LARGE_FILES && !level.is_batched {
+        level.is_batched = true;
+        batches.unlink_files(work, cred, dir).boxed().await;
+        // The next call reads what is left of this page.
+        return Ok(());
+    }
     level.last = end || entries.is_empty();
     level.after = entries.last().map_or(after, |entry| entry.cookie);
     let entries = entries.into_iter().filter(|entry| !matches!(&entry.name[..], b"." | b".."));

@@ -175,7 +175,9 @@ async fn dispatch<J: Job>(
         let items = packing.next_full().await.or_else(|| packing.packer.take())?;
         Some((describe(items), packing))
     });
-    let limit = (hosts * J::SHARES_PER_HOST).min(J::SHARES_MAX);
+    // The other hosts are assumed to be as large as this one.
+    let for_memory = if matches!(kind, ShareKind::Recall) { work.stores.limits.recall_shares() } else { 0 };
+    let limit = (hosts * J::SHARES_PER_HOST.max(for_memory)).min(J::SHARES_MAX);
     let complete = move |spec: ShareSpec| {
         let completing = async move {
             match spread.complete(&spec).await.and_then(|results| decode::<Vec<J::Done>>(&results)) {

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
 use forebay_crypto::DataKey;
+use forebay_net::{ClusterKey, Role};
 use forebay_object::Tier;
 use forebay_tier::evict::key;
 use forebay_tier::evict::policy::Retained;
@@ -18,20 +19,17 @@ use tokio::sync::{Mutex, Semaphore};
 use super::error;
 use super::limiter::Limiter;
 use super::tiers::Tiers;
-
-/// Data that a host's transfers from cold to hot may hold in memory. Parity and network buffers come on top.
-const DOWN_BYTES: u64 = 64 << 20;
-/// The same for transfers from hot to cold, where each large file holds several parts.
-const UP_BYTES: u64 = 240 << 20;
-/// Recalled parts and batches that a host writes to the drives at once. More would only queue there.
-const WRITES: usize = 8;
+use super::transfer_limits::TransferLimits;
 
 /// The open sessions and tiers, and the limits on concurrent transfers.
 pub struct Stores {
     cluster: Cluster,
     client: String,
     mounts: Mutex<HashMap<FsId, Filesystem>>,
+    /// The host's name and key, if these are its mover's.
+    host: Option<(String, ClusterKey)>,
     pub(crate) tiers: Tiers,
+    pub(crate) limits: TransferLimits,
     /// The limits of transfers from cold to hot.
     pub(crate) down: Limiter,
     /// The limits of transfers from hot to cold. Separate from `down`, because one direction may have to wait for the
@@ -50,14 +48,26 @@ impl Stores {
     /// Creates an empty set. `client` is the name of its sessions.
     #[must_use]
     pub fn new(cluster: Cluster, client: String) -> Self {
+        Self::with_limits(cluster, client, TransferLimits::LEAST)
+    }
+
+    /// Creates the set of a host's mover.
+    pub(crate) fn of_mover(cluster: Cluster, host_name: String, key: ClusterKey, limits: TransferLimits) -> Self {
+        let stores = Self::with_limits(cluster, format!("mover@{host_name}"), limits);
+        Self { host: Some((host_name, key)), ..stores }
+    }
+
+    fn with_limits(cluster: Cluster, client: String, limits: TransferLimits) -> Self {
         Self {
             tiers: Tiers::new(cluster.clone()),
             cluster,
             client,
             mounts: Mutex::default(),
-            down: Limiter::new(DOWN_BYTES),
-            up: Limiter::new(UP_BYTES),
-            writes: Semaphore::new(WRITES),
+            host: None,
+            limits,
+            down: Limiter::new(limits.down_bytes),
+            up: Limiter::new(limits.up_bytes),
+            writes: Semaphore::new(limits.writes as usize),
             retained: std::sync::Mutex::default(),
             damage: std::sync::Mutex::default(),
             started: Instant::now(),
@@ -86,6 +96,24 @@ impl Stores {
         }
         mounts.insert(id, mounted.clone());
         Ok(mounted)
+    }
+
+    /// Opens a separate session that takes leases and delegations, if that is possible now. The caller must end it.
+    pub(crate) async fn mount_delegating(&self, id: FsId) -> Option<Filesystem> {
+        let ((host_name, key), map) = (self.host.as_ref()?, self.cluster.known_map()?);
+        let name = map.filesystems.iter().find(|fs| fs.id == id)?.name.clone();
+        let seeds = map.hosts.iter().map(|host| host.address.clone()).collect();
+        let options = ClientOptions { leases: true, delegate: true, ..ClientOptions::default() };
+        let cluster = Cluster::new(seeds, key.clone(), Role::Host, host_name, options);
+        cluster.learn(ClusterMap::clone(&map));
+        cluster.learn_level(self.cluster.level());
+        let mounted = Filesystem::mount(&cluster, &name, &format!("remover@{host_name}")).await;
+        let mounted = mounted.inspect_err(|error| tracing::debug!(%id, %error, "cannot open a session")).ok()?;
+        if mounted.id() != id {
+            mounted.abandon().await;
+            return None;
+        }
+        Some(mounted)
     }
 
     /// Drops a session that has ended, so that the next caller opens a new one.

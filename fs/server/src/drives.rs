@@ -4,10 +4,12 @@
 //! chunks according to one epoch of the map. It skips a drive that has seen a put or a listing from a later epoch, so
 //! that a chunk that was acknowledged or listed under a newer map is never erased.
 
+mod cache;
 pub(crate) mod damage;
 pub(crate) mod found;
 mod header;
 pub(crate) mod new_drive;
+mod read;
 pub(crate) mod reconcile;
 mod replacement;
 pub(crate) mod unchecked;
@@ -22,14 +24,14 @@ use bytes::Bytes;
 use forebay_drive::{ChunkKey, ChunkPut};
 use forebay_env::{Key, Kv, Prefixed};
 use forebay_meta::ReceiptKey;
+use forebay_net::{PeerInfo, Role};
 use forebay_storage::drive::{self, Drive, DriveError, IoEngine, OpenDrive, OpenError, ReadRings};
 use forebay_types::{DriveId, Epoch, Uuid, limits};
-use forebay_wire::chunk::{
-    CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, DriveStats, GetChunk, PutChunk, Receipt,
-};
+use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, DriveStats, PutChunk, Receipt};
 use forebay_wire::map::DriveEntry;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
+use self::cache::{ChunkCache, Readers};
 use self::damage::Damage;
 use crate::cluster::peers::SharedMap;
 
@@ -104,15 +106,18 @@ pub(crate) struct Drives {
     /// `None` if the kernel refuses io_uring.
     rings: Option<ReadRings>,
     inline_reads: AtomicU64,
+    readers: Readers,
+    cache: ChunkCache,
 }
 
 impl Drives {
     /// `store` is the host's store. The drives use one key prefix of it.
-    pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>) -> Self {
+    pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>, cache_bytes: u64) -> Self {
         let index = Arc::new(Prefixed::new(store, Key::from_slice(INDEX_PREFIX)));
         let (slots, damage, has_lost, unchecked, inline_reads) = Default::default();
         let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
-        Self { slots, receipt_key, map, index, damage, has_lost, unchecked, rings: rings.ok(), inline_reads }
+        let (rings, readers, cache) = (rings.ok(), Readers::default(), ChunkCache::new(cache_bytes));
+        Self { slots, receipt_key, map, index, damage, has_lost, unchecked, rings, inline_reads, readers, cache }
     }
 
     /// The number of reads that did not need a drive's thread.
@@ -198,6 +203,7 @@ impl Drives {
             Err(UnusableDrive::Open(error @ OpenError::InUse { .. })) => return Err(error),
             Err(error) => {
                 tracing::error!(drive = %id, %error, "drive cannot be used; its chunks are served from parity");
+                self.unchecked.remove(id);
                 State::Broken { capacity_bytes: entry.capacity_bytes, reason: error.to_string() }
             }
         };
@@ -253,16 +259,20 @@ impl Drives {
     }
 
     /// Handles a chunk request. Bulk data travels as the payload of the request and of the reply.
-    pub async fn handle(&self, request: ChunkRequest, payload: Bytes, may_replace: bool) -> (ChunkReply, Bytes) {
-        if !may_replace && let Err(error) = self.refuse_replacement(&request, payload.clone()).await {
+    pub async fn handle(&self, request: ChunkRequest, payload: Bytes, peer: &PeerInfo) -> (ChunkReply, Bytes) {
+        if peer.credential.is_some()
+            && let Err(error) = self.refuse_replacement(&request, payload.clone()).await
+        {
             return (ChunkReply::Error(error), Bytes::new());
         }
+        // Hosts rebuild and move data, so they must see what the drive has.
+        let client = (peer.role != Role::Host).then_some(peer.name.as_str());
         let reply = match request {
             ChunkRequest::Put(put) => self.put(put, payload, false).await.map(ChunkReply::Put),
             ChunkRequest::PutSpare(put) => self.put(put, payload, true).await.map(ChunkReply::Put),
             ChunkRequest::PutBatch { chunks, spare } => self.put_batch(chunks, payload, spare).await,
-            ChunkRequest::Get(get) => return got(self.get(get, false).await),
-            ChunkRequest::GetChecked(get) => return got(self.get(get, true).await),
+            ChunkRequest::Get(get) => return got(self.get(get, false, client).await),
+            ChunkRequest::GetChecked(get) => return got(self.get(get, true, None).await),
             ChunkRequest::Delete { drive, chunks } => self.delete(drive, chunks).await,
             ChunkRequest::List { drive, epoch, after, limit } => self.list(drive, epoch, after, limit).await,
             ChunkRequest::Stats => Ok(ChunkReply::Stats(self.stats().await)),
@@ -329,33 +339,6 @@ impl Drives {
         self.working(drive)?.put(chunk).await.map_err(|error| chunk_error(drive, error))?;
         self.damage.mark_repaired(drive, key);
         Ok(self.receipt_key.sign_receipt(drive, stripe, index, bytes as u32))
-    }
-
-    async fn get(&self, get: GetChunk, checked: bool) -> Result<(Vec<u32>, Bytes), ChunkError> {
-        let GetChunk { drive, stripe, index, first_block, blocks } = get;
-        let end = first_block.checked_add(blocks).filter(|_| blocks > 0);
-        let Some(end) = end else {
-            return Err(ChunkError::Invalid { reason: format!("{blocks} blocks from {first_block} on") });
-        };
-        let key: ChunkKey = (stripe, index);
-        if !self.may_have(drive, key) {
-            return Err(ChunkError::NotFound { drive, stripe, index });
-        }
-        let (working, blocks) = (self.working(drive)?, first_block..end);
-        if let Some(rings) = self.rings.as_ref().filter(|_| !checked)
-            && let Some(read) = working.fetch_inline(rings, key, blocks.clone()).await
-        {
-            self.inline_reads.fetch_add(1, Ordering::Relaxed);
-            return Ok((read.crcs, read.payload));
-        }
-        let read = if checked { working.get(key, blocks).await } else { working.fetch(key, blocks).await };
-        match read {
-            Ok(read) => Ok((read.crcs, read.payload)),
-            Err(error) => {
-                self.note_damage(drive, key, &error);
-                Err(chunk_error(drive, error))
-            }
-        }
     }
 
     /// Reads a whole chunk of `chunk_bytes` and verifies its checksums.

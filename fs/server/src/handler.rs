@@ -265,7 +265,7 @@ impl Inner {
             (Ok(request), Some(member)) => {
                 let (started, received) = (Instant::now(), payload.len());
                 let (reply, payload) = match member.authorize(peer, Request::Chunk(&request)).await {
-                    Ok(()) => member.drives.handle(request, payload, peer.credential.is_none()).await,
+                    Ok(()) => member.drives.handle(request, payload, peer).await,
                     Err(refusal) => invalid(refusal.to_string()),
                 };
                 let served = |operation, bytes| self.counters.served(operation, bytes, started.elapsed());

@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod identity;
+pub(crate) mod memory;
 pub(crate) mod new_store;
 mod nudge;
 pub(crate) mod store;
@@ -15,7 +16,7 @@ use forebay_client::{ClientOptions, Cluster as Client};
 use forebay_drive::DriveSpec;
 use forebay_env::{Durability, Kv, KvError};
 use forebay_meta::{ReceiptKey, ShardError};
-use forebay_mover::Mover;
+use forebay_mover::{Mover, TransferLimits};
 use forebay_net::{ClusterKey, KeyError, RdmaMode, RdmaPort, RdmaRequired, Role, Server, ServerLimits};
 use forebay_storage::drive::{self, OpenError};
 use forebay_storage::kv::Store;
@@ -30,6 +31,7 @@ use tokio::task::JoinSet;
 
 use self::clock::Clock;
 use self::identity::{KnownDrive, Membership};
+use self::memory::HostMemory;
 use crate::access::Access;
 use crate::cluster::peers::SharedMap;
 use crate::cluster::service::ClusterGroup;
@@ -71,6 +73,8 @@ pub struct HostConfig {
     pub metadata_threads: usize,
     /// A directory with more entries than this is split across metadata shards.
     pub split_above: u64,
+    /// The limits on file data in memory.
+    pub memory: HostMemory,
 }
 
 /// Why a host cannot start.
@@ -359,7 +363,8 @@ impl Inner {
         // For rebuilds and movers. Other hosts may not have started yet, so no link to them can be required.
         let outgoing = if self.rdma_mode == RdmaMode::Off { RdmaMode::Off } else { RdmaMode::Auto };
         client.use_rdma(outgoing).await.expect("only a required RDMA can fail");
-        let drives = Drives::new(receipt_key.clone(), shared.clone(), self.kv.clone());
+        let HostMemory { chunk_cache_bytes, recall_bytes } = self.config.memory;
+        let drives = Drives::new(receipt_key.clone(), shared.clone(), self.kv.clone(), chunk_cache_bytes);
         open_drives(&drives, &self.known_drives.borrow(), &map, id)?;
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(HostError::Random)?;
@@ -383,7 +388,8 @@ impl Inner {
         };
         let metadata = Metadata::start(setup)?;
         let group = Arc::new(ClusterGroup::new(metadata.clone(), self.clock.clone()));
-        let mover = Mover::new(client.clone(), self.config.name.clone());
+        let limits = TransferLimits::new(recall_bytes, self.known_drives.borrow().len());
+        let mover = Mover::new(client.clone(), self.config.name.clone(), self.config.key.clone(), limits);
         mover.watch_tiers(self.config.dir.join("uploads"));
         let (kv, clock, rebuilds) = (self.kv.clone(), self.clock.clone(), Rebuilds::default());
         let scrubs = Scrubs::load(&*kv)?;

@@ -10,7 +10,7 @@ use forebay_direct::Sizing;
 use forebay_net::metrics::MetricsListener;
 use forebay_net::{ClusterKey, RdmaMode};
 use forebay_program::processor::{self, Library};
-use forebay_server::{DriveSpec, Host, HostConfig};
+use forebay_server::{DriveSpec, Host, HostConfig, HostMemory};
 use forebay_types::limits;
 use tracing_subscriber::EnvFilter;
 
@@ -102,6 +102,7 @@ fn start_and_serve() -> anyhow::Result<()> {
         most_leases: arguments.max_leases.map_or(sizing.leases_per_shard, |count| count as usize),
         metadata_threads: arguments.metadata_threads.map_or(sizing.metadata_threads, usize::from),
         split_above: arguments.split_above,
+        memory: HostMemory::of(&sizing),
     };
     // Use half of the cores, because metadata and each drive have their own threads. Idle workers are woken to look for
     // work, and with few cores that costs more than the work itself.

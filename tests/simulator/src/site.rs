@@ -9,7 +9,7 @@ use std::time::Duration;
 use forebay_admin::operations::{Connection, ConnectionFlags, Frontend, Operation, cluster, filesystem, tier};
 use forebay_client::{ClientOptions, Cluster, Filesystem};
 use forebay_net::{ClusterKey, DEFAULT_PORT, Role, call_cluster};
-use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
+use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig, HostMemory};
 use forebay_simulated_os::{Machine, Process};
 use forebay_types::{Cred, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost};
@@ -78,6 +78,7 @@ fn serve(plan: &Plan) {
         most_leases: DEFAULT_MAX_LEASES,
         metadata_threads: plan.host_threads,
         split_above: plan.split_above,
+        memory: HostMemory::SMALL,
     };
     loop {
         let runtime = Builder::new_multi_thread().worker_threads(plan.host_threads).enable_time().build();

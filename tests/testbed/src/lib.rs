@@ -20,7 +20,7 @@ use std::time::Duration;
 use forebay_client::{ClientOptions, Cluster, Filesystem};
 use forebay_cluster::metadata_is_fully_replicated;
 use forebay_net::{ClusterKey, Role, call_cluster};
-use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
+use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig, HostMemory};
 use forebay_types::{Compression, Epoch, Geometry, TierId, Uuid, limits};
 use forebay_wire::cluster::{
     AdminRequest, AttachTier, ClusterReply, ClusterRequest, ClusterStatus, Formation, FormingHost, TierCredentials,
@@ -185,6 +185,7 @@ impl Testbed {
             most_leases,
             metadata_threads,
             split_above,
+            memory: HostMemory::SMALL,
         }
     }
 

@@ -20,8 +20,6 @@ use crate::evict::read_cold;
 use crate::task::Work;
 use crate::transfer::Subject;
 
-/// The host's write permits that a batch of inline files takes, because its data passes through the shard's log.
-const INLINE_PERMITS: u32 = 4;
 /// Times a batch is fetched while its files keep changing. The second round leaves out those changed before it.
 const ROUNDS: u32 = 2;
 
@@ -44,7 +42,9 @@ pub(super) async fn recall<'a>(work: &Work, files: Vec<RecallItem<'a>>) -> Vec<R
             small.extend(fetched);
         }
         let is_inline = small.iter().all(|file: &SmallFile| file.data.len() <= limits::INLINE_MAX);
-        let _writing = work.stores.writes.acquire_many(if is_inline { INLINE_PERMITS } else { 1 }).await;
+        // Inline data passes through the shard's log, so only two such batches are written at once.
+        let permits = if is_inline { work.stores.limits.writes / 2 } else { 1 };
+        let _writing = work.stores.writes.acquire_many(permits).await;
         match work.on_fs("", |fs| async move { fs.mover().exchange_all(LifetimeClass::Dataset, &small).await }).await {
             Ok(()) => {
                 for file in batch.drain(..) {

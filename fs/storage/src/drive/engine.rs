@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use forebay_direct::{AlignedBuffer, BufferPool};
 use forebay_drive::{
-    BLOCK, BlockSelection, ChunkInfo, ChunkKey, ChunkPut, Effect, Input, OpNumber, Purpose, ReadNumber, ReadOutcome,
-    Recovered, RecoveryReport, Refusal,
+    BLOCK, BlockSelection, ChunkInfo, ChunkKey, ChunkPlace, ChunkPut, Effect, Input, OpNumber, Purpose, ReadNumber,
+    ReadOutcome, Recovered, RecoveryReport, Refusal,
 };
 use forebay_types::DeviceTimes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -52,6 +52,7 @@ pub(super) enum Request {
     Delete(Vec<ChunkKey>, Reply<Result<(), DriveError>>),
     List(Option<ChunkKey>, usize, bool, Reply<(Vec<ChunkKey>, bool)>),
     Info(ChunkKey, Reply<Option<ChunkInfo>>),
+    Locate(ChunkKey, Reply<Option<ChunkPlace>>),
     Stats(Reply<DriveFigures>),
     Shutdown(Reply<()>),
 }
@@ -211,6 +212,7 @@ impl Engine {
         match request {
             Request::List(after, limit, intact, reply) => reply.send(self.shared.core().list(after, limit, intact)),
             Request::Info(key, reply) => reply.send(self.shared.core().info(key)),
+            Request::Locate(key, reply) => reply.send(self.shared.core().locate(key)),
             Request::Stats(reply) => {
                 let (core, times) = (self.shared.core(), self.shared.with_inline_reads(self.times));
                 reply.send(DriveFigures {

@@ -15,6 +15,7 @@ use forebay_drive::{BLOCK, BlockSelection, ChunkKey, ChunkPlace, DriveCore};
 use forebay_types::DeviceTimes;
 
 use super::checksums::ChecksumCache;
+use super::engine::Request;
 use super::{ChunkRead, Drive, ReadRings};
 
 /// A read that takes longer is repeated on the drive's thread.
@@ -60,6 +61,15 @@ impl DriveView {
 }
 
 impl Drive {
+    /// Finds the record of a chunk, unless it is missing or known to be corrupt, or the drive is closed.
+    pub async fn locate(&self, key: ChunkKey) -> Option<ChunkPlace> {
+        let found = self.shared.view.upgrade()?.locate(key);
+        if found.is_some() {
+            return found;
+        }
+        self.ask(|reply| Request::Locate(key, reply)).await.ok()?
+    }
+
     /// [`Self::fetch`] on the calling thread. Returns `None` if the caller has to use that function instead.
     pub async fn fetch_inline(&self, rings: &ReadRings, key: ChunkKey, blocks: Range<u32>) -> Option<ChunkRead> {
         let (view, wanted) = (self.shared.view.upgrade()?, BlockSelection { blocks, checked: false });
