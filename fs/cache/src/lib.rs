@@ -49,6 +49,7 @@ pub use prefetch::open::{OpenPrefetchRequest, OpenPrefetcher};
 pub use prefetch::sequential::{STREAM_BEHIND_BYTES, SequentialStream};
 pub use prefetch::stat::{MissAction, StatPrefetcher};
 pub use prefetch::strides::StrideDetector;
+pub use prefetch::subtrees::{SubtreePrefetcher, TreeWalk};
 pub use writeback::buffer::WriteBuffer;
 pub use writeback::build_stripe::{BuiltStripe, StripePieces, build_stripe, build_stripe_pieces};
 pub use writeback::pack::{Packed, Run, pack};

@@ -15,11 +15,13 @@ use forebay_net::{ChunkTraffic, ClusterKey, Connector, NetError, Peer, RdmaMode,
 use forebay_types::{Epoch, HostId, ShardId};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::map::{ClusterMap, HostState};
+use forebay_wire::meta::MetaCall;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use self::redirect::Redirects;
 use crate::ClientError;
+use crate::shard::counts::RpcCounts;
 
 /// The default number of connections to a host for chunks. One more carries all other requests.
 const CHUNK_CONNECTIONS: usize = 2;
@@ -88,6 +90,7 @@ struct Shared {
     options: ClientOptions,
     chunk_connections: AtomicUsize,
     answers: AtomicU64,
+    rpcs: RpcCounts,
     /// The highest level that the cluster is known to have.
     level: AtomicU32,
     /// When a suspected stale map last triggered a refresh.
@@ -167,6 +170,7 @@ impl Cluster {
             options,
             chunk_connections: AtomicUsize::new(CHUNK_CONNECTIONS),
             answers: AtomicU64::new(0),
+            rpcs: RpcCounts::default(),
             level: AtomicU32::new(forebay_wire::level::Level::ONE.0),
             suspected: Mutex::default(),
         };
@@ -188,6 +192,13 @@ impl Cluster {
     #[must_use]
     pub fn answers(&self) -> u64 {
         self.shared.answers.load(Ordering::Relaxed)
+    }
+
+    /// The RPCs that filesystems have sent to metadata shards so far, by kind. Each retry counts. Later releases may
+    /// add kinds.
+    #[must_use]
+    pub fn metadata_rpcs(&self) -> Vec<(&'static str, u64)> {
+        self.shared.rpcs.all()
     }
 
     /// Lets chunk reads and writes use RDMA; without this call they use TCP. Call it once, after the cluster has
@@ -225,6 +236,11 @@ impl Cluster {
 
     pub(crate) fn known_level(&self) -> &AtomicU32 {
         &self.shared.level
+    }
+
+    /// Counts an RPC to a metadata shard.
+    pub(crate) fn count_rpc(&self, call: &MetaCall) {
+        self.shared.rpcs.count(call);
     }
 
     /// Counts a reply from a host.

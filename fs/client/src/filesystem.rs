@@ -211,6 +211,22 @@ impl Filesystem {
         Ok(())
     }
 
+    /// Lowers the memory for cached extent maps.
+    pub fn limit_cached_extents(&self, bytes: usize) {
+        self.files.extent_budget.limit(bytes);
+    }
+
+    /// Lowers the memory for cached names, listings and symlinks' targets.
+    pub fn limit_cached_names(&self, bytes: usize) {
+        self.shards.leases.lock().limit_names(bytes);
+    }
+
+    /// Limits the [copies of delegated directories](Self::mirror_bytes) and the memory of the operations that are not
+    /// sent yet, each over all shards. Further operations wait for the log.
+    pub fn limit_delegations(&self, mirror_bytes: usize, log_bytes: u64) {
+        self.shards.leases.delegations.limit_totals(mirror_bytes, log_bytes);
+    }
+
     /// The read cache's occupancy and hit statistics, or `None` if it is disabled.
     #[must_use]
     pub fn read_cache_use(&self) -> Option<ReadCacheStatus> {

@@ -10,7 +10,7 @@ mod releasing;
 pub(crate) use eviction::AttrPrefetch;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -75,6 +75,8 @@ pub(crate) struct Leases {
     changed: Notify,
     /// Maximum number of leases.
     most: usize,
+    /// Whether lookups slow down while there are far more.
+    is_limit_enforced: AtomicBool,
     /// Signals that there are more than `most` leases.
     crowded: Notify,
     /// Signals that revoked leases were released.
@@ -108,6 +110,7 @@ impl Leases {
             attempts: AtomicU64::new(0),
             changed: Notify::new(),
             most: options.most_leases,
+            is_limit_enforced: AtomicBool::new(false),
             crowded: Notify::new(),
             given: Notify::new(),
         }

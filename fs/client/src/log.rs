@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_cache::LocalResult;
-use forebay_types::{Cred, InodeId, Owner, ShardId, limits};
+use forebay_types::{Cred, InodeId, LeaseMode, Owner, ShardId, limits};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp};
 
 use self::delegation::{Delegations, FreezeGuard, InFlight};
@@ -256,6 +256,30 @@ impl Shards {
         }
     }
 
+    /// Requests the delegation of directories, and of those below them, for a caller that is removing them.
+    pub(crate) async fn request_subtrees(&self, dirs: Vec<InodeId>, cred: &Cred) {
+        let delegations = self.delegations();
+        let _one_at_a_time = delegations.acquiring.lock().await;
+        let Some((&dir, map)) = dirs.first().zip(self.cluster.known_map()) else { return };
+        if !delegations.begin_subtrees(dir) {
+            return;
+        }
+        let op = ReadOp::DelegateSubtrees { dirs };
+        let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: cred.clone(), op };
+        let asked = tokio::time::timeout(DELEGATION_WAIT, self.call(dir.shard(), call)).await;
+        let answer = asked.ok().and_then(Result::ok).unwrap_or_else(|| MetaReply::Done.into());
+        let directories = if let MetaReply::Delegations(found) = &answer.reply { &found[..] } else { &[] };
+        // Hold the lease lock, so that a revocation either has already arrived or will find its inode in the mirror.
+        let core = self.leases.lock();
+        let now = self.leases.now();
+        let may_adopt = |ino| {
+            let is_idle = !self.opens.is_open(ino) && self.files.find(ino).is_none();
+            is_idle && core.mode(ino, now) == Some(LeaseMode::Exclusive) && !self.opens.lock().is_close_deferred(ino)
+        };
+        let of = ((self.fs, self.session.id()), map.shards.len() as u16);
+        delegations.end_subtrees(of, directories, (|dir| core.may_take_over(dir, &answer, now), may_adopt));
+    }
+
     async fn reserve_numbers(&self, shard: ShardId) -> Result<(), ClientError> {
         let number = self.session.number()?;
         let op = MutateOp::ReserveInodes { count: NUMBERS_AT_ONCE };
@@ -402,6 +426,11 @@ impl Filesystem {
         let sent = self.shards.log().send().await;
         // A listener knows whose operations they were.
         self.shards.leases.delegations.take_lost().filter(|_| !self.files.losses.has_listener()).map_or(sent, Err)
+    }
+
+    /// Places the next 256 subdirectories that this client makes in `dir` by hash, so that their trees use many shards.
+    pub fn spread_subdirectories(&self, dir: InodeId) {
+        self.shards.leases.delegations.spread_below(dir);
     }
 
     /// Memory used by the copies of delegated directories and the files created in them, in bytes.

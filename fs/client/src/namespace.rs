@@ -54,6 +54,7 @@ pub(crate) fn expect_done(reply: MetaReply) -> Result<(), ClientError> {
 impl Filesystem {
     /// Looks up a name.
     pub async fn lookup(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
+        self.shards.leases.yield_to_eviction().await;
         let attr = self.placed((parent, name), |parent| self.lookup_in(cred, parent, name)).await?;
         self.files.quota_grants.note_parent(&attr, parent);
         Ok(attr)
@@ -214,6 +215,7 @@ impl Filesystem {
         if after == 0
             && with_attrs
             && limit >= MAX_PREFETCH_ENTRIES
+            && !self.prefetcher().has_in_subtree(cred, dir).await
             && let Some(page) = self.prefetcher().prefetched_listing(cred, dir).await
         {
             return Ok(page);
@@ -223,7 +225,7 @@ impl Filesystem {
             Some(entries) => (entries, true),
             None => self.list_parts(cred, dir, after, limit, with_attrs).await?,
         };
-        self.prefetch.listed(&entries);
+        self.prefetch.listed(dir, &entries);
         Ok((entries, end))
     }
 
@@ -410,6 +412,7 @@ impl Filesystem {
         let change = self.shards.leases.change(parent, name);
         let op = MutateOp::Rmdir { parent, name: Bytes::copy_from_slice(name), expected };
         expect_done(self.shards.mutate(parent.shard(), cred, op).await?)?;
+        self.prefetch.subtrees.lock().removed(parent, self.shards.leases.now());
         change.becomes(None);
         Ok(())
     }

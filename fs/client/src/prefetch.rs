@@ -4,11 +4,12 @@ mod files;
 mod listings;
 mod names;
 pub(crate) mod stats;
+mod subtrees;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use forebay_cache::{ListPrefetcher, NamePrefetcher, OpenPrefetcher, StatPrefetcher};
-use forebay_types::{Attr, limits};
+use forebay_cache::{ListPrefetcher, NamePrefetcher, OpenPrefetcher, StatPrefetcher, SubtreePrefetcher};
+use forebay_types::{Attr, InodeId, limits};
 use forebay_wire::meta::DirEntry;
 use tokio::sync::Notify;
 
@@ -35,11 +36,13 @@ pub(crate) struct PrefetchState {
     pub listings: Predictor<ListPrefetcher>,
     pub names: Predictor<NamePrefetcher>,
     pub stats: Predictor<StatPrefetcher>,
+    pub subtrees: Predictor<SubtreePrefetcher>,
 }
 
 impl PrefetchState {
     /// Tells the predictors of a listing.
-    pub fn listed(&self, entries: &[DirEntry]) {
+    pub fn listed(&self, dir: InodeId, entries: &[DirEntry]) {
+        self.subtrees.lock().listed(dir, entries);
         self.listings.lock().listed(entries);
         self.stats.lock().listed(entries);
     }

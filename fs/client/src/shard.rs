@@ -1,5 +1,6 @@
 //! RPCs to metadata shards: sent to the leader, and retried until they are answered or the deadline passes.
 
+pub(crate) mod counts;
 mod registration;
 
 use std::sync::Arc;
@@ -85,7 +86,7 @@ impl Drop for TicketGuard<'_> {
 /// be known, dropping the guard invalidates all directories under shared leases.
 struct NamespaceGuard<'a> {
     leases: &'a Leases,
-    parents: [InodeId; 2],
+    parents: Vec<InodeId>,
     changes_others: bool,
     attempted: AttemptTracker,
     answered: bool,
@@ -93,14 +94,14 @@ struct NamespaceGuard<'a> {
 
 impl<'a> NamespaceGuard<'a> {
     fn of(leases: &'a Leases, call: &MetaCall) -> Option<Self> {
-        use MutateOp::{Create, Link, Mkdir, Rename, Rmdir, Unlink};
+        use MutateOp::{Create, CreateAll, CreateTree, Link, Mkdir, Rename, Rmdir, Unlink};
         let MetaCall::Mutate(mutation) = call else { return None };
         let (parents, changes_others) = match mutation.op {
-            Rename { parent, new_parent, .. } => ([parent, new_parent], true),
-            Rmdir { parent, .. } => ([parent; 2], true),
-            Create { parent, .. } | Mkdir { parent, .. } | Link { parent, .. } | Unlink { parent, .. } => {
-                ([parent; 2], false)
+            Rename { .. } | Rmdir { .. } => (mutation.op.inodes(), true),
+            Create { .. } | CreateAll { .. } | CreateTree { .. } | Mkdir { .. } | Unlink { .. } => {
+                (mutation.op.inodes(), false)
             }
+            Link { parent, .. } => (vec![parent], false),
             _ => return None,
         };
         Some(Self { leases, parents, changes_others, attempted: AttemptTracker::default(), answered: false })
@@ -110,7 +111,7 @@ impl<'a> NamespaceGuard<'a> {
 impl Drop for NamespaceGuard<'_> {
     fn drop(&mut self) {
         if !self.answered {
-            self.parents.into_iter().for_each(|dir| self.leases.lock().doubt_listing(dir));
+            self.parents.iter().for_each(|dir| self.leases.lock().doubt_listing(*dir));
         }
         if self.changes_others && self.attempted.is_uncertain(self.answered) {
             self.leases.lock().invalidate_directories();
@@ -303,6 +304,7 @@ impl Shards {
                     beside.attempted.sent(number);
                 }
                 let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
+                self.cluster.count_rpc(&request.call);
                 let answer = call_meta(&self.cluster.peer(&host.address), &request, timeout).await;
                 let error = match answer {
                     Ok(MetaAnswer { reply: MetaReply::Error(error), .. }) if !matches!(error, MetaError::Posix(_)) => {

@@ -22,7 +22,7 @@ use std::path::Path;
 use nix::libc::{EINVAL, O_DIRECT, off_t};
 
 pub use buffer::{AlignedBuffer, Spares};
-pub use heap::keep_freed_memory;
+pub use heap::{keep_freed_memory, limit_heaps, release_freed_memory};
 pub use pool::{BufferPool, PoolBuffer, PoolStats};
 pub use sizing::Sizing;
 

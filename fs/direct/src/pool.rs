@@ -49,6 +49,13 @@ impl BufferPool {
         GLOBAL.get_or_init(|| Self::new(Sizing::of_this_machine().pool_bytes as usize))
     }
 
+    /// Creates the pool of this process with at most `most_bytes`. Returns false if it already exists and is larger.
+    #[must_use]
+    pub fn limit_global(most_bytes: u64) -> bool {
+        let pool = GLOBAL.get_or_init(|| Self::new(Sizing::of_this_machine().pool_bytes.min(most_bytes) as usize));
+        pool.stats().capacity_bytes <= most_bytes
+    }
+
     /// Creates a separate pool. It uses only address space until buffers are used.
     #[must_use]
     pub fn new(bytes: usize) -> Self {

@@ -403,6 +403,8 @@ impl DelegatedTree {
             | ReadOp::GrantQuota { .. }
             | ReadOp::Owners { .. }
             | ReadOp::Adopt { .. }
+            | ReadOp::ListSubtrees { .. }
+            | ReadOp::DelegateSubtrees { .. }
             | ReadOp::GetAttrs { .. }
             | ReadOp::CloseAll { .. }
             | ReadOp::OpenNext { .. }

@@ -1,5 +1,7 @@
 //! Read requests. They are served from applied state, check permissions, and change only the table of open inodes.
 
+mod subtrees;
+
 use bytes::Bytes;
 use forebay_env::{Key, Kv, Pair};
 use forebay_types::{
@@ -113,7 +115,7 @@ impl Reader<'_> {
                 let inode = self.inode(*ino)?;
                 if has_extents(inode.attr.kind) { Ok(MetaReply::Attr(inode.attr)) } else { Err(Errno::Invalid.into()) }
             }
-            ReadOp::Delegate { dir, known } => self.delegate(*dir, known.as_ref()),
+            ReadOp::Delegate { dir, known } => self.delegate(*dir, known.as_ref()).map(|it| MetaReply::Delegated(Box::new(it))),
             ReadOp::Charge { ino, range } => {
                 let inode = self.inode(*ino)?;
                 let is_reserved = inode.reservation.overlap(ByteRange::new(range.offset, range.len)) == range.len;
@@ -131,7 +133,9 @@ impl Reader<'_> {
             ReadOp::Fsck(_) | ReadOp::GrantQuota { .. } => Err(Errno::NotSupported.into()),
             ReadOp::Register { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
-            ReadOp::Adopt { inodes } => self.acquirable(inodes),
+            ReadOp::Adopt { inodes } => self.acquirable(inodes).map(MetaReply::Adopted),
+            ReadOp::ListSubtrees { dirs } => self.list_subtrees(dirs),
+            ReadOp::DelegateSubtrees { dirs } => self.delegate_subtrees(dirs, opens),
             // The attributes are returned in the lease grants.
             ReadOp::GetAttrs { .. } => Ok(MetaReply::Done),
             ReadOp::Above { txn, ino, child } => tree::above(&self.tx, self.fs, *txn, *ino, *child),
@@ -159,7 +163,7 @@ impl Reader<'_> {
 
     /// Returns the directory and its entries for a delegation. Omits the `known` entries if there have only been
     /// additions since.
-    fn delegate(&self, ino: InodeId, known: Option<&CachedEntries>) -> Result<MetaReply, Fault> {
+    fn delegate(&self, ino: InodeId, known: Option<&CachedEntries>) -> Result<Delegated, Fault> {
         let dir = self.delegable(ino)?;
         let (first, end) = self.tx.keys.of_inode(b'K', self.fs, ino);
         let (mut since, mut page) = (0, Vec::new());
@@ -187,12 +191,12 @@ impl Reader<'_> {
         let makers = callers.into_iter().chain(dir.quota_dir.map(Owner::Directory)).chain([Owner::FILESYSTEM]);
         let over = quota::over(&self.tx, self.fs, makers)?;
         let inode = encode(&dir).into();
-        Ok(MetaReply::Delegated(Box::new(Delegated { now: Timestamp::default(), inode, era: 0, since, names, over })))
+        Ok(Delegated { now: Timestamp::default(), inode, era: 0, since, names, over })
     }
 
     /// Returns the records of those files that have exactly one link, since a client's copy assumes it knows a file's
     /// only name. Leaves out files with reserved ranges, whose records a client of release 0.1.0 cannot decode.
-    fn acquirable(&self, inodes: &[InodeId]) -> Result<MetaReply, Fault> {
+    fn acquirable(&self, inodes: &[InodeId]) -> Result<Vec<(InodeId, Bytes)>, Fault> {
         let (mut found, inodes) = (Vec::new(), &inodes[..inodes.len().min(limits::INODES_PER_ADOPTION)]);
         self.tx.prefetch_inodes(self.fs, inodes)?;
         for &ino in inodes {
@@ -201,7 +205,7 @@ impl Reader<'_> {
             let inode = inode.filter(|inode| inode.reservation.is_empty());
             found.extend(inode.map(|inode| (ino, encode(&inode).into())));
         }
-        Ok(MetaReply::Adopted(found))
+        Ok(found)
     }
 
     fn quotas(&self, after: Option<Owner>, limit: u32) -> Result<MetaReply, Fault> {

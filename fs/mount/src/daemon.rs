@@ -73,6 +73,9 @@ static PANIC: SetOnce<String> = SetOnce::const_new();
 /// Mounts, calls `ready`, and serves until the mount ends. Blocks.
 pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountError> {
     forebay_program::panics::on_panic(|text| drop(PANIC.set(text.to_owned())));
+    if let Some(limits) = &request.options.memory {
+        limits.limit_process();
+    }
     let mountpoint = check_mountpoint(&request.mountpoint)?;
     let key = ClusterKey::watch(&request.options.key)?;
     // The FUSE reader threads run requests until they would block. These workers run the rest.
@@ -127,13 +130,14 @@ fn cluster_error(source: ClientError) -> MountError {
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
     let MountOptions { timeout: operation, sync, export, read_around, .. } = request.options;
     let read_around_bytes = read_around.unwrap_or_else(default_read_around);
-    let sizing @ Sizing { dirty_limit_bytes, .. } = Sizing::of_this_machine();
+    let (sizing, defaults) = (Sizing::of_this_machine(), ClientOptions::default());
     let options = ClientOptions {
         timeout: operation,
         delegate: !sync && !export,
-        read_around_bytes,
-        dirty_limit_bytes,
-        ..ClientOptions::default()
+        read_around_bytes: request.options.within_memory(read_around_bytes, |limits| limits.read_around_bytes),
+        dirty_limit_bytes: request.options.within_memory(sizing.dirty_limit_bytes, |limits| limits.dirty_bytes),
+        most_leases: request.options.within_memory(defaults.most_leases, |limits| limits.leases),
+        ..defaults
     };
     let wait_limit = request.options.timeout.min(CLUSTER_WAIT);
     let until = Instant::now() + wait_limit;
@@ -206,7 +210,7 @@ async fn serve(
         fs.load_key().await.map_err(cluster_error)?;
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;
         fs.respect_reservations();
-        fs.set_read_ahead(request.options.read_ahead.unwrap_or(Sizing::of_this_machine().read_ahead_bytes));
+        size_caches(&fs, &request.options);
         if request.options.lazy_directory_times {
             fs.allow_lazy_directory_times();
         }
@@ -249,7 +253,7 @@ async fn serve(
     ready();
     let accounting = session.traffic.accounting.get().cloned();
     if let Some(address) = request.options.metrics {
-        tokio::spawn(crate::metrics::serve(address, fs.clone(), accounting.clone()));
+        tokio::spawn(crate::metrics::serve(address, fs.clone(), session.traffic.clone()));
     }
     let reports =
         accounting.clone().map(|accounting| tokio::spawn(accounting.keep_reporting(fs.clone(), name.clone())));
@@ -327,6 +331,16 @@ fn mount_datasets(
             Ok(Err(error.to_string()))
         }
         started => started.map(Ok),
+    }
+}
+
+fn size_caches(fs: &Filesystem, options: &MountOptions) {
+    let window_bytes = options.read_ahead.unwrap_or(Sizing::of_this_machine().read_ahead_bytes);
+    fs.set_read_ahead(options.within_memory(window_bytes, |limits| limits.read_ahead_bytes));
+    if let Some(limits) = &options.memory {
+        tracing::info!(?limits, "memory is limited");
+        limits.limit_client(fs);
+        tokio::spawn(crate::memory::keep_trimming(limits.total_bytes));
     }
 }
 

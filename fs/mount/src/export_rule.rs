@@ -29,6 +29,12 @@ pub(crate) fn squashes_root() -> bool {
     SQUASHES.load(Relaxed)
 }
 
+/// Whether the kernel's own permission checks are enough for a lookup, because the rule treats all callers alike.
+pub(crate) fn admits_every_caller(fs: &Filesystem) -> bool {
+    let is_open = |rule: &ExportRule| !rule.root_squash && rule.users.is_empty() && rule.groups.is_empty();
+    fs.export_rule().is_none_or(|status| status.borrow().as_ref().is_ok_and(|found| is_open(&found.rule)))
+}
+
 /// Fails unless the rule allows the source, and applies the rule to the options.
 pub(crate) fn apply(fs: &Filesystem, source: &MountSource, options: &mut MountOptions) -> Result<(), MountError> {
     let Some(Ok(found)) = fs.export_rule().map(|status| status.borrow().clone()) else { return Ok(()) };

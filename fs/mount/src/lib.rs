@@ -27,6 +27,7 @@ pub mod guard;
 mod io_limit;
 pub mod launch;
 mod losses;
+mod memory;
 mod metrics;
 pub mod mounts;
 pub mod node;
@@ -39,6 +40,7 @@ pub mod umount;
 
 pub use accounting::{Accounting, JobCounts};
 pub use error::MountError;
+pub use memory::MemoryLimits;
 pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, Datasets, MountOptions, MountSource, host_address};
 pub use passthrough::Passthrough;
 pub use traffic::Traffic;

@@ -10,24 +10,35 @@ use forebay_wire::activity::IoCounts;
 use forebay_wire::metrics::{self as names, Metric};
 use forebay_wire::stats::Operation;
 
-use crate::Accounting;
+use crate::Traffic;
 
 /// Most jobs with series of their own.
 const JOBS: usize = 64;
 
 /// Serves until dropped. Only logs a port that cannot be bound, because jobs do not need it.
-pub(crate) async fn serve(address: SocketAddr, fs: Filesystem, accounting: Option<Arc<Accounting>>) {
+pub(crate) async fn serve(address: SocketAddr, fs: Filesystem, traffic: Arc<Traffic>) {
     match MetricsListener::bind(address).await {
-        Ok(listener) => listener.serve(move || std::future::ready(collect(&fs, accounting.as_deref()))).await,
+        Ok(listener) => listener.serve(move || std::future::ready(collect(&fs, &traffic))).await,
         Err(error) => tracing::error!("mount option metrics: {error}"),
     }
 }
 
-fn collect(fs: &Filesystem, accounting: Option<&Accounting>) -> Page {
+fn collect(fs: &Filesystem, traffic: &Traffic) -> Page {
     let (mut page, name) = (Page::default(), fs.name().to_string());
     let filesystem = ("filesystem", name.as_str());
     page.add(names::CLIENT_DIRTY_BYTES, &[filesystem], fs.dirty_bytes());
-    let Some(accounting) = accounting else { return page };
+    for (mount, counts) in [("main", &traffic.main_requests), ("datasets", &traffic.dataset_requests)] {
+        for (opcode, requests, waits) in counts.all() {
+            let word = opcode.name().to_ascii_lowercase();
+            let labels = [filesystem, ("mount", mount), ("opcode", word.as_str())];
+            page.add(names::CLIENT_FUSE_REQUESTS, &labels, requests);
+            page.add(names::CLIENT_FUSE_WAITS, &labels, waits);
+        }
+    }
+    for (kind, count) in fs.cluster().metadata_rpcs() {
+        page.add(names::CLIENT_METADATA_RPCS, &[filesystem, ("kind", kind)], count);
+    }
+    let Some(accounting) = traffic.accounting.get() else { return page };
     let total = accounting.total();
     add_counts(&mut page, [names::CLIENT_IO_BYTES, names::CLIENT_OPERATIONS], filesystem, &total);
     for (operation, latencies) in Operation::ALL.into_iter().zip(accounting.latencies()) {

@@ -9,7 +9,7 @@ pub use forebay_net::{DEFAULT_PORT, host_address};
 use forebay_types::parse_size;
 use forebay_wire::node::DEFAULT_SOCKET;
 
-use crate::MountError;
+use crate::{MemoryLimits, MountError};
 
 /// Default path of the cluster key (`key=`).
 pub const DEFAULT_KEY: &str = "/etc/forebay/cluster.key";
@@ -129,6 +129,8 @@ pub struct MountOptions {
     /// `cache=DIRECTORY,passthrough=SIZE`: the directory and total size of local copies of immutable files, in addition
     /// to `cache_size`.
     pub passthrough: Option<(PathBuf, u64)>,
+    /// `memory=SIZE`: the limit on the client's memory, divided among its caches.
+    pub memory: Option<MemoryLimits>,
     /// `read_around=SIZE`: memory for the read-around cache, which serves small scattered reads; 0 disables it.
     /// Defaults to a fraction of the node's memory.
     pub read_around: Option<u64>,
@@ -173,6 +175,7 @@ impl Default for MountOptions {
             log: DEFAULT_LOG.into(),
             cache: None,
             passthrough: None,
+            memory: None,
             read_around: None,
             read_ahead: None,
             max_background: None,
@@ -193,6 +196,7 @@ impl MountOptions {
     pub fn parse(list: &str, sloppy: bool) -> Result<Self, MountError> {
         let mut options = Self::default();
         let mut cache = (None, None, None);
+        let mut memory_bytes = None;
         for option in list.split(',').filter(|option| !option.is_empty()) {
             let known = match option.split_once('=') {
                 Some(("cache", dir)) => {
@@ -207,6 +211,11 @@ impl MountOptions {
                     cache.2 = Some(cache_size(size, option)?);
                     true
                 }
+                Some(("memory", size)) => {
+                    let wrong = |reason| MountError::Option { option: option.into(), reason };
+                    memory_bytes = Some(parse_size(size).map_err(wrong)?);
+                    true
+                }
                 Some((key, value)) => options.take_value(key, value, option)?,
                 None => options.take_flag(option),
             };
@@ -216,11 +225,21 @@ impl MountOptions {
         }
         let alone =
             |option: &str, other| MountError::Option { option: option.into(), reason: format!("also needs {other}") };
-        match cache {
+        let options = match cache {
             (Some(_), None, None) => Err(alone("cache", "cache_size=SIZE or passthrough=SIZE")),
             (None, Some(_), _) => Err(alone("cache_size", "cache=DIRECTORY")),
             (None, _, Some(_)) => Err(alone("passthrough", "cache=DIRECTORY")),
             (dir, parts, files) => Ok(Self { cache: dir.clone().zip(parts), passthrough: dir.zip(files), ..options }),
+        }?;
+        let memory = memory_bytes.map(|bytes| MemoryLimits::divide(bytes, &options)).transpose()?;
+        Ok(Self { memory, ..options })
+    }
+
+    /// A size, lowered to its limit if the mount has `memory=`.
+    pub(crate) fn within_memory<T: Ord>(&self, size: T, limit: impl FnOnce(&MemoryLimits) -> T) -> T {
+        match &self.memory {
+            Some(limits) => size.min(limit(limits)),
+            None => size,
         }
     }
 
@@ -330,8 +349,8 @@ fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
 fn unknown(option: &str) -> MountError {
     let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, hard, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
-              read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, \
-              datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
+              memory=SIZE, read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, \
+              dir_times=exact|lazy, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
               metrics=IP:PORT, blkdev, export, and name=NAME";
     let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
         Some(form) => format!("needs a value, as in {form}"),

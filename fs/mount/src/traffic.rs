@@ -1,4 +1,5 @@
-//! Counts the bytes that applications read and write, by the path they take into the daemon.
+//! Counts the bytes that applications read and write, by the path they take into the daemon, and the
+//! kernel's requests.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -16,6 +17,35 @@ const FILL_TIME: Duration = Duration::from_secs(5);
 /// Fills that never came are dropped when this many files have some.
 const FILLED_FILES: usize = 4096;
 
+/// Above the number of every known opcode.
+const OPCODES: usize = 64;
+
+/// The answered requests of one mount, by opcode: those that did not wait, and those that did.
+#[derive(Debug)]
+pub(crate) struct RequestCounts([[AtomicU64; 2]; OPCODES]);
+
+impl Default for RequestCounts {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| [AtomicU64::new(0), AtomicU64::new(0)]))
+    }
+}
+
+impl RequestCounts {
+    fn count(&self, opcode: Opcode, has_waited: bool) {
+        if let Some(counts) = self.0.get(opcode.raw() as usize) {
+            counts[usize::from(has_waited)].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Each opcode that has occurred, the number of its requests, and how many of them waited.
+    pub fn all(&self) -> impl Iterator<Item = (Opcode, u64, u64)> {
+        (0..).zip(&self.0).filter_map(|(raw, [at_once, waited])| {
+            let (at_once, waited) = (at_once.load(Relaxed), waited.load(Relaxed));
+            (at_once + waited > 0).then_some((Opcode::from_raw(raw), at_once + waited, waited))
+        })
+    }
+}
+
 /// Bytes read and written since the mount began. Reads that the kernel's page cache serves never reach the daemon.
 #[derive(Debug, Default)]
 pub struct Traffic {
@@ -29,6 +59,8 @@ pub struct Traffic {
     pub accounting: OnceLock<Arc<Accounting>>,
     /// For each file, the bytes that the kernel is expected to read for no application, and until when.
     fills: Mutex<FxHashMap<(DataPath, u64), (u64, Instant)>>,
+    pub(crate) main_requests: RequestCounts,
+    pub(crate) dataset_requests: RequestCounts,
     /// What has gone wrong in the attached jobs.
     pub(crate) jobs: Arc<crate::losses::JobErrors>,
     pub(crate) checkpoints: crate::checkpoints::Checkpoints,
@@ -62,6 +94,8 @@ impl Traffic {
 
     /// Counts a FUSE request whose reply has not been sent yet, so that its caller still exists.
     pub(crate) fn count_request(&self, path: DataPath, at: &Context, answer: &Result<Reply, Errno>) {
+        let requests = if path == DataPath::DatasetMount { &self.dataset_requests } else { &self.main_requests };
+        requests.count(at.opcode(), at.has_waited());
         let (work, bytes) = match (at.opcode(), answer) {
             // The kernel sends these without a caller.
             (Opcode::Release | Opcode::ReleaseDir, _) => return,

@@ -173,6 +173,7 @@ impl Request for ReadOp {
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
             Self::Permissions { .. } | Self::ReadSorted { .. } | Self::Dedup(_) => V20,
             Self::Charge { .. } | Self::GrantQuota { .. } => V21,
+            Self::ListSubtrees { .. } | Self::DelegateSubtrees { .. } => V21,
         }
     }
 }

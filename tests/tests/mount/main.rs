@@ -1,10 +1,12 @@
 //! Real FUSE mounts: POSIX behaviour, coherence between nodes and kernel bypass.
 
 mod bypass;
+mod cached_requests;
 mod datasets;
 mod dedup;
 mod export_rules;
 mod large_jobs;
+mod memory;
 mod mpi;
 mod never_hangs;
 mod passthrough;

@@ -6,13 +6,14 @@
 //!
 //! Call [`DelegationCache::begin_acquisition`], send [`ReadOp::Adopt`](forebay_wire::meta::ReadOp::Adopt), then call
 //! [`DelegationCache::end_acquisition`] even if the RPC failed. Only one acquisition may run at a time.
+//! [`DelegationCache::begin_subtrees`] and [`DelegationCache::end_subtrees`] do the same for many directories at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_meta::ShardError;
-use forebay_types::{InodeId, LeaseMode, limits};
-use forebay_wire::meta::MutateOp;
+use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
+use forebay_wire::meta::{DelegatedDirectory, MutateOp};
 
 use super::{AGAIN_WITHIN_NS, DelegationCache, Nanos};
 
@@ -84,6 +85,42 @@ impl DelegationCache {
         self.acquisitions.last = Some((dir, now));
         self.acquisitions.in_flight = Some(InFlight { dir, touched: BTreeSet::new() });
         Some(files)
+    }
+
+    /// Starts the acquisition of the subtrees from `dir` on, unless its shard's mirror exceeds `limit_bytes`.
+    pub fn begin_subtrees(&mut self, dir: InodeId, limit_bytes: usize) -> bool {
+        let has_space = self.of(dir).is_none_or(|mirror| mirror.bytes() <= limit_bytes);
+        // The shard chooses the inodes, so any mutation in flight may concern one.
+        let touched = self.in_flight.keys().chain(self.doubtful.keys()).copied().collect();
+        self.acquisitions.in_flight = has_space.then_some(InFlight { dir, touched });
+        has_space
+    }
+
+    /// Installs the directories that `may_take_over` accepts, each with those of its files that `may` accepts.
+    pub fn end_subtrees(
+        &mut self,
+        (of, shards): ((FsId, SessionId), u16),
+        directories: &[DelegatedDirectory],
+        (may_take_over, may): (impl Fn(InodeId) -> bool, impl Fn(InodeId) -> bool),
+        now: Nanos,
+    ) -> Result<(), ShardError> {
+        let Some(InFlight { touched, .. }) = self.acquisitions.in_flight.take() else { return Ok(()) };
+        for DelegatedDirectory { dir, delegated, files } in directories {
+            let is_sealed = self.shards.get(&dir.shard()).is_some_and(|shard| shard.seals > 0);
+            if is_sealed || self.has_directory(*dir) || touched.contains(dir) || !may_take_over(*dir) {
+                continue;
+            }
+            self.add(of, *dir, shards, delegated, now)?;
+            let Some(shard) = self.shards.get_mut(&dir.shard()).filter(|it| it.mirror.has_directory(*dir)) else {
+                continue;
+            };
+            for (ino, record) in files {
+                if !touched.contains(ino) && !self.gone.contains_key(ino) && may(*ino) {
+                    shard.mirror.adopt(*ino, record)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The file that `op` unlinks from a delegated directory, if it is on another shard. Its record cannot be in the

@@ -24,6 +24,7 @@ impl DelegationCache {
         // Namespace changes stay ordered across all directories.
         let is_behind = |ino: &InodeId| self.is_gone(*ino) || self.replays(ino.shard());
         let send_first = !seals.is_empty() || changes_entries(op) || op.inodes().iter().any(is_behind);
+        self.spread.count(op);
         for ino in op.inodes() {
             *self.in_flight.entry(ino).or_default() += 1;
             if let Some(acquisition) = &mut self.acquisitions.in_flight {

@@ -34,6 +34,7 @@ mod fallback;
 mod op_log;
 mod quota;
 mod replay;
+mod spread;
 mod time_slices;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,6 +144,7 @@ pub struct DelegationCache {
     leaving: BTreeSet<InodeId>,
     time_slices: time_slices::TimeSlices,
     acquisitions: acquisition::Acquisitions,
+    spread: spread::Spread,
     /// Counts of mutations in flight, by the inodes they name. They could change a newly delegated directory unnoticed.
     in_flight: BTreeMap<InodeId, u32>,
     /// For inodes named by an unanswered mutation: until when it may still arrive at the shard.
@@ -156,6 +158,7 @@ pub struct DelegationCache {
     ungranted: BTreeSet<InodeId>,
     /// Number of lost operations that have not been reported yet.
     lost: Option<u64>,
+    totals: Option<eviction::Totals>,
     last_batch: u64,
     last_mirror: u64,
 }
@@ -225,7 +228,7 @@ impl DelegationCache {
         let (names, awaited, held_back) = (op.inodes(), self.is_awaited(now), self.holds_back(op));
         let Some(first) = names.first() else { return LocalResult::Nothing };
         let Some(shard) = self.shards.get_mut(&first.shard()) else { return LocalResult::Nothing };
-        if !good || !names.iter().any(|ino| shard.mirror.knows(*ino)) {
+        if !good || self.spread.applies(op) || !names.iter().any(|ino| shard.mirror.knows(*ino)) {
             return LocalResult::Nothing;
         }
         if shard.seals > 0 {
@@ -280,7 +283,7 @@ impl DelegationCache {
             MutateOp::Create { parent, content: None, .. } => (*parent, true),
             MutateOp::Unlink { parent, .. } | MutateOp::Rmdir { parent, .. } => (*parent, false),
             // Subdirectories of the root are spread over shards.
-            MutateOp::Mkdir { parent, .. } if *parent != InodeId::ROOT => (*parent, false),
+            MutateOp::Mkdir { parent, .. } if *parent != InodeId::ROOT && !self.spread.applies(op) => (*parent, false),
             _ => return None,
         };
         // If the directory was removed locally, its shard does not know that yet.

@@ -88,9 +88,9 @@ impl ShardState {
 }
 
 impl DelegationCache {
-    /// Whether `op` is a reservation that must wait until the log is shorter.
+    /// Whether `op` must wait until the log is shorter.
     pub(super) fn holds_back(&self, op: &MutateOp) -> bool {
-        matches!(op, MutateOp::Reserve { .. }) && self.unacked_bytes() >= RESERVE_FULL_BYTES
+        self.are_logs_full() || matches!(op, MutateOp::Reserve { .. }) && self.unacked_bytes() >= RESERVE_FULL_BYTES
     }
 
     pub(super) fn settle_sent(&mut self) {
@@ -125,7 +125,7 @@ impl DelegationCache {
             let length = shard.length(awaited);
             shard.log.len() >= length.ops || shard.log_bytes >= length.bytes
         };
-        let is_long = self.shards.values().any(is_long);
+        let is_long = self.shards.values().any(is_long) || self.is_short_of_memory();
         Some(if is_long { oldest } else { (oldest + LOG_AGE_NS).min(self.latest + LOG_PAUSE_NS) })
     }
 

@@ -6,3 +6,4 @@ pub(crate) mod open;
 pub(crate) mod sequential;
 pub(crate) mod stat;
 pub(crate) mod strides;
+pub(crate) mod subtrees;

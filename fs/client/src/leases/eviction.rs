@@ -5,6 +5,7 @@
 //! leases.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use forebay_cache::EvictionCandidate;
@@ -13,7 +14,7 @@ use forebay_types::ShardId;
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use futures::future::join_all;
 
-use super::{POLL_PAUSE, POLL_SLACK};
+use super::{Leases, POLL_PAUSE, POLL_SLACK};
 use crate::filesystem::Filesystem;
 
 /// Eviction scans all leases, so it takes 1/`PART` of them at a time.
@@ -24,6 +25,10 @@ const FAR_BEHIND: usize = 4;
 const OFFERED_AT_ONCE: usize = 1024;
 /// Longest wait for offered leases to be revoked. Any that were not are offered again.
 const REVOCATION_WAIT: Duration = Duration::from_secs(2);
+/// An enforced limit slows lookups down when it is exceeded by 1/`TOO_FAR_BEHIND`. Prefetch alone stops short of that.
+const TOO_FAR_BEHIND: usize = 2;
+/// How long each lookup is delayed then.
+const LOOKUP_DELAY: Duration = Duration::from_millis(2);
 
 /// A kind of attribute prefetch. Each prefetched file takes a lease.
 #[derive(Clone, Copy)]
@@ -45,7 +50,25 @@ impl AttrPrefetch {
     }
 }
 
+impl Leases {
+    /// Lets eviction catch up with a caller that is about to take another lease. This cannot wait until it has: the
+    /// caller may hold a directory lock in the kernel that a release needs.
+    pub async fn yield_to_eviction(&self) {
+        let most = self.most.saturating_add(self.most / TOO_FAR_BEHIND);
+        let is_behind = self.is_limit_enforced.load(Relaxed) && self.lock().len() > most;
+        if is_behind {
+            Box::pin(tokio::time::sleep(LOOKUP_DELAY)).await;
+        }
+    }
+}
+
 impl Filesystem {
+    /// Slows lookups down while the client has 50% more leases than
+    /// [`ClientOptions::most_leases`](crate::ClientOptions::most_leases). Otherwise applications can outrun eviction.
+    pub fn enforce_lease_limit(&self) {
+        self.shards.leases.is_limit_enforced.store(true, Relaxed);
+    }
+
     /// Whether the lease limit allows this prefetch.
     pub(crate) fn has_lease_capacity(&self, ahead: AttrPrefetch) -> bool {
         ahead.fits(self.leases(), self.shards.leases.most)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_cache::{Batch, BatchOutcome, DelegationCache, LocalResult, ServerFallback};
 use forebay_types::{Attr, Cred, FsId, InodeId, LeaseMode, Owner, SessionId, ShardId};
-use forebay_wire::meta::{Delegated, MetaAnswer, MetaReply, MutateOp, OwnerUsage, ReadOp};
+use forebay_wire::meta::{Delegated, DelegatedDirectory, MetaAnswer, MetaReply, MutateOp, OwnerUsage, ReadOp};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ struct State {
 /// The delegation cache, shared between tasks.
 pub(crate) struct Delegations {
     /// Whether this client requests delegations at all.
-    wanted: bool,
+    pub wanted: bool,
     /// Above this memory use, a mirror keeps only the attributes of its files.
     mirror_limit_bytes: usize,
     base: Instant,
@@ -381,6 +381,34 @@ impl Delegations {
             tracing::error!(%error, "cannot acquire a file in a delegated directory");
             false
         })
+    }
+
+    /// See [`DelegationCache::begin_subtrees`].
+    pub fn begin_subtrees(&self, dir: InodeId) -> bool {
+        self.lock().core.begin_subtrees(dir, self.mirror_limit_bytes)
+    }
+
+    /// See [`DelegationCache::end_subtrees`].
+    pub fn end_subtrees(
+        &self,
+        of: ((FsId, SessionId), u16),
+        directories: &[DelegatedDirectory],
+        checks: (impl Fn(InodeId) -> bool, impl Fn(InodeId) -> bool),
+    ) {
+        let now = self.now();
+        if let Err(error) = self.lock().core.end_subtrees(of, directories, checks, now) {
+            tracing::error!(%error, "cannot install a delegated subtree");
+        }
+    }
+
+    /// See [`DelegationCache::spread_below`].
+    pub fn spread_below(&self, dir: InodeId) {
+        self.lock().core.spread_below(dir);
+    }
+
+    /// See [`DelegationCache::limit_totals`].
+    pub fn limit_totals(&self, mirror_bytes: usize, log_bytes: u64) {
+        self.lock().core.limit_totals(mirror_bytes, log_bytes);
     }
 
     /// See [`DelegationCache::evict`].

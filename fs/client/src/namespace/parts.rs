@@ -3,14 +3,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_cache::{EntrySource, merge_attrs};
+use forebay_cache::merge_attrs;
 use forebay_meta::listing::{NextReads, Page, PartRead, Walk};
 use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
-use crate::namespace::{expect_attr, is_plain};
+use crate::namespace::expect_attr;
 
 /// The layouts of split directories, shared between tasks.
 #[derive(Default)]
@@ -243,13 +243,7 @@ impl Filesystem {
             MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),
             MetaReply::Entries { mut entries, end } => {
                 if let Some(version) = version {
-                    let named = entries.iter().filter(|entry| is_plain(&entry.name));
-                    let names = named.map(|entry| (&entry.name, Some((entry.ino, entry.kind))));
-                    self.shards.leases.learn_names(place, version, names, EntrySource::Ahead);
-                    if is_from_start && end {
-                        let listing = forebay_cache::Listing::new(cred.clone(), version, &entries);
-                        self.shards.leases.lock().learn_listing(place, listing);
-                    }
+                    self.prefetcher().learn_entries(cred, (place, version), &entries, is_from_start && end);
                 }
                 for entry in &mut entries {
                     // The attributes of a split directory are fetched separately.

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use forebay_cache::{ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
+use forebay_cache::{EntrySource, Listing, ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
 use forebay_meta::listing::Page;
 use forebay_types::{Cred, InodeId};
+use forebay_wire::meta::DirEntry;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Prefetcher, is_small};
 use crate::leases::AttrPrefetch;
+use crate::namespace::is_plain;
 
 /// Timeout of a prefetch. An application that lists the directory meanwhile waits for it too.
 const WAIT: Duration = Duration::from_secs(1);
@@ -54,7 +56,19 @@ impl Prefetcher<'_> {
             && let Ok(Ok(((entries, _), _))) =
                 timeout(WAIT, self.fs.read_listing_head(cred, dir, MAX_PREFETCH_ENTRIES)).await
         {
-            self.state.listed(&entries);
+            self.state.listed(dir, &entries);
+        }
+    }
+
+    /// Caches entries that were read at a version of their directory, and the listing if they are `all`.
+    pub(crate) fn learn_entries(self, cred: &Cred, (dir, version): (InodeId, u64), entries: &[DirEntry], all: bool) {
+        let leases = &self.fs.shards.leases;
+        let named = entries.iter().filter(|entry| is_plain(&entry.name));
+        let names = named.map(|entry| (&entry.name, Some((entry.ino, entry.kind))));
+        leases.learn_names(dir, version, names, EntrySource::Ahead);
+        if all {
+            let listing = Listing::new(cred.clone(), version, entries);
+            leases.lock().learn_listing(dir, listing);
         }
     }
 
@@ -69,7 +83,7 @@ impl Prefetcher<'_> {
             }
         };
         if let Some(had) = &had {
-            self.state.listed(&had.entries);
+            self.state.listed(dir, &had.entries);
         }
         self.state.listings.lock().ended(dir, had);
         self.state.listings.ended.notify_waiters();

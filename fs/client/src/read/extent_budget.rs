@@ -63,7 +63,7 @@ impl Drop for StoredExtents {
 
 /// Approximates LRU by the clock algorithm, so that a read takes no lock that all files share.
 pub(crate) struct ExtentBudget {
-    limit_bytes: usize,
+    limit_bytes: AtomicUsize,
     used_bytes: Arc<AtomicUsize>,
     clock: Mutex<VecDeque<Weak<StoredExtents>>>,
 }
@@ -76,7 +76,12 @@ impl Default for ExtentBudget {
 
 impl ExtentBudget {
     pub fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, used_bytes: Arc::default(), clock: Mutex::default() }
+        Self { limit_bytes: AtomicUsize::new(limit_bytes), used_bytes: Arc::default(), clock: Mutex::default() }
+    }
+
+    /// Lowers the limit, from the next [`Self::store`] on.
+    pub fn limit(&self, bytes: usize) {
+        self.limit_bytes.fetch_min(bytes, Relaxed);
     }
 
     pub fn used_bytes(&self) -> usize {
@@ -89,7 +94,7 @@ impl ExtentBudget {
         let mut clock = lock(&self.clock);
         self.used_bytes.fetch_add(bytes, Relaxed);
         let mut second_chances = clock.len();
-        while self.used_bytes() > self.limit_bytes
+        while self.used_bytes() > self.limit_bytes.load(Relaxed)
             && let Some(oldest) = clock.pop_front()
         {
             match oldest.upgrade() {

@@ -58,6 +58,7 @@ impl Shards {
             let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
             let request = MetaRequest { shard, epoch: map.epoch, number, call };
             let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
+            self.cluster.count_rpc(&request.call);
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {
                 Ok(MetaReply::Introduced { number, exclusive, lost }) => {
                     let claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();

@@ -26,6 +26,7 @@ impl Shards {
             request.epoch = map.epoch;
             let host = self.cluster.leader(&map, shard).ok_or(Errno::Stale)?;
             let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
+            self.cluster.count_rpc(&request.call);
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await {
                 Ok(MetaAnswer { reply: MetaReply::Error(error), .. }) if !matches!(error, MetaError::Posix(_)) => {
                     self.refused(shard, (&map, host.id), error, &mut attempts).await?;

@@ -4,6 +4,7 @@ use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
@@ -142,6 +143,7 @@ impl<F: Filesystem> Dispatcher<F> {
             drop(at);
             return pending.answer(Err(if self.permits.is_closed() { Errno::ENOTCONN } else { Errno::ENOLCK }));
         };
+        pending.has_waited.store(true, Ordering::Relaxed);
         self.requests.add(&pending);
         let over = RequestGuard { requests: self.requests.clone(), pending, _permit: permit };
         self.runtime.spawn(async move {

@@ -21,6 +21,8 @@ pub(super) struct Pending {
     pub waits_for_lock: bool,
     /// It may move a lot of data.
     pub moves_data: bool,
+    /// Its handler could not finish at once.
+    pub has_waited: AtomicBool,
     /// When its caller received a signal.
     pub interrupted: OnceLock<Instant>,
     /// The ids that replace the caller's.
@@ -46,6 +48,7 @@ impl Pending {
             since: Instant::now(),
             waits_for_lock: operation.waits_for_a_lock(),
             moves_data: operation.moves_data(),
+            has_waited: AtomicBool::new(false),
             interrupted: OnceLock::new(),
             acts_as: OnceLock::new(),
             held: Mutex::default(),
@@ -158,6 +161,12 @@ impl Context {
     #[must_use]
     pub fn service_time(&self) -> Duration {
         if self.pending.waits_for_lock { Duration::ZERO } else { self.pending.since.elapsed() }
+    }
+
+    /// Whether the request's handler has had to wait for anything.
+    #[must_use]
+    pub fn has_waited(&self) -> bool {
+        self.pending.has_waited.load(Ordering::Relaxed)
     }
 
     /// The request's id.

@@ -30,6 +30,7 @@ impl<K: Kv> Shard<K> {
         | ReadDir { .. }
         | ReadPart { .. }
         | ReadSorted { .. }
+        | ListSubtrees { .. }
         | ReadLink { .. }
         | GetXattr { .. }
         | ListXattr { .. }

@@ -1,9 +1,12 @@
 //! Builds the leader's replies to reads and mutations, with the leases granted in them, and decides when a read may be
 //! answered.
 
+mod subtrees;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Break, Continue};
 
+use bytes::Bytes;
 use forebay_env::Kv;
 use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
 use forebay_wire::lease::{leased_inode, permissions_of};
@@ -442,15 +445,9 @@ impl<K: Kv> GrantBuilder<'_, K> {
                     self.shared(*ino)?;
                 }
             }
-            (MetaReply::Adopted(files), _) => {
-                let mut given = Vec::new();
-                for (ino, record) in std::mem::take(files) {
-                    if self.exclusive_or_nothing(ino)? {
-                        given.push((ino, record));
-                    }
-                }
-                *files = given;
-            }
+            (MetaReply::Adopted(files), _) => self.for_adoption(files)?,
+            (MetaReply::Listings(listings), _) => self.for_listings(listings)?,
+            (MetaReply::Delegations(directories), _) => self.for_delegations(directories, wall)?,
             (
                 _,
                 ReadOp::Close { .. }
@@ -478,6 +475,15 @@ impl<K: Kv> GrantBuilder<'_, K> {
                 if let Some(ino) = revealed_inode(op) {
                     self.shared(ino)?;
                 }
+            }
+        }
+        Ok(())
+    }
+
+    fn for_adoption(&mut self, files: &mut Vec<(InodeId, Bytes)>) -> Result<(), ShardError> {
+        for (ino, record) in std::mem::take(files) {
+            if self.exclusive_or_nothing(ino)? {
+                files.push((ino, record));
             }
         }
         Ok(())

@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, FrozenPage, FrozenReader};
-use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId};
+use forebay_client::{ClientError, Filesystem, FrozenPage, FrozenReader};
+use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId, limits};
 
 use crate::datasets::index::{Cached, ExtentMap, Index};
 
 /// The frozen inodes of a filesystem.
 pub(super) struct Files {
+    fs: Filesystem,
     pub reader: FrozenReader,
     index: Mutex<Index>,
 }
@@ -30,8 +31,8 @@ impl Drop for Load<'_> {
 }
 
 impl Files {
-    pub fn new(reader: FrozenReader, index_bytes: u64) -> Self {
-        Self { reader, index: Mutex::new(Index::new(index_bytes)) }
+    pub fn new(fs: Filesystem, index_bytes: u64) -> Self {
+        Self { reader: FrozenReader::new(fs.clone()), fs, index: Mutex::new(Index::new(index_bytes)) }
     }
 
     pub fn index(&self) -> MutexGuard<'_, Index> {
@@ -50,10 +51,21 @@ impl Files {
         };
         if let Some(after) = after {
             let mut load = Load { files: self, dir, page: None };
+            if after == 0 && self.index().lacks_version(dir) {
+                let version = Box::pin(self.fs.getattr(dir)).await?.version;
+                self.index().set_version(dir, version);
+            }
             load.page = Some(Box::pin(self.reader.page(dir, after)).await?);
             drop(load);
             if let Some(found) = self.index().lookup(dir, name, now) {
                 return Ok(found);
+            }
+        }
+        if name.len() <= limits::NAME_MAX && self.index().is_loaded(dir) {
+            // The client has these attributes under the lease that came with the pages.
+            let current = Box::pin(self.fs.getattr(dir)).await?;
+            if self.index().check_missing(&current, name) {
+                return Err(Errno::NoEntry.into());
             }
         }
         let inode = Box::pin(self.reader.lookup(dir, name)).await?;

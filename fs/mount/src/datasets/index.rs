@@ -5,7 +5,8 @@
 //! in use would make every lookup of a large shuffled dataset load a page. Inodes that were fetched alone go into a
 //! small queue instead, where the reads that follow a lookup find them.
 //!
-//! The index never records that a name is missing, because an import may still be adding names.
+//! An import may still be adding names, so the pages show that a name is missing only while the directory has the
+//! version that it had before the first of them was loaded.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use rustc_hash::FxHashMap;
 pub(super) const FROZEN_TTL: Duration = Duration::from_secs(3600);
 /// A full index evicts the directories in which no name was looked up for this long.
 const IDLE: Duration = Duration::from_secs(60);
-/// Memory for inodes that were fetched alone.
+/// Memory for inodes that were fetched alone, unless pages have less.
 const RECENT_BYTES: u64 = 32 << 20;
 /// Estimated cost of an entry's allocations and hash table slots.
 const OVERHEAD_BYTES: usize = 128;
@@ -78,6 +79,10 @@ struct Directory {
     names: HashMap<Box<[u8]>, InodeId>,
     /// The cookie at which the next page starts; `None` once the last page is loaded.
     next: Option<u64>,
+    /// A version that the directory had before its first page was requested.
+    version: Option<u64>,
+    /// The number of entries that the pages since then have brought.
+    listed: u64,
     is_loading: bool,
     created: Instant,
     used: Instant,
@@ -134,14 +139,57 @@ impl Index {
         if self.paged_bytes >= self.limit_bytes {
             return None;
         }
+        // A frozen inode has only the version of a split directory's first partition.
+        let version = self.inode(dir).filter(|known| known.attr.parts == 0).map(|known| known.attr.version);
         let directory = self.directories.entry(dir).or_insert_with(|| {
             let bytes = (size_of::<Directory>() + OVERHEAD_BYTES) as u64;
             self.paged_bytes += bytes;
-            Directory { names: HashMap::new(), next: Some(0), is_loading: false, created: now, used: now, bytes }
+            Directory {
+                names: HashMap::new(),
+                next: Some(0),
+                version,
+                listed: 0,
+                is_loading: false,
+                created: now,
+                used: now,
+                bytes,
+            }
         });
         let after = directory.next.filter(|_| !directory.is_loading)?;
         directory.is_loading = true;
         Some(after)
+    }
+
+    /// Whether the version of a directory that is being loaded is unknown.
+    pub fn lacks_version(&self, dir: InodeId) -> bool {
+        self.directories.get(&dir).is_some_and(|directory| directory.version.is_none())
+    }
+
+    /// Records a directory's version. Only the loader of its first page may call this, before it requests that page.
+    pub fn set_version(&mut self, dir: InodeId, version: u64) {
+        if let Some(directory) = self.directories.get_mut(&dir) {
+            directory.version = Some(version);
+        }
+    }
+
+    /// Whether a directory's last page is loaded.
+    pub fn is_loaded(&self, dir: InodeId) -> bool {
+        self.directories.get(&dir).is_some_and(|directory| directory.next.is_none())
+    }
+
+    /// Whether a directory with these current attributes is known to lack a name. If it has changed since it was
+    /// loaded, the next misses load it again.
+    pub fn check_missing(&mut self, dir: &Attr, name: &[u8]) -> bool {
+        let Some(directory) = self.directories.get_mut(&dir.ino).filter(|directory| directory.next.is_none()) else {
+            return false;
+        };
+        if directory.version != Some(dir.version) {
+            (directory.next, directory.version, directory.listed) = (Some(0), Some(dir.version), 0);
+            return false;
+        }
+        // A directory's size is its number of entries. Pages omit those that are not frozen or settled yet, and these
+        // can become so without a change of the directory.
+        directory.listed == dir.size && !directory.names.contains_key(name)
     }
 
     /// Adds the page that [`Self::begin_load`] asked for; `None` if loading failed or was abandoned.
@@ -151,6 +199,10 @@ impl Index {
         let Some(page) = page else { return };
         directory.next = page.next;
         for (name, inode) in page.entries.into_iter().filter(|(_, inode)| is_settled(&inode.attr)) {
+            directory.listed += 1;
+            if directory.names.contains_key(&name[..]) {
+                continue;
+            }
             let cached = Cached::new(inode, ExtentMap::Omitted);
             let bytes = cached.bytes() + name.len() as u64;
             directory.bytes += bytes;
@@ -171,7 +223,7 @@ impl Index {
             self.recent_bytes += cached.bytes();
             self.recent.insert(cached.attr.ino, cached.clone());
             self.recent_order.push_back((now, cached.clone()));
-            while self.recent_bytes > RECENT_BYTES {
+            while self.recent_bytes > RECENT_BYTES.min(self.limit_bytes) {
                 self.evict_oldest();
             }
         }

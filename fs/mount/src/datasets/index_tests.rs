@@ -107,3 +107,25 @@ fn a_directory_that_root_still_owns_is_not_cached() {
     index.add(directory(1, 0), now);
     assert!(index.inode(InodeId(1)).is_none() && index.lookup(DIR, b"done", now).is_some());
 }
+
+#[test]
+fn a_name_is_missing_only_from_all_entries_of_the_current_version() {
+    let (mut index, now) = (Index::new(1 << 20), Instant::now());
+    let dir = |version, size| Attr { version, size, ..attr(DIR.0, FileKind::Directory, 1000) };
+    index.add(FrozenInode { attr: dir(1, 20), extents: None }, now);
+    for (numbers, next) in [(10..20, Some(12)), (20..30, None)] {
+        assert!(!index.check_missing(&dir(1, 20), b"30"));
+        index.begin_load(DIR, now).unwrap();
+        index.end_load(DIR, page(numbers, next));
+    }
+    assert!(index.check_missing(&dir(1, 20), b"30") && !index.check_missing(&dir(1, 20), b"29"));
+    assert!(!index.check_missing(&dir(1, 21), b"30"), "a page has omitted an entry");
+
+    let bytes = index.bytes();
+    assert!(!index.check_missing(&dir(2, 20), b"30"));
+    assert!(index.lookup(DIR, b"29", now).is_some());
+    assert_eq!(index.begin_load(DIR, now), Some(0));
+    index.end_load(DIR, page(10..30, None));
+    assert!(index.check_missing(&dir(2, 20), b"30"));
+    assert_eq!(index.bytes(), bytes);
+}

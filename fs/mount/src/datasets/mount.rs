@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, FrozenReader};
+use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::transport::{Classic, Device, MountSettings};
@@ -70,7 +70,8 @@ impl DatasetMount {
         let failed = |source| MountError::Datasets { dir: dir.into(), source };
         let (real, created) = prepare(dir, &main.entry.mountpoint).map_err(failed)?;
         let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
-        let files = Arc::new(Files::new(FrozenReader::new(fs.clone()), index_bytes));
+        let index_bytes = request.options.within_memory(index_bytes, |limits| limits.dataset_index_bytes);
+        let files = Arc::new(Files::new(fs.clone(), index_bytes));
         let fronts = [false, true].map(|is_read_only| {
             Arc::new(Front::new(
                 (fs.clone(), &request.source),

@@ -55,7 +55,7 @@ impl Front {
         passthrough: Option<Arc<Passthrough>>,
         runtime: Runtime,
     ) -> Self {
-        let (ops, traffic) = (Arc::new(Ops::new(fs, runtime.clone())), Arc::<Traffic>::default());
+        let (ops, traffic) = (Arc::new(Ops::new(fs, options, runtime.clone())), Arc::<Traffic>::default());
         let (weak, reports) =
             (Arc::downgrade(&ops), LossReports::start(ops.fs.clone(), traffic.jobs.clone(), &runtime));
         ops.fs.on_loss(move |loss| {
@@ -96,11 +96,10 @@ impl Front {
     /// Builds an entry reply, and records which xattrs the inode lacks.
     fn entry(&self, at: &Context, dir: NodeId, name: &Bytes, attr: &forebay_types::Attr) -> Entry {
         self.ops.negative_xattr_cache.record_sent(attr);
-        let target = Some((attr.ino, attr.kind));
         Entry {
             node: convert::node(attr.ino),
             generation: attr.generation,
-            entry_timeout: self.ops.kernel.entry_timeout_of(at, inode(dir), name, target),
+            entry_timeout: self.ops.kernel.entry_timeout_of(at, inode(dir), name, Some(attr)),
             attr_timeout: self.ops.kernel.attr_timeout_of(at, attr),
             attr: kernel_attr(attr),
         }

@@ -6,9 +6,9 @@
 //!
 //! The kernel checks permissions with the caller's full credentials (`default_permissions`), and the shard checks again
 //! with the ids and groups it receives. The kernel may cache what the client caches under a lease ([`kernel`]).
-//! Attributes, pages and dentries in delegated directories stay cached until invalidated; other dentries get a short
-//! timeout. Writes go straight to the client, which uses write-back or write-through. Locks go to the shards. Access
-//! times reflect only requests that reach the daemon, not page cache hits.
+//! Attributes, pages and dentries in delegated or quiet directories stay cached until invalidated; other dentries get a
+//! short timeout. Writes go straight to the client, which uses write-back or write-through. Locks go to the shards.
+//! Access times reflect only requests that reach the daemon, not page cache hits.
 //!
 //! The kernel alone does not handle some races between applications. [`estale_retry`] closes those on dentries;
 //! [`appenders`], [`recent_page_reads`] and [`inflight_ranges`] close those on pages. `tests/tests/mount/races.rs` exercises them.
@@ -69,11 +69,14 @@ struct Ops {
 }
 
 impl Ops {
-    fn new(fs: Filesystem, runtime: tokio::runtime::Handle) -> Self {
+    fn new(fs: Filesystem, options: &crate::MountOptions, runtime: tokio::runtime::Handle) -> Self {
         let kernel = kernel::Kernel::new(fs.clone(), runtime);
+        if let Some(limits) = &options.memory {
+            kernel.limit_dentries(limits.dentries);
+        }
         Self {
             open_files: channel::open_files::OpenFiles::new(kernel.pages.page_bytes),
-            mapped: mapped::MappedFiles::new(kernel.pages.clone()),
+            mapped: mapped::MappedFiles::new(kernel.pages.clone(), options),
             kernel,
             fs,
             listings: directories::Listings::default(),

@@ -54,7 +54,7 @@ pub(crate) fn session_settings(options: &MountOptions, flags: u64) -> Settings {
     let sizing = Sizing::of_this_machine();
     let background_requests = options.max_background.unwrap_or(sizing.background_requests);
     Settings {
-        readers: sizing.fuse_readers,
+        readers: options.within_memory(sizing.fuse_readers, |limits| limits.fuse_readers),
         timeout: options.timeout,
         is_hard: options.hard,
         background_requests,

@@ -23,6 +23,8 @@ const READY_WAIT: Duration = Duration::from_secs(5);
 const BEHIND_MARGIN: Duration = Duration::from_secs(2);
 /// The variable that tells a job that an earlier attempt has run.
 const RESUMED: &str = "FOREBAY_RESUMED";
+/// The variable that names a job's main scratch directory.
+const WORK: &str = "FOREBAY_WORK";
 /// Code for an attempt that the stager has not seen yet, which a later attempt can overcome.
 const STAGER_BEHIND: &str = "E-JOB-STAGER";
 /// Polling interval.
@@ -82,6 +84,12 @@ impl Service {
             if !attempts.iter().any(|entry| is_earlier(&entry.name)) {
                 env.remove(RESUMED);
             }
+        }
+        // Without it the job only uses fewer shards.
+        if let Some(work) = document.env.get(WORK).and_then(|work| work.strip_prefix(&document.view))
+            && let Ok(work) = self.fs.resolve(&Cred::ROOT, &format!("/job/{}{work}", asked.job)).await
+        {
+            self.fs.spread_subdirectories(work.ino);
         }
         let paths = self.paths.attach((asked.job, asked.uid), &view, &document, &mut env).await;
         document.mark_directories(&view, &mut env);

@@ -356,6 +356,7 @@ impl<'a> Principal<'a> {
             | R::ReadDir { .. }
             | R::ReadPart { .. }
             | R::ReadSorted { .. }
+            | R::ListSubtrees { .. }
             | R::Layout { .. }
             | R::ReadLink { .. }
             | R::GetXattr { .. }
@@ -378,6 +379,7 @@ impl<'a> Principal<'a> {
             | R::WriteLease { .. }
             | R::Delegate { .. }
             | R::Adopt { .. }
+            | R::DelegateSubtrees { .. }
             | R::GrantQuota { .. } => (true, true),
             R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. }) if self.is_admin() => {
                 (false, false)

@@ -117,7 +117,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
-        ("read", "Open ReadSorted Dedup Charge"),
+        ("read", "Open ReadSorted Dedup Charge ListSubtrees"),
         ("mutate", "EndSession"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
@@ -127,7 +127,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     let writes = [
         ("chunk", "Put"),
         ("cluster", "GrantSpace"),
-        ("read", "Register Exclusive WriteLease Delegate Adopt GrantQuota"),
+        ("read", "Register Exclusive WriteLease Delegate Adopt GrantQuota DelegateSubtrees"),
         (
             "mutate",
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",

@@ -39,6 +39,8 @@ impl ReadOp {
             | Self::GrantQuota { .. }
             | Self::Owners { .. }
             | Self::Adopt { .. }
+            | Self::ListSubtrees { .. }
+            | Self::DelegateSubtrees { .. }
             | Self::GetAttrs { .. }
             | Self::FrozenInodes { .. }
             | Self::CloseAll { .. }

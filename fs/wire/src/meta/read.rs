@@ -290,7 +290,22 @@ pub enum ReadOp {
         /// What the session asks for.
         demand: Demand,
     },
+    /// List directories and those below them on this shard, depth first, up to [`SUBTREE_ENTRIES`]. It waits for no lease, and
+    /// leaves out each directory that it cannot list completely and lease. Returns [`MetaReply::Listings`].
+    ListSubtrees {
+        /// The directories to start from.
+        dirs: Vec<InodeId>,
+    },
+    /// The same walk for a caller that is removing those directories: [`Self::Delegate`] and [`Self::Adopt`] of whatever no
+    /// other session has a lease on. Returns [`MetaReply::Delegations`].
+    DelegateSubtrees {
+        /// The directories to start from.
+        dirs: Vec<InodeId>,
+    },
 }
+
+/// The most entries, with `.` and `..`, that a walk of subtrees returns.
+pub const SUBTREE_ENTRIES: u64 = 1024;
 
 /// Describes the entries that a session still has cached from an ended delegation.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]

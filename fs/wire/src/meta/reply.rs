@@ -177,6 +177,21 @@ pub enum MetaReply {
     Charge(crate::grant::Charge),
     /// The granted bytes, or [`UNLIMITED`](crate::grant::UNLIMITED).
     QuotaGrant(u64),
+    /// Directories, each with all its entries.
+    Listings(Vec<(InodeId, Vec<DirEntry>)>),
+    /// Directories that are now delegated.
+    Delegations(Vec<DelegatedDirectory>),
+}
+
+/// A directory of a delegated subtree.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DelegatedDirectory {
+    /// The directory.
+    pub dir: InodeId,
+    /// Its state.
+    pub delegated: Delegated,
+    /// Its files that come with it, as in [`MetaReply::Adopted`].
+    pub files: Vec<(InodeId, Bytes)>,
 }
 
 /// An entry of a listing by name.

@@ -2,10 +2,12 @@
 //! depend on the machine's load.
 
 mod copies;
+mod hosts;
 mod old_drives;
 mod packing;
 mod requests;
 mod store;
+mod trees;
 
 use std::process::Command;
 

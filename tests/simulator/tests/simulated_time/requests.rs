@@ -18,11 +18,11 @@ use crate::counted;
 use crate::store::{SLOW_NAME, SLOW_READ};
 
 const ROOT: Cred = Cred::ROOT;
-const RPCS: &str = stats::requests(Service::Meta)[0];
+pub const RPCS: &str = stats::requests(Service::Meta)[0];
 const RECORD: u64 = 47_008;
 
 /// Requires that the work raises a counter of the hosts by at most `most` for each of `units`.
-async fn costs(world: &Testbed, (name, most, units): (&str, f64, u64), work: impl Future<Output = ()>) {
+pub async fn costs(world: &Testbed, (name, most, units): (&str, f64, u64), work: impl Future<Output = ()>) {
     // Requests in the background count for the work that has caused them.
     let settled = async || {
         sleep(Duration::from_millis(500)).await;
@@ -101,7 +101,7 @@ fn imports_use_listings_and_link_targets_that_are_leased() {
     });
 }
 
-async fn find(fs: &Filesystem, dir: InodeId) -> u64 {
+pub async fn find(fs: &Filesystem, dir: InodeId) -> u64 {
     let mut bytes = 0;
     for entry in fs.list(&ROOT, dir).await.unwrap() {
         bytes += if entry.kind == FileKind::Directory {
@@ -282,5 +282,28 @@ fn strided_writers_take_a_few_lease_entries_each() {
                 .map(|record| (record[0], record[469]))
                 .eq((0..64_000_u32).map(|n| (n as u8 % 64, n as u8 % 64)))
         );
+    });
+}
+
+#[test]
+fn most_files_of_a_shuffled_epoch_start_no_chunk_read() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan::SIX).await;
+        let writer = world.mount_delegating("writer").await;
+        let dir = directory(&writer, b"d").await;
+        for n in 0..1000 {
+            make(&writer, dir, &n.to_string(), pattern(100 << 10, n)).await;
+            // The program computes its next file.
+            sleep(Duration::from_millis(10)).await;
+        }
+        writer.unmount().await.unwrap();
+        let options = ClientOptions { read_around_bytes: 256 << 20, ..ClientOptions::default() };
+        let (fs, mut before, mut starters) = (world.mount_delegating_with("reader", options).await, 0, 0);
+        for n in (0..1000).map(|n| n * 377 % 1000) {
+            assert!(read(&fs, dir, &n.to_string()).await == pattern(100 << 10, n));
+            let after = counted(&world, stats::CHUNK_READS).await;
+            starters += u32::from(std::mem::replace(&mut before, after) < after);
+        }
+        assert!(starters <= 300, "{starters} files started a chunk read");
     });
 }

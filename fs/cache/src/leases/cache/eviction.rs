@@ -5,6 +5,11 @@ use forebay_types::{FileKind, InodeId};
 
 use super::{LeaseCache, Nanos};
 
+/// Memory of a cached name: a slot of 56 bytes in a table that may be mostly empty, and the name's allocation.
+const NAME_BYTES: usize = 320;
+/// A short target of a symlink takes this many times the bytes that are counted for it.
+const BYTES_PER_TARGET_BYTE: usize = 4;
+
 /// A candidate for eviction. Older leases sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct EvictionCandidate {
@@ -16,6 +21,14 @@ pub struct EvictionCandidate {
 }
 
 impl LeaseCache {
+    /// Keeps names, listings and symlinks' targets within about `bytes` of memory together.
+    pub fn limit_names(&mut self, bytes: usize) {
+        let entries = bytes / NAME_BYTES;
+        self.names.limit(entries / 4, entries / 2);
+        self.listings.limit = entries / 8;
+        self.link_targets.limit = bytes / 8 / BYTES_PER_TARGET_BYTE;
+    }
+
     /// Returns up to `count` of the oldest leases, oldest first, by scanning all of them. Skips shards whose leases
     /// have expired, because their leaders would not revoke them.
     #[must_use]

@@ -51,17 +51,19 @@ pub(super) struct Bounded<T> {
     newer: FxHashMap<InodeId, T>,
     older: FxHashMap<InodeId, T>,
     added: usize,
+    /// Applies if it is lower than the limit that comes with a value.
+    pub limit: usize,
 }
 
 impl<T> Default for Bounded<T> {
     fn default() -> Self {
-        Self { newer: FxHashMap::default(), older: FxHashMap::default(), added: 0 }
+        Self { newer: FxHashMap::default(), older: FxHashMap::default(), added: 0, limit: usize::MAX }
     }
 }
 
 impl<T> Bounded<T> {
     fn insert(&mut self, ino: InodeId, size: usize, limit: usize, value: T) {
-        if self.added + size > limit / 2 {
+        if self.added + size > limit.min(self.limit) / 2 {
             (self.older, self.added) = (std::mem::take(&mut self.newer), 0);
         }
         self.added += size;

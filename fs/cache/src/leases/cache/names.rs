@@ -46,6 +46,12 @@ impl Names {
         Self { used: Fifo { most: used, ..Fifo::default() }, ahead: Fifo { most: ahead, ..Fifo::default() } }
     }
 
+    /// Lowers the limits on the entries of each kind.
+    pub fn limit(&mut self, used: usize, ahead: usize) {
+        self.used.most = used.clamp(PART, MAX_USED);
+        self.ahead.most = ahead.clamp(PART, MAX_PREFETCHED);
+    }
+
     pub fn get(&self, dir: InodeId, name: &[u8]) -> Option<Target> {
         self.used.get(dir, name).or_else(|| self.ahead.get(dir, name))
     }

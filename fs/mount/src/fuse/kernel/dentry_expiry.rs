@@ -55,10 +55,17 @@ pub(super) struct DentryExpiry {
     of_inode: FxHashMap<InodeId, (InodeId, Bytes)>,
     /// Total number of dentries in `names`.
     count: usize,
+    /// Replaces [`MAX_DENTRIES`].
+    limit: Option<usize>,
     swept: Option<Instant>,
 }
 
 impl DentryExpiry {
+    /// Lowers the number of long-lived dentries.
+    pub fn limit(&mut self, count: usize) {
+        self.limit = Some(count.min(MAX_DENTRIES));
+    }
+
     /// Records a short-lived dentry. `target` is `None` for a negative one.
     pub fn record_short_lived(&mut self, dir: InodeId, target: Option<InodeId>, now: Instant, life: Duration) {
         if self.in_directory.len() + self.own.len() >= MAX_EXPIRY_TIMES {
@@ -83,7 +90,7 @@ impl DentryExpiry {
     /// Records a long-lived dentry; `target` is `None` for a negative one. Returns false if the table is full, in which
     /// case the dentry must not get a long timeout.
     pub fn tell(&mut self, dir: InodeId, name: &Bytes, target: Option<InodeId>, now: Instant, life: Duration) -> bool {
-        if self.count.max(self.of_inode.len()) >= MAX_DENTRIES && !self.sweep(now) {
+        if self.count.max(self.of_inode.len()) >= self.limit.unwrap_or(MAX_DENTRIES) && !self.sweep(now) {
             return false;
         }
         if self.names.entry(dir).or_default().insert(name.clone(), Name { target, until: now + life }).is_none() {
@@ -129,7 +136,7 @@ impl DentryExpiry {
         let names = &self.names;
         self.of_inode.retain(|_, (dir, name)| names.get(dir).is_some_and(|names| names.contains_key(name)));
         self.count = self.names.values().map(FxHashMap::len).sum();
-        self.count < MAX_DENTRIES
+        self.count < self.limit.unwrap_or(MAX_DENTRIES)
     }
 
     /// Takes the latest expiry of the short-lived dentries that refer to `ino` or, for a directory, are in it.
@@ -154,6 +161,12 @@ impl DentryExpiry {
     /// A directory's long-lived dentries. They stay listed until [`Self::ended`], so concurrent invalidations wait too.
     pub fn names_in(&self, dir: InodeId) -> Names {
         self.names.get(&dir).into_iter().flatten().map(|(name, entry)| (name.clone(), entry.until)).collect()
+    }
+
+    /// Those of [`Self::names_in`] that time out by `end`.
+    pub fn names_due(&self, dir: InodeId, end: Instant) -> Names {
+        let due = self.names.get(&dir).into_iter().flatten().filter(|(_, entry)| entry.until <= end);
+        due.map(|(name, entry)| (name.clone(), entry.until)).collect()
     }
 
     /// Records that the kernel has expired these dentries. Those that were sent again meanwhile stay.

@@ -13,6 +13,9 @@
 //! ([`Kernel::forget_names`]). If the kernel blocks that, the mount waits for their timeouts, as for short-lived
 //! dentries.
 //!
+//! Dentries that were looked up in a [`quiet`] directory are cached for a second, and expired in the same way when its
+//! lease is revoked. An operation that blocks this delays the other node by at most that second.
+//!
 //! [`dentry_expiry`], [`dir_parents`] and [`locked`] track the kernel's dentries; [`pages`] and [`sizes`] track its
 //! files.
 
@@ -20,13 +23,14 @@ mod dentry_expiry;
 mod dir_parents;
 mod locked;
 pub(super) mod pages;
+mod quiet;
 mod sizes;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, InvalidationListener};
+use forebay_client::{ClientError, Filesystem, InvalidationListener, wall_clock};
 use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, FileKind, InodeId};
@@ -35,17 +39,21 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
+use crate::export_rule::admits_every_caller;
 use crate::fuse::{Outcome, convert};
 use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
 use dir_parents::DirParents;
 use locked::Locked;
 use pages::{INVALIDATION_TIMEOUT, Pages};
+use quiet::{QuietDirs, is_old};
 use sizes::Sizes;
 
 /// Attribute timeout while the client has changes that it has not yet sent to the shard.
 const UNREPORTED_ATTR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a dentry that other nodes may change, and so the longest that such a change waits for it.
 const ENTRY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout of a dentry in a quiet directory.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Margin subtracted from the timeouts sent to the kernel. The kernel counts in ticks of up to 10 ms, rounds up at both
 /// ends, and starts the timeout only when the requesting thread runs again.
 const LATE: Duration = Duration::from_millis(35);
@@ -70,6 +78,7 @@ pub(super) struct Kernel {
     runtime: Handle,
     dentry_expiry: Arc<Mutex<DentryExpiry>>,
     dir_parents: Mutex<DirParents>,
+    quiet_dirs: Mutex<QuietDirs>,
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
@@ -107,12 +116,18 @@ impl Kernel {
             runtime,
             dentry_expiry: Arc::default(),
             dir_parents: Mutex::default(),
+            quiet_dirs: Mutex::default(),
             locked: Locked::default(),
             sizes: Sizes::default(),
             replies_in_flight: Arc::default(),
         });
         fs.set_invalidation_listener(this.clone());
         this
+    }
+
+    /// Lowers the number of dentries that get a long timeout.
+    pub fn limit_dentries(&self, count: usize) {
+        lock(&self.dentry_expiry).limit(count);
     }
 
     /// Enables notifications to the kernel. Until this is called, all timeouts are zero.
@@ -155,12 +170,19 @@ impl Kernel {
 
     /// Returns the timeout for a dentry that is about to be sent to the kernel.
     ///
-    /// A file's dentry is not cached unless only this client can change the file. Otherwise the kernel would check
+    /// A file's dentry is not cached unless a change of the file expires it. Otherwise the kernel would check
     /// permissions against stale attributes, without refreshing them, and refuse a change that the owner may make.
-    pub fn entry_timeout_of(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
+    pub fn entry_timeout_of(
+        self: &Arc<Self>,
+        at: &Context,
+        dir: InodeId,
+        name: &Bytes,
+        found: Option<&Attr>,
+    ) -> Duration {
         let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
+        let target = found.map(|attr| (attr.ino, attr.kind));
         let is_file = target.is_some_and(|(_, kind)| kind != FileKind::Directory);
-        let life = match self.long_timeout(dir, name, target) {
+        let life = match self.long_timeout(dir, name, target).or_else(|| self.quiet_timeout(dir, name, found)) {
             Some(life) => life,
             None if is_file => Duration::ZERO,
             None => self.short_timeout(dir, name, target),
@@ -188,6 +210,57 @@ impl Kernel {
         let mut dentry_expiry = lock(&self.dentry_expiry);
         let life = life.min(dentry_expiry.next_timeout(dir));
         dentry_expiry.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life - LATE)
+    }
+
+    /// Whether a directory is [`quiet`]. A split one never is: it is changed under the leases of its partitions.
+    fn is_quiet(&self, dir: InodeId) -> bool {
+        self.fs.cached_attr(dir).is_some_and(|attr| attr.parts == 0 && is_old(&attr, wall_clock()))
+            && self.fs.has_lease(dir)
+            && !self.fs.writes_behind(dir)
+    }
+
+    /// Returns a long timeout if the dentry is in a quiet directory, and its inode is leased too.
+    fn quiet_timeout(self: &Arc<Self>, dir: InodeId, name: &Bytes, found: Option<&Attr>) -> Option<Duration> {
+        // Only one dentry of an inode is expired when it changes, and the writer of a busy file must not wait for that.
+        let suits = |attr: &Attr| attr.kind == FileKind::Directory || (attr.nlink == 1 && is_old(attr, wall_clock()));
+        let is_wanted = self.notifier.get()?.expires_names() && found.is_none_or(suits) && self.is_quiet(dir);
+        if !is_wanted || !admits_every_caller(&self.fs) {
+            return None;
+        }
+        // The clock is read first, so that the dentry cannot outlast a lease.
+        let (now, target) = (Instant::now(), found.map(|attr| (attr.ino, attr.kind)));
+        let leased = found.map_or(QUIET_TIMEOUT, |attr| self.fs.attr_ttl(attr));
+        let life = self.fs.entry_ttl(dir, name, target).min(leased).min(QUIET_TIMEOUT);
+        // A copy, because the name is a slice of the kernel's request.
+        let (name, ino) = (Bytes::copy_from_slice(name), found.map(|attr| attr.ino));
+        if life <= ENTRY_TIMEOUT || !lock(&self.dentry_expiry).tell(dir, &name, ino, now, life) {
+            return None;
+        }
+        if lock(&self.quiet_dirs).tell(dir, now, life) {
+            self.runtime.spawn(self.clone().watch_quiet_dirs());
+        }
+        Some(life - LATE)
+    }
+
+    /// Expires the dentries of directories that have stopped being quiet, as soon as short-lived ones would time out.
+    /// No invalidation reports the client's own changes, nor the leases that it drops because of them.
+    async fn watch_quiet_dirs(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(ENTRY_TIMEOUT).await;
+            let now = Instant::now();
+            let reviewed = lock(&self.quiet_dirs).review(now);
+            let Some([timed_out, quiet]) = reviewed else { return };
+            for dir in timed_out {
+                let mut dentry_expiry = lock(&self.dentry_expiry);
+                let names = dentry_expiry.names_due(dir, now);
+                dentry_expiry.ended(dir, &names);
+            }
+            for dir in quiet.into_iter().filter(|dir| !self.is_quiet(*dir)) {
+                let Some(end) = lock(&self.quiet_dirs).disturb(dir) else { continue };
+                let (kernel, names) = (self.clone(), lock(&self.dentry_expiry).names_due(dir, end));
+                self.runtime.spawn(async move { kernel.expire(dir, names).await });
+            }
+        }
     }
 
     fn short_timeout(&self, dir: InodeId, name: &Bytes, target: Target) -> Duration {
@@ -246,9 +319,10 @@ impl Kernel {
     /// Waits until the directory's invalidated dentries have expired in the kernel, so that a listing does not show an
     /// entry that a lookup would deny.
     pub async fn catch_up(&self, dir: InodeId) {
-        let end = lock(&self.dentry_expiry).ending(dir);
-        if let Some(end) = end {
-            // These dentries are never invalidated explicitly; they time out.
+        let brief = lock(&self.dentry_expiry).ending(dir);
+        let quiet = lock(&self.quiet_dirs).ending(dir);
+        if let Some(end) = brief.max(quiet) {
+            // They can only time out, because the listing holds the directory's lock.
             sleep_until(end.into()).await;
         }
     }
@@ -408,7 +482,11 @@ impl Kernel {
             }
         };
         let names = lock(&self.dentry_expiry).names_in(ino);
+        let quiet = lock(&self.quiet_dirs).begin_ending(ino);
         tokio::join!(brief, own, self.expire(ino, names));
+        if let Some(end) = quiet {
+            lock(&self.quiet_dirs).ended(ino, end);
+        }
     }
 
     /// Expires long-lived dentries and waits until the kernel will revalidate them. Once started, it continues even if
@@ -416,8 +494,16 @@ impl Kernel {
     async fn expire(&self, dir: InodeId, names: Names) {
         let Some(notifier) = self.notifier.get().filter(|_| !names.is_empty()).cloned() else { return };
         let dentry_expiry = self.dentry_expiry.clone();
+        // A thread that revalidates a dentry holds no lock, and sets the timeout when it runs again. That would undo a
+        // notification that overtook it.
+        let sent = lock(&self.quiet_dirs).last_sent(dir);
+        let woken = sent.map(|sent| sent + WAKING).filter(|woken| Instant::now() < *woken);
         let tell = self.runtime.spawn(async move {
             notifier.expire_names(convert::node(dir), names.clone()).await;
+            if let Some(woken) = woken {
+                sleep_until(woken.into()).await;
+                notifier.expire_names(convert::node(dir), names.clone()).await;
+            }
             lock(&dentry_expiry).ended(dir, &names);
         });
         // The task is cancelled only when the runtime, and so the mount, shuts down.

@@ -58,9 +58,10 @@ pub(super) struct MappedFiles {
 }
 
 impl MappedFiles {
-    pub fn new(pages: Arc<Pages>) -> Arc<Self> {
+    pub fn new(pages: Arc<Pages>, options: &crate::MountOptions) -> Arc<Self> {
         let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
         let limit_bytes = (memory / MEMORY_DIVISOR).max(LEAST_LIMIT_BYTES);
+        let limit_bytes = options.within_memory(limit_bytes, |limits| limits.page_copy_bytes);
         let (files, bytes, is_trimming) = Default::default();
         Arc::new(Self { pages, files, bytes, limit_bytes, is_trimming })
     }

@@ -1,0 +1,64 @@
+//! Subtree prefetch: sends the RPCs for the walks that [`forebay_cache::SubtreePrefetcher`] recognises.
+
+use std::time::Duration;
+
+use forebay_cache::TreeWalk;
+use forebay_types::{Cred, InodeId};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp, SUBTREE_ENTRIES};
+use rustc_hash::FxHashMap;
+
+use super::Prefetcher;
+use crate::cluster::RetryBudget;
+
+/// Timeout of a request. After it, the caller lists its directory alone.
+const WAIT: Duration = Duration::from_secs(1);
+
+impl Prefetcher<'_> {
+    /// Whether a directory that is part of a walk can be listed without an RPC. Fetches it first, with those that follow.
+    pub(crate) async fn has_in_subtree(self, cred: &Cred, dir: InodeId) -> bool {
+        let (fs, shards) = (self.fs, &self.fs.shards);
+        let (leases, delegations) = (&shards.leases, &shards.leases.delegations);
+        let Some(walk) = self.state.subtrees.lock().begins(dir, leases.now()) else { return false };
+        if shards.cluster.level() < Level::FOUR || fs.id().is_snapshot() || !fs.may_skip_search_check(cred) {
+            return false;
+        }
+        let removes = walk == TreeWalk::Removal && delegations.wanted;
+        let is_here =
+            |dir| delegations.has_directory(dir) || !removes && fs.cached_listing(cred, dir, true).is_some();
+        if is_here(dir) {
+            return true;
+        }
+        if leases.attr(dir).is_some_and(|attr| attr.parts > 0 || attr.size + 2 > SUBTREE_ENTRIES) {
+            return false;
+        }
+        let mut dirs = self.state.subtrees.lock().upcoming(dir);
+        dirs.retain(|dir| !is_here(*dir) && !delegations.is_gone(*dir));
+        if removes {
+            Box::pin(shards.request_subtrees(dirs, cred)).await;
+        } else {
+            Box::pin(self.list_subtrees(cred, dirs)).await;
+        }
+        let has = is_here(dir);
+        if !has {
+            self.state.subtrees.lock().missed();
+        }
+        has
+    }
+
+    async fn list_subtrees(self, cred: &Cred, dirs: Vec<InodeId>) {
+        let Some(shard) = dirs.first().map(|dir| dir.shard()) else { return };
+        let (fs, op) = (self.fs, ReadOp::ListSubtrees { dirs });
+        let call = MetaCall::Read { fs: fs.id(), session: fs.session(), cred: cred.clone(), op };
+        let (listings, grants) = match fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
+            Ok(MetaAnswer { reply: MetaReply::Listings(listings), grants, .. }) => (listings, grants),
+            other => return tracing::debug!(%shard, ?other, "subtree prefetch failed"),
+        };
+        let versions = FxHashMap::from_iter(grants.iter().map(|grant| (grant.attr.ino, grant.attr.version)));
+        for (dir, entries) in &listings {
+            if let Some(version) = versions.get(dir) {
+                self.learn_entries(cred, (*dir, *version), entries, true);
+            }
+        }
+    }
+}
