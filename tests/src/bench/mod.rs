@@ -5,7 +5,8 @@
 //! includes its [`cost`]. The machine may have other load, so the [`report`] focuses on ratios.
 //!
 //! * Workloads: [`fio`] (sequential and random I/O), [`files`] (create, stat, read, remove), [`small`] (a dataset of
-//!   small files), [`mounts`] (several clients), [`cross_node`] (a shared file, `rclone`) and [`train`] (PyTorch).
+//!   small files), [`mounts`] (several clients), [`cross_node`] (a shared file, `rclone`), [`train`] (PyTorch),
+//!   [`shuffled`] (one epoch) and [`ior`] (IOR and mdtest).
 //! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
@@ -26,6 +27,7 @@ pub mod files;
 pub mod fio;
 pub mod fuse;
 pub mod gateways;
+pub mod ior;
 pub mod jobs;
 pub mod mounts;
 pub mod nodes;
@@ -40,6 +42,7 @@ pub mod quiet;
 pub mod quorum;
 pub mod report;
 pub mod security;
+pub mod shuffled;
 pub mod small;
 pub mod snapshots;
 pub mod staging;
@@ -53,8 +56,9 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, JOBS, NODES,
-    PACKING, PYTHON, SCALE, SECURITY, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
+    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, IOR, JOBS,
+    MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES,
+    TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -253,6 +257,9 @@ fn measure(group: &str, place: &dyn Place, options: &Options) -> Result<Vec<Meas
         "shared" => mounts::shared(place, options.files_of_mount()),
         CROSS_NODE => cross_node::measure(place, options),
         PYTHON => python::measure(place),
+        SHUFFLED => shuffled::measure(place, options.files),
+        MDTEST => ior::mdtest(place, options.files_of_mount()),
+        IOR => ior::ior(place),
         TRAIN => train::measure(place),
         SCALE => mounts::scale(place, options.files_of_mount()),
         _ => files::metadata(place, options.files),

@@ -6,7 +6,7 @@ use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 28] = [
+pub const GROUPS: [&str; 31] = [
     "seq",
     "rand",
     "sync",
@@ -17,6 +17,9 @@ pub const GROUPS: [&str; 28] = [
     "shared",
     CROSS_NODE,
     PYTHON,
+    SHUFFLED,
+    MDTEST,
+    IOR,
     TRAIN,
     SCALE,
     PACKING,
@@ -40,6 +43,12 @@ pub const GROUPS: [&str; 28] = [
 pub const CROSS_NODE: &str = "cross_node";
 /// A Python environment on a cold client. Runs only when selected by name.
 pub const PYTHON: &str = "python";
+/// Shuffled reads of 100 KiB files by eight threads. Runs only when selected by name.
+pub const SHUFFLED: &str = "shuffled";
+/// The program mdtest, which must be installed. Runs only when selected by name.
+pub const MDTEST: &str = "mdtest";
+/// The program IOR, which must be installed. Runs only when selected by name.
+pub const IOR: &str = "ior";
 /// PyTorch and DLIO on a cold client. Runs only when selected by name.
 pub const TRAIN: &str = "train";
 /// What an operation costs the hosts as the number of nodes grows. Runs only when selected by name.
@@ -104,7 +113,7 @@ const OBJECTS: u32 = 1_000_000;
 pub struct Options {
     /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// The groups to run. If empty, all but [`CROSS_NODE`], [`PYTHON`], [`TRAIN`], [`SCALE`] and those [`APART`] run.
+    /// The groups to run. If empty, all run but those that must be selected by name.
     pub only: Vec<String>,
     /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
@@ -177,7 +186,7 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            ![CROSS_NODE, PYTHON, TRAIN, SCALE].contains(&group) && !APART.contains(&group)
+            ![CROSS_NODE, PYTHON, SHUFFLED, MDTEST, IOR, TRAIN, SCALE].contains(&group) && !APART.contains(&group)
         } else {
             self.only.iter().any(|only| only == group || (only == STAGING && group.starts_with(STAGING)))
         }
