@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -11,6 +12,7 @@ use forebay_fuse::abi::{Dialect, NodeId, decode};
 use forebay_fuse::transport::{Classic, Lane, Port, Received, Transport};
 use forebay_fuse::{Errno, Session, Settings};
 use forebay_memory_fs::{FuseAdapter, HANGS, NEVER_CLOSED, unmount};
+use nix::sched::{CpuSet, sched_getaffinity};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -323,4 +325,78 @@ async fn all_requests_of_this_kernel_decode() {
     if let Some(file) = std::env::var_os("FOREBAY_RECORD") {
         fs::write(file, text).unwrap();
     }
+}
+
+/// A value in the `status` file of a thread. It is empty if the thread has ended.
+fn status(thread: &Path, name: &str) -> String {
+    let text = fs::read_to_string(thread.join("status")).unwrap_or_default();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().trim().to_owned()
+}
+
+fn pollers() -> Vec<PathBuf> {
+    let threads = fs::read_dir("/proc/self/task").unwrap().flatten().map(|entry| entry.path());
+    threads.filter(|thread| status(thread, "Name") == "fuse-poller").collect()
+}
+
+fn voluntary_switches() -> u64 {
+    pollers().iter().map(|thread| status(thread, "voluntary_ctxt_switches").parse::<u64>().unwrap()).sum()
+}
+
+/// The user and system time of the polling threads, in hundredths of a second.
+fn cpu_ticks() -> u64 {
+    let ticks = |thread: &PathBuf| {
+        let stat = fs::read_to_string(thread.join("stat")).unwrap();
+        stat.split(' ').skip(13).take(2).map(|field| field.parse::<u64>().unwrap()).sum::<u64>()
+    };
+    pollers().iter().map(ticks).sum()
+}
+
+/// Runs `check` on a mount with two polling lanes, and gives it a function that causes one READ.
+async fn with_pollers(idle: Duration, check: impl FnOnce(&dyn Fn())) {
+    let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap();
+    let core = (0..CpuSet::count()).rfind(|core| allowed.is_set(*core) == Ok(true)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let session = FuseAdapter::mount_by(FuseAdapter::new(Duration::ZERO), dir.path(), Settings::default(), |device| {
+        Classic::polling(device, &[core], idle)
+    });
+    let _mount = Mount(dir.path().to_owned());
+    let pinned = || pollers().iter().filter(|thread| status(thread, "Cpus_allowed_list") == core.to_string()).count();
+    poll(LATE, || (pinned() == 2).then_some(())).expect("both threads are pinned");
+    let path = dir.path().join("data");
+    fs::write(&path, [7; 512]).unwrap();
+    let file = File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(&path).unwrap();
+    check(&|| {
+        let mut data = [0_u8; 512];
+        file.read_exact_at(&mut data, 0).unwrap();
+        assert_eq!(data, [7; 512]);
+    });
+    drop(file);
+    // Lazily, because a child that another test is starting may hold the file.
+    nix::mount::umount2(dir.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
+    served_to_the_end(session).await;
+    poll(LATE, || pollers().is_empty().then_some(())).expect("the threads end");
+}
+
+/// One test, because it finds the threads by their name.
+#[tokio::test(flavor = "multi_thread")]
+async fn pinned_lanes_do_not_sleep_between_reads_and_use_no_cpu_when_idle() {
+    // On a busy machine, the reading thread itself may pause for any shorter time.
+    with_pollers(LATE, |read| {
+        let before = voluntary_switches();
+        (0..200).for_each(|_| read());
+        let switches = voluntary_switches() - before;
+        assert!(switches <= 20, "{switches} voluntary switches in 200 reads");
+    })
+    .await;
+    with_pollers(Duration::from_millis(10), |read| {
+        read();
+        let are_asleep = || pollers().iter().all(|thread| status(thread, "State").starts_with('S'));
+        poll(LATE, || are_asleep().then_some(())).expect("they stop polling");
+        let before = cpu_ticks();
+        std::thread::sleep(Duration::from_secs(1));
+        let ticks = cpu_ticks() - before;
+        assert!(ticks <= 2, "{ticks} % of a core while idle");
+        read();
+    })
+    .await;
 }

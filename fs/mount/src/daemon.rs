@@ -77,10 +77,12 @@ pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountErro
         limits.limit_process();
     }
     let mountpoint = check_mountpoint(&request.mountpoint)?;
+    crate::cores::check(&request.options.cores)?;
     let key = ClusterKey::watch(&request.options.key)?;
     // The FUSE reader threads run requests until they would block. These workers run the rest.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(Sizing::of_this_machine().workers)
+        .on_thread_start(forebay_fuse::transport::unpin)
         .enable_all()
         .build()
         .map_err(|source| MountError::Start { what: "the runtime".into(), source })?;

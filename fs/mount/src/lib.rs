@@ -18,6 +18,7 @@
 mod accounting;
 mod cache_file;
 mod checkpoints;
+mod cores;
 pub mod daemon;
 mod datasets;
 mod error;

@@ -184,6 +184,7 @@ impl MemoryLimits {
 fn claims(options: &MountOptions) -> Vec<(&'static str, u64)> {
     let all = [
         ("read_around", options.read_around),
+        ("cores", Some(options.cores.len() as u64 * READER_BYTES)),
         ("read_ahead", options.read_ahead.map(|window| WINDOWS * window)),
         ("cache_size", options.cache.as_ref().map(|(_, bytes)| READ_CACHE_INDEX.memory_bytes(*bytes))),
         ("passthrough", options.passthrough.as_ref().map(|(_, bytes)| PASSTHROUGH_INDEX.memory_bytes(*bytes))),

@@ -140,6 +140,8 @@ pub struct MountOptions {
     pub max_background: Option<u16>,
     /// `nconnect=COUNT`: connections to each host for chunks. The default depends on the node.
     pub chunk_connections: Option<usize>,
+    /// `cores=LIST`: the cores on which the threads that read requests poll. Without any, they sleep.
+    pub cores: Vec<usize>,
     /// `dir_times=exact|lazy`: whether a contended directory's times and size may lag on a node that is changing it.
     pub lazy_directory_times: bool,
     /// `name=NAME`: this client's display name. Defaults to the hostname.
@@ -180,6 +182,7 @@ impl Default for MountOptions {
             read_ahead: None,
             max_background: None,
             chunk_connections: None,
+            cores: Vec::new(),
             lazy_directory_times: false,
             name: None,
             datasets: Datasets::default(),
@@ -217,6 +220,10 @@ impl MountOptions {
                     true
                 }
                 Some((key, value)) => options.take_value(key, value, option)?,
+                None if !options.cores.is_empty() && option.starts_with(|first: char| first.is_ascii_digit()) => {
+                    let reason = "is not known; separate cores with colons, as in cores=2-5:8".into();
+                    return Err(MountError::Option { option: option.into(), reason });
+                }
                 None => options.take_flag(option),
             };
             if !known && !sloppy {
@@ -313,6 +320,7 @@ impl MountOptions {
                 let count = value.parse().ok().filter(|count| (1..=16).contains(count));
                 self.chunk_connections = Some(count.ok_or_else(|| wrong("must be a number from 1 to 16"))?);
             }
+            "cores" => self.cores = crate::cores::parse(value).map_err(|reason| wrong(&reason))?,
             "dir_times" if value == "exact" || value == "lazy" => self.lazy_directory_times = value == "lazy",
             "dir_times" => return Err(wrong("must be exact or lazy")),
             "name" if value.is_empty() => return Err(wrong("must not be empty")),
@@ -350,7 +358,7 @@ fn unknown(option: &str) -> MountError {
     let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, hard, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               memory=SIZE, read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, \
-              dir_times=exact|lazy, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
+              dir_times=exact|lazy, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, cores=LIST, \
               metrics=IP:PORT, blkdev, export, and name=NAME";
     let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
         Some(form) => format!("needs a value, as in {form}"),

@@ -61,8 +61,8 @@ enum State {
 
 impl Peer {
     pub(crate) fn new(connector: Connector, address: String, lanes: usize) -> Self {
+        let route = Route::new(connector.clone(), address.clone(), lanes.saturating_sub(1).max(1));
         let lanes = (0..lanes.max(1)).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
-        let route = Route::new(connector.clone(), address.clone());
         let (turn, relay) = (AtomicUsize::new(0), Mutex::default());
         Self { shared: Arc::new(Shared { connector, address, lanes, turn, route, relay }) }
     }

@@ -8,7 +8,7 @@ use forebay_direct::BufferPool;
 
 use crate::endpoint::{Endpoint, Identifier};
 use crate::error::{VerbsError, checked};
-use crate::queue_pair::QueuePair;
+use crate::queue_pair::{QueuePair, most_pairs};
 use crate::table::{Handle, Region, Table, event};
 use crate::{PrivateData, library};
 
@@ -75,6 +75,12 @@ impl Adapter {
         let mut pair = QueuePair::connect(self, endpoint, private_data)?;
         let theirs = pair.endpoint().wait_for(event::ESTABLISHED).await?;
         Ok((pair, theirs))
+    }
+
+    /// Whether half of the queue pairs that the pool has room for exist.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.pairs.load(Ordering::Relaxed) >= most_pairs() / 2
     }
 
     /// The local addresses that belong to RDMA devices, each with its device; at least one.

@@ -64,6 +64,12 @@ impl ConnectRequest {
         &self.private_data
     }
 
+    /// [`Adapter::is_crowded`] of the listener's adapter.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.adapter.is_crowded()
+    }
+
     /// Creates the queue pair, posts its receives and accepts.
     pub fn accept(self, private_data: &PrivateData) -> Result<QueuePair, VerbsError> {
         QueuePair::connect(&self.adapter, Endpoint::watch(self.id)?, private_data)

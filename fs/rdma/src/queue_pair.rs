@@ -25,6 +25,11 @@ const AREA_BYTES: usize = 2 * CREDITS * MESSAGE_BYTES;
 /// Each send slot may have a WRITE before its SEND, and each request a READ.
 const SEND_QUEUE_DEPTH: usize = 3 * CREDITS;
 
+/// Most queue pairs of an adapter. Message areas get half of the pool at most: the rest is for payloads.
+pub(crate) fn most_pairs() -> usize {
+    BufferPool::global().stats().capacity_bytes as usize / 2 / AREA_BYTES
+}
+
 /// Something that a queue pair has finished.
 #[derive(Debug)]
 pub enum Completed {
@@ -88,9 +93,7 @@ impl QueuePair {
         endpoint: Endpoint,
         private_data: &PrivateData,
     ) -> Result<Self, VerbsError> {
-        // Message areas get half of the pool at most: the rest is for payloads.
-        let most_pairs = BufferPool::global().stats().capacity_bytes as usize / 2 / AREA_BYTES;
-        let area = take(AREA_BYTES).filter(|_| adapter.pairs.load(Ordering::Relaxed) < most_pairs);
+        let area = take(AREA_BYTES).filter(|_| adapter.pairs.load(Ordering::Relaxed) < most_pairs());
         let area = Some(area.ok_or(VerbsError::PoolFull)?);
         let domain = adapter.domain(endpoint.id.info().device)?;
         let (table, handle) = (adapter.table, endpoint.id.handle);

@@ -31,7 +31,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::Filesystem;
 use crate::abi::{DecodeError, Dialect, Operation, Reply, decode};
-use crate::transport::{Lane, Received, Transport};
+use crate::transport::{Lane, Received, Transport, pin};
 use dispatch::{Dispatcher, MAX_REQUESTS};
 use requests::Requests;
 
@@ -132,7 +132,13 @@ impl Session {
         thread("fuse-watch", move || watcher.0.watch(|| watcher.1.progress()))?;
         for mut lane in lanes {
             let (dispatcher, over) = (dispatcher.clone(), over.clone());
-            thread("fuse-reader", move || over.lane(dispatcher.serve(&mut *lane)))?;
+            let core = lane.core();
+            thread(if core.is_some() { "fuse-poller" } else { "fuse-reader" }, move || {
+                if let Some(Err(error)) = core.map(pin) {
+                    tracing::warn!(?core, %error, "cannot pin a request thread, so it polls on any core");
+                }
+                over.lane(dispatcher.serve(&mut *lane));
+            })?;
         }
         Ok(Self { negotiated, ended, notifier, in_flight })
     }

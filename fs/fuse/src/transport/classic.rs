@@ -2,12 +2,15 @@
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_direct::BufferPool;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc::{ENODEV, ENOENT};
 
 use super::buffer::Buffer;
+use super::polling::Polling;
 use super::{Backings, Device, Lane, Port, Received, Ticket, Transport};
 use crate::abi::{Encoded, Opcode};
 
@@ -18,13 +21,32 @@ const MOST_PIECES: usize = 64;
 /// The `/dev/fuse` transport of one mount.
 pub struct Classic {
     device: Arc<Device>,
+    /// If there are any, the lanes poll and take these cores in turn.
+    cores: Vec<usize>,
+    polling: Arc<Polling>,
 }
 
 impl Classic {
     /// Wraps a device that has already been mounted.
     #[must_use]
     pub fn new(device: Device) -> Self {
-        Self { device: Arc::new(device) }
+        Self::polling(device, &[], Duration::ZERO)
+    }
+
+    /// Like [`Self::new`], but the lanes are pinned to `cores`, if there are any, and poll until the mount has had no
+    /// request for `idle`.
+    #[must_use]
+    pub fn polling(device: Device, cores: &[usize], idle: Duration) -> Self {
+        Self { device: Arc::new(device), cores: cores.to_vec(), polling: Arc::new(Polling::new(idle)) }
+    }
+
+    fn lane(&self, number: usize, device: Arc<Device>, buffer_bytes: usize) -> io::Result<Box<dyn Lane>> {
+        let core = number.checked_rem(self.cores.len()).map(|place| self.cores[place]);
+        if core.is_some() {
+            fcntl(device.file(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        }
+        let (buffer, polling) = (Buffer::new(BufferPool::global(), buffer_bytes), core.map(|_| self.polling.clone()));
+        Ok(Box::new(Descriptor { device, buffer, core, polling }))
     }
 
     /// Returns a handle for registering this mount's backing files.
@@ -36,12 +58,11 @@ impl Classic {
 
 impl Transport for Classic {
     fn first(&mut self, buffer_bytes: usize) -> io::Result<Box<dyn Lane>> {
-        Ok(Box::new(Descriptor::new(self.device.clone(), buffer_bytes)))
+        self.lane(0, self.device.clone(), buffer_bytes)
     }
 
     fn more(&mut self, lanes: usize, buffer_bytes: usize) -> io::Result<Vec<Box<dyn Lane>>> {
-        let lane = |device| Box::new(Descriptor::new(Arc::new(device), buffer_bytes)) as Box<dyn Lane>;
-        (0..lanes).map(|_| self.device.another().map(lane)).collect()
+        (1..=lanes).map(|number| self.lane(number, Arc::new(self.device.another()?), buffer_bytes)).collect()
     }
 
     fn notices(&self) -> Arc<dyn Port> {
@@ -53,12 +74,9 @@ impl Transport for Classic {
 struct Descriptor {
     device: Arc<Device>,
     buffer: Buffer,
-}
-
-impl Descriptor {
-    fn new(device: Arc<Device>, buffer_bytes: usize) -> Self {
-        Self { device, buffer: Buffer::new(BufferPool::global(), buffer_bytes) }
-    }
+    core: Option<usize>,
+    /// Set if reads of the device do not block.
+    polling: Option<Arc<Polling>>,
 }
 
 impl Lane for Descriptor {
@@ -66,6 +84,9 @@ impl Lane for Descriptor {
         loop {
             let error = match self.device.file().read(self.buffer.memory()) {
                 Ok(len) => {
+                    if let Some(polling) = &self.polling {
+                        polling.note_request();
+                    }
                     let bytes = self.buffer.fill(len);
                     let ticket = Ticket::new(self.device.clone(), 0, wants_answer(&bytes));
                     return Ok(Received::Request(bytes, ticket));
@@ -75,10 +96,17 @@ impl Lane for Descriptor {
             match (error.raw_os_error(), error.kind()) {
                 (Some(ENODEV), _) => return Ok(Received::End),
                 // The request was withdrawn before it could be read.
-                (Some(ENOENT), _) | (_, ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
+                (Some(ENOENT), _) | (_, ErrorKind::Interrupted) => {}
+                (_, ErrorKind::WouldBlock) => {
+                    self.polling.as_ref().map_or(Ok(()), |polling| polling.wait(self.device.file()))?;
+                }
                 _ => return Err(error),
             }
         }
+    }
+
+    fn core(&self) -> Option<usize> {
+        self.core
     }
 }
 

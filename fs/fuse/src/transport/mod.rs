@@ -12,6 +12,7 @@ mod block;
 mod buffer;
 mod classic;
 mod device;
+mod polling;
 
 use std::io;
 use std::sync::Arc;
@@ -25,6 +26,8 @@ pub use backing::{Backing, Backings};
 pub use block::LoopDevice;
 pub use classic::Classic;
 pub use device::{Device, MountFlags, MountSettings};
+pub(crate) use polling::pin;
+pub use polling::unpin;
 
 /// A connection to the kernel.
 pub trait Transport: Send + Sync + 'static {
@@ -42,6 +45,11 @@ pub trait Transport: Send + Sync + 'static {
 pub trait Lane: Send {
     /// Waits for a request. An error ends the lane.
     fn receive(&mut self) -> io::Result<Received>;
+
+    /// The core to pin the lane's thread to, if the lane polls.
+    fn core(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// The result of reading a lane.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::abi::codes::init;
-use forebay_fuse::transport::{Classic, Device, MountSettings};
+use forebay_fuse::transport::{Device, MountSettings};
 use forebay_fuse::{Errno, Session};
 use forebay_types::{ByteRange, Cred, FileKind};
 use forebay_wire::node::DatasetMountStatus;
@@ -290,7 +290,8 @@ fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) 
     let entry = mounts::at(dir)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
     let flags = init::ASYNC_READ | init::ASYNC_DIO | init::MAX_PAGES | init::PARALLEL_DIROPS | init::CACHE_SYMLINKS;
     let settings = session_settings(&request.options, flags);
-    if let Err(error) = Session::start(Classic::new(device), front, settings, tokio::runtime::Handle::current()) {
+    let transport = crate::cores::transport(device, &request.options.cores);
+    if let Err(error) = Session::start(transport, front, settings, tokio::runtime::Handle::current()) {
         entry.unmount(true)?;
         return Err(io::Error::other(error));
     }

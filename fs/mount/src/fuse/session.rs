@@ -8,7 +8,7 @@ use forebay_client::Filesystem;
 use forebay_direct::Sizing;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::session::{InFlight, Probe, SessionError};
-use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings};
+use forebay_fuse::transport::{Device, MountFlags, MountSettings};
 use forebay_fuse::{Session, Settings};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -54,7 +54,11 @@ pub(crate) fn session_settings(options: &MountOptions, flags: u64) -> Settings {
     let sizing = Sizing::of_this_machine();
     let background_requests = options.max_background.unwrap_or(sizing.background_requests);
     Settings {
-        readers: options.within_memory(sizing.fuse_readers, |limits| limits.fuse_readers),
+        readers: match options.cores.len() {
+            0 => options.within_memory(sizing.fuse_readers, |limits| limits.fuse_readers),
+            // Even one core gets two readers, so that one that is held up in a system call does not stop the mount.
+            cores => cores.max(2),
+        },
         timeout: options.timeout,
         is_hard: options.hard,
         background_requests,
@@ -98,7 +102,7 @@ impl FuseSession {
             made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP | init::HAS_SYNCFS;
         let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
         let settings = session_settings(options, Settings::default().flags | flags);
-        let transport = Classic::new(device);
+        let transport = crate::cores::transport(device, &options.cores);
         let mut passthrough =
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
         let front = Front::new(fs.clone(), options, passthrough.clone(), runtime.clone());

@@ -18,6 +18,8 @@ pub(super) trait Fabric: Send + Sync {
     ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError>;
 
     fn listen(&self, ip: IpAddr) -> Result<Box<dyn Listener>, VerbsError>;
+
+    fn is_crowded(&self) -> bool;
 }
 
 #[async_trait::async_trait]
@@ -30,6 +32,8 @@ pub(super) trait Listener: Send {
 /// Dropping it rejects the request.
 pub(super) trait ConnectRequest: Send {
     fn private_data(&self) -> PrivateData;
+
+    fn is_crowded(&self) -> bool;
 
     fn accept(self: Box<Self>, private_data: &PrivateData) -> Result<Box<dyn QueuePair>, VerbsError>;
 }

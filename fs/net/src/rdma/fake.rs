@@ -39,6 +39,14 @@ pub(super) struct State {
     /// Listeners send wrong proofs.
     pub impostor: bool,
     pub removed: bool,
+    /// If there are any, a listener has these addresses, which all work.
+    pub adapters: Vec<IpAddr>,
+    /// The adapter that cannot be reached.
+    pub failed: Option<IpAddr>,
+    /// Bytes of RDMA READs and WRITEs, by the listener's address.
+    pub carried: HashMap<IpAddr, usize>,
+    pub is_host_crowded: bool,
+    pub is_caller_crowded: bool,
     pub violations: Vec<String>,
     pub accepted: usize,
     /// RDMA READs and WRITEs that are posted and not finished.
@@ -62,6 +70,8 @@ struct Slot {
 
 struct End {
     alive: bool,
+    /// The listener's address.
+    ip: IpAddr,
     unpolled_messages: usize,
     events: mpsc::UnboundedSender<Result<Completed, VerbsError>>,
 }
@@ -96,6 +106,14 @@ impl State {
         (0..self.ends.len()).for_each(|end| self.tell(end, Err(VerbsError::DeviceRemoved)));
     }
 
+    /// The connections to one adapter fail, and no more are made.
+    pub fn fail_adapter(&mut self, ip: IpAddr) {
+        self.failed = Some(ip);
+        for end in (0..self.ends.len()).filter(|end| self.ends[*end].ip == ip) {
+            self.tell(end, Err(VerbsError::Transfer(12)));
+        }
+    }
+
     fn happens(&mut self, per_thousand: u64) -> bool {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.seed >> 33) % 1000 < per_thousand
@@ -124,6 +142,7 @@ impl State {
             // Only the peer notices, and this work still lands.
             self.tell(peer, Err(VerbsError::Transfer(12)));
         }
+        *self.carried.entry(self.ends[end].ip).or_default() += work.remote().map_or(0, |remote| remote.len as usize);
         match work {
             Work::Read(tag, from) => Ok(Completed::Read(tag, self.slots[from.address as usize].data.clone().into())),
             Work::Send(tag, message, write) => {
@@ -146,10 +165,10 @@ impl Fake {
         Self { state: Arc::default(), stalled: watch::Sender::new(false) }
     }
 
-    fn new_pair(&self, state: &mut State) -> Pair {
+    fn new_pair(&self, state: &mut State, ip: IpAddr) -> Pair {
         let ((events, incoming), (queue, mut posted)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel::<Work>());
         let (end, fake) = (state.ends.len(), self.clone());
-        state.ends.push(End { alive: true, unpolled_messages: 0, events });
+        state.ends.push(End { alive: true, ip, unpolled_messages: 0, events });
         tokio::spawn(async move {
             let mut broken = false;
             while let Some(work) = posted.recv().await {
@@ -191,9 +210,12 @@ impl Fabric for Fake {
         peer: SocketAddr,
         private_data: &PrivateData,
     ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError> {
+        if lock(&self.state).failed == Some(peer.ip()) {
+            return Err(VerbsError::Unreachable);
+        }
         let listener = lock(&self.state).listeners.get(&peer).cloned().ok_or(VerbsError::Unreachable)?;
         let (reply, accepted) = oneshot::channel();
-        let _ = listener.send(Request { fake: self.clone(), private_data: *private_data, reply });
+        let _ = listener.send(Request { fake: self.clone(), ip: peer.ip(), private_data: *private_data, reply });
         let (pair, theirs) = accepted.await.map_err(|_| VerbsError::Rejected)?;
         Ok((Box::new(pair), theirs))
     }
@@ -205,21 +227,30 @@ impl Fabric for Fake {
         }
         let (address, (sender, requests)) =
             (SocketAddr::new(ip, 1 + state.listeners.len() as u16), mpsc::unbounded_channel());
-        state.listeners.insert(address, sender);
-        Ok(Box::new(Listening { address, requests }))
+        let mut addresses: Vec<_> = state.adapters.iter().map(|ip| SocketAddr::new(*ip, address.port())).collect();
+        state.listeners.extend(addresses.iter().map(|address| (*address, sender.clone())));
+        if addresses.is_empty() {
+            state.listeners.insert(address, sender);
+            // The first is on a network that callers cannot reach.
+            addresses = vec![SocketAddr::new(ip, 0), address];
+        }
+        Ok(Box::new(Listening { addresses, requests }))
+    }
+
+    fn is_crowded(&self) -> bool {
+        lock(&self.state).is_caller_crowded
     }
 }
 
 struct Listening {
-    address: SocketAddr,
+    addresses: Vec<SocketAddr>,
     requests: mpsc::UnboundedReceiver<Request>,
 }
 
 #[async_trait::async_trait]
 impl Listener for Listening {
-    /// The first is on a network that callers cannot reach.
     fn addresses(&self) -> Vec<SocketAddr> {
-        vec![SocketAddr::new(self.address.ip(), 0), self.address]
+        self.addresses.clone()
     }
 
     async fn request(&mut self) -> Result<Box<dyn ConnectRequest>, VerbsError> {
@@ -229,6 +260,7 @@ impl Listener for Listening {
 
 struct Request {
     fake: Fake,
+    ip: IpAddr,
     private_data: PrivateData,
     reply: oneshot::Sender<(Pair, PrivateData)>,
 }
@@ -238,10 +270,14 @@ impl ConnectRequest for Request {
         self.private_data
     }
 
+    fn is_crowded(&self) -> bool {
+        lock(&self.fake.state).is_host_crowded
+    }
+
     fn accept(self: Box<Self>, private_data: &PrivateData) -> Result<Box<dyn QueuePair>, VerbsError> {
         let mut state = lock(&self.fake.state);
         state.accepted += 1;
-        let (ours, theirs) = (self.fake.new_pair(&mut state), self.fake.new_pair(&mut state));
+        let (ours, theirs) = (self.fake.new_pair(&mut state, self.ip), self.fake.new_pair(&mut state, self.ip));
         let private_data = if state.impostor { self.private_data } else { *private_data };
         drop(state);
         let _ = self.reply.send((theirs, private_data));

@@ -1,6 +1,7 @@
 //! The calling side of one RDMA link: a task that owns the queue pair and the memory of every request on it.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ pub(super) struct Call {
     pub reply_bytes: usize,
     pub until: Instant,
     pub caller: oneshot::Sender<Attempt>,
+    /// Counts the call as the link's until it is dropped.
+    pub load: Arc<()>,
 }
 
 /// What a request in flight holds.
@@ -30,6 +33,7 @@ struct Held {
     caller: oneshot::Sender<Attempt>,
     source: Option<Bytes>,
     target: Option<(Box<dyn Target>, Remote)>,
+    _load: Arc<()>,
 }
 
 /// A connected link. Dropping it destroys the queue pair, and only then frees the memory of its requests.
@@ -87,7 +91,7 @@ impl Link {
             let _ = call.caller.send(Attempt::NotSent);
             return Ok(());
         };
-        self.credits.take(self.started.elapsed(), Held { caller: call.caller, source, target });
+        self.credits.take(self.started.elapsed(), Held { caller: call.caller, source, target, _load: call.load });
         self.pair.send(id, message, None).map_err(|error| error.to_string())
     }
 
@@ -136,7 +140,7 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         let destroyed = self.pair.destroy();
-        for Held { caller, source, target } in self.credits.drain() {
+        for Held { caller, source, target, .. } in self.credits.drain() {
             if !destroyed {
                 std::mem::forget((source, target));
             }

@@ -1,5 +1,6 @@
 //! The link logic over the fake fabric.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -328,4 +329,105 @@ async fn both_sides_use_a_fabric_that_appears_after_their_start() {
     until("both have the fabric", || port.listening().is_ok() && connector.transport().enabled().is_some()).await;
     exchange(peer, 2, 0, CHUNK).await.unwrap();
     assert!(port.served().tcp_bytes > 0 && port.served().rdma_bytes > 0, "{:?}", port.served());
+}
+
+fn adapter(number: u8) -> IpAddr {
+    [127, 0, 1, number].into()
+}
+
+/// A host with so many adapters, and a caller with so many connections for chunks.
+async fn start_with_adapters(adapters: u8, nconnect: usize, timing: Timing) -> (Fake, Bed) {
+    let fake = Fake::new();
+    lock(&fake.state).adapters = (0..adapters).map(adapter).collect();
+    let mut bed = start_with(&fake, host_on(&fake), timing).await;
+    bed.peer = bed.connector.peer(bed.peer.address(), 1 + nconnect);
+    (fake, bed)
+}
+
+/// Makes calls, which set links up, until the route is as wanted.
+async fn call_until(bed: &Bed, holds: impl Fn(&Route) -> bool) {
+    let calls = async {
+        while !holds(bed.peer.route()) {
+            assert_eq!(exchange(bed.peer.clone(), 1, 0, 0).await, Ok(false));
+        }
+    };
+    tokio::time::timeout(LONG, calls).await.unwrap();
+}
+
+/// The bytes that each of two adapters carries of 100 chunks, of which so many are in flight together.
+async fn shares(fake: &Fake, bed: &Bed, together: u64) -> [usize; 2] {
+    lock(&fake.state).carried.clear();
+    for round in 0..100 / together {
+        let results = load(&bed.peer, round * together..(round + 1) * together).join_all().await;
+        assert!(results.iter().all(|result| *result == Ok(false)));
+    }
+    [0, 1].map(|number| lock(&fake.state).carried.get(&adapter(number)).copied().unwrap_or(0))
+}
+
+#[tokio::test]
+async fn two_adapters_carry_at_least_40_percent_each() {
+    let (fake, bed) = start_with_adapters(2, 2, patient()).await;
+    call_until(&bed, |route| route.links() == 2).await;
+    for together in [1, 5, 100] {
+        let shares = shares(&fake, &bed, together).await;
+        assert!(shares.iter().all(|bytes| *bytes >= 40 * CHUNK), "{together}: {shares:?}");
+    }
+    check_clean(&fake, &bed).await;
+}
+
+#[tokio::test]
+async fn links_are_limited_by_adapters_and_by_nconnect() {
+    for (adapters, nconnect, links) in [(1, 8, 1), (2, 1, 1), (4, 3, 3)] {
+        let (fake, bed) = start_with_adapters(adapters, nconnect, patient()).await;
+        call_until(&bed, |route| route.links() == links).await;
+        shares(&fake, &bed, 1).await;
+        assert_eq!((lock(&fake.state).accepted, bed.peer.route().is_pausing()), (links, false));
+    }
+}
+
+#[tokio::test]
+async fn calls_avoid_a_failed_adapter_until_it_is_repaired() {
+    for failed in [0, 1] {
+        let (fake, bed) = start_with_adapters(2, 2, Timing { retry: Duration::from_millis(20), ..patient() }).await;
+        call_until(&bed, |route| route.links() == 2).await;
+        let stalled = stall(&fake, &bed, 8).await;
+        lock(&fake.state).fail_adapter(adapter(failed));
+        until("the link has ended", || bed.peer.route().links() == 1).await;
+        fake.stalled.send_replace(false);
+        assert_eq!(stalled.join_all().await.into_iter().map(Result::unwrap).filter(|repeated| *repeated).count(), 4);
+        assert_eq!(shares(&fake, &bed, 5).await[usize::from(1 - failed)], 100 * CHUNK);
+        assert_eq!(bed.unused(), "");
+        lock(&fake.state).failed = None;
+        call_until(&bed, |route| route.links() == 2).await;
+        assert!(shares(&fake, &bed, 5).await.iter().all(|bytes| *bytes >= 40 * CHUNK));
+        check_clean(&fake, &bed).await;
+    }
+}
+
+#[tokio::test]
+async fn calls_avoid_a_link_that_does_not_reply() {
+    let (fake, bed) = start_with_adapters(2, 2, patient()).await;
+    call_until(&bed, |route| route.links() == 2).await;
+    stall(&fake, &bed, 1).await.shutdown().await;
+    for seed in 0..8 {
+        // These need no transfer, so they would wait only behind the stalled one.
+        assert_eq!(exchange(bed.peer.clone(), seed, 8, 8).await, Ok(false));
+    }
+    fake.stalled.send_replace(false);
+    check_clean(&fake, &bed).await;
+}
+
+#[tokio::test]
+async fn a_crowded_side_keeps_its_room_for_first_links() {
+    for is_host in [true, false] {
+        let (fake, bed) = start_with_adapters(2, 2, patient()).await;
+        lock(&fake.state).is_host_crowded = is_host;
+        lock(&fake.state).is_caller_crowded = !is_host;
+        call_until(&bed, Route::is_pausing).await;
+        assert_eq!((bed.peer.route().links(), bed.require().await), (1, Ok(())));
+        let other = Connector::new(key(), Role::Client, "other");
+        other.transport().enable(Ok(bed.calling.clone()));
+        exchange(other.peer(bed.peer.address(), 3), 1, 0, CHUNK).await.unwrap();
+        assert_eq!(other.chunk_traffic().rdma_bytes, CHUNK as u64);
+    }
 }

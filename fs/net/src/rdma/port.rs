@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use forebay_rdma::{Access, Counts};
 use forebay_wire::frame::rdma::{Nonce, Offer};
@@ -57,6 +57,8 @@ pub(super) struct Shared {
     addresses: Mutex<Result<Vec<SocketAddr>, String>>,
     /// Each with the key that its caller must prove.
     offers: Mutex<HashMap<Nonce, (ClusterKey, oneshot::Sender<Proved>)>>,
+    /// The connections whose links were accepted. A caller closes a connection with its link.
+    linked: Mutex<Vec<Weak<PeerInfo>>>,
     counts: Arc<Counts>,
     tcp_bytes: AtomicU64,
     pub rdma_bytes: AtomicU64,
@@ -114,6 +116,7 @@ impl RdmaPort {
             timing,
             addresses: Mutex::new(fabric.as_ref().map(|_| Vec::new()).map_err(String::clone)),
             offers: Mutex::default(),
+            linked: Mutex::default(),
             counts,
             tcp_bytes: AtomicU64::new(0),
             rdma_bytes: AtomicU64::new(0),
@@ -190,6 +193,18 @@ impl Shared {
         }
     }
 
+    /// Whether a caller has a link already and is after one to another adapter.
+    fn is_further_link(&self, peer: &PeerInfo) -> bool {
+        let has_several = lock(&self.addresses).as_ref().is_ok_and(|addresses| addresses.len() > 1);
+        has_several && lock(&self.linked).iter().filter_map(Weak::upgrade).any(|other| other.name == peer.name)
+    }
+
+    fn note_link(&self, peer: &Arc<PeerInfo>) {
+        let mut linked = lock(&self.linked);
+        linked.retain(|other| other.strong_count() > 0);
+        linked.push(Arc::downgrade(peer));
+    }
+
     /// Hands a request to its offer, or rejects it. No queue pair exists yet.
     fn admit(&self, request: Box<dyn ConnectRequest>) {
         let (data, mut offers) = (request.private_data(), lock(&self.offers));
@@ -222,8 +237,15 @@ impl Ticket {
         };
         drop(self);
         let Ok(Ok((request, nonces))) = proved else { return };
+        if request.is_crowded() && shared.is_further_link(&peer) {
+            tracing::debug!(name = peer.name, "rejected a further RDMA link: the pool is kept for first links");
+            return;
+        }
         match request.accept(&nonces.prove(&key, Side::Host)) {
-            Ok(pair) => serve::run(pair, shared, handler, peer, open).await,
+            Ok(pair) => {
+                shared.note_link(&peer);
+                serve::run(pair, shared, handler, peer, open).await;
+            }
             Err(error) => tracing::info!(name = peer.name, %error, "cannot accept an RDMA link; the caller uses TCP"),
         }
     }

@@ -1,6 +1,9 @@
-//! The RDMA path to one host: sets a link up when it is needed, and leaves it alone for a while after a failure.
+//! The RDMA path to one host: sets links up when they are needed, and leaves it alone for a while after a failure.
+//!
+//! There is at most one link to each of the host's addresses. They are set up one at a time, and a call takes the link
+//! with the fewest calls. Calls wait for an attempt only while there is no link.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
@@ -41,54 +44,82 @@ impl From<String> for Failure {
     }
 }
 
-/// The RDMA path to one host. Dropping it ends the link.
+/// The RDMA path to one host. Dropping it ends the links.
 #[derive(Debug)]
 pub(crate) struct Route {
     connector: Connector,
     address: String,
+    most_links: usize,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
-enum State {
+struct State {
+    /// The one that was used longest ago comes first.
+    links: Vec<OpenLink>,
+    /// The most addresses that the host has offered, up to the limit on links.
+    wanted_links: usize,
+    dialing: Dialing,
+}
+
+#[derive(Debug)]
+struct OpenLink {
+    ip: IpAddr,
+    calls: mpsc::Sender<Call>,
+    /// Each call that the link has not finished holds a clone, even if its caller has left.
+    load: Arc<()>,
+}
+
+/// The state of the next link.
+#[derive(Debug)]
+enum Dialing {
     Idle,
     /// The attempt drops the sender of `done` after it has changed the state. Calls wait for it until `wait_until`.
     Connecting {
         done: watch::Receiver<()>,
         wait_until: Instant,
     },
-    Up(mpsc::Sender<Call>),
     Down {
         failure: Failure,
         retry_at: Instant,
     },
 }
 
+impl State {
+    /// Takes the link with the fewest calls, and equal ones in turn. So calls avoid a link that has stopped replying.
+    fn choose(&mut self) -> Option<(mpsc::Sender<Call>, Arc<()>)> {
+        let (place, link) = self.links.iter().enumerate().min_by_key(|(_, link)| Arc::strong_count(&link.load))?;
+        let chosen = (link.calls.clone(), link.load.clone());
+        self.links[place..].rotate_left(1);
+        Some(chosen)
+    }
+}
+
 impl Route {
-    pub fn new(connector: Connector, address: String) -> Arc<Self> {
-        Arc::new(Self { connector, address, state: Mutex::new(State::Idle) })
+    pub fn new(connector: Connector, address: String, most_links: usize) -> Arc<Self> {
+        let state = Mutex::new(State { links: Vec::new(), wanted_links: 1, dialing: Dialing::Idle });
+        Arc::new(Self { connector, address, most_links, state })
     }
 
-    /// Sends a chunk request over the link, if there is one, and waits for the reply at most until `until`.
+    /// Sends a chunk request over a link, if there is one, and waits for the reply at most until `until`.
     pub async fn call(self: &Arc<Self>, body: &[u8], payload: &Bytes, reply_bytes: usize, until: Instant) -> Attempt {
         let Some(enabled) = self.connector.transport().enabled() else { return Attempt::NotSent };
         if let Some((mut done, wait_until)) = self.connecting(enabled) {
             // Whichever way the wait ends, the state says what to do.
             let _ = timeout_at(wait_until.min(until), done.changed()).await;
         }
-        let calls = match &*lock(&self.state) {
-            State::Up(calls) => calls.clone(),
-            _ => return Attempt::NotSent,
-        };
+        let chosen = lock(&self.state).choose();
+        let Some((calls, load)) = chosen else { return Attempt::NotSent };
         let (caller, attempt) = oneshot::channel();
-        let call = Call { body: Bytes::copy_from_slice(body), payload: payload.clone(), reply_bytes, until, caller };
+        let (body, payload) = (Bytes::copy_from_slice(body), payload.clone());
+        let call = Call { body, payload, reply_bytes, until, caller, load };
         if !matches!(timeout_at(until, calls.send(call)).await, Ok(Ok(()))) {
             return Attempt::NotSent;
         }
         timeout_at(until, attempt).await.ok().and_then(Result::ok).unwrap_or(Attempt::Unknown)
     }
 
-    /// Starts to connect if that is due; the future says how it ended.
+    /// Starts to connect if that is due; the future says why there is no link.
     pub(super) fn connect(self: Arc<Self>, enabled: &Enabled) -> impl Future<Output = Result<(), Failure>> + use<> {
         let connecting = self.connecting(enabled);
         async move {
@@ -96,8 +127,9 @@ impl Route {
                 // The sender is only ever dropped.
                 let _ = done.changed().await;
             }
-            match &*lock(&self.state) {
-                State::Down { failure, .. } => Err(failure.clone()),
+            let state = lock(&self.state);
+            match &state.dialing {
+                Dialing::Down { failure, .. } if state.links.is_empty() => Err(failure.clone()),
                 _ => Ok(()),
             }
         }
@@ -107,27 +139,44 @@ impl Route {
         &self.address
     }
 
-    /// The attempt to connect that is in flight, after starting one if it is due.
+    #[cfg(test)]
+    pub(super) fn links(&self) -> usize {
+        lock(&self.state).links.len()
+    }
+
+    /// Whether the last attempt or link has failed.
+    #[cfg(test)]
+    pub(super) fn is_pausing(&self) -> bool {
+        matches!(lock(&self.state).dialing, Dialing::Down { .. })
+    }
+
+    /// Starts an attempt to connect if one is due. Returns the attempt in flight, unless there is a link.
     fn connecting(self: &Arc<Self>, enabled: &Enabled) -> Option<(watch::Receiver<()>, Instant)> {
         let mut state = lock(&self.state);
-        let wait_until = match &*state {
-            State::Up(calls) if !calls.is_closed() => return None,
-            State::Down { retry_at, .. } if Instant::now() < *retry_at => return None,
-            State::Connecting { done, wait_until } if done.has_changed().is_ok() => {
-                return Some((done.clone(), *wait_until));
+        // A link or an attempt that ended without changing the state died with its runtime.
+        state.links.retain(|link| !link.calls.is_closed());
+        if state.links.len() >= state.wanted_links {
+            return None;
+        }
+        let is_first = state.links.is_empty();
+        let wait_until = match &state.dialing {
+            Dialing::Down { retry_at, .. } if Instant::now() < *retry_at => return None,
+            Dialing::Connecting { done, wait_until } if done.has_changed().is_ok() => {
+                return is_first.then(|| (done.clone(), *wait_until));
             }
-            // A path that has failed before does not hold calls up.
-            State::Down { .. } => Instant::now(),
-            // A link or an attempt that ended without changing the state died with its runtime.
-            State::Idle | State::Up(_) | State::Connecting { .. } => Instant::now() + enabled.timing.first_wait,
+            Dialing::Idle | Dialing::Connecting { .. } if is_first => Instant::now() + enabled.timing.first_wait,
+            // Neither a further link nor a path that has failed before holds calls up.
+            _ => Instant::now(),
         };
         let (finished, done) = watch::channel(());
-        *state = State::Connecting { done: done.clone(), wait_until };
+        state.dialing = Dialing::Connecting { done: done.clone(), wait_until };
+        let linked = state.links.iter().map(|link| link.ip).collect();
         // A runtime that is shutting down drops the task at once.
         drop(state);
-        let dial = Dial { connector: self.connector.clone(), address: self.address.clone(), enabled: enabled.clone() };
+        let (connector, address) = (self.connector.clone(), self.address.clone());
+        let dial = Dial { connector, address, enabled: enabled.clone(), linked };
         tokio::spawn(dial.run(Arc::downgrade(self), finished));
-        Some((done, wait_until))
+        is_first.then_some((done, wait_until))
     }
 }
 
@@ -136,22 +185,26 @@ struct Dial {
     connector: Connector,
     address: String,
     enabled: Enabled,
+    /// The addresses that had links when it started.
+    linked: Vec<IpAddr>,
 }
 
 impl Dial {
     async fn run(self, route: Weak<Route>, finished: watch::Sender<()>) {
-        let mut link = match self.establish().await {
-            Ok(link) => link,
-            Err(failure) => return self.fail(&route, failure),
+        let (mut link, ip, offered) = match self.establish().await {
+            Ok(established) => established,
+            Err(failure) => return change(&route, |_, state| self.not_connected(state, failure)),
         };
         let (sender, mut calls) = mpsc::channel(CREDITS);
         self.connector.transport().note(&self.address, None);
-        set(&route, State::Up(sender));
+        change(&route, |route, state| {
+            state.links.push(OpenLink { ip, calls: sender, load: Arc::new(()) });
+            state.wanted_links = state.wanted_links.max(offered.min(route.most_links));
+            state.dialing = Dialing::Idle;
+        });
         drop(finished);
-        match link.run(&mut calls, &self.enabled.timing).await {
-            Ok(()) => set(&route, State::Idle),
-            Err(reason) => self.fail(&route, reason.into()),
-        }
+        let result = link.run(&mut calls, &self.enabled.timing).await;
+        change(&route, |_, state| self.ended(state, ip, result));
         drop(link);
         calls.close();
         while let Some(call) = calls.recv().await {
@@ -160,30 +213,77 @@ impl Dial {
         }
     }
 
-    fn fail(&self, route: &Weak<Route>, failure: Failure) {
-        let timing = &self.enabled.timing;
-        let pause = if failure.unreachable { timing.retry_unreachable } else { timing.retry };
-        self.connector.transport().note(&self.address, Some(&failure));
-        set(route, State::Down { failure, retry_at: Instant::now() + pause });
+    fn not_connected(&self, state: &mut State, failure: Failure) {
+        state.dialing = if self.linked.is_empty() {
+            self.connector.transport().note(&self.address, Some(&failure));
+            self.down(failure)
+        } else if state.links.is_empty() {
+            // The other links have ended meanwhile, and their addresses have not been tried.
+            Dialing::Idle
+        } else {
+            tracing::debug!(host = self.address, reason = failure.reason, "no further RDMA link");
+            self.down(failure)
+        };
     }
 
-    /// Tries the host's RDMA addresses in turn, each with an offer of its own.
-    async fn establish(&self) -> Result<Link, Failure> {
+    fn ended(&self, state: &mut State, ip: IpAddr, result: Result<(), String>) {
+        state.links.retain(|link| link.ip != ip);
+        let next = match result.map_err(Failure::from) {
+            Ok(()) if state.links.is_empty() => Dialing::Idle,
+            Ok(()) => return,
+            Err(failure) if state.links.is_empty() => {
+                self.connector.transport().note(&self.address, Some(&failure));
+                self.down(failure)
+            }
+            Err(failure) => {
+                let reason = &failure.reason;
+                tracing::info!(host = self.address, %ip, %reason, "an RDMA link failed; the others carry its chunks");
+                self.down(failure)
+            }
+        };
+        if !matches!(state.dialing, Dialing::Connecting { .. }) {
+            state.dialing = next;
+        }
+    }
+
+    fn down(&self, failure: Failure) -> Dialing {
+        let timing = &self.enabled.timing;
+        let pause = if failure.unreachable { timing.retry_unreachable } else { timing.retry };
+        Dialing::Down { failure, retry_at: Instant::now() + pause }
+    }
+
+    /// Tries the host's RDMA addresses that have no link, each with an offer of its own. Also returns the address that
+    /// worked, and how many of its family the host offers.
+    async fn establish(&self) -> Result<(Link, IpAddr, usize), Failure> {
+        if !self.linked.is_empty() && self.enabled.fabric.is_crowded() {
+            return Err("the buffer pool is kept for first links".to_owned().into());
+        }
         let connected = self.connector.connect(&self.address).await;
         let connection = connected.map_err(|error| Failure { reason: error.to_string(), unreachable: true })?;
+        // An adapter may have an address of each family, and needs only one link.
+        let is_free = |ip: IpAddr| self.linked.iter().all(|linked| *linked != ip && linked.is_ipv4() == ip.is_ipv4());
+        let mut tried: Vec<SocketAddr> = Vec::new();
         let mut reasons = Vec::new();
         loop {
-            let (addresses, nonce) = self.offer(&connection).await?;
-            let Some(&address) = addresses.get(reasons.len()) else {
+            let (offered, nonce) = self.offer(&connection).await?;
+            let left: Vec<SocketAddr> =
+                offered.iter().copied().filter(|address| is_free(address.ip()) && !tried.contains(address)).collect();
+            // Further links go to random addresses, so that nodes with few links together use all adapters.
+            let place = if self.linked.is_empty() { 0 } else { usize::from(nonce[0]) % left.len().max(1) };
+            let Some(&address) = left.get(place) else {
                 return Err("the host offers no further RDMA address".to_owned().into());
             };
             let late = |_| Err("no RDMA connection in time".to_owned());
             let connecting = self.connect(connection.link_key(), address, nonce);
             match timeout(self.enabled.timing.offer, connecting).await.unwrap_or_else(late) {
-                Ok(pair) => return Ok(Link::new(pair, connection)),
+                Ok(pair) => {
+                    let alike = offered.iter().filter(|other| other.is_ipv4() == address.is_ipv4()).count();
+                    return Ok((Link::new(pair, connection), address.ip(), alike));
+                }
                 Err(reason) => reasons.push(format!("{reason} (at {})", address.ip())),
             }
-            if reasons.len() >= addresses.len() {
+            tried.push(address);
+            if left.len() == 1 || tried.len() >= offered.len() {
                 return Err(reasons.join(", ").into());
             }
         }
@@ -214,8 +314,8 @@ impl Dial {
     }
 }
 
-fn set(route: &Weak<Route>, state: State) {
+fn change(route: &Weak<Route>, apply: impl FnOnce(&Route, &mut State)) {
     if let Some(route) = route.upgrade() {
-        *lock(&route.state) = state;
+        apply(&route, &mut lock(&route.state));
     }
 }

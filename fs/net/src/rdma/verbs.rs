@@ -60,6 +60,10 @@ impl Fabric for Devices {
     fn listen(&self, ip: IpAddr) -> Result<Box<dyn Listener>, VerbsError> {
         Ok(Box::new(forebay_rdma::Listener::bind(&self.0, ip)?))
     }
+
+    fn is_crowded(&self) -> bool {
+        self.0.is_crowded()
+    }
 }
 
 #[async_trait::async_trait]
@@ -76,6 +80,10 @@ impl Listener for forebay_rdma::Listener {
 impl ConnectRequest for forebay_rdma::ConnectRequest {
     fn private_data(&self) -> PrivateData {
         *Self::private_data(self)
+    }
+
+    fn is_crowded(&self) -> bool {
+        Self::is_crowded(self)
     }
 
     fn accept(self: Box<Self>, private_data: &PrivateData) -> Result<Box<dyn QueuePair>, VerbsError> {

@@ -35,7 +35,11 @@ const SMALL_READ_BYTES: u32 = READ_BUDGET_BYTES / RING_ENTRIES;
 pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
     let read_budget = Arc::new(Semaphore::new(READ_BUDGET_BYTES as usize));
     let server = Server { channel: Arc::new(channel), read_budget, is_chain_intact: false, unreported: None };
-    std::thread::Builder::new().name("channel".into()).spawn(move || server.run(persistent)).map(drop)
+    let run = move || {
+        forebay_fuse::transport::unpin();
+        server.run(persistent);
+    };
+    std::thread::Builder::new().name("channel".into()).spawn(run).map(drop)
 }
 
 struct Server {
