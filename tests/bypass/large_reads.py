@@ -1,6 +1,7 @@
 """Large reads through the preload library, in a folder of either mount whose files this node has not read yet.
 
-The argument is a folder with the same files: `large` and `other`, of several MiB each.
+The argument is a folder with the same files: `large` and `other`, of several MiB each. If the copies here
+start with a hole that is larger than the node's memory, buffered reads must bypass. Otherwise they must not.
 """
 
 import mmap
@@ -10,31 +11,35 @@ import sys
 from harness import KIB, MIB, content, kernel_bytes, run, through_kernel
 
 LARGE, OTHER = content(f"{sys.argv[1]}/large"), content(f"{sys.argv[1]}/other")
+HOLE = os.stat("large").st_size - len(LARGE)
 
 
 def uncached(name: str) -> int:
     fd = os.open(name, os.O_RDONLY)
-    # The read waits for pages that are still being filled, which could not be dropped.
-    content(name)
     os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    os.lseek(fd, HOLE, os.SEEK_SET)
     return fd
 
 
-def uncached_data_bypasses_and_is_cached_for_the_next_epoch() -> None:
-    fd = os.open("large", os.O_RDONLY)
-    with through_kernel(0):
+def a_file_that_fits_in_memory_uses_the_kernel() -> None:
+    fd = uncached("large")
+    with through_kernel(len(LARGE)):
         assert os.read(fd, 64 * MIB) == LARGE
     assert os.lseek(fd, 0, os.SEEK_CUR) == len(LARGE) and os.read(fd, MIB) == b""
-    # A small read at the end waits for the last pages.
-    assert os.pread(fd, 1, len(LARGE) - 1) == LARGE[-1:]
-    before = kernel_bytes()
-    assert b"".join(os.pread(fd, MIB, offset) for offset in range(0, len(LARGE), MIB)) == LARGE
-    assert kernel_bytes() - before >= len(LARGE) - 2 * MIB
+
+
+def uncached_data_bypasses_and_stays_uncached() -> None:
+    fd = uncached("large")
+    with through_kernel(0):
+        assert os.read(fd, 64 * MIB) == LARGE
+        assert os.lseek(fd, 0, os.SEEK_CUR) == HOLE + len(LARGE) and os.read(fd, MIB) == b""
+        assert os.pread(fd, 64 * MIB, HOLE) == LARGE
 
 
 def a_stream_bypasses_after_a_look_at_the_head_and_the_tail() -> None:
     fd = uncached("other")
-    assert os.pread(fd, 128 * KIB, 0) == OTHER[: 128 * KIB] and os.pread(fd, MIB, len(OTHER) - 22) == OTHER[-22:]
+    assert os.pread(fd, 128 * KIB, HOLE) == OTHER[: 128 * KIB]
+    assert os.pread(fd, MIB, HOLE + len(OTHER) - 22) == OTHER[-22:]
     before = kernel_bytes()
     assert b"".join(iter(lambda: os.read(fd, 100_000), b"")) == OTHER
     assert kernel_bytes() - before < len(OTHER) // 10
@@ -43,7 +48,7 @@ def a_stream_bypasses_after_a_look_at_the_head_and_the_tail() -> None:
 def vectors_and_odd_offsets_get_the_right_bytes() -> None:
     fd, first, second = uncached("large"), bytearray(MIB + 3), bytearray(8 * MIB)
     with through_kernel(0):
-        count = os.preadv(fd, [first, second], 12_345)
+        count = os.preadv(fd, [first, second], HOLE + 12_345)
     assert (first + second)[:count] == LARGE[12_345:]
 
 
@@ -57,25 +62,26 @@ def a_reopened_descriptor_reads_its_new_file() -> None:
     for name, expected in [("large", LARGE), ("large", LARGE), ("other", OTHER)]:
         fd = uncached(name)
         with through_kernel(0):
-            assert os.pread(fd, MIB, MIB) == expected[MIB : 2 * MIB]
+            assert os.pread(fd, MIB, HOLE + MIB) == expected[MIB : 2 * MIB]
         os.close(fd)
 
 
 def direct_reads_bypass_even_if_cached() -> None:
     fd, buffer = os.open("large", os.O_RDONLY | os.O_DIRECT), mmap.mmap(-1, 16 * MIB)
-    os.lseek(fd, 4 * KIB, os.SEEK_SET)
+    os.lseek(fd, HOLE + 4 * KIB, os.SEEK_SET)
     with through_kernel(0):
         count = os.readv(fd, [buffer])
-        assert buffer[:count] == LARGE[4 * KIB :] and os.lseek(fd, 0, os.SEEK_CUR) == len(LARGE)
-        assert os.preadv(fd, [memoryview(buffer)[: 4 * KIB]], MIB) == 4 * KIB
+        assert buffer[:count] == LARGE[4 * KIB :] and os.lseek(fd, 0, os.SEEK_CUR) == HOLE + len(LARGE)
+        assert os.preadv(fd, [memoryview(buffer)[: 4 * KIB]], HOLE + MIB) == 4 * KIB
     assert buffer[: 4 * KIB] == LARGE[MIB:][: 4 * KIB]
 
 
-run(
-    uncached_data_bypasses_and_is_cached_for_the_next_epoch,
+BYPASSING = [
+    uncached_data_bypasses_and_stays_uncached,
     a_stream_bypasses_after_a_look_at_the_head_and_the_tail,
     vectors_and_odd_offsets_get_the_right_bytes,
-    small_reads_use_the_kernel,
     a_reopened_descriptor_reads_its_new_file,
-    direct_reads_bypass_even_if_cached,
-)
+    # Last, because the kernel's read-ahead outlasts it.
+    small_reads_use_the_kernel,
+]
+run(*(BYPASSING if HOLE else [a_file_that_fits_in_memory_uses_the_kernel]), direct_reads_bypass_even_if_cached)

@@ -94,9 +94,9 @@ pub struct Binding {
     pub dataset: bool,
     /// Whether the daemon would accept [`FetchFrozen`](crate::entry::Operation::FetchFrozen) for the file.
     pub fetch_whole: bool,
-    /// Whether large reads of data that the kernel has not cached should use the channel.
+    /// Whether large reads of data that the kernel has not cached may use the channel.
     pub large_reads: bool,
-    /// Whether the application should [have the kernel cache](crate::entry::THEN_CACHED) what they have read.
+    /// Whether the page cache should keep the file, so that of those reads only the ones with `O_DIRECT` do.
     pub fill_cache: bool,
     /// The handle to name in requests.
     pub handle: u64,

@@ -18,6 +18,7 @@ pub const MORE: u32 = 2;
 /// Flag of a read: leave the access time alone.
 pub const NO_ACCESS_TIME: u32 = 4;
 /// Flag of a read: the application will have the kernel read the same bytes into its page cache right afterwards.
+/// The library of 0.3.0 sets it. The daemon refuses such a read, so that it delivers the bytes only once.
 pub const THEN_CACHED: u32 = 8;
 
 /// What a request does.

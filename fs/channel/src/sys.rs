@@ -67,7 +67,6 @@ constants! {
     S_IFREG: u16 = 0o100000;
     S_IFDIR: u16 = 0o40000;
     SEEK_CUR: usize = 1;
-    POSIX_FADV_WILLNEED: usize = 3;
     LOCK_SH: usize = 1;
     RLIMIT_FSIZE: usize = 1;
     FUTEX_WAKE: usize = 1;
@@ -90,7 +89,6 @@ constants! {
     SYS_flock: usize = 73, 32;
     SYS_ftruncate: usize = 77, 46;
     SYS_futex: usize = 202, 98;
-    SYS_fadvise64: usize = 221, 223;
     SYS_preadv: usize = 295, 69;
     SYS_pwritev: usize = 296, 70;
     SYS_prlimit64: usize = 302, 261;

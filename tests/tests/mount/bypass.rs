@@ -117,21 +117,23 @@ fn every_node_of_a_shared_file_bypasses(at: &Mounted) {
 fn large_reads_follow_the_rules_on_both_mounts(at: &Mounted) {
     let source = format!("{}/set", paths::COLD);
     at.run(CACHING, &format!("mkdir copies; cp {source}/{{large,other}} copies; sync -f .")).unwrap();
-    for folder in ["copies".to_owned(), dataset()] {
+    let sparse = format!("for name in large other; do dd if={source}/$name of=sparse/$name bs=1M seek=4M; done");
+    at.run(CACHING, &format!("mkdir sparse; {sparse}; sync -f .")).unwrap();
+    for folder in ["copies".to_owned(), "sparse".to_owned(), dataset()] {
         run(at, PLAIN, &User::alice(), &format!("cd {folder}; python3 /run/lab/shared/large_reads.py {source}"));
     }
+    at.run(PLAIN, "rm -r sparse").unwrap();
 }
 
-/// The page cache is filled from the client's memory, and those bytes do not count a second time.
-fn a_second_epoch_needs_no_host(at: &Mounted) {
+fn two_epochs_deliver_each_byte_once(at: &Mounted) {
     at.run(CACHING, "head -c 40M /dev/urandom >epochs; sync epochs").unwrap();
     let epoch = || {
-        let read = || Ok(measure(at, PLAIN, "dd if=epochs of=/dev/null bs=128k status=none; sleep 1").1);
+        let read = || Ok(measure(at, PLAIN, "dd if=epochs of=/dev/null bs=128k status=none").1);
         growth(|| at.host_counts(["chunk_read_bytes"]), read).unwrap()
     };
     let (bytes, [fetched]) = epoch();
     // On a busy machine, some reads are hedged.
-    assert!(bytes[0] >= 39 << 20 && bytes[1] <= 1 << 20 && fetched < 70 << 20, "{bytes:?}, {fetched}");
+    assert!(bytes[0] == 0 && (40 << 20..44 << 20).contains(&bytes[1]) && fetched < 70 << 20, "{bytes:?}, {fetched}");
     assert_eq!(at.with_pinned(PLAIN, &format!("{MOUNT}/alice/epochs"), epoch).unwrap(), ([0, 0], [0]));
 }
 
@@ -242,7 +244,7 @@ fn the_library_the_api_and_the_daemon_follow_their_rules() {
         every_node_of_a_shared_file_bypasses,
         writes_follow_the_rules,
         large_reads_follow_the_rules_on_both_mounts,
-        a_second_epoch_needs_no_host,
+        two_epochs_deliver_each_byte_once,
         threads_that_follow_a_growing_file_read_each_byte_once,
         reads_follow_the_rules,
         bad_input_and_other_users_are_refused,

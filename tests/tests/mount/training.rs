@@ -64,7 +64,7 @@ fn bypassed<T>(at: &Mounted, work: impl FnOnce() -> Result<T, forebay_tests::Lab
 }
 
 #[test]
-fn long_pytorch_dlio_and_numpy_bypass_the_kernel() {
+fn long_pytorch_and_numpy_bypass_the_kernel_and_dlio_uses_the_page_cache() {
     let (at, library) = (start(), paths::inside(LIBRARY).unwrap());
     let as_alice = |name: &str, path: &str| {
         run(workload(at.client(0), name, path)?.user(&User::alice()).env("LD_PRELOAD", &library))
@@ -77,7 +77,7 @@ fn long_pytorch_dlio_and_numpy_bypass_the_kernel() {
     let runs = [("save", own("state")), ("load", own("state")), ("unet3d", own("unet3d"))];
     for (name, path) in runs.into_iter().chain([("unet3d", format!("{DATASET_MOUNT}/job/1/in/unet3d"))]) {
         let share = bypassed(&at, || as_alice(name, &path));
-        assert!(share >= 0.9, "{name} of {path}: {share}");
+        assert!(if name == "unet3d" { share == 0.0 } else { share >= 0.9 }, "{name} of {path}: {share}");
     }
     let python = format!("LD_PRELOAD={} {}/training-programs/bin/python -c", library.display(), paths::BIN);
     let save = format!("{python} 'import numpy; numpy.save(\"array\", numpy.arange(4 << 20))'");

@@ -80,6 +80,9 @@ fn long_the_library_of_0_3_0_works_with_this_client() {
     at.run(OTHER, "mkdir writes; echo old >writes/existing").unwrap();
     run(&at, "cd writes; python3 -B /run/lab/shared/writes.py");
     run(&at, "cd $SET; python3 -B /run/lab/shared/large_reads.py $SOURCE");
+    let sparse = format!("for name in large other; do dd if={}/set/$name of=$name bs=1M seek=4M; done", paths::COLD);
+    at.run(OTHER, &format!("{sparse}; sync -f .")).unwrap();
+    run(&at, "python3 -B /run/lab/shared/large_reads.py $SOURCE; rm large other");
     check_c_api(&at, "0.3.0");
     check_small_reads(&at);
 }

@@ -1,49 +1,21 @@
 //! Reads of either mount that are sent to the daemon as they are: those with `O_DIRECT`, and large ones of data that the
-//! kernel has not cached.
-//!
-//! If the daemon expects the file to be read again, the library then has the kernel fill its page cache. The daemon still
-//! has those bytes in memory, and the application does not wait for them.
+//! kernel has not cached and that the daemon does not want cached.
 
 use forebay_channel::control::Binding;
-use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request, THEN_CACHED};
+use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request};
 use forebay_channel::sys::{self, Errno};
 
-use super::page_cache::{self, PAGE_BYTES};
 use super::read::Read;
 use super::slots::{FileIdentity, PIECE_BYTES, PIECES};
 use crate::connection::Connection;
 
 /// Smaller reads need the kernel to merge them.
 pub const MIN_READ_BYTES: usize = 32 << 10;
-/// The page cache is filled behind a sequential reader in steps of this size.
-const FILL_BYTES: u64 = 1 << 20;
 
 /// The file that a thread has last read in this way.
 pub struct BoundFile {
     pub descriptor: (i32, FileIdentity),
     pub binding: Binding,
-    /// The end of the last read, and up to where the page cache has been filled behind it.
-    next: Option<(u64, u64)>,
-}
-
-impl BoundFile {
-    pub fn new(descriptor: (i32, FileIdentity), binding: Binding) -> Self {
-        Self { descriptor, binding, next: None }
-    }
-
-    /// Fills the page cache behind a read.
-    fn fill_behind(&mut self, read: &Read, start: u64, end: u64) {
-        let (from, is_sequential) = match self.next {
-            Some((next, filled)) if next == start => (filled, true),
-            earlier => {
-                earlier.into_iter().for_each(|(next, filled)| page_cache::fill(read.fd, filled..next));
-                (start / PAGE_BYTES * PAGE_BYTES, false)
-            }
-        };
-        let to = if is_sequential && end < read.status.size { (end / FILL_BYTES * FILL_BYTES).max(from) } else { end };
-        page_cache::fill(read.fd, from..to);
-        self.next = Some((end, to));
-    }
 }
 
 /// How a transfer has ended.
@@ -55,21 +27,15 @@ pub struct Transferred {
 
 impl Read {
     /// Reads `len` bytes from `start` on, or up to the end of the file.
-    pub fn transfer(&self, connection: &mut Connection, file: &mut BoundFile, start: u64, len: usize) -> Transferred {
-        let fills = file.binding.fill_cache && !self.is_direct();
+    pub fn transfer(&self, connection: &mut Connection, file: &BoundFile, start: u64, len: usize) -> Transferred {
         let (operation, len, no_access_time) = match file.binding.dataset {
             true => (Operation::ReadFrozen, self.bytes_at(start).min(len), false),
             false => (Operation::Read, len, self.flags & sys::O_NOATIME != 0),
         };
-        let flags = if fills { THEN_CACHED } else { 0 } | if no_access_time { NO_ACCESS_TIME } else { 0 };
+        let flags = if no_access_time { NO_ACCESS_TIME } else { 0 };
         let (inode, handle) = (self.status.inode, file.binding.handle);
         let first = Request { operation, flags, inode, handle, offset: start, len: 0, buffer: 0 };
-        let advance = |from: usize, to: usize| {
-            if fills {
-                file.fill_behind(self, start + from as u64, start + to as u64);
-            }
-        };
-        match self.stream(connection, first, len, advance) {
+        match self.stream(connection, first, len) {
             Ok(done) => Transferred { result: Ok(done), was_refused: false },
             Err(done) => {
                 // SAFETY: the caller's function is a read.
@@ -81,13 +47,7 @@ impl Read {
 
     /// Keeps the channel full of pieces, and copies each to the caller in order while the daemon fetches the next ones.
     /// Returns the bytes read, as an error if the rest has to go through the kernel.
-    fn stream(
-        &self,
-        connection: &mut Connection,
-        first: Request,
-        len: usize,
-        mut advance: impl FnMut(usize, usize),
-    ) -> Result<usize, usize> {
+    fn stream(&self, connection: &mut Connection, first: Request, len: usize) -> Result<usize, usize> {
         // Pieces that end on multiples of their size are whole stripes.
         let piece_at = |from: usize| (PIECE_BYTES - (first.offset as usize + from) % PIECE_BYTES).min(len - from);
         let mut outcomes = [None; PIECES as usize];
@@ -123,7 +83,6 @@ impl Read {
             let got = piece.min(got as usize);
             // SAFETY: the daemon has filled this many bytes of the piece's part of the data area.
             unsafe { self.memory.copy_from(done..done + got, connection.ring.data().add(place * PIECE_BYTES)) };
-            advance(done, done + got);
             (done, copied) = (done + got, copied + 1);
             if got < piece {
                 break Ok(done);

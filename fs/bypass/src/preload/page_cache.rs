@@ -1,4 +1,4 @@
-//! Asks the kernel what its page cache holds of a file, and has it read more.
+//! Asks the kernel what its page cache holds of a file.
 
 use core::ops::Range;
 
@@ -6,8 +6,6 @@ use forebay_channel::sys;
 
 /// A multiple of the page size.
 pub const PAGE_BYTES: u64 = if cfg!(target_arch = "aarch64") { 64 << 10 } else { 4 << 10 };
-/// The kernel reads at most its read-ahead size for one piece of advice, and the mount sets that to this.
-const ADVICE_BYTES: u64 = 512 << 10;
 
 /// Whether the kernel has the middle and the end of a non-empty range. Also true if it will not say, as for a file that
 /// the caller neither owns nor may write.
@@ -29,13 +27,4 @@ pub fn has(fd: i32, range: Range<u64>) -> bool {
     // SAFETY: this is the mapping from above.
     let _ = unsafe { sys::call(sys::SYS_munmap, [start, len]) };
     has
-}
-
-/// Has the kernel start reading a range into its page cache.
-pub fn fill(fd: i32, range: Range<u64>) {
-    for offset in range.clone().step_by(ADVICE_BYTES as usize) {
-        let len = (range.end - offset).min(ADVICE_BYTES) as usize;
-        // SAFETY: the call takes no pointer. If it fails, a later read is only slower.
-        let _ = unsafe { sys::call(sys::SYS_fadvise64, [fd as usize, offset as usize, len, sys::POSIX_FADV_WILLNEED]) };
-    }
 }

@@ -1,7 +1,8 @@
 //! Decides how a read is carried out.
 //!
 //! A small frozen file is fetched whole by its first read, and later reads copy from the channel. [Large and direct
-//! reads](super::large_read) are sent as they are. Other reads need the kernel's page cache and read-ahead.
+//! reads](super::large_read) are sent as they are, unless the page cache should keep the file. Other reads need the
+//! kernel's page cache and read-ahead.
 
 use core::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -139,6 +140,9 @@ impl Read {
             self.bind(&mut slot)?;
         }
         let State { connection: Some(connection), bound: Some(file), fetched, .. } = &mut *slot else { return None };
+        if file.binding.fill_cache && !self.is_direct() {
+            return None;
+        }
         // The data area is about to be overwritten.
         *fetched = None;
         let mut was_refused = false;
@@ -174,7 +178,7 @@ impl Read {
             return None;
         };
         self.mark_used();
-        let file = BoundFile::new((self.fd, FileIdentity::of(&self.status)), binding);
+        let file = BoundFile { descriptor: (self.fd, FileIdentity::of(&self.status)), binding };
         (binding.attached && is_wanted(&binding)).then(|| slot.bound = Some(file))
     }
 

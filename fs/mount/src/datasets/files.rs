@@ -101,12 +101,11 @@ impl Files {
         }
     }
 
-    /// Reads a range of a frozen file; less only where it ends. `is_read_twice`: the kernel will ask for it again at once.
+    /// Reads a range of a frozen file; less only where it ends.
     pub async fn read(
         &self,
         file: Arc<Cached>,
         range: ByteRange,
-        is_read_twice: bool,
     ) -> Result<Vec<Bytes>, ClientError> {
         let (ino, size) = (file.attr.ino, file.attr.size);
         if file.attr.kind != FileKind::Regular {
@@ -116,7 +115,7 @@ impl Files {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let _prefetched = self.reader.read_ahead_of((ino, size), file.extents(), range, is_read_twice).await;
+        let _prefetched = self.reader.read_ahead_of((ino, size), file.extents(), range, false).await;
         if file.map != ExtentMap::Long {
             if let Some(pieces) = self.read_mapped(&file, range).await? {
                 return Ok(pieces);

@@ -330,7 +330,7 @@ impl forebay_fuse::Filesystem for Front {
         self.count();
         let file = self.files.inode(inode(node)).await.map_err(refuse(at))?;
         let pieces =
-            self.files.read(file, ByteRange::new(read.offset, read.size.into()), false).await.map_err(refuse(at))?;
+            self.files.read(file, ByteRange::new(read.offset, read.size.into())).await.map_err(refuse(at))?;
         self.files.note_read(inode(node));
         Ok(pieces)
     }

@@ -234,19 +234,10 @@ impl FrozenFiles for DatasetMount {
         })
     }
 
-    fn read(
-        &self,
-        uid: u32,
-        node: NodeId,
-        range: ByteRange,
-        is_read_twice: bool,
-    ) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>> {
+    fn read(&self, uid: u32, node: NodeId, range: ByteRange) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>> {
         Box::pin(async move {
             let file = self.owned_file(uid, node).await?;
-            self.files
-                .read(file, range, is_read_twice)
-                .await
-                .map_err(|error| convert::errno("READ", inode(node), &error))
+            self.files.read(file, range).await.map_err(|error| convert::errno("READ", inode(node), &error))
         })
     }
 }

@@ -167,7 +167,7 @@ impl Warmer {
     async fn read_past_kernel(&self, batch: &Batch, wanted: &Weak<Warming>) {
         for (_, file) in batch {
             for offset in (0..file.attr.size).step_by(SMALL_BYTES as usize).take_while(|_| wanted.strong_count() > 0) {
-                if self.files.read(file.clone(), ByteRange::new(offset, SMALL_BYTES), false).await.is_err() {
+                if self.files.read(file.clone(), ByteRange::new(offset, SMALL_BYTES)).await.is_err() {
                     break;
                 }
             }

@@ -1,7 +1,7 @@
-//! Decides whether the page cache is filled behind a read that has bypassed it.
+//! Decides whether large reads of a file fill the page cache, and so use the kernel, or bypass it.
 //!
-//! Filling costs as much processor time as the bypass saves, but without it a second epoch would be as slow as the first.
-//! So it is left out only where a second read is unlikely or would miss anyway.
+//! After a bypassed read, a second epoch is as slow as the first. So reads bypass only where a second read is unlikely or
+//! would miss anyway.
 
 use forebay_types::InodeId;
 use rustc_hash::FxHashMap;

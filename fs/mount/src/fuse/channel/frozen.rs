@@ -23,12 +23,6 @@ pub trait FrozenFiles: Send + Sync + 'static {
     /// Describes a file.
     fn file(&self, uid: u32, node: NodeId) -> BoxFuture<'_, Result<FrozenFile, Errno>>;
 
-    /// Reads a range of at most 1 MiB; less only at the end of the file. `is_read_twice`: the kernel will ask for it too.
-    fn read(
-        &self,
-        uid: u32,
-        node: NodeId,
-        range: ByteRange,
-        is_read_twice: bool,
-    ) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>>;
+    /// Reads a range of at most 1 MiB; less only at the end of the file.
+    fn read(&self, uid: u32, node: NodeId, range: ByteRange) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>>;
 }

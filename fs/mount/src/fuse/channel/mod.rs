@@ -7,6 +7,7 @@
 mod fill_policy;
 mod frozen;
 pub(super) mod open_files;
+mod pieces;
 mod refusal;
 mod serve;
 mod table;
@@ -23,12 +24,14 @@ use forebay_fuse::abi::{Caller, IoctlRequest};
 use forebay_fuse::{Context, Errno};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Handle as Runtime;
+use tokio::sync::Semaphore;
 
 use crate::fuse::kernel::lock;
 use crate::fuse::{Ops, convert};
 use crate::{MountOptions, Traffic};
 use fill_policy::FillPolicy;
 pub use frozen::{FrozenFile, FrozenFiles};
+use pieces::ReadBudget;
 use refusal::Refusal;
 use table::Table;
 
@@ -48,6 +51,7 @@ pub struct Channels {
     fill_policy: Mutex<FillPolicy>,
     frozen: OnceLock<Arc<dyn FrozenFiles>>,
     table: Mutex<Table>,
+    shared_read_budget: Arc<Semaphore>,
     last_refusal: Mutex<Option<Refusal>>,
     is_closed: AtomicBool,
 }
@@ -60,6 +64,7 @@ struct Channel {
     /// The process that attached it.
     pid: u32,
     endpoint: Endpoint,
+    read_budget: ReadBudget,
 }
 
 impl Drop for Channel {
@@ -87,6 +92,7 @@ impl Channels {
             fill_policy: Mutex::new(FillPolicy::new(crate::daemon::node_memory_bytes())),
             frozen: OnceLock::new(),
             table: Mutex::default(),
+            shared_read_budget: Arc::new(Semaphore::new(options.within_memory(pieces::SHARED_BYTES.into(), |limits| limits.read_ahead_bytes) as usize)),
             last_refusal: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })
@@ -187,7 +193,9 @@ impl Channels {
             let endpoint = Endpoint::adopt(caller.pid, memfd, uid).map_err(|source| Refusal::Memory { uid, source })?;
             let id = lock(&channels.table).insert(uid, endpoint.data_bytes())?;
             let pid = crate::accounting::process_of(caller.pid);
-            serve::start(Channel { channels, id, uid, pid, endpoint }, persistent).map_err(Refusal::NoThread)?;
+            let read_budget = ReadBudget::new(channels.shared_read_budget.clone());
+            serve::start(Channel { channels, id, uid, pid, endpoint, read_budget }, persistent)
+                .map_err(Refusal::NoThread)?;
             Ok(id)
         };
         match self.runtime.spawn_blocking(attach).await.map_err(|_| Errno::EIO)? {

@@ -38,4 +38,6 @@ pub(in crate::fuse) enum Refusal {
     NotFrozen { uid: u32, node: u64 },
     #[error("the dataset fits in this node's memory, so the page cache serves its small files")]
     PageCacheIsBetter,
+    #[error("the file may be read again and fits in this node's memory, so its reads use the page cache")]
+    FillsPageCache,
 }

@@ -14,9 +14,8 @@ use forebay_channel::sys::Deadline;
 use forebay_fuse::abi::NodeId;
 use forebay_types::InodeId;
 use nix::libc::{EINVAL, EIO, ENOTCONN};
-use tokio::sync::Semaphore;
 
-use super::transfer::PIECE_BYTES;
+use super::pieces::{CHANNEL_BYTES, PIECE_BYTES};
 use super::{Channel, Refusal};
 use crate::accounting::{DataPath, Work};
 use crate::fuse::convert;
@@ -26,15 +25,12 @@ use crate::io_limit::LIMITS;
 const CHECK_INTERVAL_MS: u32 = 1000;
 /// Checks without a request after which a channel of the preload library is closed.
 const IDLE_CHECKS: u32 = 60;
-/// The most bytes that one channel's reads can hold in the daemon.
-const READ_BUDGET_BYTES: u32 = 16 << 20;
 /// A read counts as at least this large, and from this size on it takes longer than a wake-up.
-const SMALL_READ_BYTES: u32 = READ_BUDGET_BYTES / RING_ENTRIES;
+const SMALL_READ_BYTES: u32 = CHANNEL_BYTES / RING_ENTRIES;
 
 /// Starts the thread. A `persistent` channel is not closed for being idle.
 pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
-    let read_budget = Arc::new(Semaphore::new(READ_BUDGET_BYTES as usize));
-    let server = Server { channel: Arc::new(channel), read_budget, is_chain_intact: false, unreported: None };
+    let server = Server { channel: Arc::new(channel), is_chain_intact: false, unreported: None };
     let run = move || {
         forebay_fuse::transport::unpin();
         server.run(persistent);
@@ -44,7 +40,6 @@ pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
 
 struct Server {
     channel: Arc<Channel>,
-    read_budget: Arc<Semaphore>,
     /// Whether the last write was done in full.
     is_chain_intact: bool,
     /// A file that has been written since the kernel last heard of its size, and the end of those writes if all of them
@@ -139,9 +134,9 @@ impl Server {
     fn read(&self, tag: u64, request: Request) {
         let (channel, runtime) = (self.channel.clone(), &self.channel.channels.runtime);
         let cost = request.len.clamp(SMALL_READ_BYTES, PIECE_BYTES);
-        let permit = self.read_budget.clone().try_acquire_many_owned(cost).ok().or_else(|| {
+        let permit = channel.read_budget.try_take(cost).or_else(|| {
             channel.endpoint.notify();
-            runtime.block_on(self.read_budget.clone().acquire_many_owned(cost)).ok()
+            runtime.block_on(channel.read_budget.take(cost))
         });
         let mut work = Box::pin(async move { channel.read(request).await });
         if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

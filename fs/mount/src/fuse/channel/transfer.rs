@@ -9,16 +9,15 @@ use forebay_client::{Author, ClientError, Writer};
 use forebay_direct::BufferPool;
 use forebay_fuse::abi::{Handle, NodeId};
 use forebay_types::ByteRange;
+use futures::FutureExt;
 
 use super::open_files::OpenId;
+use super::pieces::{self, piece};
 use super::{Channel, Refusal};
-use crate::accounting::DataPath;
 use crate::fuse::attributes::PRIVILEGE_BITS;
 use crate::fuse::convert;
 use crate::fuse::write_errors::Call;
 
-/// The most bytes that a request holds in the daemon's memory at a time.
-pub(super) const PIECE_BYTES: u32 = 1 << 20;
 /// Timeouts that a request may take while the cluster keeps answering, as for FUSE requests.
 const MAX_TIMEOUTS: u32 = 10;
 
@@ -42,12 +41,6 @@ impl From<ClientError> for Stop {
 
 fn open_id(request: &Request) -> OpenId {
     (convert::inode(NodeId(request.inode)), Handle(request.handle))
-}
-
-/// The piece of a request that follows its first `done` bytes.
-fn piece(request: Request, done: u32) -> Request {
-    let (offset, len) = (request.offset + u64::from(done), (request.len - done).min(PIECE_BYTES));
-    Request { offset, len, buffer: request.buffer + done, ..request }
 }
 
 impl Channel {
@@ -111,32 +104,34 @@ impl Channel {
         Ok(ops.change_content((ino, handle), None, write).await?)
     }
 
+    /// The caller has taken the first piece from the read budget.
     pub(super) async fn read(&self, request: Request) -> Outcome {
-        let mut done = 0;
-        while done < request.len {
-            let (piece, before) = (piece(request, done), done);
-            let found = match request.operation {
-                Operation::Read => self.read_open(piece).await,
-                _ => self.read_frozen(piece).await.map_err(Stop::Refused),
-            };
-            match found {
-                Ok(parts) => {
-                    for part in parts {
-                        self.endpoint.copy_in((request.buffer + done) as usize, &part);
-                        done += part.len() as u32;
-                    }
-                }
-                Err(stop) => return self.outcome("channel read", &request, stop),
-            }
-            if done - before < piece.len {
-                break;
-            }
-        }
         if request.flags & THEN_CACHED != 0 {
-            let path = if request.operation == Operation::Read { DataPath::Fuse } else { DataPath::DatasetMount };
-            self.channels.traffic.expect_fill(path, NodeId(request.inode), done.into());
+            self.channels.note(Refusal::FillsPageCache);
+            return Outcome::Refused;
         }
-        self.count(done)
+        let size = if request.len > pieces::PIECE_BYTES { self.known_size(request).await } else { None };
+        let fetch = |piece: Request| self.read_piece(piece).boxed();
+        let deliver = |buffer: u32, bytes: &[u8]| self.endpoint.copy_in(buffer as usize, bytes);
+        match pieces::read(request, size.unwrap_or(u64::MAX), &self.read_budget, fetch, deliver).await {
+            Ok(done) => self.count(done),
+            Err(stop) => self.outcome("channel read", &request, stop),
+        }
+    }
+
+    async fn known_size(&self, request: Request) -> Option<u64> {
+        if request.operation == Operation::Read {
+            return self.channels.ops.fs.seen(open_id(&request).0).map(|attr| attr.size);
+        }
+        let files = self.channels.frozen.get()?;
+        Some(files.file(self.uid, NodeId(request.inode)).await.map_or(0, |file| file.size))
+    }
+
+    async fn read_piece(&self, piece: Request) -> Result<Vec<Bytes>, Stop> {
+        match piece.operation {
+            Operation::Read => self.read_open(piece).await,
+            _ => self.read_frozen(piece).await.map_err(Stop::Refused),
+        }
     }
 
     async fn read_open(&self, piece: Request) -> Result<Vec<Bytes>, Stop> {
@@ -150,7 +145,7 @@ impl Channel {
         ops.writes.until_done(ino, range.offset..range.end()).await;
         ops.fs.until_merged(ino).await;
         ops.fs.reads(handle.0, ino, range);
-        let _prefetched = ops.fs.read_ahead_of(ino, range, piece.flags & THEN_CACHED != 0).await;
+        let _prefetched = ops.fs.read_ahead_of(ino, range, false).await;
         Ok(ops.fs.read_pieces(ino, piece.offset, piece.len).await?)
     }
 
@@ -164,10 +159,7 @@ impl Channel {
                 return Err(Refusal::PageCacheIsBetter);
             }
         }
-        files
-            .read(uid, node, ByteRange::new(piece.offset, piece.len.into()), piece.flags & THEN_CACHED != 0)
-            .await
-            .map_err(|_| not_frozen())
+        files.read(uid, node, ByteRange::new(piece.offset, piece.len.into())).await.map_err(|_| not_frozen())
     }
 
     fn count(&self, bytes: u32) -> Outcome {
