@@ -1,14 +1,15 @@
 //! Export: files are copied to plain objects, each is verified, then the manifest is written, and last the marker.
 //!
-//! `source` finds what has to be copied, `upload` copies a file, `outline` handles directories and symlinks, and
-//! `commit` chooses the destination and writes manifest and marker. An export succeeds only if every selected file was
-//! copied, because the stager then removes the job's scratch.
+//! `source` finds what has to be copied, `upload` copies a file, `parts` spreads a large one over the hosts, `outline`
+//! handles directories and symlinks, and `commit` chooses the destination and writes manifest and marker. An export
+//! succeeds only if every selected file was copied, because the stager then removes the job's scratch.
 
 mod commit;
 mod nested;
 mod open_files;
 mod outline;
 mod overwrite;
+pub(crate) mod parts;
 pub(crate) mod source;
 mod unfinished;
 pub(crate) mod upload;

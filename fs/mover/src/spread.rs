@@ -60,6 +60,11 @@ pub(crate) trait Job: Serialize + DeserializeOwned + Send + Sync {
     /// The item's group, and the bytes that it moves. A share has items of one group.
     fn measure(item: &Self::Item) -> (u16, u64);
 
+    /// Whether the shares that have not started yet are useless.
+    fn is_given_up(&self) -> bool {
+        false
+    }
+
     /// Moves the items on this host. An item's failure is recorded in `work`.
     fn run<'a>(&'a self, work: &'a Work, items: Vec<Self::Item>) -> BoxFuture<'a, Vec<Self::Done>>;
 }
@@ -180,6 +185,9 @@ async fn dispatch<J: Job>(
     let limit = (hosts * J::SHARES_PER_HOST.max(for_memory)).min(J::SHARES_MAX);
     let complete = move |spec: ShareSpec| {
         let completing = async move {
+            if job.is_given_up() {
+                return;
+            }
             match spread.complete(&spec).await.and_then(|results| decode::<Vec<J::Done>>(&results)) {
                 Ok(results) => results.into_iter().for_each(collect),
                 Err(error) => work.failed(error),

@@ -37,6 +37,8 @@ pub struct Stores {
     pub(crate) up: Limiter,
     /// Permits for writing recalled data.
     pub(crate) writes: Semaphore,
+    /// Permits for spreading the parts of a file's upload over the hosts.
+    pub(crate) spread_uploads: Semaphore,
     /// For each filesystem, what its policy has evicted here and snapshots still hold.
     pub(crate) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
     /// The last evicted object that has failed its checksums.
@@ -68,6 +70,7 @@ impl Stores {
             down: Limiter::new(limits.down_bytes),
             up: Limiter::new(limits.up_bytes),
             writes: Semaphore::new(limits.writes as usize),
+            spread_uploads: Semaphore::new(limits.spread_uploads()),
             retained: std::sync::Mutex::default(),
             damage: std::sync::Mutex::default(),
             started: Instant::now(),

@@ -175,13 +175,13 @@ impl Work {
     /// Adds a file to the task's totals, and returns the handle that tracks its progress.
     pub fn found(&self, bytes: u64) -> FileProgress<'_> {
         self.task.change(|account| account.found(bytes));
-        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
+        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0), kept: AtomicU64::new(0) }
     }
 
     /// Like [`Self::found`] for a piece of a file that is counted elsewhere. The handle must not be finished.
     pub fn found_piece(&self, bytes: u64) -> FileProgress<'_> {
         self.task.change(|account| account.found_piece(bytes));
-        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
+        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0), kept: AtomicU64::new(0) }
     }
 
     /// Like [`Self::found`], and also counts the bytes that compression saved on the file.
@@ -202,13 +202,25 @@ pub(crate) struct FileProgress<'a> {
     task: &'a Task,
     bytes: u64,
     done: AtomicU64,
+    /// The task shows at least this many bytes as done.
+    kept: AtomicU64,
 }
 
 impl FileProgress<'_> {
     /// Sets the number of the file's bytes that are done.
     pub fn set(&self, done: u64) {
         let now = done.min(self.bytes);
-        self.task.change(|account| account.file_at(self.done.swap(now, Ordering::Relaxed), now));
+        self.task.change(|account| self.show(account, self.done.swap(now, Ordering::Relaxed), now));
+    }
+
+    /// Keeps the bytes that are done now in the task's progress, even if the file starts over.
+    pub fn keep(&self) {
+        self.kept.fetch_max(self.done.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    fn show(&self, account: &mut Account, before: u64, now: u64) {
+        let kept = self.kept.load(Ordering::Relaxed);
+        account.file_at(before.max(kept), now.max(kept));
     }
 
     /// Adds `bytes` to the bytes that are done. This task transferred `moved` of them itself.
@@ -218,7 +230,7 @@ impl FileProgress<'_> {
             let before = self.done.load(Ordering::Relaxed);
             let now = (before + bytes).min(self.bytes);
             self.done.store(now, Ordering::Relaxed);
-            account.file_at(before, now);
+            self.show(account, before, now);
         });
     }
 

@@ -30,6 +30,12 @@ impl TransferLimits {
         Self { down_bytes: down_bytes * times, up_bytes: up_bytes * times, writes }
     }
 
+    /// The files whose uploads such a host spreads at once. Each waits for shares, so they must not fill a host's table
+    /// of shares. The smallest host spreads none.
+    pub(crate) fn spread_uploads(&self) -> usize {
+        if self.up_bytes > Self::LEAST.up_bytes { 4 } else { 0 }
+    }
+
     /// The shares of a recall that keep such a host's memory in use, although each has fewer parts left as it ends.
     pub(crate) fn recall_shares(&self) -> usize {
         (2 * self.down_bytes / share::BYTES_MAX) as usize

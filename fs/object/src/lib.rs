@@ -32,7 +32,7 @@ use futures::Stream;
 use futures::stream::{BoxStream, StreamExt};
 
 use crate::file::FileTier;
-use crate::remote::RemoteTier;
+use crate::remote::{RemoteTier, SpreadUpload};
 
 /// User-defined metadata of an object. Values are printable ASCII. Only names of `a-z` and `0-9` survive every store:
 /// Azure refuses a hyphen, and Ceph turns an underscore into one.
@@ -328,6 +328,40 @@ impl Tier {
         match &self.store {
             Store::File(tier) => tier.as_user(options.owner.as_ref()).put(key, data, options.mode, options.modes).await,
             Store::Remote(tier) => tier.put(key, data, &options).await,
+        }
+    }
+
+    /// The part size, a power of two, for a [`SpreadUpload`] of this size. `None` if the tier cannot take one.
+    #[must_use]
+    pub fn spread_part_bytes(&self, size_bytes: u64) -> Option<u64> {
+        match &self.store {
+            Store::File(_) => None,
+            Store::Remote(tier) => tier.spread_part_bytes(size_bytes),
+        }
+    }
+
+    /// Begins to write the object `key` like [`Self::put_with`], but from parts that several hosts send.
+    pub async fn begin_spread(&self, key: &str, options: &PutOptions) -> Result<SpreadUpload, TierError> {
+        self.check_not_evicted(key, options.owner.as_ref())?;
+        self.object_store()?.begin_spread(key, options).await
+    }
+
+    /// Sends a part of a [`SpreadUpload`], counted from 0, and returns its receipt. Fails with [`TierError::Missing`] if
+    /// the upload has ended.
+    pub async fn put_part(
+        &self,
+        key: &str,
+        upload_id: &str,
+        index: usize,
+        data: Vec<Bytes>,
+    ) -> Result<String, TierError> {
+        self.object_store()?.put_part(key, upload_id, index, data).await
+    }
+
+    fn object_store(&self) -> Result<&Arc<RemoteTier>, TierError> {
+        match &self.store {
+            Store::File(_) => Err(TierError::Invalid { reason: format!("{} takes no parts", self.url("")) }),
+            Store::Remote(tier) => Ok(tier),
         }
     }
 

@@ -37,6 +37,7 @@ use object_store::{Attribute, GetOptions, GetRange, GetResult, ObjectStoreExt};
 use self::connection::{Connection, Retry};
 use self::fault::{Cause, Fault};
 use self::journal::Journal;
+pub use self::multipart::SpreadUpload;
 use self::settings::Root;
 pub use self::settings::{check_settings, parse_endpoints};
 use self::transport::ArchiveClass;

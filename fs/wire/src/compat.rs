@@ -16,7 +16,7 @@ use crate::lease::LeaseRequest;
 use crate::lock::{LockCall, LockRequest};
 use crate::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, PeerAction, ReadOp, SnapshotOp, StripeCall};
 use crate::raft::RaftRequest;
-use crate::tier::{Conflict, TaskSpec, TierRequest};
+use crate::tier::{Conflict, ShareKind, ShareStep, TaskSpec, TierRequest};
 
 mod reply;
 
@@ -294,6 +294,7 @@ impl Request for TierRequest {
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
             Self::Generations { .. } => V21,
+            Self::Share { step: ShareStep::Start(spec), .. } if spec.kind == ShareKind::ExportParts => V21,
             Self::Identity { .. } | Self::ReadColdOf { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {
                 V19

@@ -184,6 +184,8 @@ pub enum ShareKind {
     Recall,
     /// Copy files to objects.
     Export,
+    /// Copy ranges of one file to parts of a multipart upload.
+    ExportParts,
 }
 
 /// The user on whose behalf a mover reads or writes a cold tier.

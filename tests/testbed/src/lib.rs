@@ -59,6 +59,8 @@ pub struct Plan {
     pub metadata_threads: usize,
     /// A directory with more names is split.
     pub split_above: u64,
+    /// [`HostMemory::recall_bytes`], from which all limits on transfers follow.
+    pub recall_bytes: u64,
 }
 
 impl Plan {
@@ -71,6 +73,7 @@ impl Plan {
         most_leases: DEFAULT_MAX_LEASES,
         metadata_threads: 2,
         split_above: limits::NAMES_PER_DIRECTORY_PART,
+        recall_bytes: HostMemory::SMALL.recall_bytes,
     };
     /// Six hosts with 4+2, as in the demo.
     pub const SIX: Self =
@@ -185,7 +188,7 @@ impl Testbed {
             most_leases,
             metadata_threads,
             split_above,
-            memory: HostMemory::SMALL,
+            memory: HostMemory { recall_bytes: self.plan.recall_bytes, ..HostMemory::SMALL },
         }
     }
 

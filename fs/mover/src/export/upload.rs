@@ -8,13 +8,16 @@ use forebay_object::file::is_same_file;
 use forebay_object::{Modes, ObjectMeta, PutMode, PutOptions, Tier, same_etag};
 use forebay_tier::export::{Digest, READ_BACK_MAX_BYTES, may_read};
 use forebay_tier::manifest::FileEntry;
-use forebay_tier::metadata;
 use forebay_tier::pieces::pieces;
+use forebay_tier::{metadata, share};
 use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, TierId};
+use forebay_wire::level::Level;
 use forebay_wire::tier::{TierError, TierUser};
+use futures::future::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
+use super::parts::LargeFile;
 use super::{cred_of, digest_of};
 use crate::lock;
 use crate::task::{FileProgress, Work};
@@ -63,7 +66,11 @@ pub(crate) async fn upload(work: &Work, how: &Upload, file: &UploadFile) -> Resu
     let subject = Subject { work, path: &file.shown, ino: file.attr.ino };
     let copy = Copying { tier: &tier, how, file, subject };
     copy.check_readable().await?;
-    let (attr, object, blake3) = work.retry(|| copy.attempt(&counted)).await?;
+    let (attr, object, blake3) = match copy.attempt_spread(&counted).boxed().await {
+        Ok(Some(copied)) => copied,
+        Err(error) if !error.is_transient() => return Err(error),
+        Ok(None) | Err(_) => work.retry(|| copy.attempt(&counted)).await?,
+    };
     counted.finish();
     let (path, size, etag) = (file.shown.clone(), object.size_bytes, object.etag);
     Ok(FileEntry { path, size, etag, blake3, mode: attr.mode, mtime: attr.mtime })
@@ -95,11 +102,8 @@ impl Copying<'_> {
         Err(TierError::Filesystem { path: path.to_owned(), errno: Errno::Access })
     }
 
-    /// Copies the file as it is now, and verifies the copy. Returns its attributes, its object and its hash.
-    async fn attempt(&self, counted: &FileProgress<'_>) -> Result<(Attr, ObjectMeta, String), TierError> {
-        let UploadFile { size_bytes, key, mode, directories, group, .. } = self.file;
-        let _turn = self.subject.work.stores.up.acquire(self.how.tier, *size_bytes).await;
-        counted.set(0);
+    /// Returns the file's attributes as they are now. Fails if it is incomplete.
+    async fn current(&self) -> Result<Attr, TierError> {
         let (attr, _) = self.subject.look(ByteRange::new(0, 1)).await?;
         let Subject { work, path, .. } = self.subject;
         if attr.xattrs && work.retry_on_fs(path, |fs: Filesystem| async move { fs.is_incomplete(&attr).await }).await? {
@@ -108,20 +112,68 @@ impl Copying<'_> {
                 reason: forebay_wire::xattr::INCOMPLETE_REASON.into(),
             });
         }
+        Ok(attr)
+    }
+
+    fn put_options(&self, attr: &Attr) -> PutOptions {
+        let UploadFile { mode, directories, group, .. } = self.file;
+        let replaces = self.how.overwrites || self.file.is_outdated || self.file.same_as.is_some();
+        PutOptions {
+            size_hint: Some(attr.size),
+            mode: if replaces { PutMode::Overwrite } else { PutMode::Create },
+            owner: self.how.as_user.clone(),
+            modes: Modes { file: *mode, directories: directories.clone(), group: *group, mtime: Some(attr.mtime) },
+            metadata: metadata::encode(*mode, attr.mtime),
+        }
+    }
+
+    /// Like [`Self::attempt`], from all hosts. Returns `None` if this host has to send the file itself. It also does so
+    /// after a failed upload, because a single reader can finish a file that keeps changing, and knows what to report.
+    async fn attempt_spread(
+        &self,
+        counted: &FileProgress<'_>,
+    ) -> Result<Option<(Attr, ObjectMeta, String)>, TierError> {
+        let (file, stores) = (self.file, &self.subject.work.stores);
+        let may_be_stored = file.is_unchanged || file.same_as.is_some();
+        if file.size_bytes <= share::BYTES_MAX || may_be_stored || stores.cluster().level() < Level::FOUR {
+            return Ok(None);
+        }
+        let Ok(_permit) = stores.spread_uploads.try_acquire() else { return Ok(None) };
+        let attr = self.current().await?;
+        let Some(part_bytes) = self.tier.spread_part_bytes(attr.size).filter(|_| attr.size > share::BYTES_MAX) else {
+            return Ok(None);
+        };
+        let large = LargeFile { subject: self.subject, attr, tier: self.how.tier, key: &file.key, part_bytes };
+        let written = large.upload(self.tier, &self.put_options(&attr), counted).await;
+        counted.keep();
+        match written {
+            Ok((put, digest)) => self.confirm(attr, put, digest).await.map(Some),
+            Err(error) => {
+                tracing::debug!(%error, "the hosts have not uploaded a file together, so one sends it");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Copies the file as it is now, and verifies the copy. Returns its attributes, its object and its hash.
+    async fn attempt(&self, counted: &FileProgress<'_>) -> Result<(Attr, ObjectMeta, String), TierError> {
+        let UploadFile { size_bytes, key, .. } = self.file;
+        let _turn = self.subject.work.stores.up.acquire(self.how.tier, *size_bytes).await;
+        counted.set(0);
+        let attr = self.current().await?;
         if self.file.is_unchanged {
             let reason = "it or its file has changed during the export: export again".to_owned();
             return self.accept(attr, TierError::Verify { url: self.tier.url(key), reason }).await;
         }
-        let modes = Modes { file: *mode, directories: directories.clone(), group: *group, mtime: Some(attr.mtime) };
+        let options = self.put_options(&attr);
         if let Some(old) = self.file.same_as.as_ref().filter(|old| old.size > 0)
             && digest_of_file(self.subject, attr).await? == old.blake3
         {
-            match self.copy_in_store(old, modes.clone()).await {
+            match self.copy_in_store(old, options.modes.clone()).await {
                 Ok(copy) => return Ok((attr, copy, old.blake3.clone())),
                 Err(error) => tracing::debug!(%error, "the store has not copied an unchanged file, so it is sent"),
             }
         }
-        let replaces = self.how.overwrites || self.file.is_outdated || self.file.same_as.is_some();
         let digest = Mutex::new(Digest::default());
         let data = contents(self.subject, attr)
             .inspect_ok(|bytes| {
@@ -129,19 +181,22 @@ impl Copying<'_> {
                 counted.add(bytes.len() as u64, 0);
             })
             .boxed();
-        let options = PutOptions {
-            size_hint: Some(attr.size),
-            mode: if replaces { PutMode::Overwrite } else { PutMode::Create },
-            owner: self.how.as_user.clone(),
-            modes,
-            metadata: metadata::encode(*mode, attr.mtime),
-        };
         let put = match self.tier.put_with(key, data, options).await {
             Err(exists @ TierError::Exists { .. }) => return self.accept(attr, exists).await,
             put => put?,
         };
         counted.add(0, attr.size);
         let digest = lock(&digest).text();
+        self.confirm(attr, put, digest).await
+    }
+
+    /// Verifies an object that has just been written. Returns like [`Self::attempt`].
+    async fn confirm(
+        &self,
+        attr: Attr,
+        put: ObjectMeta,
+        digest: String,
+    ) -> Result<(Attr, ObjectMeta, String), TierError> {
         match self.verify(&put, attr.size, &digest).await {
             // A share of a host that was taken for dead may have written the same file.
             Err(TierError::Changed { url, .. }) => {

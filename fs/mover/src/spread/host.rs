@@ -65,6 +65,8 @@ impl Share {
                 Err(error) => (Outcome::Failed(error), nothing()),
             },
         };
+        // A share that exports a large file has shares of its own.
+        super::stop_all(&work).await;
         // One step for `reply`, which must never see an ended task without its results.
         self.results.send_modify(|kept| {
             self.task.end(outcome);

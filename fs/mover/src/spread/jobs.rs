@@ -7,6 +7,7 @@ use futures::stream::{self, StreamExt};
 
 use super::{Job, decode, encode};
 use crate::creates::Creates;
+use crate::export::parts::{Part, Parts, SentPart};
 use crate::export::upload::{Upload, UploadFile, Uploaded, upload};
 use crate::import::{self, Directories, Import, ImportEntry};
 use crate::recall::{self, ColdRange, PieceDone, Recall};
@@ -21,6 +22,7 @@ pub(super) async fn run(work: &Work, spec: ShareSpec) -> Result<String, TierErro
         ShareKind::Import => run_as::<Import>(work, &spec.work).await,
         ShareKind::Recall => run_as::<Recall>(work, &spec.work).await,
         ShareKind::Export => run_as::<Upload>(work, &spec.work).await,
+        ShareKind::ExportParts => run_as::<Parts>(work, &spec.work).await,
     }
 }
 
@@ -112,6 +114,36 @@ impl Job for Upload {
                 files.push(upload(work, self, file).boxed());
             }
             each(work, files).await
+        })
+    }
+}
+
+impl Job for Parts {
+    type Item = Part;
+    /// `None` for a part that has failed. That fails the upload, but not the task.
+    type Done = Option<SentPart>;
+
+    const KIND: ShareKind = ShareKind::ExportParts;
+
+    fn tier(&self) -> Option<TierId> {
+        Some(self.tier)
+    }
+
+    fn measure(item: &Part) -> (u16, u64) {
+        (0, item.range.len)
+    }
+
+    fn is_given_up(&self) -> bool {
+        self.has_failed()
+    }
+
+    fn run<'a>(&'a self, work: &'a Work, items: Vec<Part>) -> BoxFuture<'a, Vec<Option<SentPart>>> {
+        Box::pin(async move {
+            let mut parts = Vec::new();
+            for part in items {
+                parts.push(self.send(work, part).boxed());
+            }
+            futures::future::join_all(parts).await
         })
     }
 }

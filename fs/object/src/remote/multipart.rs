@@ -15,8 +15,8 @@ use super::fault::{Cause, Fault};
 use super::journal::Record;
 use super::settings::Kind;
 use super::upload::attributes;
-use super::{RemoteTier, random_name};
-use crate::{PutMode, PutOptions, UserMetadata};
+use super::{RemoteTier, quoted_etag, random_name, timestamp};
+use crate::{ObjectMeta, PutMode, PutOptions, UserMetadata};
 
 /// Metadata with a random value, by which an upload recognizes its object if the response to its completion is lost.
 pub(super) const UPLOAD_MARK: &str = "forebayupload";
@@ -25,6 +25,8 @@ const MIB: u64 = 1024 * 1024;
 const PART_BYTES: u64 = 16 * MIB;
 const PART_MIN_BYTES: u64 = 8 * MIB;
 const PART_MAX_BYTES: u64 = 5 * 1024 * MIB;
+/// The largest part of a [`SpreadUpload`]. Its sender holds all of it in memory.
+const SPREAD_PART_MAX_BYTES: u64 = 1024 * MIB;
 /// Target maximum number of parts, leaving a margin for size hints that are too low.
 const PARTS: u64 = 9000;
 /// Maximum number of parts in flight. At most this many plus one are in memory.
@@ -123,6 +125,17 @@ impl Upload {
         Ok(())
     }
 
+    /// Completes the upload, unless it `creates` an object and the key exists. Returns the object's ETag.
+    async fn finish(self, creates: bool) -> Result<String, TierError> {
+        let (tier, key) = (self.tier.clone(), self.record.key.clone());
+        let explain = |fault| tier.explain(&key, fault);
+        // A transient error here must not cost the parts.
+        if creates && tier.exists(&self.path, Retry::Persistent).await.map_err(explain)? {
+            return Err(TierError::Exists { url: tier.url(&key) });
+        }
+        self.complete().await.map_err(explain)
+    }
+
     /// Assembles the parts, and returns the object's ETag.
     async fn complete(mut self) -> Result<String, Fault> {
         self.parts.sort_by_key(|(index, _)| *index);
@@ -161,6 +174,31 @@ impl Drop for Upload {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { tier.abort(&record).await });
         }
+    }
+}
+
+/// A multipart upload whose parts any host can send, with [`crate::Tier::put_part`]. Dropping it aborts it.
+pub struct SpreadUpload {
+    upload: Upload,
+    creates: bool,
+}
+
+impl SpreadUpload {
+    /// The store's name for the upload.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.upload.record.upload_id
+    }
+
+    /// Assembles an object of `size_bytes` from the receipts of all its parts, in order.
+    pub async fn complete(self, receipts: Vec<String>, size_bytes: u64) -> Result<ObjectMeta, TierError> {
+        let Self { mut upload, creates } = self;
+        upload.parts = receipts.into_iter().map(|content_id| PartId { content_id }).enumerate().collect();
+        let (key, mut metadata) = (upload.record.key.clone(), upload.metadata.clone());
+        metadata.remove(UPLOAD_MARK);
+        let etag = quoted_etag(&upload.finish(creates).await?);
+        let mtime = timestamp(chrono::Utc::now());
+        Ok(ObjectMeta { key, size_bytes, etag, mtime, metadata, ..ObjectMeta::default() })
     }
 }
 
@@ -204,11 +242,41 @@ impl RemoteTier {
             upload.add(gathered.take(u64::MAX)).await.map_err(explain)?;
         }
         upload.wait_until(0).await.map_err(explain)?;
-        // A transient error here must not cost the parts.
-        if creates && self.exists(&upload.path, Retry::Persistent).await.map_err(explain)? {
-            return Err(TierError::Exists { url: self.url(key) });
+        Ok((upload.finish(creates).await?, size_bytes))
+    }
+
+    pub(crate) fn spread_part_bytes(&self, size_bytes: u64) -> Option<u64> {
+        let part_bytes = part_bytes(Some(size_bytes)).next_power_of_two();
+        // Azure's blocks belong to the key and not to an upload, so a late one could disturb the key's next upload.
+        (self.root.kind != Kind::Azure && part_bytes <= SPREAD_PART_MAX_BYTES).then_some(part_bytes)
+    }
+
+    pub(crate) async fn begin_spread(
+        self: &Arc<Self>,
+        key: &str,
+        options: &PutOptions,
+    ) -> Result<SpreadUpload, TierError> {
+        self.check_metadata(key, &options.metadata)?;
+        let creates = options.mode == PutMode::Create;
+        if creates {
+            self.check_absent(key).await?;
         }
-        Ok((upload.complete().await.map_err(explain)?, size_bytes))
+        let begun = Upload::begin(self, key, self.path(key)?, options.metadata.clone()).await;
+        Ok(SpreadUpload { upload: begun.map_err(|fault| self.explain(key, fault))?, creates })
+    }
+
+    pub(crate) async fn put_part(
+        &self,
+        key: &str,
+        upload_id: &str,
+        index: usize,
+        data: Vec<Bytes>,
+    ) -> Result<String, TierError> {
+        let (path, id, part) = (&self.path(key)?, &upload_id.to_owned(), &PutPayload::from_iter(data));
+        let sent = self.request(Retry::Brief, |backend| async move {
+            Ok(backend.api.put_part(path, id, index, part.clone()).await?.content_id)
+        });
+        sent.await.map_err(|fault| self.explain(key, fault))
     }
 
     /// Begins an upload and aborts it. That needs the same permission as a write, and creates no object.

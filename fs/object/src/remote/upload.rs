@@ -73,6 +73,13 @@ fn fits_headers(metadata: &UserMetadata) -> bool {
 }
 
 impl RemoteTier {
+    pub(super) fn check_metadata(&self, key: &str, metadata: &UserMetadata) -> Result<(), TierError> {
+        if !fits_headers(metadata) {
+            return Err(TierError::Invalid { reason: format!("the metadata of {} is not ASCII text", self.url(key)) });
+        }
+        Ok(())
+    }
+
     pub(crate) async fn put<S>(
         self: &Arc<Self>,
         key: &str,
@@ -83,9 +90,7 @@ impl RemoteTier {
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
         let (path, metadata) = (&self.path(key)?, &options.metadata);
-        if !fits_headers(metadata) {
-            return Err(TierError::Invalid { reason: format!("the metadata of {} is not ASCII text", self.url(key)) });
-        }
+        self.check_metadata(key, metadata)?;
         let mut gathered = PartBuffer::default();
         while gathered.len <= SINGLE_PUT_BYTES as u64 {
             let Some(bytes) = data.next().await else { break };

@@ -1,6 +1,7 @@
 //! Object stores that differ from Amazon's, fail, or hand out credentials, played by a mock on 127.0.0.1.
 
 mod credentials;
+mod exports;
 mod imports;
 mod mock;
 mod reads;

@@ -175,6 +175,8 @@ type Quirk = Box<dyn FnMut(Request, &mut Bucket) -> Response + Send>;
 pub struct State {
     pub bucket: Bucket,
     pub requests: Vec<Request>,
+    /// While this is set, the responses to parts of uploads are held back.
+    pub holds_parts: bool,
     quirk: Quirk,
 }
 
@@ -187,7 +189,8 @@ pub struct Mock {
 impl Mock {
     pub fn start(endpoints: usize) -> Self {
         let quirk: Quirk = Box::new(|request, bucket| bucket.answer(&request));
-        let state = Arc::new(Mutex::new(State { bucket: Bucket::default(), requests: Vec::new(), quirk }));
+        let state = State { bucket: Bucket::default(), requests: Vec::new(), holds_parts: false, quirk };
+        let state = Arc::new(Mutex::new(state));
         let listen = |endpoint| {
             let (listener, state) = (TcpListener::bind("127.0.0.1:0").unwrap(), state.clone());
             let url = format!("http://{}", listener.local_addr().unwrap());
@@ -231,12 +234,15 @@ fn serve(endpoint: usize, mut stream: &TcpStream, state: &Mutex<State>) -> Optio
     let mut reader = BufReader::new(stream);
     loop {
         let request = read_request(endpoint, &mut reader)?;
-        let has_body = request.method != "HEAD";
+        let (has_body, is_part) = (request.method != "HEAD", request.query.contains_key("partNumber"));
         let response = {
-            let State { bucket, requests, quirk } = &mut *state.lock().unwrap();
+            let State { bucket, requests, quirk, .. } = &mut *state.lock().unwrap();
             requests.push(Request { body: Arc::default(), ..request.clone() });
             quirk(request, bucket)
         };
+        while is_part && state.lock().unwrap().holds_parts {
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
         if response.status == 0 {
             return None;
         }
