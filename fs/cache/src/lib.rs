@@ -24,8 +24,11 @@
 //! * [`ReadAround`] widens small reads and caches the result, and [`StrideDetector`] prefetches for strided reads.
 //! * [`SequentialStream`] decides how far to read ahead.
 //! * [`ReadCacheIndex`] indexes the node's read cache, and [`PassthroughCache`] its whole-file copies for FUSE passthrough.
+//!
+//! [`ByInode`] splits a table and its lock by inode.
 #![forbid(unsafe_code)]
 
+mod by_inode;
 mod data;
 mod delegation;
 mod leases;
@@ -33,12 +36,15 @@ mod prefetch;
 mod recent_map;
 mod writeback;
 
+pub use by_inode::ByInode;
 pub use data::hedge::{HedgeDelay, HedgePolicy};
 pub use data::passthrough::{CopyJob, PassthroughCache};
 pub use data::read_around::{ReadAround, join, part, slices};
 pub use data::read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex};
 pub use delegation::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, ServerFallback};
-pub use leases::cache::{AttemptTracker, EntrySource, EvictionCandidate, LeaseCache, Listing, Target, Ticket, claims};
+pub use leases::cache::{
+    AttemptTracker, EntrySource, EvictionCandidate, Generations, LeaseCache, Listing, Target, Ticket, claims,
+};
 pub use leases::locks::{HeldLocks, LockNumbers};
 pub use leases::lookup_hints::LookupHints;
 pub use leases::opens::{CloseOutcome, Opens};

@@ -9,22 +9,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_cache::WriteBuffer;
-use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp, limits};
+use forebay_cache::{ByInode, WriteBuffer};
+use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::dedup::{Author, Authors};
 use crate::grants::{DriveGrant, KnownOwners, QuotaGrants};
+use crate::leases::LeaseCopy;
 use crate::loss::Losses;
 use crate::read::extent_budget::ExtentBudget;
 use crate::read::extent_cache::ExtentCache;
 use crate::write::{MergeQueue, RangeWrites};
 use crate::write_back::{CloseQueue, Prewritten};
-
-/// The file table is split by inode into this many maps, each with its own lock.
-const TABLE_SHARDS: usize = 32;
 
 /// The mutable state of a file.
 #[derive(Default)]
@@ -112,6 +110,7 @@ pub fn wall_clock() -> Timestamp {
 pub(crate) struct File {
     pub ino: InodeId,
     state: Mutex<FileState>,
+    pub lease: LeaseCopy,
     /// Serializes flushes and size changes.
     pub flush_lock: Arc<tokio::sync::Mutex<()>>,
     /// Serializes the flushes of data under range leases. Taken before `flush_lock`.
@@ -255,7 +254,7 @@ impl FileState {
 /// The table of files by inode, and their total dirty bytes.
 #[derive(Default)]
 pub(crate) struct Files {
-    by_ino: [Mutex<FxHashMap<InodeId, Arc<File>>>; TABLE_SHARDS],
+    by_ino: ByInode<Mutex<FxHashMap<InodeId, Arc<File>>>>,
     dirty_bytes: AtomicU64,
     /// When a write-back after `close` last failed.
     failed_behind: Mutex<Option<Instant>>,
@@ -279,6 +278,7 @@ impl Files {
             Arc::new(File {
                 ino,
                 state: Mutex::default(),
+                lease: LeaseCopy::default(),
                 flush_lock: Arc::default(),
                 range_flush_lock: tokio::sync::Mutex::default(),
                 dirtied: tokio::sync::Notify::new(),
@@ -288,17 +288,17 @@ impl Files {
                 recall_lock: tokio::sync::Mutex::default(),
             })
         };
-        self.table(ino).entry(ino).or_insert_with(new).clone()
+        self.by_ino.lock(ino).entry(ino).or_insert_with(new).clone()
     }
 
     /// Returns an inode's file state, if it exists.
     pub fn find(&self, ino: InodeId) -> Option<Arc<File>> {
-        self.table(ino).get(&ino).cloned()
+        self.by_ino.lock(ino).get(&ino).cloned()
     }
 
     /// Drops a file's state if it is not open, not dirty and has no unreported error.
     pub fn forget(&self, ino: InodeId) {
-        let mut files = self.table(ino);
+        let mut files = self.by_ino.lock(ino);
         let Some(file) = files.get(&ino) else { return };
         let state = file.lock();
         let idle = state.opens == 0 && state.is_clean() && state.merges.is_empty() && state.error.is_none();
@@ -363,7 +363,7 @@ impl Files {
     /// All files in the table.
     pub fn all(&self) -> Vec<Arc<File>> {
         let mut all = Vec::new();
-        for table in &self.by_ino {
+        for table in self.by_ino.parts() {
             all.extend(table.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
         }
         all
@@ -382,12 +382,6 @@ impl Files {
     /// Subtracts from the dirty byte count.
     pub fn sub_dirty(&self, bytes: u64) {
         self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-
-    fn table(&self, ino: InodeId) -> MutexGuard<'_, FxHashMap<InodeId, Arc<File>>> {
-        // The low bits name the metadata shard, which all files of a directory share.
-        let number = ino.0 ^ (ino.0 >> limits::SHARD_BITS);
-        self.by_ino[number as usize % TABLE_SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

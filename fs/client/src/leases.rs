@@ -4,9 +4,11 @@
 //! deliver revocations. A release goes in this order: stop serving from the cache, flush dirty data, invalidate the
 //! cache above the client ([`InvalidationListener`]), then notify the leader.
 
+mod copies;
 mod eviction;
 mod releasing;
 
+pub(crate) use copies::LeaseCopy;
 pub(crate) use eviction::AttrPrefetch;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{EntrySource, LeaseCache, Listing, LookupHints, Target, Ticket};
+use forebay_cache::{EntrySource, Generations, LeaseCache, Listing, LookupHints, Target, Ticket};
 use forebay_net::call_lease;
 use forebay_types::{Attr, Cred, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, leased_inode};
@@ -62,6 +64,8 @@ pub trait InvalidationListener: Send + Sync {
 /// The client's lease cache and related state, shared between tasks.
 pub(crate) struct Leases {
     core: Mutex<LeaseCache>,
+    /// Those of `core`, for [`copies`].
+    generations: Arc<Generations>,
     found: Mutex<LookupHints>,
     base: Instant,
     listener: OnceLock<Arc<dyn InvalidationListener>>,
@@ -97,11 +101,13 @@ impl Default for Leases {
 impl Leases {
     /// Creates an empty cache.
     pub fn new(options: &ClientOptions) -> Self {
+        let core = LeaseCache::default();
         Self {
             delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
             parts: PartitionMap::default(),
             contacts: Contacts::default(),
-            core: Mutex::default(),
+            generations: core.generations(),
+            core: Mutex::new(core),
             found: Mutex::default(),
             base: Instant::now(),
             listener: OnceLock::new(),
@@ -422,7 +428,9 @@ impl Filesystem {
     /// An inode's cached attributes as its shard has them, if they are valid.
     #[must_use]
     pub fn cached_attr(&self, ino: InodeId) -> Option<Attr> {
-        self.cached_merged_attr(ino)
+        let Some(file) = self.files.find(ino) else { return self.cached_merged_attr(ino) };
+        let attr = self.shards.leases.attr_through(ino, &file.lease)?;
+        if attr.parts == 0 { Some(attr) } else { self.cached_merged_attr(ino) }
     }
 
     /// Background task that renews leases and handles revocations.

@@ -150,13 +150,23 @@ impl Filesystem {
     /// [`Self::with_local_changes`] of the cached attributes, under the file's lock. Otherwise a write-back that finished in
     /// between would be missing from both.
     fn cached_with_local_changes(&self, ino: InodeId) -> Option<Attr> {
-        let file = self.files.find(ino);
-        let state = file.as_ref().map(|file| file.lock());
-        let mut attr = self.shards.leases.attr(ino)?;
-        if let Some(state) = state.filter(|_| attr.kind == FileKind::Regular) {
+        self.cached_with_file_state(ino).map(|attr| self.with_access(attr))
+    }
+
+    fn cached_with_file_state(&self, ino: InodeId) -> Option<Attr> {
+        let Some(file) = self.files.find(ino) else { return self.shards.leases.attr(ino) };
+        let state = file.lock();
+        let mut attr = self.shards.leases.attr_through(ino, &file.lease)?;
+        if attr.kind == FileKind::Regular {
             state.overlay(&mut attr);
         }
-        Some(self.with_access(attr))
+        Some(attr)
+    }
+
+    /// [`Self::seen`] with an access time that may be old, which spares an open, leased file the node-wide locks.
+    #[must_use]
+    pub fn attr_for_read(&self, ino: InodeId) -> Option<Attr> {
+        self.cached_with_file_state(ino).filter(|attr| attr.parts == 0)
     }
 
     fn with_access(&self, mut attr: Attr) -> Attr {

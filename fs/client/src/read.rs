@@ -365,7 +365,7 @@ impl Filesystem {
 
     /// The cached extents, if the file's attributes are cached and have the same version.
     fn cached_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
-        let version = self.shards.leases.attr(file.ino)?.version;
+        let version = self.shards.leases.attr_through(file.ino, &file.lease)?.version;
         let state = file.lock();
         state.known.find(version, range)
     }

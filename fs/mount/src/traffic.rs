@@ -2,11 +2,13 @@
 //! kernel's requests.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use forebay_cache::ByInode;
 use forebay_fuse::abi::{NodeId, Opcode, Reply};
 use forebay_fuse::{Context, Errno};
+use forebay_types::InodeId;
 use rustc_hash::FxHashMap;
 
 use crate::Accounting;
@@ -14,8 +16,10 @@ use crate::accounting::{DataPath, Work};
 
 /// How long the kernel may take to send the reads that fill its page cache.
 const FILL_TIME: Duration = Duration::from_secs(5);
-/// Fills that never came are dropped when this many files have some.
-const FILLED_FILES: usize = 4096;
+/// Fills that never came are dropped when this many files in one part of the table have some.
+const FILLED_FILES: usize = 512;
+
+type Fills = FxHashMap<(DataPath, u64), (u64, Instant)>;
 
 /// Above the number of every known opcode.
 const OPCODES: usize = 64;
@@ -58,7 +62,7 @@ pub struct Traffic {
     /// The counts by job and user. It stays unset with `accounting=off`.
     pub accounting: OnceLock<Arc<Accounting>>,
     /// For each file, the bytes that the kernel is expected to read for no application, and until when.
-    fills: Mutex<FxHashMap<(DataPath, u64), (u64, Instant)>>,
+    fills: ByInode<Mutex<Fills>>,
     pub(crate) main_requests: RequestCounts,
     pub(crate) dataset_requests: RequestCounts,
     /// What has gone wrong in the attached jobs.
@@ -67,13 +71,13 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    fn fills(&self) -> MutexGuard<'_, FxHashMap<(DataPath, u64), (u64, Instant)>> {
-        self.fills.lock().unwrap_or_else(PoisonError::into_inner)
+    fn fills(&self, node: NodeId) -> MutexGuard<'_, Fills> {
+        self.fills.lock(InodeId(node.0))
     }
 
     /// Records that the kernel is about to read bytes of a file only to cache them, so that they do not count.
     pub(crate) fn expect_fill(&self, path: DataPath, node: NodeId, bytes: u64) {
-        let (mut fills, now) = (self.fills(), Instant::now());
+        let (mut fills, now) = (self.fills(node), Instant::now());
         if fills.len() >= FILLED_FILES {
             fills.clear();
         }
@@ -83,7 +87,7 @@ impl Traffic {
 
     /// Whether a read of `bytes` is an expected fill. The kernel rounds those out to pages.
     fn is_fill(&self, path: DataPath, node: NodeId, bytes: u64) -> bool {
-        let mut fills = self.fills();
+        let mut fills = self.fills(node);
         let Some((left, until)) = fills.remove(&(path, node.0)) else { return false };
         let is_expected = Instant::now() < until;
         if is_expected && left > bytes {

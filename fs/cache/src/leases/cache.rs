@@ -10,6 +10,7 @@
 //! was leased throughout, because the reply may be late and another client may have changed the entry since.
 
 mod eviction;
+mod generations;
 mod listings;
 mod names;
 mod ranges;
@@ -25,6 +26,7 @@ use forebay_wire::meta::{Grant, LeaseReclaim, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 pub use eviction::EvictionCandidate;
+pub use generations::Generations;
 use listings::Bounded;
 pub use listings::Listing;
 pub use names::EntrySource;
@@ -110,6 +112,8 @@ const ANY: u64 = u64::MAX;
 pub struct LeaseCache {
     shards: FxHashMap<ShardId, ShardRegistration>,
     cached_leases: FxHashMap<InodeId, CachedLease>,
+    /// Whatever changes or drops the attributes in `cached_leases`, or shortens a lease, must raise these.
+    generations: Arc<Generations>,
     /// Range leases. A reclaimed one has no bytes, and stays until it is revoked.
     ranges: FxHashMap<InodeId, RangeSet>,
     /// Directories cached under a short TTL instead of a lease.
@@ -196,6 +200,7 @@ impl LeaseCache {
     /// Starts a registration and returns the previous lease expiry. Until the reply arrives, nothing of the shard is
     /// cached or served from the cache, because the leader may have forgotten its earlier grants by then.
     pub fn begin_registration(&mut self, shard: ShardId) -> Nanos {
+        self.generations.raise_all();
         self.expire_ttls(shard);
         let registration = self.shards.entry(shard).or_default();
         registration.number = 0;
@@ -213,6 +218,7 @@ impl LeaseCache {
     /// Completes a registration. The shard's leases are valid until `valid_until`. Of the earlier leases, only the
     /// exclusive ones in `kept` remain.
     pub fn registered(&mut self, shard: ShardId, number: u64, kept: &[InodeId], valid_until: Nanos) {
+        self.generations.raise_all();
         self.release_shard(shard, kept);
         self.ranges.retain(|ino, _| ino.shard() != shard || kept.contains(ino));
         self.ranges
@@ -264,7 +270,11 @@ impl LeaseCache {
                     // An access time can advance within a version.
                     let atime =
                         if attr.version == known { attr.atime.max(cached_lease.attr.atime) } else { attr.atime };
-                    cached_lease.attr = Attr { atime, ..*attr };
+                    let newer = Attr { atime, ..*attr };
+                    if cached_lease.attr != newer {
+                        self.generations.raise(attr.ino);
+                        cached_lease.attr = newer;
+                    }
                 }
                 if granted {
                     cached_lease.mode = cached_lease.mode.max(mode);
@@ -422,6 +432,7 @@ impl LeaseCache {
 
     fn release_for(&mut self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) -> Option<LeaseMode> {
         let before = self.cached_leases.get(&ino).map(|cached_lease| cached_lease.mode);
+        self.generations.raise(ino);
         self.void_grants(ino, revocation);
         match (keep, self.cached_leases.get_mut(&ino)) {
             (Some(keep), Some(cached_lease)) => cached_lease.mode = cached_lease.mode.min(keep),
@@ -476,6 +487,7 @@ impl LeaseCache {
     /// Invalidates an inode that this client changed without receiving the new attributes. An exclusive lease, for
     /// write-back or delegation, is kept until it is revoked.
     pub fn invalidate(&mut self, ino: InodeId) {
+        self.generations.raise(ino);
         self.release_lease(permissions_of(ino), None);
         match self.cached_leases.get_mut(&ino) {
             Some(cached_lease) if cached_lease.mode == LeaseMode::Exclusive => cached_lease.attr.version = UNKNOWN,

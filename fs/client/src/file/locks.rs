@@ -7,7 +7,7 @@
 //! reclaims a lock that another session may hold.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ type Owned = (InodeId, u64);
 #[derive(Default)]
 pub(crate) struct Locks {
     held: Mutex<HeldLocks>,
+    /// Set before the first loss is recorded in `held`. Until then, reads and writes need not lock that.
+    has_lost_any: AtomicBool,
     /// Sequence numbers of the RPCs to each shard.
     numbers: Mutex<HashMap<ShardId, LockNumbers>>,
     /// Each owner's releases in flight, in order. A withdrawal restores the previous lock, so it must not run after a
@@ -89,12 +91,12 @@ impl Drop for ReleaseGuard {
 }
 
 impl Locks {
-    fn held(&self) -> MutexGuard<'_, HeldLocks> {
+    pub fn held(&self) -> MutexGuard<'_, HeldLocks> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn is_lost(&self, ino: InodeId, handle: u64) -> bool {
-        self.held().is_lost(ino, handle)
+        self.has_lost_any.load(Ordering::SeqCst) && self.held().is_lost(ino, handle)
     }
 
     pub fn has_only_lost(&self, ino: InodeId) -> bool {
@@ -216,6 +218,7 @@ impl Shards {
 
     /// Handles a lock that was lost to another session. Writes made under it must not take effect.
     pub fn lose_lock(&self, ino: InodeId, lock: &FileLock) {
+        self.locks.has_lost_any.store(true, Ordering::SeqCst);
         if self.locks.held().lose(ino, lock) {
             let FileLock { kind, first, last, pid, .. } = *lock;
             tracing::warn!(%ino, ?kind, first, last, pid, "an application lost a file lock: another client took it while this one was unreachable");

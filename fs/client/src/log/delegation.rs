@@ -2,6 +2,7 @@
 //! wait for each other. [`crate::log`] sends the operation log.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) struct Delegations {
     mirror_limit_bytes: usize,
     base: Instant,
     state: Mutex<State>,
+    /// Rises whenever `state` is locked for a change.
+    generation: AtomicU64,
     /// Signals that a seal was broken or a delegation request ended.
     news: watch::Sender<()>,
     /// Serializes sending the log.
@@ -107,6 +110,7 @@ impl Delegations {
             mirror_limit_bytes,
             base: Instant::now(),
             state,
+            generation: AtomicU64::new(0),
             news,
             sending: tokio::sync::Mutex::default(),
             acquiring: tokio::sync::Mutex::default(),
@@ -114,8 +118,17 @@ impl Delegations {
         }
     }
 
+    /// Locks the state for a change, which outdates all [copies of leases](crate::leases::LeaseCopy). [`Self::look`]
+    /// does not.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        state
+    }
+
+    /// A number that stays the same only while the mirrors do.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
     }
 
     fn now(&self) -> u64 {
@@ -124,7 +137,7 @@ impl Delegations {
 
     /// Runs a closure on the mirrors under the lock.
     pub fn look<T>(&self, look: impl FnOnce(&DelegationCache) -> T) -> T {
-        look(&self.lock().core)
+        look(&self.state.lock().unwrap_or_else(PoisonError::into_inner).core)
     }
 
     /// Subscribes to notifications that a seal was broken or a delegation request ended.
@@ -134,22 +147,22 @@ impl Delegations {
 
     /// The attributes of an inode in the mirror.
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
-        self.lock().core.attr(ino)
+        self.look(|core| core.attr(ino))
     }
 
     /// Whether a directory is delegated.
     pub fn has_directory(&self, dir: InodeId) -> bool {
-        self.lock().core.has_directory(dir)
+        self.look(|core| core.has_directory(dir))
     }
 
     /// Whether a file is in the mirror.
     pub fn has_file(&self, ino: InodeId) -> bool {
-        self.lock().core.has_file(ino)
+        self.look(|core| core.has_file(ino))
     }
 
     /// Whether an inode was opened locally.
     pub fn is_open(&self, ino: InodeId) -> bool {
-        self.lock().core.is_open(ino)
+        self.look(|core| core.is_open(ino))
     }
 
     /// See [`DelegationCache::read`].
@@ -235,7 +248,7 @@ impl Delegations {
 
     /// Whether an inode was removed locally and the removal has not reached its shard.
     pub fn is_gone(&self, ino: InodeId) -> bool {
-        self.lock().core.is_gone(ino)
+        self.look(|core| core.is_gone(ino))
     }
 
     /// See [`DelegationCache::end_fallback`].

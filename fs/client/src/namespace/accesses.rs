@@ -66,6 +66,12 @@ impl Accesses {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the lock until the result is dropped.
+    #[cfg(test)]
+    pub fn hold(&self) -> impl Sized {
+        self.lock()
+    }
+
     /// Records a read of a delegated file.
     fn keep(&self, ino: InodeId, at: Timestamp) {
         let mut state = self.lock();

@@ -87,7 +87,7 @@ impl Filesystem {
     /// With `is_read_twice`, the read's own bytes stay in memory for a second read that follows at once.
     pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange, is_read_twice: bool) -> Prefetched {
         // Without a lease, the extents ahead would cost an RPC each time.
-        let Some(attr) = (read.len >= MIN_READ_BYTES).then(|| self.shards.leases.attr(ino)).flatten() else {
+        let Some(attr) = (read.len >= MIN_READ_BYTES).then(|| self.cached_attr(ino)).flatten() else {
             return Prefetched::default();
         };
         let extents = async |wanted| {

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{ReadAround, StrideDetector, join, part};
+use forebay_cache::{ByInode, ReadAround, StrideDetector, join, part};
 use forebay_direct::BufferPool;
 use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
 use futures::future::join_all;
@@ -26,7 +26,7 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 /// Timeout for a widened read or a prefetch. A hung drive must not stall a reader that needs none of its data.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Most files that are remembered as being read in strides.
+/// Most files that are remembered as being read in strides, in each part of the table.
 const STRIDED_FILES: usize = 1024;
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ struct Strides {
 /// The read-around cache ([`ReadAround`]) and the stride detector, shared between tasks.
 pub(crate) struct ReadAroundCache {
     core: Mutex<ReadAround>,
-    strides: Mutex<Strides>,
+    strides: ByInode<Mutex<Strides>>,
     /// Signals that the cache holds data.
     some: Notify,
     /// Signals that a prefetch finished or failed.
@@ -51,7 +51,7 @@ impl ReadAroundCache {
     pub fn new(most_bytes: u64) -> Self {
         Self {
             core: Mutex::new(ReadAround::new(most_bytes)),
-            strides: Mutex::default(),
+            strides: ByInode::default(),
             some: Notify::new(),
             news: Notify::new(),
         }
@@ -59,10 +59,6 @@ impl ReadAroundCache {
 
     fn lock(&self) -> MutexGuard<'_, ReadAround> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn strides(&self) -> MutexGuard<'_, Strides> {
-        self.strides.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Caches consecutive pieces of a stripe from `start` on. Copies them out of the buffer pool, which they would
@@ -131,7 +127,7 @@ impl Filesystem {
             return Ok(vec![kept]);
         }
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
-        let is_strided = ino.is_some_and(|ino| self.read_around.strides().files.contains(&ino));
+        let is_strided = ino.is_some_and(|ino| self.read_around.strides.lock(ino).files.contains(&ino));
         let range = if is_strided {
             wanted.clone()
         } else {
@@ -177,7 +173,7 @@ impl Filesystem {
         if self.shards.cluster.options().read_around_bytes == 0 {
             return;
         }
-        let mut strides = self.read_around.strides();
+        let mut strides = self.read_around.strides.lock(ino);
         let next = strides.detector.reads(handle, wanted);
         if strides.files.len() >= STRIDED_FILES {
             strides.files.clear();

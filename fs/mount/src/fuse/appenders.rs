@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use forebay_cache::ByInode;
 use forebay_fuse::abi::Handle;
 use forebay_types::InodeId;
 use nix::libc::{O_ACCMODE, O_APPEND, O_RDONLY, O_WRONLY};
@@ -23,7 +24,7 @@ use crate::fuse::kernel::lock;
 pub(super) struct Appenders {
     open: Mutex<BTreeSet<(InodeId, u64)>>,
     /// Files in `open` that have had no pages cached since their last invalidation.
-    without_pages: Mutex<BTreeSet<InodeId>>,
+    without_pages: ByInode<Mutex<BTreeSet<InodeId>>>,
     may_be_mapped: AtomicBool,
 }
 
@@ -50,12 +51,12 @@ impl Appenders {
 
     /// Records that pages of the file are about to be filled or have been written to.
     pub fn paged(&self, ino: InodeId) {
-        lock(&self.without_pages).remove(&ino);
+        self.without_pages.lock(ino).remove(&ino);
     }
 
     /// Returns whether the file may have cached pages, which the caller must then invalidate.
     pub fn take_pages(&self, ino: InodeId) -> bool {
-        lock(&self.without_pages).insert(ino)
+        self.without_pages.lock(ino).insert(ino)
     }
 
     pub fn release(&self, ino: InodeId, handle: Handle) {

@@ -30,5 +30,5 @@ fn pages_are_invalidated_on_first_append_and_after_reads() {
     appenders.paged(LOG);
     assert!(appenders.take_pages(LOG));
     appenders.release(LOG, Handle(1));
-    assert!(lock(&appenders.without_pages).is_empty());
+    assert!(appenders.without_pages.parts().all(|part| lock(part).is_empty()));
 }

@@ -2,8 +2,9 @@
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use forebay_cache::ByInode;
 use forebay_types::InodeId;
 use rustc_hash::FxHashMap;
 use tokio::sync::Semaphore;
@@ -20,31 +21,27 @@ type ByFile = FxHashMap<InodeId, Vec<Arc<Work>>>;
 /// Ranges in flight, indexed by file: thousands of files can have some while their leases are released, and every
 /// request checks its own file.
 #[derive(Clone, Default)]
-pub(super) struct InflightRanges(Arc<Mutex<ByFile>>);
+pub(super) struct InflightRanges(Arc<ByInode<Mutex<ByFile>>>);
 
 /// Marks work as in flight until dropped.
 pub(super) struct InflightGuard(InflightRanges, Arc<Work>);
 
 impl InflightRanges {
-    fn lock(&self) -> MutexGuard<'_, ByFile> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn begin(&self, ino: InodeId, bytes: Range<u64>) -> InflightGuard {
         let work = Arc::new(Work { ino, bytes, over: Semaphore::new(0) });
-        self.lock().entry(ino).or_default().push(work.clone());
+        self.0.lock(ino).entry(ino).or_default().push(work.clone());
         InflightGuard(self.clone(), work)
     }
 
     /// Whether the file has any work in flight.
     pub fn has(&self, ino: InodeId) -> bool {
-        self.lock().contains_key(&ino)
+        self.0.lock(ino).contains_key(&ino)
     }
 
     /// Waits for the work already in flight that overlaps `bytes`.
     pub async fn until_done(&self, ino: InodeId, bytes: Range<u64>) {
         let meets = |work: &&Arc<Work>| work.bytes.start < bytes.end && bytes.start < work.bytes.end;
-        let begun: Vec<Arc<Work>> = self.lock().get(&ino).into_iter().flatten().filter(meets).cloned().collect();
+        let begun: Vec<Arc<Work>> = self.0.lock(ino).get(&ino).into_iter().flatten().filter(meets).cloned().collect();
         for work in begun {
             // The semaphore has no permits, so this returns only when it is closed.
             let _ = work.over.acquire().await;
@@ -54,7 +51,7 @@ impl InflightRanges {
 
 impl Drop for InflightGuard {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut of_file) = self.0.lock().entry(self.1.ino) {
+        if let Entry::Occupied(mut of_file) = self.0.0.lock(self.1.ino).entry(self.1.ino) {
             of_file.get_mut().retain(|work| !Arc::ptr_eq(work, &self.1));
             if of_file.get().is_empty() {
                 of_file.remove();

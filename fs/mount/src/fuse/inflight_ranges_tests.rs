@@ -16,7 +16,7 @@ fn read_waits_for_earlier_overlapping_writes() {
     let later = writes.begin(FILE, 20..30);
     drop(earlier);
     assert!(read.now_or_never().is_some());
-    assert_eq!(writes.lock()[&FILE].len(), 1);
+    assert_eq!(writes.0.lock(FILE)[&FILE].len(), 1);
     drop(later);
     assert!(!writes.has(FILE));
 }

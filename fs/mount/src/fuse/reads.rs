@@ -43,11 +43,11 @@ impl Ops {
             if pages.is_too_slow() {
                 break;
             }
-            let must_ask = std::mem::take(&mut is_behind) || self.fs.seen(ino).is_none();
+            let must_ask = std::mem::take(&mut is_behind) || self.fs.attr_for_read(ino).is_none();
             if must_ask && !Box::pin(self.fs.lease_to_keep(ino, range)).await? {
                 break;
             }
-            let Some(attr) = pages.begin_reading(|| self.fs.seen(ino)) else { continue };
+            let Some(attr) = pages.begin_reading(|| self.fs.attr_for_read(ino)) else { continue };
             self.appenders.paged(ino);
             // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {

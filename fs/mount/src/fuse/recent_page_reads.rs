@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use forebay_cache::ByInode;
 use forebay_types::InodeId;
 
-/// How many reads are kept, and for how long. They must outlast a writer's wait to be scheduled.
+/// How many reads each part keeps, and for how long. They must outlast a writer's wait to be scheduled.
 const MAX_ENTRIES: usize = 256;
 const TIME: Duration = Duration::from_secs(1);
 
@@ -24,15 +25,11 @@ struct Read {
 
 /// The most recent page reads, oldest first.
 #[derive(Default)]
-pub(super) struct RecentPageReads(Mutex<VecDeque<Read>>);
+pub(super) struct RecentPageReads(ByInode<Mutex<VecDeque<Read>>>);
 
 impl RecentPageReads {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Read>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn read(&self, ino: InodeId, bytes: Range<u64>, thread: u32) {
-        let mut reads = self.lock();
+        let mut reads = self.0.lock(ino);
         if reads.len() == MAX_ENTRIES {
             reads.pop_front();
         }
@@ -43,7 +40,7 @@ impl RecentPageReads {
     /// reads: the kernel serialises buffered writes to a file, so they cannot affect the next write.
     pub fn overtook(&self, ino: InodeId, bytes: &Range<u64>, thread: u32) -> bool {
         let (mut found, now) = (false, Instant::now());
-        self.lock().retain(|read| {
+        self.0.lock(ino).retain(|read| {
             let counts = now < read.at + TIME;
             let meets = read.ino == ino && read.bytes.start < bytes.end && bytes.start < read.bytes.end;
             found |= counts && meets && read.thread != thread;

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use forebay_cache::ByInode;
 use forebay_fuse::session::{Blocking, Notifier};
 use forebay_types::{Attr, FileKind, InodeId};
 use nix::unistd::{SysconfVar, sysconf};
@@ -41,6 +42,8 @@ const MAX_BLOCKED: usize = 32;
 /// Marks an invalidation as pending on a file until the last clone is dropped.
 pub(in crate::fuse) type PendingInvalidation = Arc<InflightGuard>;
 
+type RequestsByFile = FxHashMap<InodeId, Vec<Arc<Request>>>;
+
 /// What a request is doing with pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::fuse) enum Phase {
@@ -61,9 +64,9 @@ pub(in crate::fuse) struct Pages {
     notifier: Arc<OnceLock<Notifier>>,
     runtime: Handle,
     pub page_bytes: u64,
-    in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Request>>>>,
+    in_use: ByInode<Mutex<RequestsByFile>>,
     /// Notified when a READ leaves [`Phase::Reading`].
-    has_read: Notify,
+    has_read: ByInode<Notify>,
     invalidating: InflightRanges,
 }
 
@@ -126,12 +129,12 @@ impl Pages {
         let bytes = self.whole(bytes);
         let request =
             Arc::new(Request { bytes, since: Instant::now(), phase: Mutex::new(phase), lost: AtomicU32::new(0) });
-        lock(&self.in_use).entry(ino).or_default().push(request.clone());
+        self.in_use.lock(ino).entry(ino).or_default().push(request.clone());
         InUse { pages: self.clone(), ino, request, pending_invalidations: Mutex::default() }
     }
 
     fn requests(&self, ino: InodeId) -> Vec<Arc<Request>> {
-        lock(&self.in_use).get(&ino).cloned().unwrap_or_default()
+        self.in_use.lock(ino).get(&ino).cloned().unwrap_or_default()
     }
 
     pub fn pending_invalidation(&self, ino: InodeId) -> PendingInvalidation {
@@ -215,7 +218,7 @@ impl Pages {
         let Some(max_wait) = requests.iter().map(|request| request.max_wait()).max() else { return };
         let ended = async {
             loop {
-                let has_read = self.has_read.notified();
+                let has_read = self.has_read.of(ino).notified();
                 if requests.iter().all(|request| *lock(&request.phase) != Phase::Reading) {
                     return;
                 }
@@ -327,7 +330,7 @@ impl InUse {
     /// is waiting again.
     pub fn end_reading(&self, next: Phase) -> bool {
         let was = self.request.end_reading(next);
-        self.pages.has_read.notify_waiters();
+        self.pages.has_read.of(self.ino).notify_waiters();
         was
     }
 
@@ -349,7 +352,7 @@ impl InUse {
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        let mut in_use = lock(&self.pages.in_use);
+        let mut in_use = self.pages.in_use.lock(self.ino);
         if let Some(requests) = in_use.get_mut(&self.ino) {
             requests.retain(|request| !Arc::ptr_eq(request, &self.request));
             if requests.is_empty() {

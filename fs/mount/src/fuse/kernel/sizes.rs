@@ -15,6 +15,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use forebay_cache::ByInode;
 use forebay_fuse::Errno;
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
@@ -24,6 +25,8 @@ use crate::fuse::kernel::lock;
 
 /// Maximum number of files in each table. A full table is cleared.
 const MAX_FILES: usize = 8192;
+/// The same for each part of a table that is split by inode.
+const MAX_FILES_PER_PART: usize = 512;
 
 #[derive(Default)]
 struct Newest {
@@ -45,9 +48,9 @@ pub(in crate::fuse) struct Sizes {
     /// at a time.
     writes: Mutex<FxHashMap<InodeId, (u32, u64)>>,
     /// Number of truncations that the kernel has caught up with, for files that have had any.
-    shortened: Mutex<FxHashMap<InodeId, u32>>,
+    shortened: ByInode<Mutex<FxHashMap<InodeId, u32>>>,
     /// Until when local applications may leave the kernel with too large a size.
-    unsteady: Mutex<FxHashMap<InodeId, Instant>>,
+    unsteady: ByInode<Mutex<FxHashMap<InodeId, Instant>>>,
 }
 
 /// Tracks the newest size reported for a file until dropped.
@@ -110,16 +113,16 @@ impl Sizes {
 
     /// Whether the kernel is known to have no size from before the last truncation counted in `attr`.
     pub fn is_short_enough(&self, attr: &Attr) -> bool {
-        match lock(&self.shortened).get(&attr.ino) {
-            Some(followed) => *followed == attr.truncations && !lock(&self.unsteady).contains_key(&attr.ino),
+        match self.shortened.lock(attr.ino).get(&attr.ino) {
+            Some(followed) => *followed == attr.truncations && !self.unsteady.lock(attr.ino).contains_key(&attr.ino),
             None => attr.truncations == 0,
         }
     }
 
     /// Records that a probe started at `begun` found the kernel's size small enough.
     pub fn shortened(&self, attr: &Attr, begun: Instant) {
-        remember(&mut lock(&self.shortened), attr.ino, attr.truncations);
-        let mut unsteady = lock(&self.unsteady);
+        remember_in_part(&self.shortened, attr.ino, attr.truncations);
+        let mut unsteady = self.unsteady.lock(attr.ino);
         if unsteady.get(&attr.ino).is_some_and(|until| *until <= begun) {
             unsteady.remove(&attr.ino);
         }
@@ -128,12 +131,12 @@ impl Sizes {
     /// Records a local size change, which the kernel applies only when the thread runs again. Probes started within
     /// `time` do not count.
     pub fn unsteady(&self, ino: InodeId, time: Duration) {
-        remember(&mut lock(&self.unsteady), ino, Instant::now() + time);
+        remember_in_part(&self.unsteady, ino, Instant::now() + time);
     }
 
     /// Like `unsteady`, for a truncation. The shard does not count a truncation that removes only buffered writes.
     pub fn cutting(&self, ino: InodeId, time: Duration) {
-        remember(&mut lock(&self.shortened), ino, 0);
+        remember_in_part(&self.shortened, ino, 0);
         self.unsteady(ino, time);
     }
 
@@ -154,6 +157,14 @@ fn remember<T>(all: &mut FxHashMap<InodeId, T>, ino: InodeId, what: T) {
         all.clear();
     }
     all.insert(ino, what);
+}
+
+fn remember_in_part<T>(table: &ByInode<Mutex<FxHashMap<InodeId, T>>>, ino: InodeId, what: T) {
+    let mut part = table.lock(ino);
+    if part.len() >= MAX_FILES_PER_PART {
+        part.clear();
+    }
+    part.insert(ino, what);
 }
 
 impl Watch<'_> {

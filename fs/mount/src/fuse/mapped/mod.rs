@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use forebay_cache::ByInode;
 use forebay_fuse::abi::Handle;
 use forebay_types::{ByteRange, InodeId};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -47,10 +48,12 @@ struct File {
     usage: Use,
 }
 
+type Files = FxHashMap<InodeId, Arc<Mutex<File>>>;
+
 /// The files that may have a writable shared mapping.
 pub(super) struct MappedFiles {
     pages: Arc<Pages>,
-    files: Mutex<FxHashMap<InodeId, Arc<Mutex<File>>>>,
+    files: ByInode<Mutex<Files>>,
     /// Memory of all copies.
     bytes: AtomicU64,
     limit_bytes: u64,
@@ -74,7 +77,7 @@ impl MappedFiles {
             copies: PageCopies::new(self.pages.page_bytes),
             usage: Use::Unmapped,
         };
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock(ino);
         let mut file = lock(files.entry(ino).or_insert_with(|| Arc::new(Mutex::new(new()))));
         file.handles.insert(handle.0);
         let was_untracked = file.usage == Use::Unmapped;
@@ -86,7 +89,7 @@ impl MappedFiles {
 
     /// Handles RELEASE, which follows the write-back of the descriptor's mappings.
     pub fn released(&self, ino: InodeId, handle: Handle) {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock(ino);
         let Some(entry) = files.get(&ino).cloned() else { return };
         let mut file = lock(&entry);
         if file.handles.remove(&handle.0) && file.handles.is_empty() {
@@ -143,7 +146,7 @@ impl MappedFiles {
     }
 
     fn find(&self, ino: InodeId) -> Option<Arc<Mutex<File>>> {
-        lock(&self.files).get(&ino).cloned()
+        self.files.lock(ino).get(&ino).cloned()
     }
 
     /// Changes a file's copies, and counts their memory.
@@ -191,7 +194,7 @@ impl MappedFiles {
 
     /// Drops the pages and the copies of the largest files, until half of the limit is free.
     async fn trim(self: Arc<Self>) {
-        let mut files: Vec<_> = lock(&self.files).iter().map(|(ino, file)| (*ino, file.clone())).collect();
+        let mut files: Vec<_> = self.files.parts().flat_map(|part| lock(part).clone()).collect();
         files.sort_by_cached_key(|(_, file)| std::cmp::Reverse(lock(file).copies.memory_bytes()));
         for (ino, file) in files {
             if self.bytes.load(Ordering::Relaxed) <= self.limit_bytes / 2 {

@@ -1,0 +1,129 @@
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_cache::LeaseCache;
+use forebay_net::{Handler, PeerInfo};
+use forebay_types::{ByteRange, Extent, LeaseMode, LifetimeClass, Location};
+use forebay_wire::frame::Service;
+use forebay_wire::meta::{Grant, MetaAnswer, MetaCall, MetaReply, MetaRequest, ReadOp};
+use futures::FutureExt;
+
+use super::*;
+use crate::Filesystem;
+use crate::read::extent_cache::tests::attr;
+use crate::shard::tests::{cluster_answer, cluster_of};
+
+/// A file of shard 0.
+const FILE: InodeId = InodeId(7 << forebay_types::limits::SHARD_BITS);
+const CONTENT: &[u8] = b"leased";
+const WHOLE: ByteRange = ByteRange { offset: 0, len: CONTENT.len() as u64 };
+
+fn grant(version: u64, mode: LeaseMode) -> Grant {
+    Grant { attr: Attr { ino: FILE, ..attr(version, WHOLE.len) }, mode, for_us: None, after: 0 }
+}
+
+fn accept(core: &mut LeaseCache, grant: &Grant) {
+    let ticket = core.begin(FILE.shard(), 0);
+    assert!(core.accept_grant(ticket, 1, grant));
+    core.end(ticket);
+}
+
+/// An exclusive lease on version 1 of the file, and its copy.
+fn leased(valid_until: u64) -> (Leases, LeaseCopy) {
+    let (leases, copy) = (Leases::default(), LeaseCopy::default());
+    leases.lock().registered(FILE.shard(), 1, &[], valid_until);
+    accept(&mut leases.lock(), &grant(1, LeaseMode::Exclusive));
+    assert_eq!(leases.attr_through(FILE, &copy).map(|attr| attr.version), Some(1));
+    (leases, copy)
+}
+
+fn version_after<T>(change: impl FnOnce(&mut LeaseCache) -> T) -> Option<u64> {
+    let (leases, copy) = leased(u64::MAX);
+    change(&mut leases.lock());
+    leases.attr_through(FILE, &copy).map(|attr| attr.version)
+}
+
+#[test]
+fn copy_follows_every_change_of_its_lease() {
+    assert_eq!(version_after(|core| accept(core, &grant(2, LeaseMode::Shared))), Some(2));
+    assert_eq!(version_after(|core| core.begin_write_back(FILE, None, false, 1)), None);
+    assert_eq!(version_after(|core| core.release_lease(FILE, None)), None);
+    assert_eq!(version_after(|core| core.invalidate(FILE)), None);
+    assert_eq!(version_after(|core| core.begin_registration(FILE.shard())), None);
+    assert_eq!(version_after(|core| core.registered(FILE.shard(), 2, &[FILE], u64::MAX)), None);
+}
+
+#[test]
+fn copy_is_not_used_after_its_expiry_or_a_change_of_delegations() {
+    let expiry = u64::MAX / 2;
+    let (leases, copy) = leased(expiry);
+    let copied = copy.lock().unwrap();
+    assert_eq!(copied.valid_until, expiry);
+    // Only the copy has this version, which shows where an answer comes from.
+    let marked = Copied { attr: Attr { version: 9, ..copied.attr }, ..copied };
+    let version_with = |copied: Copied| {
+        *copy.lock() = Some(copied);
+        leases.attr_through(FILE, &copy).map(|attr| attr.version)
+    };
+    assert_eq!(version_with(marked), Some(9));
+    assert_eq!(version_with(Copied { valid_until: leases.now(), ..marked }), Some(1));
+    leases.delegations.forget_file(FILE);
+    assert_eq!(version_with(marked), Some(1));
+}
+
+/// The shard of one small file, which it leases to every reader.
+struct Host;
+
+#[async_trait::async_trait]
+impl Handler for Host {
+    async fn handle(&self, _: &PeerInfo, to: Service, body: Bytes, _: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
+        let answer = match to {
+            Service::Cluster => cluster_answer(&body),
+            Service::Meta => forebay_wire::encode(&match forebay_wire::decode::<MetaRequest>(&body).unwrap().call {
+                MetaCall::Read { op: ReadOp::Extents { .. }, .. } => {
+                    let (grant, class) = (grant(1, LeaseMode::Shared), LifetimeClass::Dataset);
+                    let extents = vec![Extent { range: WHOLE, location: Location::Inline(CONTENT.into()) }];
+                    let reply = MetaReply::Extents { attr: grant.attr, extents, covered_to: u64::MAX, class };
+                    MetaAnswer { reply, grants: vec![grant], stale: Vec::new() }
+                }
+                _ => MetaAnswer::from(MetaReply::Introduced { number: 1, exclusive: Vec::new(), lost: Vec::new() }),
+            }),
+            _ => std::future::pending().await,
+        };
+        (answer, Bytes::new())
+    }
+}
+
+/// The calls that the mount makes for a READ.
+async fn read_as_the_mount(fs: &Filesystem) -> Option<Bytes> {
+    assert!(!fs.has_lost_lock(FILE, 2));
+    fs.accessed(FILE);
+    fs.until_merged(FILE).await;
+    fs.reads(2, FILE, WHOLE);
+    let _prefetched = fs.read_ahead_of(FILE, ByteRange::new(0, 1 << 20), false).await;
+    let before = fs.attr_for_read(FILE)?;
+    let data = fs.read(FILE, 0, WHOLE.len as u32).await.ok()?;
+    (fs.cached_attr(FILE)?.version == before.version).then_some(data)
+}
+
+#[tokio::test]
+async fn leased_file_is_read_while_the_node_wide_locks_are_held() {
+    let (cluster, _server) = cluster_of(Arc::new(Host), Duration::from_secs(20)).await;
+    let fs = Filesystem::mount(&cluster, "scratch", "c").await.unwrap();
+    fs.read(FILE, 0, WHOLE.len as u32).await.unwrap();
+    // No other task runs from here on, so this copy stays current.
+    let shards = &fs.shards;
+    shards.leases.lock().renewed(FILE.shard(), 1, 0, u64::MAX);
+    assert!(fs.attr_for_read(FILE).is_some());
+    let _held = (shards.leases.lock(), shards.locks.held(), shards.accesses.hold());
+    let ((done, result), reader, runtime) = (mpsc::channel(), fs.clone(), tokio::runtime::Handle::current());
+    let read = shards.leases.delegations.look(|_| {
+        std::thread::spawn(move || {
+            let _within = runtime.enter();
+            let _ = done.send(read_as_the_mount(&reader).now_or_never().flatten());
+        });
+        result.recv_timeout(Duration::from_secs(20))
+    });
+    assert_eq!(read.expect("the read has waited for a lock").as_deref(), Some(CONTENT));
+}
