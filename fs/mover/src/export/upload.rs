@@ -274,7 +274,11 @@ fn contents<'a>(subject: Subject<'a>, attr: Attr) -> BoxStream<'a, Result<Bytes,
             return Ok(None);
         }
         let window = window(whole, at);
-        let (now, extents): (Attr, Vec<Extent>) = subject.look(window).await?;
+        let (mut now, extents): (Attr, Vec<Extent>) = subject.look(window).await?;
+        // They may have come in several replies, and only the first is known to be of that version.
+        if extents.len() > 1 {
+            (now, _) = subject.look(ByteRange::new(0, 1)).await?;
+        }
         if now.version != attr.version {
             return Err(subject.again());
         }
