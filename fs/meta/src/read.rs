@@ -115,7 +115,9 @@ impl Reader<'_> {
                 let inode = self.inode(*ino)?;
                 if has_extents(inode.attr.kind) { Ok(MetaReply::Attr(inode.attr)) } else { Err(Errno::Invalid.into()) }
             }
-            ReadOp::Delegate { dir, known } => self.delegate(*dir, known.as_ref()).map(|it| MetaReply::Delegated(Box::new(it))),
+            ReadOp::Delegate { dir, known } => {
+                self.delegate(*dir, known.as_ref()).map(|it| MetaReply::Delegated(Box::new(it)))
+            }
             ReadOp::Charge { ino, range } => {
                 let inode = self.inode(*ino)?;
                 let is_reserved = inode.reservation.overlap(ByteRange::new(range.offset, range.len)) == range.len;

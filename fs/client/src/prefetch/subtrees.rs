@@ -24,8 +24,7 @@ impl Prefetcher<'_> {
             return false;
         }
         let removes = walk == TreeWalk::Removal && delegations.wanted;
-        let is_here =
-            |dir| delegations.has_directory(dir) || !removes && fs.cached_listing(cred, dir, true).is_some();
+        let is_here = |dir| delegations.has_directory(dir) || !removes && fs.cached_listing(cred, dir, true).is_some();
         if is_here(dir) {
             return true;
         }

@@ -102,11 +102,7 @@ impl Files {
     }
 
     /// Reads a range of a frozen file; less only where it ends.
-    pub async fn read(
-        &self,
-        file: Arc<Cached>,
-        range: ByteRange,
-    ) -> Result<Vec<Bytes>, ClientError> {
+    pub async fn read(&self, file: Arc<Cached>, range: ByteRange) -> Result<Vec<Bytes>, ClientError> {
         let (ino, size) = (file.attr.ino, file.attr.size);
         if file.attr.kind != FileKind::Regular {
             return Err(Errno::Invalid.into());

@@ -329,8 +329,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         self.count();
         let file = self.files.inode(inode(node)).await.map_err(refuse(at))?;
-        let pieces =
-            self.files.read(file, ByteRange::new(read.offset, read.size.into())).await.map_err(refuse(at))?;
+        let pieces = self.files.read(file, ByteRange::new(read.offset, read.size.into())).await.map_err(refuse(at))?;
         self.files.note_read(inode(node));
         Ok(pieces)
     }

@@ -75,8 +75,9 @@ impl Unchecked {
     /// shards ignore the losses of a slot that has begun to move.
     pub fn searched(&self, maps: [&ClusterMap; 2], drive: DriveId) {
         if let Some(slots) = self.lock().get_mut(&drive) {
-            let is_moving =
-                |slot: &Slot| maps.iter().any(|map| matches!(role(map, drive, *slot), Some(Role::Leaving | Role::Arriving)));
+            let is_moving = |slot: &Slot| {
+                maps.iter().any(|map| matches!(role(map, drive, *slot), Some(Role::Leaving | Role::Arriving)))
+            };
             let before = slots.take().unwrap_or_else(|| all_slots(maps[0]).collect());
             *slots = Some(before.iter().copied().filter(is_moving).collect());
         }

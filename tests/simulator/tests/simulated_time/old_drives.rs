@@ -8,8 +8,8 @@ use forebay_net::call_chunk;
 use forebay_testbed::directories::leader;
 use forebay_testbed::files::{content, write_files};
 use forebay_testbed::{Plan, TIMEOUT, Testbed, until};
-use forebay_types::{ByteRange, Cred, DriveId, Errno, Geometry};
-use forebay_wire::chunk::{ChunkReply, ChunkRequest};
+use forebay_types::{ByteRange, Cred, DriveId, Epoch, Errno, Geometry};
+use forebay_wire::chunk::{ChunkReply, ChunkRequest, PutChunk};
 use forebay_wire::cluster::AdminRequest;
 use tokio::time::sleep;
 
@@ -109,5 +109,35 @@ fn a_receipt_of_a_drive_that_was_drained_since_does_not_count() {
             .unwrap();
         until("the drive is empty", 10 * MINUTE, async || world.chunks(n).await.is_empty()).await;
         assert_eq!(fs.mover().exchange(attr.ino, extents, written, None).await.unwrap_err().errno(), Errno::Again);
+    });
+}
+
+#[test]
+fn a_host_erases_no_chunk_by_a_map_that_is_older_than_its_writers() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan { hosts: 4, ..Plan::THREE }).await;
+        write_files(&world.mount("one").await, 12).await;
+        let (cluster, epoch, mut strays) = (world.cluster("writer"), world.status().await.map.epoch, Vec::new());
+        // Each host gets a chunk of another drive's slot. Only the second will learn of the writer's map.
+        for (n, ahead) in [(0, 1000), (1, 1)] {
+            let ((stripe, own), payload) = (world.chunks(n).await[0], Bytes::from(vec![7; 4096]));
+            let put = PutChunk {
+                drive: DriveId(n as u32 + 1),
+                stripe,
+                index: (own + 1) % 3,
+                geometry: Plan::THREE.geometry,
+                epoch: Epoch(epoch.0 + ahead),
+                crcs: forebay_erasure::crc::block_crcs(&payload),
+            };
+            strays.push((stripe, put.index));
+            let reply =
+                call_chunk(&cluster.peer(&world.addresses()[n]), &ChunkRequest::Put(put), payload, TIMEOUT).await;
+            assert!(matches!(reply, Ok((ChunkReply::Put(_), _))), "{reply:?}");
+        }
+        cluster.administer(AdminRequest::DrainDrive { drive: DriveId(4), drain: true }).await.unwrap();
+        until("the stray chunk is erased", MINUTE, async || !world.chunks(1).await.contains(&strays[1])).await;
+        // The other host has had as many chances.
+        sleep(TIMEOUT).await;
+        assert!(world.chunks(0).await.contains(&strays[0]));
     });
 }

@@ -92,7 +92,9 @@ impl Channels {
             fill_policy: Mutex::new(FillPolicy::new(crate::daemon::node_memory_bytes())),
             frozen: OnceLock::new(),
             table: Mutex::default(),
-            shared_read_budget: Arc::new(Semaphore::new(options.within_memory(pieces::SHARED_BYTES.into(), |limits| limits.read_ahead_bytes) as usize)),
+            shared_read_budget: Arc::new(Semaphore::new(
+                options.within_memory(pieces::SHARED_BYTES.into(), |limits| limits.read_ahead_bytes) as usize,
+            )),
             last_refusal: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })
