@@ -217,7 +217,10 @@ impl Drives {
     pub fn miss(&self, entry: &DriveEntry) {
         let (id, uuid) = (entry.id, entry.uuid);
         tracing::error!(drive = %id, %uuid, "a drive assigned to this host is not configured on it");
-        let reason = format!("no --drive option of this forebayd matches drive {uuid}");
+        let reason = format!(
+            "no --drive option of this forebayd matches drive {uuid}; if the drive is intact, as after the host's directory \
+             was lost or restored, name it with one and restart forebayd"
+        );
         let state = State::Broken { capacity_bytes: entry.capacity_bytes, reason };
         let header = Arc::new(header::HeaderCheck::of(&state));
         let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default(), header });
@@ -351,16 +354,18 @@ impl Drives {
         })
     }
 
-    /// Records any damage that a failed read has revealed.
-    fn note_damage(&self, drive: DriveId, key: ChunkKey, error: &DriveError) {
+    /// Records any damage that a failed read has revealed. Returns whether it has found another corrupt chunk.
+    fn note_damage(&self, drive: DriveId, key: ChunkKey, error: &DriveError) -> bool {
         match error {
             DriveError::Corrupt { .. } | DriveError::Failed { .. } if self.damage.found(drive, key) => {
                 tracing::error!(%drive, %error, "chunk is damaged; it will be rebuilt from the rest of its stripe");
+                return matches!(error, DriveError::Corrupt { .. });
             }
             // Clients also request chunks of deleted stripes, so the shard decides whether this is a loss.
             DriveError::NotFound { .. } if self.should_have(drive, key) => self.damage.suspect(drive, key),
             _ => {}
         }
+        false
     }
 
     async fn delete(

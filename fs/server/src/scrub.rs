@@ -126,6 +126,8 @@ pub(crate) struct Scrubber {
     had_cold_damage: bool,
     /// Whether chunks are read, or only looked for.
     verifies: bool,
+    /// Whether this runs scrubs, and not the checks of single drives.
+    shows_progress: bool,
     since: Instant,
     /// Shards that timed out in this scrub. They are skipped, to avoid waiting again for every placement group.
     silent: BTreeSet<ShardId>,
@@ -135,12 +137,22 @@ impl Scrubber {
     pub fn new(member: Arc<Member>) -> Self {
         let pace = Throttle::new(member.map.get().settings.scrub_bytes_per_sec);
         let (report, findings, silent) = Default::default();
-        Self { member, pace, report, findings, had_cold_damage: false, verifies: true, since: Instant::now(), silent }
+        Self {
+            member,
+            pace,
+            report,
+            findings,
+            had_cold_damage: false,
+            verifies: true,
+            shows_progress: true,
+            since: Instant::now(),
+            silent,
+        }
     }
 
     /// Scrubs on schedule and on request.
     pub async fn run(self) {
-        let presence = Self { verifies: false, ..Self::new(self.member.clone()) };
+        let presence = Self { shows_progress: false, ..Self::new(self.member.clone()) };
         tokio::join!(self.run_scrubs(), presence.check_presence());
     }
 
@@ -241,7 +253,9 @@ impl Scrubber {
 
     fn show(&mut self) {
         self.report.took_ms = self.since.elapsed().as_millis() as u64;
-        self.member.scrubs.status().current = Some(self.report.clone());
+        if self.shows_progress {
+            self.member.scrubs.status().current = Some(self.report.clone());
+        }
     }
 
     fn note_skipped(&mut self, reason: String) {

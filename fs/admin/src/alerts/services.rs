@@ -58,7 +58,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
             found.add(Warning, "host-partitioned", host, cause, "check the network between the hosts with this alert");
         }
         if counters.get(forebay_cluster::UNCHECKED_DRIVES) > 0 {
-            let cause = format!("host {host} is still checking its drives after its start");
+            let cause = format!("host {host} is still checking its drives after its start, or after corrupt reads");
             found.add(Warning, "drives-unchecked", host, cause, "wait for that, and for data that is moving off them");
         }
         if let uploads @ 1.. = counters.get(forebay_cluster::KEYLESS_UPLOADS) {

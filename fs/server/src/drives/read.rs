@@ -82,7 +82,9 @@ impl Drives {
         match read {
             Ok(read) => Ok((read.crcs, read.payload)),
             Err(error) => {
-                self.note_damage(drive, key, &error);
+                if self.note_damage(drive, key, &error) {
+                    self.unchecked.note_corrupt(drive);
+                }
                 Err(chunk_error(drive, error))
             }
         }

@@ -1,8 +1,9 @@
-//! The slots whose chunks the host has yet to look for, on drives that were in use before it opened them.
+//! The slots whose chunks the host has yet to look for, on drives that were in use before it opened them,
+//! or that have returned several corrupt chunks.
 //!
 //! The chunks of a moving slot are spread over its old and new drives, so that slot waits for the end of its move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use forebay_types::{DriveId, PgId};
@@ -36,13 +37,43 @@ pub(crate) fn settled_slots(map: &ClusterMap, drive: DriveId) -> Vec<Slot> {
     all_slots(map).filter(|slot| role(map, drive, *slot) == Some(Role::Settled)).collect()
 }
 
-/// `None` stands for all slots of a drive, until its first search.
+/// One corrupt chunk is ordinary decay. This many suggest more, as on a volume that was rolled back while in use.
+const CORRUPT_READS: u32 = 2;
+
 #[derive(Default)]
-pub(crate) struct Unchecked(Mutex<BTreeMap<DriveId, Option<Vec<Slot>>>>);
+pub(crate) struct Unchecked {
+    /// `None` stands for all slots of a drive, until its first search.
+    slots: Mutex<BTreeMap<DriveId, Option<Vec<Slot>>>>,
+    /// The corrupt chunks that reads have met since a drive's last verification began. Locked before `slots`.
+    corrupt: Mutex<BTreeMap<DriveId, u32>>,
+}
 
 impl Unchecked {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<DriveId, Option<Vec<Slot>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn corrupt(&self) -> MutexGuard<'_, BTreeMap<DriveId, u32>> {
+        self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn note_corrupt(&self, drive: DriveId) {
+        *self.corrupt().entry(drive).or_default() += 1;
+    }
+
+    /// Whether the search that begins now must read the chunks. If it does not finish, call [`Self::verify_again`].
+    pub fn begin_verification(&self, drive: DriveId) -> bool {
+        let mut corrupt = self.corrupt();
+        let is_due = corrupt.get(&drive).is_some_and(|count| *count >= CORRUPT_READS);
+        if is_due {
+            corrupt.remove(&drive);
+            self.add(drive);
+        }
+        is_due
+    }
+
+    pub fn verify_again(&self, drive: DriveId) {
+        self.corrupt().insert(drive, CORRUPT_READS);
     }
 
     pub fn add(&self, drive: DriveId) {
@@ -56,11 +87,12 @@ impl Unchecked {
     /// The drives with unchecked slots that the cluster relies on.
     pub fn drives(&self, map: &ClusterMap) -> Vec<DriveId> {
         let is_needed = |drive, slot| matches!(role(map, drive, slot), Some(Role::Settled | Role::Leaving));
-        let all = self.lock();
+        let (corrupt, all) = (self.corrupt(), self.lock());
         let due = all.iter().filter(|(drive, slots)| {
             slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| is_needed(**drive, *slot)))
         });
-        due.map(|(drive, _)| *drive).collect()
+        let suspect = corrupt.iter().filter(|(_, count)| **count >= CORRUPT_READS).map(|(drive, _)| *drive);
+        BTreeSet::from_iter(due.map(|(drive, _)| *drive).chain(suspect)).into_iter().collect()
     }
 
     pub fn searchable(&self, map: &ClusterMap, drive: DriveId) -> Vec<Slot> {

@@ -1,4 +1,5 @@
-//! Looks for every chunk after a restart, because a drive may have returned as an old copy of itself.
+//! Looks for every chunk after a restart, because a drive may have returned as an old copy of itself. It also reads
+//! every chunk of a drive on which reads have met several corrupt ones.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -33,13 +34,17 @@ impl Scrubber {
                     break;
                 }
                 self.silent.clear();
+                self.verifies = self.member.drives.unchecked.begin_verification(drive);
                 let slots = self.member.drives.unchecked.searchable(&map, drive);
                 self.slots(drive, slots).await;
                 let report = std::mem::take(&mut self.report);
+                if self.verifies && !report.left_out.is_empty() {
+                    self.member.drives.unchecked.verify_again(drive);
+                }
                 if !self.silent.is_empty() {
                     continue;
                 }
-                if report.absent > 0 || !report.left_out.is_empty() {
+                if report.absent + report.damaged > 0 || !report.left_out.is_empty() {
                     paused.insert(drive, Instant::now());
                 } else if let Ok(after) = self.member.client.current_map().await {
                     self.member.drives.unchecked.searched([&map, &after], drive);

@@ -141,7 +141,7 @@ async fn reads_trigger_repair_without_a_scrub() {
     status.await;
     until("something that is missing is restored", SOON, async || !world.chunks(5).await.is_empty()).await;
     world.wait_redundant(SOON).await;
-    // Chunks that were not read are still damaged, and a scrub finds them.
+    // Chunks that were not read may still be damaged, and a scrub finds them.
     let (fourth, fifth) = (world.scrub(4).await, world.scrub(5).await);
     assert!((fourth.damaged as usize) < all[0].len() && (fifth.absent as usize) < all[1].len());
     wait_chunks(&world, 4, &all[0]).await;
@@ -150,6 +150,30 @@ async fn reads_trigger_repair_without_a_scrub() {
     world.kill(0);
     world.kill(1);
     world.check_files(FILES).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drive_with_two_corrupt_reads_is_unchecked_until_all_of_it_is_read() {
+    let world = with_files().await;
+    let (all, peer) = (world.chunks(4).await, world.cluster("reader").peer(&world.addresses()[4]));
+    let damaged = distinct(&world, 4, &all).await;
+    assert!(damaged.len() > 2);
+    damage(&world, 4, &damaged).await;
+    let unchecked = async || match call_cluster(&peer, &ClusterRequest::HostStats, TIMEOUT).await {
+        Ok(ClusterReply::HostStats(stats)) => stats.get(forebay_cluster::UNCHECKED_DRIVES),
+        other => panic!("{other:?}"),
+    };
+    for (&(stripe, index), expected) in damaged.iter().zip([0, 1]) {
+        let get = ChunkRequest::GetChecked(GetChunk { drive: DriveId(5), stripe, index, first_block: 0, blocks: 1 });
+        let (reply, _) = call_chunk(&peer, &get, Bytes::new(), TIMEOUT).await.unwrap();
+        assert!(matches!(reply, ChunkReply::Error(_)), "{reply:?}");
+        assert_eq!(unchecked().await, expected);
+    }
+    until("the drive is checked", SOON, async || unchecked().await == 0).await;
+    wait_chunks(&world, 4, &all).await;
+    world.wait_redundant(SOON).await;
+    assert!(world.scrub_status(4, false).await.last.is_none());
+    assert_eq!(world.scrub(4).await.damaged, 0);
 }
 
 /// Zeroes the second half of the data on a drive, as an interrupted copy would.
