@@ -1,4 +1,4 @@
-//! IOR and mdtest themselves, with two ranks on one client that is mounted anew before each phase.
+//! IOR and mdtest themselves, with two ranks on one client that is mounted again before each phase.
 //!
 //! Neither Debian nor conda-forge packages them, so they must have been built against this machine's Open MPI. Each rate
 //! is the one that the program prints.

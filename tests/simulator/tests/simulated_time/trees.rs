@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use forebay_client::{ClientError, Filesystem};
-use forebay_testbed::directories::{directory, make, names, read};
+use forebay_testbed::directories::{directory, leader, make, names, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, Testbed};
 use forebay_types::{Cred, Errno, FileKind, InodeId};
@@ -121,5 +121,24 @@ fn the_first_directories_of_a_jobs_scratch_use_many_shards() {
         }
         assert!(BTreeSet::from_iter(&shards[..64]).len() >= 12, "{shards:?}");
         assert!(shards[260..].iter().all(|shard| *shard == work.shard()), "{shards:?}");
+    });
+}
+
+#[test]
+fn a_removal_outlives_its_shards_leader() {
+    crate::simulate(async || {
+        let mut world = Testbed::start(Plan::THREE).await;
+        let (top, fs) = (tree(&world).await, world.mount_delegating("remover").await);
+        let (first_leader, _) = leader(&fs, top.shard()).await;
+        fs.list(&ROOT, top).await.unwrap();
+        remove(&fs, top, b"d0").await.unwrap();
+        assert!(fs.operations_not_sent() > 0);
+        world.kill(first_leader);
+        remove(&fs, top, b"d1").await.unwrap();
+        fs.unmount().await.unwrap();
+        world.restart(first_leader).await;
+        let other = world.mount("other").await;
+        assert_eq!(find(&other, top).await, (1 + 4 * 43) * u64::from(FILES_EACH) * 100);
+        world.assert_sound().await;
     });
 }
