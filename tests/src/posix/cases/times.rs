@@ -101,14 +101,15 @@ pub(super) const CASES: &[Case] = &[
         alice changed f mtime ctime
     ",
     ),
+    // With two mounts, each `told` of these two cases runs on the reader's. The other may keep the first time.
     case(
         "reading sets atime once after a change",
         "
         alice put f text
         alice mark f
         alice cat f -> text
-        alice told f atime
         alice same f mtime ctime
+        alice told f atime
     ",
     ),
     case(
@@ -117,12 +118,28 @@ pub(super) const CASES: &[Case] = &[
         alice mkdir d 0755
         alice mark d
         alice ls d -> empty
-        alice told d atime
         alice same d mtime ctime
+        alice told d atime
         alice symlink d l
         alice mark l
         alice readlink l -> d
+        alice same l mtime ctime
         alice told l atime
+    ",
+    ),
+    case(
+        "reading and listing replace an old atime on every mount",
+        "
+        alice put f text
+        alice utimes f 5 6
+        alice mark f
+        alice cat f -> text
+        alice told f atime
+        alice mkdir d 0755
+        alice utimes d 5 6
+        alice mark d
+        alice ls d -> empty
+        alice told d atime
     ",
     ),
     case(
