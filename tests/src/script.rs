@@ -35,6 +35,12 @@ mount_fs() {
 }
 remount() { umount "$M"; mount_fs demo "$M"; }
 attach() { fb fs tier attach "${1:-demo}" cold "file://$COLD" 2>/dev/null; }
+# hurry JOB [FIELD...]: skips the minute for which Slurm delays a requeued job. If the job returns to its node, no other
+# may start or end there meanwhile. slurmd 22.05 forgets old attempts at most every 2 s, and drains the node with "Prolog
+# error" if it does so between a job's Prolog request and its launch.
+hurry() {
+    within 100 says PENDING squeue -h -t all -j "$1" -o %T; sleep 2; scontrol update "job=$1" starttime=now "${@:2}"
+}
 as_user() { setpriv --reuid "$1" --regid "$1" --init-groups "${@:2}"; }
 "#;
 

@@ -75,7 +75,7 @@ mv /mnt/forebay/project work/
 mkdir -p work/own/read-only && touch work/own/read-only/file && chmod 0 work/own/read-only"#,
     );
     at.site.wait_phase(id, &["DONE"], SOON).unwrap();
-    let again = format!("scontrol requeue {id}; within 20 scontrol update job={id} StartTime=now");
+    let again = format!("scontrol requeue {id}; hurry {id}");
     run_on(&at.cluster, &at.lab.node("ctl"), &again);
     let job = at.site.slurm.wait_job(id, "has run again", SOON, |job| job.field("Restarts") == "1" && job.is_over());
     assert_eq!(job.unwrap().state(), "COMPLETED");

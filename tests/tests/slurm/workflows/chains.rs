@@ -58,7 +58,7 @@ END
 )
 for attempt in 0 1; do
     appears began$attempt; reaches $j RUNNING; scontrol requeue $j
-    within 100 says "^$attempt" cat ckpt/last; within 20 scontrol update job=$j StartTime=now
+    within 100 says "^$attempt" cat ckpt/last; hurry $j
 done
 completes $j
 "#;
@@ -133,8 +133,8 @@ fn jobs_see_each_others_results_and_slurm_behaves_as_without_forebay() {
 /// Slurm takes a minute for each of these.
 #[test]
 fn long_jobs_go_on_after_two_requeues_or_a_failed_dependency() {
-    Workflows::start(&SiteSettings::default()).run_all(&[
-        ("requeue", SECOND_REQUEUE_REPLACES_THE_JOBS_OWN_CHECKPOINT),
-        ("dependency", FAILED_DEPENDENCY_CAN_BE_REPLACED),
-    ]);
+    let at = Workflows::start(&SiteSettings::default());
+    // Alone, because it hurries a job.
+    at.run_all(&[("requeue", SECOND_REQUEUE_REPLACES_THE_JOBS_OWN_CHECKPOINT)]);
+    at.run_all(&[("dependency", FAILED_DEPENDENCY_CAN_BE_REPLACED)]);
 }

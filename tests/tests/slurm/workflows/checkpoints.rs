@@ -28,7 +28,7 @@ rm $F/*/_FOREBAY_SUCCESS; j=$(job); shows $j E-CKPT-DAMAGED; scancel $j
 "#;
 
 const A_KILLED_SAVE_IS_NOT_RESUMED: &str = r#"
-j=$(submit alice --requeue <<END
+j=$(submit alice --requeue -w n1 <<END
 #FOREBAY checkpoint work:ckpt/ $U/run/ every=2s marker=done
 cd \$FOREBAY_CHECKPOINT
 if [ -e done ]; then cat a b; exit; fi
@@ -37,7 +37,7 @@ echo 2 | tee a >b; touch done; until grep -qs 2 $D/run/*/b; do sleep 1; done
 echo 3 >a; sleep 8; touch $D/half; sleep 300
 END
 )
-appears half; scontrol requeue $j; hurry $j; delivers $j
+appears half; scontrol requeue $j; hurry $j reqnodelist=n2; delivers $j
 same "$(tail -2 $j.log | xargs)" '2 2'; same "$(cat run/*/a | uniq | xargs)" '1 2'
 "#;
 

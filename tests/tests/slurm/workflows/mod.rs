@@ -39,8 +39,6 @@ is_in() { says "\"phase\": ?\"($2)\"" forebay --json job status $1 || { sleep 1;
 reaches() { within 200 is_in $1 $2; }
 shows() { within 200 says "$2" comment $1; }
 appears() { within 200 test -e $1; }
-# hurry JOB: skips the minute for which Slurm delays a requeued job.
-hurry() { within 100 says PENDING state $1; sleep 2; scontrol update job=$1 starttime=now; }
 # same TEXT EXPECTED
 same() { [ "$1" = "$2" ] || fail "'$1' is not '$2'"; }
 "#;
