@@ -4,6 +4,7 @@ mod handle;
 pub(crate) mod locks;
 pub(crate) mod opens;
 pub(crate) mod shape;
+mod silent_writers;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

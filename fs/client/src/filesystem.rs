@@ -130,6 +130,7 @@ impl Filesystem {
         self.spawn("kept-access-times", Self::end_kept_accesses);
         self.spawn("expired-closes", Self::flush_expired_closes);
         self.spawn("close-batches", Self::flush_close_batches);
+        self.spawn("silent-writers", Self::announce_silent_writers);
         self.spawn("read-around", Self::trim_read_around);
         self.spawn("read-ahead", Self::trim_read_ahead);
         self.spawn("export-rule", Self::follow_export_rule);

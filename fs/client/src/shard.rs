@@ -191,6 +191,7 @@ impl Shards {
         if op.level() > self.cluster.level() {
             Box::pin(self.cluster.require_level(op.level(), "this operation")).await?;
         }
+        self.announce_writer_for(&op).await?;
         let mut attempts = self.cluster.retry_budget();
         let frees = freed::frees(&op);
         loop {

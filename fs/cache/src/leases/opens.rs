@@ -11,16 +11,22 @@
 //!
 //! Prefetched opens ([`crate::OpenPrefetcher`]) start out as deferred closes. Call [`Opens::begin_prefetch`], send the request,
 //! then call [`Opens::end_prefetch`].
+//!
+//! **Silent writers.** Some programs, such as mdtest, open files for reading and writing and only read them. After a run of
+//! those, such an open counts as read-only, so that it can be prefetched and its close deferred. The client reports it as a
+//! write open before its first change ([`Opens::begin_announcing`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{InodeId, ShardId};
+use forebay_types::{InodeId, ShardId, Timestamp};
 use forebay_wire::meta::OpenInode;
 
 /// How long a close is deferred, in nanoseconds. This bounds how long a file stays if this client misses its removal.
 const DEFERRED_CLOSE_NS: u64 = 60_000_000_000;
 /// Maximum number of deferred closes. A shard keeps each one in memory.
 const MAX_DEFERRED_CLOSES: usize = 1 << 14;
+/// Read-write opens in a row that must have left their files unchanged, before the next ones are silent.
+const UNCHANGED_RUN: u32 = 16;
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Opened {
@@ -34,6 +40,8 @@ struct Opened {
     is_batched: bool,
     /// When the close was deferred. If set, no application has the file open.
     deferred_since: Option<u64>,
+    /// Its modification time when it was opened for reading and writing.
+    opened_mtime: Option<Timestamp>,
 }
 
 /// The result of closing an inode.
@@ -61,6 +69,9 @@ pub struct Opens {
     /// The number of prefetch RPCs in flight. `closed` lists the inodes closed while there were any.
     ahead: u32,
     closed: BTreeSet<InodeId>,
+    /// The files that are open for writing, which their shards have not confirmed.
+    silent: BTreeSet<InodeId>,
+    unchanged_run: u32,
 }
 
 impl Opens {
@@ -88,6 +99,7 @@ impl Opens {
         if opened.count > 0 {
             return CloseOutcome::StaysOpen;
         }
+        self.silent.remove(&ino);
         match rest_from {
             Some(now) if opened.told && (!opened.write || opened.is_batched) => {
                 self.batch.extend(opened.is_batched.then_some(ino));
@@ -101,6 +113,45 @@ impl Opens {
                 CloseOutcome::Ends { told }
             }
         }
+    }
+
+    /// Whether the next read-write open should be silent.
+    #[must_use]
+    pub fn expects_no_change(&self) -> bool {
+        self.unchanged_run >= UNCHANGED_RUN
+    }
+
+    /// Records a read-write open that has succeeded, and the file's modification time.
+    pub fn opened_to_update(&mut self, ino: InodeId, mtime: Option<Timestamp>, is_silent: bool) {
+        let Some(opened) = self.inodes.get_mut(&ino) else { return };
+        opened.opened_mtime = mtime;
+        self.silent.extend(is_silent.then_some(ino));
+    }
+
+    /// Takes the time given to [`Self::opened_to_update`]. Pass the result of comparing it to [`Self::note_update`].
+    pub fn take_opened_mtime(&mut self, ino: InodeId) -> Option<Timestamp> {
+        self.inodes.get_mut(&ino)?.opened_mtime.take()
+    }
+
+    /// Records whether a read-write open has changed its file.
+    pub fn note_update(&mut self, is_changed: bool) {
+        self.unchanged_run = if is_changed { 0 } else { self.unchanged_run.saturating_add(1) };
+    }
+
+    /// The files that have silent writers.
+    pub fn silent(&self) -> impl ExactSizeIterator<Item = InodeId> {
+        self.silent.iter().copied()
+    }
+
+    /// Returns true if the file has a silent writer. The caller must then send a write open, and call [`Self::announced`].
+    pub fn begin_announcing(&mut self, ino: InodeId) -> bool {
+        let opened = self.inodes.get_mut(&ino).filter(|_| self.silent.contains(&ino));
+        opened.map(|opened| opened.write = true).is_some()
+    }
+
+    /// Records that the shard knows of the file's writer.
+    pub fn announced(&mut self, ino: InodeId) {
+        self.silent.remove(&ino);
     }
 
     /// Lets the close of an open file wait for the next batch.

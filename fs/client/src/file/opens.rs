@@ -12,6 +12,7 @@ use forebay_wire::meta::{MetaCall, MutateOp, ReadOp};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use super::silent_writers::SilentWriters;
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
@@ -34,6 +35,7 @@ pub(crate) struct Opens {
     crowded: Notify,
     /// Signals that a batch of closes has begun.
     batched: Notify,
+    pub silent_writers: SilentWriters,
 }
 
 impl Default for Opens {
@@ -45,6 +47,7 @@ impl Default for Opens {
             lanes,
             crowded: Notify::new(),
             batched: Notify::new(),
+            silent_writers: SilentWriters::default(),
         }
     }
 }
@@ -148,6 +151,15 @@ impl Shards {
 impl Filesystem {
     /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
     pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
+        let is_silent = read && write && self.may_open_silently(cred, ino);
+        self.open_as(cred, ino, read, write && !is_silent).await?;
+        if read && write {
+            self.opened_to_update(ino, is_silent);
+        }
+        Ok(())
+    }
+
+    async fn open_as(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         let opens = &self.shards.opens;
         let is_closed = || {
             let opens = opens.lock();
@@ -196,6 +208,7 @@ impl Filesystem {
     /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
         self.until_merged(ino).await;
+        self.note_update(ino);
         let follows = self.write_back.may_write_after_close(ino);
         let mut flushed = if follows { Ok(()) } else { self.write_back.settle(ino).await };
         self.report_access(ino).await;

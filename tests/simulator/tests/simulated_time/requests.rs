@@ -9,7 +9,7 @@ use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, Testbed, until};
 use forebay_types::{ByteRange, Cred, Errno, FileKind, InodeId, Timestamp};
 use forebay_wire::frame::Service;
-use forebay_wire::meta::{NewNode, SetAttr, SetTime};
+use forebay_wire::meta::{FsckRead, FsckReply, NewNode, SetAttr, SetTime};
 use forebay_wire::stats;
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -305,5 +305,44 @@ fn most_files_of_a_shuffled_epoch_start_no_chunk_read() {
             starters += u32::from(std::mem::replace(&mut before, after) < after);
         }
         assert!(starters <= 300, "{starters} files started a chunk read");
+    });
+}
+
+#[test]
+fn read_write_opens_that_only_read_are_prefetched_and_still_may_write() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan { shards: 1, ..Plan::THREE }).await;
+        let (writer, fs) = (world.mount_delegating("writer").await, world.mount_delegating("reader").await);
+        let dir = writer.lookup(&ROOT, tree(&writer, 1, 1000).await, b"0").await.unwrap().ino;
+        writer.unmount().await.unwrap();
+        let open = async |n: u32| {
+            let ino = fs.lookup(&ROOT, dir, format!("{n}.py").as_bytes()).await.unwrap().ino;
+            fs.open(&ROOT, ino, true, true).await.unwrap();
+            ino
+        };
+        costs(&world, (RPCS, 0.2, 990), async {
+            for n in 0..990 {
+                let ino = open(n).await;
+                assert!(fs.read_all(ino, 4096).await.unwrap() == pattern(500, n));
+                fs.close(ino).await.unwrap();
+                fs.release(ino).await.unwrap();
+            }
+        })
+        .await;
+        let (other, written, idle) = (world.mount("other").await, open(990).await, open(991).await);
+        let writers =
+            async || match other.checker().ask(dir.shard(), FsckRead::Writers { inodes: vec![written, idle] }).await {
+                Ok(FsckReply::Writers(open)) => open,
+                other => panic!("{other:?}"),
+            };
+        fs.write(written, 0, pattern(500, 7)).await.unwrap();
+        assert!(writers().await.contains(&written));
+        // It may be mapped.
+        until("the idle writer is known", Duration::from_secs(1), async || writers().await.len() == 2).await;
+        assert!(read(&other, dir, "990.py").await == pattern(500, 7));
+        for ino in [written, idle] {
+            fs.release(ino).await.unwrap();
+        }
+        assert_eq!(writers().await, []);
     });
 }
