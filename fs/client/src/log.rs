@@ -2,6 +2,7 @@
 //! [`sender`] sends the operation log. The policy is in [`forebay_cache::DelegationCache`].
 
 pub(crate) mod delegation;
+mod kept_stripes;
 mod round;
 mod sender;
 

@@ -116,6 +116,10 @@ impl Shards {
                 // The reply names operations by position, so this one stays. It moves nothing, so the shard refuses it.
                 named.moved = named.moved.or(crate::loss::changed_file(&logged.op).filter(is_lost));
             }
+            if matches!(fence, Some(Fence::Batch { .. })) {
+                let last = self.log().mark_rewritable(ops.iter_mut().map(|it| &mut it.logged));
+                ops.extend(last.map(|last| ReplayedOp::new(last, Named::default())));
+            }
             let since_ms = since_ms - millis(self.leases.contacts.with(shard, |contact| contact.registered_at));
             *op = MutateOp::Replay(Replay { since_ms: since_ms - since_ms.abs() / DRIFT, ops });
         }

@@ -219,7 +219,10 @@ impl WriteBack {
         let behind = flush_batch.behind || flush_batch.through.is_none() && self.has_grants();
         let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
         let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
+        let may_be_logged = stripes.iter().filter(|_| flush_batch.behind).filter_map(UncommittedStripe::data);
+        let keeping = self.shards.log().keep(&self.stripes, may_be_logged.collect()).await?;
         let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await;
+        drop(keeping);
         flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
         match reply? {
             MetaReply::Logged { mut failed, .. } => {

@@ -132,6 +132,11 @@ pub enum Input {
         /// The files, in addition to those of the sessions' earlier marks.
         files: Vec<InodeId>,
     },
+    /// Drives have not confirmed these chunks of stripes that are about to be committed. The commit lists them for rebuild.
+    Unconfirmed {
+        /// Each chunk's stripe and index.
+        chunks: Vec<(StripeId, u8)>,
+    },
 }
 
 impl Input {
@@ -154,7 +159,7 @@ impl Input {
             | Self::Displace { .. }
             | Self::Heard { .. } => Level::ONE,
             Self::Digest { .. } => Level::THREE,
-            Self::Leave { .. } | Self::DisplaceFrom { .. } => Level::FOUR,
+            Self::Leave { .. } | Self::DisplaceFrom { .. } | Self::Unconfirmed { .. } => Level::FOUR,
         }
     }
 

@@ -164,6 +164,7 @@ impl<K: Kv> Shard<K> {
             | Input::Slot { .. }
             | Input::Mended { .. }
             | Input::Lost { .. }
+            | Input::Unconfirmed { .. }
             | Input::Packed { .. }
             | Input::Displace { .. }
             | Input::DisplaceFrom { .. }
@@ -568,6 +569,7 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
             slots::give(tx, *pg, *index, SlotRecord { drive: *drive, since: *since }).map(|()| Some(MetaReply::Done))
         }
         Input::Mended { chunks } => slots::mark_repaired(tx, chunks).map(|()| Some(MetaReply::Done)),
+        Input::Unconfirmed { chunks } => slots::unconfirmed(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Lost { chunks } => slots::lost(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Packed { fs, ino, version } => ragged::packed(tx, *fs, *ino, *version).map(Some),
         Input::Join { session } => session::set_joined(tx, *session, true).map(Some),

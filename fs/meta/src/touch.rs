@@ -16,7 +16,7 @@ pub fn revealed_inode(op: &ReadOp) -> Option<InodeId> {
 pub fn is_commit(op: &MutateOp) -> bool {
     match op {
         MutateOp::Replay(replay) => replay.ops.iter().all(|it| is_commit(&it.logged.op)),
-        op => matches!(op, MutateOp::Commit { .. } | MutateOp::CommitAll { .. }),
+        op => matches!(op, MutateOp::Commit { .. } | MutateOp::CommitAll { .. } | MutateOp::Rewritable { .. }),
     }
 }
 

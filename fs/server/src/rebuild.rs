@@ -290,16 +290,16 @@ impl Rebuilder {
         searches: Option<(u64, u64)>,
     ) {
         let metadata = &self.member.metadata;
+        let (delay, late) = metadata.delay_searches(shard, &chunks);
+        let Some(term) = delay.term else { return };
         if metadata.searches(shard) != searches {
-            let denied = metadata.denied_chunks(shard, &chunks, pass::TIMEOUT).await;
-            chunks.retain(|chunk| !denied.contains(chunk));
+            let unconfirmed = metadata.unconfirmed(late, pass::TIMEOUT).await;
+            chunks.retain(|chunk| !unconfirmed.contains_key(chunk));
         }
         for chunks in chunks.chunks(REPAIRS_PER_ENTRY) {
             // If this fails, the next leader sees them listed as missing and finds them on the drives.
-            let _ = metadata.submit(shard, Input::Mended { chunks: chunks.to_vec() }).await;
-            if metadata.searches(shard) != searches {
-                metadata.check_late_receipts(shard, chunks, pass::TIMEOUT).await;
-            }
+            let _ =
+                metadata.submit_holding(shard, term, Input::Mended { chunks: chunks.to_vec() }, delay.clone()).await;
         }
     }
 

@@ -221,7 +221,7 @@ impl Request for MutateOp {
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => V20,
-            Self::Replay(_) => V21,
+            Self::Replay(_) | Self::Rewritable { .. } => V21,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }

@@ -13,6 +13,7 @@ use forebay_wire::meta::{Delegated, DelegatedDirectory, MetaAnswer, MetaReply, M
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::kept_stripes::KeptStripes;
 use crate::ClientError;
 use crate::session::SequenceGuard;
 
@@ -45,6 +46,7 @@ pub(crate) struct Delegations {
     pub acquiring: tokio::sync::Mutex<()>,
     /// Signals that the log should be sent soon.
     pub due: Notify,
+    pub kept_stripes: KeptStripes,
 }
 
 /// Guard that freezes a shard's mirror against changes.
@@ -115,6 +117,7 @@ impl Delegations {
             sending: tokio::sync::Mutex::default(),
             acquiring: tokio::sync::Mutex::default(),
             due: Notify::new(),
+            kept_stripes: KeptStripes::default(),
         }
     }
 
@@ -345,6 +348,11 @@ impl Delegations {
         // Losing a mirror unfreezes it.
         self.news.send_replace(());
         (sent, all)
+    }
+
+    /// Gives a batch a new operation id, after the shard has stored a refusal under its old one.
+    pub fn renumber(&self, batch: u64) {
+        self.lock().numbers.remove(&batch);
     }
 
     /// Marks a directory as about to be released. Returns whether it is delegated.

@@ -10,7 +10,7 @@ use forebay_cache::Batch;
 use forebay_net::{Peer, call_lease};
 use forebay_types::{Cred, OpId, ShardId};
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
-use forebay_wire::meta::{MetaRequest, MutateOp};
+use forebay_wire::meta::MetaRequest;
 
 use super::sender::OperationLog;
 use crate::ClientError;
@@ -52,7 +52,7 @@ impl OperationLog<'_> {
             // Read the number before checking the batch: a lost batch must not go out under a later registration.
             let number = self.shards.leases.lock().number(shard);
             if self.delegations().look(|mirrors| mirrors.is_in_flight(shard, batch.number) && !mirrors.replays(shard)) {
-                let call = self.shards.mutation(name.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops.clone() });
+                let call = self.shards.mutation(name.id, &Cred::ROOT, self.logged(batch.ops.clone()));
                 parts.push(MetaRequest { shard, epoch: map.epoch, number, call });
             }
         }

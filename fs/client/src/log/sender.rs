@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use forebay_cache::{Batch, BatchOutcome};
 use forebay_types::{Cred, ShardId};
-use forebay_wire::meta::MutateOp;
+use forebay_wire::meta::{LoggedOp, MutateOp};
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::delegation::Delegations;
@@ -64,19 +65,32 @@ impl<'a> OperationLog<'a> {
         let backup = self.submit_backup(&batches).await?;
         let sent = batches.into_iter().map(|(shard, batch, number)| self.send_batch(shard, batch, number));
         futures::future::try_join_all(sent).await?;
+        self.release_sent_stripes();
         if let Some(backup) = backup {
             backup.withdraw();
         }
         Ok(())
     }
 
+    /// The mutation that carries a batch.
+    pub(super) fn logged(self, mut ops: Vec<LoggedOp>) -> MutateOp {
+        let last = self.mark_rewritable(ops.iter_mut());
+        ops.extend(last);
+        MutateOp::Logged { ops }
+    }
+
     async fn send_batch(self, shard: ShardId, batch: Batch, number: Arc<SequenceGuard>) -> Result<(), ClientError> {
-        let call = self.shards.mutation(number.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops });
+        let call = self.shards.mutation(number.id, &Cred::ROOT, self.logged(batch.ops));
         let attempts = self.shards.cluster.retry_budget();
         let fence = Fence::Batch { shard, number: batch.number };
         let mut answer = match self.shards.call_in(attempts, shard, call, Some(fence)).await {
             // The batch was lost while in flight, and that was already reported.
             Err(ClientError::DelegationLost { ops: 0 }) => return Ok(()),
+            Err(ClientError::NotDurable { stripe, .. }) => {
+                self.rewrite(stripe).boxed().await?;
+                self.delegations().renumber(batch.number);
+                return Ok(());
+            }
             answer => answer?,
         };
         if self.shards.settle_replay(shard, batch.number, &answer.reply) {
@@ -108,6 +122,7 @@ impl<'a> OperationLog<'a> {
         let delegations = self.delegations();
         loop {
             self.shards.query_owner_limits();
+            self.release_sent_stripes();
             match delegations.when_due() {
                 None => delegations.due.notified().await,
                 Some(due) if Instant::now() < due => {

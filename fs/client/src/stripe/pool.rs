@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use forebay_cache::StripePieces;
 use forebay_types::{Cred, Geometry, LifetimeClass, ShardId, StripeId};
 use forebay_wire::chunk::{BATCH_ALLOCATION_STRIPES, CHUNKS_PER_BATCH};
 use forebay_wire::map::ClusterMap;
@@ -25,11 +26,23 @@ pub(crate) struct UncommittedStripe {
     stripe: Option<StripeId>,
     /// Whether none of its chunks is still in flight.
     settled: bool,
+    data: Option<StripePieces>,
 }
 
 impl UncommittedStripe {
     fn new(shards: &Shards, stripe: StripeId) -> Self {
-        Self { shards: shards.clone(), stripe: Some(stripe), settled: false }
+        Self { shards: shards.clone(), stripe: Some(stripe), settled: false, data: None }
+    }
+
+    /// Keeps the stripe's data, in case its commit goes through the operation log.
+    pub fn holding(mut self, data: StripePieces) -> Self {
+        self.data = self.shards.leases.delegations.wanted.then_some(data);
+        self
+    }
+
+    /// The data that it [holds](Self::holding).
+    pub fn data(&self) -> Option<(StripeId, StripePieces)> {
+        self.stripe.zip(self.data.clone())
     }
 
     /// Marks the stripe as referenced by an extent, or as the responsibility of other code.

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_cache::{BuiltStripe, Packed, Run, WriteBuffer, pack};
+use forebay_cache::{BuiltStripe, Packed, Run, StripePieces, WriteBuffer, pack};
 use forebay_types::{Extent, LifetimeClass, ShardId, StripeId, limits};
 use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileBytes, MutateOp};
@@ -99,6 +99,8 @@ impl WriteBack {
             extents.any(|extent| extent.location.stripe().is_some_and(|at| at.stripe == *id))
         };
         let stripe = stripe.filter(|(id, ..)| uses_stripe(id));
+        let kept = stripe.iter().filter_map(|(.., guard)| guard.data()).collect();
+        let _keeping = self.shards.log().keep(&self.stripes, kept).await?;
         if self.shards.run_local(&MutateOp::CommitAll { files, receipts }).await? {
             claims.into_iter().for_each(Claim::committed);
             if let Some((id, data, guard)) = stripe {
@@ -137,7 +139,10 @@ impl WriteBack {
         }
         let BuiltStripe { layout, data, extents } = build_fitting_stripe(id, geometry, &all, codec)?;
         match self.stripes.write(id, layout, data.clone()).await {
-            Ok(receipts) => Ok(Some(SharedStripe { id, data, extents, receipts, guard })),
+            Ok(receipts) => {
+                let guard = guard.holding(StripePieces { layout, pieces: vec![data.clone()] });
+                Ok(Some(SharedStripe { id, data, extents, receipts, guard }))
+            }
             Err(failure) => Err(guard.refused(failure)),
         }
     }

@@ -151,8 +151,8 @@ impl WriteBack {
             let (now, later) = split(runs, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
             let (data, extents) =
                 build_stripe_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
-            batch.push((id, data));
-            sent.push((stripe, extents, now, later));
+            batch.push((id, data.clone()));
+            sent.push((stripe.holding(data), extents, now, later));
         }
         let send = async {
             let slot = async { Ok(self.stripes.batch_slots.acquire().await) };
@@ -207,11 +207,11 @@ impl WriteBack {
             let (now, later) = split(rest, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
             let (data, extents) =
                 build_stripe_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
-            match self.stripes.write_pieces(id, data).await {
+            match self.stripes.write_pieces(id, data.clone()).await {
                 Ok(receipts) => {
                     done.extents.extend(extents.into_iter().flatten());
                     done.receipts.extend(receipts);
-                    done.stripes.push(stripe);
+                    done.stripes.push(stripe.holding(data));
                     rest = later;
                 }
                 Err(failure) => {

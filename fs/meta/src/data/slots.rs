@@ -101,6 +101,29 @@ pub(crate) fn lost(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Resul
     Ok(())
 }
 
+/// Marks chunks of stripes that are not live, so that their next commit lists them for rebuild.
+pub(crate) fn unconfirmed(tx: &mut Tx<'_>, chunks: &[(StripeId, u8)]) -> Result<(), Fault> {
+    for &(stripe, index) in chunks {
+        let key = tx.keys.stripe(stripe);
+        let Some(mut record) = tx.get::<StripeRecord>("stripe", &key)? else { continue };
+        if record.state != StripeState::Live {
+            add_unconfirmed(&mut record, bit(index));
+            tx.put(key, &record);
+        }
+    }
+    Ok(())
+}
+
+/// Counts chunks as missing while K others are left, because silence alone must not make a stripe count as lost. The
+/// rebuild reads those others, which checks them.
+pub(crate) fn add_unconfirmed(record: &mut StripeRecord, chunks: u64) {
+    for index in 0..record.geometry.width() as u8 {
+        if record.missing.count_ones() < record.geometry.parity.into() {
+            record.missing |= chunks & bit(index);
+        }
+    }
+}
+
 /// Decodes a stripe row; `None` unless the stripe is live and was allocated by this shard.
 fn facts(key: &[u8], value: &[u8]) -> Result<Option<StripeFacts>, ShardError> {
     let StripeRecord { geometry, state, chunk_bytes, missing, .. } = decode("stripe", value)?;

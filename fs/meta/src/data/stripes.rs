@@ -117,8 +117,10 @@ fn admit_one(tx: &mut Tx<'_>, id: OpId, stripe: StripeId, at: &StripeRef, receip
             let good = |r: &&Receipt| r.stripe == stripe && r.chunk_bytes == at.chunk_bytes;
             let indexes: BTreeSet<u8> = receipts.iter().filter(good).filter(in_place).map(|r| r.index).collect();
             let absent = (0..record.geometry.width() as u8).filter(|index| !indexes.contains(index));
+            let unconfirmed = record.missing;
             record.missing = absent.fold(0, |mask, index| mask | slots::bit(index));
             need_durable(tx, stripe, &record)?;
+            slots::add_unconfirmed(&mut record, unconfirmed);
             tx.delete(tx.keys.uncommitted(record.session, stripe));
         }
     }

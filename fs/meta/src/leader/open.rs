@@ -314,6 +314,7 @@ fn removed_by(entry: &Entry) -> Vec<Inode> {
         | Input::Slot { .. }
         | Input::Mended { .. }
         | Input::Lost { .. }
+        | Input::Unconfirmed { .. }
         | Input::Packed { .. }
         | Input::Split { .. }
         | Input::Displace { .. }

@@ -8,6 +8,7 @@ use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation};
 
 use crate::error::Fault;
 use crate::namespace::dir;
+use crate::record::StripeState;
 use crate::session::Outcome;
 use crate::tx::{MANY, NEIGHBOURS, Tx};
 use crate::txn::let_go;
@@ -31,9 +32,20 @@ pub(crate) fn is_loggable(op: &MutateOp) -> bool {
         | MutateOp::SetAttr { .. }
         | MutateOp::SetXattr { .. }
         | MutateOp::RemoveXattr { .. }
-        | MutateOp::Accessed { .. } => true,
+        | MutateOp::Accessed { .. }
+        | MutateOp::Rewritable { .. } => true,
         _ => false,
     }
+}
+
+/// Whether an operation's error fails its whole batch, because the client can write the stripe again. `last` ends the batch.
+pub(super) fn needs_rewrite(tx: &Tx<'_>, last: Option<&LoggedOp>, error: &MetaError) -> Result<bool, Fault> {
+    let (MetaError::NotDurable { stripe, .. }, Some(MutateOp::Rewritable { stripes })) = (error, last.map(|it| &it.op))
+    else {
+        return Ok(false);
+    };
+    // Receipts count only for a stripe's first commit.
+    Ok(stripes.contains(stripe) && tx.stripe(*stripe)?.is_some_and(|record| record.state == StripeState::Allocated))
 }
 
 /// Replays a batch. Each operation succeeds or fails independently, as it did on the client.
@@ -49,6 +61,10 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<M
         if let Err(fault) = one(tx, m, logged) {
             tx.rollback(before);
             match fault {
+                Fault::Refused(error) if needs_rewrite(tx, ops.last(), &error)? => {
+                    tx.now = now;
+                    return Err(error.into());
+                }
                 Fault::Refused(error) => failed.push((place, error)),
                 Fault::Broken(error) => return Err(Fault::Broken(error)),
             }

@@ -29,7 +29,7 @@ mod unlink;
 pub(crate) mod xattr;
 
 use forebay_types::{FsId, Geometry, PgId};
-use forebay_wire::meta::{MutateOp, Mutation};
+use forebay_wire::meta::{MetaReply, MutateOp, Mutation};
 
 use crate::error::Fault;
 use crate::fsck;
@@ -95,6 +95,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::ReserveInodes { count } => reserve::apply(tx, *count),
         MutateOp::Logged { ops } => logged::apply(tx, m, ops),
         MutateOp::Replay(replay) => replay::apply(tx, m, &replay.ops),
+        MutateOp::Rewritable { .. } => Ok(MetaReply::Done),
         MutateOp::Quota(change) => return quota::apply(tx, m, change),
         MutateOp::Dedup(op) => return crate::data::dedup::apply(tx, m, op),
         MutateOp::Purge { from } => purge::apply(tx, m, from.as_deref()),

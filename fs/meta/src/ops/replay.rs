@@ -23,6 +23,9 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
             Err(fault @ (Fault::Broken(_) | Fault::Refused(MetaError::Busy))) => return Err(fault),
             Err(Fault::Refused(error)) => {
                 tx.rollback(before);
+                if logged::needs_rewrite(tx, ops.last().map(|last| &last.logged), &error)? {
+                    return Err(error.into());
+                }
                 failed.push((place, error));
                 keep_aside(tx, m, replayed)?;
             }

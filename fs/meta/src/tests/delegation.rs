@@ -6,8 +6,8 @@ use bytes::Bytes;
 use forebay_env::Pair;
 use forebay_types::{ByteRange, Cred, Errno, Extent, FileKind, InodeId, Location, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{
-    DirEntry, FileBytes, LoggedOp, MetaError, MetaReply, MutateOp, NewNode, ReadOp, RenameHow, SetAttr, SetTime,
-    XattrWhen,
+    DirEntry, FileBytes, LoggedOp, MetaError, MetaReply, MutateOp, Named, NewNode, ReadOp, RenameHow, Replay,
+    ReplayedOp, SetAttr, SetTime, XattrWhen,
 };
 use proptest::prelude::*;
 
@@ -547,4 +547,31 @@ fn logged_commit_needs_only_k_valid_receipts() {
         panic!("no log")
     };
     assert!(matches!(failed[..], [(0, MetaError::NotDurable { have: 1, need: 2, .. })]), "{failed:?}");
+}
+
+#[test]
+fn a_batch_fails_whole_if_its_client_can_write_a_stripe_again() {
+    for replays in [false, true] {
+        let mut client = Client::new(8);
+        let made = client.mutate(&Cred::ROOT, make(client.dirs[0], "x", NewNode::File, 0o600));
+        let stripe = allocate(&mut client.world, 1)[0];
+        let commit_with =
+            |count| behind(commit(entry(&made), vec![extent(0, 10, stripe_at(stripe, 0))], receipts(stripe, count)));
+        client.mutate(&Cred::ROOT, commit_with(3));
+        let (create, committed) = (client.log[0].clone(), client.log[1].clone());
+        let batch = |count| {
+            let last = [commit_with(count), MutateOp::Rewritable { stripes: vec![stripe] }];
+            let ops = [create.clone()].into_iter().chain(last.map(|op| LoggedOp { op, ..committed.clone() }));
+            let replayed = ops.clone().map(|logged| ReplayedOp::new(logged, Named::default())).collect();
+            match replays {
+                true => MutateOp::Replay(Replay { since_ms: 0, ops: replayed }),
+                false => MutateOp::Logged { ops: ops.collect() },
+            }
+        };
+        let refused = client.world.call(&Cred::ROOT, SHARD, batch(1));
+        assert_eq!(refused, Err(MetaError::NotDurable { stripe, have: 1, need: 2 }));
+        // The creation would fail if the refused batch had left its file.
+        let accepted = client.world.ok(&Cred::ROOT, SHARD, batch(3));
+        assert!(matches!(&accepted, MetaReply::Logged { failed, .. } if failed.is_empty()), "{accepted:?}");
+    }
 }

@@ -219,6 +219,23 @@ fn garbage_stripe_with_too_few_slots_is_rejected() {
 }
 
 #[test]
+fn a_commit_lists_unconfirmed_chunks_for_rebuild_and_leaves_k() {
+    let mut world = world(5);
+    for (name, receipts, unconfirmed, listed) in [("a", 4, 1..2, vec![1]), ("b", 3, 0..3, vec![0, 3])] {
+        let (ino, stripe) = (file(&mut world, name), allocate(&mut world, 1)[0]);
+        world.submit(S0, Input::Unconfirmed { chunks: unconfirmed.map(|index| (stripe, index)).collect() });
+        assert!(!lacking(&world).contains_key(&stripe));
+        world.check();
+        let receipts = (0..receipts).map(|index| proof(stripe, index, 7)).collect();
+        world.ok(&Cred::ROOT, S0, commit(ino, bytes_in(stripe, 0), receipts));
+        // A repeated commit must not degrade a live stripe.
+        world.submit(S0, Input::Unconfirmed { chunks: vec![(stripe, 2)] });
+        assert_eq!(lacking(&world)[&stripe], BTreeSet::from_iter(listed));
+    }
+    world.check();
+}
+
+#[test]
 fn erased_stripe_leaves_degraded_list() {
     let mut world = world(5);
     let ino = file(&mut world, "f");

@@ -441,6 +441,7 @@ impl<'a> Principal<'a> {
             | M::Accessed { .. }
             | M::AccessedAll { .. }
             | M::ReserveInodes { .. }
+            | M::Rewritable { .. }
             | M::AllocateStripes { .. }
             | M::AllocateTaggedStripes { .. }
             | M::Create { content: None, .. } => writable().map(drop),

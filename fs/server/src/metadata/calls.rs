@@ -18,7 +18,7 @@ use forebay_wire::meta::{
     PeerStep, ReadOp,
 };
 
-use super::late_receipts::{PendingReceipts, RECEIPT_TIMEOUT};
+use super::late_receipts::SearchDelay;
 use super::leases::{LeaderState, Wakeup};
 use super::{Metadata, ReplicaHandle, read_lock};
 use claims::Claimant;
@@ -53,13 +53,12 @@ impl Metadata {
                     }
                 }
                 MetaCall::Mutate(mut mutation) => {
-                    let chunks = self.drop_false_receipts(shard, &mut mutation.op, RECEIPT_TIMEOUT / 3).await;
+                    let delay = match self.check_receipts(shard, &mut mutation.op).await {
+                        Ok(delay) => delay,
+                        Err(error) => return MetaReply::Error(error).into(),
+                    };
                     let short = self.stripes_below_quorum(&mutation.op);
-                    let receipts = PendingReceipts { metadata: self, shard, chunks };
-                    let answer = self.mutate(&served, number, mutation).await;
-                    if receipts.check(&answer.reply).await.is_none() {
-                        return MetaReply::Error(MetaError::Busy).into();
-                    }
+                    let answer = self.mutate(&served, number, mutation, delay).await;
                     self.until_quorum(shard, short).await;
                     answer
                 }
@@ -210,7 +209,13 @@ impl Metadata {
         })
     }
 
-    async fn mutate(&self, served: &Arc<ReplicaHandle>, number: u64, mut mutation: Box<Mutation>) -> MetaAnswer {
+    async fn mutate(
+        &self,
+        served: &Arc<ReplicaHandle>,
+        number: u64,
+        mut mutation: Box<Mutation>,
+        delay: Option<SearchDelay>,
+    ) -> MetaAnswer {
         let (fs, id) = (mutation.fs, mutation.id);
         self.note_session(id.session);
         let named: Vec<InodeId> = written(&mutation.op).into_iter().filter(|ino| ino.shard() == served.id).collect();
@@ -222,6 +227,9 @@ impl Metadata {
             Ok(claims) => claims,
             Err(error) => return MetaReply::Error(error).into(),
         };
+        if delay.as_ref().is_some_and(|delay| delay.term != Some(claims.term)) {
+            return MetaReply::Error(MetaError::Busy).into();
+        }
         claims.begin_moving(&mutation.op);
         let below = match self.claim_directories_below(served, fs, &mutation.op).await {
             Ok(below) => below,
@@ -247,7 +255,7 @@ impl Metadata {
         }
         let (asked, term) = (MutationContext::of(&mutation), claims.term);
         // Keep the claims even if the caller times out: the mutation in flight still changes those inodes.
-        let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below)).await;
+        let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below, delay)).await;
         let answer = |leader_state: &mut LeaderState| {
             if id.session == HOST_SESSION {
                 return reply.into();

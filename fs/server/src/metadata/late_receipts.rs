@@ -2,11 +2,10 @@
 //!
 //! A drive may return as an old copy of itself, so its host looks for the chunks of all live stripes. That search misses a
 //! stripe that is committed afterwards with an earlier receipt. The leader sees the searches, and asks the drives for the
-//! chunks of such a stripe twice: before the commit, because it may crash right afterwards, and before the reply, because
-//! a search may come in between.
+//! chunks of such a stripe before it proposes the commit. A search that comes in between waits until the commit is applied.
+//! Nothing is left to do after the commit, so the leader may crash at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,15 +13,24 @@ use forebay_meta::Input;
 use forebay_net::call_chunk;
 use forebay_types::{DriveId, Epoch, PgId, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest};
-use forebay_wire::meta::{MetaReply, MutateOp};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use futures::future::join_all;
+use tokio::sync::watch;
 
 use super::Metadata;
 
 type Chunk = (StripeId, u8, DriveId);
 
+/// Why a chunk is not confirmed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Denied,
+    Silent,
+}
+
 /// How long a commit waits for a drive to confirm a late receipt: half of what a client waits for the reply.
-pub(super) const RECEIPT_TIMEOUT: Duration = Duration::from_millis(750);
+const RECEIPT_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// The shard's next stripe number at each search. Stripes from that number on were written after it.
 #[derive(Default)]
@@ -31,6 +39,16 @@ pub(crate) struct Searches {
     at_takeover: u64,
     by_group: BTreeMap<PgId, u64>,
     count: u64,
+    /// For each group, one channel per interval between searches. Each [`SearchDelay`] subscribes to the newest.
+    delays: BTreeMap<PgId, Vec<watch::Sender<()>>>,
+}
+
+/// Makes later searches of some groups wait. Keep it until the entry that records their chunks is applied.
+#[derive(Clone)]
+pub(crate) struct SearchDelay {
+    /// The term in which it is valid; `None` if this host was not the leader.
+    pub term: Option<u64>,
+    _groups: Vec<watch::Receiver<()>>,
 }
 
 impl Searches {
@@ -38,10 +56,25 @@ impl Searches {
         Self { at_takeover: next_stripe, ..Self::default() }
     }
 
-    pub fn note(&mut self, pg: PgId, next_stripe: u64) {
+    /// Records a search. It may read the stripes once the returned future has ended.
+    pub fn note(&mut self, pg: PgId, next_stripe: u64) -> impl Future<Output = ()> + use<> {
         let known = self.by_group.entry(pg).or_insert(self.at_takeover);
         *known = next_stripe.max(*known);
         self.count += 1;
+        let delays = self.delays.entry(pg).or_default();
+        delays.retain(|delay| !delay.is_closed());
+        let earlier = delays.clone();
+        delays.push(watch::Sender::default());
+        async move {
+            for delay in earlier {
+                delay.closed().await;
+            }
+        }
+    }
+
+    fn delay(&mut self, pg: PgId) -> watch::Receiver<()> {
+        let delays = self.delays.entry(pg).or_insert_with(|| vec![watch::Sender::default()]);
+        delays[delays.len() - 1].subscribe()
     }
 
     fn may_have_missed(&self, stripe: StripeId) -> bool {
@@ -62,111 +95,63 @@ fn retain_receipts(op: &mut MutateOp, keep: &mut dyn FnMut(Chunk) -> bool) {
     }
 }
 
-/// The receipts of a mutation in flight. It may apply after its caller has gone, so dropping this checks them in the background.
-pub(super) struct PendingReceipts<'a> {
-    pub metadata: &'a Arc<Metadata>,
-    pub shard: ShardId,
-    pub chunks: Vec<Chunk>,
-}
-
-impl PendingReceipts<'_> {
-    /// [`Metadata::check_late_receipts`], unless the mutation was refused.
-    pub async fn check(mut self, reply: &MetaReply) -> Option<()> {
-        if !matches!(reply, MetaReply::Error(_)) {
-            self.metadata.check_late_receipts(self.shard, &self.chunks, RECEIPT_TIMEOUT).await?;
-        }
-        self.chunks.clear();
-        Some(())
-    }
-}
-
-impl Drop for PendingReceipts<'_> {
-    fn drop(&mut self) {
-        let (shard, chunks) = (self.shard, std::mem::take(&mut self.chunks));
-        let Some(runtime) = (!chunks.is_empty()).then(tokio::runtime::Handle::try_current).and_then(Result::ok) else {
-            return;
-        };
-        let metadata = self.metadata.clone();
-        runtime.spawn(async move {
-            // This entry changes nothing, and applies after the mutation.
-            if metadata.submit(shard, Input::Lost { chunks: Vec::new() }).await == MetaReply::Done {
-                metadata.check_late_receipts(shard, &chunks, RECEIPT_TIMEOUT).await;
-            }
-        });
-    }
-}
-
 impl Metadata {
     /// A value that changes whenever a drive may have been searched for a shard's stripes.
     pub fn searches(&self, shard: ShardId) -> Option<(u64, u64)> {
         Some((self.leads(shard)?, self.table.get(shard)?.leases.with(|leader| leader.searches.count)))
     }
 
-    /// Removes the receipts that their drives deny from a mutation. Returns the chunks of all, because an earlier attempt
-    /// may have been applied with them.
-    pub(super) async fn drop_false_receipts(&self, shard: ShardId, op: &mut MutateOp, timeout: Duration) -> Vec<Chunk> {
+    /// Delays later searches for these chunks. Also returns those of them that an earlier search may have missed.
+    pub fn delay_searches(&self, shard: ShardId, chunks: &[Chunk]) -> (SearchDelay, BTreeSet<Chunk>) {
+        let Some((term, served)) = self.leads(shard).zip(self.table.get(shard)) else {
+            return (SearchDelay { term: None, _groups: Vec::new() }, BTreeSet::new());
+        };
+        let groups: BTreeSet<PgId> = chunks.iter().map(|chunk| chunk.0.pg()).collect();
+        served.leases.with(|leader| {
+            let searches = &mut leader.searches;
+            let _groups = groups.into_iter().map(|pg| searches.delay(pg)).collect();
+            let late = chunks.iter().copied().filter(|chunk| searches.may_have_missed(chunk.0)).collect();
+            (SearchDelay { term: Some(term), _groups }, late)
+        })
+    }
+
+    /// Removes the receipts that their drives deny from a mutation, and logs those that they do not confirm. Returns `None`
+    /// for a mutation without receipts.
+    pub(super) async fn check_receipts(
+        &self,
+        shard: ShardId,
+        op: &mut MutateOp,
+    ) -> Result<Option<SearchDelay>, MetaError> {
         let mut chunks = Vec::new();
         retain_receipts(op, &mut |chunk| {
             chunks.push(chunk);
             true
         });
-        let denied = self.denied_chunks(shard, &chunks, timeout).await;
-        retain_receipts(op, &mut |chunk| !denied.contains(&chunk));
-        chunks
-    }
-
-    /// Those of these chunks that a search may have missed, and that their drives lack.
-    pub async fn denied_chunks(&self, shard: ShardId, chunks: &[Chunk], timeout: Duration) -> BTreeSet<Chunk> {
-        let late = self.late(shard, chunks).filter(|_| self.leads(shard).is_some()).unwrap_or_default();
-        let answers = join_all(late.iter().map(|chunk| self.is_on_drive(*chunk, timeout))).await;
-        late.into_iter().zip(answers).filter(|(_, answer)| *answer == Some(false)).map(|(chunk, _)| chunk).collect()
-    }
-
-    fn late(&self, shard: ShardId, chunks: &[Chunk]) -> Option<BTreeSet<Chunk>> {
         if chunks.is_empty() {
-            return Some(BTreeSet::new());
+            return Ok(None);
         }
-        let late = |searches: &Searches| chunks.iter().copied().filter(|it| searches.may_have_missed(it.0)).collect();
-        Some(self.table.get(shard)?.leases.with(|leader| late(&leader.searches)))
+        let (delay, late) = self.delay_searches(shard, &chunks);
+        let unconfirmed = self.unconfirmed(late, RECEIPT_TIMEOUT).await;
+        retain_receipts(op, &mut |chunk| unconfirmed.get(&chunk) != Some(&Answer::Denied));
+        if !unconfirmed.is_empty() && self.client.level() >= Level::FOUR {
+            tracing::info!(%shard, chunks = unconfirmed.len(), "drives do not confirm the chunks of a commit");
+            let chunks = unconfirmed.into_keys().map(|(stripe, index, _)| (stripe, index)).collect();
+            if self.submit(shard, Input::Unconfirmed { chunks }).await != MetaReply::Done {
+                return Err(MetaError::Busy);
+            }
+        }
+        Ok(Some(delay))
     }
 
-    /// Has those of these newly recorded chunks rebuilt that a search may have missed, unless their drives confirm them.
-    /// Returns `None` if that could not be logged.
-    pub async fn check_late_receipts(&self, shard: ShardId, chunks: &[Chunk], timeout: Duration) -> Option<()> {
-        let mut by_stripe: BTreeMap<StripeId, BTreeSet<Chunk>> = BTreeMap::new();
-        for chunk in self.late(shard, chunks)? {
-            by_stripe.entry(chunk.0).or_default().insert(chunk);
-        }
-        let checks = by_stripe.into_iter().map(|(stripe, chunks)| self.unconfirmed(shard, stripe, chunks, timeout));
-        let chunks = join_all(checks).await.into_iter().collect::<Option<Vec<_>>>()?.concat();
-        if chunks.is_empty() {
-            return Some(());
-        }
-        tracing::info!(%shard, chunks = chunks.len(), "rebuilding chunks that their drives do not confirm");
-        (self.submit(shard, Input::Lost { chunks }).await == MetaReply::Done).then_some(())
-    }
-
-    /// Silence alone never makes a stripe count as lost. Its rebuild reads the other silent chunks, which checks them.
-    async fn unconfirmed(
-        &self,
-        shard: ShardId,
-        stripe: StripeId,
-        mut chunks: BTreeSet<Chunk>,
-        timeout: Duration,
-    ) -> Option<Vec<Chunk>> {
-        let (map, read_facts) = (self.map.get(), || self.read_applied(shard, |state| state.live_stripe(stripe))?.ok());
-        let Some((facts, group)) = read_facts()?.zip(map.group(stripe.pg())) else { return Some(Vec::new()) };
-        chunks.retain(|(_, index, drive)| {
-            group.drives.get(usize::from(*index)) == Some(drive) && facts.missing >> index & 1 == 0
-        });
+    /// Asks the drives for these chunks, and returns those that they do not confirm.
+    pub async fn unconfirmed(&self, chunks: BTreeSet<Chunk>, timeout: Duration) -> BTreeMap<Chunk, Answer> {
         let answers = join_all(chunks.iter().map(|chunk| self.is_on_drive(*chunk, timeout))).await;
-        let with = |wanted| chunks.iter().zip(&answers).filter(move |(_, answer)| **answer == wanted).map(|it| *it.0);
-        let lacking = read_facts()?.unwrap_or(facts).missing_chunks().count() + with(Some(false)).count();
-        Some(
-            with(Some(false))
-                .chain(with(None).take(usize::from(facts.geometry.parity).saturating_sub(lacking)))
-                .collect(),
-        )
+        let unconfirmed = |(chunk, answer): (Chunk, Option<bool>)| match answer {
+            Some(true) => None,
+            Some(false) => Some((chunk, Answer::Denied)),
+            None => Some((chunk, Answer::Silent)),
+        };
+        chunks.into_iter().zip(answers).filter_map(unconfirmed).collect()
     }
 
     async fn is_on_drive(&self, (stripe, index, drive): Chunk, timeout: Duration) -> Option<bool> {
@@ -181,3 +166,7 @@ impl Metadata {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "late_receipts_tests.rs"]
+mod tests;

@@ -59,7 +59,7 @@ impl Metadata {
         match self.table.get(shard).zip(self.read_led(shard, AnyShard::next_stripe_number).await) {
             None => return self.not_served(shard, self.leader(shard)),
             Some((_, Err(error))) => return storage(&error),
-            Some((served, Ok(next))) => served.leases.with(|leader| leader.searches.note(pg, next)),
+            Some((served, Ok(next))) => served.leases.with(|leader| leader.searches.note(pg, next)).await,
         }
         let read = |shard: &AnyShard| shard.stripes_of(pg, after, limits::STRIPES_PER_QUESTION);
         match self.read_led(shard, read).await {

@@ -93,6 +93,7 @@ impl MutateOp {
             | Self::Dedup(_)
             | Self::Logged { .. }
             | Self::Replay(_)
+            | Self::Rewritable { .. }
             | Self::Quota(_) => Vec::new(),
         }
     }

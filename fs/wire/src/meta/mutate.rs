@@ -210,7 +210,7 @@ pub enum MutateOp {
     /// order. Each succeeds or fails independently, and [`MetaReply::Logged`] lists the failures. The whole batch fails
     /// with [`Errno::Stale`] if the session no longer holds a directory or file that it refers to.
     Logged {
-        /// At most [`forebay_types::limits::OPS_PER_LOG_MESSAGE`].
+        /// At most [`forebay_types::limits::OPS_PER_LOG_MESSAGE`], and [`Self::Rewritable`].
         ops: Vec<LoggedOp>,
     },
     /// Change a quota, or which quota an inode is charged to.
@@ -305,6 +305,12 @@ pub enum MutateOp {
     /// [`Self::Logged`] after the session's leases have ended. An operation that conflicts with another session's change
     /// fails with [`Errno::Stale`].
     Replay(super::Replay),
+    /// Only as the last operation of [`Self::Logged`] or [`Self::Replay`]: the client still has the data of these stripes.
+    /// If one has too few chunks on its drives, the whole batch fails with `NotDurable`, and the client writes it again.
+    Rewritable {
+        /// The stripes that the batch commits.
+        stripes: Vec<StripeId>,
+    },
 }
 
 /// One entry of [`MutateOp::CreateTree`].

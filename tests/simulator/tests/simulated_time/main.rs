@@ -2,6 +2,7 @@
 //! depend on the machine's load.
 
 mod copies;
+mod drains;
 mod hosts;
 mod old_drives;
 mod packing;
