@@ -1,8 +1,10 @@
-//! Splits per-file state by inode number, so that threads that work on different files rarely meet.
+//! Splits tables by inode number or by another key, so that threads that work on different files rarely meet.
 
+use std::hash::{Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use forebay_types::{InodeId, limits};
+use rustc_hash::FxHasher;
 
 const PARTS: usize = 32;
 
@@ -40,6 +42,33 @@ impl<T> ByInode<Mutex<T>> {
     /// Locks the part that an inode uses. Hold one part at a time, because two inodes may share theirs.
     pub fn lock(&self, ino: InodeId) -> MutexGuard<'_, T> {
         self.of(ino).lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A fixed number of `T`, of which each key, such as a stripe, always uses the same one.
+#[derive(Default, Debug)]
+pub struct ByKey<T>(ByInode<T>);
+
+impl<T> ByKey<T> {
+    /// The part that a key uses.
+    #[must_use]
+    pub fn of(&self, key: &impl Hash) -> &T {
+        let mut hasher = FxHasher::default();
+        key.hash(&mut hasher);
+        let hash = hasher.finish();
+        &self.0.0[(hash ^ (hash >> 32)) as usize % PARTS].0
+    }
+
+    /// All parts, in a fixed order.
+    pub fn parts(&self) -> impl Iterator<Item = &T> {
+        self.0.parts()
+    }
+}
+
+impl<T> ByKey<Mutex<T>> {
+    /// Locks the part that a key uses. Hold one part at a time, because two keys may share theirs.
+    pub fn lock(&self, key: &impl Hash) -> MutexGuard<'_, T> {
+        self.of(key).lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -25,7 +25,7 @@
 //! * [`SequentialStream`] decides how far to read ahead.
 //! * [`ReadCacheIndex`] indexes the node's read cache, and [`PassthroughCache`] its whole-file copies for FUSE passthrough.
 //!
-//! [`ByInode`] splits a table and its lock by inode.
+//! [`ByInode`] splits a table and its lock by inode, and [`ByKey`] by any other key.
 #![forbid(unsafe_code)]
 
 mod by_inode;
@@ -36,11 +36,12 @@ mod prefetch;
 mod recent_map;
 mod writeback;
 
-pub use by_inode::ByInode;
+pub use by_inode::{ByInode, ByKey};
 pub use data::hedge::{HedgeDelay, HedgePolicy};
 pub use data::passthrough::{CopyJob, PassthroughCache};
 pub use data::read_around::{ReadAround, join, part, slices};
-pub use data::read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex};
+pub use data::read_around_data::ReadAroundData;
+pub use data::read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex, ReadCacheLookup};
 pub use delegation::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, ServerFallback};
 pub use leases::cache::{
     AttemptTracker, EntrySource, EvictionCandidate, Generations, LeaseCache, Listing, Target, Ticket, claims,

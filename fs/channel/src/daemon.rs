@@ -1,13 +1,13 @@
 //! The daemon's end of a channel, behind a safe interface.
 //!
 //! The application may write anything to the shared memory at any time. The daemon therefore keeps its own ring
-//! positions, copies entries before it checks them, and never forms a reference into the data area.
+//! positions, copies entries before it checks them, and refers to the data area only as atomics.
 
 use std::fs::File;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, format, io};
 
@@ -173,6 +173,22 @@ impl Endpoint {
     pub fn copy_in(&self, buffer: usize, from: &[u8]) {
         // SAFETY: `span` checks the target range, and `from` is private memory.
         unsafe { self.span(buffer, from.len()).copy_from_nonoverlapping(from.as_ptr(), from.len()) };
+    }
+
+    /// Receives up to `len` bytes from a socket into the data area, without waiting. Panics like [`Self::copy_out`].
+    pub fn receive_from(&self, socket: BorrowedFd<'_>, buffer: usize, len: usize) -> io::Result<usize> {
+        // SAFETY: `span` checks the target range, and the kernel writes only during the call.
+        let got = unsafe { libc::recv(socket.as_raw_fd(), self.span(buffer, len).cast(), len, libc::MSG_DONTWAIT) };
+        usize::try_from(got).map_err(|_| io::Error::last_os_error())
+    }
+
+    /// A range of the data area. Panics like [`Self::copy_out`], and unless both numbers are multiples of 8.
+    #[must_use]
+    pub fn words(&self, buffer: usize, len: usize) -> &[AtomicU64] {
+        assert!(buffer.is_multiple_of(8) && len.is_multiple_of(8), "not whole words");
+        // SAFETY: `span` checks the range, which is aligned because the data area is, and stays mapped as long as `self`.
+        // Atomics may change behind a shared reference.
+        unsafe { core::slice::from_raw_parts(self.span(buffer, len).cast::<AtomicU64>(), len / 8) }
     }
 
     fn span(&self, buffer: usize, len: usize) -> *mut u8 {

@@ -1,4 +1,4 @@
-use std::os::fd::FromRawFd;
+use std::os::fd::{AsFd, FromRawFd};
 
 use super::*;
 use crate::entry::tests::{Fuzzer, WRITE};
@@ -42,6 +42,15 @@ fn only_a_sealed_memfd_of_the_caller_is_adopted() {
     assert!(matches!(adopt(i32::MAX), Err(AdoptError::Io(_))));
     let stranger = Endpoint::adopt(std::process::id(), good.as_raw_fd(), 54_321);
     assert!(matches!(stranger, Err(AdoptError::OtherOwner(_))));
+}
+
+#[test]
+fn socket_is_received_into_the_given_range_without_waiting() {
+    let ((_submitter, endpoint), (mut near, far)) = (pair(), std::os::unix::net::UnixStream::pair().unwrap());
+    assert_eq!(endpoint.receive_from(far.as_fd(), 8, 8).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    io::Write::write_all(&mut near, &[0xff; 20]).unwrap();
+    assert_eq!(endpoint.receive_from(far.as_fd(), 8, 8).unwrap(), 8);
+    assert!(endpoint.words(0, 24).iter().map(|word| word.load(Relaxed)).eq([0, u64::MAX, 0]));
 }
 
 #[test]

@@ -226,6 +226,11 @@ impl Cluster {
         self.shared.connector.has_credential()
     }
 
+    /// Whether chunks travel with neither RDMA nor TLS.
+    pub(crate) fn is_plain_tcp(&self) -> bool {
+        self.shared.connector.is_plain_tcp()
+    }
+
     pub(crate) fn key(&self) -> &ClusterKey {
         &self.shared.key
     }

@@ -5,6 +5,7 @@ pub(crate) mod around;
 pub(crate) mod extent_budget;
 pub(crate) mod extent_cache;
 pub(crate) mod frozen;
+mod in_place;
 pub(crate) mod node_cache;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 
 pub(crate) mod encryption;
 mod hedge;
+mod in_place;
 pub(crate) mod pool;
 mod put;
 
@@ -20,6 +21,7 @@ use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::map::{ClusterMap, PlacementGroup};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, watch};
 
@@ -168,20 +170,11 @@ impl Stripes {
         layout: StripeLayout,
         piece: &Piece,
     ) -> Result<Bytes, ReadError> {
-        let wanted = usize::from(piece.index);
         let wants = &ChunkRange { stripe, geometry: layout.geometry, blocks: piece.blocks.clone() };
         let Some(group) = map.group(stripe.pg()) else {
             return Err(too_few(stripe, layout.geometry, 0, "its placement group is not in the map".into()));
         };
-        let otherwise = |failure: ChunkFailure| async move {
-            tracing::debug!(%stripe, index = piece.index, reason = failure.reason, "rebuilding a chunk");
-            let mut chunks = vec![None; layout.geometry.width()];
-            self.gather(map, group, wants, &[wanted], &mut chunks, failure).await?;
-            self.reconstruct(wants, &mut chunks, &[wanted])?;
-            Ok(chunks[wanted].take().unwrap_or_default())
-        };
-        // Boxed, so that a healthy read does not copy this future's state with its own.
-        let otherwise = |failure| Box::pin(otherwise(failure));
+        let otherwise = |failure| self.rebuild(map, group, wants, piece.index, failure);
         let holder = group.holders(piece.index).find(|drive| map.drive_is_up(*drive));
         let blocks = match holder {
             Some(drive) => {
@@ -191,6 +184,24 @@ impl Stripes {
             None => otherwise(String::from("its drive is down").into()).await?,
         };
         Ok(blocks.slice(piece.within_blocks()))
+    }
+
+    /// Blocks of a chunk, rebuilt from the others. Boxed, so that a healthy read does not copy this future's state.
+    fn rebuild<'a>(
+        &'a self,
+        map: &'a ClusterMap,
+        group: &'a PlacementGroup,
+        wants: &'a ChunkRange,
+        index: u8,
+        failure: ChunkFailure,
+    ) -> BoxFuture<'a, Result<Bytes, ReadError>> {
+        Box::pin(async move {
+            tracing::debug!(stripe = %wants.stripe, index, reason = failure.reason, "rebuilding a chunk");
+            let (wanted, mut chunks) = (usize::from(index), vec![None; wants.geometry.width()]);
+            self.gather(map, group, wants, &[wanted], &mut chunks, failure).await?;
+            self.reconstruct(wants, &mut chunks, &[wanted])?;
+            Ok(chunks[wanted].take().unwrap_or_default())
+        })
     }
 
     /// Reconstructs the `wanted` chunks from the others.

@@ -55,7 +55,7 @@ pub(crate) struct Drives {
     /// Reads that were not answered.
     stalled: AtomicU32,
     /// Number of `GetChecked` requests.
-    checked: AtomicU32,
+    pub checked: AtomicU32,
 }
 
 impl Drives {

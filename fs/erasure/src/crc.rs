@@ -5,6 +5,8 @@
 #[allow(unsafe_code, reason = "the CRC instruction needs a processor feature")]
 mod interleaved;
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use forebay_types::limits::BLOCK_BYTES;
 
 /// CRC32C of `bytes`.
@@ -20,6 +22,21 @@ pub fn block_crcs(bytes: &[u8]) -> Vec<u32> {
     #[cfg(target_arch = "x86_64")]
     interleaved::push_leading(bytes, &mut crcs);
     crcs.extend(bytes[crcs.len() * BLOCK_BYTES..].chunks(BLOCK_BYTES).map(crc32c));
+    crcs
+}
+
+/// [`block_crcs`] of memory that another process may change meanwhile. Such a change affects only the result.
+#[must_use]
+pub fn shared_block_crcs(words: &[AtomicU64]) -> Vec<u32> {
+    const WORDS: usize = BLOCK_BYTES / 8;
+    let mut crcs = Vec::with_capacity(words.len().div_ceil(WORDS));
+    #[cfg(target_arch = "x86_64")]
+    interleaved::push_leading_shared(words, &mut crcs);
+    let mut copy = [[0; 8]; WORDS];
+    for block in words[crcs.len() * WORDS..].chunks(WORDS) {
+        copy.iter_mut().zip(block).for_each(|(to, word)| *to = word.load(Relaxed).to_ne_bytes());
+        crcs.push(crc32c(copy[..block.len()].as_flattened()));
+    }
     crcs
 }
 

@@ -7,6 +7,16 @@ fn is_the_castagnoli_crc() {
     assert_eq!(crc32c(b"123456789"), 0xe306_9283);
 }
 
+#[test]
+fn shared_memory_has_the_same_crcs() {
+    for len in [0, 8, BLOCK_BYTES, 8 * BLOCK_BYTES, 19 * BLOCK_BYTES + 16] {
+        let bytes: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
+        let words =
+            Vec::from_iter(bytes.as_chunks::<8>().0.iter().map(|word| AtomicU64::new(u64::from_ne_bytes(*word))));
+        assert_eq!(shared_block_crcs(&words), block_crcs(&bytes), "{len}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_types::limits::BLOCK_BYTES;
-use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest};
+use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::compat::Request;
 use forebay_wire::frame::Service;
@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 
 use crate::connection::Answer;
 use crate::error::NetError;
+use crate::in_place::{Destination, LandingGuard};
 use crate::peer::Peer;
 
 /// Calls a metadata shard at `peer`, waiting at most `deadline`.
@@ -49,6 +50,27 @@ pub async fn call_chunk(
         return Err(NetError::Unknown { peer: peer.address().to_owned(), reason });
     }
     Ok((reply, payload))
+}
+
+/// Reads blocks of a chunk over TCP into shared memory, and returns the checksums that they should have. `None` if the
+/// drive refused or the blocks did not arrive there; [`call_chunk`] then gets them or the reason. Nothing is written once
+/// this future has ended or is dropped.
+pub async fn get_chunk_in_place(
+    peer: &Peer,
+    get: GetChunk,
+    to: Destination,
+    deadline: Duration,
+) -> Result<Option<Vec<u32>>, NetError> {
+    if peer.relay().is_some() {
+        return Ok(None);
+    }
+    let landing = LandingGuard::new(to, get.blocks as usize * BLOCK_BYTES);
+    let request = ChunkRequest::Get(get);
+    let answer = peer.call_in_place(request.min_version(), forebay_wire::encode(&request), &landing, deadline).await?;
+    match decode::<ChunkReply>(peer, answer)?.0 {
+        ChunkReply::Got { crcs } if landing.is_filled() => Ok(Some(crcs)),
+        _ => Ok(None),
+    }
 }
 
 fn refusal(reply: &ChunkReply) -> Option<&ChunkError> {

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::error::{AuthFailure, NetError};
 use crate::frame_io::{Frame, FrameReader, ReadError, check};
 use crate::handshake::{self, Connected, Endpoint, Role};
+use crate::in_place::Landing;
 use crate::key::ClusterKey;
 use crate::peer::Peer;
 use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
@@ -62,6 +63,12 @@ impl Connector {
         self.transport.traffic()
     }
 
+    /// Whether its peers use neither RDMA nor, so far, TLS, so that they can [receive in place](crate::get_chunk_in_place).
+    #[must_use]
+    pub fn is_plain_tcp(&self) -> bool {
+        self.transport.is_plain_tcp()
+    }
+
     /// Whether it has a credential instead of the cluster key.
     #[must_use]
     pub fn has_credential(&self) -> bool {
@@ -100,6 +107,7 @@ impl Connector {
             let mut stream = TcpStream::connect(address).await.map_err(|e| not_sent(e.to_string()))?;
             socket::configure(&stream).map_err(|e| not_sent(e.to_string()))?;
             if uses_tls {
+                self.transport.note_tls();
                 let key = if is_credential { &self.key } else { &used.key };
                 return Box::pin(tls::connect(stream, key, &self.us, address, version)).await;
             }
@@ -177,6 +185,7 @@ struct Waiting {
 struct Caller {
     answer: oneshot::Sender<Result<Answer, NetError>>,
     sent: bool,
+    landing: Option<Arc<Landing>>,
 }
 
 struct Queued {
@@ -279,13 +288,23 @@ impl Connection {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
-        self.request(service, Kind::Request, body, payload, deadline).await
+        self.request(service, Kind::Request, body, payload, None, deadline).await
+    }
+
+    /// [`Self::call`] of a chunk read whose payload may go to `landing`.
+    pub(crate) async fn call_in_place(
+        &self,
+        body: Vec<u8>,
+        landing: Arc<Landing>,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
+        self.request(Service::Chunk, Kind::Request, body, Bytes::new(), Some(landing), deadline).await
     }
 
     /// Requests an offer for an RDMA link, which ends with this connection.
     pub(crate) async fn request_offer(&self, deadline: Duration) -> Result<Answer, NetError> {
         self.require(compat::V19)?;
-        self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new(), deadline).await
+        self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new(), None, deadline).await
     }
 
     async fn request(
@@ -294,6 +313,7 @@ impl Connection {
         kind: Kind,
         body: Vec<u8>,
         payload: Bytes,
+        landing: Option<Arc<Landing>>,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let refuse = |e: FrameError| NetError::Frame { peer: self.shared.address.clone(), error: Arc::new(e) };
@@ -315,7 +335,7 @@ impl Connection {
             SendQueue::put
         };
         let frame = Frame::new(self.version, service, kind, id, left, body, payload).map_err(refuse)?;
-        let mut waiter = self.shared.register(id)?;
+        let mut waiter = self.shared.register(id, landing)?;
         if !put(&self.send_queue, Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");
         }
@@ -377,14 +397,18 @@ impl Shared {
         }
     }
 
-    fn register(&self, id: u64) -> Result<Waiter<'_>, NetError> {
+    fn register(&self, id: u64, landing: Option<Arc<Landing>>) -> Result<Waiter<'_>, NetError> {
         let (sender, answer) = oneshot::channel();
         let mut waiting = self.lock();
         if let Some(reason) = &waiting.closed {
             return Err(self.not_sent(reason.clone()));
         }
-        waiting.callers.insert(id, Caller { answer: sender, sent: false });
+        waiting.callers.insert(id, Caller { answer: sender, sent: false, landing });
         Ok(Waiter { shared: self, id, answer })
+    }
+
+    fn landing(&self, id: u64) -> Option<Arc<Landing>> {
+        self.lock().callers.get(&id)?.landing.clone()
     }
 
     /// Marks the connection closed and fails all pending requests.
@@ -409,7 +433,7 @@ async fn write_requests(send_queue: Arc<SendQueue<Queued>>, shared: Arc<Shared>)
 
 async fn read_replies(mut from: FrameReader<ReadHalf>, shared: Arc<Shared>) {
     let reason = loop {
-        match read_reply(&mut from).await {
+        match read_reply(&mut from, &shared).await {
             Ok(Some((id, answer))) => {
                 // A missing entry means that the caller stopped waiting, which is not the peer's fault.
                 if let Some(caller) = shared.lock().callers.remove(&id) {
@@ -423,11 +447,15 @@ async fn read_replies(mut from: FrameReader<ReadHalf>, shared: Arc<Shared>) {
     shared.close(&reason);
 }
 
-async fn read_reply(from: &mut FrameReader<ReadHalf>) -> Result<Option<(u64, Answer)>, ReadError> {
+async fn read_reply(from: &mut FrameReader<ReadHalf>, shared: &Shared) -> Result<Option<(u64, Answer)>, ReadError> {
     let Some(pending) = from.header().await? else { return Ok(None) };
     if pending.header.kind != Kind::Reply {
         return Err(FrameError::Field { field: "kind", value: pending.header.kind as u64 }.into());
     }
-    let (body, payload) = from.parts(&pending).await?;
+    let landing = if pending.header.payload_bytes > 0 { shared.landing(pending.header.request_id) } else { None };
+    let (body, payload) = match landing {
+        Some(landing) => from.parts_in_place(&pending, &landing).await?,
+        None => from.parts(&pending).await?,
+    };
     Ok(Some((pending.header.request_id, Answer { body, payload })))
 }

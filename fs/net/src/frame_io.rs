@@ -5,14 +5,19 @@
 //! received into the process's buffer pool, block-aligned, so a drive can write it without a copy.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use forebay_direct::BufferPool;
 use forebay_types::limits;
 use forebay_wire::frame::{FrameError, HEADER_BYTES, Header, Kind, Service};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::time::timeout;
+
+use crate::in_place::Landing;
+use crate::stream::ReadHalf;
 
 /// Maximum number of frames in one write.
 pub(crate) const FRAMES_PER_WRITE: usize = 16;
@@ -20,6 +25,8 @@ pub(crate) const FRAMES_PER_WRITE: usize = 16;
 pub(crate) const STALL: Duration = Duration::from_secs(30);
 /// Size of the read buffer. It is small because whatever it holds of a large part has to be copied.
 const BUFFER_BYTES: usize = 16 * 1024;
+/// The most that is buffered after a payload that was received in place. It holds the header and checksums of a chunk.
+const IN_PLACE_BUFFER_BYTES: usize = 1024;
 
 /// An outgoing frame.
 pub(crate) struct Frame {
@@ -121,11 +128,13 @@ pub(crate) struct FrameReader<R> {
     io: R,
     version: u16,
     buffer: BytesMut,
+    /// The most bytes that one read adds to the buffer.
+    fill_bytes: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(io: R, version: u16) -> Self {
-        Self { io, version, buffer: BytesMut::with_capacity(BUFFER_BYTES) }
+        Self { io, version, buffer: BytesMut::with_capacity(BUFFER_BYTES), fill_bytes: usize::MAX }
     }
 
     /// Returns the stream, discarding any buffered data.
@@ -147,7 +156,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Reads the body and the payload that belong to a header.
     pub(crate) async fn parts(&mut self, pending: &Pending) -> Result<(Bytes, Bytes), ReadError> {
-        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped in the middle of a message");
+        self.fill_bytes = usize::MAX;
         timeout(STALL, async {
             let body = self.take(pending.header.body_bytes as usize).await?;
             // Verify before reading the payload, whose length cannot be trusted until the checksum matches.
@@ -156,7 +165,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             Ok((body, payload))
         })
         .await
-        .map_err(stalled)?
+        .map_err(|_| stalled_message())?
     }
 
     async fn take(&mut self, len: usize) -> io::Result<Bytes> {
@@ -208,8 +217,52 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if self.buffer.capacity() - self.buffer.len() < HEADER_BYTES || self.buffer.is_empty() {
             self.buffer.reserve(BUFFER_BYTES - self.buffer.len().min(BUFFER_BYTES));
         }
-        self.io.read_buf(&mut self.buffer).await
+        self.io.read_buf(&mut (&mut self.buffer).limit(self.fill_bytes)).await
     }
+}
+
+impl FrameReader<ReadHalf> {
+    /// [`Self::parts`] that puts the payload into `landing` instead of returning it, if the length and the connection allow.
+    pub(crate) async fn parts_in_place(
+        &mut self,
+        pending: &Pending,
+        landing: &Landing,
+    ) -> Result<(Bytes, Bytes), ReadError> {
+        if pending.header.payload_bytes as usize != landing.len || self.io.plain_socket().is_none() {
+            return self.parts(pending).await;
+        }
+        self.fill_bytes = IN_PLACE_BUFFER_BYTES;
+        timeout(STALL, async {
+            let body = self.take(pending.header.body_bytes as usize).await?;
+            Header::verify(&pending.raw, &body)?;
+            self.land_payload(landing).await?;
+            Ok((body, Bytes::new()))
+        })
+        .await
+        .map_err(|_| stalled_message())?
+    }
+
+    async fn land_payload(&mut self, landing: &Landing) -> io::Result<()> {
+        let mut done = self.buffer.len().min(landing.len);
+        landing.copy_in(&self.buffer[..done]);
+        self.buffer.advance(done);
+        BufferPool::global().count_copy(done);
+        while done < landing.len {
+            let Some(socket) = self.io.plain_socket() else { break };
+            match socket.async_io(Interest::READABLE, move || landing.receive(socket.as_fd(), done)).await {
+                Ok(0) | Err(_) => break,
+                Ok(got) => done += got,
+            }
+        }
+        landing.is_filled.store(done == landing.len, Ordering::Release);
+        // A caller that has left, or whose memory fails, must not end a connection that others use. If the socket has
+        // failed, this read fails too.
+        self.take_payload(landing.len - done).await.map(drop)
+    }
+}
+
+fn stalled_message() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the peer stopped in the middle of a message")
 }
 
 fn cut_short() -> io::Error {

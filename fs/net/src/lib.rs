@@ -22,6 +22,7 @@ mod error;
 mod frame_io;
 pub mod handshake;
 pub mod https;
+mod in_place;
 mod key;
 #[cfg(test)]
 mod lib_tests;
@@ -37,10 +38,13 @@ mod stream;
 mod tls;
 
 pub use address::{DEFAULT_PORT, host_address};
-pub use call::{call_chunk, call_cluster, call_lease, call_lock, call_meta, call_raft, call_tier, send_raft};
+pub use call::{
+    call_chunk, call_cluster, call_lease, call_lock, call_meta, call_raft, call_tier, get_chunk_in_place, send_raft,
+};
 pub use connection::{Answer, Connection, Connector};
 pub use error::{AuthFailure, NetError};
 pub use handshake::{Endpoint, Role};
+pub use in_place::{Destination, SharedMemory};
 pub use key::{ClusterKey, KeyError, KeyFile};
 pub use peer::Peer;
 pub use rdma::{ChunkTraffic, RdmaMode, RdmaPort, RdmaRequired, ServedChunks};

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::connection::{Answer, Connection, Connector};
 use crate::error::NetError;
+use crate::in_place::LandingGuard;
 use crate::rdma::{Attempt, Route};
 
 /// How long calls fail at once after a failed connection attempt.
@@ -165,6 +166,24 @@ impl Peer {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Sends a chunk read over TCP, past any relay, and counts its payload bytes.
+    pub(crate) async fn call_in_place(
+        &self,
+        needs: u16,
+        body: Vec<u8>,
+        landing: &LandingGuard,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
+        let until = Instant::now() + deadline;
+        let connection = self.connection_within(self.lane(Service::Chunk), deadline).await?;
+        connection.require(needs)?;
+        let answer =
+            connection.call_in_place(body, landing.0.clone(), until.saturating_duration_since(Instant::now())).await?;
+        let received_bytes = if landing.is_filled() { landing.0.len } else { answer.payload.len() };
+        self.shared.connector.transport().count_tcp(received_bytes);
+        Ok(answer)
     }
 
     /// Sends a one-way message if there is a connection with space in its queue, and returns whether there was. The

@@ -29,6 +29,13 @@ pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(DEAD_AFTER))
 }
 
+/// The kernel's socket, which a simulated connection lacks.
+pub(crate) fn of_kernel(half: &OwnedReadHalf) -> Option<&tokio::net::TcpStream> {
+    #[cfg(feature = "simulation")]
+    let OwnedReadHalf::Real(half) = half else { return None };
+    Some(half.as_ref())
+}
+
 /// Discards input until the peer closes, for at most `limit`. Closing a socket with unread data resets the connection,
 /// and the peer would lose the last data sent to it.
 pub(crate) async fn drain<R: tokio::io::AsyncRead + Unpin>(mut from: R, limit: Duration) {

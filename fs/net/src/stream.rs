@@ -39,6 +39,13 @@ pub(crate) struct ReadHalf {
     decrypted_bytes: usize,
 }
 
+impl ReadHalf {
+    /// The socket, if its bytes are those of the frames.
+    pub fn plain_socket(&self) -> Option<&tokio::net::TcpStream> {
+        crate::socket::of_kernel(&self.socket).filter(|_| self.session.is_none())
+    }
+}
+
 /// Fills `to` as far as `ciphertext` goes, and advances that. Returns whether the peer has ended the session.
 fn decrypt(session: &mut Connection, ciphertext: &mut &[u8], to: &mut ReadBuf<'_>) -> io::Result<bool> {
     while to.remaining() > 0 {

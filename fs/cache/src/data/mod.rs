@@ -3,5 +3,6 @@
 pub(crate) mod hedge;
 pub(crate) mod passthrough;
 pub(crate) mod read_around;
+pub(crate) mod read_around_data;
 pub(crate) mod read_cache;
 mod reuse;

@@ -10,17 +10,19 @@
 //!
 //! Stripe data is immutable, so cached data never needs invalidation.
 //!
-//! Call [`ReadAround::find`] for each read. If the data is neither here nor elsewhere on the node, call
+//! Call [`ReadAroundData::find`] for each read. If the data is neither here nor elsewhere on the node, call
 //! [`ReadAround::widen`], and [`ReadAround::keep`] if that widened the read. [Prefetched](crate::StrideDetector) data is
 //! cached here too: call [`ReadAround::expect`] before fetching it. Call [`ReadAround::sweep`] periodically to free
 //! unused memory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_types::StripeId;
 
+use super::read_around_data::ReadAroundData;
 use super::reuse::{ALL, Reuse};
 
 /// Size of a region, the unit that is fetched and cached. A smaller stripe is one region.
@@ -30,23 +32,19 @@ const REGION_BYTES: u32 = 1 << 20;
 const HIT_CREDIT: u64 = 128 << 10;
 /// Credit earned by a miss. In the long run this bounds the wasted bytes per request.
 const MISS_CREDIT: u64 = 4 << 10;
+/// At most this many hits on one entry enter the estimate at a time. It has forgotten nearly all earlier reads by then.
+const REPLAYED_HITS: u64 = 256;
 
 /// A stripe and the index of a region in it.
 type Region = (StripeId, u32);
 /// A stripe and an offset in it.
-type Place = (StripeId, u32);
+pub(super) type Place = (StripeId, u32);
 
 #[derive(Debug)]
 struct CacheEntry {
-    pieces: Vec<Bytes>,
+    bytes: u64,
     /// Sequence number of the last use.
     used: u64,
-}
-
-impl CacheEntry {
-    fn bytes(&self) -> u64 {
-        self.pieces.iter().map(Bytes::len).sum::<usize>() as u64
-    }
 }
 
 /// An LRU cache of stripe regions, and the policy that decides when to widen a read.
@@ -62,8 +60,7 @@ pub struct ReadAround {
     swept: u64,
     credit: u64,
     reuse: Reuse<Region>,
-    /// The start and end of each prefetch in flight.
-    prefetching: BTreeMap<Place, u32>,
+    data: Arc<ReadAroundData>,
 }
 
 impl ReadAround {
@@ -79,26 +76,39 @@ impl ReadAround {
             swept: 0,
             credit: max_bytes,
             reuse: Reuse::new(max_bytes),
-            prefetching: BTreeMap::new(),
+            data: Arc::default(),
         }
     }
 
-    /// Returns cached stripe data as slices, so that the caller can [`join`] them after releasing its lock.
+    /// The cached data, which readers can search without this value's lock.
+    #[must_use]
+    pub fn data(&self) -> Arc<ReadAroundData> {
+        self.data.clone()
+    }
+
+    /// [`ReadAroundData::find`].
     pub fn find(&mut self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
-        let (&place, kept) = self.kept.range_mut((stripe, 0)..=(stripe, wanted.start)).next_back()?;
-        let (region, from) = ((stripe, wanted.start / REGION_BYTES), (wanted.start - place.1) as usize);
-        let found = slices(&kept.pieces, from..from + wanted.len())?;
-        self.turn += 1;
-        self.by_use.remove(&kept.used);
-        self.by_use.insert(self.turn, place);
-        kept.used = self.turn;
-        self.reuse.read(region, kept.bytes());
-        self.credit = (self.credit + HIT_CREDIT).min(self.max_bytes);
-        Some(found)
+        self.data.find(stripe, wanted)
+    }
+
+    /// Brings the LRU order, the estimate and the credit up to date.
+    fn collect_hits(&mut self) {
+        for (place, hits) in self.data.take_hits() {
+            self.credit = self.credit.saturating_add(hits.count.saturating_mul(HIT_CREDIT)).min(self.max_bytes);
+            let Some(kept) = self.kept.get_mut(&place) else { continue };
+            self.turn += 1;
+            self.by_use.remove(&kept.used);
+            self.by_use.insert(self.turn, place);
+            kept.used = self.turn;
+            for _ in 0..hits.count.min(REPLAYED_HITS) {
+                self.reuse.read((place.0, hits.offset / REGION_BYTES), kept.bytes);
+            }
+        }
     }
 
     /// After a miss, returns the range to fetch: `wanted` or its whole region. `len` is the stripe's data size.
     pub fn widen(&mut self, stripe: StripeId, len: u32, wanted: Range<u32>) -> Range<u32> {
+        self.collect_hits();
         let region = (stripe, wanted.start / REGION_BYTES);
         let start = region.1 * REGION_BYTES;
         let all = start..len.min(start.saturating_add(REGION_BYTES));
@@ -135,38 +145,43 @@ impl ReadAround {
         self.max_bytes >= u64::from(REGION_BYTES)
             && !self.has(stripe, &range)
             && !self.is_prefetching(stripe, &range)
-            && self.prefetching.insert((stripe, range.start), range.end).is_none()
+            && self.data.begin_prefetch((stripe, range.start), range.end)
     }
 
     fn has(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
         let before = self.kept.range((stripe, 0)..=(stripe, wanted.start)).next_back();
-        before.is_some_and(|((_, start), kept)| u64::from(*start) + kept.bytes() >= wanted.end.into())
+        before.is_some_and(|((_, start), kept)| u64::from(*start) + kept.bytes >= wanted.end.into())
     }
 
     /// Whether a prefetch in flight may deliver the wanted range.
     #[must_use]
     pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
-        self.prefetching.range((stripe, 0)..=(stripe, wanted.start)).any(|(_, end)| *end >= wanted.end)
+        self.data.is_prefetching(stripe, wanted)
     }
 
     /// Records that an announced prefetch failed.
     pub fn abort_prefetch(&mut self, stripe: StripeId, start: u32) {
-        self.prefetching.remove(&(stripe, start));
+        self.data.end_prefetch((stripe, start));
     }
 
     /// Caches consecutive pieces that begin at `start`. Evicts the least recently used entries, and replaces those within it.
     pub fn keep(&mut self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
-        let (place, new) = ((stripe, start), CacheEntry { pieces, used: self.turn + 1 });
-        self.prefetching.remove(&place);
-        let (len, end) = (new.bytes(), start + new.bytes() as u32);
-        if len > self.max_bytes || self.has(stripe, &(start..end)) {
-            return;
+        self.collect_hits();
+        let len = pieces.iter().map(Bytes::len).sum::<usize>() as u32;
+        if u64::from(len) <= self.max_bytes && !self.has(stripe, &(start..start + len)) {
+            self.insert((stripe, start), len.into(), pieces);
         }
-        for (_, less) in
-            self.kept.extract_if(place..=(stripe, end), |(_, from), kept| from + kept.bytes() as u32 <= end)
+        self.data.end_prefetch((stripe, start));
+    }
+
+    fn insert(&mut self, place: Place, len: u64, pieces: Vec<Bytes>) {
+        let end = place.1 + len as u32;
+        for (within, less) in
+            self.kept.extract_if(place..=(place.0, end), |(_, from), kept| from + kept.bytes as u32 <= end)
         {
             self.by_use.remove(&less.used);
-            self.bytes -= less.bytes();
+            self.bytes -= less.bytes;
+            self.data.remove(within);
         }
         while self.bytes + len > self.max_bytes {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
@@ -175,11 +190,13 @@ impl ReadAround {
         self.turn += 1;
         self.bytes += len;
         self.by_use.insert(self.turn, place);
-        self.kept.insert(place, new);
+        self.kept.insert(place, CacheEntry { bytes: len, used: self.turn });
+        self.data.insert(place, pieces);
     }
 
     /// Evicts the regions that were not used since the previous sweep.
     pub fn sweep(&mut self) {
+        self.collect_hits();
         while let Some((&used, &place)) = self.by_use.first_key_value()
             && used <= self.swept
         {
@@ -191,7 +208,8 @@ impl ReadAround {
 
     fn forget(&mut self, place: Place) {
         if let Some(kept) = self.kept.remove(&place) {
-            self.bytes -= kept.bytes();
+            self.bytes -= kept.bytes;
+            self.data.remove(place);
         }
     }
 

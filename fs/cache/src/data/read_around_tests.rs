@@ -76,6 +76,17 @@ fn sweep_evicts_unused_regions() {
 }
 
 #[test]
+fn hit_on_the_shared_data_saves_its_entry_from_eviction() {
+    let (mut read_around, region) = (ReadAround::new(2 * MIB), Bytes::from(vec![0; 1 << 20]));
+    let data = read_around.data();
+    for number in 1..=9 {
+        read_around.keep(stripe(number), 0, vec![region.clone()]);
+        assert!(data.find(stripe(1), &(0..1)).is_some());
+    }
+    assert_eq!((data.find(stripe(8), &(0..1)), data.bytes()), (None, 2 * MIB));
+}
+
+#[test]
 fn prefetch_is_announced_once_then_cached_or_abandoned() {
     let mut read_around = ReadAround::new(8 * MIB);
     assert!(
@@ -228,7 +239,7 @@ proptest! {
             let (bytes, from_drives) = read(&mut read_around, stripe(number), len, wanted.clone());
             prop_assert_eq!(bytes, content(stripe(number), wanted.clone()));
             prop_assert!(read_around.bytes() <= most);
-            prop_assert_eq!(read_around.bytes(), read_around.kept.values().flat_map(|kept| &kept.pieces).map(|piece| piece.len() as u64).sum::<u64>());
+            prop_assert_eq!(read_around.bytes(), read_around.data.bytes());
             prop_assert_eq!(read_around.by_use.len(), read_around.kept.len());
             hits += u64::from(from_drives == 0);
             read_in_all += from_drives;

@@ -9,18 +9,22 @@
 //! LRU would evict each part just before its next use. It also avoids writes that would only replace equally useful
 //! data.
 //!
-//! Call [`ReadCacheIndex::find`] before reading from drives. To insert data read from them, for each of its
+//! Call [`ReadCacheLookup::find`] before reading from drives. To insert data read from them, for each of its
 //! [`ReadCacheIndex::gaps`] call [`ReadCacheIndex::reserve`], write the data, then call [`ReadCacheIndex::keep`].
-//! Insert one range at a time. Data read from the file is valid only if [`ReadCacheIndex::has`] is still true
+//! Insert one range at a time. Data read from the file is valid only if [`ReadCacheLookup::has`] is still true
 //! afterwards.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64, fence};
+use std::sync::{Arc, Mutex};
 
 use forebay_types::StripeId;
 use forebay_types::limits::BLOCK_BYTES;
 use forebay_wire::node::ReadCacheStatus;
+
+use crate::ByKey;
 
 /// The bytes covered by one checksum, and so the smallest read from the cache file.
 pub const CHECKED_BYTES: u32 = 64 << 10;
@@ -70,12 +74,58 @@ struct Piece {
 
 #[derive(Clone, Default, Debug)]
 struct Segment {
-    round: u32,
     filled: u64,
-    /// The value of [`ReadCacheIndex::missed`] at its last use, or `None` if it was never filled.
-    last_use: Option<u64>,
     /// The stripe and start offset of each of its pieces.
     pieces: Vec<(StripeId, u32)>,
+}
+
+/// The state of a segment that readers use.
+#[derive(Default, Debug)]
+struct SegmentUse {
+    round: AtomicU32,
+    /// One more than [`ReadCacheLookup::missed`] at its last use, or 0 if it was never filled.
+    used_at: AtomicU64,
+}
+
+impl SegmentUse {
+    fn last_use(&self) -> Option<u64> {
+        self.used_at.load(Relaxed).checked_sub(1)
+    }
+}
+
+/// The cached pieces of a [`ReadCacheIndex`], split by stripe so that readers need no lock of the whole index.
+#[derive(Debug)]
+pub struct ReadCacheLookup {
+    stripes: ByKey<Mutex<BTreeMap<StripeId, Vec<Piece>>>>,
+    segments: Box<[SegmentUse]>,
+    hits: ByKey<AtomicU64>,
+    /// Total bytes missed. This is the clock by which segments age.
+    missed: AtomicU64,
+}
+
+impl ReadCacheLookup {
+    /// The locations of a stripe range, in order. Counts a miss and returns `None` unless all of it is cached.
+    pub fn find(&self, stripe: StripeId, range: Range<u32>) -> Option<Vec<CacheHit>> {
+        let found = self.stripes.lock(&stripe).get(&stripe).and_then(|pieces| covering(pieces, &range));
+        let count = if found.is_some() { self.hits.of(&stripe) } else { &self.missed };
+        count.fetch_add(range.len() as u64, Relaxed);
+        for part in found.iter().flatten() {
+            self.touch(part.place.segment as usize);
+        }
+        found
+    }
+
+    /// Whether a place is still valid: its segment has not been evicted.
+    #[must_use]
+    pub fn has(&self, place: Place) -> bool {
+        // The caller's read of the file must be complete before this check.
+        fence(SeqCst);
+        self.segments[place.segment as usize].round.load(SeqCst) == place.round
+    }
+
+    fn touch(&self, segment: usize) {
+        self.segments[segment].used_at.fetch_max(self.missed.load(Relaxed) + 1, Relaxed);
+    }
 }
 
 /// The cached pieces by stripe, and the state of each segment.
@@ -84,12 +134,9 @@ pub struct ReadCacheIndex {
     segment_bytes: u64,
     segments: Vec<Segment>,
     current: usize,
-    stripes: BTreeMap<StripeId, Vec<Piece>>,
+    lookup: Arc<ReadCacheLookup>,
     pieces: usize,
     used: u64,
-    hits: u64,
-    /// Total bytes missed. This is the clock by which segments age.
-    missed: u64,
     /// The clock when a job last began.
     job_began: u64,
     /// No segment is evictable before the clock reaches this value.
@@ -102,35 +149,26 @@ impl ReadCacheIndex {
     pub fn new(bytes: u64) -> Self {
         let segment_bytes = (bytes / SEGMENTS).clamp(SEGMENT_BYTES.start, SEGMENT_BYTES.end);
         let segment_bytes = segment_bytes / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-        let mut segments = vec![Segment::default(); (bytes / segment_bytes).max(1) as usize];
-        segments[0].last_use = Some(0);
-        Self {
-            segment_bytes,
-            segments,
-            current: 0,
-            stripes: BTreeMap::new(),
-            pieces: 0,
-            used: 0,
-            hits: 0,
-            missed: 0,
-            job_began: 0,
-            none_old_before: 0,
-        }
+        let segments = vec![Segment::default(); (bytes / segment_bytes).max(1) as usize];
+        let lookup = Arc::new(ReadCacheLookup {
+            stripes: ByKey::default(),
+            segments: segments.iter().map(|_| SegmentUse::default()).collect(),
+            hits: ByKey::default(),
+            missed: AtomicU64::new(0),
+        });
+        lookup.touch(0);
+        Self { segment_bytes, segments, current: 0, lookup, pieces: 0, used: 0, job_began: 0, none_old_before: 0 }
     }
 
-    /// The locations of a stripe range, in order. Counts a miss and returns `None` unless all of it is cached.
+    /// The part of the index that readers use.
+    #[must_use]
+    pub fn lookup(&self) -> Arc<ReadCacheLookup> {
+        self.lookup.clone()
+    }
+
+    /// [`ReadCacheLookup::find`].
     pub fn find(&mut self, stripe: StripeId, range: Range<u32>) -> Option<Vec<CacheHit>> {
-        let found = self.stripes.get(&stripe).and_then(|pieces| covering(pieces, &range));
-        match &found {
-            Some(found) => {
-                self.hits += range.len() as u64;
-                for part in found {
-                    self.segments[part.place.segment as usize].last_use = Some(self.missed);
-                }
-            }
-            None => self.missed += range.len() as u64,
-        }
-        found
+        self.lookup.find(stripe, range)
     }
 
     /// The parts of a range that are not cached.
@@ -138,7 +176,7 @@ impl ReadCacheIndex {
     pub fn gaps(&self, stripe: StripeId, range: Range<u32>) -> Vec<Range<u32>> {
         let mut gaps = Vec::new();
         let mut at = range.start;
-        for piece in self.stripes.get(&stripe).into_iter().flatten() {
+        for piece in self.lookup.stripes.lock(&stripe).get(&stripe).into_iter().flatten() {
             let (start, end) = (piece.range.start.min(range.end), piece.range.end.min(range.end));
             if start > at {
                 gaps.push(at..start);
@@ -163,19 +201,20 @@ impl ReadCacheIndex {
         let segment = &mut self.segments[self.current];
         let at = self.current as u64 * self.segment_bytes + segment.filled;
         segment.filled += room;
-        Some(Place { segment: self.current as u32, round: segment.round, at })
+        Some(Place { segment: self.current as u32, round: self.lookup.segments[self.current].round.load(SeqCst), at })
     }
 
     /// Evicts the least recently used segment, if it is evictable, and makes it the current one.
     fn advance_segment(&mut self) -> Option<()> {
-        if self.missed < self.none_old_before {
+        let missed = self.lookup.missed.load(Relaxed);
+        if missed < self.none_old_before {
             return None;
         }
         let others = (0..self.segments.len()).filter(|index| *index != self.current);
-        let next = others.min_by_key(|index| self.segments[*index].last_use)?;
-        if let Some(last_use) = self.segments[next].last_use {
+        let next = others.min_by_key(|index| self.lookup.segments[*index].last_use())?;
+        if let Some(last_use) = self.lookup.segments[next].last_use() {
             let old_at = last_use + EVICTION_AGE_FACTOR * self.capacity();
-            if self.missed < old_at && last_use >= self.job_began {
+            if missed < old_at && last_use >= self.job_began {
                 self.none_old_before = old_at;
                 return None;
             }
@@ -183,8 +222,9 @@ impl ReadCacheIndex {
         for (stripe, start) in std::mem::take(&mut self.segments[next].pieces) {
             self.forget(stripe, start, next as u32);
         }
-        let segment = &mut self.segments[next];
-        *segment = Segment { round: segment.round.wrapping_add(1), last_use: Some(self.missed), ..Segment::default() };
+        self.segments[next] = Segment::default();
+        self.lookup.segments[next].round.fetch_add(1, SeqCst);
+        self.lookup.touch(next);
         self.current = next;
         Some(())
     }
@@ -198,7 +238,8 @@ impl ReadCacheIndex {
         if !self.has(place) {
             return;
         }
-        let pieces = self.stripes.entry(stripe).or_default();
+        let mut stripes = self.lookup.stripes.lock(&stripe);
+        let pieces = stripes.entry(stripe).or_default();
         let index = pieces.partition_point(|piece| piece.range.start < start);
         pieces.insert(index, Piece { range: start..start + len, place, crcs: crcs.into() });
         self.segments[place.segment as usize].pieces.push((stripe, start));
@@ -209,12 +250,13 @@ impl ReadCacheIndex {
     /// Whether a place is still valid: its segment has not been evicted.
     #[must_use]
     pub fn has(&self, place: Place) -> bool {
-        self.segments[place.segment as usize].round == place.round
+        self.lookup.has(place)
     }
 
     /// Drops a stripe from the index, as after corruption. Its space is reclaimed when its segments are evicted.
     pub fn invalidate_stripe(&mut self, stripe: StripeId) {
-        for piece in self.stripes.remove(&stripe).unwrap_or_default() {
+        let removed = self.lookup.stripes.lock(&stripe).remove(&stripe);
+        for piece in removed.unwrap_or_default() {
             self.pieces -= 1;
             self.used -= piece.range.len() as u64;
         }
@@ -222,7 +264,8 @@ impl ReadCacheIndex {
 
     /// Drops a piece from the index, unless it was already dropped and cached again elsewhere.
     fn forget(&mut self, stripe: StripeId, start: u32, segment: u32) {
-        let Some(pieces) = self.stripes.get_mut(&stripe) else { return };
+        let mut stripes = self.lookup.stripes.lock(&stripe);
+        let Some(pieces) = stripes.get_mut(&stripe) else { return };
         let Ok(index) = pieces.binary_search_by_key(&start, |piece| piece.range.start) else { return };
         if pieces[index].place.segment != segment {
             return;
@@ -230,15 +273,14 @@ impl ReadCacheIndex {
         self.used -= pieces.remove(index).range.len() as u64;
         self.pieces -= 1;
         if pieces.is_empty() {
-            self.stripes.remove(&stripe);
+            stripes.remove(&stripe);
         }
     }
 
     /// Records the start of a job. Existing segments become evictable unless they are used again.
     pub fn begin_job(&mut self) {
         // Advance the clock so that segments used just now count as used before the job.
-        self.missed += 1;
-        self.job_began = self.missed;
+        self.job_began = self.lookup.missed.fetch_add(1, Relaxed) + 1;
         self.none_old_before = 0;
     }
 
@@ -248,8 +290,8 @@ impl ReadCacheIndex {
         ReadCacheStatus {
             capacity_bytes: self.capacity(),
             used_bytes: self.used,
-            hit_bytes: self.hits,
-            miss_bytes: self.missed,
+            hit_bytes: self.lookup.hits.parts().map(|hits| hits.load(Relaxed)).sum(),
+            miss_bytes: self.lookup.missed.load(Relaxed),
         }
     }
 }

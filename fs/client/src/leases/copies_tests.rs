@@ -3,20 +3,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::LeaseCache;
-use forebay_net::{Handler, PeerInfo};
-use forebay_types::{ByteRange, Extent, LeaseMode, LifetimeClass, Location};
+use forebay_net::{ClusterKey, Handler, PeerInfo, Role};
+use forebay_types::{ByteRange, Extent, Geometry, LeaseMode, LifetimeClass, Location, StripeId, StripeRef};
 use forebay_wire::frame::Service;
 use forebay_wire::meta::{Grant, MetaAnswer, MetaCall, MetaReply, MetaRequest, ReadOp};
 use futures::FutureExt;
 
 use super::*;
-use crate::Filesystem;
+use crate::read::ahead::Source;
 use crate::read::extent_cache::tests::attr;
 use crate::shard::tests::{cluster_answer, cluster_of};
+use crate::{ClientOptions, Cluster, Filesystem};
 
 /// A file of shard 0.
 const FILE: InodeId = InodeId(7 << forebay_types::limits::SHARD_BITS);
+/// The file has three extents: one inline, one in the read-around cache, and one that has been read ahead.
 const CONTENT: &[u8] = b"leased";
+const AROUND: StripeId = StripeId(1);
+const AHEAD: StripeId = StripeId(2);
 const WHOLE: ByteRange = ByteRange { offset: 0, len: CONTENT.len() as u64 };
 
 fn grant(version: u64, mode: LeaseMode) -> Grant {
@@ -83,7 +87,12 @@ impl Handler for Host {
             Service::Meta => forebay_wire::encode(&match forebay_wire::decode::<MetaRequest>(&body).unwrap().call {
                 MetaCall::Read { op: ReadOp::Extents { .. }, .. } => {
                     let (grant, class) = (grant(1, LeaseMode::Shared), LifetimeClass::Dataset);
-                    let extents = vec![Extent { range: WHOLE, location: Location::Inline(CONTENT.into()) }];
+                    let geometry = Geometry { data: 1, parity: 0 };
+                    let stored =
+                        |stripe| Location::Stripe(StripeRef { stripe, geometry, chunk_bytes: 4096, offset: 0 });
+                    let extents = [(0, Location::Inline(CONTENT[..2].into())), (2, stored(AROUND)), (4, stored(AHEAD))];
+                    let extents =
+                        extents.map(|(at, location)| Extent { range: ByteRange::new(at, 2), location }).to_vec();
                     let reply = MetaReply::Extents { attr: grant.attr, extents, covered_to: u64::MAX, class };
                     MetaAnswer { reply, grants: vec![grant], stale: Vec::new() }
                 }
@@ -101,22 +110,34 @@ async fn read_as_the_mount(fs: &Filesystem) -> Option<Bytes> {
     fs.accessed(FILE);
     fs.until_merged(FILE).await;
     fs.reads(2, FILE, WHOLE);
-    let _prefetched = fs.read_ahead_of(FILE, ByteRange::new(0, 1 << 20), false).await;
+    let _prefetched = fs.read_ahead_of(FILE, ByteRange::new(1, 1 << 20), false).await;
     let before = fs.attr_for_read(FILE)?;
-    let data = fs.read(FILE, 0, WHOLE.len as u32).await.ok()?;
-    (fs.cached_attr(FILE)?.version == before.version).then_some(data)
+    let mut data = Vec::<u8>::new();
+    for offset in [0, 2, 4] {
+        data.extend_from_slice(&fs.read(FILE, offset, 2).await.ok()?);
+    }
+    (fs.cached_attr(FILE)?.version == before.version).then_some(Bytes::from(data))
 }
 
 #[tokio::test]
 async fn leased_file_is_read_while_the_node_wide_locks_are_held() {
     let (cluster, _server) = cluster_of(Arc::new(Host), Duration::from_secs(20)).await;
+    let map = (*cluster.known_map().unwrap()).clone();
+    let options = ClientOptions { read_around_bytes: 1 << 20, ..ClientOptions::default() };
+    let cluster = Cluster::new(Vec::new(), ClusterKey::from_bytes([1; 32]), Role::Client, "c", options);
+    cluster.learn(map);
     let fs = Filesystem::mount(&cluster, "scratch", "c").await.unwrap();
+    fs.set_read_ahead(1 << 20);
+    fs.read_around.keep(AROUND, 0, vec![CONTENT[2..4].into()]);
+    let _block = fs.add_block(AHEAD, CONTENT[4..].into());
     fs.read(FILE, 0, WHOLE.len as u32).await.unwrap();
     // No other task runs from here on, so this copy stays current.
     let shards = &fs.shards;
     shards.leases.lock().renewed(FILE.shard(), 1, 0, u64::MAX);
     assert!(fs.attr_for_read(FILE).is_some());
     let _held = (shards.leases.lock(), shards.locks.held(), shards.accesses.hold());
+    let _held_for_data =
+        (fs.read_around.hold(), fs.read_ahead.hold_all_but(FILE), fs.blocks.hold_all_but(Source::Stripe(AHEAD)));
     let ((done, result), reader, runtime) = (mpsc::channel(), fs.clone(), tokio::runtime::Handle::current());
     let read = shards.leases.delegations.look(|_| {
         std::thread::spawn(move || {

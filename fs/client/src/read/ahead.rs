@@ -9,11 +9,13 @@ mod readers;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use forebay_cache::ByInode;
 use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeId, StripeRef, limits};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::blocks::Block;
 pub(crate) use self::blocks::{Blocks, Source};
@@ -28,6 +30,8 @@ const MIN_READ_BYTES: u64 = 32 << 10;
 const IDLE: Duration = Duration::from_secs(1);
 /// The same when memory is short.
 const IDLE_WHEN_FULL: Duration = Duration::from_millis(100);
+/// While memory is short, idle readers are looked for this often.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a read waits for the extents ahead of it.
 const EXTENTS_PATIENCE: Duration = Duration::from_millis(200);
 /// Parts of a stripe are fetched in one piece, gaps included, if that is at most this many times their size.
@@ -66,14 +70,31 @@ impl Prefetched {
 pub(crate) struct ReadAhead {
     /// How far ahead of one reader data is fetched.
     window_bytes: AtomicU64,
-    readers: Mutex<Readers>,
+    readers: ByInode<Mutex<Readers>>,
+    /// When a read last looked for idle readers. No read waits for this lock.
+    expired_at: Mutex<Option<Instant>>,
     /// Signals that there are readers or blocks.
     is_active: Notify,
 }
 
 impl ReadAhead {
-    fn readers(&self) -> MutexGuard<'_, Readers> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Frees the blocks of idle readers when memory is short. Skips the parts of the table that are in use.
+    fn make_room(&self) {
+        let Ok(mut expired_at) = self.expired_at.try_lock() else { return };
+        if expired_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
+            *expired_at = Some(Instant::now());
+            for mut readers in self.readers.parts().filter_map(|part| part.try_lock().ok()) {
+                readers.expire(IDLE_WHEN_FULL);
+            }
+        }
+    }
+
+    /// Keeps the locks that a file does not use until the result is dropped.
+    #[cfg(test)]
+    pub fn hold_all_but(&self, ino: InodeId) -> impl Sized {
+        let own = self.readers.of(ino);
+        let others = self.readers.parts().filter(|part| !std::ptr::eq(*part, own));
+        (self.expired_at.lock().unwrap(), Vec::from_iter(others.map(|part| part.lock().unwrap())))
     }
 }
 
@@ -114,11 +135,11 @@ impl Filesystem {
             return Prefetched::default();
         }
         let (id, wanted) = {
-            let mut readers = self.read_ahead.readers();
             let budget = (self.cluster().options().dirty_limit_bytes / 2).max(2 * window);
             if self.blocks.bytes() >= budget {
-                readers.expire(IDLE_WHEN_FULL);
+                self.read_ahead.make_room();
             }
+            let mut readers = self.read_ahead.readers.lock(ino);
             let (has_room, reader) = (self.blocks.bytes() < budget, readers.at(file, read.offset));
             let wanted =
                 reader.stream.advance(read, if has_room { window } else { 0 }, has_room && keep != Keep::UntilRead);
@@ -131,10 +152,18 @@ impl Filesystem {
         for part in extents(wanted).await.unwrap_or_default() {
             self.fetch_part(ino, &part, |range, block| held.push(Held { range, unread: range.len * reads, block }));
         }
-        let mut readers = self.read_ahead.readers();
+        let mut readers = self.read_ahead.readers.lock(ino);
         let Some(reader) = readers.with_id(file, id) else { return self.while_active(Vec::new()) };
         reader.held.extend(held);
         self.while_active(reader.consume(read))
+    }
+
+    /// Adds a block that has been fetched.
+    #[cfg(test)]
+    pub(crate) fn add_block(&self, stripe: StripeId, data: bytes::Bytes) -> Prefetched {
+        let block = self.blocks.add(Source::Stripe(stripe), 0..data.len() as u64);
+        block.data.set(Some(vec![data])).unwrap();
+        Prefetched(vec![block])
     }
 
     fn while_active(&self, blocks: Vec<Arc<Block>>) -> Prefetched {
@@ -202,7 +231,7 @@ impl Filesystem {
     /// Drops what was read ahead in a file that is no longer open.
     pub(crate) fn end_read_ahead(&self, ino: InodeId) {
         if self.read_ahead.window_bytes.load(Relaxed) > 0 {
-            self.read_ahead.readers().forget((self.id(), ino));
+            self.read_ahead.readers.lock(ino).forget((self.id(), ino));
         }
     }
 
@@ -214,7 +243,10 @@ impl Filesystem {
             while is_active {
                 // No event signals that a reader has stopped, so wait on a timer.
                 tokio::time::sleep(IDLE).await;
-                is_active = self.read_ahead.readers().expire(IDLE);
+                is_active = false;
+                for part in self.read_ahead.readers.parts() {
+                    is_active |= part.lock().unwrap_or_else(PoisonError::into_inner).expire(IDLE);
+                }
                 is_active |= self.blocks.prune();
             }
         }

@@ -1,11 +1,11 @@
 //! Reads stripe data from the nearest source: the read-around cache, read-ahead, the node's read cache, or the drives.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{ByInode, ReadAround, StrideDetector, join, part};
+use forebay_cache::{ByInode, ReadAround, ReadAroundData, StrideDetector, join, part};
 use forebay_direct::BufferPool;
 use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
 use futures::future::join_all;
@@ -38,7 +38,9 @@ struct Strides {
 
 /// The read-around cache ([`ReadAround`]) and the stride detector, shared between tasks.
 pub(crate) struct ReadAroundCache {
+    /// Only a miss takes this lock.
     core: Mutex<ReadAround>,
+    data: Arc<ReadAroundData>,
     strides: ByInode<Mutex<Strides>>,
     /// Signals that the cache holds data.
     some: Notify,
@@ -49,8 +51,10 @@ pub(crate) struct ReadAroundCache {
 impl ReadAroundCache {
     /// Creates a cache of at most `most_bytes`.
     pub fn new(most_bytes: u64) -> Self {
+        let core = ReadAround::new(most_bytes);
         Self {
-            core: Mutex::new(ReadAround::new(most_bytes)),
+            data: core.data(),
+            core: Mutex::new(core),
             strides: ByInode::default(),
             some: Notify::new(),
             news: Notify::new(),
@@ -59,6 +63,12 @@ impl ReadAroundCache {
 
     fn lock(&self) -> MutexGuard<'_, ReadAround> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the lock until the result is dropped.
+    #[cfg(test)]
+    pub fn hold(&self) -> impl Sized {
+        self.lock()
     }
 
     /// Caches consecutive pieces of a stripe from `start` on. Copies them out of the buffer pool, which they would
@@ -72,7 +82,7 @@ impl ReadAroundCache {
     /// An extent's data, if it is cached.
     pub fn cached_data(&self, extent: &Extent) -> Option<Bytes> {
         let Location::Stripe(at) = extent.location else { return None };
-        let found = self.lock().find(at.stripe, &(at.offset..at.offset + extent.range.len as u32));
+        let found = self.data.find(at.stripe, &(at.offset..at.offset + extent.range.len as u32));
         found.map(join)
     }
 
@@ -82,12 +92,12 @@ impl ReadAroundCache {
         loop {
             // Subscribe before checking, so that no notification is missed.
             let news = self.news.notified();
-            {
-                let mut core = self.lock();
-                let found = core.find(stripe, wanted);
-                if found.is_some() || !core.is_prefetching(stripe, wanted) {
-                    return found;
-                }
+            if let Some(found) = self.data.find(stripe, wanted) {
+                return Some(found);
+            }
+            if !self.data.is_prefetching(stripe, wanted) {
+                // A prefetch may have ended just now.
+                return self.data.find(stripe, wanted);
             }
             timeout_at(until, news).await.ok()?;
         }
@@ -155,7 +165,7 @@ impl Filesystem {
 
     /// Makes one attempt to read stripe data ahead of a reader.
     pub(crate) async fn fetch_ahead(&self, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
-        let cached = self.read_around.lock().find(at.stripe, &(at.offset..at.offset + len));
+        let cached = self.read_around.data.find(at.stripe, &(at.offset..at.offset + len));
         if cached.is_some() {
             return cached;
         }

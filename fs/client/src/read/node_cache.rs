@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use forebay_cache::{CHECKED_BYTES, CacheHit, ReadCacheIndex};
+use forebay_cache::{CHECKED_BYTES, CacheHit, ReadCacheIndex, ReadCacheLookup};
 use forebay_direct::AlignedBuffer;
 use forebay_erasure::crc::crc32c;
 use forebay_types::limits::BLOCK_BYTES;
@@ -40,14 +40,16 @@ struct Offer {
 struct Shared {
     file: File,
     index: Mutex<ReadCacheIndex>,
+    lookup: Arc<ReadCacheLookup>,
     failed: AtomicBool,
 }
 
 impl ReadCache {
     /// Starts a cache in the first `bytes` of a file that nothing else uses.
     pub fn start(file: File, bytes: u64) -> io::Result<Self> {
-        let index = Mutex::new(ReadCacheIndex::new(bytes));
-        let shared = Arc::new(Shared { file, index, failed: AtomicBool::new(false) });
+        let index = ReadCacheIndex::new(bytes);
+        let (lookup, index) = (index.lookup(), Mutex::new(index));
+        let shared = Arc::new(Shared { file, index, lookup, failed: AtomicBool::new(false) });
         let (offers, offered) = sync_channel(OFFERS_MAX);
         let keeper = shared.clone();
         std::thread::Builder::new().name("read-cache".into()).spawn(move || keeper.keep_offered(&offered))?;
@@ -64,7 +66,7 @@ impl ReadCache {
         if !self.takes(stripe) {
             return None;
         }
-        let found = self.shared.index().find(stripe, range)?;
+        let found = self.shared.lookup.find(stripe, range)?;
         let shared = self.shared.clone();
         tokio::task::spawn_blocking(move || shared.read(stripe, &found)).await.ok().flatten()
     }
@@ -122,12 +124,11 @@ impl Shared {
         }
         let mut checked = buffer.as_ref()[..len].chunks(CHECKED_BYTES as usize).zip(&part.crcs[first as usize..]);
         let is_whole = checked.all(|(bytes, crc)| crc32c(bytes) == *crc);
-        let mut index = self.index();
-        if !index.has(part.place) {
+        if !self.lookup.has(part.place) {
             return None;
         }
         if !is_whole {
-            index.invalidate_stripe(stripe);
+            self.index().invalidate_stripe(stripe);
             tracing::warn!(%stripe, "corrupt data in the read cache; reading it from the storage hosts");
             return None;
         }

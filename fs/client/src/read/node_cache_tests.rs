@@ -51,6 +51,19 @@ async fn any_range_of_offered_data_can_be_read() {
     assert_eq!(cache.read(scratch, 0..1).await, None);
 }
 
+#[test]
+fn hit_does_not_take_the_lock_of_the_index() {
+    let cache = Arc::new(cache().0);
+    let (of, all) = (stripe(LifetimeClass::Dataset, 1), bytes(1000));
+    keep(&cache, of, 0, &all);
+    let (_held, reader, (done, result)) = (cache.shared.index(), cache.clone(), std::sync::mpsc::channel());
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let _ = done.send(runtime.block_on(reader.read(of, 0..1000)));
+    });
+    assert_eq!(result.recv_timeout(Duration::from_secs(20)).expect("the read has waited for the lock"), Some(all));
+}
+
 #[tokio::test]
 async fn corrupt_data_is_dropped_and_io_error_disables_cache() {
     let (cache, file) = cache();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use forebay_rdma::Access;
@@ -41,6 +41,8 @@ pub(crate) struct Transport {
     failures: Mutex<BTreeMap<String, String>>,
     tcp_bytes: AtomicU64,
     rdma_bytes: AtomicU64,
+    /// Whether any connection has used TLS.
+    has_tls: AtomicBool,
 }
 
 impl Transport {
@@ -103,6 +105,14 @@ impl Transport {
             None if failures.remove(host).is_some() => tracing::info!(host, "chunks travel over RDMA again"),
             None => {}
         }
+    }
+
+    pub fn note_tls(&self) {
+        self.has_tls.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_plain_tcp(&self) -> bool {
+        self.rdma.get().is_none() && !self.has_tls.load(Ordering::Relaxed)
     }
 
     pub fn count_tcp(&self, bytes: usize) {

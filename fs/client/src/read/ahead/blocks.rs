@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::slices;
+use forebay_cache::{ByKey, slices};
 use forebay_types::{ObjectRef, StripeId, TierId};
 use tokio::sync::SetOnce;
 
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const CANDIDATES: usize = 4;
 
 /// What holds data.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Source {
     Stripe(StripeId),
     /// A tier, a key and an entity tag.
@@ -47,16 +47,21 @@ impl Drop for Block {
     }
 }
 
-/// An index of all blocks.
+type Index = BTreeMap<(Source, u64), Weak<Block>>;
+
+/// An index of all blocks, split by source.
 #[derive(Default)]
 pub(crate) struct Blocks {
-    by_start: Mutex<BTreeMap<(Source, u64), Weak<Block>>>,
+    by_start: ByKey<Mutex<Index>>,
     bytes: Arc<AtomicU64>,
 }
 
 impl Blocks {
-    fn index(&self) -> MutexGuard<'_, BTreeMap<(Source, u64), Weak<Block>>> {
-        self.by_start.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Keeps the locks that a source does not use until the result is dropped.
+    #[cfg(test)]
+    pub fn hold_all_but(&self, source: Source) -> impl Sized {
+        let own = self.by_start.of(&source);
+        Vec::from_iter(self.by_start.parts().filter(|part| !std::ptr::eq(*part, own)).map(|part| part.lock().unwrap()))
     }
 
     /// The size of all blocks, fetched or not.
@@ -69,7 +74,8 @@ impl Blocks {
         self.bytes.fetch_add(range.end - range.start, Relaxed);
         let (start, block) =
             (range.start, Arc::new(Block { range, data: SetOnce::new(), total_bytes: self.bytes.clone() }));
-        self.index().insert((source, start), Arc::downgrade(&block));
+        let mut index = self.by_start.lock(&source);
+        index.insert((source.clone(), start), Arc::downgrade(&block));
         block
     }
 
@@ -78,7 +84,7 @@ impl Blocks {
         if self.bytes() == 0 {
             return None;
         }
-        let (index, mut blocks, mut at) = (self.index(), Vec::new(), range.start);
+        let (index, mut blocks, mut at) = (self.by_start.lock(source), Vec::new(), range.start);
         while at < range.end {
             let before = index.range((source.clone(), 0)..=(source.clone(), at)).rev().take(CANDIDATES);
             let is_usable = |block: &Arc<Block>| block.range.end > at && !matches!(block.data.get(), Some(None));
@@ -107,8 +113,12 @@ impl Blocks {
 
     /// Drops the index entries of blocks that no longer exist. Returns whether any are left.
     pub(super) fn prune(&self) -> bool {
-        let mut index = self.index();
-        index.retain(|_, block| block.strong_count() > 0);
-        !index.is_empty()
+        let mut has_any = false;
+        for part in self.by_start.parts() {
+            let mut index = part.lock().unwrap_or_else(PoisonError::into_inner);
+            index.retain(|_, block| block.strong_count() > 0);
+            has_any |= !index.is_empty();
+        }
+        has_any
     }
 }

@@ -19,7 +19,7 @@ pub(super) const CHANNEL_BYTES: u32 = 16 << 20;
 pub(super) const SHARED_BYTES: u32 = 512 << 20;
 
 /// Gives its bytes back to the budget on drop.
-type Permit = [OwnedSemaphorePermit; 2];
+pub(super) type Permit = [OwnedSemaphorePermit; 2];
 
 /// The memory that the reads of one channel may use.
 pub(super) struct ReadBudget {
@@ -58,12 +58,25 @@ pub(super) fn piece(request: Request, done: u32) -> Request {
     Request { offset, len, buffer: request.buffer + done, ..request }
 }
 
+/// The data of a piece.
+pub(super) enum Fetched {
+    Private(Vec<Bytes>),
+    /// This many bytes are in the channel already.
+    InPlace(u32),
+}
+
+impl From<Vec<Bytes>> for Fetched {
+    fn from(parts: Vec<Bytes>) -> Self {
+        Self::Private(parts)
+    }
+}
+
 /// Fetches the pieces of a read, and passes their bytes to `deliver` in order, with their place in the data area. Returns
 /// the bytes read. The first short or failed piece ends the read.
 ///
 /// The caller has budget for one piece. Others join it while more is free, if they start before the file's `size`, which
-/// may be stale. Only this future calls `deliver`, so nothing reaches the channel once it has ended or is dropped.
-pub(super) async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
+/// may be stale. Only this future calls `deliver` and owns the fetches, so nothing reaches the channel once it has ended or is dropped.
+pub(super) async fn read<E, P: Into<Fetched>, F: Future<Output = Result<P, E>>>(
     request: Request,
     size: u64,
     budget: &ReadBudget,
@@ -84,11 +97,16 @@ pub(super) async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
             fetches.push_back(fetch(next));
             asked += next.len;
         }
-        let Some(parts) = fetches.next().await else { return Ok(done) };
+        let Some(fetched) = fetches.next().await else { return Ok(done) };
         let end = done + piece(request, done).len;
-        for part in parts? {
-            deliver(request.buffer + done, &part[..]);
-            done += part.len() as u32;
+        match fetched?.into() {
+            Fetched::InPlace(bytes) => done += bytes,
+            Fetched::Private(parts) => {
+                for part in parts {
+                    deliver(request.buffer + done, &part[..]);
+                    done += part.len() as u32;
+                }
+            }
         }
         if done < end {
             return Ok(done);

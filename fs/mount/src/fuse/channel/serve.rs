@@ -13,9 +13,10 @@ use forebay_channel::entry::{CHAINED, MORE, Operation, Outcome, Request};
 use forebay_channel::sys::Deadline;
 use forebay_fuse::abi::NodeId;
 use forebay_types::InodeId;
+use futures::future::BoxFuture;
 use nix::libc::{EINVAL, EIO, ENOTCONN};
 
-use super::pieces::{CHANNEL_BYTES, PIECE_BYTES};
+use super::pieces::{CHANNEL_BYTES, PIECE_BYTES, Permit};
 use super::{Channel, Refusal};
 use crate::accounting::{DataPath, Work};
 use crate::fuse::convert;
@@ -148,14 +149,8 @@ impl Server {
             }
             return;
         }
-        let mut completion = Completion { channel: self.channel.clone(), tag, outcome: Outcome::Failed(EIO) };
-        runtime.spawn(async move {
-            let began = Instant::now();
-            let outcome = completion.channel.until_deadline(work).await;
-            completion.channel.account(Work::Read, outcome, began.elapsed());
-            completion.outcome = outcome;
-            drop((completion, permit));
-        });
+        let completion = Completion { channel: self.channel.clone(), tag, outcome: Outcome::Failed(EIO) };
+        runtime.spawn(PendingRead { work, completion, _permit: permit }.finish());
     }
 }
 
@@ -174,6 +169,23 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.channel.endpoint.close();
         self.channel.endpoint.notify();
+    }
+}
+
+/// A read that has to wait. Its work is dropped first, even in a task that never runs, because a connection may receive into
+/// the channel until then.
+struct PendingRead {
+    work: BoxFuture<'static, Outcome>,
+    completion: Completion,
+    _permit: Option<Permit>,
+}
+
+impl PendingRead {
+    async fn finish(mut self) {
+        let began = Instant::now();
+        let outcome = self.completion.channel.until_deadline(&mut self.work).await;
+        self.completion.channel.account(Work::Read, outcome, began.elapsed());
+        self.completion.outcome = outcome;
     }
 }
 

@@ -1,18 +1,22 @@
 //! Carries out a channel's reads and writes, piece by piece.
 
+use std::io;
+use std::os::fd::BorrowedFd;
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request, THEN_CACHED};
 use forebay_client::{Author, ClientError, Writer};
 use forebay_direct::BufferPool;
 use forebay_fuse::abi::{Handle, NodeId};
+use forebay_net::{Destination, SharedMemory};
 use forebay_types::ByteRange;
 use futures::FutureExt;
 
 use super::open_files::OpenId;
-use super::pieces::{self, piece};
+use super::pieces::{self, Fetched, piece};
 use super::{Channel, Refusal};
 use crate::fuse::attributes::PRIVILEGE_BITS;
 use crate::fuse::convert;
@@ -20,6 +24,8 @@ use crate::fuse::write_errors::Call;
 
 /// Timeouts that a request may take while the cluster keeps answering, as for FUSE requests.
 const MAX_TIMEOUTS: u32 = 10;
+/// Reads of this size are received in place. A smaller one has too little in flight to do without read-ahead.
+const IN_PLACE_FROM_BYTES: u32 = 4 << 20;
 
 /// Why a piece was not transferred.
 enum Stop {
@@ -41,6 +47,20 @@ impl From<ClientError> for Stop {
 
 fn open_id(request: &Request) -> OpenId {
     (convert::inode(NodeId(request.inode)), Handle(request.handle))
+}
+
+impl SharedMemory for Channel {
+    fn copy_in(&self, at: usize, bytes: &[u8]) {
+        self.endpoint.copy_in(at, bytes);
+    }
+
+    fn receive(&self, socket: BorrowedFd<'_>, at: usize, len: usize) -> io::Result<usize> {
+        self.endpoint.receive_from(socket, at, len)
+    }
+
+    fn words(&self, at: usize, len: usize) -> &[AtomicU64] {
+        self.endpoint.words(at, len)
+    }
 }
 
 impl Channel {
@@ -105,13 +125,16 @@ impl Channel {
     }
 
     /// The caller has taken the first piece from the read budget.
-    pub(super) async fn read(&self, request: Request) -> Outcome {
+    pub(super) async fn read(self: &Arc<Self>, request: Request) -> Outcome {
         if request.flags & THEN_CACHED != 0 {
             self.channels.note(Refusal::FillsPageCache);
             return Outcome::Refused;
         }
         let size = if request.len > pieces::PIECE_BYTES { self.known_size(request).await } else { None };
-        let fetch = |piece: Request| self.read_piece(piece).boxed();
+        let fetch = |piece: Request| {
+            let to = || Destination { memory: self.clone(), at: piece.buffer as usize };
+            self.read_piece(piece, (request.len >= IN_PLACE_FROM_BYTES).then(to)).boxed()
+        };
         let deliver = |buffer: u32, bytes: &[u8]| self.endpoint.copy_in(buffer as usize, bytes);
         match pieces::read(request, size.unwrap_or(u64::MAX), &self.read_budget, fetch, deliver).await {
             Ok(done) => self.count(done),
@@ -121,20 +144,20 @@ impl Channel {
 
     async fn known_size(&self, request: Request) -> Option<u64> {
         if request.operation == Operation::Read {
-            return self.channels.ops.fs.seen(open_id(&request).0).map(|attr| attr.size);
+            return self.channels.ops.fs.attr_for_read(open_id(&request).0).map(|attr| attr.size);
         }
         let files = self.channels.frozen.get()?;
         Some(files.file(self.uid, NodeId(request.inode)).await.map_or(0, |file| file.size))
     }
 
-    async fn read_piece(&self, piece: Request) -> Result<Vec<Bytes>, Stop> {
+    async fn read_piece(&self, piece: Request, to: Option<Destination>) -> Result<Fetched, Stop> {
         match piece.operation {
-            Operation::Read => self.read_open(piece).await,
-            _ => self.read_frozen(piece).await.map_err(Stop::Refused),
+            Operation::Read => self.read_open(piece, to).await,
+            _ => self.read_frozen(piece).await.map(Fetched::Private).map_err(Stop::Refused),
         }
     }
 
-    async fn read_open(&self, piece: Request) -> Result<Vec<Bytes>, Stop> {
+    async fn read_open(&self, piece: Request, to: Option<Destination>) -> Result<Fetched, Stop> {
         let (ops, (ino, handle)) = (&self.channels.ops, open_id(&piece));
         ops.open_files.check_read(self.id, (ino, handle), piece.offset)?;
         ops.check_lock(ino, handle)?;
@@ -144,9 +167,14 @@ impl Channel {
         let range = ByteRange::new(piece.offset, piece.len.into());
         ops.writes.until_done(ino, range.offset..range.end()).await;
         ops.fs.until_merged(ino).await;
+        if let Some(to) = to
+            && let Some(bytes) = ops.fs.read_in_place(ino, piece.offset, piece.len, to).await?
+        {
+            return Ok(Fetched::InPlace(bytes));
+        }
         ops.fs.reads(handle.0, ino, range);
         let _prefetched = ops.fs.read_ahead_of(ino, range, false).await;
-        Ok(ops.fs.read_pieces(ino, piece.offset, piece.len).await?)
+        Ok(Fetched::Private(ops.fs.read_pieces(ino, piece.offset, piece.len).await?))
     }
 
     async fn read_frozen(&self, piece: Request) -> Result<Vec<Bytes>, Refusal> {
