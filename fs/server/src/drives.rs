@@ -333,6 +333,7 @@ impl Drives {
             return Err(ChunkError::Invalid { reason: format!("chunk {index} of a {geometry} stripe") });
         }
         let key: ChunkKey = (stripe, index);
+        let sample = header::sample(key, &payload);
         let chunk = ChunkPut { key, geometry, epoch, payload, crcs };
         let _stays = self.enter(drive, epoch).await;
         // The writer used an old map. The chunk would be leaked on a drive that may already have been found empty.
@@ -341,6 +342,9 @@ impl Drives {
         }
         self.working(drive)?.put(chunk).await.map_err(|error| chunk_error(drive, error))?;
         self.damage.mark_repaired(drive, key);
+        if let Some((slot, sample)) = self.slot(drive).zip(sample) {
+            slot.header.note_written(sample);
+        }
         Ok(self.receipt_key.sign_receipt(drive, stripe, index, bytes as u32))
     }
 

@@ -209,7 +209,8 @@ impl Scrubber {
         for drive in map.drives.iter().filter(|drive| drive.host == me) {
             self.slots(drive.id, settled_slots(&self.member.map.get(), drive.id)).await;
         }
-        let stores = Stores::new(self.member.client.clone(), "scrub".to_owned());
+        let name = self.member.map.get().host(self.member.id).map(|host| host.name.clone()).unwrap_or_default();
+        let stores = Arc::new(Stores::on_host(self.member.client.clone(), "scrub".to_owned(), name));
         self.cold_data(&stores, &led).await;
         let keyless = if led.contains(&ShardId(0)) { self.uploads(&stores).await } else { 0 };
         stores.close().await;
@@ -341,15 +342,26 @@ impl Scrubber {
             self.report.bytes += bytes;
             self.show();
         }
+        let map = self.member.map.get();
+        let holders = Vec::from_iter(map.group(first.stripe.pg()).into_iter().flat_map(|group| group.holders(index)));
+        for &other in holders.iter().filter(|holder| **holder != drive) {
+            if !absent.is_empty() {
+                let held = self.member.held_by(&map, other, index, (first.stripe, last.stripe)).await?;
+                absent.retain(|(stripe, _)| !held.contains(stripe));
+            }
+        }
         // Count only the chunks that the shard still needs: it may have deleted the stripe meanwhile.
         let lost: Vec<ChunkKey> = absent.iter().chain(&damaged).copied().collect();
         if lost.is_empty() {
             return Ok(());
         }
-        let Some(lost) = self.member.report_lost(shard, drive, lost).await else {
+        let Some(lost) = self.member.report_lost(shard, *holders.first().unwrap_or(&drive), lost).await else {
             self.silent.insert(shard);
             return Err(format!("cannot report to {shard} the {} chunks that {drive} has lost", absent.len()));
         };
+        if holders.len() > 1 && !absent.iter().all(|key| lost.contains(key)) {
+            return Err(format!("{shard} has not recorded yet that a slot of {drive} is moving"));
+        }
         absent.retain(|key| lost.contains(key));
         self.report.absent += absent.len() as u64;
         // Count all of these, because a read may already have reported some to the shard.

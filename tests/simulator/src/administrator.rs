@@ -6,6 +6,7 @@ use forebay_admin::operations::snapshot::upload::Upload;
 use forebay_client::{ClientError, Cluster, Filesystem, SnapshotReader};
 use forebay_simulated_os::random::{below, one_in, pick};
 use forebay_types::{Cred, Errno, FsId, InodeId};
+use forebay_wire::snapshot::SnapshotState;
 use forebay_wire::tier::TaskSpec;
 use tokio::time::sleep;
 
@@ -19,6 +20,7 @@ pub struct Administrator<'a> {
     pub snapshots: Vec<(FsId, Window)>,
     /// The locator of the last upload, and the time of its snapshot.
     pub upload: Option<(String, Window)>,
+    without_filler: Vec<FsId>,
 }
 
 pub async fn run_task(cluster: &Cluster, task: TaskSpec) -> Result<(), ClientError> {
@@ -30,7 +32,7 @@ pub async fn run_task(cluster: &Cluster, task: TaskSpec) -> Result<(), ClientErr
 
 impl<'a> Administrator<'a> {
     pub fn new(site: &'a Site) -> Self {
-        Self { site, snapshots: Vec::new(), upload: None }
+        Self { site, snapshots: Vec::new(), upload: None, without_filler: Vec::new() }
     }
 
     /// Returns when the run is ending.
@@ -57,7 +59,39 @@ impl<'a> Administrator<'a> {
         tokio::select! { () = steps => {}, () = deadline => {} }
     }
 
+    /// Deletes the snapshots that would keep the drives full after that fault has ended.
+    pub async fn delete_snapshots_of_fillers(&mut self) -> anyhow::Result<()> {
+        let (cluster, files) = (&self.site.cluster, model().filler_files.clone());
+        if files.is_empty() || !self.site.plan.has_snapshots {
+            return Ok(());
+        }
+        let fs = cluster.map().await?.filesystem(FILESYSTEM).expect("it is never deleted").id;
+        for entry in cluster.snapshots(fs).await?.snapshots {
+            if entry.state != SnapshotState::Ready || self.without_filler.contains(&entry.id) {
+                continue;
+            }
+            let search = async |fs: &Filesystem| {
+                for ino in &files {
+                    match fs.snapshot(entry.id).getattr(*ino).await {
+                        Err(ClientError::Posix(Errno::NoEntry)) => {}
+                        found => return Ok(found.map(|_| true)?),
+                    }
+                }
+                anyhow::Ok(false)
+            };
+            if self.site.mounted(FILESYSTEM, search).await? {
+                tracing::debug!(id = %entry.id, "deleting a snapshot of a filler");
+                self.snapshots.retain(|(id, _)| *id != entry.id);
+                cluster.delete_snapshot(entry.id, false).await?;
+            } else {
+                self.without_filler.push(entry.id);
+            }
+        }
+        Ok(())
+    }
+
     async fn step(&mut self) -> anyhow::Result<()> {
+        self.delete_snapshots_of_fillers().await?;
         let (Site { plan, cluster, .. }, root) = (self.site, InodeId::ROOT);
         let map = cluster.current_map().await?;
         let fs = map.filesystem(FILESYSTEM).expect("it is never deleted").id;

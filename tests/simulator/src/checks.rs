@@ -111,7 +111,8 @@ async fn check_leaks(site: &Site, fs: &Filesystem) -> anyhow::Result<()> {
     check_structure(fs).await
 }
 
-pub async fn at_the_end(site: &Site, administrator: Administrator<'_>) {
+pub async fn at_the_end(site: &Site, mut administrator: Administrator<'_>) {
+    finishes("the end of the fills", administrator.delete_snapshots_of_fillers()).await.unwrap();
     // What the nodes have synced must be durable.
     power_off(site, &site.plan.host_machines(), async {}).await;
     await_margin(site).await;

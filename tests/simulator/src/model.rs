@@ -116,6 +116,8 @@ pub struct Model {
     limits: Vec<Duration>,
     /// The node that is to keep the drives full.
     pub filler: Option<Machine>,
+    /// The files with which nodes have filled them.
+    pub filler_files: Vec<InodeId>,
     /// Programs work without pauses around this time, at which a fault begins or ends.
     pub busy_at: Duration,
     /// The file of each node that all nodes watch.

@@ -1,6 +1,7 @@
 //! Runs each seed in a process of its own, and reports on all of them.
 
 use std::fs::File;
+use std::io::Write;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::time::Instant;
@@ -11,6 +12,7 @@ use crate::Arguments;
 
 const TMPFS: &str = "/dev/shm";
 const PREFIX: &str = "forebay-seed-";
+const PROBE_MIB: usize = 16;
 
 /// Removes the directories of runs that were killed. A run locks its own before it puts anything there.
 fn remove_leftovers() {
@@ -22,6 +24,13 @@ fn remove_leftovers() {
             let _ = std::fs::remove_dir_all(dir);
         }
     }
+}
+
+/// Fails if the cold tier's file system is full or read-only, which a seed would take for a fault that never ends.
+fn check_tmpfs() -> Result<(), String> {
+    let written = tempfile::tempfile_in(TMPFS).and_then(|mut probe| probe.write_all(&vec![0; PROBE_MIB << 20]));
+    written
+        .map_err(|error| format!("cannot write {PROBE_MIB} MiB to {TMPFS}: {error}; make room, or mount a tmpfs there"))
 }
 
 /// Returns the simulated seconds, or `None` if the seed has failed.
@@ -41,17 +50,21 @@ fn run_seed(seed: u64, processor: usize, Arguments { log, faults, .. }: &Argumen
     let seconds = text.split(' ').next().and_then(|word| word.parse().ok()).filter(|_| output.status.success());
     match seconds {
         Some(_) => print!("seed {seed}: {text}"),
-        None => println!(
-            "seed {seed} FAILED ({}) {text}  repeat it: {} {seed}{faults} --log info",
-            output.status,
-            program.display()
-        ),
+        None => {
+            let cause = check_tmpfs().err().map_or(String::new(), |cause| format!("\n  probable cause: {cause}"));
+            println!("seed {seed} FAILED ({}) {}{cause}", output.status, text.trim_end());
+            println!("  repeat it: {} {seed}{faults} --log info", program.display());
+        }
     }
     seconds
 }
 
 pub fn run(arguments: &Arguments) -> ExitCode {
     remove_leftovers();
+    if let Err(error) = check_tmpfs() {
+        eprintln!("error: {error}");
+        return ExitCode::from(2);
+    }
     let began = Instant::now();
     let seeds = arguments.seeds.iter().copied().chain(arguments.from.into_iter().flat_map(|first| first..=u64::MAX));
     let seeds = Mutex::new(seeds.take_while(|_| arguments.seconds.is_none_or(|most| began.elapsed().as_secs() < most)));

@@ -107,6 +107,7 @@ const METADATA: &[State] = &[
         "logged 'is copied from the other hosts' 2",
         "",
     ),
+    ("no manifest", Stopped, "rm $DIR/meta/$(<$DIR/meta/CURRENT)", "logged 'is copied from the other hosts' 3", ""),
     ("old copy", Stopped, "rm -r $DIR; cp -a $DIR.old $DIR", "is_ok", ""),
     (
         "read-only",

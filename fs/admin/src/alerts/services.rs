@@ -59,7 +59,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         }
         if counters.get(forebay_cluster::UNCHECKED_DRIVES) > 0 {
             let cause = format!("host {host} is still checking its drives after its start, or after corrupt reads");
-            found.add(Warning, "drives-unchecked", host, cause, "wait for that, and for data that is moving off them");
+            found.add(Warning, "drives-unchecked", host, cause, "wait for that");
         }
         if let uploads @ 1.. = counters.get(forebay_cluster::KEYLESS_UPLOADS) {
             let cause = format!("host {host} lacks the master key of {}", count(uploads as usize, "upload"));

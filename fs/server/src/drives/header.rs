@@ -1,18 +1,47 @@
 //! Reads each drive's superblock every few seconds, so that an idle drive is noticed when it hangs or is overwritten.
+//! It also reads a few recently written chunks, which a volume that was rolled back while in use lacks.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_storage::drive::{IO_DEADLINE, SuperblockReader};
+use forebay_storage::drive::{DriveError, IO_DEADLINE, SuperblockReader};
+use forebay_types::DriveId;
+use forebay_types::limits::BLOCK_BYTES;
 
-use super::State;
+use super::{ChunkKey, Drives, Slot, State};
 use crate::host::Member;
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// The newest chunk of this many intervals is read, because a later write may follow a rollback, or be deleted.
+const SAMPLES: usize = 4;
 
+/// A chunk, and both ends of its first block. A rollback changes both, and ordinary decay only one.
+pub(super) type Sample = (ChunkKey, [[u8; 8]; 2]);
+
+/// Returns `None` for a chunk that unwritten space could be mistaken for.
+pub(super) fn sample(key: ChunkKey, payload: &[u8]) -> Option<Sample> {
+    ends(payload).filter(|ends| !ends.contains(&[0; 8])).map(|ends| (key, ends))
+}
+
+fn ends(payload: &[u8]) -> Option<[[u8; 8]; 2]> {
+    let block = payload.get(..BLOCK_BYTES)?;
+    Some([*block.first_chunk()?, *block.last_chunk()?])
+}
+
+#[derive(Default)]
+struct Written {
+    newest: Option<Sample>,
+    samples: VecDeque<Sample>,
+}
+
+#[derive(Default)]
 pub(super) struct HeaderCheck {
     reader: Option<SuperblockReader>,
     found: Mutex<Found>,
+    written: Mutex<Written>,
+    /// Held while the samples are read.
+    sampling: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -24,10 +53,25 @@ struct Found {
 
 impl HeaderCheck {
     pub(super) fn of(state: &State) -> Self {
-        let State::Working(drive) = state else { return Self { reader: None, found: Mutex::default() } };
+        let State::Working(drive) = state else { return Self::default() };
         let reader = SuperblockReader::open(drive.path(), drive.superblock());
         let failure = reader.as_ref().err().map(ToString::to_string);
-        Self { reader: reader.ok(), found: Mutex::new(Found { failure, waited: None }) }
+        Self { reader: reader.ok(), found: Mutex::new(Found { failure, waited: None }), ..Self::default() }
+    }
+
+    fn written(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_written(&self, sample: Sample) {
+        self.written().newest = Some(sample);
+    }
+
+    fn samples(&self) -> Vec<Sample> {
+        let Written { newest, samples } = &mut *self.written();
+        samples.extend(newest.take());
+        samples.drain(..samples.len().saturating_sub(SAMPLES));
+        samples.iter().copied().collect()
     }
 
     fn found(&self) -> MutexGuard<'_, Found> {
@@ -58,6 +102,25 @@ impl HeaderCheck {
     }
 }
 
+impl Drives {
+    /// Has the whole drive read if a sample is gone.
+    async fn check_samples(&self, id: DriveId, slot: &Slot) {
+        let State::Working(drive) = &slot.state else { return };
+        for (key, written) in slot.header.samples() {
+            let is_gone = match drive.fetch(key, 0..1).await {
+                Ok(read) => ends(&read.payload).is_some_and(|read| read[0] != written[0] && read[1] != written[1]),
+                Err(error @ DriveError::Corrupt { .. }) => self.note_damage(id, key, &error),
+                Err(_) => false,
+            };
+            if is_gone {
+                tracing::warn!(drive = %id, "the drive lacks a recent write; reading all of it");
+                slot.header.written().samples.clear();
+                return self.unchecked.verify_again(id);
+            }
+        }
+    }
+}
+
 impl Member {
     /// Background task that checks the drives' superblocks.
     pub(crate) async fn watch_headers(self: Arc<Self>) {
@@ -65,7 +128,16 @@ impl Member {
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             timer.tick().await;
-            self.drives.all().values().filter(|slot| slot.header.reader.is_some()).for_each(|slot| slot.header.tick());
+            for (&id, slot) in self.drives.all().iter().filter(|(_, slot)| slot.header.reader.is_some()) {
+                slot.header.tick();
+                if let Ok(sampling) = slot.header.sampling.clone().try_lock_owned() {
+                    let (member, slot) = (self.clone(), slot.clone());
+                    tokio::spawn(async move {
+                        member.drives.check_samples(id, &slot).await;
+                        drop(sampling);
+                    });
+                }
+            }
         }
     }
 }

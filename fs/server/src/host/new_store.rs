@@ -98,7 +98,8 @@ pub fn mark_if_damaged(dir: &Path, error: &str) -> bool {
 }
 
 fn is_damage(error: &str) -> bool {
-    error.contains("Corruption: ")
+    // RocksDB reports no corruption if `CURRENT` names a manifest that is not there.
+    error.contains("Corruption: ") || error.contains("meta/MANIFEST") && error.contains("No such file or directory")
 }
 
 /// Replaces the store if it is marked or missing. If that is not safe, the host tries the store as it is.

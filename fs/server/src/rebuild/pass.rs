@@ -13,6 +13,7 @@ use forebay_wire::chunk::{ChunkReply, ChunkRequest};
 use forebay_wire::map::{ClusterMap, PlacementGroup, SlotMove};
 
 use super::{Rebuilder, SlotKey, repair_of};
+use crate::host::Member;
 
 /// Stripes per page. Small, so that stripes that were live when listed are still live when rebuilt.
 const PAGE: usize = 64;
@@ -38,6 +39,38 @@ struct Slot {
     key: SlotKey,
     drive: DriveId,
     failure: Option<String>,
+}
+
+impl Member {
+    /// Returns the stripes from `first` to `last` whose chunk `index` is on the drive.
+    pub(crate) async fn held_by(
+        &self,
+        map: &ClusterMap,
+        drive: DriveId,
+        index: u8,
+        (first, last): (StripeId, StripeId),
+    ) -> Result<BTreeSet<StripeId>, String> {
+        let host = map.drive(drive).and_then(|entry| map.host(entry.host));
+        let host = host.ok_or_else(|| format!("{drive} is not in the map"))?;
+        let peer = self.client.peer(&host.address);
+        let mut after = (StripeId(first.0 - 1), u8::MAX);
+        let mut held = BTreeSet::new();
+        loop {
+            let request = ChunkRequest::List { drive, epoch: map.epoch, after: Some(after), limit: LISTED };
+            let (chunks, end) = match call_chunk(&peer, &request, Bytes::new(), TIMEOUT).await {
+                Ok((ChunkReply::Listed { chunks, end }, _)) => (chunks, end),
+                Ok((ChunkReply::Error(error), _)) => return Err(error.to_string()),
+                Ok(_) => return Err(format!("unexpected reply from {drive} to a listing")),
+                Err(error) => return Err(error.to_string()),
+            };
+            let wanted = chunks.iter().filter(|(stripe, at)| *stripe <= last && *at == index);
+            held.extend(wanted.map(|(stripe, _)| *stripe));
+            match chunks.last() {
+                Some(&at) if !end && at.0 <= last => after = at,
+                _ => return Ok(held),
+            }
+        }
+    }
 }
 
 impl Rebuilder {
@@ -119,7 +152,7 @@ impl Rebuilder {
         let (mut in_place, searches) = (Vec::new(), self.member.metadata.searches(shard));
         for slot in slots.iter_mut() {
             let index = slot.key.2;
-            let held = match self.held(map, slot.drive, index, (first.stripe, last.stripe)).await {
+            let held = match self.member.held_by(map, slot.drive, index, (first.stripe, last.stripe)).await {
                 Ok(held) => held,
                 Err(reason) => {
                     slot.failure = Some(reason);
@@ -158,36 +191,6 @@ impl Rebuilder {
         }
         if !in_place.is_empty() {
             self.record_repaired(shard, in_place, searches).await;
-        }
-    }
-
-    /// Returns the stripes from `first` to `last` whose chunk `index` is on the drive.
-    async fn held(
-        &self,
-        map: &ClusterMap,
-        drive: DriveId,
-        index: u8,
-        (first, last): (StripeId, StripeId),
-    ) -> Result<BTreeSet<StripeId>, String> {
-        let host = map.drive(drive).and_then(|entry| map.host(entry.host));
-        let host = host.ok_or_else(|| format!("{drive} is not in the map"))?;
-        let peer = self.member.client.peer(&host.address);
-        let mut after = (StripeId(first.0 - 1), u8::MAX);
-        let mut held = BTreeSet::new();
-        loop {
-            let request = ChunkRequest::List { drive, epoch: map.epoch, after: Some(after), limit: LISTED };
-            let (chunks, end) = match call_chunk(&peer, &request, Bytes::new(), TIMEOUT).await {
-                Ok((ChunkReply::Listed { chunks, end }, _)) => (chunks, end),
-                Ok((ChunkReply::Error(error), _)) => return Err(error.to_string()),
-                Ok(_) => return Err(format!("unexpected reply from {drive} to a listing")),
-                Err(error) => return Err(error.to_string()),
-            };
-            let wanted = chunks.iter().filter(|(stripe, at)| *stripe <= last && *at == index);
-            held.extend(wanted.map(|(stripe, _)| *stripe));
-            match chunks.last() {
-                Some(&at) if !end && at.0 <= last => after = at,
-                _ => return Ok(held),
-            }
         }
     }
 

@@ -176,6 +176,27 @@ async fn a_drive_with_two_corrupt_reads_is_unchecked_until_all_of_it_is_read() {
     assert_eq!(world.scrub(4).await.damaged, 0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drive_that_is_rolled_back_under_its_host_is_repaired_without_a_read() {
+    let mut world = Testbed::start(Plan { drive_bytes: 64 << 20, ..Plan::THREE }).await;
+    let (fs, old) = (world.mount("one").await, std::fs::read(world.drive(2)).unwrap());
+    write_files(&fs, FILES).await;
+    let all = world.chunks(2).await;
+    File::options().write(true).open(world.drive(2)).unwrap().write_all_at(&old, 0).unwrap();
+    let is_noticed =
+        |status: &forebay_wire::cluster::ClusterStatus| status.drives.iter().any(|it| it.corrupt_chunks > 0);
+    world.wait_status("the host has read the drive", SOON, is_noticed).await;
+    let peer = world.cluster("reader").peer(&world.addresses()[2]);
+    let is_checked = async || {
+        let reply = call_cluster(&peer, &ClusterRequest::HostStats, TIMEOUT).await;
+        matches!(reply, Ok(ClusterReply::HostStats(stats)) if stats.get(forebay_cluster::UNCHECKED_DRIVES) == 0)
+    };
+    until("the drive is checked", SOON, is_checked).await;
+    wait_chunks(&world, 2, &all).await;
+    world.kill(0);
+    world.check_files(FILES).await;
+}
+
 /// Zeroes the second half of the data on a drive, as an interrupted copy would.
 fn cut(drive: &Path) {
     let file = File::options().read(true).write(true).open(drive).unwrap();

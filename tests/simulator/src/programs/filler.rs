@@ -40,9 +40,10 @@ async fn check_end(fs: &Filesystem, ino: InodeId, size: u64) -> Result<(), Clien
     Ok(())
 }
 
-/// The file has no name, so that no snapshot keeps it.
+/// The file has no name, so that only a snapshot that is taken meanwhile keeps it. The administrator deletes those.
 async fn fill(fs: &Filesystem) -> Result<(), Outcome> {
     let ino = attempt("create a filler", fs.tmpfile(&Cred::ROOT, fs.root(), 0o600.into(), false)).await?.ino;
+    model().filler_files.push(ino);
     let mut size = 0;
     while is_wanted() && attempt("fill", fs.write(ino, size, block(ino, size))).await.is_ok() {
         size += REQUEST_BYTES as u64;

@@ -10,7 +10,7 @@ use forebay_testbed::files::{content, write_files};
 use forebay_testbed::{Plan, TIMEOUT, Testbed, until};
 use forebay_types::{ByteRange, Cred, DriveId, Epoch, Errno, Geometry};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest, PutChunk};
-use forebay_wire::cluster::AdminRequest;
+use forebay_wire::cluster::{AdminRequest, ClusterStatus};
 use tokio::time::sleep;
 
 use crate::counted;
@@ -69,23 +69,32 @@ fn a_leader_that_has_not_seen_the_search_refuses_a_stripe_below_its_quorum() {
     crate::simulate(async || assert_eq!(commit_late(1, true).await, Err(Errno::Again)));
 }
 
+async fn degraded_stripes(world: &Testbed) -> u64 {
+    let status = forebay_admin::status::collect_hosts(&world.cluster("asker")).await;
+    status.redundancy.map_or(0, |redundancy| redundancy.degraded_stripes)
+}
+
 #[test]
-fn a_drive_stays_unchecked_while_its_slots_move() {
+fn a_drive_is_searched_while_its_slots_move() {
     crate::simulate(async || {
         let mut world = Testbed::start(Plan { hosts: 4, ..Plan::THREE }).await;
         write_files(&world.mount("one").await, 24).await;
         world.restore(10 * MINUTE, 16 << 10).await;
         world.cluster("admin").administer(AdminRequest::DrainDrive { drive: DriveId(4), drain: true }).await.unwrap();
-        world
-            .wait_status("slots move", MINUTE, |status| status.map.groups.iter().any(|group| !group.moves.is_empty()))
-            .await;
-        restart_empty(&mut world, 3).await;
-        // A search takes far less.
-        sleep(TIMEOUT).await;
-        assert_eq!(counted(&world, UNCHECKED_DRIVES).await, 1);
+        let is_moving = |status: &ClusterStatus| status.map.groups.iter().any(|group| !group.moves.is_empty());
+        world.wait_status("slots move", MINUTE, is_moving).await;
+        for loses_chunks in [false, true] {
+            if loses_chunks {
+                restart_empty(&mut world, 3).await
+            } else {
+                restart(&mut world, 3).await
+            }
+            until("the drive is checked", MINUTE, async || counted(&world, UNCHECKED_DRIVES).await == 0).await;
+            assert!(is_moving(&world.status().await));
+            assert_eq!(degraded_stripes(&world).await > 0, loses_chunks);
+        }
         world.restore(10 * MINUTE, 1 << 30).await;
-        until("the drive is checked", 10 * MINUTE, async || counted(&world, UNCHECKED_DRIVES).await == 0).await;
-        world.wait_redundant(MINUTE).await;
+        world.wait_redundant(10 * MINUTE).await;
         world.kill(0);
         world.check_files(24).await;
     });
