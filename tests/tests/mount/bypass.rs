@@ -178,6 +178,17 @@ fn the_c_api_follows_the_header_of_every_release(at: &Mounted) {
     }
 }
 
+/// Such a read is received in place, except at an unaligned offset, in a hole and at the end of the file.
+fn a_large_read_of_the_c_api_returns_the_files_bytes(at: &Mounted) {
+    let program = compile(&at.lab, "tests/bypass/large_read.c").unwrap();
+    let write =
+        "head -c 9000001 /dev/urandom >whole; cp whole holed; fallocate -p -o 3M -l 1200K holed; sync whole holed";
+    at.run(CACHING, write).unwrap();
+    let compare = format!("{program} $name $at >/tmp/read; tail -c +$((at + 1)) $name | cmp - /tmp/read");
+    at.run(PLAIN, &format!("for name in whole holed; do for at in 0 12288 12289; do {compare}; done; done")).unwrap();
+    at.run(PLAIN, "rm whole holed /tmp/read").unwrap();
+}
+
 /// If a struct grew, the library would write past an older program's variable, which that program may not notice.
 fn every_header_has_the_same_layout(at: &Mounted) {
     let layout = |header| at.run(PLAIN, &compile_with(&at.lab, "tests/bypass/layout.c", header).unwrap()).unwrap();
@@ -249,6 +260,7 @@ fn the_library_the_api_and_the_daemon_follow_their_rules() {
         reads_follow_the_rules,
         bad_input_and_other_users_are_refused,
         the_c_api_follows_the_header_of_every_release,
+        a_large_read_of_the_c_api_returns_the_files_bytes,
         every_header_has_the_same_layout,
         the_examples_work,
         a_process_in_its_own_namespaces_attaches,
