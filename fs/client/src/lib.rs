@@ -72,6 +72,7 @@ pub use read::ahead::Prefetched;
 pub use read::frozen::{FrozenPage, FrozenReader};
 pub use session::export_rule::ExportStatus;
 pub use snapshot::SnapshotReader;
+pub use snapshot::mismatches::SnapshotMismatches;
 pub use write::Writer;
 pub use write_back::Written;
 

@@ -5,6 +5,7 @@
 
 mod calls;
 mod data;
+pub(crate) mod mismatches;
 mod space;
 
 use std::sync::{Arc, Mutex};

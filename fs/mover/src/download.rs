@@ -34,6 +34,7 @@ pub(crate) async fn run(work: &Work, tier: TierId, manifest: &str) -> Result<(),
 
 async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> {
     work.task.change(Account::start_over);
+    crate::identity::need_mounted(&work.stores, tier).boxed().await?;
     let store = work.tier(tier).await?;
     let locator = Locator::parse(&store.url(key)).map_err(|fault| TierError::Invalid { reason: fault.0 })?;
     let repository = Repository::new(store, locator);

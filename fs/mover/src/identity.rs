@@ -16,13 +16,13 @@ use forebay_wire::map::TierEntry;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{IdentityStep, TierError};
 use forebay_wire::xattr;
-use futures::stream;
+use futures::{FutureExt, stream};
 
 use super::evict::OwnSession;
 use super::stores::Stores;
 use super::task::{Task, Work};
 use super::uploads::Repository;
-use super::{download, error};
+use super::{download, error, same_directory};
 
 /// On a root directory, followed by the id of a tier: `1` if the hosts could list it with its present settings.
 pub const LISTABLE_PREFIX: &str = "trusted.forebay.listable.";
@@ -64,21 +64,27 @@ async fn refusal(stores: &Stores, tier: &TierEntry, cause: &str, flags: &str) ->
     Ok(TierError::Rejected { url: tier.url.clone(), reason })
 }
 
-/// Returns whether `store` has the tier's identity. Fails if it should have it and does not.
+/// Returns whether `store` has the tier's identity. Fails if it should have it and does not, or is a copy of the tier.
 pub async fn check(stores: &Arc<Stores>, id: TierId, store: &Tier) -> Result<bool, TierError> {
     let (tier, directory) = stores.place_of(id).await?;
     let key = key::identity(&directory, id);
-    if has(store, &key).await? {
+    if !has(store, &key).await? {
+        if !work_on(stores, &tier).on_fs("", |fs| is_recorded(fs, id)).await? {
+            return Ok(false);
+        }
+        // Another host may have written both since the first look.
+        if !has(store, &key).await? {
+            return Err(refusal(stores, &tier, &format!("the tier's identity, {key}, is missing"), "").await?);
+        }
+    }
+    if same_directory::is_shared(stores, id, store).boxed().await? {
         return Ok(true);
     }
-    if !work_on(stores, &tier).on_fs("", |fs| is_recorded(fs, id)).await? {
-        return Ok(false);
-    }
-    // Another host may have written both since the first look.
-    if has(store, &key).await? {
-        return Ok(true);
-    }
-    Err(refusal(stores, &tier, &format!("the tier's identity, {key}, is missing"), "").await?)
+    let host = stores.host_name.as_deref().unwrap_or_default();
+    let reason = format!(
+        "host {host} sees another copy of it than other hosts do: mount the same filesystem on every storage host"
+    );
+    Err(TierError::Rejected { url: tier.url, reason })
 }
 
 fn text(tier: &TierEntry) -> Bytes {
@@ -134,7 +140,7 @@ pub(crate) async fn ensure(stores: &Arc<Stores>, id: TierId) -> Result<(), TierE
     }
 }
 
-/// Fails with a transient error while a directory tier is not mounted, so that a delivery waits for it.
+/// Fails with a transient error while a directory tier is not mounted, so that the work waits for it.
 pub(crate) async fn need_mounted(stores: &Arc<Stores>, id: TierId) -> Result<(), TierError> {
     let store = stores.tier(id).await?;
     if store.is_object_store() {
@@ -228,8 +234,11 @@ async fn remove_partial_files(url: &str, directory: &str) {
     let directory = std::path::PathBuf::from(format!("{root}/{directory}"));
     let remove = move || {
         let entries = |dir: &std::path::Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
-        for entry in entries(&directory).flat_map(|inner| entries(&inner.path())) {
-            if entry.file_name().as_encoded_bytes().starts_with(b".forebay-part.")
+        for entry in entries(&directory).flat_map(|inner| entries(&inner.path())).chain(entries(&directory)) {
+            let name = entry.file_name();
+            if [".forebay-part.", same_directory::MARKER_PREFIX]
+                .iter()
+                .any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))
                 && let Err(error) = std::fs::remove_file(entry.path())
             {
                 tracing::info!(path = %entry.path().display(), %error, "cannot remove a temporary file");

@@ -71,6 +71,7 @@ pub(crate) async fn run(work: &Work, staging: Staging) -> Result<(), TierError> 
     let Staging { into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links, .. } = staging;
     let (how, filter) = (Import { tier, into, uid, gid, mode, sealed }, &Filter { include, exclude, links });
     let (user, prefix) = (as_user.as_ref(), prefix.as_str());
+    work.retry(|| crate::identity::need_mounted(&work.stores, tier)).boxed().await?;
     let tier = &work.retry(|| work.tier(tier)).await?.as_user(user);
     if user.is_none() && uid == 0 {
         keep_private(work, tier, prefix, into).await?;

@@ -36,6 +36,7 @@ mod probe;
 mod recall;
 mod remove;
 mod replaced;
+mod same_directory;
 mod scan;
 mod spread;
 mod stores;
@@ -181,6 +182,10 @@ impl Mover {
                 TierRequest::Identity { tier, step } => {
                     let written = identity::write(&self.stores, tier, step).await;
                     return written.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
+                }
+                TierRequest::FindMarker { tier, marker } => {
+                    let found = same_directory::find_marker(&self.stores, tier, marker).await;
+                    return found.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
                 }
                 TierRequest::Fence { fs, tier, token, hold_ms } => {
                     return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);

@@ -183,8 +183,8 @@ async fn see(stores: &Arc<Stores>, look: &ProbeListing) -> Result<TierReply, Tie
         Ok(())
     };
     let (user, needs_data) = (user.as_ref(), survey.is_some());
+    identity::need_mounted(stores, look.source.tier).await?;
     if *generations {
-        identity::need_mounted(stores, look.source.tier).await?;
         return checkpoint::list(&tier, prefix, user, &step).await.map(TierReply::Generations);
     }
     let level = stores.cluster().level();

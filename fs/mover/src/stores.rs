@@ -26,8 +26,10 @@ pub struct Stores {
     cluster: Cluster,
     client: String,
     mounts: Mutex<HashMap<FsId, Filesystem>>,
-    /// The host's name and key, if these are its mover's.
-    host: Option<(String, ClusterKey)>,
+    /// Present on a host.
+    pub(crate) host_name: Option<String>,
+    /// The host's key, if these are its mover's.
+    key: Option<ClusterKey>,
     pub(crate) tiers: Tiers,
     pub(crate) limits: TransferLimits,
     /// The limits of transfers from cold to hot.
@@ -43,6 +45,7 @@ pub struct Stores {
     pub(crate) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
     /// The last evicted object that has failed its checksums.
     pub(crate) damage: std::sync::Mutex<Option<String>>,
+    pub(crate) directory_checks: super::same_directory::Checks,
     started: Instant,
 }
 
@@ -53,10 +56,16 @@ impl Stores {
         Self::with_limits(cluster, client, TransferLimits::LEAST)
     }
 
+    /// Creates a set for other work of a host, which then also notices if it sees a copy of a directory tier.
+    #[must_use]
+    pub fn on_host(cluster: Cluster, client: String, host_name: String) -> Self {
+        Self { host_name: Some(host_name), ..Self::new(cluster, client) }
+    }
+
     /// Creates the set of a host's mover.
     pub(crate) fn of_mover(cluster: Cluster, host_name: String, key: ClusterKey, limits: TransferLimits) -> Self {
         let stores = Self::with_limits(cluster, format!("mover@{host_name}"), limits);
-        Self { host: Some((host_name, key)), ..stores }
+        Self { host_name: Some(host_name), key: Some(key), ..stores }
     }
 
     fn with_limits(cluster: Cluster, client: String, limits: TransferLimits) -> Self {
@@ -65,7 +74,8 @@ impl Stores {
             cluster,
             client,
             mounts: Mutex::default(),
-            host: None,
+            host_name: None,
+            key: None,
             limits,
             down: Limiter::new(limits.down_bytes),
             up: Limiter::new(limits.up_bytes),
@@ -73,6 +83,7 @@ impl Stores {
             spread_uploads: Semaphore::new(limits.spread_uploads()),
             retained: std::sync::Mutex::default(),
             damage: std::sync::Mutex::default(),
+            directory_checks: Default::default(),
             started: Instant::now(),
         }
     }
@@ -103,7 +114,7 @@ impl Stores {
 
     /// Opens a separate session that takes leases and delegations, if that is possible now. The caller must end it.
     pub(crate) async fn mount_delegating(&self, id: FsId) -> Option<Filesystem> {
-        let ((host_name, key), map) = (self.host.as_ref()?, self.cluster.known_map()?);
+        let (host_name, key, map) = (self.host_name.as_ref()?, self.key.as_ref()?, self.cluster.known_map()?);
         let name = map.filesystems.iter().find(|fs| fs.id == id)?.name.clone();
         let seeds = map.hosts.iter().map(|host| host.address.clone()).collect();
         let options = ClientOptions { leases: true, delegate: true, ..ClientOptions::default() };

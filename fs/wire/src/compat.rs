@@ -14,7 +14,9 @@ use crate::chunk::ChunkRequest;
 use crate::cluster::{AdminRequest, ClusterRequest};
 use crate::lease::LeaseRequest;
 use crate::lock::{LockCall, LockRequest};
-use crate::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, PeerAction, ReadOp, SnapshotOp, StripeCall};
+use crate::meta::{
+    FsckRead, MetaCall, MetaRequest, MutateOp, PeerAction, ReadOp, SnapshotOp, SnapshotRead, StripeCall,
+};
 use crate::raft::RaftRequest;
 use crate::tier::{Conflict, ShareKind, ShareStep, TaskSpec, TierRequest};
 
@@ -170,6 +172,7 @@ impl Request for ReadOp {
             | Self::Above { .. }
             | Self::Movable { .. } => V18,
             Self::WriteLease { .. } | Self::Class { .. } => V19,
+            Self::Snapshot(SnapshotRead::Ids) => V21,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
             Self::Permissions { .. } | Self::ReadSorted { .. } | Self::Dedup(_) => V20,
             Self::Charge { .. } | Self::GrantQuota { .. } => V21,
@@ -293,7 +296,7 @@ impl Request for TierRequest {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
-            Self::Generations { .. } => V21,
+            Self::Generations { .. } | Self::FindMarker { .. } => V21,
             Self::Share { step: ShareStep::Start(spec), .. } if spec.kind == ShareKind::ExportParts => V21,
             Self::Identity { .. } | Self::ReadColdOf { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {

@@ -129,6 +129,14 @@ pub enum TierRequest {
         /// The user whose access applies.
         as_user: TierUser,
     },
+    /// Look for the marker that another host has just written beside a tier's identity. Returns an empty
+    /// [`TierReply::Tried`], or [`TierError::Missing`] if this host sees the identity without it.
+    FindMarker {
+        /// The tier.
+        tier: TierId,
+        /// The marker's random name.
+        marker: TaskId,
+    },
 }
 
 /// When to write the object that identifies a tier.

@@ -112,6 +112,29 @@ test -z "$(ls -A $COLD)" || fail "left: $(find $COLD)"
 }
 
 #[test]
+fn a_host_that_sees_a_copy_of_the_tier_stores_nothing_there() {
+    let at = start();
+    let on_s2 = |script: &str| drop(at.lab.node("s2").shell(&User::root(), script).unwrap());
+    run(
+        &at,
+        "attach; cp -a $COLD $T/copy; for n in {1..9}; do noise $T/want/d$n/f 100K; done; cp -r $T/want $M/data; sync -f $M
+        for n in 1 2 3; do fb fs evict demo /data/d$n; done",
+    );
+    on_s2("mount --bind /run/lab/shared/copy /run/lab/cold");
+    run(
+        &at,
+        r#"
+refused 'host s2 sees another copy' fb fs tier check demo cold
+for n in {4..9}; do fb fs evict demo /data/d$n || true; done
+test "$(find $T/copy -type f ! -name '*.id')" = ''
+remount; diff -r $T/want $M/data
+"#,
+    );
+    on_s2("umount /run/lab/cold");
+    run(&at, "fb fs tier check demo cold; fb fs evict demo /data; remount; diff -r $T/want $M/data");
+}
+
+#[test]
 fn bare_mount_point_is_not_taken_for_the_tier() {
     let mut at = start();
     let hosts = at.cluster.hosts().to_vec();
@@ -130,6 +153,8 @@ fb fs snapshot create demo monday
 refused 'mount its filesystem' fb fs evict demo /data
 refused 'mount its filesystem' fb fs snapshot upload demo monday
 refused 'mount its filesystem' timeout 5 forebay --hosts $HOSTS --key $KEY fs export demo /data file://$COLD/out/
+refused 'mount its filesystem' timeout 5 forebay --hosts $HOSTS --key $KEY fs import demo file://$COLD/ /imported
+! says cold-data-lost fb scrub || fail "intact data counts as lost"
 refused 'mount its filesystem' fb fs tier check demo cold
 refused --force fb fs tier adopt demo cold
 test -z "$(find $COLD -type f)"

@@ -205,7 +205,8 @@ fn host_that_missed_the_recovery_is_locked_out() {
     assert_eq!(at.cluster.down().unwrap(), ["s3"]);
 }
 
-/// The survivor of the cluster group has missed a revocation and a new filesystem. Other hosts know of the latter.
+/// The survivor of the cluster group has missed a revocation, a new filesystem and changes of snapshots. Other hosts know
+/// of the last two.
 #[test]
 fn recovery_from_old_records_opens_nothing() {
     let mut at = Mounted::start(1, &ClusterSettings { hosts: 5, shards: 5, encrypt: true, ..small() }).unwrap();
@@ -219,10 +220,15 @@ fn recovery_from_old_records_opens_nothing() {
         &at,
         r#"test "$(field 'sorted(j["shards"][0]["replicas"])' status)" = '[1, 2, 3]'; within 60 fb cluster host ok-to-stop s1"#,
     );
+    run(
+        &at,
+        "fb fs snapshot create demo kept; fb fs snapshot create demo deleted; within 60 fb cluster host ok-to-stop s3",
+    );
     at.cluster.kill(&["s3"]).unwrap();
     run(
         &at,
         "within 60 fb fs create secret --encrypt; says revoked fb credential revoke stolen
+        fb fs snapshot delete demo deleted; fb fs snapshot create demo unlisted
         mount_fs secret $M; for n in {1..6}; do noise $M/$n/file 100K; done; umount $M",
     );
     erase_metadata(&mut at, &["s1", "s2"]);
@@ -233,6 +239,10 @@ fn recovery_from_old_records_opens_nothing() {
 says 'CREDENTIALS ARE SUSPENDED' fb cluster recover --yes
 refused 'recovery has lost' mount_fs secret $M
 fb fs delete secret --yes
+test "$(field '[(it["name"], it["state"]) for it in j]' fs snapshot list demo)" = "[('kept', 'ready'), ('deleted', 'incomplete')]"
+refused incomplete fb fs snapshot restore demo deleted --yes; refused incomplete fb fs clone demo@deleted copy
+refused 'has lost snapshot 3' fb fsck demo; refused "'deleted' is incomplete" fb fsck demo --repair
+fb fs snapshot delete demo deleted; fb fsck demo; fb fs snapshot restore demo kept --yes
 says 'stolen .* suspended' fb credential list
 fb credential reinstate good
 fb s3 key reinstate $(fb s3 key list | awk '/suspended/ { print $1 }'); fb s3 key list | diff - $T/keys

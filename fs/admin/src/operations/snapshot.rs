@@ -9,7 +9,7 @@ mod wait;
 use std::time::Duration;
 
 use clap::Args;
-use forebay_client::{ClientError, Cluster};
+use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_types::{Cred, Errno, FsId, InodeId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::level::Level;
@@ -48,6 +48,26 @@ impl Operation for Create {
     }
 }
 
+/// Describes a snapshot that some shards lack.
+pub(crate) fn incomplete_text(fs: &str, name: &str) -> String {
+    format!(
+        "snapshot '{name}' is incomplete, because a recovery has left some metadata shards without it: copy what you need \
+         from it, then run 'forebay fs snapshot delete {fs} {name}'"
+    )
+}
+
+/// Refuses to restore or clone a snapshot that a shard lacks, because that work could neither end nor be undone.
+async fn need_complete(connection: &Connection, fs: &str, entry: &SnapshotEntry) -> anyhow::Result<()> {
+    let compare = async |fs: &Filesystem| Ok(fs.snapshot_mismatches().await?);
+    // Both may begin while a shard is down, and a restore may be the remedy for one that cannot be read.
+    match connection.with_filesystem(fs, compare).await {
+        Ok(found) if found.incomplete.contains(entry) => {
+            Err(ClientError::from(ClusterError::Invalid { reason: incomplete_text(fs, &entry.name) }).into())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// List snapshots, with the space that each one alone holds.
 #[derive(Args)]
 pub struct List {
@@ -60,11 +80,12 @@ impl Operation for List {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (cluster, id) = connect(connection, &self.fs).await?;
-        let space = connection.with_filesystem(&self.fs, async |fs| Ok(fs.snapshot_space().await?)).await?;
+        let examine = async |fs: &Filesystem| Ok((fs.snapshot_space().await?, fs.snapshot_mismatches().await?));
+        let (space, mismatches) = connection.with_filesystem(&self.fs, examine).await?;
         let catalog = cluster.snapshots(id).await?;
         let listed = catalog.snapshots.iter().map(|entry| ListedSnapshot {
             snapshot: describe(&self.fs, entry),
-            state: state_word(entry.state).into(),
+            state: if mismatches.incomplete.contains(entry) { "incomplete" } else { state_word(entry.state) }.into(),
             schedule: entry.schedule.clone(),
             exclusive_bytes: space.get(&entry.id).copied().unwrap_or(0),
             jobs: catalog.holds.iter().filter(|(id, _)| *id == entry.id).map(|(_, job)| *job).collect(),
@@ -125,6 +146,7 @@ impl Operation for Restore {
         let Self { fs, name, yes, wait } = self;
         let (cluster, id) = connect(connection, fs).await?;
         let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
+        need_complete(connection, fs, &entry).await?;
         let search = async |fs: &forebay_client::Filesystem| Ok(fs.checker().lost_files().await?);
         // A restore may be the remedy for a filesystem that cannot be searched, and a credential may not search.
         let lost = if cluster.has_credential() { None } else { connection.with_filesystem(fs, search).await.ok() };

@@ -202,7 +202,7 @@ pub struct ListedSnapshot {
     /// Which one.
     #[serde(flatten)]
     pub snapshot: Snapshot,
-    /// Whether it is being created, ready or being deleted.
+    /// Whether it is being created, ready, being deleted, or incomplete after a recovery.
     pub state: String,
     /// The schedule that has taken it.
     pub schedule: Option<String>,

@@ -5,7 +5,7 @@ use forebay_types::{ByteRange, Cred, Errno, FsId, InodeId, SessionId, limits};
 use forebay_wire::meta::{MetaReply, ReadOp, SnapshotInode, SnapshotRead, SnapshotReply};
 
 use super::versions::{self, PAGE_BYTES};
-use super::{View, space};
+use super::{SnapshotState, View, space};
 use crate::data::extents;
 use crate::error::Fault;
 use crate::key;
@@ -89,6 +89,10 @@ pub(crate) fn read_live(tx: &Tx<'_>, fs: FsId, cred: &Cred, read: &SnapshotRead)
             SnapshotReply::Shared(shared)
         }
         SnapshotRead::Space { from } => space::page(tx, fs, from)?,
+        SnapshotRead::Ids => {
+            let state: SnapshotState = tx.get("snapshot list", &tx.keys.snapshots(fs))?.unwrap_or_default();
+            SnapshotReply::Ids(state.cuts.iter().map(|cut| cut.id).chain(state.pause.map(|_| state.last)).collect())
+        }
         SnapshotRead::Shared { .. } | SnapshotRead::Inodes { .. } => return Err(Errno::Invalid.into()),
     };
     Ok(MetaReply::Snapshot(Box::new(reply)))

@@ -1,5 +1,7 @@
 //! Writes evicted objects and reads cold data, verifying the checksums of evicted objects in both cases.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_crypto::DataKey;
@@ -7,6 +9,7 @@ use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::evict::{Part, key};
 use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, Location, ObjectRef, TierId, limits};
+use forebay_wire::access::site_tier;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -47,7 +50,7 @@ pub(crate) async fn read_cold(subject: Subject<'_>, range: ByteRange, object: &O
 }
 
 /// Reads cold data for a client that cannot recall it, because it belongs to a snapshot.
-pub(crate) async fn read_for_client(stores: &Stores, object: &ObjectRef, len: u32) -> Result<Bytes, TierError> {
+pub(crate) async fn read_for_client(stores: &Arc<Stores>, object: &ObjectRef, len: u32) -> Result<Bytes, TierError> {
     if len > limits::COLD_READ_BYTES || object.offset.saturating_add(u64::from(len)) > object.object_bytes {
         let reason = format!("a read of {len} bytes at {} is too long for {}", object.offset, object.key);
         return Err(TierError::Invalid { reason });
@@ -57,8 +60,12 @@ pub(crate) async fn read_for_client(stores: &Stores, object: &ObjectRef, len: u3
 }
 
 /// Reads `len` bytes from the object's offset on. An imported object that an export has replaced is read from its copy.
-pub async fn read_object(stores: &Stores, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
+/// The error is transient if the object is missing only because this host lacks the tier.
+pub async fn read_object(stores: &Arc<Stores>, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
     let read = read_any_copy(stores, object, len).await;
+    if let Err(TierError::Missing { .. }) = &read {
+        identity::need_mounted(stores, site_tier(object.tier)).boxed().await?;
+    }
     if let Err(error @ TierError::Verify { .. }) = &read
         && key::is_evicted(&object.key)
     {

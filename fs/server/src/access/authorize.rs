@@ -381,7 +381,9 @@ impl<'a> Principal<'a> {
             | R::Adopt { .. }
             | R::DelegateSubtrees { .. }
             | R::GrantQuota { .. } => (true, true),
-            R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. }) if self.is_admin() => {
+            R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. } | SnapshotRead::Ids)
+                if self.is_admin() =>
+            {
                 (false, false)
             }
             R::Fsck(FsckRead::Writers { .. }) => (false, false),
@@ -532,7 +534,9 @@ impl<'a> Principal<'a> {
                 self.stager_of_tier(None, *tier)
             }
             T::ReadCold { .. } => self.never("read an object by its key"),
-            T::Fence { .. } | T::Share { .. } | T::Store(_) | T::Identity { .. } => self.never("manage cold tiers"),
+            T::Fence { .. } | T::Share { .. } | T::Store(_) | T::Identity { .. } | T::FindMarker { .. } => {
+                self.never("manage cold tiers")
+            }
         }
     }
 

@@ -133,7 +133,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
         ),
         ("mutate", "CopyRange Accessed AccessedAll ReserveInodes AllocateStripes AllocateTaggedStripes GiveUpStripes"),
-        ("mutate", "Commit CommitAll Share Dedup"),
+        ("mutate", "Commit CommitAll Rewritable Share Dedup"),
     ];
     check(&writes, CredentialRole::Node, &[rule(false)]);
     let mut of_gateway = allowed(CredentialRole::Node, &[rule(false)]);

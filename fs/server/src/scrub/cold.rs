@@ -4,6 +4,7 @@
 //! The files of datasets are left out. They are a cache of their source, which its owner may change at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use forebay_meta::ColdExtent;
 use forebay_mover::paths;
@@ -31,7 +32,7 @@ const DATASETS: &str = "/.forebay/datasets/";
 type Lost = BTreeMap<FsId, BTreeMap<InodeId, (Option<FsId>, DamageKind, String)>>;
 
 /// Reads all of an extent's data if `reads` and it has checksums, and otherwise its last byte.
-async fn check(stores: &Stores, extent: &ColdExtent, owner: Option<u32>, reads: bool) -> Result<(), TierError> {
+async fn check(stores: &Arc<Stores>, extent: &ColdExtent, owner: Option<u32>, reads: bool) -> Result<(), TierError> {
     let ColdExtent { object, len, .. } = extent;
     let mut at = if reads && key::has_checksums(&object.key) { 0 } else { len.saturating_sub(1) };
     while at < *len {
@@ -52,7 +53,7 @@ async fn check(stores: &Stores, extent: &ColdExtent, owner: Option<u32>, reads: 
 }
 
 impl Scrubber {
-    pub(super) async fn cold_data(&mut self, stores: &Stores, shards: &[ShardId]) {
+    pub(super) async fn cold_data(&mut self, stores: &Arc<Stores>, shards: &[ShardId]) {
         let (mut lost, mut down) = (Lost::new(), BTreeSet::new());
         for &shard in shards {
             let mut position = Some(Vec::new());
@@ -78,7 +79,7 @@ impl Scrubber {
     /// Checks extents, except those in a tier that is `down`.
     async fn check_extents(
         &mut self,
-        stores: &Stores,
+        stores: &Arc<Stores>,
         shard: ShardId,
         extents: &[ColdExtent],
         (lost, down): (&mut Lost, &mut BTreeSet<TierId>),
@@ -125,7 +126,7 @@ impl Scrubber {
 
     async fn name_files(
         &mut self,
-        stores: &Stores,
+        stores: &Arc<Stores>,
         fs: FsId,
         files: BTreeMap<InodeId, (Option<FsId>, DamageKind, String)>,
     ) {

@@ -85,6 +85,8 @@ pub enum SnapshotRead {
         /// Resume after this inode; 0 for the first page.
         after: InodeId,
     },
+    /// List the snapshots that the shard has of a live filesystem. Returns [`SnapshotReply::Ids`].
+    Ids,
 }
 
 /// A reply about snapshots.
@@ -108,6 +110,8 @@ pub enum SnapshotReply {
         /// The `after` of the next page; `None` after the last.
         next: Option<InodeId>,
     },
+    /// The ids of snapshots, and that of any cut or copy for which the filesystem is paused.
+    Ids(Vec<FsId>),
 }
 
 /// Bytes of extent versions that only one snapshot sees.

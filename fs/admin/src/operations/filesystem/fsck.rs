@@ -4,6 +4,7 @@ use clap::Args;
 use forebay_client::{Filesystem, Summary};
 
 use crate::events::Category;
+use crate::operations::snapshot::incomplete_text;
 use crate::operations::{Connection, Operation};
 use crate::replies::filesystems::{Fsck, FsckFinding};
 
@@ -16,6 +17,7 @@ const PATHS_MAX: usize = 1000;
 The filesystem can stay in use during the check. Without --repair nothing is changed.
 --repair never discards user data: it moves unreachable files and directories to /lost+found, named by inode number
 and readable by root only. Files that lost data are listed; check their contents before you use them.
+After 'forebay cluster recover', it also frees the space of snapshots that are no longer listed.
 
 Exit codes: 0 no problems, or all were repaired; 1 problems remain; for the others see 'forebay --help'.")]
 pub struct Check {
@@ -37,8 +39,14 @@ impl Operation for Check {
             }
         };
         let check = async |fs: &Filesystem| {
+            // First, because a lost snapshot may keep the filesystem paused. The check reports a shard that cannot answer.
+            let snapshots = snapshot_findings(fs, self.repair).await;
             let summary = fs.checker().run(self.repair, progress).await?;
             let mut reply = reply(&summary, &paths(fs, &summary).await);
+            let snapshots =
+                if summary.complete && summary.findings.is_empty() { Some(snapshots?) } else { snapshots.ok() };
+            reply.repaired += snapshots.iter().flatten().filter(|finding| finding.repaired).count();
+            reply.findings.extend(snapshots.into_iter().flatten());
             for file in fs.checker().lost_files().await? {
                 let owner = super::quota::account_name(forebay_types::Owner::User(file.attr.uid));
                 let what = format!(
@@ -60,6 +68,20 @@ impl Operation for Check {
     fn event(&self) -> Option<Category> {
         self.repair.then_some(Category::Filesystem)
     }
+}
+
+async fn snapshot_findings(fs: &Filesystem, repair: bool) -> anyhow::Result<Vec<FsckFinding>> {
+    let found = fs.snapshot_mismatches().await?;
+    if repair {
+        fs.drop_unlisted_snapshots(&found).await?;
+    }
+    let finding = |what, repaired| FsckFinding { what, inode: None, path: None, repaired };
+    let unlisted = found.unlisted.iter().map(|id| {
+        let number = id.snapshot_number();
+        finding(format!("a recovery has lost snapshot {number}, and shards still keep its data"), repair)
+    });
+    let incomplete = found.incomplete.iter().map(|entry| finding(incomplete_text(fs.name(), &entry.name), false));
+    Ok(unlisted.chain(incomplete).collect())
 }
 
 async fn paths(fs: &Filesystem, summary: &Summary) -> Vec<Option<String>> {
