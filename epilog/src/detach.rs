@@ -30,7 +30,13 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
     let healer = site.as_ref().map(|site| Healer { site, settings, key: &key });
     let interrupted = healer.as_ref().is_some_and(|healer| healer.handle_interruption(deadline));
     let verdict = if interrupted { Verdict::Done } else { detach(settings, &key, deadline) };
-    if let Err(error) = StateDir::new(&settings.job_dir).remove_unless_newer(key.job, key.restart) {
+    let states = StateDir::new(&settings.job_dir);
+    let has_view = || states.read(key.job).is_ok_and(|state| state.is_some_and(|state| !state.view.is_empty()));
+    // After the detach, whose budget a client that does not answer must not use up.
+    if let Some(healer) = healer.as_ref().filter(|_| !interrupted && !has_view()) {
+        healer.report_dead_client(deadline.rest());
+    }
+    if let Err(error) = states.remove_unless_newer(key.job, key.restart) {
         forebay_program::message!("forebay-epilog: job {}: {error}", key.job);
     }
     if let Some(healer) = healer {

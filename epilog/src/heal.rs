@@ -1,4 +1,4 @@
-//! The Epilog's care for the node: has a job requeued that lost its mount, and unmounts after the last job.
+//! The Epilog's care for the node: reports a job that lost its mount, and unmounts after the last job.
 
 use forebay_hook::{
     CallError, Client, Deadline, JobKey, NO_MOUNT, Presence, Roster, Settings, StateDir, call, ensure_mounted,
@@ -22,15 +22,27 @@ impl Healer<'_> {
     /// Such a job must not be detached, which would claim that its data has been flushed.
     pub fn handle_interruption(&self, deadline: Deadline) -> bool {
         let Some(text) = self.interruption(deadline) else { return false };
+        // Only the stager can tell a job that ended by itself from one that its user cancelled.
+        self.report(FaultKind::Interrupted, text, "not requeued");
+        true
+    }
+
+    /// Has an event recorded if the client died while a job without a view ran. Such a job is not requeued.
+    pub fn report_dead_client(&self, deadline: Deadline) {
+        if self.presence().is_some_and(|presence| presence.client_pid != 0 && self.has_lost_client(presence, deadline))
+        {
+            self.report(FaultKind::ClientDied, self.death(), "no event is recorded");
+        }
+    }
+
+    fn report(&self, kind: FaultKind, text: String, without_verdict: &str) {
         self.log(&text);
         let (node, job) = (self.key.node.clone(), self.key.leader);
-        let report = FaultReport { node, job, kind: FaultKind::Interrupted, code: NO_MOUNT.to_owned(), text };
-        // Only the stager can tell a job that ended by itself from one that its user cancelled.
+        let report = FaultReport { node, job, kind, code: NO_MOUNT.to_owned(), text };
         match report_fault(self.site, &self.settings.site, &report) {
             Ok(verdict) => self.log(&verdict.reason),
-            Err(reason) => self.log(&format!("not requeued, because the stager gave no verdict: {reason}")),
+            Err(reason) => self.log(&format!("{without_verdict}, because the stager gave no verdict: {reason}")),
         }
-        true
     }
 
     fn interruption(&self, deadline: Deadline) -> Option<String> {
@@ -39,13 +51,20 @@ impl Healer<'_> {
         if let Some(fault) = state.fault {
             return (fault.code == NO_MOUNT && presence.by_plugin).then_some(fault.text);
         }
-        let lost = match Client::probe(&self.settings.socket, deadline) {
+        (!state.view.is_empty() && self.has_lost_client(presence, deadline)).then(|| self.death())
+    }
+
+    /// Whether the client with which the job started is gone.
+    fn has_lost_client(&self, presence: Presence, deadline: Deadline) -> bool {
+        match Client::probe(&self.settings.socket, deadline) {
             Client::Mounted(status) => status.pid != presence.client_pid,
             Client::Failed(CallError::Away { .. } | CallError::Broken { .. }) => true,
             Client::Detached | Client::Failed(_) => false,
-        };
-        (lost && !state.view.is_empty())
-            .then(|| format!("the Forebay client on {} died while the job ran", self.key.node))
+        }
+    }
+
+    fn death(&self) -> String {
+        format!("the Forebay client on {} died while the job ran", self.key.node)
     }
 
     /// The job's entry in the roster, unless it belongs to a later attempt.

@@ -73,6 +73,7 @@ static PANIC: SetOnce<String> = SetOnce::const_new();
 /// Mounts, calls `ready`, and serves until the mount ends. Blocks.
 pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountError> {
     forebay_program::panics::on_panic(|text| drop(PANIC.set(text.to_owned())));
+    crate::launch::protect_from_oom_killer();
     if let Some(limits) = &request.options.memory {
         limits.limit_process();
     }
@@ -130,12 +131,12 @@ fn cluster_error(source: ClientError) -> MountError {
 
 /// Returns a cluster handle once one of its hosts has replied.
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
-    let MountOptions { timeout: operation, sync, export, read_around, .. } = request.options;
+    let MountOptions { timeout: operation, sync, export, delegate, read_around, .. } = request.options;
     let read_around_bytes = read_around.unwrap_or_else(default_read_around);
     let (sizing, defaults) = (Sizing::of_this_machine(), ClientOptions::default());
     let options = ClientOptions {
         timeout: operation,
-        delegate: !sync && !export,
+        delegate: delegate && !sync && !export,
         read_around_bytes: request.options.within_memory(read_around_bytes, |limits| limits.read_around_bytes),
         dirty_limit_bytes: request.options.within_memory(sizing.dirty_limit_bytes, |limits| limits.dirty_bytes),
         most_leases: request.options.within_memory(defaults.most_leases, |limits| limits.leases),

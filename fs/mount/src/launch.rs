@@ -22,6 +22,8 @@ const READY: &str = "mounted\n";
 const REPORT_OPTION: &str = "--report-on-stdout";
 /// Time allowed for startup, in addition to the operation timeout.
 const GRACE: Duration = Duration::from_secs(30);
+/// The daemon's `oom_score_adj`. It can still be killed if it takes most of the memory itself.
+const OOM_SCORE_ADJ: i32 = -900;
 
 /// Runs this executable again as the daemon, with `arguments` after the source and mountpoint, and waits for its
 /// report.
@@ -86,14 +88,24 @@ pub fn detach_from_caller(mountpoint: &Path) {
     if !mounts::is_automounted(mountpoint) {
         leave_session();
     }
-    // Every job on the node depends on this process, so the OOM killer should take a job first.
-    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-900") {
-        tracing::debug!(%error, "not protected from the OOM killer");
-    }
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     for root in groups.lines().filter_map(cgroup_root) {
         if let Err(error) = std::fs::write(root.join("cgroup.procs"), std::process::id().to_string()) {
             tracing::debug!(root = %root.display(), %error, "cannot leave the caller's cgroup");
+        }
+    }
+}
+
+/// Makes the OOM killer take a job before this process, on which every job of the node depends. A service manager's
+/// stronger protection stays.
+pub(crate) fn protect_from_oom_killer() {
+    const FILE: &str = "/proc/self/oom_score_adj";
+    let current = std::fs::read_to_string(FILE).ok().and_then(|text| text.trim().parse::<i32>().ok());
+    // A score that the caller has raised can be undone without the capability.
+    for score in [OOM_SCORE_ADJ, 0].into_iter().filter(|score| current.is_none_or(|current| current > *score)) {
+        match std::fs::write(FILE, score.to_string()) {
+            Ok(()) => return,
+            Err(error) => tracing::info!(score, %error, "cannot lower oom_score_adj without CAP_SYS_RESOURCE"),
         }
     }
 }

@@ -29,7 +29,7 @@ struct Arguments {
     /// Options, separated by commas: remount, ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, memory=SIZE, read_around=SIZE,
     /// read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, datasets=DIRECTORY|none,
-    /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, blkdev, export, name=NAME
+    /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, delegate=on|off, blkdev, export, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Ignore unknown options

@@ -34,11 +34,12 @@ fn invalid_sources_show_the_syntax() {
 fn parses_own_and_generic_options() {
     let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
          cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0,read_ahead=32MiB,max_background=64,nconnect=4,\
-         dir_times=lazy,export";
+         dir_times=lazy,export,delegate=off";
     let options = MountOptions::parse(options, false).unwrap();
     let expected = MountOptions {
         no_atime: true,
         no_dir_atime: true,
+        delegate: false,
         timeout: Duration::from_secs(5),
         key: "/k".into(),
         node_socket: None,
@@ -87,6 +88,7 @@ fn invalid_options_are_explained() {
         ("nconnect=0", "from 1 to 16"),
         ("dir_times", "needs a value, as in dir_times=exact|lazy"),
         ("dir_times=never", "exact or lazy"),
+        ("delegate=no", "on or off"),
         ("datasets=relative", "absolute path"),
         ("rdma=yes", "auto, off or require"),
     ] {

@@ -163,6 +163,8 @@ pub enum FaultKind {
     Unresponsive,
     /// The job ended after it had lost its mount, so its exit code and its results cannot be trusted.
     Interrupted,
+    /// The client died while a job without a view ran. The job may not have used the mount, so it is only reported.
+    ClientDied,
 }
 
 /// The stager's reply to a [`FaultReport`].

@@ -1,5 +1,5 @@
-//! Handles the faults that compute nodes report: drains a node whose fault is its own, and requeues a job that lost its
-//! mount while it ran.
+//! Handles the faults that compute nodes report: drains a node whose fault is its own, requeues a job with directives
+//! that lost its mount while it ran, and records an event for any job that did.
 
 mod breaker;
 
@@ -7,11 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_types::Errno;
+use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use forebay_wire::node::{FaultKind, FaultReport, Verdict};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::core::{JobRef, Millis, SlurmJob, SlurmState};
+use crate::core::{JobRef, Millis, SlurmJob, SlurmState, printable};
+use crate::forebay_fs::ForebayFs;
 use crate::fs::{FsError, StagingFs};
 use crate::slurm::{Slurm, SlurmCommands, SlurmError};
 use breaker::{Breaker, Spared};
@@ -31,7 +33,7 @@ const REASON_MAX_CHARS: usize = 300;
 pub struct NodeFaults {
     breaker: Mutex<Breaker>,
     slurm: Arc<SlurmCommands>,
-    fs: Arc<dyn StagingFs>,
+    fs: Arc<ForebayFs>,
     started: Instant,
     listings: Semaphore,
 }
@@ -39,13 +41,18 @@ pub struct NodeFaults {
 impl NodeFaults {
     /// Creates the handler with a closed circuit breaker.
     #[must_use]
-    pub fn new(limits: forebay_site_config::Breaker, slurm: Arc<SlurmCommands>, fs: Arc<dyn StagingFs>) -> Self {
+    pub fn new(limits: forebay_site_config::Breaker, slurm: Arc<SlurmCommands>, fs: Arc<ForebayFs>) -> Self {
         let (breaker, listings) = (Mutex::new(Breaker::new(limits)), Semaphore::new(LISTINGS_AT_ONCE));
         Self { breaker, slurm, fs, started: Instant::now(), listings }
     }
 
     /// Acts on a report, which must come from root.
     pub async fn judge(&self, report: FaultReport) -> Verdict {
+        if report.kind == FaultKind::ClientDied {
+            let reason = "no job requeued: it has no directives; check the files that it wrote last".to_owned();
+            self.record_event(&report, &reason);
+            return Verdict { drained: false, requeued: false, reason };
+        }
         let interrupted = report.kind == FaultKind::Interrupted;
         let acted = if interrupted { self.requeue(&report).await } else { self.drain(&report).await };
         let (done, action) = (acted.is_ok(), if interrupted { "job requeued" } else { "node drained" });
@@ -57,7 +64,26 @@ impl NodeFaults {
             "node fault: {}; {reason}",
             report.text
         );
+        if interrupted {
+            self.record_event(&report, &reason);
+        }
         Verdict { drained: done && !interrupted, requeued: done && interrupted, reason }
+    }
+
+    /// Records what has happened to a job. The Epilog does not wait for that, because the cluster may be unreachable.
+    fn record_event(&self, report: &FaultReport, outcome: &str) {
+        let text = printable(&format!(
+            "job {} lost its mount on node {}: {}; {outcome}",
+            report.job, report.node, report.text
+        ));
+        tracing::info!("{text}");
+        let (category, severity, actor) = (EventCategory::Job, EventSeverity::Warning, "stager".into());
+        let fs = self.fs.clone();
+        tokio::spawn(async move {
+            if let Err(error) = fs.record_event(EventBody { category, severity, actor, text }).await {
+                tracing::info!(%error, "cannot record the event of a node fault");
+            }
+        });
     }
 
     async fn drain(&self, report: &FaultReport) -> Result<(), String> {

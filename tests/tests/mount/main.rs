@@ -5,6 +5,7 @@ mod cached_requests;
 mod datasets;
 mod dedup;
 mod export_rules;
+mod killed_client;
 mod large_jobs;
 mod memory;
 mod mpi;

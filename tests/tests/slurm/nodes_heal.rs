@@ -143,14 +143,23 @@ fn job_that_loses_its_client_is_requeued_unless_cancelled(at: &Nodes) {
     let first_attempt = "[ $SLURMD_NODENAME = n3 ] && touch /run/lab/shared/runs-$SLURM_JOB_ID &&
         until [ -e /run/lab/shared/killed ]; do sleep 0.1; done && exit 0\n";
     let [lost, cancelled] = [(); 2].map(|()| at.submit(&format!("{STAGED}{first_attempt}{WORK}"), &["-w", "n3"]));
+    let plain = at.submit(first_attempt, &["-w", "n3"]);
     let runs = |id: &u32| at.lab.shared().join(format!("runs-{id}")).exists();
-    wait::until_true("both jobs run", SOON, || [lost, cancelled].iter().all(runs)).unwrap();
+    wait::until_true("the jobs run", SOON, || [lost, cancelled, plain].iter().all(runs)).unwrap();
     at.kill_client("n3");
     at.root("ctl", &format!("scancel {cancelled}"));
     assert_eq!(at.ends(cancelled, "CANCELLED").field("Restarts"), "0");
     // The job exits with 0, but anything that it wrote may be lost.
     std::fs::write(at.lab.shared().join("killed"), "").unwrap();
     at.is_requeued(lost);
+    assert_eq!(at.ends(plain, "COMPLETED").field("Restarts"), "0");
+    let events = || at.cluster.ask(&["events", "--category", "job"]).unwrap().to_string();
+    for (id, outcome) in [(lost, "job requeued"), (cancelled, "no job requeued"), (plain, "no job requeued")] {
+        let text =
+            format!("job {id} lost its mount on node n3: the Forebay client on n3 died while the job ran; {outcome}");
+        wait::until_true(&text, SOON, || events().contains(&text)).unwrap();
+    }
+    assert_eq!(events().matches("lost its mount").count(), 3, "no earlier job has lost its client");
     at.completes_on(lost, "n1");
     at.is_delivered(lost);
     at.root("n3", PLAIN);
