@@ -3,6 +3,7 @@
 use forebay_admin::api::TokenError;
 use forebay_admin::operations::exit;
 use forebay_mount::node::{ForceError, NodeCallError};
+use forebay_mount::restart::RestartError;
 use forebay_server::master_key::MasterKeyError;
 
 use crate::admin::NotConfigured;
@@ -32,7 +33,8 @@ fn of_local(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
         || cause.is::<TokenError>()
         || cause.is::<NotConfigured>()
         || cause.is::<ForceError>();
-    cause.downcast_ref::<NodeCallError>().map(node).or(is_usage.then_some(2))
+    let is_away = matches!(cause.downcast_ref(), Some(RestartError::Call { .. }));
+    cause.downcast_ref::<NodeCallError>().map(node).or(is_usage.then_some(2)).or(is_away.then_some(8))
 }
 
 fn node(error: &NodeCallError) -> u8 {

@@ -20,6 +20,14 @@ pub enum Command {
         /// The mount point [default: every Forebay mount of this node].
         mountpoint: Option<PathBuf>,
     },
+    /// Hand a busy mount to a new client program. Jobs keep running.
+    Restart {
+        /// The mount point [default: every Forebay mount of this node].
+        mountpoint: Option<PathBuf>,
+        /// The new forebay-client [default: the path from which the running one was started].
+        #[arg(long, value_name = "FILE")]
+        program: Option<PathBuf>,
+    },
     /// Flush and unmount.
     Umount {
         /// The mount point [default: this node's mount]. Any other mount needs --force or umount(8).
@@ -53,6 +61,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
             output.print(&json!({ "mountpoints": names }), || format!("{} flushed", names.join(", ")));
             Ok(0)
         }
+        Command::Restart { mountpoint, program } => restart(mountpoint.as_deref(), program.as_deref(), output),
         Command::Umount { mountpoint, force } => {
             let mountpoint = if force {
                 // A forced unmount must work even if the site configuration is broken.
@@ -66,6 +75,29 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
             Ok(0)
         }
     }
+}
+
+/// Restarts the clients. One that fails does not keep the others from being restarted.
+fn restart(mountpoint: Option<&Path>, program: Option<&Path>, output: &Output) -> anyhow::Result<u8> {
+    let (mut restarted, mut errors) = (Vec::new(), Vec::new());
+    for result in forebay_mount::restart::restart(mountpoint, program)? {
+        match result {
+            Ok(mount) => restarted.push(mount),
+            Err(error) => errors.push(error),
+        }
+    }
+    if let Some(last) = errors.pop() {
+        restarted.iter().for_each(|mount| output.warn(Some(format!("{} is restarted", mount.mountpoint))));
+        errors.iter().for_each(|error| output.warn(Some(error.to_string())));
+        return Err(last.into());
+    }
+    output.print(&json!({ "mounts": restarted }), || {
+        let lines = restarted.iter().map(|it| {
+            format!("{} is served by {} {}, after a pause of {} ms", it.mountpoint, it.program, it.version, it.pause_ms)
+        });
+        crate::output::join_lines(&lines.collect::<Vec<_>>())
+    });
+    Ok(0)
 }
 
 /// Asks the daemon to flush and unmount, and waits until it exits.

@@ -155,7 +155,9 @@ fn is_reachable(map: &ClusterMap, shape: &StripeShape) -> bool {
 
 impl Deduplicator {
     pub fn new(shards: Shards, stripes: Stripes) -> Self {
-        Self { shards, stripes, outbox: Arc::default(), last_pin: AtomicU64::new(0), skipped: Mutex::default() }
+        // Above the numbers of any program that has had the session before.
+        let last_pin = AtomicU64::new(shards.session.last_number());
+        Self { shards, stripes, outbox: Arc::default(), last_pin, skipped: Mutex::default() }
     }
 
     /// The filesystem's setting, as of the last renewal of the session.

@@ -72,55 +72,65 @@ impl Filesystem {
                 cluster.current_map().await?;
                 id = Self::find(cluster, name).await?;
             }
-            let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
-            let key = session.is_encrypted.then(|| crate::stripe::encryption::LazyKey::new(id));
-            let shards = Shards {
-                cluster: cluster.clone(),
-                session,
-                fs: id,
-                opens: Arc::default(),
-                leases: Arc::new(Leases::new(cluster.options())),
-                files: files.clone(),
-                locks: Arc::default(),
-                freed: Arc::default(),
-                accesses: Arc::default(),
-            };
-            let export = rule.map(|rule| tokio::sync::watch::Sender::new(Ok(rule)));
-            let stripes =
-                Stripes::new(cluster.clone()).with_key(key).with_export(export.as_ref().map(|it| it.subscribe()));
-            let write_back = WriteBack {
-                shards: shards.clone(),
-                stripes: stripes.clone(),
-                files: files.clone(),
-                pool: Arc::default(),
-                dedup: Arc::new(Deduplicator::new(shards.clone(), stripes.clone())),
-                read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
-                cached_space: Arc::default(),
-            };
-            let this = Self {
-                dedup: write_back.dedup.clone(),
-                shards,
-                stripes,
-                files,
-                prefetch: Arc::default(),
-                busy: Arc::default(),
-                read_ahead: Arc::default(),
-                blocks: Arc::default(),
-                read_around: write_back.read_around.clone(),
-                read_cache: Arc::default(),
-                cached_space: write_back.cached_space.clone(),
-                write_back: Arc::new(write_back),
-                unreserved: Arc::default(),
-                export,
-                name: name.into(),
-                background: Arc::default(),
-            };
+            let this = Self::assemble(cluster, (name, id), session, Leases::new(cluster.options()), rule.map(Ok));
             this.start_background_tasks();
             Ok(this)
         })
     }
 
-    fn start_background_tasks(&self) {
+    /// Builds the filesystem of an open session. Its background tasks are not started yet.
+    pub(crate) fn assemble(
+        cluster: &Cluster,
+        (name, id): (&str, FsId),
+        session: Arc<Session>,
+        leases: Leases,
+        export: Option<crate::ExportStatus>,
+    ) -> Self {
+        let files = Arc::new(Files::new((cluster.options().dirty_limit_bytes / 4).max(MIN_EXTENT_BYTES) as usize));
+        let key = session.is_encrypted.then(|| crate::stripe::encryption::LazyKey::new(id));
+        let shards = Shards {
+            cluster: cluster.clone(),
+            session,
+            fs: id,
+            opens: Arc::default(),
+            leases: Arc::new(leases),
+            files: files.clone(),
+            locks: Arc::default(),
+            freed: Arc::default(),
+            accesses: Arc::default(),
+        };
+        let export = export.map(tokio::sync::watch::Sender::new);
+        let stripes = Stripes::new(cluster.clone()).with_key(key).with_export(export.as_ref().map(|it| it.subscribe()));
+        let write_back = WriteBack {
+            shards: shards.clone(),
+            stripes: stripes.clone(),
+            files: files.clone(),
+            pool: Arc::default(),
+            dedup: Arc::new(Deduplicator::new(shards.clone(), stripes.clone())),
+            read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
+            cached_space: Arc::default(),
+        };
+        Self {
+            dedup: write_back.dedup.clone(),
+            shards,
+            stripes,
+            files,
+            prefetch: Arc::default(),
+            busy: Arc::default(),
+            read_ahead: Arc::default(),
+            blocks: Arc::default(),
+            read_around: write_back.read_around.clone(),
+            read_cache: Arc::default(),
+            cached_space: write_back.cached_space.clone(),
+            write_back: Arc::new(write_back),
+            unreserved: Arc::default(),
+            export,
+            name: name.into(),
+            background: Arc::default(),
+        }
+    }
+
+    pub(crate) fn start_background_tasks(&self) {
         self.spawn("write-back", |fs| WriteBack::clone(&fs.write_back).run_timer());
         self.spawn("space-grant", |fs| WriteBack::clone(&fs.write_back).run_grant_renewal());
         self.spawn("lease-renewal", Self::run_lease_renewal);

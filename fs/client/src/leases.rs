@@ -90,6 +90,17 @@ pub(crate) struct Leases {
     /// The layouts of split directories.
     pub parts: PartitionMap,
     pub contacts: Contacts,
+    /// What the previous program of a [handover](crate::handover) held on each shard.
+    inherited: Mutex<BTreeMap<ShardId, InheritedLeases>>,
+}
+
+/// The leases of one shard that the previous program held.
+#[derive(Default)]
+pub(crate) struct InheritedLeases {
+    /// When they expire, by [`Leases::now`].
+    pub expiry: u64,
+    /// The inodes that the listener may still cache under them.
+    pub cached: Vec<InodeId>,
 }
 
 impl Default for Leases {
@@ -106,6 +117,7 @@ impl Leases {
             delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
             parts: PartitionMap::default(),
             contacts: Contacts::default(),
+            inherited: Mutex::default(),
             generations: core.generations(),
             core: Mutex::new(core),
             found: Mutex::default(),
@@ -120,6 +132,15 @@ impl Leases {
             crowded: Notify::new(),
             given: Notify::new(),
         }
+    }
+
+    /// Creates the cache of a program that continues a session, whose sequence numbers are all below `numbers_from`.
+    pub fn inheriting(options: &ClientOptions, numbers_from: u64, shards: BTreeMap<ShardId, InheritedLeases>) -> Self {
+        Self { attempts: AtomicU64::new(numbers_from), inherited: Mutex::new(shards), ..Self::new(options) }
+    }
+
+    pub fn inherited(&self) -> MutexGuard<'_, BTreeMap<ShardId, InheritedLeases>> {
+        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The next sequence number for a registration, open or close. It is greater than all earlier ones.
@@ -179,15 +200,19 @@ impl Leases {
 
     /// Starts a registration with a shard's leader, and returns the previous lease expiry.
     pub fn begin_registration(&self, shard: ShardId) -> u64 {
+        let inherited = self.inherited().get(&shard).map_or(0, |leases| leases.expiry);
         let mut core = self.lock();
-        let expiry = core.begin_registration(shard);
+        let expiry = core.begin_registration(shard).max(inherited);
         self.contacts.note_expiry(shard, expiry);
         expiry
     }
 
     /// Releases and invalidates all shared leases of a shard.
     pub async fn release_shared(&self, shard: ShardId) {
-        let shared = self.lock().shared(shard);
+        let mut shared = self.lock().shared(shard);
+        if let Some(inherited) = self.inherited().get_mut(&shard) {
+            shared.append(&mut inherited.cached);
+        }
         let release_lease = |ino| async move {
             self.lock().release_lease(ino, None);
             self.forget(ino).await;

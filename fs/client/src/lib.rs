@@ -32,6 +32,7 @@ mod error;
 mod file;
 mod filesystem;
 mod grants;
+mod handover;
 mod leases;
 #[cfg(test)]
 mod lib_tests;
@@ -63,6 +64,7 @@ pub use file::shape::Allocation;
 pub use file::wall_clock;
 pub use filesystem::Filesystem;
 pub use forebay_meta::mode_permits;
+pub use handover::{SavedSession, Suspension};
 pub use leases::InvalidationListener;
 pub use loss::Loss;
 pub use mover::{MoverOps, SmallFile};

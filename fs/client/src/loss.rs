@@ -37,7 +37,7 @@ type Listener = Box<dyn Fn(Loss) + Send + Sync>;
 pub(crate) struct Losses {
     listener: OnceLock<Listener>,
     /// The cause of the listener's last loss, for a sync of the whole filesystem.
-    latest: Mutex<Option<ClientError>>,
+    pub latest: Mutex<Option<ClientError>>,
 }
 
 impl Losses {

@@ -5,7 +5,7 @@ pub(crate) mod export_rule;
 pub(crate) mod reopen;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use forebay_types::{OpId, SessionId};
@@ -23,8 +23,10 @@ pub(crate) struct Session {
     cluster: Cluster,
     state: watch::Sender<State>,
     numbers: Mutex<Numbers>,
-    renewal_interval: Duration,
+    pub renewal_interval: Duration,
     renewal: Mutex<JoinHandle<()>>,
+    /// The client's name and the filesystem's last restore, if ended sessions are [replaced](reopen).
+    pub reopens_as: OnceLock<(String, Option<bytes::Bytes>)>,
     /// Whether its filesystem is encrypted.
     pub is_encrypted: bool,
 }
@@ -64,10 +66,30 @@ impl Session {
             }
             _ => return Err(ClientError::UnexpectedReply { what: "OpenSession" }),
         };
-        let state = watch::Sender::new(State { id, has_ended: false, is_replaced: false, dedup });
-        let renewal_interval = Duration::from_millis(timeout_ms / 3);
+        let state = State { id, has_ended: false, is_replaced: false, dedup };
+        Ok(Self::start(cluster, state, Duration::from_millis(timeout_ms / 3), is_encrypted))
+    }
+
+    /// Continues a session that another program has saved.
+    pub fn resume(cluster: &Cluster, saved: &crate::SavedSession) -> Self {
+        let state =
+            State { id: saved.id, has_ended: false, is_replaced: saved.reopens_as.is_some(), dedup: saved.dedup };
+        let interval = Duration::from_millis(saved.renewal_interval_ms.max(1));
+        let session = Self::start(cluster, state, interval, saved.is_encrypted);
+        session.lock().last = saved.numbers_from;
+        session
+    }
+
+    fn start(cluster: &Cluster, state: State, renewal_interval: Duration, is_encrypted: bool) -> Self {
+        let (id, state) = (state.id, watch::Sender::new(state));
         let renewal = Mutex::new(tokio::spawn(renew(cluster.clone(), id, renewal_interval, state.clone())));
-        Ok(Self { cluster: cluster.clone(), state, numbers: Mutex::default(), renewal_interval, renewal, is_encrypted })
+        let (numbers, reopens_as) = Default::default();
+        Self { cluster: cluster.clone(), state, numbers, renewal_interval, renewal, reopens_as, is_encrypted }
+    }
+
+    /// The number of the latest mutation.
+    pub fn last_number(&self) -> u64 {
+        self.lock().last
     }
 
     pub fn id(&self) -> SessionId {

@@ -11,17 +11,19 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::Handle;
 use forebay_types::{Cred, InodeId};
 use forebay_wire::meta::XattrWhen;
+use serde::{Deserialize, Serialize};
 
 use crate::accounting::process_of;
+use crate::restart::state::SavedWriter;
 
 /// Holds the file's modification time, so that any later write voids it. The stager reads it.
 const ABANDONED: &[u8] = b"user.forebay.abandoned";
 
 /// The checkpoint directories of a job. Each path ends with a slash.
-#[derive(Debug)]
+#[derive(Clone, Serialize, Deserialize, Debug)]
 pub(crate) struct Watched {
-    uid: u32,
-    paths: Vec<String>,
+    pub uid: u32,
+    pub paths: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +72,24 @@ impl Checkpoints {
         state.jobs.extend((!below.is_empty()).then(|| Arc::downgrade(&watched)));
         self.is_watching.store(!state.jobs.is_empty(), Ordering::Relaxed);
         watched
+    }
+
+    pub fn save(&self) -> Vec<SavedWriter> {
+        let affected = |file: &OpenFile| file.affected.iter().map(|job| Watched::clone(job)).collect();
+        let save = |(handle, file): (&u64, &OpenFile)| SavedWriter {
+            handle: *handle,
+            writer: file.writer,
+            affected: affected(file),
+        };
+        self.state().files.iter().map(save).collect()
+    }
+
+    pub fn restore(&self, writers: Vec<SavedWriter>) {
+        for SavedWriter { handle, writer, affected } in writers {
+            self.state()
+                .files
+                .insert(handle, OpenFile { writer, affected: affected.into_iter().map(Arc::new).collect() });
+        }
     }
 
     /// Notes a thread's `write`.

@@ -176,6 +176,9 @@ pub enum MountError {
         /// The thread, the place in the source and the message.
         text: String,
     },
+    /// The state that the previous program of a restart has saved cannot be read.
+    #[error("cannot read the state of the running client: {0}, or unmount and mount again")]
+    SavedState(#[from] forebay_wire::stored::FormatError),
     /// The dataset mount cannot be set up.
     #[error(
         "cannot mount datasets on {}: {source}; mount option datasets=DIRECTORY names another empty directory, and \

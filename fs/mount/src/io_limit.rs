@@ -38,6 +38,7 @@ struct Job {
 #[derive(Default)]
 pub(crate) struct Limits {
     has_jobs: AtomicBool,
+    is_lifted: AtomicBool,
     /// The oldest first.
     jobs: Mutex<Vec<Arc<Job>>>,
     /// The job in each thread's cgroup, and when that was read.
@@ -63,7 +64,27 @@ impl Drop for Invalidation<'_> {
     }
 }
 
+/// Lets all requests pass until it is dropped. They are still charged.
+pub(crate) struct Lifted<'a>(&'a Limits);
+
+impl Drop for Lifted<'_> {
+    fn drop(&mut self) {
+        self.0.is_lifted.store(false, Relaxed);
+    }
+}
+
 impl Limits {
+    /// Ends the waits of all requests, so that they finish soon.
+    pub fn lift(&self) -> Lifted<'_> {
+        self.invalidating.send_modify(|_| self.is_lifted.store(true, Relaxed));
+        Lifted(self)
+    }
+
+    /// The limits of all jobs, the oldest first.
+    pub fn all(&self) -> Vec<IoLimit> {
+        lock(&self.jobs).iter().map(|job| job.limit).collect()
+    }
+
     fn change(&self, edit: impl FnOnce(&mut Vec<Arc<Job>>)) {
         let mut jobs = lock(&self.jobs);
         edit(&mut jobs);
@@ -121,7 +142,7 @@ impl Limits {
             }
             tokio::select! {
                 () = sleep_until(until) => {}
-                _ = invalidating.wait_for(|all| all.contains(&ino)) => return,
+                _ = invalidating.wait_for(|all| all.contains(&ino) || self.is_lifted.load(Relaxed)) => return,
             }
         }
     }

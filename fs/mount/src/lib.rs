@@ -2,7 +2,7 @@
 //!
 //! [`fuse`] translates between the kernel's FUSE requests and the client library. [`daemon`], [`launch`] and [`guard`]
 //! make up `forebay-client`, which starts and stops a mount. [`node`] serves local requests from Slurm's Prolog and
-//! Epilog and from `forebay local`.
+//! Epilog and from `forebay local`. [`restart`] hands a busy mount to a new program.
 //!
 //! Invariants:
 //!
@@ -35,6 +35,7 @@ pub mod node;
 mod options;
 mod passthrough;
 pub mod remount;
+pub mod restart;
 mod snapshots;
 mod traffic;
 pub mod umount;

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use forebay_mount::daemon::MountRequest;
-use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch, remount, umount};
+use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch, remount, restart, umount};
 use forebay_program::console;
 use forebay_program::processor::{self, Library};
 use tracing_subscriber::EnvFilter;
@@ -53,6 +53,9 @@ struct Arguments {
     /// Report success or failure on standard output, then close it: how this program starts itself
     #[arg(long, hide = true, conflicts_with = "foreground")]
     report_on_stdout: bool,
+    /// Check that this program could take over a mount whose state has this version: how a restart tries it
+    #[arg(long, hide = true, value_name = "VERSION")]
+    check_restart: Option<u8>,
 }
 
 fn main() -> ExitCode {
@@ -65,6 +68,7 @@ fn main() -> ExitCode {
         forebay_program::message!("forebay-client: cannot run {program}: {error}; use 'umount -i'");
         return ExitCode::from(32);
     }
+    let handover = restart::Handover::from_environment();
     forebay_direct::keep_freed_memory();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
@@ -81,7 +85,7 @@ fn main() -> ExitCode {
         .with_writer(|| forebay_program::console::Log)
         .with_ansi(false)
         .init();
-    match run(&arguments) {
+    match run(&arguments, handover) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if arguments.report_on_stdout {
@@ -93,7 +97,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: &Arguments) -> Result<(), MountError> {
+fn run(arguments: &Arguments, handover: Option<std::io::Result<restart::Handover>>) -> Result<(), MountError> {
     let list = arguments.options.join(",");
     if remount::is_requested(&list) {
         remount::run(&arguments.mountpoint, &list, arguments.sloppy, arguments.fake)?;
@@ -105,6 +109,14 @@ fn run(arguments: &Arguments) -> Result<(), MountError> {
         mountpoint: arguments.mountpoint.clone(),
         options: MountOptions::parse(&list, arguments.sloppy)?,
     };
+    if let Some(version) = arguments.check_restart {
+        // A daemon that cannot read this takes the check as failed.
+        let _ = console::write_stdout(restart::check(&request, version)?);
+        return Ok(());
+    }
+    if let Some(handover) = handover {
+        return restart::resume(&request, handover);
+    }
     if arguments.report_on_stdout {
         launch::detach_from_caller(&request.mountpoint);
         return daemon::run(&request, launch::report_ready);

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,9 +18,10 @@ use forebay_fuse::transport::{Backing, Backings};
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::node::PassthroughStatus;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock, RwLockWriteGuard};
 
 use crate::MountError;
+use crate::restart::state::SavedPassthrough;
 
 /// Number of files copied concurrently, and bytes per read.
 const COPIERS: usize = 4;
@@ -34,6 +36,18 @@ pub struct Passthrough {
     backings: Backings,
     copies: Mutex<PassthroughCache<Backing>>,
     wanted: Notify,
+    /// Read-locked while a copy is being made or evicted.
+    copying: RwLock<()>,
+    is_paused: AtomicBool,
+}
+
+/// Keeps the copies as they are until it is dropped.
+pub(crate) struct PausedCopies<'a>(&'a Passthrough, Option<RwLockWriteGuard<'a, ()>>);
+
+impl Drop for PausedCopies<'_> {
+    fn drop(&mut self) {
+        self.0.is_paused.store(false, Relaxed);
+    }
 }
 
 /// Why a copy failed.
@@ -48,7 +62,8 @@ enum Failure {
 impl Passthrough {
     /// Creates a cache of up to `bytes` in `dir`. Nothing is copied before [`Self::start`].
     pub(crate) fn new(fs: Filesystem, (dir, bytes): (PathBuf, u64), backings: Backings) -> Arc<Self> {
-        Arc::new(Self { fs, dir, backings, copies: Mutex::new(PassthroughCache::new(bytes)), wanted: Notify::new() })
+        let (copies, (wanted, copying, is_paused)) = (Mutex::new(PassthroughCache::new(bytes)), Default::default());
+        Arc::new(Self { fs, dir, backings, copies, wanted, copying, is_paused })
     }
 
     /// Starts the copiers. Call once the kernel has agreed to passthrough. Fails if the directory cannot hold backing
@@ -56,10 +71,36 @@ impl Passthrough {
     pub(crate) fn start(self: &Arc<Self>, runtime: &Handle) -> Result<(), MountError> {
         let tried = nameless(&self.dir).and_then(|file| self.backings.add(&file));
         tried.map_err(|source| MountError::Passthrough { dir: self.dir.clone(), source })?;
+        self.start_copiers(runtime);
+        Ok(())
+    }
+
+    fn start_copiers(self: &Arc<Self>, runtime: &Handle) {
         for _ in 0..COPIERS {
             runtime.spawn(self.clone().copy_wanted());
         }
-        Ok(())
+    }
+
+    /// Abandons the copies in progress, and makes no others.
+    pub(crate) async fn pause(&self) -> PausedCopies<'_> {
+        let mut paused = PausedCopies(self, None);
+        self.is_paused.store(true, Relaxed);
+        paused.1 = Some(self.copying.write().await);
+        paused
+    }
+
+    /// Call it while [paused](Self::pause). The kernel keeps the copies and their ids through a restart.
+    pub(crate) fn save(&self) -> SavedPassthrough {
+        let cache = self.lock();
+        let copies = cache.copies().map(|(ino, bytes, copy)| (ino, bytes, copy.number())).collect();
+        SavedPassthrough { copies, open: cache.open_files().collect() }
+    }
+
+    /// [`Self::start`] with the copies of the previous program.
+    pub(crate) fn resume(self: &Arc<Self>, saved: SavedPassthrough, runtime: &Handle) {
+        let copies = saved.copies.into_iter().map(|(ino, bytes, number)| (ino, bytes, self.backings.inherit(number)));
+        self.lock().inherit(copies, saved.open);
+        self.start_copiers(runtime);
     }
 
     fn lock(&self) -> MutexGuard<'_, PassthroughCache<Backing>> {
@@ -96,8 +137,10 @@ impl Passthrough {
 
     async fn copy_wanted(self: Arc<Self>) {
         loop {
+            let copying = self.copying.read().await;
             let next = self.lock().begin();
             let Some(next) = next else {
+                drop(copying);
                 self.wanted.notified().await;
                 continue;
             };
@@ -112,6 +155,7 @@ impl Passthrough {
                     self.lock().end(ino, None);
                     let dir = self.dir.display();
                     tracing::warn!(%dir, %error, "no copy for passthrough: free some space there, or mount with a smaller passthrough=");
+                    drop(copying);
                     // Nothing signals when space is free again, so retry later.
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -137,7 +181,7 @@ impl Passthrough {
     async fn fill(&self, mut file: File, ino: InodeId, size: u64) -> Result<File, Failure> {
         for offset in (0..size).step_by(PIECE_BYTES as usize) {
             // Do not recall cold data just to make a copy.
-            if self.fs.getattr(ino).await?.cold_bytes > 0 {
+            if self.is_paused.load(Relaxed) || self.fs.getattr(ino).await?.cold_bytes > 0 {
                 return Err(ClientError::Posix(Errno::Again).into());
             }
             let piece = self.fs.read(ino, offset, PIECE_BYTES).await?;

@@ -47,15 +47,20 @@ pub enum SyncError {
 /// Makes everything durable that was written to a mount, or to all mounts. Returns the mountpoints. A mount that fails
 /// does not keep the others from being flushed.
 pub fn sync(mountpoint: Option<&Path>) -> Result<Vec<PathBuf>, SyncError> {
+    let results: Vec<_> = chosen(mountpoint)?.into_iter().map(|entry| sync_one(entry.mountpoint)).collect();
+    results.into_iter().collect()
+}
+
+/// The Forebay mounts at a path, or all of them. Fails if there is none.
+pub(crate) fn chosen(mountpoint: Option<&Path>) -> Result<Vec<mounts::MountEntry>, SyncError> {
     let wanted = mountpoint.map(real_path);
-    let all = mounts::ours().map_err(SyncError::Table)?.into_iter().map(|entry| entry.mountpoint);
-    let all: Vec<PathBuf> = all.filter(|found| wanted.as_ref().is_none_or(|wanted| wanted == found)).collect();
+    let mut all = mounts::ours().map_err(SyncError::Table)?;
+    all.retain(|found| wanted.as_ref().is_none_or(|wanted| *wanted == found.mountpoint));
     if all.is_empty() {
         let place = mountpoint.map_or_else(|| "on this node".to_owned(), |at| format!("at {}", at.display()));
         return Err(SyncError::NotMounted { place });
     }
-    let results: Vec<_> = all.into_iter().map(sync_one).collect();
-    results.into_iter().collect()
+    Ok(all)
 }
 
 fn sync_one(mountpoint: PathBuf) -> Result<PathBuf, SyncError> {

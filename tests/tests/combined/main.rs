@@ -9,6 +9,7 @@ mod outages;
 mod own_state;
 mod panics;
 mod recovery;
+mod restart;
 mod scenario;
 mod states;
 mod tenants;

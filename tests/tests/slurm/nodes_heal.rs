@@ -90,6 +90,7 @@ fn nodes_heal_and_path_rules_apply() {
     let at = Nodes::start();
     path_rules_recall_export_and_evict(&at);
     prolog_restarts_a_dead_client_and_mounts(&at);
+    job_outlives_a_restart_of_its_client(&at);
     job_that_loses_its_client_is_requeued_unless_cancelled(&at);
     epilog_unmounts_after_the_last_job(&at);
     at.site.assert_none_drained().unwrap();
@@ -137,6 +138,16 @@ fn prolog_restarts_a_dead_client_and_mounts(at: &Nodes) {
         at.ends(id, "COMPLETED");
         at.is_delivered(id);
     }
+}
+
+fn job_outlives_a_restart_of_its_client(at: &Nodes) {
+    let script = "mkdir $FOREBAY_WORK/results; cd $FOREBAY_IN_SET; exec 3>$FOREBAY_WORK/results/file
+        touch /run/lab/shared/opened; until [ -e /run/lab/shared/restarted ]; do sleep 0.1; done; cat file >&3\n";
+    let id = at.submit(&format!("{STAGED}{script}"), &["-w", "n1"]);
+    wait::until_true("the job runs", SOON, || at.lab.shared().join("opened").exists()).unwrap();
+    at.root("n1", "forebay local restart && touch /run/lab/shared/restarted");
+    assert_eq!(at.ends(id, "COMPLETED").field("Restarts"), "0");
+    at.is_delivered(id);
 }
 
 fn job_that_loses_its_client_is_requeued_unless_cancelled(at: &Nodes) {

@@ -193,6 +193,30 @@ impl<C> PassthroughCache<C> {
         self.job_began = self.turn;
     }
 
+    /// Each copy with its file and the bytes that it is charged, least recently used first.
+    pub fn copies(&self) -> impl Iterator<Item = (InodeId, u64, &C)> {
+        self.by_use.values().filter_map(|(ino, _)| self.kept.get(ino).map(|kept| (*ino, kept.bytes, &kept.copy)))
+    }
+
+    /// Each open file, its number of opens, and whether they use its copy.
+    pub fn open_files(&self) -> impl Iterator<Item = (InodeId, u32, bool)> {
+        self.open.iter().map(|(ino, open)| (*ino, open.count, open.by_copy))
+    }
+
+    /// Fills an empty index with the results of another's [`Self::copies`] and [`Self::open_files`].
+    pub fn inherit(
+        &mut self,
+        copies: impl IntoIterator<Item = (InodeId, u64, C)>,
+        open_files: impl IntoIterator<Item = (InodeId, u32, bool)>,
+    ) {
+        for (ino, bytes, copy) in copies {
+            self.used_bytes += bytes;
+            self.kept.insert(ino, CacheEntry { copy, bytes, used: 0 });
+            self.touch(ino);
+        }
+        self.open.extend(open_files.into_iter().map(|(ino, count, by_copy)| (ino, Open { count, by_copy })));
+    }
+
     /// Occupancy and usage statistics.
     #[must_use]
     pub fn usage(&self) -> PassthroughStatus {

@@ -80,6 +80,24 @@ impl HeldLocks {
         here.flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock))).collect()
     }
 
+    /// All locks.
+    pub fn all(&self) -> impl Iterator<Item = (InodeId, FileLock)> {
+        self.files.iter().flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock)))
+    }
+
+    /// The files and handles that have lost a lock.
+    pub fn lost_handles(&self) -> impl Iterator<Item = (InodeId, u64)> {
+        self.lost.iter().copied()
+    }
+
+    /// Builds the table from the results of [`Self::all`] and [`Self::lost_handles`].
+    #[must_use]
+    pub fn from_parts(held: &[(InodeId, FileLock)], lost: &[(InodeId, u64)]) -> Self {
+        let mut locks = Self { files: BTreeMap::new(), lost: lost.iter().copied().collect() };
+        held.iter().for_each(|(ino, lock)| locks.hold(*ino, *lock));
+        locks
+    }
+
     /// Whether this node holds a lock on the file.
     #[must_use]
     pub fn has_file(&self, ino: InodeId) -> bool {
@@ -118,6 +136,12 @@ pub struct LockNumbers {
 }
 
 impl LockNumbers {
+    /// Numbers that begin after `last`.
+    #[must_use]
+    pub fn after(last: u64) -> Self {
+        Self { last, open: BTreeSet::new() }
+    }
+
     /// Allocates a new number.
     pub fn give(&mut self) -> u64 {
         self.last += 1;

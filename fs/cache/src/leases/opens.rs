@@ -224,6 +224,11 @@ impl Opens {
         self.inodes.iter().filter(|(_, opened)| opened.count > 0).map(|(ino, _)| *ino)
     }
 
+    /// All inodes that a shard may treat as open, including those whose close is deferred.
+    pub fn known(&self) -> impl Iterator<Item = InodeId> {
+        self.inodes.keys().copied()
+    }
+
     /// Records that an inode is about to be reported to its shard as open.
     pub fn tell(&mut self, ino: InodeId) {
         if let Some(opened) = self.inodes.get_mut(&ino) {

@@ -39,6 +39,8 @@ pub(crate) struct Locks {
     has_lost_any: AtomicBool,
     /// Sequence numbers of the RPCs to each shard.
     numbers: Mutex<HashMap<ShardId, LockNumbers>>,
+    /// Those numbers begin after this one.
+    numbers_from: AtomicU64,
     /// Each owner's releases in flight, in order. A withdrawal restores the previous lock, so it must not run after a
     /// later release of that lock.
     settling: Mutex<HashMap<Owned, VecDeque<u64>>>,
@@ -95,6 +97,18 @@ impl Locks {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Takes over the locks of the previous program of a [handover](crate::handover). Call it before any lock call.
+    pub fn inherit(&self, held: HeldLocks, numbers_from: u64) {
+        self.has_lost_any.store(held.lost_handles().next().is_some(), Ordering::SeqCst);
+        self.numbers_from.store(numbers_from, Ordering::SeqCst);
+        *self.held() = held;
+    }
+
+    /// Waits until no release or withdrawal is in flight.
+    pub async fn until_all_settled(&self) {
+        self.until(|| self.settling().is_empty()).await;
+    }
+
     pub fn is_lost(&self, ino: InodeId, handle: u64) -> bool {
         self.has_lost_any.load(Ordering::SeqCst) && self.held().is_lost(ino, handle)
     }
@@ -107,14 +121,18 @@ impl Locks {
         self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn first_numbers(&self) -> LockNumbers {
+        LockNumbers::after(self.numbers_from.load(Ordering::SeqCst))
+    }
+
     fn number(self: &Arc<Self>, shard: ShardId) -> SequenceGuard {
-        let op = self.numbers().entry(shard).or_default().give();
+        let op = self.numbers().entry(shard).or_insert_with(|| self.first_numbers()).give();
         SequenceGuard { locks: self.clone(), shard, op }
     }
 
     /// All calls to a shard below this number have been answered, or their replies are no longer needed.
     fn answered_below(&self, shard: ShardId) -> u64 {
-        self.numbers().entry(shard).or_default().answered_below()
+        self.numbers().entry(shard).or_insert_with(|| self.first_numbers()).answered_below()
     }
 
     fn settling(&self) -> MutexGuard<'_, HashMap<Owned, VecDeque<u64>>> {

@@ -26,10 +26,14 @@ impl Filesystem {
     pub async fn reopen_ended_sessions(&self, client: &str) -> Result<(), ClientError> {
         let restored = self.last_restore().await?;
         self.cluster().ask(&super::renewal(self.cluster(), self.session(), true)).await?;
-        self.shards.session.set_replaced(true);
-        let client = client.to_owned();
-        self.spawn("session", move |fs| fs.keep_session_open(client.clone(), restored.clone()));
+        self.start_reopening(client.to_owned(), restored);
         Ok(())
+    }
+
+    pub(crate) fn start_reopening(&self, client: String, restored: Option<Bytes>) {
+        self.shards.session.set_replaced(true);
+        self.shards.session.reopens_as.get_or_init(|| (client.clone(), restored.clone()));
+        self.spawn("session", move |fs| fs.keep_session_open(client.clone(), restored.clone()));
     }
 
     /// A value that changes with every restore of the filesystem; `None` before the first.

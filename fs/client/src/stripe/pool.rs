@@ -108,6 +108,17 @@ impl StripePool {
         self.batches.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// All ids that have not been taken.
+    pub fn unused(&self) -> Vec<StripeId> {
+        let free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all: Vec<StripeId> = free.values().flatten().map(|(stripe, _)| *stripe).collect();
+        drop(free);
+        for ids in self.batches.lock().unwrap_or_else(PoisonError::into_inner).values() {
+            all.extend(ids.free().iter().flatten().map(|(stripe, _)| *stripe));
+        }
+        all
+    }
+
     /// Takes a stripe in a placement group that the map shows as writable.
     pub async fn take(
         &self,

@@ -34,7 +34,7 @@ impl Blocking {
         let own = thread.clone();
         let task = tokio::task::spawn_blocking(move || {
             own.get_or_init(gettid);
-            call()
+            super::own_calls::run(call)
         });
         Self { thread, task, outcome: None, turn }
     }

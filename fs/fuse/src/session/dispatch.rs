@@ -12,10 +12,11 @@ use nix::errno::Errno;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::pending::{Context, Pending};
+use super::pause::Gate;
+use super::pending::{Context, PARKED, Pending};
 use super::requests::Requests;
 use crate::Filesystem;
-use crate::abi::{Dialect, NodeId, Operation, Reply, Request, decode};
+use crate::abi::{Dialect, NodeId, Opcode, Operation, Reply, Request, decode};
 use crate::transport::{Lane, Received, Ticket};
 
 /// Maximum number of requests in flight. Further ones queue in the kernel.
@@ -49,12 +50,14 @@ impl<F: Filesystem> Dispatcher<F> {
     }
 
     /// Serves a lane on the calling thread until it ends.
-    pub fn serve(&self, lane: &mut dyn Lane) -> std::io::Result<()> {
+    pub fn serve(&self, lane: &mut dyn Lane, gate: &Gate) -> std::io::Result<()> {
         let _within = self.runtime.enter();
-        let mut place = None;
+        let (mut place, reader) = (None, gate.enter());
         loop {
+            reader.pass();
             let (bytes, ticket) = match lane.receive()? {
                 Received::Request(bytes, ticket) => (bytes, ticket),
+                Received::Nothing => continue,
                 Received::End => return Ok(()),
             };
             if let Some((pending, operation)) = self.take(bytes, ticket) {
@@ -63,8 +66,17 @@ impl<F: Filesystem> Dispatcher<F> {
         }
     }
 
+    /// Runs a request that was parked.
+    pub fn run_again(&self, bytes: Bytes, ticket: Ticket) {
+        let _within = self.runtime.enter();
+        if let Some((pending, operation)) = self.take(bytes, ticket) {
+            self.begin(pending.clone(), || self.execute(pending, operation), &mut None);
+        }
+    }
+
     /// Decodes a request. Handles it at once if it needs no reply or no filesystem method; otherwise returns it.
     fn take(&self, bytes: Bytes, ticket: Ticket) -> Option<(Arc<Pending>, Operation)> {
+        let lock_wait = (bytes.get(4..8) == Some(&Opcode::SetLkW.raw().to_ne_bytes())).then(|| bytes.clone());
         let request = match decode(bytes, self.dialect) {
             Ok(request) => request,
             Err(error) => {
@@ -83,7 +95,13 @@ impl<F: Filesystem> Dispatcher<F> {
             Operation::Init(_) => refuse(ticket, Errno::EPROTO),
             Operation::Unsupported => refuse(ticket, Errno::ENOSYS),
             _ if self.permits.is_closed() => refuse(ticket, Errno::ENOTCONN),
-            operation => return Some((Pending::new(header, &operation, ticket), operation)),
+            operation => {
+                let pending = Pending::new(header, &operation, ticket);
+                if let Some(bytes) = lock_wait {
+                    pending.request.get_or_init(|| bytes);
+                }
+                return Some((pending, operation));
+            }
         }
         None
     }
@@ -91,7 +109,7 @@ impl<F: Filesystem> Dispatcher<F> {
     /// Returns a future that runs the request and sends its reply.
     fn execute(&self, pending: Arc<Pending>, operation: Operation) -> impl Future<Output = ()> + Send + use<F> {
         let (filesystem, context) = (self.filesystem.clone(), Context { pending });
-        let permits = self.permits.clone();
+        let (permits, requests) = (self.permits.clone(), self.requests.clone());
         async move {
             let pending = &context.pending;
             let answer = {
@@ -107,6 +125,14 @@ impl<F: Filesystem> Dispatcher<F> {
                 // A request that never waits holds no permit, so the last flush may have begun without its effect.
                 Ok(_) if permits.is_closed() => Err(Errno::ENOTCONN),
                 Ok(answer) => answer,
+                Err(PARKED) => {
+                    if let Some(request) = pending.request.get()
+                        && let Some(ticket) = pending.take_ticket()
+                    {
+                        requests.park(pending.header.unique, request.clone(), ticket);
+                    }
+                    return;
+                }
                 Err(errno) => {
                     pending.part(errno).await;
                     Err(errno)

@@ -3,7 +3,7 @@
 //! [`Session::start`] replies to the kernel's INIT, then opens the configured number of lanes (request channels), each
 //! with a thread. A thread runs a request until it would block. The rest continues as a task on the runtime, monitored
 //! by [`requests`]. The session ends when the kernel has closed every lane: after `umount`, an abort through
-//! `/sys/fs/fuse/connections`, or process exit.
+//! `/sys/fs/fuse/connections`, or process exit. [`Control`] pauses a session for the next program of the process.
 //!
 //! Invariants:
 //!
@@ -16,6 +16,8 @@ mod caller;
 mod dispatch;
 mod negotiate;
 mod notifier;
+pub mod own_calls;
+mod pause;
 mod pending;
 mod probe;
 mod requests;
@@ -31,14 +33,16 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::Filesystem;
 use crate::abi::{DecodeError, Dialect, Operation, Reply, decode};
-use crate::transport::{Lane, Received, Transport, pin};
+use crate::transport::{Classic, Lane, Received, Transport, pin};
 use dispatch::{Dispatcher, MAX_REQUESTS};
+use pause::Gate;
 use requests::Requests;
 
 pub use blocking::Blocking;
 pub use caller::{is_ending, is_failing, is_killed_program_stuck};
 pub use negotiate::{Negotiated, Settings};
 pub use notifier::Notifier;
+pub use pause::{Control, LockWait};
 pub use pending::Context;
 pub use probe::{Probe, Probed};
 
@@ -84,6 +88,8 @@ pub struct Session {
     pub notifier: Notifier,
     /// Requests in flight.
     pub in_flight: InFlight,
+    /// Pauses the session.
+    pub control: Control,
 }
 
 /// A handle for waiting on the requests in flight.
@@ -113,10 +119,41 @@ impl Session {
         settings: Settings,
         runtime: Handle,
     ) -> Result<Self, SessionError> {
-        let failed = |what| move |source| SessionError::Io { what, source };
-        let buffer_bytes = settings.request_bytes as usize + REQUEST_FIXED_BYTES;
-        let mut first = transport.first(buffer_bytes).map_err(failed("the device cannot be read"))?;
+        let mut first = transport.first(buffer_bytes(&settings)).map_err(failed("the device cannot be read"))?;
         let negotiated = greet(&mut *first, &settings)?;
+        Self::serve((transport, first), negotiated, Gate::new(false), filesystem, settings, runtime)
+    }
+
+    /// Continues a session that the previous program of this process has paused, on all of its lanes. It stays paused
+    /// until [`Control::resume`].
+    pub fn resume<F: Filesystem>(
+        mut transport: Classic,
+        (negotiated, lock_waits): (Negotiated, Vec<LockWait>),
+        filesystem: Arc<F>,
+        settings: Settings,
+        runtime: Handle,
+    ) -> Result<Self, SessionError> {
+        let lanes = transport.lanes();
+        let (readers, request_bytes) = (lanes.devices().len(), settings.request_bytes.max(negotiated.write_bytes));
+        let settings = Settings { readers, request_bytes, ..settings };
+        let first = transport.first(buffer_bytes(&settings)).map_err(failed("the device cannot be read"))?;
+        let session = Self::serve((transport, first), negotiated, Gate::new(true), filesystem, settings, runtime)?;
+        for (order, LockWait { lane, request }) in (0..).zip(lock_waits) {
+            let ticket = lanes.ticket(lane, &request).ok_or_else(|| io::ErrorKind::NotFound.into());
+            session.control.requests.park(order, request, ticket.map_err(failed("the lane of a lock wait"))?);
+        }
+        Ok(session)
+    }
+
+    fn serve<F: Filesystem>(
+        (mut transport, first): (impl Transport, Box<dyn Lane>),
+        negotiated: Negotiated,
+        gate: Arc<Gate>,
+        filesystem: Arc<F>,
+        settings: Settings,
+        runtime: Handle,
+    ) -> Result<Self, SessionError> {
+        let buffer_bytes = buffer_bytes(&settings);
         let more = settings.readers.saturating_sub(1);
         let mut lanes = transport.more(more, buffer_bytes).map_err(failed("the device cannot be cloned"))?;
         lanes.push(first);
@@ -126,22 +163,37 @@ impl Session {
         let watcher = (requests.clone(), filesystem.clone());
         let dispatcher = Arc::new(Dispatcher::new(filesystem, requests.clone(), runtime, negotiated.dialect()));
         let in_flight = InFlight(dispatcher.permits());
+        let weak = Arc::downgrade(&dispatcher);
+        // Once the readers have ended, so has the mount, and no caller waits for the reply.
+        let dispatch = Arc::new(move |request, ticket: crate::transport::Ticket| match weak.upgrade() {
+            Some(dispatcher) => dispatcher.run_again(request, ticket),
+            None => ticket.discard(),
+        });
+        let control = Control { gate: gate.clone(), requests: requests.clone(), dispatch };
         let (end, ended) = oneshot::channel();
         let over =
             Arc::new(End { requests, lanes: AtomicUsize::new(lanes.len()), end: std::sync::Mutex::new(Some(end)) });
         thread("fuse-watch", move || watcher.0.watch(|| watcher.1.progress()))?;
         for mut lane in lanes {
-            let (dispatcher, over) = (dispatcher.clone(), over.clone());
+            let (dispatcher, over, gate) = (dispatcher.clone(), over.clone(), gate.clone());
             let core = lane.core();
             thread(if core.is_some() { "fuse-poller" } else { "fuse-reader" }, move || {
                 if let Some(Err(error)) = core.map(pin) {
                     tracing::warn!(?core, %error, "cannot pin a request thread, so it polls on any core");
                 }
-                over.lane(dispatcher.serve(&mut *lane));
+                over.lane(dispatcher.serve(&mut *lane, &gate));
             })?;
         }
-        Ok(Self { negotiated, ended, notifier, in_flight })
+        Ok(Self { negotiated, ended, notifier, in_flight, control })
     }
+}
+
+fn failed(what: &'static str) -> impl Fn(io::Error) -> SessionError {
+    move |source| SessionError::Io { what, source }
+}
+
+fn buffer_bytes(settings: &Settings) -> usize {
+    settings.request_bytes as usize + REQUEST_FIXED_BYTES
 }
 
 fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), SessionError> {
@@ -152,8 +204,12 @@ fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), Session
 /// Replies to the kernel's first request, INIT.
 fn greet(lane: &mut dyn Lane, settings: &Settings) -> Result<Negotiated, SessionError> {
     let failed = |source| SessionError::Io { what: "the kernel's INIT request", source };
-    let Received::Request(bytes, ticket) = lane.receive().map_err(failed)? else {
-        return Err(SessionError::NoGreeting);
+    let (bytes, ticket) = loop {
+        match lane.receive().map_err(failed)? {
+            Received::Request(bytes, ticket) => break (bytes, ticket),
+            Received::Nothing => {}
+            Received::End => return Err(SessionError::NoGreeting),
+        }
     };
     let request = decode(bytes, Dialect::default())?;
     let Operation::Init(kernel) = request.operation else { return Err(SessionError::NoGreeting) };

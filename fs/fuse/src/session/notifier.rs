@@ -166,7 +166,8 @@ fn expire(port: &dyn Port, expiring: &Receiver<Expiring>) {
         for (name, until) in names {
             if Instant::now() < until {
                 // An error means that the dentry is not cached or that the mount has ended.
-                let _ = port.send(0, &Notification::InvalEntry { parent, name, expire: true }.encode());
+                let expiry = Notification::InvalEntry { parent, name, expire: true }.encode();
+                let _ = super::own_calls::run(|| port.send(0, &expiry));
             }
         }
         // The sender may have timed out.

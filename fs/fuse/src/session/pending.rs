@@ -5,11 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use nix::errno::Errno;
 use tokio::sync::Notify;
 
 use crate::abi::{Caller, Header, NodeId, Opcode, Operation, Reply};
 use crate::transport::Ticket;
+
+/// Cancels a lock wait in order to [park](super::pause) it. No caller gets this error.
+pub(super) const PARKED: Errno = Errno::ERESTART;
 
 type Cleanup = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -19,6 +23,8 @@ pub(super) struct Pending {
     pub since: Instant,
     /// It waits for another process's lock, not for a server.
     pub waits_for_lock: bool,
+    /// The bytes of a lock wait, from which it can run again.
+    pub request: OnceLock<Bytes>,
     /// It may move a lot of data.
     pub moves_data: bool,
     /// Its handler could not finish at once.
@@ -47,6 +53,7 @@ impl Pending {
             header,
             since: Instant::now(),
             waits_for_lock: operation.waits_for_a_lock(),
+            request: OnceLock::new(),
             moves_data: operation.moves_data(),
             has_waited: AtomicBool::new(false),
             interrupted: OnceLock::new(),
@@ -65,9 +72,14 @@ impl Pending {
         self.header.caller.pid
     }
 
+    /// Takes over the duty to reply, unless a reply has been sent.
+    pub fn take_ticket(&self) -> Option<Ticket> {
+        self.ticket.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
     /// Sends the reply, unless one has already been sent.
     pub fn answer(&self, answer: Result<Reply, Errno>) {
-        let Some(ticket) = self.ticket.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+        let Some(ticket) = self.take_ticket() else { return };
         let Header { opcode, unique, node, .. } = self.header;
         match ticket.answer(answer).map_err(|error| (error.raw_os_error(), error)) {
             // The mount ended or was aborted before the reply.

@@ -79,7 +79,7 @@ impl Probe {
             // SAFETY: the descriptor was just created and has no other owner.
             Ok(Probed { probe, file: Arc::new(unsafe { OwnedFd::from_raw_fd(file as i32) }) })
         };
-        tokio::task::spawn_blocking(find).await.unwrap_or(Err(Errno::ENODEV))
+        tokio::task::spawn_blocking(|| super::own_calls::run(find)).await.unwrap_or(Err(Errno::ENODEV))
     }
 }
 

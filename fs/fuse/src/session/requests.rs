@@ -21,16 +21,19 @@
 //! A cancelled request's handler stops and replies. If it has not done so shortly afterwards, this module sends the
 //! reply, so that a bug in the filesystem cannot block a caller forever.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use nix::errno::Errno;
 
 use super::caller::{self, Urgency};
-use super::pending::Pending;
+use super::pause::LockWait;
+use super::pending::{PARKED, Pending};
 use crate::abi::Opcode;
+use crate::transport::Ticket;
 
 /// Delay before cancelling after a non-urgent signal, or for a caller that is exiting.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
@@ -68,6 +71,8 @@ pub(super) struct Requests {
 struct Table {
     waiting: HashMap<u64, Arc<Pending>>,
     early: VecDeque<u64>,
+    /// Lock waits that run again after a pause, by id. The kernel's ids rise.
+    parked: BTreeMap<u64, (Bytes, Ticket)>,
     /// Exiting callers whose FLUSH had to wait, and since when.
     ending: HashMap<u32, Instant>,
     /// Callers whose requests were cancelled by a termination signal, and since when.
@@ -131,6 +136,38 @@ impl Requests {
         }
     }
 
+    /// The opcode and caller of each waiting request, except of lock waits that have not been cancelled.
+    pub fn unfinished(&self) -> Vec<(Opcode, u32)> {
+        let table = self.lock();
+        let unfinished = table.waiting.values().filter(|request| !request.waits_for_lock || request.broken().is_some());
+        unfinished.map(|request| (request.header.opcode, request.pid())).collect()
+    }
+
+    /// Has the handlers of lock waits stop and [park](Self::park) them. Returns whether any has yet to do so.
+    pub fn stop_lock_waits(&self) -> bool {
+        let waits: Vec<_> = self.lock().waiting.values().filter(|request| request.waits_for_lock).cloned().collect();
+        waits.iter().for_each(|request| request.cancel(PARKED));
+        waits.iter().any(|request| matches!(request.broken(), Some((PARKED, _))))
+    }
+
+    /// Keeps a request that has no handler until [`Self::take_parked`].
+    pub fn park(&self, unique: u64, request: Bytes, ticket: Ticket) {
+        self.lock().parked.insert(unique, (request, ticket));
+    }
+
+    pub fn parked(&self) -> Vec<LockWait> {
+        let table = self.lock();
+        table
+            .parked
+            .values()
+            .map(|(request, ticket)| LockWait { lane: ticket.slot(), request: request.clone() })
+            .collect()
+    }
+
+    pub fn take_parked(&self) -> Vec<(Bytes, Ticket)> {
+        std::mem::take(&mut self.lock().parked).into_values().collect()
+    }
+
     /// Ends [`Self::watch`].
     pub fn end(&self) {
         self.lock().over = true;
@@ -167,7 +204,7 @@ impl Requests {
     fn look(&self, request: &Pending, now: Instant, progress_at: Instant) {
         if let Some((errno, at)) = request.broken() {
             let wait_limit = if request.parts() { self.timeout + MARGIN } else { CHECK_INTERVAL };
-            if now.saturating_duration_since(at) >= wait_limit && request.is_open() {
+            if errno != PARKED && now.saturating_duration_since(at) >= wait_limit && request.is_open() {
                 tracing::error!(opcode = ?request.header.opcode, unique = request.header.unique, "did not stop");
                 request.answer(Err(errno));
             }

@@ -38,6 +38,12 @@ impl Backings {
         let number = unsafe { ioctl::open(self.0.file().as_raw_fd(), &raw const map) }?;
         Ok(Backing { device: self.0.clone(), number: number.cast_unsigned() })
     }
+
+    /// Takes over a backing file that the previous program of this process has registered.
+    #[must_use]
+    pub fn inherit(&self, number: u32) -> Backing {
+        Backing { device: self.0.clone(), number }
+    }
 }
 
 impl Backing {

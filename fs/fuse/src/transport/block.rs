@@ -84,7 +84,7 @@ impl Drop for LoopDevice {
 /// The last process of a namespace unmounts everything in it, before its descriptors are released. A killed daemon
 /// would thus wait forever for its own reply to DESTROY. If a descriptor holds the namespace, the unmount follows the
 /// release of all descriptors, which has ended the connection.
-pub(super) fn hold_namespace() -> io::Result<()> {
+pub fn hold_namespace() -> io::Result<()> {
     File::open("/proc/self/ns/mnt").map(std::mem::forget)
 }
 

@@ -1,7 +1,7 @@
 //! The classic transport: a thread reads requests from a `/dev/fuse` descriptor, and replies go to the same descriptor.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,9 +21,32 @@ const MOST_PIECES: usize = 64;
 /// The `/dev/fuse` transport of one mount.
 pub struct Classic {
     device: Arc<Device>,
+    lanes: Lanes,
     /// If there are any, the lanes poll and take these cores in turn.
     cores: Vec<usize>,
     polling: Arc<Polling>,
+}
+
+/// The descriptors of a mount's lanes. Cheap to clone.
+#[derive(Clone)]
+pub struct Lanes(Arc<Mutex<Vec<Arc<Device>>>>);
+
+impl Lanes {
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Device>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The devices, by the number of their lane.
+    #[must_use]
+    pub fn devices(&self) -> Vec<Arc<Device>> {
+        self.lock().clone()
+    }
+
+    /// The ticket for a request that arrived on a lane, if that exists.
+    pub(crate) fn ticket(&self, lane: u64, request: &[u8]) -> Option<Ticket> {
+        let device = self.lock().get(lane as usize)?.clone();
+        Some(Ticket::new(device, lane, wants_answer(request)))
+    }
 }
 
 impl Classic {
@@ -37,7 +60,22 @@ impl Classic {
     /// request for `idle`.
     #[must_use]
     pub fn polling(device: Device, cores: &[usize], idle: Duration) -> Self {
-        Self { device: Arc::new(device), cores: cores.to_vec(), polling: Arc::new(Polling::new(idle)) }
+        let device = Arc::new(device);
+        let lanes = Lanes(Arc::new(Mutex::new(vec![device.clone()])));
+        Self { device, lanes, cores: cores.to_vec(), polling: Arc::new(Polling::new(idle)) }
+    }
+
+    /// Adds the device's existing clones, which the further lanes use before new ones are made.
+    #[must_use]
+    pub fn with_clones(self, clones: impl IntoIterator<Item = Device>) -> Self {
+        self.lanes.lock().extend(clones.into_iter().map(Arc::new));
+        self
+    }
+
+    /// Returns a handle for the lanes' descriptors.
+    #[must_use]
+    pub fn lanes(&self) -> Lanes {
+        self.lanes.clone()
     }
 
     fn lane(&self, number: usize, device: Arc<Device>, buffer_bytes: usize) -> io::Result<Box<dyn Lane>> {
@@ -46,7 +84,7 @@ impl Classic {
             fcntl(device.file(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
         let (buffer, polling) = (Buffer::new(BufferPool::global(), buffer_bytes), core.map(|_| self.polling.clone()));
-        Ok(Box::new(Descriptor { device, buffer, core, polling }))
+        Ok(Box::new(Descriptor { device, number: number as u64, buffer, core, polling }))
     }
 
     /// Returns a handle for registering this mount's backing files.
@@ -62,7 +100,11 @@ impl Transport for Classic {
     }
 
     fn more(&mut self, lanes: usize, buffer_bytes: usize) -> io::Result<Vec<Box<dyn Lane>>> {
-        (1..=lanes).map(|number| self.lane(number, Arc::new(self.device.another()?), buffer_bytes)).collect()
+        let mut devices = self.lanes.lock();
+        while devices.len() <= lanes {
+            devices.push(Arc::new(self.device.another()?));
+        }
+        (1..=lanes).map(|number| self.lane(number, devices[number].clone(), buffer_bytes)).collect()
     }
 
     fn notices(&self) -> Arc<dyn Port> {
@@ -73,6 +115,7 @@ impl Transport for Classic {
 /// A lane that reads one descriptor.
 struct Descriptor {
     device: Arc<Device>,
+    number: u64,
     buffer: Buffer,
     core: Option<usize>,
     /// Set if reads of the device do not block.
@@ -81,28 +124,27 @@ struct Descriptor {
 
 impl Lane for Descriptor {
     fn receive(&mut self) -> io::Result<Received> {
-        loop {
-            let error = match self.device.file().read(self.buffer.memory()) {
-                Ok(len) => {
-                    if let Some(polling) = &self.polling {
-                        polling.note_request();
-                    }
-                    let bytes = self.buffer.fill(len);
-                    let ticket = Ticket::new(self.device.clone(), 0, wants_answer(&bytes));
-                    return Ok(Received::Request(bytes, ticket));
+        let error = match self.device.file().read(self.buffer.memory()) {
+            Ok(len) => {
+                if let Some(polling) = &self.polling {
+                    polling.note_request();
                 }
-                Err(error) => error,
-            };
-            match (error.raw_os_error(), error.kind()) {
-                (Some(ENODEV), _) => return Ok(Received::End),
-                // The request was withdrawn before it could be read.
-                (Some(ENOENT), _) | (_, ErrorKind::Interrupted) => {}
-                (_, ErrorKind::WouldBlock) => {
-                    self.polling.as_ref().map_or(Ok(()), |polling| polling.wait(self.device.file()))?;
-                }
-                _ => return Err(error),
+                let bytes = self.buffer.fill(len);
+                let ticket = Ticket::new(self.device.clone(), self.number, wants_answer(&bytes));
+                return Ok(Received::Request(bytes, ticket));
             }
+            Err(error) => error,
+        };
+        match (error.raw_os_error(), error.kind()) {
+            (Some(ENODEV), _) => return Ok(Received::End),
+            // The request was withdrawn before it could be read.
+            (Some(ENOENT), _) | (_, ErrorKind::Interrupted) => {}
+            (_, ErrorKind::WouldBlock) => {
+                self.polling.as_ref().map_or(Ok(()), |polling| polling.wait(self.device.file()))?;
+            }
+            _ => return Err(error),
         }
+        Ok(Received::Nothing)
     }
 
     fn core(&self) -> Option<usize> {

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
@@ -38,6 +38,12 @@ pub struct MountSettings {
     pub flags: MountFlags,
     /// Whether the kernel checks permissions by mode, owner and group. The filesystem may check again.
     pub default_permissions: bool,
+}
+
+impl From<OwnedFd> for Device {
+    fn from(descriptor: OwnedFd) -> Self {
+        Self { file: descriptor.into() }
+    }
 }
 
 impl Device {

@@ -12,6 +12,7 @@ mod block;
 mod buffer;
 mod classic;
 mod device;
+pub mod inherited;
 mod polling;
 
 use std::io;
@@ -23,8 +24,8 @@ use nix::errno::Errno;
 use crate::abi::{Encoded, Reply, encode};
 
 pub use backing::{Backing, Backings};
-pub use block::LoopDevice;
-pub use classic::Classic;
+pub use block::{LoopDevice, hold_namespace};
+pub use classic::{Classic, Lanes};
 pub use device::{Device, MountFlags, MountSettings};
 pub(crate) use polling::pin;
 pub use polling::unpin;
@@ -56,6 +57,8 @@ pub trait Lane: Send {
 pub enum Received {
     /// An encoded request and the ticket for its reply.
     Request(Bytes, Ticket),
+    /// A signal has ended the wait, or a lane that polls has found no request.
+    Nothing,
     /// The mount has ended.
     End,
 }
@@ -86,6 +89,11 @@ impl Ticket {
     #[must_use]
     pub fn new(port: Arc<dyn Port>, slot: u64, unique: Option<u64>) -> Self {
         Self { port, slot, unique }
+    }
+
+    /// Where in its port the request arrived.
+    pub(crate) fn slot(&self) -> u64 {
+        self.slot
     }
 
     /// Sends the reply.

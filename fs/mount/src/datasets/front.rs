@@ -29,6 +29,7 @@ use crate::datasets::paths::{Place, Places, READ_ONLY};
 use crate::export_rule::{Gate, Nodes};
 use crate::fuse::Channels;
 use crate::fuse::convert::{self, inode};
+use crate::restart::state::SavedPlaces;
 
 /// How long the kernel caches what can change: ordinary inodes, the names of datasets, and missing names.
 const SHORT_TTL: Duration = Duration::from_secs(1);
@@ -89,6 +90,15 @@ impl Front {
             last_handle: AtomicU64::new(0),
             requests: AtomicU64::new(0),
         }
+    }
+
+    pub fn save(&self) -> SavedPlaces {
+        self.places().save(self.last_handle.load(Ordering::Relaxed))
+    }
+
+    pub fn restore(&self, saved: SavedPlaces) {
+        self.last_handle.store(saved.last_handle, Ordering::Relaxed);
+        self.places().restore(saved);
     }
 
     fn count(&self) {

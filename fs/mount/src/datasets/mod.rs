@@ -16,5 +16,5 @@ mod paths;
 mod warm;
 
 pub use mount::DatasetMount;
-pub(crate) use paths::READ_ONLY;
+pub(crate) use paths::{Place, READ_ONLY};
 pub(crate) use warm::Warming;

@@ -12,7 +12,7 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::transport::{Device, MountSettings};
-use forebay_fuse::{Errno, Session};
+use forebay_fuse::{Errno, Settings};
 use forebay_types::{ByteRange, Cred, FileKind};
 use forebay_wire::node::DatasetMountStatus;
 use futures::future::BoxFuture;
@@ -25,10 +25,13 @@ use crate::datasets::front::{Front, INPUT_TARGET};
 use crate::datasets::index::Cached;
 use crate::datasets::paths::READ_ONLY;
 use crate::datasets::warm::{Warmer, Warming};
+use crate::fuse::connection::{Connection, Unserved};
 use crate::fuse::convert::{self, inode};
 use crate::fuse::session::{mount_flags, read_ahead, session_settings};
 use crate::fuse::{FrozenFile, FrozenFiles, FuseSession};
 use crate::mounts::{self, MountEntry};
+use crate::restart::state::SavedDatasets;
+use crate::restart::{Descriptors, Inherited};
 
 /// The index may use this fraction of the node's memory, within these limits.
 const INDEX_FRACTION: u64 = 64;
@@ -47,6 +50,8 @@ pub struct DatasetMount {
     entry: MountEntry,
     /// The read-only mount inside it.
     read_only: MountEntry,
+    /// The connections of those two.
+    pub(crate) connections: [Connection; 2],
     /// Whether the daemon created the mountpoint, and so removes it.
     created: bool,
     fs: Filesystem,
@@ -69,30 +74,61 @@ impl DatasetMount {
     ) -> Result<Arc<Self>, MountError> {
         let failed = |source| MountError::Datasets { dir: dir.into(), source };
         let (real, created) = prepare(dir, &main.entry.mountpoint).map_err(failed)?;
-        let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
-        let index_bytes = request.options.within_memory(index_bytes, |limits| limits.dataset_index_bytes);
-        let files = Arc::new(Files::new(fs.clone(), index_bytes));
-        let fronts = [false, true].map(|is_read_only| {
-            Arc::new(Front::new(
-                (fs.clone(), &request.source),
-                files.clone(),
-                main.traffic.clone(),
-                main.channels.clone(),
-                is_read_only,
-            ))
-        });
+        let (files, fronts) = fronts(fs, main, request);
         let flags = mount_flags(&request.options);
-        let entry = serve(fronts[0].clone(), request, &real, flags).map_err(failed)?;
+        let outer = serve(fronts[0].clone(), request, &real, flags).map_err(failed)?;
         let inner = || serve(fronts[1].clone(), request, &real.join(READ_ONLY), flags | MsFlags::MS_RDONLY);
         // The kernel looks the inner mountpoint up through this daemon.
         let read_only = tokio::task::block_in_place(inner).map_err(|error| {
-            let _ = entry.unmount(true);
+            let _ = outer.entry.unmount(true);
             failed(error)
         })?;
+        Ok(Self::assemble((fs, main, request), (files, fronts), [outer, read_only], created))
+    }
+
+    /// Takes over the previous program's mounts, which stay paused. The kernel keeps its caches of them.
+    pub(crate) fn resume(
+        fs: &Filesystem,
+        main: &FuseSession,
+        request: &MountRequest,
+        saved: SavedDatasets,
+        inherited: &mut Inherited,
+    ) -> io::Result<Arc<Self>> {
+        let ((files, fronts), [outer, read_only]) = (fronts(fs, main, request), saved.mounts);
+        let mut resume = |front: &Arc<Front>, (connection, places)| {
+            front.restore(places);
+            let unserved = Unserved::inherited(&connection, inherited, &request.options)?;
+            unserved.serve(front.clone(), settings(request)).map(|(_, connection)| connection)
+        };
+        let connections = [resume(&fronts[0], outer)?, resume(&fronts[1], read_only)?];
+        let mount = Self::assemble((fs, main, request), (files, fronts), connections, saved.created);
+        mount.streaming().extend(saved.streaming);
+        Ok(mount)
+    }
+
+    /// Call it while both sessions are paused.
+    pub(crate) fn save(&self, descriptors: &mut Descriptors) -> io::Result<SavedDatasets> {
+        let mut save = |at: usize| io::Result::Ok((self.connections[at].save(descriptors)?, self.fronts[at].save()));
+        let streaming = self.streaming().clone().into_iter().collect();
+        Ok(SavedDatasets { mounts: [save(0)?, save(1)?], created: self.created, streaming })
+    }
+
+    /// Stops warming until the result is dropped, because that reads through this mount.
+    pub(crate) async fn pause_warming(&self) -> impl Sized {
+        self.warmer.pause().await
+    }
+
+    fn assemble(
+        (fs, main, request): (&Filesystem, &FuseSession, &MountRequest),
+        (files, fronts): (Arc<Files>, [Arc<Front>; 2]),
+        connections: [Connection; 2],
+        created: bool,
+    ) -> Arc<Self> {
         tokio::spawn(expire(Arc::downgrade(&files)));
         let mount = Arc::new(Self {
-            entry,
-            read_only,
+            entry: connections[0].entry.clone(),
+            read_only: connections[1].entry.clone(),
+            connections,
             created,
             fs: fs.clone(),
             fronts,
@@ -107,7 +143,7 @@ impl DatasetMount {
             streaming: Mutex::default(),
         });
         main.channels.serve_frozen(mount.clone());
-        Ok(mount)
+        mount
     }
 
     /// What is mounted where: the outer mount, and the read-only one.
@@ -242,6 +278,23 @@ impl FrozenFiles for DatasetMount {
     }
 }
 
+/// The frozen files, and the fronts of the outer mount and of the read-only one.
+fn fronts(fs: &Filesystem, main: &FuseSession, request: &MountRequest) -> (Arc<Files>, [Arc<Front>; 2]) {
+    let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
+    let index_bytes = request.options.within_memory(index_bytes, |limits| limits.dataset_index_bytes);
+    let files = Arc::new(Files::new(fs.clone(), index_bytes));
+    let fronts = [false, true].map(|is_read_only| {
+        Arc::new(Front::new(
+            (fs.clone(), &request.source),
+            files.clone(),
+            main.traffic.clone(),
+            main.channels.clone(),
+            is_read_only,
+        ))
+    });
+    (files, fronts)
+}
+
 /// Makes `dir` ready to be mounted on. Returns its real path, and whether it was created.
 fn prepare(dir: &Path, main: &Path) -> io::Result<(PathBuf, bool)> {
     let unusable = |reason: String| Err(io::Error::other(reason));
@@ -269,25 +322,28 @@ fn prepare(dir: &Path, main: &Path) -> io::Result<(PathBuf, bool)> {
 }
 
 /// Mounts and starts the threads that read the kernel's requests.
-fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) -> io::Result<MountEntry> {
+fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) -> io::Result<Connection> {
     let device = Device::open()?;
-    let settings = MountSettings {
+    let mount_settings = MountSettings {
         source: request.source.text.clone(),
         subtype: mounts::DATASETS_SUBTYPE.into(),
         flags,
         default_permissions: true,
     };
-    device.mount(dir, &settings)?;
+    device.mount(dir, &mount_settings)?;
     let entry = mounts::at(dir)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
-    let flags = init::ASYNC_READ | init::ASYNC_DIO | init::MAX_PAGES | init::PARALLEL_DIROPS | init::CACHE_SYMLINKS;
-    let settings = session_settings(&request.options, flags);
-    let transport = crate::cores::transport(device, &request.options.cores);
-    if let Err(error) = Session::start(transport, front, settings, tokio::runtime::Handle::current()) {
-        entry.unmount(true)?;
-        return Err(io::Error::other(error));
+    match Unserved::mounted(device, entry.clone(), &request.options).serve(front, settings(request)) {
+        Ok((_, connection)) => {
+            read_ahead(&entry);
+            Ok(connection)
+        }
+        Err(error) => entry.unmount(true).and(Err(error)),
     }
-    read_ahead(&entry);
-    Ok(entry)
+}
+
+fn settings(request: &MountRequest) -> Settings {
+    let flags = init::ASYNC_READ | init::ASYNC_DIO | init::MAX_PAGES | init::PARALLEL_DIROPS | init::CACHE_SYMLINKS;
+    session_settings(&request.options, flags)
 }
 
 async fn expire(files: Weak<Files>) {

@@ -14,8 +14,10 @@ use bytes::Bytes;
 use forebay_fuse::abi::NodeId;
 use forebay_types::{FileKind, InodeId};
 use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
 
 use crate::fuse::convert;
+use crate::restart::state::{SavedPlace, SavedPlaces};
 
 /// The directory of the dataset mount on which the read-only mount sits.
 pub(crate) const READ_ONLY: &str = "ro";
@@ -23,8 +25,8 @@ pub(crate) const READ_ONLY: &str = "ro";
 const ALLOCATED: u64 = 1 << 63;
 
 /// The place of a node in that tree.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Place {
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) enum Place {
     Root,
     /// `job`
     Jobs,
@@ -99,6 +101,24 @@ impl Places {
         });
         self.nodes.entry(id).or_insert(Node { path, place, lookups: 0 }).lookups += 1;
         NodeId(id)
+    }
+
+    pub fn save(&self, last_handle: u64) -> SavedPlaces {
+        let nodes = self.nodes.iter().map(|(node, &Node { ref path, place, lookups })| SavedPlace {
+            node: *node,
+            path: path.clone(),
+            place,
+            lookups,
+        });
+        SavedPlaces { last_handle, allocated: self.allocated, nodes: nodes.collect() }
+    }
+
+    pub fn restore(&mut self, saved: SavedPlaces) {
+        self.allocated = saved.allocated;
+        for SavedPlace { node, path, place, lookups } in saved.nodes {
+            self.ids.insert(path.clone(), node);
+            self.nodes.insert(node, Node { path, place, lookups });
+        }
     }
 
     /// Counts the kernel's FORGET.

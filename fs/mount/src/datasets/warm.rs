@@ -11,16 +11,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use forebay_client::ClientError;
 use forebay_direct::Sizing;
 use forebay_fuse::abi::NodeId;
+use forebay_fuse::session::own_calls;
 use forebay_types::{ByteRange, Errno, FileKind, InodeId};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::task::JoinSet;
 
 use crate::Traffic;
@@ -59,6 +60,20 @@ pub(super) struct Warmer {
     inputs: Arc<Mutex<HashMap<(u64, u64), State>>>,
     /// Limits the batches in flight on the node.
     batches: Arc<Semaphore>,
+    is_paused: Arc<AtomicBool>,
+}
+
+/// Keeps warming stopped until it is dropped.
+pub(super) struct PausedWarming<'a>(&'a Warmer, Option<SemaphorePermit<'a>>);
+
+impl Drop for PausedWarming<'_> {
+    fn drop(&mut self) {
+        self.0.is_paused.store(false, Relaxed);
+    }
+}
+
+fn batches_at_once() -> usize {
+    1 + Sizing::of_this_machine().fuse_readers
 }
 
 /// What is left of the caches for one job's inputs.
@@ -82,7 +97,7 @@ fn available_memory_bytes() -> u64 {
 /// Runs a system call on this daemon's own mount. A thread of the runtime would keep the daemon from exiting.
 async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
-    std::thread::Builder::new().name("warm".into()).spawn(move || drop(done.send(work()))).ok()?;
+    std::thread::Builder::new().name("warm".into()).spawn(move || drop(done.send(own_calls::run(work)))).ok()?;
     result.await.ok()
 }
 
@@ -101,8 +116,20 @@ struct Walk {
 
 impl Warmer {
     pub fn new(files: Arc<Files>, traffic: Arc<Traffic>, read_cache_bytes: u64) -> Self {
-        let batches = Arc::new(Semaphore::new(1 + Sizing::of_this_machine().fuse_readers));
-        Self { files, traffic, read_cache_bytes, inputs: Arc::default(), batches }
+        let batches = Arc::new(Semaphore::new(batches_at_once()));
+        Self { files, traffic, read_cache_bytes, inputs: Arc::default(), batches, is_paused: Arc::default() }
+    }
+
+    /// Cuts the batches in flight short, and starts no others.
+    pub async fn pause(&self) -> PausedWarming<'_> {
+        let mut paused = PausedWarming(self, None);
+        self.is_paused.store(true, Relaxed);
+        paused.1 = self.batches.acquire_many(batches_at_once() as u32).await.ok();
+        paused
+    }
+
+    fn goes_on(&self, wanted: &Weak<Warming>) -> bool {
+        wanted.strong_count() > 0 && !self.is_paused.load(Relaxed)
     }
 
     fn inputs(&self) -> MutexGuard<'_, HashMap<(u64, u64), State>> {
@@ -150,7 +177,7 @@ impl Warmer {
         };
         for (path, file) in batch {
             let Ok(open) = File::open(path).map(Rc::new) else { continue };
-            for offset in (0..file.attr.size).step_by(PIECE_BYTES as usize).take_while(|_| wanted.strong_count() > 0) {
+            for offset in (0..file.attr.size).step_by(PIECE_BYTES as usize).take_while(|_| self.goes_on(wanted)) {
                 let len = (file.attr.size - offset).min(PIECE_BYTES);
                 self.traffic.expect_fill(DataPath::DatasetMount, convert::node(file.attr.ino), len);
                 let _ = posix_fadvise(&*open, offset as i64, len as i64, PosixFadviseAdvice::POSIX_FADV_WILLNEED);
@@ -166,7 +193,7 @@ impl Warmer {
     /// Reads files without the kernel, which offers their data to the read cache.
     async fn read_past_kernel(&self, batch: &Batch, wanted: &Weak<Warming>) {
         for (_, file) in batch {
-            for offset in (0..file.attr.size).step_by(SMALL_BYTES as usize).take_while(|_| wanted.strong_count() > 0) {
+            for offset in (0..file.attr.size).step_by(SMALL_BYTES as usize).take_while(|_| self.goes_on(wanted)) {
                 if self.files.read(file.clone(), ByteRange::new(offset, SMALL_BYTES)).await.is_err() {
                     break;
                 }

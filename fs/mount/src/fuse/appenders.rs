@@ -59,6 +59,14 @@ impl Appenders {
         self.without_pages.lock(ino).insert(ino)
     }
 
+    pub fn save(&self) -> Vec<(InodeId, u64)> {
+        lock(&self.open).iter().copied().collect()
+    }
+
+    pub fn restore(&self, handles: Vec<(InodeId, u64)>) {
+        lock(&self.open).extend(handles);
+    }
+
     pub fn release(&self, ino: InodeId, handle: Handle) {
         if lock(&self.open).remove(&(ino, handle.0)) {
             self.paged(ino);

@@ -16,6 +16,7 @@ use forebay_wire::meta::DirEntry;
 use forebay_wire::meta::split::{FIRST_PART_COOKIE, cookie_in_whole, place_in_part};
 
 use crate::fuse::{Ops, Outcome};
+use crate::restart::state::SavedListings;
 
 /// Entries per RPC. They come with attributes, because applications often stat what they list.
 const BATCH: u32 = 1024;
@@ -104,6 +105,18 @@ impl Listings {
         let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         self.lock().insert(handle, Arc::new(Listing { cred, known: tokio::sync::Mutex::default() }));
         handle
+    }
+
+    /// Saves the handles without their buffers. A listing continues from its cookie.
+    pub fn save(&self) -> SavedListings {
+        let open = self.lock().iter().map(|(handle, listing)| (*handle, listing.cred.clone())).collect();
+        SavedListings { last_handle: self.last.load(Ordering::Relaxed), open }
+    }
+
+    pub fn restore(&self, saved: SavedListings) {
+        self.last.store(saved.last_handle, Ordering::Relaxed);
+        let listing = |cred| Arc::new(Listing { cred, known: tokio::sync::Mutex::default() });
+        self.lock().extend(saved.open.into_iter().map(|(handle, cred)| (handle, listing(cred))));
     }
 
     /// Closes a directory handle.

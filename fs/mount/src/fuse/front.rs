@@ -35,7 +35,7 @@ const FREE_INODES: u64 = 1 << 32;
 
 /// Presents a Forebay filesystem to the kernel.
 pub struct Front {
-    ops: Arc<Ops>,
+    pub(super) ops: Arc<Ops>,
     /// Bytes read and written, by path.
     pub traffic: Arc<Traffic>,
     /// The shared-memory channels of applications.

@@ -38,6 +38,11 @@ impl InflightRanges {
         self.0.lock(ino).contains_key(&ino)
     }
 
+    /// The files that have work in flight.
+    pub fn files(&self) -> Vec<InodeId> {
+        self.0.parts().flat_map(|part| super::kernel::lock(part).keys().copied().collect::<Vec<_>>()).collect()
+    }
+
     /// Waits for the work already in flight that overlaps `bytes`.
     pub async fn until_done(&self, ino: InodeId, bytes: Range<u64>) {
         let meets = |work: &&Arc<Work>| work.bytes.start < bytes.end && bytes.start < work.bytes.end;

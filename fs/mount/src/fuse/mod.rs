@@ -16,6 +16,7 @@
 mod appenders;
 mod attributes;
 mod channel;
+pub(crate) mod connection;
 pub(crate) mod convert;
 mod directories;
 mod error_log;
@@ -35,7 +36,7 @@ mod privileges;
 mod reads;
 mod recent_page_reads;
 pub(crate) mod session;
-mod write_errors;
+pub(crate) mod write_errors;
 pub(crate) mod xattrs;
 
 use std::sync::Arc;

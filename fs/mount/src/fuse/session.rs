@@ -1,23 +1,29 @@
-//! Mounts a filesystem and starts the FUSE session that serves it.
+//! Mounts a filesystem and starts the FUSE session that serves it, or takes one over in a [restart](crate::restart).
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use forebay_client::Filesystem;
 use forebay_direct::Sizing;
+use forebay_fuse::Settings;
 use forebay_fuse::abi::codes::init;
-use forebay_fuse::session::{InFlight, Probe, SessionError};
-use forebay_fuse::transport::{Device, MountFlags, MountSettings};
-use forebay_fuse::{Session, Settings};
+use forebay_fuse::session::{InFlight, Probe};
+use forebay_fuse::transport::{Device, MountFlags, MountSettings, hold_namespace};
+use forebay_types::InodeId;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::fuse::Channels;
+use crate::daemon::MountRequest;
+use crate::fuse::connection::{Connection, Unserved};
 use crate::fuse::front::Front;
+use crate::fuse::{Channels, Ops};
 use crate::mounts::{self, MountEntry};
+use crate::restart::state::SavedMain;
+use crate::restart::{Descriptors, Inherited};
 use crate::snapshots::Router;
-use crate::{MountError, MountOptions, MountSource, Passthrough, Traffic};
+use crate::{MountError, MountOptions, Passthrough, Traffic};
 
 /// The kernel's read-ahead, in KiB. It is also what a page fault fetches, so the client does the rest of the read-ahead.
 const READ_AHEAD_KIB: u32 = 512;
@@ -36,6 +42,9 @@ pub struct FuseSession {
     pub traffic: Arc<Traffic>,
     /// The shared-memory channels of applications.
     pub channels: Arc<Channels>,
+    pub(crate) connection: Connection,
+    ops: Arc<Ops>,
+    router: Arc<Router>,
 }
 
 pub(crate) fn mount_flags(options: &MountOptions) -> MountFlags {
@@ -67,26 +76,22 @@ pub(crate) fn session_settings(options: &MountOptions, flags: u64) -> Settings {
     }
 }
 
+fn mount_error(mountpoint: &Path, source: io::Error) -> MountError {
+    let remedy = match source.kind() {
+        io::ErrorKind::NotFound => "; is FUSE loaded (modprobe fuse)?",
+        io::ErrorKind::PermissionDenied => "; mounting requires root",
+        _ => "",
+    };
+    MountError::Fuse { mountpoint: mountpoint.into(), source, remedy }
+}
+
 impl FuseSession {
-    /// Mounts and starts serving, with requests running on `runtime`. Blocks during the INIT negotiation.
-    pub fn start(
-        fs: Filesystem,
-        runtime: Handle,
-        source: &MountSource,
-        mountpoint: &Path,
-        options: &MountOptions,
-    ) -> Result<Self, MountError> {
-        let failed = |source: io::Error| {
-            let remedy = match source.kind() {
-                io::ErrorKind::NotFound => "; is FUSE loaded (modprobe fuse)?",
-                io::ErrorKind::PermissionDenied => "; mounting requires root",
-                _ => "",
-            };
-            MountError::Fuse { mountpoint: mountpoint.into(), source, remedy }
-        };
+    /// Mounts and starts serving. Needs a tokio runtime, and blocks during the INIT negotiation.
+    pub fn start(fs: Filesystem, request: &MountRequest, mountpoint: &Path) -> Result<Self, MountError> {
+        let (failed, options) = (|source| mount_error(mountpoint, source), &request.options);
         let device = Device::open().map_err(failed)?;
         let settings = MountSettings {
-            source: source.text.clone(),
+            source: request.source.text.clone(),
             subtype: mounts::SUBTYPE.into(),
             flags: mount_flags(options),
             default_permissions: true,
@@ -95,6 +100,25 @@ impl FuseSession {
         mount(&device, mountpoint, &settings).map_err(failed)?;
         let entry = mounts::at(mountpoint).map_err(failed)?;
         let entry = entry.ok_or_else(|| failed(io::Error::other("the mount disappeared right after mounting")))?;
+        let started = Self::serve(fs, request, Unserved::mounted(device, entry.clone(), options)).and_then(|session| {
+            if options.passthrough.is_some() && session.passthrough.is_none() {
+                tracing::warn!(
+                    "this kernel has no FUSE passthrough (Linux 6.9, CONFIG_FUSE_PASSTHROUGH): use cache_size= here"
+                );
+            }
+            session.passthrough.iter().try_for_each(|copies| copies.start(&Handle::current()))?;
+            Ok(session)
+        });
+        if started.is_ok() {
+            read_ahead(&entry);
+        } else if let Err(error) = entry.unmount(true) {
+            tracing::warn!(%error, "cannot unmount after the session failed to start");
+        }
+        started
+    }
+
+    fn serve(fs: Filesystem, request: &MountRequest, unserved: Unserved) -> Result<Self, MountError> {
+        let (entry, options) = (unserved.entry.clone(), &request.options);
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
         // looked up by number, for NFS export. Listings include attributes. Append descriptors can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
@@ -102,10 +126,9 @@ impl FuseSession {
             made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP | init::HAS_SYNCFS;
         let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
         let settings = session_settings(options, Settings::default().flags | flags);
-        let transport = crate::cores::transport(device, &options.cores);
-        let mut passthrough =
-            options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
-        let front = Front::new(fs.clone(), options, passthrough.clone(), runtime.clone());
+        let passthrough =
+            options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, unserved.transport.backings()));
+        let front = Front::new(fs.clone(), options, passthrough.clone(), Handle::current());
         let (traffic, channels) = (front.traffic.clone(), front.channels.clone());
         if options.accounting {
             match crate::Accounting::start() {
@@ -113,33 +136,75 @@ impl FuseSession {
                 Err(error) => tracing::warn!(%error, "cannot start a thread: this mount does not count I/O by job"),
             }
         }
-        let kernel_attacher = front.kernel_attacher();
-        let unserved = |error| {
-            if let Err(error) = entry.unmount(true) {
-                tracing::warn!(%error, "cannot unmount after the session failed to start");
-            }
-            error
-        };
-        let router = Arc::new(Router::new(front, fs, source));
-        let session = Session::start(transport, router, settings, runtime.clone()).map_err(|error| {
-            unserved(failed(match error {
-                SessionError::Io { source, .. } => source,
-                other => io::Error::other(other),
-            }))
-        })?;
+        let (kernel_attacher, ops) = (front.kernel_attacher(), front.ops.clone());
+        let router = Arc::new(Router::new(front, fs, &request.source));
+        let (session, connection) =
+            unserved.serve(router.clone(), settings).map_err(|source| mount_error(&entry.mountpoint, source))?;
         let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
         kernel_attacher(session.notifier, probe, session.negotiated.flags);
         // A site's nodes share mount options but may run different kernels.
-        if passthrough.take_if(|_| session.negotiated.flags & init::PASSTHROUGH == 0).is_some() {
-            tracing::warn!(
-                "this kernel has no FUSE passthrough (Linux 6.9, CONFIG_FUSE_PASSTHROUGH): use cache_size= here"
-            );
+        let passthrough = passthrough.filter(|_| session.negotiated.flags & init::PASSTHROUGH != 0);
+        let (ended, in_flight) = (session.ended, session.in_flight);
+        Ok(Self { entry, ended, in_flight, passthrough, traffic, channels, connection, ops, router })
+    }
+
+    /// Empties the kernel's caches while the mount is served, and keeps names and attributes out of them until the result
+    /// is dropped. The next program then has to invalidate only the files that were used meanwhile.
+    pub(crate) async fn empty_kernel_caches(&self) -> impl Sized {
+        let uncached = self.ops.kernel.stop_caching().await;
+        self.ops.mapped.trim_to(0).await;
+        uncached
+    }
+
+    /// Call it after [`Self::empty_kernel_caches`], with no request in flight. Also returns the files of which the kernel
+    /// may have pages.
+    pub(crate) fn save(&self, descriptors: &mut Descriptors) -> io::Result<(SavedMain, Vec<InodeId>)> {
+        let ops = &self.ops;
+        let saved = SavedMain {
+            connection: self.connection.save(descriptors)?,
+            last_handle: ops.last_handle.load(Ordering::Relaxed),
+            files: ops.open_files.save(),
+            appenders: ops.appenders.save(),
+            mapped: ops.mapped.save(),
+            write_errors: ops.write_errors.save(),
+            writers: self.traffic.checkpoints.save(),
+            listings: ops.listings.save(),
+            directories: ops.kernel.save_directories(),
+            snapshots: self.router.save_snapshots(),
+            passthrough: self.passthrough.as_ref().map(|copies| copies.save()),
+        };
+        let mut cached = ops.kernel.pages.recently_used();
+        cached.extend(saved.files.iter().map(|file| file.ino));
+        Ok((saved, cached.into_iter().collect()))
+    }
+
+    /// Takes over the previous program's mount, which stays paused. Needs a tokio runtime.
+    pub(crate) fn resume(
+        fs: Filesystem,
+        request: &MountRequest,
+        saved: SavedMain,
+        inherited: &mut Inherited,
+    ) -> Result<Self, MountError> {
+        let failed = |source| mount_error(&saved.connection.mountpoint.path(), source);
+        let unserved = Unserved::inherited(&saved.connection, inherited, &request.options).map_err(failed)?;
+        if unserved.entry.is_blkdev() {
+            hold_namespace().map_err(failed)?;
         }
-        if let Some(passthrough) = &passthrough {
-            passthrough.start(&runtime).map_err(unserved)?;
+        let session = Self::serve(fs, request, unserved)?;
+        let ops = &session.ops;
+        ops.last_handle.store(saved.last_handle, Ordering::Relaxed);
+        ops.open_files.restore(saved.files);
+        ops.appenders.restore(saved.appenders);
+        ops.mapped.restore(saved.mapped);
+        ops.write_errors.restore(saved.write_errors);
+        session.traffic.checkpoints.restore(saved.writers);
+        ops.listings.restore(saved.listings);
+        ops.kernel.restore_directories(saved.directories);
+        session.router.restore_snapshots(saved.snapshots);
+        if let Some((copies, saved)) = session.passthrough.as_ref().zip(saved.passthrough) {
+            copies.resume(saved, &Handle::current());
         }
-        read_ahead(&entry);
-        Ok(Self { entry, ended: session.ended, in_flight: session.in_flight, passthrough, traffic, channels })
+        Ok(session)
     }
 }
 

@@ -12,12 +12,14 @@ use std::sync::{Mutex, PoisonError};
 use forebay_client::{ClientError, Loss};
 use forebay_fuse::abi::Handle;
 use forebay_types::InodeId;
+use serde::{Deserialize, Serialize};
 
 use crate::accounting::process_of;
+use crate::restart::state::SavedWriteErrors;
 
 /// A call that reports a loss.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Call {
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) enum Call {
     Write,
     Close,
     Sync,
@@ -80,6 +82,25 @@ impl WriteErrors {
             Some(handle) if errors.by_handle.contains_key(&handle.0) => Ok(()),
             _ => errors.by_inode.remove(&ino).map_or(Ok(()), Err),
         })
+    }
+
+    /// Saves each error as its number. The log and the event have its text.
+    pub fn save(&self) -> SavedWriteErrors {
+        self.with(|errors| SavedWriteErrors {
+            by_handle: (errors.by_handle.iter())
+                .map(|(handle, (error, told))| (*handle, error.errno(), told.clone().into_iter().collect()))
+                .collect(),
+            by_inode: errors.by_inode.iter().map(|(ino, error)| (*ino, error.errno())).collect(),
+        })
+    }
+
+    pub fn restore(&self, saved: SavedWriteErrors) {
+        self.with(|errors| {
+            for (handle, errno, told) in saved.by_handle {
+                errors.by_handle.insert(handle, (errno.into(), told.into_iter().collect()));
+            }
+            errors.by_inode.extend(saved.by_inode.into_iter().map(|(ino, errno)| (ino, errno.into())));
+        });
     }
 
     /// Forgets an open file.

@@ -13,6 +13,7 @@ use crate::checkpoints::Watched;
 use crate::datasets::{DatasetMount, Warming};
 use crate::fuse::Channels;
 use crate::losses::ErrorsOfJob;
+use crate::restart::state::SavedJob;
 
 /// The variable of a job with `opt warm=yes`.
 const WARM: &str = "FOREBAY_OPT_WARM";
@@ -24,6 +25,8 @@ pub(crate) struct DataPaths {
     pub channels: Arc<Channels>,
     /// The dataset mount, or why there is none.
     pub datasets: Result<Arc<DatasetMount>, String>,
+    /// The bytes that the mount's previous programs have moved.
+    pub inherited_bytes: PathBytes,
 }
 
 /// What was true of the paths when a job was attached.
@@ -34,7 +37,20 @@ pub(super) struct JobPaths {
     main_mount_reason: Option<String>,
     errors: Arc<ErrorsOfJob>,
     _warming: Vec<Arc<Warming>>,
-    _watched: Arc<Watched>,
+    watched: Arc<Watched>,
+}
+
+impl JobPaths {
+    pub fn save(&self, job: u32) -> SavedJob {
+        SavedJob {
+            job,
+            checkpoints: Watched::clone(&self.watched),
+            start: self.start,
+            main_mount_reason: self.main_mount_reason.clone(),
+            failed_call: self.errors.failed_call.get().cloned(),
+            loss: self.errors.loss.get().cloned(),
+        }
+    }
 }
 
 impl DataPaths {
@@ -81,7 +97,26 @@ impl DataPaths {
             main_mount_reason,
             errors,
             _warming: warming.unwrap_or_default(),
-            _watched: self.traffic.checkpoints.watch(job, &document.unmarked_checkpoints),
+            watched: self.traffic.checkpoints.watch(job, &document.unmarked_checkpoints),
+        }
+    }
+
+    /// Continues what the previous program's [`Self::attach`] began, except for warming.
+    pub(super) fn restore_job(&self, saved: SavedJob) -> JobPaths {
+        let job = (saved.job, saved.checkpoints.uid);
+        let errors = self.traffic.jobs.watch(job);
+        for (error, text) in [(&errors.failed_call, saved.failed_call), (&errors.loss, saved.loss)] {
+            if let Some(text) = text {
+                error.get_or_init(|| text);
+            }
+        }
+        let watched = self.traffic.checkpoints.watch(job, &saved.checkpoints.paths);
+        JobPaths {
+            start: saved.start,
+            main_mount_reason: saved.main_mount_reason,
+            errors,
+            _warming: Vec::new(),
+            watched,
         }
     }
 
@@ -102,14 +137,14 @@ impl DataPaths {
         PathReport { bytes: self.bytes().since(start), unused, ..PathReport::default() }
     }
 
-    fn bytes(&self) -> PathBytes {
+    pub(super) fn bytes(&self) -> PathBytes {
         let chunks = self.cluster.chunk_traffic();
-        PathBytes {
+        self.inherited_bytes.plus(PathBytes {
             fuse_bytes: self.traffic.fuse_bytes.load(Ordering::Relaxed),
             dataset_mount_bytes: self.traffic.dataset_mount_bytes.load(Ordering::Relaxed),
             channel_bytes: self.traffic.channel_bytes.load(Ordering::Relaxed),
             tcp_chunk_bytes: chunks.tcp_bytes,
             rdma_bytes: chunks.rdma_bytes,
-        }
+        })
     }
 }

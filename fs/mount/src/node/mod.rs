@@ -20,6 +20,7 @@ mod detach;
 mod document;
 pub(crate) mod force;
 mod recall;
+mod running;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ use crate::node::data_paths::JobPaths;
 pub use call::{NodeCallError, node_call};
 pub(crate) use data_paths::DataPaths;
 pub use force::{ForceError, force_unmount};
+pub(crate) use running::NodeServer;
 pub use server::Listener;
 
 /// The directory of all marks, in a view's control directory.

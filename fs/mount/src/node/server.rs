@@ -11,10 +11,12 @@ use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, NodeStatus, VERSION};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 
 use crate::node::{Service, node_call};
+use crate::restart::state::{SavedListener, SavedPath};
+use crate::restart::{Descriptors, Inherited};
 use crate::{MountError, MountOptions, mounts, remount};
 
 /// Maximum request size, in bytes. A request lists all of a job's nodes.
@@ -29,11 +31,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the daemon that has the socket may take to describe its mount.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The bound socket. Dropping this removes its file, unless another mount has claimed the path.
+/// A bound socket. Dropping this removes its file, unless another mount has claimed the path.
 pub struct Listener {
     path: PathBuf,
     socket: StdListener,
     inode: u64,
+    /// A permit for each caller that is being served, and one while a connection may be accepted.
+    callers: Arc<Semaphore>,
+    is_paused: watch::Sender<bool>,
+}
+
+/// Keeps a [`Listener`] from accepting connections until it is dropped.
+pub(crate) struct Paused<'a>(&'a Listener, Option<SemaphorePermit<'a>>);
+
+impl Drop for Paused<'_> {
+    fn drop(&mut self) {
+        self.0.is_paused.send_replace(false);
+    }
 }
 
 impl Drop for Listener {
@@ -47,6 +61,39 @@ impl Drop for Listener {
 }
 
 impl Listener {
+    fn new(path: PathBuf, socket: StdListener, inode: u64) -> Self {
+        Self {
+            path,
+            socket,
+            inode,
+            callers: Arc::new(Semaphore::new(MAX_CALLERS)),
+            is_paused: watch::Sender::new(false),
+        }
+    }
+
+    /// Binds a socket whose path belongs to this mount, even if the daemon of an earlier mount has not exited yet.
+    pub(crate) fn replace(path: &Path) -> io::Result<Self> {
+        // If it cannot be removed, binding fails.
+        let _ = std::fs::remove_file(path);
+        Self::bind_now(path).map_err(|error| match error {
+            MountError::Socket { source, .. } => source,
+            _ => ErrorKind::AddrInUse.into(),
+        })
+    }
+
+    pub(crate) fn save(&self, descriptors: &mut Descriptors) -> io::Result<SavedListener> {
+        Ok(SavedListener {
+            descriptor: descriptors.add(&self.socket)?,
+            path: SavedPath::of(&self.path),
+            inode: self.inode,
+        })
+    }
+
+    /// Takes over the previous program's socket, with the callers that are waiting.
+    pub(crate) fn inherit(saved: &SavedListener, inherited: &mut Inherited) -> io::Result<Self> {
+        Ok(Self::new(saved.path.path(), inherited.take(saved.descriptor)?.into(), saved.inode))
+    }
+
     /// Binds the socket, replacing a stale one. If another daemon is serving it, waits a while, because `umount`
     /// returns before the old daemon has exited.
     pub fn bind(path: &Path) -> Result<Self, MountError> {
@@ -108,26 +155,46 @@ impl Listener {
             ErrorKind::AddrInUse => MountError::SocketTaken { socket: path.into() },
             _ => failed(error),
         })?;
-        let listener = Self { path: path.into(), socket, inode: std::fs::metadata(path).map_err(failed)?.ino() };
+        let listener = Self::new(path.into(), socket, std::fs::metadata(path).map_err(failed)?.ino());
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
         listener.socket.set_nonblocking(true).map_err(failed)?;
         Ok(listener)
     }
 
-    /// Serves until dropped.
-    pub async fn serve(self, service: Arc<Service>) -> io::Result<()> {
-        let socket = UnixListener::from_std(self.socket.try_clone()?)?;
-        let callers = Arc::new(Semaphore::new(MAX_CALLERS));
+    /// Waits for a connection.
+    pub(crate) async fn accept(&self) -> UnixStream {
         loop {
-            let Ok(permit) = callers.clone().acquire_owned().await else { return Ok(()) };
-            let stream = match socket.accept().await {
-                Ok((stream, _)) => stream,
+            let accepted = async { self.socket.try_clone().and_then(UnixListener::from_std)?.accept().await };
+            match accepted.await {
+                Ok((stream, _)) => return stream,
                 Err(error) => {
                     // Probably out of descriptors, so wait for some to be closed.
-                    tracing::warn!(%error, "cannot accept a connection on the node socket");
+                    tracing::warn!(socket = %self.path.display(), %error, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
-                    continue;
                 }
+            }
+        }
+    }
+
+    /// Stops accepting connections, and waits until those that were accepted have been served.
+    pub(super) async fn pause(&self) -> Paused<'_> {
+        let mut paused = Paused(self, None);
+        self.is_paused.send_replace(true);
+        paused.1 = self.callers.acquire_many(MAX_CALLERS as u32).await.ok();
+        paused
+    }
+
+    /// Serves until dropped.
+    pub(super) async fn serve(self: Arc<Self>, service: Arc<Service>) {
+        let mut is_paused = self.is_paused.subscribe();
+        loop {
+            // The sender lives as long as this listener.
+            let _ = is_paused.wait_for(|is_paused| !is_paused).await;
+            let Ok(permit) = self.callers.clone().acquire_owned().await else { return };
+            let stream = tokio::select! {
+                biased;
+                () = async { drop(is_paused.wait_for(|is_paused| *is_paused).await) } => continue,
+                stream = self.accept() => stream,
             };
             let service = service.clone();
             tokio::spawn(async move {

@@ -11,6 +11,7 @@ use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
 
 use crate::fuse::convert;
+use crate::restart::state::SavedListings;
 use crate::snapshots::catalog::CATALOG_TTL;
 use crate::snapshots::nodes::{DIRECTORY_NODE, shown_number};
 use crate::snapshots::tree::{Node, Tree};
@@ -57,6 +58,17 @@ impl Listings {
         let handle = Handle(self.last.fetch_add(1, Ordering::Relaxed) + 1);
         self.lock().insert(handle, OpenDirectory { cred, page: None });
         handle
+    }
+
+    pub fn save(&self) -> SavedListings {
+        let open = self.lock().iter().map(|(handle, dir)| (handle.0, dir.cred.clone())).collect();
+        SavedListings { last_handle: self.last.load(Ordering::Relaxed), open }
+    }
+
+    pub fn restore(&self, saved: SavedListings) {
+        self.last.store(saved.last_handle, Ordering::Relaxed);
+        self.lock()
+            .extend(saved.open.into_iter().map(|(handle, cred)| (Handle(handle), OpenDirectory { cred, page: None })));
     }
 
     pub fn close(&self, handle: Handle) {

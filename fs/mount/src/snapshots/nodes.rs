@@ -54,7 +54,8 @@ struct Slot<T> {
 pub(super) struct Nodes<T> {
     slots: HashMap<NodeId, Slot<T>>,
     ids: HashMap<Key, NodeId>,
-    last: u64,
+    /// The last id that was counted.
+    pub last: u64,
 }
 
 impl<T> Nodes<T> {
@@ -80,6 +81,17 @@ impl<T> Nodes<T> {
         });
         self.slots.entry(node).or_insert(Slot { key, lookups: 0, value }).lookups += 1;
         node
+    }
+
+    /// Each node with its inode, its count of lookups and its value.
+    pub fn all(&self) -> impl Iterator<Item = (NodeId, Key, u64, &T)> {
+        self.slots.iter().map(|(node, slot)| (*node, slot.key, slot.lookups, &slot.value))
+    }
+
+    /// Adds an item of another table's [`Self::all`].
+    pub fn inherit(&mut self, node: NodeId, key: Key, lookups: u64, value: T) {
+        self.ids.insert(key, node);
+        self.slots.insert(node, Slot { key, lookups, value });
     }
 
     /// Ends some lookups of a node. Removes it and returns its value if none is left.

@@ -18,6 +18,7 @@ use crate::MountSource;
 use crate::export_rule::{Gate, Nodes};
 use crate::fuse::convert::inode;
 use crate::fuse::front::Front;
+use crate::restart::state::SavedSnapshots;
 use crate::snapshots::nodes::{DIRECTORY_NODE, is_snapshot_node};
 use crate::snapshots::tree::Tree;
 
@@ -32,6 +33,14 @@ impl Router {
     /// Adds the snapshots of `fs` to `live`, which serves `fs`.
     pub fn new(live: Front, fs: forebay_client::Filesystem, source: &MountSource) -> Self {
         Self { gate: Gate::new(fs.clone(), source), snapshots: Tree::new(fs), live }
+    }
+
+    pub fn save_snapshots(&self) -> SavedSnapshots {
+        self.snapshots.save()
+    }
+
+    pub fn restore_snapshots(&self, saved: SavedSnapshots) {
+        self.snapshots.restore(saved);
     }
 
     /// Whether a name in a live directory is the `.snapshots` that the mount adds.

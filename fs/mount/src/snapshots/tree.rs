@@ -1,5 +1,6 @@
 //! Looks up names below `.snapshots`, and reads attributes and extended attributes.
 
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use forebay_wire::snapshot::DIRECTORY;
 
 use crate::fuse::groups::GroupCache;
 use crate::fuse::{convert, xattrs};
+use crate::restart::state::{SavedSnapshotNode, SavedSnapshots};
 use crate::snapshots::catalog::{CATALOG_TTL, Catalog, Ready};
 use crate::snapshots::listings::Listings;
 use crate::snapshots::nodes::{DIRECTORY_NODE, Nodes, shown_number};
@@ -50,6 +52,28 @@ impl Tree {
 
     fn nodes(&self) -> MutexGuard<'_, Nodes<Node>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn save(&self) -> SavedSnapshots {
+        let known = self.nodes();
+        let nodes = known.all().map(|(node, (snapshot, ino), lookups, &Node { has_xattrs, .. })| SavedSnapshotNode {
+            node: node.0,
+            snapshot,
+            ino,
+            lookups,
+            has_xattrs,
+        });
+        SavedSnapshots { last_node: known.last, nodes: nodes.collect(), listings: self.listings.save() }
+    }
+
+    pub fn restore(&self, saved: SavedSnapshots) {
+        let (mut nodes, mut readers) = (self.nodes(), HashMap::new());
+        nodes.last = saved.last_node;
+        for SavedSnapshotNode { node, snapshot, ino, lookups, has_xattrs } in saved.nodes {
+            let reader = readers.entry(snapshot).or_insert_with(|| self.fs.snapshot(snapshot)).clone();
+            nodes.inherit(NodeId(node), (snapshot, ino), lookups, Node { reader, ino, has_xattrs });
+        }
+        self.listings.restore(saved.listings);
     }
 
     /// The inode of a node. An unknown one comes from an old file handle.

@@ -7,6 +7,7 @@
 mod fill_policy;
 mod frozen;
 pub(super) mod open_files;
+mod pause;
 mod pieces;
 mod refusal;
 mod serve;
@@ -54,6 +55,7 @@ pub struct Channels {
     shared_read_budget: Arc<Semaphore>,
     last_refusal: Mutex<Option<Refusal>>,
     is_closed: AtomicBool,
+    gate: pause::Gate,
 }
 
 /// An attached channel. It leaves the table when its thread and its last request have ended.
@@ -97,6 +99,7 @@ impl Channels {
             )),
             last_refusal: Mutex::default(),
             is_closed: AtomicBool::new(false),
+            gate: pause::Gate::default(),
         })
     }
 

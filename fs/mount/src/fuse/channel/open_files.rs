@@ -21,6 +21,7 @@ use rustc_hash::FxHashMap;
 use super::Refusal;
 use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
 use crate::fuse::kernel::lock;
+use crate::restart::state::SavedFile;
 
 /// Every READ and WRITE takes one of these locks.
 const PARTS: usize = 16;
@@ -139,6 +140,36 @@ impl OpenFiles {
             }
         }
         !released.channels.is_empty()
+    }
+
+    /// Saves the files that are open. Their handles lose their channels.
+    pub fn save(&self) -> Vec<SavedFile> {
+        let mut saved = Vec::new();
+        for part in &self.parts {
+            saved.extend(lock(part).files.iter().filter(|(_, file)| !file.handles.is_empty()).map(|(ino, file)| {
+                SavedFile {
+                    ino: *ino,
+                    handles: file.handles.iter().map(|(handle, open)| (*handle, open.access)).collect(),
+                    uncached_from: if file.resize == Resize::None { file.uncached_from() } else { INFINITE },
+                }
+            }));
+        }
+        saved
+    }
+
+    pub fn restore(&self, files: Vec<SavedFile>) {
+        for SavedFile { ino, handles, uncached_from } in files {
+            let open = |(handle, access)| (handle, OpenHandle { access, channels: Vec::new(), drops_pages: false });
+            let file = OpenFile {
+                writers: handles.iter().filter(|(_, access)| *access != O_RDONLY).count(),
+                handles: handles.into_iter().map(open).collect(),
+                mark: uncached_from,
+                has_old_pages: false,
+                resize: Resize::None,
+                bypassed_end: 0,
+            };
+            self.part(ino).files.insert(ino, file);
+        }
     }
 
     /// Records a READ or WRITE that ends at `end`. `is_write_call`: it comes from a system call that writes, which the

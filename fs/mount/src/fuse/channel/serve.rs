@@ -32,6 +32,7 @@ const SMALL_READ_BYTES: u32 = CHANNEL_BYTES / RING_ENTRIES;
 /// Starts the thread. A `persistent` channel is not closed for being idle.
 pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
     let server = Server { channel: Arc::new(channel), is_chain_intact: false, unreported: None };
+    server.channel.channels.gate.add(&server.channel);
     let run = move || {
         forebay_fuse::transport::unpin();
         server.run(persistent);
@@ -68,6 +69,7 @@ impl Server {
                     }
                     match request {
                         Ok(request) if request.operation == Operation::Write => self.write(tag, request),
+                        Ok(_) if channel.channels.gate.is_paused() => endpoint.complete(tag, Outcome::Refused),
                         Ok(request) => self.read(tag, request),
                         Err(problem) => {
                             channel.channels.note(Refusal::Malformed { uid, problem });
@@ -101,8 +103,9 @@ impl Server {
         if self.unreported.is_some_and(|(written, _)| written != ino) {
             self.report_size();
         }
-        let mut outcome = Outcome::Refused;
-        if (self.is_chain_intact || request.flags & CHAINED == 0) && !channel.channels.is_closed() {
+        let (mut outcome, admitted) = (Outcome::Refused, channel.channels.gate.begin_write());
+        if (self.is_chain_intact || request.flags & CHAINED == 0) && admitted.is_some() && !channel.channels.is_closed()
+        {
             let began = Instant::now();
             outcome = channel.channels.runtime.block_on(channel.until_deadline(channel.write(request)));
             if channel.channels.is_closed() {

@@ -163,6 +163,14 @@ impl DentryExpiry {
         self.names.get(&dir).into_iter().flatten().map(|(name, entry)| (name.clone(), entry.until)).collect()
     }
 
+    /// The long-lived dentries that have not timed out, by directory, and when the last such short-lived one does.
+    pub fn unexpired(&self, now: Instant) -> (Vec<(InodeId, Names)>, Option<Instant>) {
+        let of = |dir: &InodeId| (*dir, self.names_in(*dir).into_iter().filter(|(_, until)| *until > now).collect());
+        let long_lived = self.names.keys().map(of).filter(|(_, names): &(InodeId, Names)| !names.is_empty()).collect();
+        let short_lived = self.in_directory.values().chain(self.own.values()).chain(self.ending.values());
+        (long_lived, short_lived.copied().max().filter(|until| *until > now))
+    }
+
     /// Those of [`Self::names_in`] that time out by `end`.
     pub fn names_due(&self, dir: InodeId, end: Instant) -> Names {
         let due = self.names.get(&dir).into_iter().flatten().filter(|(_, entry)| entry.until <= end);

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
+use crate::restart::state::{SavedDirectories, SavedDirectory};
+
 /// Maximum number of directories tracked, about 30 MiB. The kernel may cache more; their old dentries are not
 /// invalidated.
 const MAX_ENTRIES: usize = 1 << 16;
@@ -70,6 +72,26 @@ impl DirParents {
     /// filesystem, it is empty and has no links.
     pub fn remains(&self, dir: InodeId) -> Option<Attr> {
         self.found.get(&dir).map(|attr| Attr { nlink: 0, size: 0, acl: false, ..*attr })
+    }
+
+    pub fn save(&self) -> SavedDirectories {
+        let known = self.of.iter().map(|(ino, parent)| SavedDirectory {
+            ino: *ino,
+            parent: *parent,
+            lookups: self.lookups.get(ino).copied().unwrap_or(0),
+            attr: self.found.get(ino).copied(),
+        });
+        let names = self.at.iter().map(|((parent, name), dir)| (*parent, name.clone(), *dir));
+        SavedDirectories { known: known.collect(), names: names.collect() }
+    }
+
+    pub fn restore(&mut self, saved: SavedDirectories) {
+        for SavedDirectory { ino, parent, lookups, attr } in saved.known {
+            self.of.insert(ino, parent);
+            self.lookups.insert(ino, lookups);
+            self.found.extend(attr.map(|attr| (ino, attr)));
+        }
+        self.at.extend(saved.names.into_iter().map(|(parent, name, dir)| ((parent, name), dir)));
     }
 
     /// Handles FORGET by subtracting `lookups`. The count may stay positive if the directory's new location was sent

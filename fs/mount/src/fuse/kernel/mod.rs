@@ -21,11 +21,13 @@
 
 mod dentry_expiry;
 mod dir_parents;
+mod handover;
 mod locked;
 pub(super) mod pages;
 mod quiet;
 mod sizes;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -84,6 +86,8 @@ pub(super) struct Kernel {
     pub sizes: Sizes,
     /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
     replies_in_flight: Arc<RwLock<()>>,
+    /// Whether all timeouts are zero, before a [`handover`].
+    is_caching_stopped: AtomicBool,
 }
 
 /// Expires dentries when dropped, which happens with the reply to a rename. The notification blocks in the kernel until
@@ -120,6 +124,7 @@ impl Kernel {
             locked: Locked::default(),
             sizes: Sizes::default(),
             replies_in_flight: Arc::default(),
+            is_caching_stopped: AtomicBool::new(false),
         });
         fs.set_invalidation_listener(this.clone());
         this
@@ -140,7 +145,7 @@ impl Kernel {
     /// for such replies to arrive.
     fn mark_in_flight(&self) -> Option<OwnedRwLockReadGuard<()>> {
         self.notifier.get()?;
-        self.replies_in_flight.clone().try_read_owned().ok()
+        self.replies_in_flight.clone().try_read_owned().ok().filter(|_| !self.is_caching_stopped.load(Ordering::SeqCst))
     }
 
     /// Returns the timeout for attributes that are about to be sent to the kernel.

@@ -10,8 +10,9 @@
 //!
 //! Invariant: every page is valid under a lease, or its file has an invalidation pending.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -68,6 +69,9 @@ pub(in crate::fuse) struct Pages {
     /// Notified when a READ leaves [`Phase::Reading`].
     has_read: ByInode<Notify>,
     invalidating: InflightRanges,
+    /// The files of the requests that have ended while `records_use` was set.
+    used: Mutex<BTreeSet<InodeId>>,
+    records_use: AtomicBool,
 }
 
 struct Request {
@@ -120,8 +124,21 @@ impl LockedRanges {
 impl Pages {
     pub fn new(notifier: Arc<OnceLock<Notifier>>, runtime: Handle) -> Arc<Self> {
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs);
-        let (in_use, has_read, invalidating) = Default::default();
-        Arc::new(Self { notifier, runtime, page_bytes, in_use, has_read, invalidating })
+        let (in_use, has_read, invalidating, used, records_use) = Default::default();
+        Arc::new(Self { notifier, runtime, page_bytes, in_use, has_read, invalidating, used, records_use })
+    }
+
+    /// Starts or ends the record for [`Self::recently_used`].
+    pub fn record_use(&self, is_on: bool) {
+        lock(&self.used).clear();
+        self.records_use.store(is_on, Ordering::SeqCst);
+    }
+
+    /// The files whose pages were read or written since the record began, or that have an invalidation pending.
+    pub fn recently_used(&self) -> BTreeSet<InodeId> {
+        let mut all = lock(&self.used).clone();
+        all.extend(self.invalidating.files());
+        all
     }
 
     /// Registers a read or write of `bytes`.
@@ -352,6 +369,9 @@ impl InUse {
 
 impl Drop for InUse {
     fn drop(&mut self) {
+        if self.pages.records_use.load(Ordering::SeqCst) {
+            lock(&self.pages.used).insert(self.ino);
+        }
         let mut in_use = self.pages.in_use.lock(self.ino);
         if let Some(requests) = in_use.get_mut(&self.ino) {
             requests.retain(|request| !Arc::ptr_eq(request, &self.request));

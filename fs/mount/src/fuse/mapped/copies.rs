@@ -99,6 +99,12 @@ impl PageCopies {
         before.into()
     }
 
+    /// Each page's offset and data, which is empty for zeros.
+    pub fn save(&self) -> Vec<(u64, Bytes)> {
+        let data = |page: &Page| page.data.clone().map(Bytes::from).unwrap_or_default();
+        self.pages.iter().map(|(start, page)| (*start, data(page))).collect()
+    }
+
     /// Starts a new age and returns it.
     pub fn begin_age(&mut self) -> u64 {
         self.age += 1;

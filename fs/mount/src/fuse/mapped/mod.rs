@@ -23,6 +23,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::fuse::kernel::lock;
 use crate::fuse::kernel::pages::{INVALIDATION_TIMEOUT, Pages};
+use crate::restart::state::SavedMappedFile;
 use copies::PageCopies;
 
 /// Memory of one file's copies at which the mount checks whether the file is mapped.
@@ -188,16 +189,20 @@ impl MappedFiles {
 
     fn trim_if_over_limit(self: &Arc<Self>) {
         if self.bytes.load(Ordering::Relaxed) > self.limit_bytes && !self.is_trimming.swap(true, Ordering::Relaxed) {
-            tokio::spawn(self.clone().trim());
+            let this = self.clone();
+            tokio::spawn(async move {
+                this.trim_to(this.limit_bytes / 2).await;
+                this.is_trimming.store(false, Ordering::Relaxed);
+            });
         }
     }
 
-    /// Drops the pages and the copies of the largest files, until half of the limit is free.
-    async fn trim(self: Arc<Self>) {
+    /// Drops the pages and the copies of the largest files, until all copies take at most `bytes`.
+    pub async fn trim_to(&self, bytes: u64) {
         let mut files: Vec<_> = self.files.parts().flat_map(|part| lock(part).clone()).collect();
         files.sort_by_cached_key(|(_, file)| std::cmp::Reverse(lock(file).copies.memory_bytes()));
         for (ino, file) in files {
-            if self.bytes.load(Ordering::Relaxed) <= self.limit_bytes / 2 {
+            if self.bytes.load(Ordering::Relaxed) <= bytes {
                 break;
             }
             let age = lock(&file).copies.begin_age();
@@ -206,6 +211,34 @@ impl MappedFiles {
                 self.change(&mut lock(&file), |copies| copies.drop_older_than(age));
             }
         }
-        self.is_trimming.store(false, Ordering::Relaxed);
+    }
+
+    pub fn save(&self) -> Vec<SavedMappedFile> {
+        let save = |(ino, file): (InodeId, Arc<Mutex<File>>)| {
+            let file = lock(&file);
+            let is_mapped = match file.usage {
+                Use::Unknown | Use::Checking => None,
+                known => Some(known == Use::Mapped),
+            };
+            SavedMappedFile {
+                ino,
+                handles: file.handles.iter().copied().collect(),
+                is_mapped,
+                pages: file.copies.save(),
+            }
+        };
+        self.files.parts().flat_map(|part| lock(part).clone()).map(save).collect()
+    }
+
+    pub fn restore(&self, files: Vec<SavedMappedFile>) {
+        for SavedMappedFile { ino, handles, is_mapped, pages } in files {
+            let usage = is_mapped.map_or(Use::Unknown, |is_mapped| if is_mapped { Use::Mapped } else { Use::Unmapped });
+            let (handles, copies) = (handles.into_iter().collect(), PageCopies::new(self.pages.page_bytes));
+            let mut file = File { handles, copies, usage };
+            for (start, data) in pages {
+                self.change(&mut file, |copies| copies.fill(start..start + 1, &[data]));
+            }
+            self.files.lock(ino).insert(ino, Arc::new(Mutex::new(file)));
+        }
     }
 }

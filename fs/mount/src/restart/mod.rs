@@ -1,0 +1,29 @@
+//! `forebay local restart`: hands a busy mount to a new program.
+//!
+//! The daemon executes the new program in its own process. So its pid, its cgroup, its guard and its FUSE connections
+//! stay, and neither a service manager nor the Epilog sees a change.
+//!
+//! [`request`] carries the command. [`program`] tries the new program first. [`predecessor`] pauses the mount, flushes
+//! and saves its [`state`], and [`exec`] passes that on with the descriptors. [`successor`] continues.
+//!
+//! Invariants:
+//!
+//! * Until `execve`, any failure leaves the old program serving.
+//! * A new program that cannot take the state executes the old one again.
+//! * If neither serves in time, the process dies and the guard aborts the mount.
+
+mod error;
+mod exec;
+pub(crate) mod predecessor;
+mod program;
+mod request;
+pub(crate) mod state;
+mod successor;
+
+pub use error::RestartError;
+pub use exec::Handover;
+pub(crate) use exec::{Descriptors, Inherited};
+pub use program::check;
+pub(crate) use request::{Call, socket_of};
+pub use request::{Restarted, restart};
+pub use successor::resume;

@@ -1,0 +1,128 @@
+//! The restart socket, which each mount has and only root can use. A connection carries one request and one reply, each
+//! a line of JSON. The program that ends up serving the mount sends the reply.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt};
+
+use super::RestartError;
+use crate::mounts::MountEntry;
+
+/// The directory of the sockets, which are named after their mounts' device numbers.
+const DIRECTORY: &str = "/run/forebay/mount";
+/// The longest line, in bytes.
+const LINE_MAX_BYTES: u64 = 64 << 10;
+/// Timeout for reading a request, and for writing its reply.
+const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than all of the daemon's own limits together.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    /// `None` for the path from which the running program was started.
+    program: Option<PathBuf>,
+}
+
+/// A mount that a new program serves.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[non_exhaustive]
+pub struct Restarted {
+    /// The mountpoint.
+    pub mountpoint: String,
+    /// The new program's path.
+    pub program: String,
+    /// What its `--version` prints.
+    pub version: String,
+    /// How long no request was served.
+    pub pause_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Reply {
+    Restarted(Restarted),
+    Refused { text: String },
+}
+
+pub(crate) fn socket_of(mount: &MountEntry) -> PathBuf {
+    Path::new(DIRECTORY).join(format!("{}.sock", mount.device))
+}
+
+/// Restarts the client of a mount, or of each mount in turn, and returns their results.
+pub fn restart(
+    mountpoint: Option<&Path>,
+    program: Option<&Path>,
+) -> Result<Vec<Result<Restarted, RestartError>>, RestartError> {
+    // A bind mount has the client of its original.
+    let mut devices = BTreeSet::new();
+    let mounts = crate::umount::chosen(mountpoint)?.into_iter().filter(|mount| devices.insert(mount.device.clone()));
+    let request = Request { program: program.map(|path| std::path::absolute(path).unwrap_or_else(|_| path.into())) };
+    Ok(mounts.map(|mount| restart_one(mount, &request)).collect())
+}
+
+fn restart_one(mount: MountEntry, request: &Request) -> Result<Restarted, RestartError> {
+    let (socket, mountpoint) = (socket_of(&mount), mount.mountpoint);
+    match call(&socket, request) {
+        Ok(Reply::Restarted(restarted)) => Ok(restarted),
+        Ok(Reply::Refused { text }) => Err(RestartError::Refused { mountpoint, text }),
+        Err(cause) => {
+            let remedy = match cause.kind() {
+                ErrorKind::NotFound => "a client before 0.4.0, or in a container, needs an unmount and a new mount",
+                ErrorKind::PermissionDenied => "only root can restart it",
+                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => {
+                    "the client has ended, so see its log, unmount and mount again"
+                }
+                _ => "see the client's log",
+            };
+            Err(RestartError::Call { mountpoint, socket, cause, remedy })
+        }
+    }
+}
+
+fn call(socket: &Path, request: &Request) -> io::Result<Reply> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    write_line(&mut stream, request)?;
+    let mut line = Vec::new();
+    if BufReader::new(stream.take(LINE_MAX_BYTES)).read_until(b'\n', &mut line)? == 0 {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    Ok(serde_json::from_slice(&line)?)
+}
+
+fn write_line(stream: &mut UnixStream, value: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(value)?;
+    line.push(b'\n');
+    stream.set_write_timeout(Some(CALLER_TIMEOUT))?;
+    stream.write_all(&line)
+}
+
+/// A connection whose caller waits for the result of a restart.
+pub(crate) struct Call(pub UnixStream);
+
+impl Call {
+    /// Reads a request, and returns the program that it names.
+    pub async fn read(mut stream: tokio::net::UnixStream) -> io::Result<(Self, Option<PathBuf>)> {
+        if stream.peer_cred()?.uid() != 0 {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        let mut line = Vec::new();
+        let mut reader = tokio::io::BufReader::new((&mut stream).take(LINE_MAX_BYTES));
+        tokio::time::timeout(CALLER_TIMEOUT, reader.read_until(b'\n', &mut line)).await??;
+        let Request { program } = serde_json::from_slice(&line)?;
+        Ok((Self(stream.into_std()?), program))
+    }
+
+    /// Sends the result, or the text of a refusal.
+    pub fn answer(mut self, result: Result<Restarted, String>) {
+        let reply = result.map_or_else(|text| Reply::Refused { text }, Reply::Restarted);
+        if let Err(error) = write_line(&mut self.0, &reply) {
+            tracing::info!(%error, "the caller of a restart has not waited for its result");
+        }
+    }
+}
