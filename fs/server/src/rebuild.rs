@@ -125,6 +125,23 @@ impl Rebuilder {
 
     /// Runs the task until the host stops.
     pub async fn run(self) {
+        tokio::join!(self.run_rounds(), self.watch_whole_shards());
+    }
+
+    /// Notices a shard's first degraded stripes at once, because a round at a low rate can take hours.
+    async fn watch_whole_shards(&self) {
+        loop {
+            // Nothing announces that a log entry has made a stripe degraded.
+            tokio::time::sleep(INTERVAL).await;
+            for shard in self.member.metadata.led() {
+                if self.member.rebuilds.has_no_degraded(shard) {
+                    self.count_degraded(shard);
+                }
+            }
+        }
+    }
+
+    async fn run_rounds(&self) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
