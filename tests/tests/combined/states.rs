@@ -1,11 +1,12 @@
 //! Takes each part of a cluster through each state in which it can fail. Every state raises its alert or is repaired
 //! without one, reads return exact bytes or an error, and the cluster is OK again after the repair.
 
+use std::process::Command;
 use std::time::Duration;
 
 use forebay_tests::cluster::{DIR, MASTER_KEY};
 use forebay_tests::logs::provoked;
-use forebay_tests::paths::DISK;
+use forebay_tests::paths::{COLD, DISK};
 use forebay_tests::vault::Vault;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Mounted, Site};
 
@@ -122,11 +123,12 @@ const METADATA: &[State] = &[
 const TIER: &[State] = &[
     ("gone", Running, "mount -t tmpfs empty $COLD", "alert 'tier-unreachable.*s3'", "umount $COLD"),
     ("read-only", Running, "read_only $COLD", "alert 'tier-unreachable.*read-only'", "umount $COLD"),
+    ("full", Running, "refused space cp /dev/zero $COLD", "alert 'tier-unreachable.*is full'", "rm $COLD/zero"),
     (
-        "full",
+        "copy on one host",
         Running,
-        "cp -a $COLD $T/copy; mount -t tmpfs -o size=8M small $COLD; cp -a $T/copy/. $COLD; refused space cp /dev/zero $COLD",
-        "alert 'tier-unreachable.*is full'",
+        "cp -a $COLD $T/copy; mount --bind $T/copy $COLD",
+        "alert 'tier-unreachable.*s3 sees another copy'",
         "umount $COLD",
     ),
     (
@@ -241,9 +243,26 @@ fn a_metadata_store_in_each_state() {
     go_through(&mut start(), METADATA, &["the metadata store was damaged or missing", "the metadata store is damaged"]);
 }
 
+/// Gives the nodes after the first a mount of the first one's. `mount` cannot bind across mount namespaces.
+const SHARE_MOUNT: &str = r#"
+import ctypes, os, sys
+libc, path = ctypes.CDLL(None), sys.argv[1].encode()
+OPEN_TREE, MOVE_MOUNT, AT_FDCWD, CLONE, EMPTY_PATH = 428, 429, -100, 1, 4
+first, *others = [os.open(os.path.dirname(root) + "/ns/mnt", os.O_RDONLY) for root in sys.argv[2:]]
+for other in others:
+    assert libc.setns(first, 0) == 0
+    tree = libc.syscall(OPEN_TREE, AT_FDCWD, path, CLONE)
+    assert libc.setns(other, 0) == 0
+    assert libc.syscall(MOVE_MOUNT, tree, b"", AT_FDCWD, path, EMPTY_PATH) == 0
+"#;
+
 #[test]
 fn a_tier_in_each_state() {
-    go_through(&mut start(), TIER, &["the scrub has found damage", "request failed op=\"Read\""]);
+    let mut at = start();
+    on_host(&mut at, "mount -t tmpfs -o size=16M small $COLD", false, false);
+    let nodes = ["s3", "s1", "s2", "c1"].map(|name| at.lab.node(name).root().unwrap());
+    assert!(Command::new("python3").args(["-c", SHARE_MOUNT, COLD]).args(nodes).status().unwrap().success());
+    go_through(&mut at, TIER, &["the scrub has found damage", "request failed op=\"Read\""]);
 }
 
 #[test]
