@@ -181,7 +181,8 @@ fn the_dataset_mount_comes_and_goes_with_the_main_mount() {
     let mount = |options: &str| at.cluster.mount_command(at.client(1), options).output().unwrap();
     let unmount = || {
         at.cluster.unmount(at.client(1)).unwrap();
-        wait::until_true("the daemon has ended", SOON, || root("ls /run/forebay").trim().is_empty()).unwrap();
+        // The directory of the restart sockets stays.
+        wait::until_true("the daemon has ended", SOON, || root("ls /run/forebay").trim() == "mount").unwrap();
         assert_eq!(mounted(), "");
     };
     let both = format!("/mnt/forebay {DATASET_MOUNT} {DATASET_MOUNT}/ro");
