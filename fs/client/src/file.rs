@@ -30,8 +30,12 @@ use crate::write_back::{CloseQueue, Prewritten};
 pub(crate) struct FileState {
     /// Written data that is not being flushed yet.
     pub dirty: WriteBuffer,
-    /// Data being flushed. Reads are still served from it.
+    /// Data being flushed. Reads are still served from it, if it was acknowledged.
     pub flushing: Option<Arc<WriteBuffer>>,
+    /// Whether `flushing` is a write that has not returned. A limit may refuse it, so nothing may see its data or its size.
+    pub is_writing_through: bool,
+    /// The number of such writes that have succeeded.
+    pub written_through: u64,
     /// Stripes that hold data of `dirty` and that the next flush may commit.
     pub prewritten: Option<Prewritten>,
     /// Memory of the data in `dirty` that is being prewritten or has been.
@@ -148,9 +152,13 @@ impl File {
 }
 
 impl FileState {
+    fn acknowledged_flush(&self) -> Option<&WriteBuffer> {
+        self.flushing.as_deref().filter(|_| !self.is_writing_through)
+    }
+
     /// The file's size as this node sees it.
     pub fn local_size(&self, size: u64) -> u64 {
-        let flushing = self.flushing.as_ref().map_or(0, |buffer| buffer.end());
+        let flushing = self.acknowledged_flush().map_or(0, WriteBuffer::end);
         size.max(self.dirty.end()).max(flushing)
     }
 
@@ -159,7 +167,7 @@ impl FileState {
     /// Call this before fetching the map. A flush may finish in between and remove the data from the buffers, while the
     /// map in the reply is from before the commit.
     pub fn unstored(&self, range: ByteRange) -> WriteBuffer {
-        let mut all = self.flushing.as_ref().map(|buffer| buffer.part(range)).unwrap_or_default();
+        let mut all = self.acknowledged_flush().map(|buffer| buffer.part(range)).unwrap_or_default();
         for (at, piece) in self.dirty.part(range).pieces() {
             all.write(at, piece.clone());
         }
@@ -176,9 +184,9 @@ impl FileState {
     pub fn overlay(&self, attr: &mut Attr) {
         attr.size = self.local_size(attr.size);
         // Some programs treat a file with no blocks as having no data.
-        let unstored = self.dirty.bytes() + self.flushing.as_ref().map_or(0, |buffer| buffer.bytes());
+        let unstored = self.dirty.bytes() + self.acknowledged_flush().map_or(0, WriteBuffer::bytes);
         attr.allocated_bytes = attr.allocated_bytes.max((attr.allocated_bytes + unstored).min(attr.size));
-        let touch = self.touch.and(self.flushing_touch);
+        let touch = if self.is_writing_through { self.touch } else { self.touch.and(self.flushing_touch) };
         if let Some(at) = touch.at {
             attr.mtime = at.max(attr.ctime);
             attr.ctime = attr.mtime;

@@ -133,15 +133,19 @@ impl Filesystem {
     async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {
         let mut undisturbed = None;
         loop {
-            let (unstored, end, cuts) = {
+            let (unstored, end, cuts, written_through) = {
                 let state = file.lock();
-                (state.unstored(range), state.local_size(0), state.cuts_over)
+                (state.unstored(range), state.local_size(0), state.cuts_over, state.written_through)
             };
             let known = self.extents(file, range).await?;
             {
                 // Read size and buffers together: data that extended the file may have left the buffers once the rest
                 // is fetched.
                 let state = file.lock();
+                // The extents may lack a write that no buffer had, and that came before the buffered ones.
+                if written_through != state.written_through && state.local_size(0) > 0 {
+                    continue;
+                }
                 if undisturbed.is_some() || cuts == state.cuts_begun || state.local_size(end) == 0 {
                     let size = state.local_size(known.attr.size.max(end));
                     return Ok(View { meanwhile: state.unstored(range), unstored, known, size });

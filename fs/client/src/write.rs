@@ -115,11 +115,16 @@ impl Filesystem {
         // Under the exclusive lease no other client can have moved the end.
         let end = |state: &mut FileState| {
             let attr = self.writes_behind(ino).then(|| self.shards.leases.attr(ino)).flatten()?;
-            Some(state.local_size(attr.size))
+            (!state.is_writing_through).then(|| state.local_size(attr.size))
         };
         loop {
             if let Some(at) = self.write_under_lease(&write, &end).await? {
                 return Ok(at);
+            }
+            if write.file.lock().is_writing_through {
+                // The end of the file depends on the outcome of that write.
+                drop(write.file.flush_lock.lock().await);
+                continue;
             }
             self.want_exclusive(ino, true).await?;
             if self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive) {

@@ -285,7 +285,8 @@ impl Filesystem {
         }
         let mut state = file.lock();
         let is_same = self.writes_behind(ino) && self.shards.leases.attr(ino).is_some_and(|now| now.version == version);
-        if !is_same {
+        // The merged data lacks a write that is being committed, and would undo it.
+        if !is_same || state.is_writing_through {
             return Ok(None);
         }
         file.check_locks(batch[0].locks_lost)?;

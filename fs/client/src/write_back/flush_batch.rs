@@ -79,6 +79,7 @@ impl WriteBack {
             }
             self.files.add_dirty(buffer.bytes());
             (state.unleased_since_ms, state.flushing_touch) = (state.replays_since_ms(), touch);
+            state.is_writing_through = true;
             (state.flushing.insert(Arc::new(buffer)).clone(), file.times_lost())
         };
         let (files, through) = (&self.files, Some(admission));
@@ -101,7 +102,8 @@ impl FlushBatch<'_> {
         self.done = true;
         let mut state = self.file.lock();
         state.known.clear();
-        state.flushing = None;
+        state.written_through += u64::from(self.through.is_some());
+        (state.flushing, state.is_writing_through) = (None, false);
         state.flushing_touch = Touch::default();
         self.files.sub_dirty(self.buffer.bytes());
     }
@@ -113,7 +115,7 @@ impl Drop for FlushBatch<'_> {
             return;
         }
         let mut state = self.file.lock();
-        state.flushing = None;
+        (state.flushing, state.is_writing_through) = (None, false);
         let touch = std::mem::take(&mut state.flushing_touch);
         if !self.is_valid() || self.through.is_some() {
             // Other clients may have written since, or the writer gets the error.
