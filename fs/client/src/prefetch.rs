@@ -6,7 +6,7 @@ mod names;
 pub(crate) mod stats;
 mod subtrees;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_cache::{ListPrefetcher, NamePrefetcher, OpenPrefetcher, StatPrefetcher, SubtreePrefetcher};
 use forebay_types::{Attr, InodeId, limits};
@@ -37,6 +37,8 @@ pub(crate) struct PrefetchState {
     pub names: Predictor<NamePrefetcher>,
     pub stats: Predictor<StatPrefetcher>,
     pub subtrees: Predictor<SubtreePrefetcher>,
+    /// Held while the next subtrees of a walk are fetched in the background.
+    sequel: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl PrefetchState {

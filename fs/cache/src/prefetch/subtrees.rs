@@ -5,6 +5,8 @@
 //!
 //! Call [`SubtreePrefetcher::listed`] with all listings, and [`SubtreePrefetcher::begins`] when a program starts one.
 
+use std::collections::BTreeMap;
+
 use forebay_meta::is_entry_name;
 use forebay_types::{FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
@@ -22,6 +24,8 @@ const MAX_KNOWN: usize = 1 << 14;
 const MAX_UPCOMING: usize = 256;
 /// Listings that go without a request after one has failed to return its directory.
 const SKIPPED: u32 = 16;
+/// The next reply is requested at this directory of a reply. By then a removal has shown itself, and a short walk has ended.
+const SEQUEL_AT: usize = 4;
 
 /// What a program is doing with a tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,19 +51,27 @@ pub struct SubtreePrefetcher {
     /// The parent of the directory that was removed last, and when.
     removed: Option<(InodeId, Nanos)>,
     skips: u32,
+    /// An early directory of the last reply, and the roots of the subtrees that follow that reply.
+    sequel: Option<(InodeId, Vec<InodeId>)>,
 }
 
 impl Default for SubtreePrefetcher {
     fn default() -> Self {
-        Self { positions: RecentMap::new(MAX_KNOWN), descended: None, removed: None, skips: 0 }
+        Self { positions: RecentMap::new(MAX_KNOWN), descended: None, removed: None, skips: 0, sequel: None }
     }
+}
+
+fn subdirectories(entries: &[DirEntry]) -> impl DoubleEndedIterator<Item = InodeId> {
+    entries
+        .iter()
+        .filter(|entry| entry.kind == FileKind::Directory && is_entry_name(&entry.name))
+        .map(|entry| entry.ino)
 }
 
 impl SubtreePrefetcher {
     /// Records the subdirectories among consecutive entries of `parent`.
     pub fn listed(&mut self, parent: InodeId, entries: &[DirEntry]) {
-        let below = entries.iter().filter(|entry| entry.kind == FileKind::Directory && is_entry_name(&entry.name));
-        let mut below = below.map(|entry| entry.ino).peekable();
+        let mut below = subdirectories(entries).peekable();
         while let Some(dir) = below.next() {
             self.positions.note(dir, Position { parent, next_sibling: below.peek().copied() });
         }
@@ -90,6 +102,25 @@ impl SubtreePrefetcher {
     /// Records that a request has not returned the directory that it was sent for.
     pub fn missed(&mut self) {
         self.skips = SKIPPED;
+    }
+
+    /// Records the reply to a request for `roots`, and plans the request that continues it.
+    pub fn fetched(&mut self, roots: &[InodeId], listings: &[(InodeId, Vec<DirEntry>)]) {
+        let Some(&(trigger, _)) = listings.get(SEQUEL_AT).or(listings.last()) else { return };
+        let mut listed = BTreeMap::from_iter(listings.iter().map(|(dir, entries)| (*dir, entries)));
+        let (mut stack, mut rest) = (Vec::from_iter(roots.iter().rev().copied()), Vec::new());
+        while let Some(dir) = stack.pop().filter(|_| rest.len() < MAX_UPCOMING) {
+            match listed.remove(&dir) {
+                Some(entries) => stack.extend(subdirectories(entries).rev()),
+                None => rest.extend((dir.shard() == trigger.shard()).then_some(dir)),
+            }
+        }
+        self.sequel = Some((trigger, rest));
+    }
+
+    /// The roots to request in the background when a walk reaches `dir`. The client thus stays one reply ahead.
+    pub fn take_sequel(&mut self, dir: InodeId) -> Vec<InodeId> {
+        self.sequel.take_if(|(trigger, _)| *trigger == dir).map(|(_, roots)| roots).unwrap_or_default()
     }
 
     /// The roots of the subtrees that a depth-first walk visits from `dir` on, as far as they are on its shard.

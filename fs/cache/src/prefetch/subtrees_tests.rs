@@ -43,3 +43,15 @@ fn a_second_descent_in_quick_succession_is_a_walk() {
     let walks = (0..=u64::from(SKIPPED)).map(|n| prefetcher.begins(dir(2 + n % 2), STEP_NS));
     assert_eq!(walks.take_while(Option::is_none).count(), SKIPPED as usize);
 }
+
+#[test]
+fn a_walk_continues_with_what_the_last_reply_has_left_out() {
+    let entry = |ino| DirEntry { name: "d".into(), ino, kind: FileKind::Directory, cookie: 3, attr: None };
+    let elsewhere = dir(100);
+    let listings = [(dir(1), [dir(2), elsewhere, dir(4)].map(entry).into()), (dir(2), vec![entry(dir(3))])];
+    let mut prefetcher = SubtreePrefetcher::default();
+    prefetcher.fetched(&[dir(1), dir(5)], &listings);
+    assert_eq!(prefetcher.take_sequel(dir(1)), []);
+    assert_eq!(prefetcher.take_sequel(dir(2)), [3, 4, 5].map(dir));
+    assert_eq!(prefetcher.take_sequel(dir(2)), []);
+}

@@ -22,10 +22,14 @@ use crate::shard::Shards;
 
 /// How long access times are collected into a batch.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
+/// A window with this many new times is followed by another, up to [`MAX_WINDOWS`]. A large batch has neighbouring inodes,
+/// which each replica reads with one scan.
+const BURST: usize = 16;
+const MAX_WINDOWS: u32 = 20;
 /// How long access times of delegated files are kept: as long as Linux keeps dirty data (`dirty_expire_centisecs`).
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// A batch of this size is sent at once. Readers still do not wait.
-const MANY: usize = 4 * limits::ACCESSES_PER_MESSAGE;
+const MANY: usize = 16 * limits::ACCESSES_PER_MESSAGE;
 /// Maximum number of times kept. Further ones are dropped, to bound memory use.
 const MAX_PENDING: usize = 1 << 16;
 
@@ -139,7 +143,24 @@ impl Accesses {
         for (ino, at) in &state.in_flight {
             by_shard.entry(ino.shard()).or_default().push((*ino, *at));
         }
+        drop(state);
+        by_shard.values_mut().for_each(|files| files.sort_unstable());
         by_shard
+    }
+
+    /// Returns when the queued times should be sent.
+    async fn until_due(&self) {
+        self.some.notified().await;
+        let mut before = 0;
+        for _ in 0..MAX_WINDOWS {
+            // No event signals the end of a burst of reads, so wait for a timeout.
+            let _ = tokio::time::timeout(BATCH_WINDOW, self.many.notified()).await;
+            let queued = self.lock().waiting.len();
+            if !(before + BURST..MANY).contains(&queued) {
+                return;
+            }
+            before = queued;
+        }
     }
 }
 
@@ -242,9 +263,7 @@ impl Filesystem {
     /// Background task that sends queued access times.
     pub(crate) async fn run_access_sender(self) {
         loop {
-            self.shards.accesses.some.notified().await;
-            // No event signals the end of a burst of reads, so wait for a timeout.
-            let _ = tokio::time::timeout(BATCH_WINDOW, self.shards.accesses.many.notified()).await;
+            self.shards.accesses.until_due().await;
             self.send_accesses().await;
         }
     }

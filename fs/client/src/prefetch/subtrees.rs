@@ -25,7 +25,15 @@ impl Prefetcher<'_> {
         }
         let removes = walk == TreeWalk::Removal && delegations.wanted;
         let is_here = |dir| delegations.has_directory(dir) || !removes && fs.cached_listing(cred, dir, true).is_some();
-        if is_here(dir) {
+        let mut has = is_here(dir);
+        if !has {
+            drop(self.state.sequel.lock().await);
+            has = is_here(dir);
+        }
+        if has {
+            if !removes {
+                self.continue_walk(cred, dir);
+            }
             return true;
         }
         if leases.attr(dir).is_some_and(|attr| attr.parts > 0 || attr.size + 2 > SUBTREE_ENTRIES) {
@@ -45,9 +53,23 @@ impl Prefetcher<'_> {
         has
     }
 
+    fn continue_walk(self, cred: &Cred, dir: InodeId) {
+        let mut dirs = self.state.subtrees.lock().take_sequel(dir);
+        dirs.retain(|dir| !self.fs.shards.leases.delegations.has_directory(*dir));
+        if !dirs.is_empty()
+            && let Ok(fetching) = self.state.sequel.clone().try_lock_owned()
+        {
+            let (fs, cred) = (self.fs.clone(), cred.clone());
+            tokio::spawn(async move {
+                fs.prefetcher().list_subtrees(&cred, dirs).await;
+                drop(fetching);
+            });
+        }
+    }
+
     async fn list_subtrees(self, cred: &Cred, dirs: Vec<InodeId>) {
         let Some(shard) = dirs.first().map(|dir| dir.shard()) else { return };
-        let (fs, op) = (self.fs, ReadOp::ListSubtrees { dirs });
+        let (fs, op) = (self.fs, ReadOp::ListSubtrees { dirs: dirs.clone() });
         let call = MetaCall::Read { fs: fs.id(), session: fs.session(), cred: cred.clone(), op };
         let (listings, grants) = match fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
             Ok(MetaAnswer { reply: MetaReply::Listings(listings), grants, .. }) => (listings, grants),
@@ -59,5 +81,6 @@ impl Prefetcher<'_> {
                 self.learn_entries(cred, (*dir, *version), entries, true);
             }
         }
+        self.state.subtrees.lock().fetched(&dirs, &listings);
     }
 }

@@ -16,7 +16,9 @@ const QUIET_SECS: i64 = 24 * 60 * 60;
 
 /// Updates each file independently and ignores refusals, because access times are best effort.
 pub(super) fn apply_all(tx: &mut Tx<'_>, m: &Mutation, files: &[(InodeId, Timestamp)]) -> Result<MetaReply, Fault> {
-    for (ino, at) in files.iter().take(limits::ACCESSES_PER_MESSAGE) {
+    let files = &files[..files.len().min(limits::ACCESSES_PER_MESSAGE)];
+    tx.prefetch_inodes(m.fs, &Vec::from_iter(files.iter().map(|file| file.0)))?;
+    for (ino, at) in files {
         match apply(tx, m, *ino, *at) {
             Ok(_) | Err(Fault::Refused(_)) => {}
             Err(broken) => return Err(broken),
