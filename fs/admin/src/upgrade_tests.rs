@@ -76,7 +76,9 @@ fn a_stalled_replica_and_a_degraded_stripe_count_everywhere() {
     stalled.replicas[2].1.clear();
     assert_eq!(stalled_hosts(&stalled), [format!("h{}", stalled.replicas[2].0.0)]);
     degraded.rebuild.lacking.push((ShardId(0), 1));
-    for report in [stalled, degraded] {
+    let mut unreported = healthy(3, 2, 1);
+    unreported.rebuild.unheard.push(ShardId(0));
+    for report in [stalled, degraded, unreported] {
         assert_eq!(tolerated_failures(&report), 0);
         assert_ne!(reasons(&report, &report, report.replicas[1].0.0), "");
     }

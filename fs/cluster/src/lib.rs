@@ -53,7 +53,7 @@ pub use hosts::latency::LatencyStats;
 pub use hosts::replicas::{metadata_is_fully_replicated, missing_hosts};
 pub use rebuild::throttle::Throttle;
 pub use rebuild::urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};
-pub use rebuild::{KEYLESS_UPLOADS, LOST_STRIPES, UNCHECKED_DRIVES, UNREACHED_HOSTS};
+pub use rebuild::{KEYLESS_UPLOADS, LOST_STRIPES, NEW_DEGRADED_STRIPES, UNCHECKED_DRIVES, UNREACHED_HOSTS};
 pub use records::{Table, form_at};
 pub use sessions::DORMANT_TIMEOUT_MS;
 pub use sessions::SESSION_TIMEOUT_MS;

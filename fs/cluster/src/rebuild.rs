@@ -21,6 +21,8 @@ use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, SlotMove};
 pub const LOST_STRIPES: &str = "lost_stripes";
 /// The counter of a host for the drives that it has not yet checked for missing chunks since its start.
 pub const UNCHECKED_DRIVES: &str = "unchecked_drives";
+/// The counter of a host that is 1 while it commits stripes that lack chunks, until its heartbeats count them.
+pub const NEW_DEGRADED_STRIPES: &str = "new_degraded_stripes";
 /// The counter of a host for the other hosts that are up, and that it cannot reach.
 pub const UNREACHED_HOSTS: &str = "unreached_hosts";
 /// The name of a host's count of the uploads whose master key it lacked in its last scrub.

@@ -275,9 +275,17 @@ impl Inner {
             let unchecked =
                 (forebay_cluster::UNCHECKED_DRIVES, member.drives.unchecked.drives(&member.map.get()).len() as u64);
             let unreached = (forebay_cluster::UNREACHED_HOSTS, member.links.unreached(member.map.epoch()));
+            let degraded =
+                (forebay_cluster::NEW_DEGRADED_STRIPES, member.metadata.degraded_commits.may_be_unreported().into());
             let keyless = (forebay_cluster::KEYLESS_UPLOADS, member.scrubs.keyless_uploads());
-            let counts =
-                member.metadata.lease_counts().into_iter().chain([inline_reads, lost, unchecked, unreached, keyless]);
+            let counts = member.metadata.lease_counts().into_iter().chain([
+                inline_reads,
+                lost,
+                unchecked,
+                unreached,
+                degraded,
+                keyless,
+            ]);
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }

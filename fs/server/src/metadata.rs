@@ -8,6 +8,7 @@ mod absences;
 mod admission;
 mod backup_rounds;
 mod calls;
+mod degraded_commits;
 mod digest;
 mod driver;
 mod drivers;
@@ -107,6 +108,7 @@ pub(crate) struct Metadata {
     client: forebay_client::Cluster,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
+    pub degraded_commits: degraded_commits::DegradedCommits,
     object_scans: evicted_objects::Scans<u64>,
     import_scans: evicted_objects::Scans<forebay_wire::tier::ImportInUse>,
     failure: Arc<OnceLock<String>>,
@@ -232,6 +234,7 @@ impl Metadata {
             client: setup.client.clone(),
             transfers: transfer::Transfers::default(),
             checks: fsck::Checks::default(),
+            degraded_commits: Default::default(),
             object_scans: evicted_objects::Scans::new(),
             import_scans: evicted_objects::Scans::new(),
             failure,

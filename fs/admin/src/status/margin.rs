@@ -53,13 +53,14 @@ pub(crate) fn stalled_hosts(report: &ClusterStatus) -> Vec<String> {
     heard.filter_map(|(host, _)| Some(report.map.host(*host)?.name.clone())).collect()
 }
 
-/// How many more hosts can fail, whichever they are. While stripes await their repair, that is not known of any.
+/// How many more hosts can fail, whichever they are. That is not known of any while stripes await their repair, or a shard
+/// has not reported its own.
 #[must_use]
 pub fn tolerated_failures(report: &ClusterStatus) -> usize {
     let spare_voters = |(all, lacking): (usize, Vec<HostId>)| (all - lacking.len()).saturating_sub(all / 2 + 1);
     let of_shards = report.map.shards.iter().map(|shard| lacking_voters(report, shard.id).map(spare_voters));
     let least = of_shards.chain(used_groups(report).map(|group| spare_slots(&report.map, group))).min().flatten();
-    least.filter(|_| super::slots::lacking(report) == 0).unwrap_or(0)
+    least.filter(|_| super::slots::lacking(report) == 0 && report.rebuild.unheard.is_empty()).unwrap_or(0)
 }
 
 /// Returns what hosts report about themselves that keeps them from standing in for `stopping`, or for any host.
@@ -70,6 +71,9 @@ pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
     let sum =
         |hosts: &[&Host], name| hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).sum::<u64>();
     let mut reasons = Vec::new();
+    if [&own, &others].iter().any(|hosts| sum(hosts, forebay_cluster::NEW_DEGRADED_STRIPES) > 0) {
+        reasons.push("stripes that lack chunks have just been written: wait for their repair".to_owned());
+    }
 
     let is_locked = |host: &&Host| host.report.as_ref().is_some_and(|report| report.key_problem.is_some());
     for alert in crate::alerts::evaluate(status) {

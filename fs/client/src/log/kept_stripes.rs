@@ -3,6 +3,8 @@
 //! A rebuild or a drain moves only the chunks of committed stripes. So if a commit waits in the log while its slots move, its
 //! receipts become worthless. The shard then refuses the whole batch, and the client writes the stripe to the slots' new
 //! drives. It keeps its id, because the batch and the mirror refer to it. The same bytes give the same ciphertext.
+//!
+//! The shard also refuses a degraded stripe that has too few chunks on running hosts. The rewrite then adds the missing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,9 +15,11 @@ use forebay_wire::chunk::Receipt;
 use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MutateOp};
 use futures::FutureExt;
+use tokio::time::Instant;
 
 use super::sender::OperationLog;
 use crate::ClientError;
+use crate::cluster::RetryBudget;
 use crate::stripe::Stripes;
 
 /// A commit waits for the log while the kept stripes take 1/this of the dirty limit.
@@ -24,8 +28,10 @@ const PART_OF_DIRTY_LIMIT: u64 = 8;
 struct KeptStripe {
     data: StripePieces,
     drives: Stripes,
-    /// The receipts of its last rewrite, which replace those in the log.
-    receipts: Option<Vec<Receipt>>,
+    /// The receipts of its rewrites, by chunk. They replace those in the log.
+    receipts: BTreeMap<u8, Receipt>,
+    /// The end of the last rewrite, and the time left for more if the shard refuses it again at once.
+    attempts: Option<(Instant, RetryBudget)>,
     /// A log position at or after its commit; `None` while that is being logged.
     position: Option<u64>,
 }
@@ -76,7 +82,9 @@ impl<'a> OperationLog<'a> {
             self.send_in_background().boxed().await?;
         }
         let keeping = Keeping { log: self, stripes: stripes.iter().map(|(stripe, _)| *stripe).collect() };
-        let keep = |(id, data)| (id, KeptStripe { data, drives: drives.clone(), receipts: None, position: None });
+        let keep = |(id, data)| {
+            (id, KeptStripe { data, drives: drives.clone(), receipts: BTreeMap::new(), attempts: None, position: None })
+        };
         self.kept().extend(stripes.into_iter().map(keep));
         Ok(keeping)
     }
@@ -96,10 +104,8 @@ impl<'a> OperationLog<'a> {
             };
             let named: BTreeSet<StripeId> = receipts.iter().map(|receipt| receipt.stripe).collect();
             for (stripe, kept) in named.into_iter().filter_map(|stripe| Some((stripe, kept.get(&stripe)?))) {
-                if let Some(newer) = &kept.receipts {
-                    receipts.retain(|receipt| receipt.stripe != stripe);
-                    receipts.extend(newer.iter().cloned());
-                }
+                receipts.retain(|receipt| receipt.stripe != stripe || !kept.receipts.contains_key(&receipt.index));
+                receipts.extend(kept.receipts.values().cloned());
                 stripes.insert(stripe);
                 now = Some(logged.now);
             }
@@ -111,19 +117,27 @@ impl<'a> OperationLog<'a> {
 
     /// Writes a kept stripe to the drives that hold its slots now.
     pub(super) async fn rewrite(self, stripe: StripeId) -> Result<(), ClientError> {
-        let Some((data, drives)) = self.kept().get(&stripe).map(|kept| (kept.data.clone(), kept.drives.clone())) else {
-            return Ok(());
+        let take = |kept: &mut KeptStripe| (kept.data.clone(), kept.drives.clone(), kept.attempts.take());
+        let Some((data, drives, attempts)) = self.kept().get_mut(&stripe).map(take) else { return Ok(()) };
+        tracing::info!(%stripe, "writing a stripe again, because its shard finds too few of its chunks");
+        let mut attempts = match attempts {
+            Some((ended, attempts)) if ended.elapsed() < self.shards.cluster.call_timeout() => attempts,
+            _ => self.shards.cluster.retry_budget(),
         };
-        tracing::info!(%stripe, "writing a stripe again, because its slots moved before its commit was sent");
-        let mut attempts = self.shards.cluster.retry_budget();
+        attempts.pause(format!("the shard finds too few chunks of {stripe}")).await?;
         let receipts = loop {
             attempts.refresh(&self.shards.cluster).await;
             match drives.write_pieces(stripe, data.clone()).await {
                 Ok(receipts) => break receipts,
+                // The stripe cannot change its group, of which M hosts may be down. Their earlier receipts still count.
+                Err(failure) if failure.receipts.len() >= data.layout.geometry.data.into() => break failure.receipts,
                 Err(failure) => attempts.pause(&failure.error).await?,
             }
         };
-        self.kept().entry(stripe).and_modify(|kept| kept.receipts = Some(receipts));
+        self.kept().entry(stripe).and_modify(|kept| {
+            kept.receipts.extend(receipts.into_iter().map(|receipt| (receipt.index, receipt)));
+            kept.attempts = Some((Instant::now(), attempts));
+        });
         Ok(())
     }
 }

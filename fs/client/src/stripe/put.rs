@@ -51,12 +51,14 @@ pub(crate) struct WriteFailure {
     pub error: ClientError,
     /// Whether none of its chunks is still in flight.
     pub settled: bool,
+    /// The chunks that did become durable.
+    pub receipts: Vec<Receipt>,
 }
 
 impl From<ClientError> for WriteFailure {
     /// It failed before anything was sent.
     fn from(error: ClientError) -> Self {
-        Self { error, settled: true }
+        Self { error, settled: true, receipts: Vec::new() }
     }
 }
 
@@ -75,10 +77,11 @@ impl Replies {
         }
         let settled = failures.iter().all(|failure| failure.refused);
         if failures.iter().any(|failure| failure.full) {
-            return Err(WriteFailure { error: ClientError::Posix(Errno::NoSpace), settled });
+            return Err(WriteFailure { error: ClientError::Posix(Errno::NoSpace), settled, receipts });
         }
         let reason = failures.into_iter().next_back().map_or_else(String::new, |failure| failure.reason);
-        Err(WriteFailure { error: ClientError::TooFewChunks { stripe, have: receipts.len(), need, reason }, settled })
+        let error = ClientError::TooFewChunks { stripe, have: receipts.len(), need, reason };
+        Err(WriteFailure { error, settled, receipts })
     }
 }
 

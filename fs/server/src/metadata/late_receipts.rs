@@ -4,6 +4,9 @@
 //! stripe that is committed afterwards with an earlier receipt. The leader sees the searches, and asks the drives for the
 //! chunks of such a stripe before it proposes the commit. A search that comes in between waits until the commit is applied.
 //! Nothing is left to do after the commit, so the leader may crash at any point.
+//!
+//! Health does not know an uncommitted stripe either. If one lacks a chunk, hosts that health allowed to stop may have made
+//! it unreadable. So the leader asks for its chunks too, and without K of them the client has to write it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,14 +14,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_meta::Input;
 use forebay_net::call_chunk;
-use forebay_types::{DriveId, Epoch, PgId, ShardId, StripeId};
+use forebay_types::{DriveId, Epoch, Geometry, PgId, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest};
 use forebay_wire::level::Level;
+use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use futures::future::join_all;
 use tokio::sync::watch;
 
 use super::Metadata;
+use super::degraded_commits::DegradedCommit;
 
 type Chunk = (StripeId, u8, DriveId);
 
@@ -49,6 +54,7 @@ pub(crate) struct SearchDelay {
     /// The term in which it is valid; `None` if this host was not the leader.
     pub term: Option<u64>,
     _groups: Vec<watch::Receiver<()>>,
+    _degraded: Option<DegradedCommit>,
 }
 
 impl Searches {
@@ -95,6 +101,37 @@ fn retain_receipts(op: &mut MutateOp, keep: &mut dyn FnMut(Chunk) -> bool) {
     }
 }
 
+/// The stripes that have fewer than `needed` of the chunks that `counts` accepts on the drives of their slots.
+pub(super) fn stripes_short_of(
+    map: &ClusterMap,
+    chunks: &[Chunk],
+    counts: impl Fn(&Chunk) -> bool,
+    needed: impl Fn(Geometry) -> usize,
+) -> BTreeSet<StripeId> {
+    let mut lacking = BTreeMap::new();
+    for chunk @ &(stripe, index, drive) in BTreeSet::from_iter(chunks) {
+        let Some(group) = map.group(stripe.pg()) else { continue };
+        let is_there = group.drives.get(usize::from(index)) == Some(&drive) && counts(chunk);
+        let count = lacking.entry(stripe).or_insert(needed(group.geometry));
+        *count = count.saturating_sub(is_there.into());
+    }
+    lacking.into_iter().filter(|(_, count)| *count > 0).map(|(stripe, _)| stripe).collect()
+}
+
+/// The degraded stripes with fewer than K confirmed chunks. A complete stripe is as safe as any committed one, and a
+/// leader that reaches few drives must not refuse it.
+fn unreadable(map: &ClusterMap, chunks: &[Chunk], unconfirmed: &BTreeMap<Chunk, Answer>) -> BTreeSet<StripeId> {
+    let may_exist = |chunk: &Chunk| unconfirmed.get(chunk) != Some(&Answer::Denied);
+    &stripes_short_of(map, chunks, may_exist, |geometry| geometry.width())
+        & &stripes_short_of(map, chunks, |chunk| !unconfirmed.contains_key(chunk), |geometry| geometry.data.into())
+}
+
+/// Whether the client still has a stripe's data. Those of release 0.3.0 and earlier drop it when they log the commit.
+fn can_be_written_again(op: &MutateOp, stripe: StripeId) -> bool {
+    let MutateOp::Logged { ops } = op else { return true };
+    matches!(ops.last().map(|last| &last.op), Some(MutateOp::Rewritable { stripes }) if stripes.contains(&stripe))
+}
+
 impl Metadata {
     /// A value that changes whenever a drive may have been searched for a shard's stripes.
     pub fn searches(&self, shard: ShardId) -> Option<(u64, u64)> {
@@ -104,14 +141,14 @@ impl Metadata {
     /// Delays later searches for these chunks. Also returns those of them that an earlier search may have missed.
     pub fn delay_searches(&self, shard: ShardId, chunks: &[Chunk]) -> (SearchDelay, BTreeSet<Chunk>) {
         let Some((term, served)) = self.leads(shard).zip(self.table.get(shard)) else {
-            return (SearchDelay { term: None, _groups: Vec::new() }, BTreeSet::new());
+            return (SearchDelay { term: None, _groups: Vec::new(), _degraded: None }, BTreeSet::new());
         };
         let groups: BTreeSet<PgId> = chunks.iter().map(|chunk| chunk.0.pg()).collect();
         served.leases.with(|leader| {
             let searches = &mut leader.searches;
             let _groups = groups.into_iter().map(|pg| searches.delay(pg)).collect();
             let late = chunks.iter().copied().filter(|chunk| searches.may_have_missed(chunk.0)).collect();
-            (SearchDelay { term: Some(term), _groups }, late)
+            (SearchDelay { term: Some(term), _groups, _degraded: None }, late)
         })
     }
 
@@ -130,9 +167,26 @@ impl Metadata {
         if chunks.is_empty() {
             return Ok(None);
         }
-        let (delay, late) = self.delay_searches(shard, &chunks);
-        let unconfirmed = self.unconfirmed(late, RECEIPT_TIMEOUT).await;
-        retain_receipts(op, &mut |chunk| unconfirmed.get(&chunk) != Some(&Answer::Denied));
+        let (map, (mut delay, mut doubted)) = (self.map.get(), self.delay_searches(shard, &chunks));
+        let degraded = stripes_short_of(&map, &chunks, |_| true, |geometry| geometry.width());
+        doubted.extend(chunks.iter().filter(|chunk| degraded.contains(&chunk.0)));
+        if doubted.is_empty() {
+            return Ok(Some(delay));
+        }
+        delay._degraded = (!degraded.is_empty()).then(|| self.degraded_commits.begin());
+        let mut unconfirmed = self.unconfirmed(doubted, RECEIPT_TIMEOUT).await;
+        if !unconfirmed.is_empty() {
+            delay._degraded = Some(self.degraded_commits.begin());
+        }
+        let mut refused = unreadable(&map, &chunks, &unconfirmed);
+        refused.retain(|stripe| can_be_written_again(op, *stripe));
+        // Only `apply` can refuse, because this may be the repetition of a mutation that has succeeded.
+        retain_receipts(op, &mut |chunk| match unconfirmed.get(&chunk) {
+            Some(Answer::Denied) => false,
+            Some(Answer::Silent) => !refused.contains(&chunk.0),
+            None => true,
+        });
+        unconfirmed.retain(|chunk, _| !refused.contains(&chunk.0));
         if !unconfirmed.is_empty() && self.client.level() >= Level::FOUR {
             tracing::info!(%shard, chunks = unconfirmed.len(), "drives do not confirm the chunks of a commit");
             let chunks = unconfirmed.into_keys().map(|(stripe, index, _)| (stripe, index)).collect();

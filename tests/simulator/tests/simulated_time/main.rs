@@ -2,10 +2,11 @@
 //! depend on the machine's load.
 
 mod copies;
-mod drains;
 mod hosts;
+mod late_commits;
 mod old_drives;
 mod packing;
+mod refused_writes;
 mod requests;
 mod store;
 mod trees;

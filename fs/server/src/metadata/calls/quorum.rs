@@ -3,13 +3,13 @@
 //! A logged commit cannot be refused, because its writer has moved on. If slots have moved since it got its receipts, the
 //! shard accepts the stripe with fewer chunks. The reply lets `fsync` return, so it waits for their rebuild.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_types::{ShardId, StripeId};
 use forebay_wire::meta::{LoggedOp, MutateOp};
 
 use crate::metadata::Metadata;
+use crate::metadata::late_receipts::stripes_short_of;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -21,19 +21,12 @@ impl Metadata {
             MutateOp::Replay(replay) => replay.ops.iter().map(|it| &it.logged).collect(),
             _ => return Vec::new(),
         };
-        let (map, mut below) = (self.map.get(), Vec::new());
+        let mut chunks = Vec::new();
         for LoggedOp { op, .. } in logged {
             let (MutateOp::Commit { receipts, .. } | MutateOp::CommitAll { receipts, .. }) = op else { continue };
-            let mut lacking = BTreeMap::new();
-            for receipt in receipts {
-                let Some(group) = map.group(receipt.stripe.pg()) else { continue };
-                let is_in_place = group.drives.get(usize::from(receipt.index)) == Some(&receipt.drive);
-                let count = lacking.entry(receipt.stripe).or_insert(group.geometry.write_quorum());
-                *count = count.saturating_sub(is_in_place.into());
-            }
-            below.extend(lacking.into_iter().filter(|(_, count)| *count > 0).map(|(stripe, _)| stripe));
+            chunks.extend(receipts.iter().map(|it| (it.stripe, it.index, it.drive)));
         }
-        below
+        Vec::from_iter(stripes_short_of(&self.map.get(), &chunks, |_| true, |geometry| geometry.write_quorum()))
     }
 
     /// Returns once none of the stripes waits for a rebuild to reach its write quorum.
