@@ -294,7 +294,7 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
             "complete the save, keep logs out of the directory, and write any marker last",
         ),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
-        FsError::Tier(tier) if tier.is_transient() => infra("STORE"),
+        FsError::Tier(tier) if tier.is_transient() || forebay_tier::refusal::is_tier_fault(tier) => infra("STORE"),
         FsError::Tier(tier) => match tier {
             TierError::Missing { .. } => user("404", "create it, or correct the directive"),
             TierError::Forbidden { .. } => user("403", "get access to it"),

@@ -41,6 +41,7 @@ mod scan;
 mod spread;
 mod stores;
 mod task;
+mod tier_check;
 mod tiers;
 mod transfer;
 mod transfer_limits;
@@ -250,6 +251,13 @@ impl Mover {
                 result = contained(run(&work, spec)) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
             };
             spread::stop_all(&work).await;
+            let outcome = match (outcome, work.task.take_first_error()) {
+                (Outcome::Cancelled, _) => Outcome::Cancelled,
+                (_, Some(error)) | (Outcome::Failed(error), None) => {
+                    Outcome::Failed(tier_check::explain(&work.stores, |tier| tier.fs == work.fs, error).await)
+                }
+                (Outcome::Finished, None) => Outcome::Finished,
+            };
             ending.with(outcome);
         });
         Ok(task.progress())

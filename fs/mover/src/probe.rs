@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use super::lock;
 use super::scan::{self, Contents, Filter, Request};
 use super::stores::Stores;
-use crate::{checkpoint, identity};
+use crate::{checkpoint, identity, tier_check};
 
 /// Maximum time to reply. Callers time out after 5 s.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -139,7 +139,10 @@ impl Probes {
         while running.try_join_next().is_some() {}
         let (stores, begun) = (stores.clone(), look.clone());
         running.spawn(async move {
-            let answer = crate::contained(see(&stores, &begun)).await;
+            let answer = match crate::contained(see(&stores, &begun)).await {
+                Err(error) => Err(tier_check::explain(&stores, |tier| tier.id == begun.source.tier, error).await),
+                found => found,
+            };
             begun.seen.send_replace(ProbeState::Ended(answer));
         });
         Ok(look)

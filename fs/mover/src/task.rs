@@ -66,6 +66,11 @@ impl Task {
         *lock(&self.left_out) = left_out;
     }
 
+    /// Removes the first error of a file.
+    pub fn take_first_error(&self) -> Option<TierError> {
+        lock(&self.account).take_first_error()
+    }
+
     /// Whether any file has failed.
     pub fn has_failures(&self) -> bool {
         lock(&self.account).first_error().is_some()

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Cluster};
 use forebay_object::Tier;
@@ -14,12 +14,14 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::store::{StoreReport, StoreRequest, StoreSettings};
 use forebay_wire::tier::TierError;
 
-use super::{Mover, error, identity, lock};
+use super::{Mover, error, lock, tier_check};
 
 /// Interval between checks for new settings, which a running transfer does not ask for.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 /// Interval between attempts to abort abandoned uploads.
 const ABORT_EVERY: Duration = Duration::from_secs(10);
+/// How long requests with a tier's previous settings may still end.
+const NEW_FOR: Duration = Duration::from_secs(3);
 
 /// A tier, with the settings of a map epoch.
 #[derive(Clone)]
@@ -27,6 +29,9 @@ struct Open {
     epoch: Epoch,
     url: String,
     tier: Tier,
+    settings: StoreSettings,
+    /// When they replaced others.
+    changed: Option<Instant>,
 }
 
 /// The tiers that this host has used.
@@ -63,12 +68,13 @@ impl Tiers {
         let url =
             map.tiers.iter().find(|tier| tier.id == site_tier(id)).ok_or(TierError::NoTier { tier: id })?.url.clone();
         let settings = self.settings(id).await?;
-        let known = lock(&self.open).get(&id).filter(|open| open.url == url).map(|open| open.tier.clone());
+        let known = lock(&self.open).get(&id).filter(|open| open.url == url).cloned();
+        let changed = known.as_ref().and_then(|open| (open.settings != settings).then(Instant::now).or(open.changed));
         let tier = match known {
-            Some(tier) => tier.reconfigure(&settings).map(|()| tier)?,
+            Some(Open { tier, .. }) => tier.reconfigure(&settings).map(|()| tier)?,
             None => Tier::open_with(&url, &settings, self.uploads_of(id))?,
         };
-        lock(&self.open).insert(id, Open { epoch: map.epoch, url, tier: tier.clone() });
+        lock(&self.open).insert(id, Open { epoch: map.epoch, url, tier: tier.clone(), settings, changed });
         Ok(tier)
     }
 
@@ -76,7 +82,12 @@ impl Tiers {
         self.uploads.get().map(|directory| directory.join(id.0.to_string()))
     }
 
-    async fn settings(&self, id: TierId) -> Result<StoreSettings, TierError> {
+    /// Whether an open tier has switched to other settings just now.
+    pub fn has_new_settings(&self, id: TierId) -> bool {
+        lock(&self.open).get(&id).and_then(|open| open.changed).is_some_and(|at| at.elapsed() < NEW_FOR)
+    }
+
+    pub async fn settings(&self, id: TierId) -> Result<StoreSettings, TierError> {
         let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
         match self.cluster.ask(&ClusterRequest::StoreSettings { tier: id }).await {
             Ok(ClusterReply::StoreSettings(settings)) => self.unwrap_secrets(id, *settings).await.map_err(explain),
@@ -159,18 +170,7 @@ impl Mover {
             }
             // The directory of an attached tier is not created again: its filesystem may only be unmounted.
             StoreRequest::Try { url, tier: Some(id), options, write } => {
-                let (is_unchanged, settings) = (options.is_empty(), tiers.settings(id).await?.with(options));
-                let report = Tier::try_out(&url, &settings, write).await?;
-                let refusal = report.features.iter().find(|it| it.name == "list").and_then(|it| it.problem.as_ref());
-                if let Some(problem) = refusal.filter(|_| is_unchanged)
-                    && identity::was_listable(&self.stores, id).await?
-                {
-                    let reason = format!("the store refuses a listing that it used to allow: {problem}");
-                    return Err(TierError::Rejected { url, reason });
-                }
-                let store = Tier::open_with(&url, &settings, None)?;
-                identity::need_writable(&self.stores, id, &store).await?;
-                Ok(report)
+                tier_check::try_attached(&self.stores, id, url, options, write).await
             }
             StoreRequest::Reload { tier } => {
                 self.stores.refresh_map().await?;

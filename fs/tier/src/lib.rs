@@ -5,7 +5,7 @@
 //! * [`recall`] and [`evict`] plan which parts of a file to fetch or free.
 //! * [`origin`] tracks whether a file still equals its cold copy, and [`hold`] whether it is protected from eviction.
 //! * [`export`], [`link`], [`manifest`] and [`pieces`] decide what an export reads and writes.
-//! * [`progress`], [`table`] and [`backoff`] track tasks and their retries.
+//! * [`progress`], [`table`], [`backoff`] and [`refusal`] track tasks and their retries.
 //! * [`share`] divides a large task between hosts, and [`concurrency`] limits the requests to a store.
 //! * [`fence`] blocks tasks while a tier is being detached.
 //! * [`upload`] is the format of uploaded snapshots.
@@ -36,6 +36,7 @@ pub mod pieces;
 pub mod pin;
 pub mod progress;
 pub mod recall;
+pub mod refusal;
 pub mod secrets;
 pub mod share;
 pub mod table;

@@ -185,6 +185,11 @@ impl Account {
         self.first_error.as_ref()
     }
 
+    /// Removes the first file error, for a caller that ends the task with it.
+    pub fn take_first_error(&mut self) -> Option<TierError> {
+        self.first_error.take()
+    }
+
     /// Ends the task.
     pub fn end(&mut self, outcome: Outcome) {
         self.change(|this| {

@@ -1,4 +1,4 @@
-//! Jobs with their users' own S3 keys, on a store that lets only its user into each home.
+//! Jobs with their users' own S3 keys, on a store that lets only its user into each home, and with the site's key.
 
 use std::time::Duration;
 
@@ -83,4 +83,47 @@ fn each_users_transfers_are_signed_with_that_users_keys() {
         admin(&format!("! grep -rlsF -D skip {SECRET} {place} >&2"));
     }
     site.assert_none_drained().unwrap();
+}
+
+#[test]
+fn jobs_wait_while_the_store_refuses_the_sites_key_and_go_on_after_the_repair() {
+    let lab = Lab::builder().slurm_nodes(1).storage_hosts(3).start().unwrap();
+    let cluster = Cluster::start(&lab, &ClusterSettings::small()).unwrap();
+    let (bucket, host) = (cold_folder(&lab.cold(), "cold").unwrap(), &cluster.hosts()[0]);
+    std::fs::write(cold_folder(&bucket, "data").unwrap().join("file"), "input").unwrap();
+    let serve = |name: &str, flags: &'static [&str]| {
+        let store = Daemon::start(host, name, move |node| {
+            let listen = format!("{}:9000", node.address());
+            let server = own_program(node, "forebay-s3-server")?.args(["--root", paths::COLD, "--listen", &listen]);
+            Ok(server.args(["--access-key", "site", "--secret-key"]).args(flags.iter().copied()))
+        });
+        store.inspect(|store| store.wait_log("listening at", SOON).unwrap()).unwrap()
+    };
+    let run = |text: &str| script::run(&cluster, &lab.node("ctl"), text, SOON).unwrap();
+    let with_key = |secret: &str, command: &str| {
+        let keys = format!("printf 'access_key=site\\nsecret_key={secret}\\n' | install -m 600 /dev/stdin /tmp/keys");
+        let flags = format!("--endpoint http://{}:9000 --credentials /tmp/keys", host.address());
+        script::run(&cluster, host, &format!("{keys}; fb fs tier {command} {flags}"), SOON).unwrap()
+    };
+    let store = serve("first-store", &["old"]);
+    with_key("old", "attach demo cold s3://cold");
+    let site = Site::start(&lab, &cluster).unwrap();
+    store.kill().unwrap();
+
+    let store = serve("store-with-a-new-key", &["new"]);
+    let script = "#!/bin/bash -e\n#SBATCH -o /dev/null\n#FOREBAY in s3://cold/data/ as=data\n#FOREBAY scratch\n\
+        #FOREBAY out work:file s3://cold/result\ncp $FOREBAY_IN_DATA/file $FOREBAY_WORK\n\
+        until test -e /run/lab/shared/end; do sleep 0.2; done\n";
+    let job = site.slurm.submit(&User::alice(), script, &[]).unwrap();
+    run(&format!("within 60 says 'not working.*E-INFRA-STORE' forebay job status {job}"));
+    with_key("new", "update demo cold");
+    run(&format!("within 90 says RUNNING forebay job status {job}"));
+    store.kill().unwrap();
+
+    let store = serve("read-only-store", &["new", "--read-only"]);
+    run(&format!("touch $T/end; within 60 says 'not working.*E-INFRA-STORE' forebay job status {job}"));
+    store.kill().unwrap();
+    let _store = serve("repaired-store", &["new"]);
+    run(&format!("forebay job wait {job} --for out"));
+    assert_eq!(std::fs::read_to_string(bucket.join("result")).unwrap(), "input");
 }
