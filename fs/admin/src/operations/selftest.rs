@@ -1,5 +1,7 @@
 //! `forebay selftest`: sends random bytes through a staged job on the site's own Slurm, and compares what returns.
 
+mod job;
+
 use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
@@ -7,15 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use forebay_object::{PutMode, Tier};
-use forebay_stager::client::JobId;
 use forebay_types::ByteRange;
-use forebay_wire::dataset::DatasetRequest;
 use forebay_wire::node::NodeStatus;
-use forebay_wire::stager::{StagerRequest, WaitFor};
 use futures::TryStreamExt;
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::block_in_place;
 
-use super::job::{Discard, JobOperation};
+use self::job::{Job, one_line};
 use super::tier::StoreFlags;
 use super::{Connection, invalid, values};
 
@@ -34,7 +35,7 @@ pub struct Selftest {
     /// What each node writes and reads.
     #[arg(long, default_value = "256MiB", value_parser = values::size)]
     size: u64,
-    /// Longest wait for the job, in seconds.
+    /// Longest wait for the job, and for the store, in seconds.
     #[arg(long, value_name = "SECONDS", value_parser = values::seconds, default_value_t = 600)]
     timeout: u64,
     #[command(flatten)]
@@ -71,11 +72,19 @@ async fn keys(tier: &Tier, prefix: &str) -> anyhow::Result<Vec<String>> {
     Ok(tier.list(prefix, None).map_ok(|object| object.key).try_collect().await?)
 }
 
+/// Catches the signals that would end the command before it has cleaned up. The future ends at the first.
+fn interruption() -> std::io::Result<impl Future<Output = ()>> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let mut signals = kinds.into_iter().map(signal).collect::<Result<Vec<_>, _>>()?;
+    Ok(async move { drop(futures::future::select_all(signals.iter_mut().map(|it| Box::pin(it.recv()))).await) })
+}
+
 fn mark_outliers(nodes: &mut [NodeResult]) {
     for rate in [|it: &NodeResult| it.write_bytes_per_sec, |it: &NodeResult| it.read_bytes_per_sec] {
         let mut rates: Vec<u64> = nodes.iter().map(rate).collect();
         rates.sort_unstable();
-        nodes.iter_mut().for_each(|node| node.is_outlier |= rate(node) < rates[rates.len() / 2] / OUTLIER);
+        let median = rates[(rates.len() - 1) / 2].midpoint(rates[rates.len() / 2]);
+        nodes.iter_mut().for_each(|node| node.is_outlier |= rate(node) < median / OUTLIER);
     }
 }
 
@@ -88,35 +97,51 @@ impl Selftest {
         let (tier, mut input) = (self.store.open(&self.url)?, vec![0; INPUT_BYTES as usize]);
         getrandom::fill(&mut input).map_err(|error| anyhow!("cannot get random bytes: {error}"))?;
         let own = format!("forebay-selftest-{}", &blake3::hash(&input).to_hex()[..12]);
-        let data = futures::stream::iter([Ok(input.clone().into())]);
-        tier.put(&format!("{own}/in/data"), data, Some(INPUT_BYTES), PutMode::Create, None).await?;
-
-        let result = async {
-            tokio::task::block_in_place(|| self.run_job(connection, &tier.url(&own)))?;
-            self.compare(&tier, &format!("{own}/out"), &input).await
+        let (url, mut submitted, interrupted) = (tier.url(&own), None, interruption()?);
+        let test = async {
+            let (data, key) = (futures::stream::iter([Ok(input.clone().into())]), format!("{own}/in/data"));
+            let put = async { Ok(tier.put(&key, data, Some(INPUT_BYTES), PutMode::Create, None).await?) };
+            self.on_store(put).await.with_context(|| format!("cannot write below {}", self.url))?;
+            let job = submitted.insert(block_in_place(|| self.submit(connection, &url))?);
+            job.wait(connection.stager()?, Duration::from_secs(self.timeout)).await?;
+            self.on_store(self.compare(&tier, &format!("{own}/out"), &input)).await
+        };
+        let result = tokio::select! {
+            result = test => result,
+            () = interrupted => Err(anyhow!("the test was interrupted")),
+        };
+        if let Some(job) = submitted {
+            let stager = connection.stager()?;
+            if let Err(error) = block_in_place(|| job.clean_up(&stager, &url)) {
+                connection.frontend.notice(&format!("warning: {error:#}"));
+            }
         }
-        .await;
-        let removed = async {
+        let remove = async {
             tier.delete(keys(&tier, &own).await?).await?;
             if let Some(files) = tier.directory() {
                 files.remove_empty_directories(["/in", "/out", ""].map(|end| format!("{own}{end}")).into()).await?;
             }
-            anyhow::Ok(())
-        }
-        .await;
-        result.and_then(|nodes| removed.with_context(|| format!("cannot remove {}", tier.url(&own))).map(|()| nodes))
+            Ok(())
+        };
+        let removed = self.on_store(remove).await;
+        result.and_then(|nodes| removed.with_context(|| format!("cannot remove {url}")).map(|()| nodes))
+    }
+
+    async fn on_store<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let ended = tokio::time::timeout(Duration::from_secs(self.timeout), work).await;
+        ended.map_err(|_| anyhow!("the store has not replied within --timeout: see 'forebay alerts'"))?
     }
 
     fn copies(&self) -> u64 {
         self.size.div_ceil(INPUT_BYTES).max(1)
     }
 
-    fn run_job(&self, connection: &Connection, url: &str) -> anyhow::Result<()> {
+    fn submit(&self, connection: &Connection, url: &str) -> anyhow::Result<Job> {
         let (stager, mut script) = (connection.stager()?, tempfile::NamedTempFile::new()?);
         writeln!(script, "#!/bin/bash\n#FOREBAY in {url}/in/ as=sample\n#FOREBAY scratch keep=0s")?;
         writeln!(script, "#FOREBAY out work:results/ {url}/out/ when=always\n{}", include_str!("selftest.sh"))?;
         let checked = stager.check(script.path())?;
-        ensure!(checked.exit_code == 0, "the job could not be staged: {}", checked.text.trim());
+        ensure!(checked.exit_code == 0, "the job could not be staged: {}", one_line(&checked.text));
 
         let mut sbatch = Command::new("sbatch");
         sbatch.args(["--parsable", "--job-name=forebay-selftest", "--output=/dev/null", "--chdir=/", "--no-requeue"]);
@@ -126,29 +151,23 @@ impl Selftest {
             .arg(script.path())
             .arg(self.copies().to_string());
         let said = sbatch.output().context("cannot run sbatch: use a host that can submit jobs")?;
-        let id = String::from_utf8_lossy(&said.stdout).split([';', '\n']).next().unwrap_or_default().to_owned();
-        let job: JobId = id.parse().map_err(|_| anyhow!("{}", String::from_utf8_lossy(&said.stderr).trim()))?;
-
-        let waited = stager.wait_for(job, WaitFor::Out, Duration::from_secs(self.timeout));
-        // Whatever these leave behind expires by itself.
-        if !waited.as_ref().is_ok_and(|it| it.exit_code == 0) {
-            let _ = Command::new("scancel").arg(&id).output();
-            let _ = Discard { job }.send(&stager);
-        }
-        let _ =
-            stager.call(StagerRequest::Dataset(DatasetRequest::Evict { target: format!("{url}/in/"), remove: true }));
-        let waited = waited?;
-        ensure!(waited.exit_code == 0, "job {id} has not delivered its results: {}", waited.text.trim());
-        Ok(())
+        Job::submitted(&said)
     }
 
     async fn compare(&self, tier: &Tier, out: &str, input: &[u8]) -> anyhow::Result<Vec<NodeResult>> {
         let (all, log) = (keys(tier, out).await?, read(tier, &format!("{out}/log")).await?);
-        ensure!(all.contains(&format!("{out}/passed")), "the job has failed: {}", String::from_utf8_lossy(&log).trim());
+        ensure!(
+            all.contains(&format!("{out}/passed")),
+            "the job has failed: {}",
+            one_line(&String::from_utf8_lossy(&log))
+        );
         let mut nodes = Vec::new();
         for stem in all.iter().filter_map(|key| key.strip_suffix(".times")) {
             let node = stem[out.len() + 1..].to_owned();
-            ensure!(read(tier, &format!("{stem}.copy")).await? == input, "node {node} has returned other bytes");
+            ensure!(
+                read(tier, &format!("{stem}.copy")).await? == input,
+                "the bytes have changed in the tier, or on their way through node {node}"
+            );
             let times = String::from_utf8(read(tier, &format!("{stem}.times")).await?)?;
             let rate = |line: usize| {
                 let nanos: f64 = times.lines().nth(line).unwrap_or_default().parse()?;

@@ -187,6 +187,12 @@ mkdir place
 forebay selftest $U/place --nodes 2 --size 8MiB >said
 same "$(grep -cE '^n[12] .*/s .*/s +tcp' said)" 2
 refused 'partition' forebay selftest $U/place -- --partition none
+forebay selftest $U/place -- --begin now+4minutes 2>said &
+within 60 says 'forebay-selftest.*READY' forebay job status
+kill $!; if wait $!; then fail 'an interrupted test has passed'; fi
+grep interrupted said
+same "$(squeue -h -n forebay-selftest -t pending)" ''
+has_no_dataset() { ! says forebay-selftest forebay dataset list; }; within 60 has_no_dataset
 same "$(ls -A place)" ''
 "#;
 
