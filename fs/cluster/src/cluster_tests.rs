@@ -208,6 +208,19 @@ fn a_kept_session_outlasts_an_hour_unlisted_and_ends_after_two() {
 }
 
 #[test]
+fn a_new_leader_counts_a_mount_as_absent_until_its_renewal() {
+    use crate::sessions::Sessions;
+    let (mut sessions, mut stores, kv) = (Sessions::default(), Batch::default(), MemoryKv::new());
+    let id = sessions.open(0, 0, ("n1".into(), "scratch".into()), &mut stores);
+    sessions.renew(0, id, true, &mut stores);
+    kv.write(stores, Durability::Flushed).unwrap();
+    let mut loaded = Sessions::load(0, &kv).unwrap();
+    assert_eq!(Vec::from_iter(loaded.absent(0)), ["n1"]);
+    loaded.renew(1, id, true, &mut Batch::default());
+    assert_eq!(loaded.absent(1).count(), 0);
+}
+
+#[test]
 fn clients_get_no_credentials() {
     let mut world = World::new();
     let outcome = world.cluster.handle(0, ClusterRequest::TierCredentials { tier: TierId(1) }, false);

@@ -41,6 +41,8 @@ pub(crate) struct Stored {
 struct Live {
     stored: Stored,
     renewed_ms: u64,
+    /// Whether its client has reached this leader.
+    is_heard: bool,
     /// The protocol version of its client, once that has reached this leader.
     protocol: Option<u16>,
     /// Whether it is known to belong to a storage host.
@@ -104,7 +106,15 @@ impl Sessions {
             };
             live.insert(
                 SessionId(id),
-                Live { stored, renewed_ms: now_ms, protocol: None, is_of_host, persistence, granted_bytes },
+                Live {
+                    stored,
+                    renewed_ms: now_ms,
+                    is_heard: false,
+                    protocol: None,
+                    is_of_host,
+                    persistence,
+                    granted_bytes,
+                },
             );
         }
         Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
@@ -127,6 +137,7 @@ impl Sessions {
             Live {
                 stored,
                 renewed_ms: now_ms,
+                is_heard: true,
                 protocol: None,
                 is_of_host: false,
                 persistence: Persistence::Plain,
@@ -139,7 +150,7 @@ impl Sessions {
     /// Renews a session, which with `keep` is kept from now on. Returns `false` if it has ended.
     pub fn renew(&mut self, now_ms: u64, id: SessionId, keep: bool, stores: &mut Batch) -> bool {
         let Some(session) = self.live.get_mut(&id) else { return false };
-        session.renewed_ms = now_ms;
+        (session.renewed_ms, session.is_heard) = (now_ms, true);
         if keep || session.persistence == Persistence::Dormant {
             session.set_persistence(id, Persistence::Kept, stores);
         }
@@ -259,11 +270,13 @@ impl Sessions {
             .collect()
     }
 
-    /// The clients of the mounts that have missed a renewal, and may still return.
+    /// The clients of the mounts that have missed a renewal or have not reached this leader, and may still return.
     pub fn absent(&self, now_ms: u64) -> impl Iterator<Item = &str> {
         let kept = self.live.values().filter(|live| live.persistence != Persistence::Plain);
         let is_late = move |live: &&Live| {
-            live.persistence == Persistence::Dormant || now_ms > live.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
+            !live.is_heard
+                || live.persistence == Persistence::Dormant
+                || now_ms > live.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
         };
         kept.filter(is_late).map(|live| live.stored.client.as_str())
     }

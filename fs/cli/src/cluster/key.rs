@@ -6,9 +6,11 @@
 use clap::Subcommand;
 use forebay_admin::events::Category;
 use forebay_admin::operations::Connection;
+use forebay_admin::operations::access::credential::List;
 use forebay_admin::operations::cluster::key::{Status, check_promotion, check_retirement, some_of};
 use forebay_admin::replies::cluster::Keys;
 use forebay_net::KeyFile;
+use forebay_program::message;
 use forebay_wire::level::Level;
 use serde_json::json;
 
@@ -61,6 +63,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             file.retire(&fingerprint)?;
             if !force {
                 check_retirement(&cluster, &file, &fingerprint).await?;
+                warn_of_idle_credentials(connection).await?;
             }
             ("retired", fingerprint)
         }
@@ -71,6 +74,23 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     output.print(&json!({ "key_file": path.display().to_string(), "key": key, "keys": file.fingerprints() }), || {
         format!("{text}. Copy the file to every machine that has the key, then run 'forebay cluster key status'")
     });
+    Ok(())
+}
+
+/// No host can know of a credential file that no program has used since the new key was added.
+async fn warn_of_idle_credentials(connection: &Connection) -> anyhow::Result<()> {
+    if connection.cluster()?.current_level().await? < Level::THREE {
+        return Ok(());
+    }
+    let credentials = connection.perform(&List { all: false }).await?;
+    let names: Vec<&str> = credentials.iter().map(|credential| credential.name.as_str()).collect();
+    if !names.is_empty() {
+        message!(
+            "a file of the credentials {} that was not used since 'cluster key add' needs this line: {}",
+            some_of(&names),
+            connection.cluster_key()?.host_line()
+        );
+    }
     Ok(())
 }
 

@@ -10,8 +10,9 @@ use forebay_mover::Stores;
 use forebay_mover::uploads::Repository;
 use forebay_server::master_key::MasterKey;
 use forebay_tier::upload::Locator;
-use forebay_types::{FsId, TierId};
+use forebay_types::FsId;
 use forebay_wire::access::WrappedKey;
+use forebay_wire::map::TierEntry;
 use serde::Serialize;
 
 use super::MasterKeyFile;
@@ -25,7 +26,7 @@ pub struct Arguments {
     store: Box<StoreFlags>,
 }
 
-#[derive(Serialize)]
+#[derive(PartialEq, Serialize)]
 struct Need {
     filesystem: String,
     /// An upload, or a tier whose uploads cannot be read.
@@ -39,13 +40,13 @@ struct Need {
 
 async fn keys_of_uploads(
     stores: &Arc<Stores>,
-    tier: TierId,
+    tier: &TierEntry,
     locator: Locator,
     store: &StoreFlags,
 ) -> anyhow::Result<Vec<(String, WrappedKey)>> {
-    let store = store.open(&locator.root)?;
+    let store = store.open_attached(tier)?;
     // A bare mount point has no uploads either.
-    forebay_mover::check_tier_identity(stores, tier, &store).await?;
+    forebay_mover::check_tier_identity(stores, tier.id, &store).await?;
     let (repository, mut all) = (Repository::new(store, locator), Vec::new());
     for number in repository.complete().await? {
         let upload = repository.with_number(number);
@@ -63,7 +64,7 @@ pub async fn show(connection: &Connection, arguments: Arguments, output: &Output
         let mut keys: Vec<_> = fs.keys.iter().map(|key| (None, Ok(key.clone()))).collect();
         for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id) {
             let first = Locator::new(&tier.url, map.cluster, fs.id, FsId::FIRST_SNAPSHOT);
-            match keys_of_uploads(&stores, tier.id, first, &arguments.store).await {
+            match keys_of_uploads(&stores, tier, first, &arguments.store).await {
                 Ok(found) => keys.extend(found.into_iter().map(|(locator, key)| (Some(locator), Ok(key)))),
                 Err(error) => keys.push((Some(tier.url.clone()), Err(format!("its uploads are unknown: {error:#}")))),
             }
@@ -81,6 +82,9 @@ pub async fn show(connection: &Connection, arguments: Arguments, output: &Output
             });
         }
     }
+    // One key may wrap a filesystem's key twice, and two tiers may share their uploads.
+    let needs = needs.iter().enumerate().filter(|(at, need)| !needs[..*at].contains(need));
+    let needs: Vec<&Need> = needs.map(|(_, need)| need).collect();
     stores.close().await;
     output.print(&needs, || {
         let mut rows = vec![["FILESYSTEM", "UPLOAD", "NEEDS"].map(str::to_owned).to_vec()];

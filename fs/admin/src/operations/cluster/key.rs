@@ -104,7 +104,8 @@ fn retirement_obstacle(hosts: &[HostKeys], current: &str, key: &str) -> Option<S
         peers.dedup();
         (!peers.is_empty()).then(|| {
             format!(
-                "key {key} is still used by {}; copy the key file to them and wait a minute (a read-only credential \
+                "key {key} is still used by {}; copy the key file to those that have the cluster key, and wait a \
+                 minute (a credential learns the new key when its program connects; a read-only \
                  file needs the 'host' line from 'forebay cluster key status', and its program a restart)",
                 some_of(&peers)
             )

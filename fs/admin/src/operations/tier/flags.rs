@@ -170,7 +170,22 @@ impl StoreFlags {
 
     /// Opens a store from this machine. A directory needs none of the flags.
     pub fn open(&self, url: &str) -> anyhow::Result<forebay_object::Tier> {
-        let options = if url.starts_with("file:") { Vec::new() } else { self.options(url, true)? };
+        self.open_with(url, Vec::new())
+    }
+
+    /// [`Self::open`] for an attached tier, whose endpoint and region stand in for missing flags.
+    pub fn open_attached(&self, tier: &forebay_wire::map::TierEntry) -> anyhow::Result<forebay_object::Tier> {
+        let mut defaults = Vec::from_iter((!tier.region.is_empty()).then(|| StoreOption::Region(tier.region.clone())));
+        if !tier.endpoint.is_empty() {
+            defaults.push(StoreOption::Endpoints(parse_endpoints(&tier.endpoint).map_err(ClientError::Tier)?));
+        }
+        self.open_with(&tier.url, defaults)
+    }
+
+    fn open_with(&self, url: &str, mut options: Vec<StoreOption>) -> anyhow::Result<forebay_object::Tier> {
+        if !url.starts_with("file:") {
+            options.extend(self.options(url, true)?);
+        }
         let settings = forebay_wire::store::StoreSettings::default().with(options);
         Ok(forebay_object::Tier::open_with(url, &settings, None).map_err(forebay_client::ClientError::Tier)?)
     }
