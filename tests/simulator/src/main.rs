@@ -45,8 +45,8 @@ struct Arguments {
     /// Run this seed and those after it, for --seconds.
     #[arg(long, value_name = "SEED", requires = "seconds")]
     from: Option<u64>,
-    /// Start no seed after this much real time.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Start no seed of --from after this much real time.
+    #[arg(long, requires = "from", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Seeds that run at once [default: one per processor].
     #[arg(long)]
@@ -83,7 +83,8 @@ fn main() -> ExitCode {
     let stamp: fn(&mut Writer<'_>) -> std::fmt::Result =
         |to| write!(to, "{:.4} {}", os::now().as_secs_f64(), site::name(Machine::current()));
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(&arguments.log));
-    log.with_timer(stamp).with_ansi(false).with_writer(std::io::stderr).init();
+    // A reader of the log may end before the seed does.
+    log.log_internal_errors(false).with_timer(stamp).with_ansi(false).with_writer(std::io::stderr).init();
     std::panic::set_hook(Box::new(|panic| {
         println!("at {:.4} s, {panic}", os::now().as_secs_f64());
         os::exit(1)

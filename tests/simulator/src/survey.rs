@@ -66,8 +66,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         return ExitCode::from(2);
     }
     let began = Instant::now();
-    let seeds = arguments.seeds.iter().copied().chain(arguments.from.into_iter().flat_map(|first| first..=u64::MAX));
-    let seeds = Mutex::new(seeds.take_while(|_| arguments.seconds.is_none_or(|most| began.elapsed().as_secs() < most)));
+    let seeds = arguments.from.into_iter().flat_map(|first| first..=u64::MAX);
+    let seeds = seeds.take_while(|_| arguments.seconds.is_none_or(|most| began.elapsed().as_secs() < most));
+    let seeds = Mutex::new(arguments.seeds.iter().copied().chain(seeds));
     let next = || seeds.lock().expect("no job panics").next();
     let job = |n| {
         Vec::from_iter(
