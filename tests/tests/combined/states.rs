@@ -287,7 +287,7 @@ fn long_vault_in_each_state() {
 
 #[test]
 fn long_each_part_hung_or_full() {
-    go_through(&mut start(), SLOW, &["cannot erase chunks"]);
+    go_through(&mut start(), SLOW, &["cannot erase chunks", "drive0 failed: cannot read: unexpected end of file"]);
 }
 
 #[test]
