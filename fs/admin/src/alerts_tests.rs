@@ -76,6 +76,9 @@ fn failed_work_and_scarce_resources_of_daemons_raise_alerts() {
     only("download-unfinished", Warning, |s| {
         s.filesystems = vec![crate::status::Filesystem { unfinished_download: error(), ..Default::default() }]
     });
+    only("restore-partial", Critical, |s| {
+        s.filesystems = vec![crate::status::Filesystem { partial_restore: error(), ..Default::default() }]
+    });
     only("upload-unclaimed", Warning, |s| {
         s.filesystems = vec![crate::status::Filesystem { unclaimed_upload: error(), ..Default::default() }]
     });

@@ -290,6 +290,8 @@ pub struct Filesystem {
     pub unclaimed_upload: Option<String>,
     /// The manifest of a download into it that is running, or was interrupted.
     pub unfinished_download: Option<String>,
+    /// The restore or clone into it that a recovery could not finish.
+    pub partial_restore: Option<String>,
 }
 
 /// What the files of a filesystem use.

@@ -19,6 +19,12 @@ const SKIPPED_SESSIONS: u64 = 1 << 24;
 const SKIPPED_SNAPSHOTS: u32 = 1 << 14;
 const SKIPPED_FILESYSTEMS: u32 = 1 << 10;
 
+/// On a root directory: the number of a snapshot that a recovery could restore on some shards only. It is not a
+/// [setting](forebay_wire::xattr::is_setting), so the next restore removes it.
+pub const PARTIAL_RESTORE_XATTR: &str = "trusted.forebay-partial-restore";
+/// Why a filesystem with [`LOST_KEY`](crate::LOST_KEY) cannot be read.
+pub const LOST_RECORD: &str = "a recovery has lost this filesystem's record and any key in it: delete it";
+
 /// A host that responds.
 #[derive(Clone, Debug)]
 pub struct RunningHost {
@@ -222,6 +228,8 @@ impl Cluster {
             self.skip_filesystem_ids(&order.map, SKIPPED_FILESYSTEMS, &mut stores);
             self.recover_access(&order.map, &mut stores);
         }
+        self.map = order.map.clone();
+        self.recover_copies(order.is_lossy, &mut stores);
         let (severity, text) = match order.is_lossy {
             true => {
                 (EventSeverity::Critical, "recovered from a minority of the metadata replicas: changes may be lost")

@@ -12,6 +12,7 @@ use forebay_types::FsId;
 use forebay_types::limits::SNAPSHOTS_PER_FILESYSTEM;
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
+use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 use forebay_wire::snapshot::{CopyJob, SnapshotAdmin, SnapshotCatalog, SnapshotEntry, SnapshotNote, SnapshotState};
 
@@ -142,6 +143,11 @@ impl Catalog {
 
     fn holds_of(&self, id: FsId) -> impl Iterator<Item = (FsId, u32)> {
         self.holds.range((id, 0)..=(id, u32::MAX)).copied()
+    }
+
+    fn add_copy(&mut self, job: CopyJob, stores: &mut Batch) {
+        COPIES.put(stores, &job.id.0.to_be_bytes(), &job);
+        self.copies.insert(job.id, job);
     }
 
     fn is_copied(&self, id: FsId) -> bool {
@@ -314,21 +320,48 @@ impl Cluster {
 
     /// Records a copy, and renames its target so that no client can mount it.
     fn begin_copy(&mut self, job: CopyJob, stores: &mut Batch) {
-        COPIES.put(stores, &job.id.0.to_be_bytes(), &job);
-        self.snapshots.copies.insert(job.id, job);
-        if let Some(entry) = self.map.filesystems.iter_mut().find(|entry| entry.id == job.into) {
-            entry.name += FsEntry::RESTORING_SUFFIX;
+        self.snapshots.add_copy(job, stores);
+        self.mark_copy_targets(stores);
+    }
+
+    /// Gives exactly the targets of copies the suffix that stops mounts.
+    fn mark_copy_targets(&mut self, stores: &mut Batch) {
+        let mut has_changed = false;
+        for entry in self.map.filesystems.iter_mut().filter(|entry| !entry.is_being_deleted()) {
+            let is_target = self.snapshots.copies.values().any(|job| job.into == entry.id);
+            if is_target != entry.is_being_restored() {
+                entry.name = [entry.given_name(), if is_target { FsEntry::RESTORING_SUFFIX } else { "" }].concat();
+                has_changed = true;
+            }
         }
-        self.store_map(stores);
+        if has_changed {
+            self.store_map(stores);
+        }
+    }
+
+    /// After a loss, keeps each filesystem closed until its shards agree on its restores. The recovered map may be older
+    /// or newer than the catalog.
+    pub(crate) fn recover_copies(&mut self, is_lossy: bool, stores: &mut Batch) {
+        if self.level() < Level::FOUR {
+            return;
+        }
+        for entry in self.map.filesystems.iter().filter(|entry| is_lossy && !entry.is_being_deleted()) {
+            if !self.snapshots.copies.values().any(|job| job.is_catch_up() && job.into == entry.id)
+                && let Ok(id) = self.snapshots.new_id(stores)
+            {
+                self.snapshots.add_copy(CopyJob::catch_up(id, entry.id), stores);
+            }
+        }
+        self.mark_copy_targets(stores);
     }
 
     fn finish_copy(&mut self, id: FsId, stores: &mut Batch) {
         let Some(job) = self.snapshots.copies.remove(&id) else { return };
         COPIES.delete(stores, &id.0.to_be_bytes());
-        if let Some(entry) = self.map.filesystems.iter_mut().find(|entry| entry.id == job.into) {
-            entry.name = entry.given_name().to_owned();
+        self.mark_copy_targets(stores);
+        if job.is_catch_up() {
+            return;
         }
-        self.store_map(stores);
         let (into, source) =
             (filesystem_name(&self.map, job.into), snapshot_name(&self.map, &self.snapshots, job.snapshot));
         let text = format!("filesystem '{into}' now has the contents of {source}");

@@ -40,6 +40,7 @@
 //! | `d` | fs 4 | empty: the filesystem is deleted, or is being deleted |
 //! | `e` | fs 4 | the filesystem's deduplication totals |
 //! | `h` | fs 4, hash 32 | [hint](crate::data::dedup) that says where a block is stored |
+//! | `r` | fs 4, copy 4, snapshot 4 | empty: the shard has begun that clone or restore |
 //! | `s` | fs 4 | the filesystem's snapshots, its pause and its cursors |
 //! | `t` | | empty: the shard has allocated tagged stripes |
 //! | `v` | `D`, `I`, `K` or `X`, the rest of that row's key, 0, until 4 | a [version](crate::snapshot) of the row; empty if there was none |
@@ -89,6 +90,8 @@ pub(crate) const HINTS: u8 = b'h';
 pub(crate) const INODES: u8 = b'I';
 /// The table of cross-shard stripe references.
 pub(crate) const LOANS: u8 = b'b';
+/// The table of each filesystem's clone and restores.
+pub(crate) const COPIES: u8 = b'r';
 /// The table of each filesystem's snapshots.
 pub(crate) const SNAPSHOTS: u8 = b's';
 /// The table of the versions of rows other than extents.
@@ -154,6 +157,9 @@ impl Keys {
     }
     pub fn snapshots(self, fs: FsId) -> Key {
         self.table(SNAPSHOTS, &[&fs.0.to_be_bytes()])
+    }
+    pub fn copy(self, fs: FsId, id: FsId, snapshot: FsId) -> Key {
+        self.table(COPIES, &[&fs.0.to_be_bytes(), &id.0.to_be_bytes(), &snapshot.0.to_be_bytes()])
     }
     pub fn garbage(self, at: Timestamp, stripe: StripeId) -> Key {
         self.table(b'G', &[&order(at), &stripe.to_bytes()])
@@ -373,6 +379,12 @@ pub(crate) fn owner_at(bytes: &[u8]) -> Option<Owner> {
 /// The inode in a key of a per-inode table.
 pub(crate) fn ino_of(key: &[u8]) -> InodeId {
     InodeId(number(key, 8))
+}
+
+/// The copy and its source in a key of [`COPIES`].
+pub(crate) fn copy_of(key: &[u8]) -> (FsId, FsId) {
+    let both = number(key, 8);
+    (FsId((both >> 32) as u32), FsId(both as u32))
 }
 
 /// The placement group and slot in a key of the slot table.

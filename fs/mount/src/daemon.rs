@@ -119,6 +119,9 @@ fn check_free(mountpoint: &Path) -> Result<(), MountError> {
 pub(crate) fn cluster_error(source: ClientError) -> MountError {
     let remedy = match &source {
         ClientError::NoHost { .. } => "; is forebayd running there, and are the addresses right?",
+        ClientError::Net(NetError::Auth { failure: forebay_net::AuthFailure::Revoked, .. }) => {
+            "; one that a recovery has suspended needs 'forebay credential reinstate'"
+        }
         ClientError::Net(NetError::Auth { .. }) => " (mount option key=FILE names it)",
         ClientError::Cluster(ClusterError::NoFilesystem { .. }) => "; create one with 'forebay fs create'",
         _ => "",

@@ -123,7 +123,7 @@ impl MasterKey {
     /// [`Self::unwrap`] that also returns which master key fits, counted from 1.
     pub async fn find(&self, key: &WrappedKey) -> Result<(usize, DataKey), MasterKeyError> {
         if key.id == forebay_cluster::LOST_KEY {
-            return Err(self.failed("a recovery has lost this filesystem's record and any key in it: delete it".into()));
+            return Err(self.failed(forebay_cluster::recovery::LOST_RECORD.into()));
         }
         let mut reason = "none of its keys fits: add the line of the master key that was used before".to_owned();
         let from_file = key.wrapped.strip_prefix(FILE_PREFIX).map(|digits| from_hex(digits).unwrap_or_default());

@@ -172,7 +172,7 @@ impl Request for ReadOp {
             | Self::Above { .. }
             | Self::Movable { .. } => V18,
             Self::WriteLease { .. } | Self::Class { .. } => V19,
-            Self::Snapshot(SnapshotRead::Ids) => V21,
+            Self::Snapshot(SnapshotRead::Ids | SnapshotRead::Copies) => V21,
             Self::FrozenInodes { .. } | Self::FrozenLookup { .. } | Self::Snapshot(_) => V19,
             Self::Permissions { .. } | Self::ReadSorted { .. } | Self::Dedup(_) => V20,
             Self::Charge { .. } | Self::GrantQuota { .. } => V21,
@@ -222,6 +222,7 @@ impl Request for MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::Share(_) => V18,
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => V19,
+            Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => V21,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => V20,
             Self::Replay(_) | Self::Rewritable { .. } => V21,

@@ -203,7 +203,7 @@ impl MutateOp {
             Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => Level::THREE,
-            Self::Replay(_) | Self::Rewritable { .. } => Level::FOUR,
+            Self::Replay(_) | Self::Rewritable { .. } | Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => Level::FOUR,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }

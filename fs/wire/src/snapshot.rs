@@ -58,6 +58,21 @@ pub struct CopyJob {
     pub into: FsId,
 }
 
+impl CopyJob {
+    /// The job that a recovery adds for each filesystem, from level 4 on. It has no source of its own, and finishes the
+    /// copies that only some shards have made.
+    #[must_use]
+    pub fn catch_up(id: FsId, into: FsId) -> Self {
+        Self { id, snapshot: FsId(0), into }
+    }
+
+    /// Whether [`Self::catch_up`] has made it.
+    #[must_use]
+    pub fn is_catch_up(&self) -> bool {
+        self.snapshot == FsId(0)
+    }
+}
+
 /// The catalog, or the part of it that concerns one filesystem.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct SnapshotCatalog {

@@ -252,3 +252,52 @@ noise $M/after 1K
 "#,
     );
 }
+
+/// Shard 0 comes back from before two restores, and the other shards from after them. It lacks the second one's snapshot.
+#[test]
+fn recovery_finishes_the_restores_that_a_survivor_has_missed() {
+    let mut at = Mounted::start(1, &ClusterSettings { hosts: 5, shards: 5, ..small() }).unwrap();
+    at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &[RECOVERY]].concat());
+    run(
+        &at,
+        r#"
+test "$(field 'sorted(j["shards"][0]["replicas"])' status)" = '[1, 2, 3]'
+for d in {1..24}; do noise $T/want/d$d/file 100; done
+cp -r $T/want/* $M/
+fb fs snapshot create demo first
+for d in {1..24}; do echo undone | tee $M/d$d/{file,extra} >/dev/null; done
+rm -r $M/d1
+umount $M
+within 60 fb cluster host ok-to-stop s3
+"#,
+    );
+    at.cluster.kill(&["s3"]).unwrap();
+    run(
+        &at,
+        r#"
+within 60 fb fs snapshot restore demo first --yes
+fb fs snapshot create demo second
+within 60 fb fs snapshot restore demo second --yes
+mount_fs demo $M
+shards=" $(field '" ".join(str(n) for n, it in enumerate(j["shards"]) if max(it["replicas"]) > 3)' status) "
+for d in {1..24}; do
+    if [[ $shards = *" $(($(stat -c %i $M/d$d) % 1024)) "* ]]; then echo kept | tee {$M,$T/want}/d$d/later; fi
+done
+ls $T/want/*/later
+umount $M
+"#,
+    );
+    erase_metadata(&mut at, &["s1", "s2"]);
+    at.cluster.restart(&["s1", "s2", "s3"]).unwrap();
+    run(
+        &at,
+        r#"
+fb cluster recover --yes; mount_fs demo $M; diff -r $T/want $M
+refused 'only a part of snapshot' fb fsck demo --repair; within 30 says restore-partial fb alerts
+umount $M; fb fs snapshot create demo partial
+within 60 fb fs snapshot restore demo first --yes; fb fsck demo
+within 60 fb fs snapshot restore demo partial --yes; refused 'only a part of snapshot' fb fsck demo
+mount_fs demo $M; setfattr -x trusted.forebay-partial-restore $M; fb fsck demo
+"#,
+    );
+}

@@ -24,6 +24,10 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         if let Some(cause) = &filesystem.unclaimed_upload {
             found.add(Warning, "upload-unclaimed", &filesystem.name, cause.clone(), "keep the upload until then");
         }
+        if let Some(cause) = &filesystem.partial_restore {
+            let remedy = crate::operations::snapshot::PARTIAL_RESTORE_REMEDY;
+            found.add(Critical, "restore-partial", &filesystem.name, cause.clone(), remedy);
+        }
         if filesystem.unfinished_download.is_some() {
             let cause = format!("the download into filesystem {} is running, or was interrupted", filesystem.name);
             let remedy = "wait for it, or run the same 'forebay fs download' again";

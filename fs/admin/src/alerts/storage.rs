@@ -27,8 +27,12 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
             scrub(&entry.name, report, found);
             if let Some(problem) = &report.key_problem {
                 let cause = format!("host {} cannot unwrap the key of {problem}", entry.name);
-                let remedy = "restore its master key or the key service before more hosts restart: a new mount needs one \
-                              host that has the key in memory";
+                let remedy = if problem.ends_with(forebay_cluster::recovery::LOST_RECORD) {
+                    "run 'forebay fs delete' for it, and clone or download it again"
+                } else {
+                    "restore its master key or the key service before more hosts restart: a new mount needs one host \
+                     that has the key in memory"
+                };
                 found.add(Critical, "key-unavailable", &entry.name, cause, remedy);
             }
             if let Some(problem) = &report.rdma_problem {
@@ -91,8 +95,8 @@ fn host(host: &Host, found: &mut Findings) {
             remedy,
         );
     } else if !host.up {
-        let remedy = "check its power, its network and 'systemctl status forebayd@*'; if it is lost, add a host and run \
-                      'forebay cluster host remove'";
+        let remedy = "check its power, its network and 'systemctl status forebayd@*'; if it is lost, add a host, and run \
+                      'forebay cluster host drain' and then 'forebay cluster host remove'";
         found.add(Warning, "host-down", name, format!("host {name} ({}) is down", host.address), remedy);
     } else if let Some(error) = &host.error {
         let cause = format!("host {name} counts as up but does not respond to this machine: {error}");

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_cluster::recovery::PARTIAL_RESTORE_XATTR;
 use forebay_types::{Cred, Errno, FsId, InodeId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::level::Level;
@@ -56,9 +57,25 @@ pub(crate) fn incomplete_text(fs: &str, name: &str) -> String {
     )
 }
 
+pub(crate) const PARTIAL_RESTORE_REMEDY: &str = "restore a whole snapshot, or accept the files as they are: mount it \
+    with the cluster key, and run 'setfattr -x trusted.forebay-partial-restore MOUNTPOINT'";
+
+/// Describes the filesystem's last restore or clone, if a recovery could not finish it.
+pub(crate) async fn partial_restore(fs: &Filesystem) -> Result<Option<String>, ClientError> {
+    match fs.getxattr(&Cred::ROOT, fs.root(), PARTIAL_RESTORE_XATTR.as_bytes()).await {
+        Ok(number) => Ok(Some(format!(
+            "filesystem {} has only a part of snapshot {}, because a recovery has lost the rest: other files are older or missing",
+            fs.name(),
+            number.escape_ascii()
+        ))),
+        Err(ClientError::Posix(Errno::NoData | Errno::NoEntry)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 /// Refuses to restore or clone a snapshot that a shard lacks, because that work could neither end nor be undone.
-async fn need_complete(connection: &Connection, fs: &str, entry: &SnapshotEntry) -> anyhow::Result<()> {
-    let compare = async |fs: &Filesystem| Ok(fs.snapshot_mismatches().await?);
+async fn need_complete(connection: &Connection, fs: &str, entry: &SnapshotEntry, wait: &Wait) -> anyhow::Result<()> {
+    let compare = async |fs: &Filesystem| wait.limit_check(fs.snapshot_mismatches()).await;
     // Both may begin while a shard is down, and a restore may be the remedy for one that cannot be read.
     match connection.with_filesystem(fs, compare).await {
         Ok(found) if found.incomplete.contains(entry) => {
@@ -146,8 +163,8 @@ impl Operation for Restore {
         let Self { fs, name, yes, wait } = self;
         let (cluster, id) = connect(connection, fs).await?;
         let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
-        need_complete(connection, fs, &entry).await?;
-        let search = async |fs: &forebay_client::Filesystem| Ok(fs.checker().lost_files().await?);
+        need_complete(connection, fs, &entry, wait).await?;
+        let search = async |fs: &forebay_client::Filesystem| wait.limit_check(fs.checker().lost_files()).await;
         // A restore may be the remedy for a filesystem that cannot be searched, and a credential may not search.
         let lost = if cluster.has_credential() { None } else { connection.with_filesystem(fs, search).await.ok() };
         let (lost, within) = (lost.unwrap_or_default(), format!("/.snapshots/{name}/"));

@@ -107,6 +107,7 @@ impl Details {
                 filesystem.policy_error.clone_from(&known.policy_error);
                 filesystem.unclaimed_upload.clone_from(&known.unclaimed_upload);
                 filesystem.unfinished_download.clone_from(&known.unfinished_download);
+                filesystem.partial_restore.clone_from(&known.partial_restore);
             }
         }
         for tier in &mut status.tiers {
@@ -125,7 +126,12 @@ async fn with_usage(cluster: &Cluster, mut filesystem: Filesystem) -> Filesystem
     match probe::filesystem_usage(cluster, &filesystem.name).await {
         Ok((usage, problems)) => {
             filesystem.usage = Some(usage);
-            [filesystem.policy_error, filesystem.unclaimed_upload, filesystem.unfinished_download] = problems;
+            [
+                filesystem.policy_error,
+                filesystem.unclaimed_upload,
+                filesystem.unfinished_download,
+                filesystem.partial_restore,
+            ] = problems;
         }
         Err(error) => filesystem.error = Some(error.to_string()),
     }

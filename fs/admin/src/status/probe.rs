@@ -142,8 +142,8 @@ fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i
 }
 
 /// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass,
-/// the warning about an unclaimed upload, and the manifest of an unfinished download.
-pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [Option<String>; 3]), ClientError> {
+/// the warning about an unclaimed upload, the manifest of an unfinished download, and the warning about a partial restore.
+pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [Option<String>; 4]), ClientError> {
     let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, SAMPLING_CLIENT)).await?;
     let problems = async {
         // A filesystem without a policy has no report.
@@ -151,7 +151,13 @@ pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [
         let unclaimed = crate::operations::snapshot::download::claim_warning(&fs).await.unwrap_or_default();
         let download = fs.getxattr(&Cred::ROOT, fs.root(), forebay_tier::upload::DOWNLOAD_XATTR.as_bytes()).await.ok();
         let download = download.map(|key| String::from_utf8_lossy(&key).into_owned());
-        Ok([stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error), unclaimed, download])
+        let partial = crate::operations::snapshot::partial_restore(&fs).await.unwrap_or_default();
+        Ok([
+            stored.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok()?.error),
+            unclaimed,
+            download,
+            partial,
+        ])
     };
     let measured = within(DETAIL_TIMEOUT, futures::future::try_join(Usage::of(&fs), problems)).await;
     fs.abandon().await;

@@ -26,6 +26,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the command waits for the replicas to be copied.
 const COPY_WAIT: Duration = Duration::from_secs(90);
 
+const NEXT_STEPS: &str =
+    "run 'forebay fsck FS --repair' for each filesystem, then 'forebay scrub'; after that, fsck lists lost files";
 const OLD_ACCESS: &str = "access: the settings may be old, so ALL CREDENTIALS ARE SUSPENDED, and all S3 keys. Check \
     the export rules and 'forebay cluster auth status', and then run 'forebay credential reinstate NAME' and 'forebay \
     s3 key reinstate ID'. A filesystem whose record is lost stays unreadable, because it may be encrypted";
@@ -202,7 +204,8 @@ async fn carry_out(cluster: &Cluster, shown: &Plan, hosts: &[RunningHost]) -> an
     Ok(plan)
 }
 
-/// Waits until every shard has a leader, and voters on all the hosts that the map gives it. Returns whether it has.
+/// Waits until every shard has a leader, and voters on all the hosts that the map gives it, and no restore is
+/// unfinished. Returns whether that holds.
 async fn await_replicas(cluster: &Cluster) -> bool {
     let started = Instant::now();
     while started.elapsed() < COPY_WAIT {
@@ -212,7 +215,9 @@ async fn await_replicas(cluster: &Cluster) -> bool {
                 leaders()
                     .any(|led| led.shard == shard.id && shard.replicas.iter().all(|host| led.voters.contains(host)))
             };
-            if status.map.shards.iter().all(is_copied) {
+            if status.map.shards.iter().all(is_copied)
+                && !status.map.filesystems.iter().any(|fs| fs.is_being_restored())
+            {
                 return true;
             }
         }
@@ -237,8 +242,10 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     {
         let mut value = as_json(&plan, false);
         value["needed"] = false.into();
-        output
-            .print(&value, || "nothing to recover: every shard has a majority, and no host waits to rejoin".to_owned());
+        output.print(&value, || {
+            let state = "nothing to recover: every shard has a majority, and no host waits to rejoin";
+            format!("{state}\nif you have interrupted a recovery, it has finished: {NEXT_STEPS}")
+        });
         return Ok(());
     }
     if arguments.dry_run {
@@ -253,13 +260,11 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let plan = carry_out(&cluster, &plan, &found.hosts).await;
     let plan = plan.context("the recovery is not finished, and hosts may serve no metadata: run the command again")?;
     cluster.learn(plan.map.clone());
-    let copies =
-        if await_replicas(&cluster).await { "" } else { "; 'forebay status' shows when the replicas are copied" };
-    output.print(&as_json(&plan, true), || {
-        format!(
-            "recovered cluster '{}'{copies}\nnow run 'forebay fsck FS --repair' for each filesystem, then 'forebay scrub'; after that, fsck lists lost files",
-            plan.map.name
-        )
-    });
+    let copies = if await_replicas(&cluster).await {
+        ""
+    } else {
+        "; 'forebay status' shows when the replicas are copied and restores have finished"
+    };
+    output.print(&as_json(&plan, true), || format!("recovered cluster '{}'{copies}\nnow {NEXT_STEPS}", plan.map.name));
     Ok(())
 }

@@ -65,7 +65,8 @@ impl Filesystem {
     /// Returns false if the filesystem is no longer the one that was mounted.
     async fn reopen(&self, client: &str, restored: Option<&Bytes>) -> Result<bool, ClientError> {
         let map = self.cluster().current_map().await?;
-        if map.filesystem(self.name()).is_none_or(|fs| fs.id != self.id()) {
+        // A recovery closes every filesystem as a restore does. No session opens until its mark shows whether it was one.
+        if map.filesystems.iter().all(|fs| fs.id != self.id() || fs.is_being_deleted()) {
             return Ok(false);
         }
         // Opened first, because a session prevents a restore and a deletion.

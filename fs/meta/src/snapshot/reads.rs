@@ -93,9 +93,22 @@ pub(crate) fn read_live(tx: &Tx<'_>, fs: FsId, cred: &Cred, read: &SnapshotRead)
             let state: SnapshotState = tx.get("snapshot list", &tx.keys.snapshots(fs))?.unwrap_or_default();
             SnapshotReply::Ids(state.cuts.iter().map(|cut| cut.id).chain(state.pause.map(|_| state.last)).collect())
         }
+        SnapshotRead::Copies => copies(tx, fs)?,
         SnapshotRead::Shared { .. } | SnapshotRead::Inodes { .. } => return Err(Errno::Invalid.into()),
     };
     Ok(MetaReply::Snapshot(Box::new(reply)))
+}
+
+fn copies(tx: &Tx<'_>, fs: FsId) -> Result<SnapshotReply, Fault> {
+    let (start, end) = tx.keys.of_fs(key::COPIES, fs);
+    let begun = tx.store().scan(&start, &end, usize::MAX)?.iter().map(|(row, _)| key::copy_of(row)).collect();
+    // A shard that cannot read the list refuses every step, so none is due.
+    let mut finished_below = FsId(u32::MAX);
+    if tx.snapshots.need_readable(fs).is_ok() {
+        let state: SnapshotState = tx.get("snapshot list", &tx.keys.snapshots(fs))?.unwrap_or_default();
+        finished_below = FsId(state.last.0.saturating_add(state.pause.is_none().into()));
+    }
+    Ok(SnapshotReply::Copies { begun, finished_below })
 }
 
 /// Estimates whether a live file shares data with a snapshot: the newest snapshot has the same first extent.

@@ -101,7 +101,11 @@ impl Snapshots {
         match input {
             Input::Mutate(m) => match &m.op {
                 MutateOp::EndSession { .. } => Ok(()),
-                MutateOp::Snapshot(SnapshotOp::Copy { snapshot, .. } | SnapshotOp::CopyFiles { snapshot, .. }) => {
+                MutateOp::Snapshot(
+                    SnapshotOp::Copy { snapshot, .. }
+                    | SnapshotOp::CopyFiles { snapshot, .. }
+                    | SnapshotOp::CopyAndRecord { snapshot, .. },
+                ) => {
                     self.source(*snapshot)?;
                     self.need_readable(m.fs)
                 }

@@ -55,7 +55,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, op: SnapshotOp) -> Result<Met
     | SnapshotOp::Resume { id }
     | SnapshotOp::Drop { id }
     | SnapshotOp::Copy { id, .. }
-    | SnapshotOp::CopyFiles { id, .. }) = op;
+    | SnapshotOp::CopyFiles { id, .. }
+    | SnapshotOp::CopyAndRecord { id, .. }) = op;
     if !id.is_snapshot() {
         return Err(Errno::Invalid.into());
     }
@@ -75,6 +76,11 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, op: SnapshotOp) -> Result<Met
         SnapshotOp::Drop { .. } => delete(tx, fs, &mut state, id)?,
         SnapshotOp::Copy { snapshot, .. } => copy_page(tx, m, &mut state, id, (snapshot, false))?,
         SnapshotOp::CopyFiles { snapshot, .. } => copy_page(tx, m, &mut state, id, (snapshot, true))?,
+        SnapshotOp::CopyAndRecord { snapshot, .. } => {
+            let is_done = copy_page(tx, m, &mut state, id, (snapshot, true))?;
+            tx.put_raw(tx.keys.copy(fs, id, snapshot), Vec::new());
+            is_done
+        }
     };
     if state != before {
         tx.put(row, &state);

@@ -9,13 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_cluster::Caller;
-use forebay_meta::{CutDriver, CutProgress, Input, host_mutation};
+use forebay_cluster::recovery::PARTIAL_RESTORE_XATTR;
+use forebay_meta::{CutDriver, CutProgress, HOST_SESSION, Input, host_mutation};
 use forebay_tier::evict::policy::{REPORT_XATTR, XATTR};
-use forebay_types::{Epoch, Errno, FsId, InodeId, ShardId};
+use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{
-    MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, SnapshotOp, SnapshotReply, XattrWhen,
+    MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, ReadOp, SnapshotOp, SnapshotRead, SnapshotReply,
+    XattrWhen,
 };
 use forebay_wire::snapshot::{SnapshotCatalog, SnapshotNote, SnapshotState};
 use forebay_wire::xattr;
@@ -43,11 +45,20 @@ enum Work {
     Cut { fs: FsId, id: FsId },
     Drop { fs: FsId, id: FsId },
     Copy { into: FsId, id: FsId, snapshot: FsId, is_clone: bool },
+    CatchUp { fs: FsId, id: FsId, listed: Option<(FsId, FsId)> },
 }
 
 /// Returns the work that can run now. The cuts of one filesystem run one at a time, in the order of their ids.
 fn runnable(catalog: &SnapshotCatalog) -> BTreeSet<Work> {
     let (mut all, mut cutting) = (BTreeSet::new(), BTreeSet::new());
+    for job in catalog.copies.iter().filter(|job| job.is_catch_up()) {
+        let listed = catalog.copies.iter().find(|other| other.into == job.into && !other.is_catch_up());
+        all.insert(Work::CatchUp { fs: job.into, id: job.id, listed: listed.map(|it| (it.id, it.snapshot)) });
+    }
+    // A shard ignores a missed copy once it has seen a later step, and needs the copy's source.
+    if !all.is_empty() {
+        return all;
+    }
     for entry in &catalog.snapshots {
         let (fs, id) = (entry.fs, entry.id);
         all.extend(match entry.state {
@@ -115,26 +126,101 @@ async fn perform(member: Arc<Member>, work: Work) -> (Work, SnapshotNote) {
             SnapshotNote::Dropped { id }
         }
         Work::Copy { into, id, snapshot, is_clone } => {
-            finish_everywhere(&member, into, SnapshotOp::Pause { id, step: 0, pause: Pause::Everything }).await;
-            let copy = match member.client.level() >= Level::THREE {
-                true => SnapshotOp::CopyFiles { id, snapshot },
-                false => SnapshotOp::Copy { id, snapshot },
-            };
-            finish_everywhere(&member, into, copy).await;
-            finish_everywhere(&member, into, SnapshotOp::Resume { id }).await;
+            copy(&member, into, (id, snapshot), Source::Required).await;
             if is_clone {
                 // Below level 3 the clone has got its source's policy, which names a tier of the source.
                 for name in [XATTR, REPORT_XATTR] {
                     change_root(&member, into, MutateOp::RemoveXattr { ino: InodeId::ROOT, name: name.into() }).await;
                 }
             }
-            let (name, value) = (xattr::RESTORED.into(), id.snapshot_number().to_string().into());
-            change_root(&member, into, MutateOp::SetXattr { ino: InodeId::ROOT, name, value, when: XattrWhen::Always })
-                .await;
+            mark_root(&member, into, xattr::RESTORED, id).await;
+            SnapshotNote::Copied { id }
+        }
+        Work::CatchUp { fs, id, listed } => {
+            catch_up(&member, fs, id, listed).await;
             SnapshotNote::Copied { id }
         }
     };
     (work, note)
+}
+
+/// Whether a copy waits for a shard that lacks its snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Required,
+    /// After a recovery, such a shard is older than the snapshot, and would wait for ever.
+    Optional,
+}
+
+async fn copy(member: &Member, into: FsId, (id, snapshot): (FsId, FsId), source: Source) {
+    finish_everywhere(member, into, SnapshotOp::Pause { id, step: 0, pause: Pause::Everything }).await;
+    let op = match member.client.level() {
+        level if level >= Level::FOUR || source == Source::Optional => SnapshotOp::CopyAndRecord { id, snapshot },
+        level if level >= Level::THREE => SnapshotOp::CopyFiles { id, snapshot },
+        _ => SnapshotOp::Copy { id, snapshot },
+    };
+    join_all(Vec::from_iter(shards(member).into_iter().map(|shard| finish(member, shard, into, op, source)))).await;
+    finish_everywhere(member, into, SnapshotOp::Resume { id }).await;
+}
+
+/// Sets an attribute of the root to the number of a snapshot or copy.
+async fn mark_root(member: &Member, fs: FsId, name: &'static str, id: FsId) {
+    let (name, value) = (name.into(), id.snapshot_number().to_string().into());
+    change_root(member, fs, MutateOp::SetXattr { ino: InodeId::ROOT, name, value, when: XattrWhen::Always }).await;
+}
+
+/// Repeats the copies that a recovery has left unfinished on some shards. The other shards ignore the steps, and keep
+/// their later changes. `listed` is a copy that the catalog has.
+async fn catch_up(member: &Member, fs: FsId, id: FsId, listed: Option<(FsId, FsId)>) {
+    let (mut copies, mut first, mut working) = (BTreeMap::from_iter(listed), id, Vec::new());
+    for shard in shards(member) {
+        let (begun, finished_below) = copies_on(member, shard, fs).await;
+        copies.extend(begun);
+        first = first.min(finished_below);
+        // That id comes from a shard that cannot read its list of snapshots, and refuses every change.
+        working.extend((finished_below != FsId(u32::MAX)).then_some(shard));
+    }
+    for (missed, snapshot) in in_effect(&copies).split_off(&first) {
+        tracing::info!(%fs, snapshot = snapshot.snapshot_number(), "finishing a restore or clone after a recovery");
+        copy(member, fs, (missed, snapshot), Source::Optional).await;
+    }
+    // This ends the pause of a lost cut too. Afterwards the shards ignore the steps of every earlier copy.
+    for &shard in &working {
+        finish(member, shard, fs, SnapshotOp::Resume { id }, Source::Required).await;
+    }
+    let Some((&last, &snapshot)) = copies.last_key_value().filter(|_| working.contains(&SHARD)) else { return };
+    for shard in working {
+        if !copies_on(member, shard, fs).await.0.contains(&(last, snapshot)) {
+            mark_root(member, fs, PARTIAL_RESTORE_XATTR, snapshot).await;
+            // Only records it, so that the next recovery does not report it again.
+            finish(member, shard, fs, SnapshotOp::CopyAndRecord { id: last, snapshot }, Source::Optional).await;
+        }
+    }
+    mark_root(member, fs, xattr::RESTORED, last).await;
+}
+
+/// The copies, by id and with their sources, that no later one has undone. Repeating any other would destroy the newer
+/// files of a shard that lacks the later one's source.
+fn in_effect(copies: &BTreeMap<FsId, FsId>) -> BTreeMap<FsId, FsId> {
+    let chain =
+        std::iter::successors(copies.last_key_value(), |&(id, source)| copies.range(..id.min(source)).next_back());
+    chain.map(|(id, source)| (*id, *source)).collect()
+}
+
+async fn copies_on(member: &Member, shard: ShardId, fs: FsId) -> (Vec<(FsId, FsId)>, FsId) {
+    loop {
+        let op = ReadOp::Snapshot(SnapshotRead::Copies);
+        match ask(member, shard, MetaCall::Read { fs, session: HOST_SESSION, cred: Cred::ROOT, op }).await {
+            Some(MetaReply::Snapshot(reply)) => {
+                if let SnapshotReply::Copies { begun, finished_below } = *reply {
+                    return (begun, finished_below);
+                }
+            }
+            Some(reply) => tracing::warn!(%shard, %fs, ?reply, "a shard did not list its restores, will retry"),
+            None => {}
+        }
+        sleep(INTERVAL).await;
+    }
 }
 
 async fn cut(member: &Member, fs: FsId, id: FsId) -> SnapshotNote {
@@ -171,18 +257,19 @@ async fn ask(member: &Member, shard: ShardId, call: MetaCall) -> Option<MetaRepl
 async fn finish_everywhere(member: &Member, fs: FsId, op: SnapshotOp) {
     let mut calls = Vec::new();
     for shard in shards(member) {
-        calls.push(finish(member, shard, fs, op));
+        calls.push(finish(member, shard, fs, op, Source::Required));
     }
     join_all(calls).await;
 }
 
-async fn finish(member: &Member, shard: ShardId, fs: FsId, op: SnapshotOp) {
+async fn finish(member: &Member, shard: ShardId, fs: FsId, op: SnapshotOp, source: Source) {
     loop {
         let Input::Mutate(mutation) = host_mutation(fs, MutateOp::Snapshot(op)) else {
             unreachable!("a host's mutation is a mutation")
         };
         match ask(member, shard, MetaCall::Mutate(mutation)).await {
             Some(MetaReply::Done) => return,
+            Some(MetaReply::Error(MetaError::Posix(Errno::Stale))) if source == Source::Optional => return,
             Some(MetaReply::Snapshot(reply)) if *reply == SnapshotReply::NotYet => sleep(STEP_PAUSE).await,
             None => sleep(STEP_PAUSE).await,
             Some(reply) => {
@@ -197,7 +284,8 @@ async fn finish(member: &Member, shard: ShardId, fs: FsId, op: SnapshotOp) {
 async fn change_root(member: &Member, fs: FsId, op: MutateOp) {
     loop {
         match member.metadata.submit(SHARD, host_mutation(fs, op.clone())).await {
-            MetaReply::Error(error) if error != MetaError::from(Errno::NoData) => {
+            // A clone has no root if a recovery has left shard 0 without its source.
+            MetaReply::Error(error) if !matches!(error, MetaError::Posix(Errno::NoData | Errno::NoEntry)) => {
                 tracing::warn!(%fs, %error, "cannot finish a restore or a clone, will retry");
                 sleep(REFUSAL_PAUSE).await;
             }

@@ -59,6 +59,13 @@ pub enum SnapshotOp {
         /// Its source.
         snapshot: FsId,
     },
+    /// Like [`Self::CopyFiles`], and records the copy for [`SnapshotRead::Copies`].
+    CopyAndRecord {
+        /// The copy.
+        id: FsId,
+        /// Its source.
+        snapshot: FsId,
+    },
 }
 
 /// A read about snapshots.
@@ -87,6 +94,8 @@ pub enum SnapshotRead {
     },
     /// List the snapshots that the shard has of a live filesystem. Returns [`SnapshotReply::Ids`].
     Ids,
+    /// List the clone and the restores that have written a live filesystem. Returns [`SnapshotReply::Copies`].
+    Copies,
 }
 
 /// A reply about snapshots.
@@ -112,6 +121,13 @@ pub enum SnapshotReply {
     },
     /// The ids of snapshots, and that of any cut or copy for which the filesystem is paused.
     Ids(Vec<FsId>),
+    /// The clone and the restores of a filesystem.
+    Copies {
+        /// The id and the source of each copy that the shard has begun.
+        begun: Vec<(FsId, FsId)>,
+        /// The shard has nothing left to do for a copy with a lower id.
+        finished_below: FsId,
+    },
 }
 
 /// Bytes of extent versions that only one snapshot sees.

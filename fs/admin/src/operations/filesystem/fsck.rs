@@ -4,7 +4,7 @@ use clap::Args;
 use forebay_client::{Filesystem, Summary};
 
 use crate::events::Category;
-use crate::operations::snapshot::incomplete_text;
+use crate::operations::snapshot::{PARTIAL_RESTORE_REMEDY, incomplete_text, partial_restore};
 use crate::operations::{Connection, Operation};
 use crate::replies::filesystems::{Fsck, FsckFinding};
 
@@ -81,7 +81,8 @@ async fn snapshot_findings(fs: &Filesystem, repair: bool) -> anyhow::Result<Vec<
         finding(format!("a recovery has lost snapshot {number}, and shards still keep its data"), repair)
     });
     let incomplete = found.incomplete.iter().map(|entry| finding(incomplete_text(fs.name(), &entry.name), false));
-    Ok(unlisted.chain(incomplete).collect())
+    let partial = partial_restore(fs).await?.map(|what| finding(format!("{what}; {PARTIAL_RESTORE_REMEDY}"), false));
+    Ok(unlisted.chain(incomplete).chain(partial).collect())
 }
 
 async fn paths(fs: &Filesystem, summary: &Summary) -> Vec<Option<String>> {

@@ -41,7 +41,7 @@ impl Operation for CloneSnapshot {
         let Self { source: Source { fs, snapshot }, new, wait } = self;
         let (cluster, source) = connect(connection, fs).await?;
         let entry = cluster.find_snapshot(source, snapshot).await.map_err(with_remedy(fs))?;
-        super::need_complete(connection, fs, &entry).await?;
+        super::need_complete(connection, fs, &entry, wait).await?;
         let work = cluster.begin_clone(entry.id, new).await?;
         let what = format!("the clone '{new}'");
         wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;

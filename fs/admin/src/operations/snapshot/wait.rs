@@ -30,6 +30,14 @@ pub(super) struct Wait {
 }
 
 impl Wait {
+    /// Limits a check that precedes the work, and would wait for a shard that is down. Even a short timeout leaves it some seconds.
+    pub(super) async fn limit_check<T>(
+        &self,
+        check: impl Future<Output = Result<T, ClientError>>,
+    ) -> anyhow::Result<T> {
+        Ok(timeout(self.timeout.map_or(Duration::MAX, Duration::from_secs).max(NOTICE_AFTER), check).await??)
+    }
+
     /// Awaits the end of work that the cluster has accepted. `what` names it, as in "the restore of filesystem 'a'".
     pub(super) async fn until_done(
         &self,
