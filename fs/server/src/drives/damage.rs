@@ -53,7 +53,7 @@ impl Damage {
         news
     }
 
-    /// Records a chunk that was not found, although its shard may consider it present.
+    /// Records a chunk that was not found or cannot be read, although its shard may consider it present.
     pub fn suspect(&self, drive: DriveId, key: ChunkKey) {
         let mut known = self.known();
         if known.unreported.len() < MAX_TRACKED {
@@ -97,6 +97,11 @@ impl Member {
         loop {
             timer.tick().await;
             self.adopt_read_damage();
+            for (id, slot) in self.drives.all() {
+                if let super::State::Working(drive) = &slot.state {
+                    drive.take_damaged().into_iter().for_each(|key| self.drives.damage.suspect(id, key));
+                }
+            }
             let has_any = !self.drives.damage.known().damaged.is_empty();
             let is_unrepaired = has_any && self.drives.stats().await.iter().any(|stats| stats.damaged_chunks > 0);
             unrepaired_checks = if is_unrepaired { unrepaired_checks.saturating_add(1) } else { 0 };

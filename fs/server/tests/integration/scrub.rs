@@ -197,6 +197,22 @@ async fn a_drive_that_is_rolled_back_under_its_host_is_repaired_without_a_read()
     world.check_files(FILES).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_chunk_that_only_its_host_has_failed_to_read_is_repaired() {
+    let world = Testbed::start(Plan { drive_bytes: 64 << 20, ..Plan::THREE }).await;
+    write_files(&world.mount("one").await, FILES).await;
+    let (all, whole) = (world.chunks(2).await, std::fs::read(world.drive(2)).unwrap());
+    let file = File::options().write(true).open(world.drive(2)).unwrap();
+    file.set_len(0).unwrap();
+    let is_noticed = |status: &ClusterStatus| status.drives.iter().any(|it| it.damaged_chunks > 0);
+    world.wait_status("the host has read the drive", SOON, is_noticed).await;
+    // The superblock returns last, because repairs begin with it.
+    file.write_all_at(&whole[HEAD as usize..], HEAD).unwrap();
+    file.write_all_at(&whole[..HEAD as usize], 0).unwrap();
+    world.wait_status("the chunk is repaired", SOON, |status| !is_noticed(status)).await;
+    wait_chunks(&world, 2, &all).await;
+}
+
 /// Zeroes the second half of the data on a drive, as an interrupted copy would.
 fn cut(drive: &Path) {
     let file = File::options().read(true).write(true).open(drive).unwrap();

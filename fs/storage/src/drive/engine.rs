@@ -407,6 +407,7 @@ impl Engine {
                 block,
             }),
         };
+        let mut is_newly_damaged = false;
         let outcome = match &result {
             Ok((payload, crcs)) => {
                 ReadOutcome::Good((purpose == Purpose::Move).then(|| (payload.clone(), crcs.clone())))
@@ -415,11 +416,15 @@ impl Engine {
                 self.shared.checksums().forget(reading.sequence);
                 if !self.shared.core().is_damaged(key) {
                     tracing::warn!(drive = %self.path.display(), %error, "a chunk is damaged");
+                    is_newly_damaged = true;
                 }
                 ReadOutcome::Corrupt
             }
         };
         self.step(Input::ReadDone { read, outcome });
+        if is_newly_damaged {
+            self.shared.newly_damaged().push(key);
+        }
         if let Purpose::Get(op) = purpose
             && let Some(PendingRequest::Get(_, _, reply)) = self.waiting.remove(&op)
         {

@@ -25,6 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) struct DriveView {
     core: RwLock<DriveCore>,
     checksums: Mutex<ChecksumCache>,
+    newly_damaged: Mutex<Vec<ChunkKey>>,
     /// The device reads that were done inline, and the sum of their times.
     reads: AtomicU64,
     read_us: AtomicU64,
@@ -32,8 +33,8 @@ pub(super) struct DriveView {
 
 impl DriveView {
     pub fn new(core: DriveCore) -> Self {
-        let (checksums, reads, read_us) = Default::default();
-        Self { core: RwLock::new(core), checksums, reads, read_us }
+        let (checksums, newly_damaged, reads, read_us) = Default::default();
+        Self { core: RwLock::new(core), checksums, newly_damaged, reads, read_us }
     }
 
     pub fn core(&self) -> RwLockReadGuard<'_, DriveCore> {
@@ -46,6 +47,10 @@ impl DriveView {
 
     pub fn checksums(&self) -> MutexGuard<'_, ChecksumCache> {
         self.checksums.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn newly_damaged(&self) -> MutexGuard<'_, Vec<ChunkKey>> {
+        self.newly_damaged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds the inline reads to the times of the drive's thread.

@@ -259,6 +259,16 @@ impl Drive {
         self.ask(|reply| Request::Info(key, reply)).await
     }
 
+    /// Returns the chunks that have been marked as damaged since the last call, and not rewritten. That includes the
+    /// findings of the cleaner, and of reads whose caller has gone.
+    #[must_use]
+    pub fn take_damaged(&self) -> Vec<ChunkKey> {
+        let Some(view) = self.shared.view.upgrade() else { return Vec::new() };
+        let mut keys = std::mem::take(&mut *view.newly_damaged());
+        keys.retain(|key| view.core().is_damaged(*key));
+        keys
+    }
+
     /// Returns the drive's space and health statistics.
     ///
     /// # Errors
