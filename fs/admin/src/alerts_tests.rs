@@ -39,6 +39,14 @@ fn only(code: &str, verdict: Health, change: impl FnOnce(&mut Status)) -> String
 }
 
 #[test]
+fn a_host_that_does_not_report_cannot_stand_in_for_another() {
+    let mut status = healthy();
+    status.hosts[1].error = Some("no reply".into());
+    let reasons = |id| crate::status::margin::weaknesses(&status, Some(forebay_types::HostId(id))).len();
+    assert_eq!([reasons(1), reasons(2)], [1, 0]);
+}
+
+#[test]
 fn a_healthy_cluster_has_no_alert() {
     assert_eq!(evaluate(&healthy()), []);
     assert_eq!(evaluate(&Status { capacity: Some(space(92, None)), ..healthy() }), []);

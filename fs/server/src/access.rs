@@ -123,10 +123,12 @@ impl Access {
     }
 
     /// The host's statistics about access.
-    pub fn counts(&self, key: &ClusterKey) -> [(&'static str, u64); 2] {
+    pub fn counts(&self, key: &ClusterKey) -> [(&'static str, u64); 3] {
         let policy = self.policy();
         let shared = key.fingerprints().iter().filter(|key| policy.shared_keys.contains(key)).count();
+        let suspended = policy.credentials.iter().filter(|it| it.revoked_s == forebay_cluster::SUSPENDED).count();
         [
+            (forebay_cluster::SUSPENDED_CREDENTIALS, suspended as u64),
             (stats::DENIED_REQUESTS, self.denied.load(Relaxed)),
             (stats::SHARED_CLUSTER_KEYS, if self.requires_tls() { shared as u64 } else { 0 }),
         ]

@@ -244,11 +244,14 @@ refused incomplete fb fs snapshot restore demo deleted --yes; refused incomplete
 refused 'has lost snapshot 3' fb fsck demo; refused "'deleted' is incomplete" fb fsck demo --repair
 fb fs snapshot delete demo deleted; fb fsck demo; fb fs snapshot restore demo kept --yes
 says 'stolen .* suspended' fb credential list
+within 30 says 'credentials-suspended.* 2 credentials' fb alerts
 fb credential reinstate good
 fb s3 key reinstate $(fb s3 key list | awk '/suspended/ { print $1 }'); fb s3 key list | diff - $T/keys
 KEY=$T/stolen.key refused revoked mount_fs demo $M
 KEY=$T/good.key mount_fs demo $M
 noise $M/after 1K
+fb credential revoke stolen
+is_cleared() { ! says credentials-suspended fb alerts; }; within 30 is_cleared
 "#,
     );
 }

@@ -78,12 +78,17 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     clocks(status, found);
     versions(status, found);
-    shared_key(status, found);
+    access(status, found);
 }
 
-fn shared_key(status: &Status, found: &mut Findings) {
-    let mut counters = status.hosts.iter().filter_map(|host| host.counters.as_ref());
-    if counters.any(|counters| counters.get(stats::SHARED_CLUSTER_KEYS) > 0) {
+fn access(status: &Status, found: &mut Findings) {
+    let most = |name| status.hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).max().unwrap_or(0);
+    if let suspended @ 1.. = most(forebay_cluster::SUSPENDED_CREDENTIALS) {
+        let cause = format!("a recovery has suspended {}", count(suspended as usize, "credential"));
+        let remedy = "check 'forebay credential list' and the export rules, then reinstate or revoke each";
+        found.add(Warning, "credentials-suspended", "cluster", cause, remedy);
+    }
+    if most(stats::SHARED_CLUSTER_KEYS) > 0 {
         let cause = "the hosts still accept a cluster key that compute nodes or the stager have had".to_owned();
         let remedy = "give those machines credentials, then rotate the key with 'forebay cluster key'";
         found.add(Warning, "cluster-key-shared", "cluster", cause, remedy);

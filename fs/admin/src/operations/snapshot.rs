@@ -57,17 +57,23 @@ pub(crate) fn incomplete_text(fs: &str, name: &str) -> String {
     )
 }
 
-pub(crate) const PARTIAL_RESTORE_REMEDY: &str = "restore a whole snapshot, or accept the files as they are: mount it \
-    with the cluster key, and run 'setfattr -x trusted.forebay-partial-restore MOUNTPOINT'";
+pub(crate) const PARTIAL_RESTORE_REMEDY: &str = "restore or clone a whole snapshot, or accept the files as they are: \
+    mount it with the cluster key, and run 'setfattr -x trusted.forebay-partial-restore MOUNTPOINT'";
 
 /// Describes the filesystem's last restore or clone, if a recovery could not finish it.
 pub(crate) async fn partial_restore(fs: &Filesystem) -> Result<Option<String>, ClientError> {
     match fs.getxattr(&Cred::ROOT, fs.root(), PARTIAL_RESTORE_XATTR.as_bytes()).await {
-        Ok(number) => Ok(Some(format!(
-            "filesystem {} has only a part of snapshot {}, because a recovery has lost the rest: other files are older or missing",
-            fs.name(),
-            number.escape_ascii()
-        ))),
+        Ok(number) => {
+            let (number, listed) = (number.escape_ascii().to_string(), fs.cluster().snapshots(fs.id()).await);
+            let mut listed = listed.iter().flat_map(|catalog| &catalog.snapshots);
+            let entry = listed.find(|entry| entry.id.snapshot_number().to_string() == number);
+            Ok(Some(format!(
+                "filesystem {} has only a part of snapshot {}, because a recovery has lost the rest: other files may be \
+                 older or missing",
+                fs.name(),
+                entry.map_or(number, |entry| format!("'{}'", entry.name))
+            )))
+        }
         Err(ClientError::Posix(Errno::NoData | Errno::NoEntry)) => Ok(None),
         Err(error) => Err(error),
     }

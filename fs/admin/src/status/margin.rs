@@ -79,6 +79,8 @@ pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
     for alert in crate::alerts::evaluate(status) {
         let matters = match alert.code {
             "drives-unchecked" | "metadata-disk-full" | "metadata-failed" => true,
+            // It may have any of the others. A status waits only briefly for hosts, and has the warning.
+            "host-unreachable" => stopping.is_some(),
             // A broken link counts at both its ends, and those of the stopping host do no harm.
             "host-partitioned" => sum(&others, UNREACHED_HOSTS) > sum(&own, UNREACHED_HOSTS),
             "key-unavailable" => others.iter().all(is_locked),

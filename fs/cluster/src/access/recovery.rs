@@ -12,6 +12,8 @@ use crate::Cluster;
 /// [`Credential::revoked_s`] after a recovery that may have lost a revocation. The credential keeps its rules, and
 /// creating it again with the same key reinstates it.
 pub const SUSPENDED: Option<i64> = Some(0);
+/// The counter of a host for those credentials.
+pub const SUSPENDED_CREDENTIALS: &str = "suspended_credentials";
 /// The id of the key of a filesystem whose record a recovery has lost. It may be encrypted, so nothing can read it.
 pub const LOST_KEY: &str = "lost";
 /// More organizations and groups than the lost replicas can have created.

@@ -17,7 +17,7 @@ use crate::tx::Tx;
 
 /// The tables whose keys begin with a filesystem. Those that make work for background tasks come first, and the usage
 /// comes after the inodes that it counts.
-const TABLES: &[u8] = b"YJOhEDKMNXIWVFe";
+const TABLES: &[u8] = b"YJOhEDKMNXIWVFer";
 /// Rows deleted by one log entry.
 const PAGE: usize = 2048;
 

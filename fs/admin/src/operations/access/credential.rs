@@ -146,7 +146,7 @@ impl Operation for List {
             let own = policy
                 .filesystems
                 .iter()
-                .filter(|fs| it.revoked_s.is_none() && fs.ownership.organization == it.organization);
+                .filter(|fs| matches!(it.revoked_s, None | SUSPENDED) && fs.ownership.organization == it.organization);
             let exported = own.filter(|fs| {
                 it.role == CredentialRole::OrgAdmin || policy.rules_of(fs).any(|rule| is_for_it(rule.credential))
             });
