@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::ClientError;
 use crate::dedup::{Author, Authors};
 use crate::grants::{DriveGrant, KnownOwners, QuotaGrants};
+use crate::journal::JournaledWrites;
 use crate::leases::LeaseCopy;
 use crate::loss::Losses;
 use crate::read::extent_budget::ExtentBudget;
@@ -32,6 +33,8 @@ pub(crate) struct FileState {
     pub dirty: WriteBuffer,
     /// Data being flushed. Reads are still served from it, if it was acknowledged.
     pub flushing: Option<Arc<WriteBuffer>>,
+    /// The acknowledged data of both, for a recovery.
+    pub journaled: JournaledWrites,
     /// Whether `flushing` is a write that has not returned. A limit may refuse it, so nothing may see its data or its size.
     pub is_writing_through: bool,
     /// The number of such writes that have succeeded.
@@ -218,6 +221,7 @@ impl FileState {
     pub fn cut(&mut self, size: u64) -> u64 {
         let before = self.dirty.bytes();
         self.dirty.truncate(size);
+        self.journaled.truncate(size);
         if self.dirty.is_empty() {
             self.drop_dirty();
         }
@@ -226,9 +230,11 @@ impl FileState {
         before - self.dirty.bytes()
     }
 
-    /// Memory of the dirty data that has not been sent to drives.
+    /// Memory of the dirty data that has not been sent to drives, or what the journal needs besides the data if that is more.
     pub fn unsent_bytes(&self) -> u64 {
-        self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes)
+        let data_bytes = self.dirty.bytes() + self.acknowledged_flush().map_or(0, WriteBuffer::bytes);
+        let journal_bytes = self.journaled.memory_bytes().saturating_sub(data_bytes);
+        self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes).max(journal_bytes)
     }
 
     /// Takes the prewritten stripes out. Dropping them abandons them.
@@ -329,13 +335,16 @@ impl Files {
         self.sub_dirty(state.dirty.bytes());
         self.losses.report_data(ino, &mut state, ClientError::LeaseLost { ino });
         state.drop_dirty();
+        state.journaled.truncate(0);
     }
 
     /// Has a file's dirty data [replayed](crate::replay), because other clients may write from `since_ms` on.
     pub fn replay_dirty(&self, ino: InodeId, since_ms: i64) {
         let Some(file) = self.find(ino) else { return };
         let mut state = file.lock();
-        state.unleased_since_ms = state.replays_since_ms().or(Some(since_ms));
+        let since_ms = state.replays_since_ms().unwrap_or(since_ms);
+        state.unleased_since_ms = Some(since_ms);
+        state.journaled.note_replay(ino, since_ms);
     }
 
     /// Discards dirty data after an application's lock was lost, because other clients may have read and written under
@@ -353,6 +362,7 @@ impl Files {
             let mut state = file.lock();
             self.sub_dirty(state.dirty.bytes());
             state.drop_dirty();
+            state.journaled.truncate(0);
             state.error = None;
         }
     }

@@ -311,6 +311,7 @@ impl Filesystem {
 
     /// Ends the session without flushing.
     pub async fn abandon(&self) {
+        self.shards.leases.recorder.set(crate::journal::Subject::Session, || None);
         self.background.stop();
         self.shards.session.set_replaced(false);
         self.end_shard_sessions().await;

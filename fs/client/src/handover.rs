@@ -25,9 +25,6 @@ use crate::session::Session;
 use crate::shard::Shards;
 use crate::{ClientError, Cluster, Filesystem};
 
-/// Each program of a session has this many sequence numbers of each kind. So the old one may go on using its own after it
-/// has saved the session.
-const NUMBERS_PER_PROGRAM: u64 = 1 << 40;
 /// Stripe ids that one mutation gives up.
 const STRIPES_AT_ONCE: usize = 64;
 
@@ -95,7 +92,7 @@ impl Suspension {
             dedup: session.dedup(),
             renewal_interval_ms: session.renewal_interval.as_millis() as u64,
             reopens_as: session.reopens_as.get().cloned(),
-            numbers_from: (session.last_number() / NUMBERS_PER_PROGRAM + 1) * NUMBERS_PER_PROGRAM,
+            numbers_from: session.numbers_of_successor(),
             filesystem: (self.fs.name().into(), self.fs.id()),
             map: ClusterMap::clone(&self.map),
             level: cluster.level(),

@@ -6,10 +6,12 @@
 
 mod copies;
 mod eviction;
+mod inherited;
 mod releasing;
 
 pub(crate) use copies::LeaseCopy;
 pub(crate) use eviction::AttrPrefetch;
+pub(crate) use inherited::InheritedLeases;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,6 +32,7 @@ use tokio::time::Instant;
 
 use crate::cluster::ClientOptions;
 use crate::filesystem::Filesystem;
+use crate::journal::Recorder;
 use crate::log::delegation::Delegations;
 use crate::namespace::parts::PartitionMap;
 use crate::replay::Contacts;
@@ -90,17 +93,11 @@ pub(crate) struct Leases {
     /// The layouts of split directories.
     pub parts: PartitionMap,
     pub contacts: Contacts,
-    /// What the previous program of a [handover](crate::handover) held on each shard.
+    pub recorder: Recorder,
+    /// No revoked lease is released while this is locked for writing.
+    pub releases: tokio::sync::RwLock<()>,
+    /// What the session's previous program held on each shard.
     inherited: Mutex<BTreeMap<ShardId, InheritedLeases>>,
-}
-
-/// The leases of one shard that the previous program held.
-#[derive(Default)]
-pub(crate) struct InheritedLeases {
-    /// When they expire, by [`Leases::now`].
-    pub expiry: u64,
-    /// The inodes that the listener may still cache under them.
-    pub cached: Vec<InodeId>,
 }
 
 impl Default for Leases {
@@ -113,8 +110,11 @@ impl Leases {
     /// Creates an empty cache.
     pub fn new(options: &ClientOptions) -> Self {
         let core = LeaseCache::default();
+        let delegations = Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes));
         Self {
-            delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
+            recorder: delegations.recorder(),
+            releases: tokio::sync::RwLock::default(),
+            delegations,
             parts: PartitionMap::default(),
             contacts: Contacts::default(),
             inherited: Mutex::default(),
@@ -132,15 +132,6 @@ impl Leases {
             crowded: Notify::new(),
             given: Notify::new(),
         }
-    }
-
-    /// Creates the cache of a program that continues a session, whose sequence numbers are all below `numbers_from`.
-    pub fn inheriting(options: &ClientOptions, numbers_from: u64, shards: BTreeMap<ShardId, InheritedLeases>) -> Self {
-        Self { attempts: AtomicU64::new(numbers_from), inherited: Mutex::new(shards), ..Self::new(options) }
-    }
-
-    pub fn inherited(&self) -> MutexGuard<'_, BTreeMap<ShardId, InheritedLeases>> {
-        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The next sequence number for a registration, open or close. It is greater than all earlier ones.
@@ -193,9 +184,16 @@ impl Leases {
             return false;
         }
         core.registered(shard, number, kept, valid_until);
+        self.journal_expiry(&core, shard);
         drop(core);
         self.changed.notify_one();
         true
+    }
+
+    fn renewed(&self, shard: ShardId, number: u64, seen: u64, valid_until: u64) {
+        let mut core = self.lock();
+        core.renewed(shard, number, seen, valid_until);
+        self.journal_expiry(&core, shard);
     }
 
     /// Starts a registration with a shard's leader, and returns the previous lease expiry.
@@ -420,7 +418,7 @@ impl Filesystem {
         if let LeaseReply::Statuses(registrations) = call_lease(&peer, &request, POLL_SLACK).await.ok()?
             && matches!(&registrations[..], [LeaseStatus::Valid { revokes, .. }] if revokes.is_empty())
         {
-            leases.lock().renewed(shard, number, seen, valid_until);
+            leases.renewed(shard, number, seen, valid_until);
         }
         Some(())
     }
@@ -528,7 +526,7 @@ impl Filesystem {
         for (known, standing) in known.iter().zip(registrations) {
             match standing {
                 LeaseStatus::Valid { told, revokes } => {
-                    self.shards.leases.lock().renewed(known.shard, known.number, told, valid_until);
+                    self.shards.leases.renewed(known.shard, known.number, told, valid_until);
                     if !revokes.is_empty() {
                         tokio::spawn(self.clone().return_lease(known.shard, known.number, revokes));
                     }

@@ -10,6 +10,7 @@ use forebay_types::{Cred, Errno, InodeId, ShardId, limits};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Named, Replay, ReplayedOp};
 
+use crate::journal::{Entry, Subject};
 use crate::leases::Leases;
 use crate::shard::{Fence, Shards};
 use crate::{ClientError, wall_clock};
@@ -54,11 +55,16 @@ fn millis(nanos: u64) -> i64 {
     (nanos / 1_000_000) as i64
 }
 
+/// From when other clients' changes conflict with work whose leases had this expiry.
+pub(crate) fn conflicts_from_ms(expiry: u64) -> i64 {
+    millis(expiry) - MARGIN_MS
+}
+
 impl Leases {
     /// From when other clients can change an inode whose lease this client gives up now.
     pub fn unprotected_since_ms(&self, shard: ShardId) -> i64 {
         let current = self.lock().valid_for(shard, 0);
-        (millis(self.contacts.note_expiry(shard, current)) - MARGIN_MS).min(millis(self.now()))
+        conflicts_from_ms(self.contacts.note_expiry(shard, current)).min(millis(self.now()))
     }
 
     /// Records the reply to a registration. Returns from when other clients could change the inodes whose leases it
@@ -70,7 +76,7 @@ impl Leases {
                 contact.returned_at = Some(contact.registered_at);
             }
             // Leases end before their time only if this node's clock has stood still, as in a paused virtual machine.
-            if contact.expiry > contact.registered_at { UNKNOWN_MS } else { millis(contact.expiry) - MARGIN_MS }
+            if contact.expiry > contact.registered_at { UNKNOWN_MS } else { conflicts_from_ms(contact.expiry) }
         })
     }
 
@@ -91,9 +97,15 @@ impl Shards {
     /// Keeps the logged writes to files whose locks were lost out of the shard's current replay, if there is one.
     pub(crate) fn withhold_from_replay(&self, shard: ShardId, files: impl IntoIterator<Item = InodeId>) {
         let replays = self.leases.delegations.look(|mirrors| mirrors.replays(shard));
-        self.leases
-            .contacts
-            .with(shard, |it| if replays { it.lost_locks.extend(files) } else { it.lost_locks.clear() });
+        self.leases.contacts.with(shard, |it| {
+            if replays {
+                it.lost_locks.extend(files)
+            } else {
+                it.lost_locks.clear()
+            }
+            let entry = || Entry::Withheld { shard, files: it.lost_locks.iter().copied().collect() };
+            self.leases.recorder.set(Subject::Withheld(shard), || replays.then(entry));
+        });
     }
 
     /// Turns a batch or a commit into a replay for the current registration, if its leases have ended.

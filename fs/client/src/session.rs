@@ -18,6 +18,10 @@ use tokio::task::JoinHandle;
 use crate::cluster::RetryBudget;
 use crate::{ClientError, Cluster};
 
+/// Each program of a session has this many sequence numbers of each kind. So the old one may go on using its own after it
+/// has saved the session.
+const NUMBERS_PER_PROGRAM: u64 = 1 << 40;
+
 /// A registration with the cluster, and the numbering of its mutations.
 pub(crate) struct Session {
     cluster: Cluster,
@@ -80,6 +84,15 @@ impl Session {
         session
     }
 
+    /// Continues the session of a client that was killed.
+    pub fn recover(cluster: &Cluster, saved: &crate::journal::SessionEntry) -> Self {
+        // It is not replaced, but must outlast outages as such a session does.
+        let state = State { id: saved.id, has_ended: false, is_replaced: true, dedup: DedupMode::Off };
+        let session = Self::start(cluster, state, Duration::from_millis(saved.renewal_interval_ms), saved.is_encrypted);
+        session.lock().last = saved.numbers_from;
+        session
+    }
+
     fn start(cluster: &Cluster, state: State, renewal_interval: Duration, is_encrypted: bool) -> Self {
         let (id, state) = (state.id, watch::Sender::new(state));
         let renewal = Mutex::new(tokio::spawn(renew(cluster.clone(), id, renewal_interval, state.clone())));
@@ -90,6 +103,11 @@ impl Session {
     /// The number of the latest mutation.
     pub fn last_number(&self) -> u64 {
         self.lock().last
+    }
+
+    /// Where the sequence numbers of the session's next program begin.
+    pub fn numbers_of_successor(&self) -> u64 {
+        (self.lock().last / NUMBERS_PER_PROGRAM + 1) * NUMBERS_PER_PROGRAM
     }
 
     pub fn id(&self) -> SessionId {
@@ -142,6 +160,12 @@ impl Session {
         let sequence = numbers.last;
         numbers.unanswered.insert(sequence);
         Ok(SequenceGuard { session: self.clone(), id: OpId { session: self.id(), sequence } })
+    }
+
+    /// Takes the id of a mutation that a killed client had in flight. Call it before anything is sent.
+    pub fn number_again(self: &Arc<Self>, sequence: u64) -> SequenceGuard {
+        self.lock().unanswered.insert(sequence);
+        SequenceGuard { session: self.clone(), id: OpId { session: self.id(), sequence } }
     }
 
     /// Every mutation below this number has been answered.

@@ -173,7 +173,10 @@ impl Filesystem {
                     return state.error.take().map_or(Ok(None), Err);
                 }
                 state.touch.drop_privileges |= write.writer.unprivileged;
-                Some((offset, self.write_back.buffer_data(&mut state, offset, (write.author, data.clone()))))
+                Some((
+                    offset,
+                    self.write_back.buffer_data((file.ino, &mut state), offset, (write.author, data.clone())),
+                ))
             } else {
                 None
             }

@@ -1,4 +1,4 @@
-//! The pool's memory: one anonymous mapping, handed out in page-aligned ranges.
+//! The pool's memory: one mapping, anonymous or of a [journal](crate::Journal)'s file, handed out in page-aligned ranges.
 //!
 //! Allocation is first fit from the lowest address, so the kernel backs only as much of the mapping as was ever in use
 //! at one time. A freed range first goes to a small cache of the thread that allocated it, where the next request for
@@ -7,13 +7,16 @@
 //! Invariant: each byte belongs to the free list, to one cache or to exactly one [`Allocation`].
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_types::limits::BLOCK_BYTES;
-use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap_anonymous, munmap};
+use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap, mmap_anonymous, munmap};
 
 /// Trimming works in multiples of this, which every page size divides.
 const TRIM_UNIT_BYTES: usize = 2 << 20;
@@ -41,6 +44,8 @@ fn cache_of_this_thread() -> usize {
 pub(crate) struct Arena {
     base: NonNull<u8>,
     len: usize,
+    /// Where the mapping begins in its file, if it has one.
+    file_offset: Option<usize>,
     ranges: Mutex<Ranges>,
     /// Lock order: one of these, then `ranges`.
     caches: [Mutex<Cache>; CACHES],
@@ -70,9 +75,39 @@ impl Arena {
     pub fn new(bytes: usize) -> Self {
         let wanted = NonZeroUsize::new(bytes / BLOCK_BYTES * BLOCK_BYTES);
         let (base, len) = wanted.and_then(|len| Some((map(len)?, len.get()))).unwrap_or((NonNull::dangling(), 0));
+        Self::on(base, len, None)
+    }
+
+    /// Maps a page-aligned part of a memory file that cannot shrink, and that no other mapping changes.
+    pub fn in_file(file: &File, part: Range<usize>) -> io::Result<Self> {
+        let len = NonZeroUsize::new(part.len()).ok_or(io::ErrorKind::InvalidInput)?;
+        let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+        // SAFETY: the kernel chooses the address, and nothing else writes to this part of the file.
+        let base = unsafe { mmap(None, len, access, MapFlags::MAP_SHARED, file, part.start as i64) }?.cast();
+        Ok(Self::on(base, part.len(), Some(part.start)))
+    }
+
+    /// Where `data` lies in the arena's file, if all of it does.
+    pub fn file_offset_of(&self, data: &[u8]) -> Option<usize> {
+        Some(self.file_offset? + self.offset_of(data)?)
+    }
+
+    pub fn offset_of(&self, data: &[u8]) -> Option<usize> {
+        let offset = data.as_ptr().addr().checked_sub(self.base().addr())?;
+        (offset < self.len && data.len() <= self.len - offset).then_some(offset)
+    }
+
+    fn on(base: NonNull<u8>, len: usize, file_offset: Option<usize>) -> Self {
+        // SAFETY: the advice changes no content. It keeps users' data out of core dumps.
+        let _ = unsafe { madvise(base.cast(), len, MmapAdvise::MADV_DONTDUMP) };
+        // Huge pages save page faults and TLB misses. A process that moves little data stays below them.
+        if let Some(rest) = len.checked_sub(TRIM_UNIT_BYTES) {
+            // SAFETY: the range lies in the mapping, and the advice changes no content.
+            let _ = unsafe { madvise(base.add(TRIM_UNIT_BYTES).cast(), rest, MmapAdvise::MADV_HUGEPAGE) };
+        }
         let free = (len > 0).then_some((0, len)).into_iter().collect();
         let ranges = Mutex::new(Ranges { free, ..Ranges::default() });
-        Self { base, len, ranges, caches: Default::default(), pinned: Mutex::new(0) }
+        Self { base, len, file_offset, ranges, caches: Default::default(), pinned: Mutex::new(0) }
     }
 
     pub fn base(&self) -> *mut u8 {
@@ -159,10 +194,11 @@ impl Arena {
         // calls.
         self.drain_all();
         let idle = self.ranges().take_idle(from);
+        let advice = if self.file_offset.is_some() { MmapAdvise::MADV_REMOVE } else { MmapAdvise::MADV_DONTNEED };
         for &(offset, len) in &idle {
             // SAFETY: the range lies in the mapping, and is in no allocation and not in the free list. Failure only
             // leaves the pages in place.
-            let _ = unsafe { madvise(self.base.add(offset).cast(), len, MmapAdvise::MADV_DONTNEED) };
+            let _ = unsafe { madvise(self.base.add(offset).cast(), len, advice) };
             self.ranges().release(offset, len);
         }
         idle.iter().map(|(_, len)| len).sum()
@@ -173,13 +209,6 @@ fn map(len: NonZeroUsize) -> Option<NonNull<u8>> {
     let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
     // SAFETY: a new private mapping at an address that the kernel chooses aliases nothing.
     let base = unsafe { mmap_anonymous(None, len, access, MapFlags::MAP_PRIVATE | MapFlags::MAP_NORESERVE) }.ok()?;
-    // SAFETY: the advice changes no content. It keeps users' data out of core dumps.
-    let _ = unsafe { madvise(base, len.get(), MmapAdvise::MADV_DONTDUMP) };
-    // Huge pages save page faults and TLB misses. A process that moves little data stays below them.
-    if let Some(rest) = len.get().checked_sub(TRIM_UNIT_BYTES) {
-        // SAFETY: the range lies in the mapping, and the advice changes no content.
-        let _ = unsafe { madvise(base.byte_add(TRIM_UNIT_BYTES), rest, MmapAdvise::MADV_HUGEPAGE) };
-    }
     Some(base.cast())
 }
 
@@ -235,7 +264,7 @@ pub(crate) struct Allocation {
 
 impl Allocation {
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: the range lies in the mapping, which `self.arena` keeps; anonymous memory is initialised; and only this
+        // SAFETY: the range lies in the mapping, which `self.arena` keeps; mapped memory is initialised; and only this
         // allocation has the range.
         unsafe { std::slice::from_raw_parts(self.arena.base().add(self.offset), self.len) }
     }
@@ -243,6 +272,51 @@ impl Allocation {
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `bytes`, and `&mut self` excludes every other reference to the range.
         unsafe { std::slice::from_raw_parts_mut(self.arena.base().add(self.offset), self.len) }
+    }
+
+    /// Stores a word in one step, after all earlier stores and before all later ones, even if the process is killed.
+    pub fn publish(&mut self, word: usize, value: u64) {
+        let place = &mut self.bytes_mut()[word * 8..][..8];
+        // SAFETY: an allocation is page-aligned, so these eight bytes are aligned, and the borrow is exclusive.
+        unsafe { AtomicU64::from_ptr(place.as_mut_ptr().cast()) }.swap(value, SeqCst);
+    }
+}
+
+impl AsRef<[u8]> for Allocation {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
+    }
+}
+
+/// Fills an allocation with pieces. It is free again when this and all of them are dropped.
+#[derive(Debug)]
+pub(crate) struct Appender {
+    block: Arc<Allocation>,
+    filled: usize,
+}
+
+/// Bytes that an [`Appender`] has stored.
+pub(crate) struct Piece(Arc<Allocation>, Range<usize>);
+
+impl Appender {
+    pub fn new(block: Allocation) -> Self {
+        Self { block: Arc::new(block), filled: 0 }
+    }
+
+    /// Copies `data`, if there is room.
+    pub fn append(&mut self, data: &[u8]) -> Option<Piece> {
+        let (block, start) = (&self.block, self.block.offset + self.filled);
+        self.filled = Some(self.filled + data.len()).filter(|end| *end <= block.len)?;
+        // SAFETY: the target lies in the allocation, after all pieces, and nothing else refers to the allocation.
+        unsafe { std::ptr::copy_nonoverlapping(data.as_ptr(), block.arena.base().add(start), data.len()) };
+        Some(Piece(block.clone(), start..start + data.len()))
+    }
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: the range lies in the allocation, which this keeps, and its appender never writes there again.
+        unsafe { std::slice::from_raw_parts(self.0.arena.base().add(self.1.start), self.1.len()) }
     }
 }
 

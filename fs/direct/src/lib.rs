@@ -2,8 +2,8 @@
 //!
 //! Drives and a node's read cache share these helpers: [`open`] opens a file with `O_DIRECT`, [`allocate`] reserves its
 //! space, [`AlignedBuffer`] is memory suitable for its reads and writes, and [`keep_freed_memory`] makes the allocator
-//! reuse that memory. The crate also has the process's [`BufferPool`] and [`Sizing`]. It does not interpret file
-//! contents.
+//! reuse that memory. The crate also has the process's [`BufferPool`], [`Journal`] and [`Sizing`]. It does not
+//! interpret file contents.
 #![deny(unsafe_code)]
 
 #[allow(unsafe_code, reason = "the pool maps its own memory")]
@@ -11,6 +11,7 @@ mod arena;
 mod buffer;
 #[allow(unsafe_code, reason = "mallopt configures the allocator")]
 mod heap;
+mod journal;
 mod pool;
 mod sizing;
 
@@ -23,6 +24,7 @@ use nix::libc::{EINVAL, O_DIRECT, off_t};
 
 pub use buffer::{AlignedBuffer, Spares};
 pub use heap::{keep_freed_memory, limit_heaps, release_freed_memory};
+pub use journal::{Journal, Record, monotonic_ns};
 pub use pool::{BufferPool, PoolBuffer, PoolStats};
 pub use sizing::Sizing;
 

@@ -59,7 +59,16 @@ impl BufferPool {
     /// Creates a separate pool. It uses only address space until buffers are used.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        Self { arena: Arc::new(Arena::new(bytes)), heap_fallbacks: AtomicU64::new(0), copied_bytes: AtomicU64::new(0) }
+        Self::on(Arc::new(Arena::new(bytes)))
+    }
+
+    fn on(arena: Arc<Arena>) -> Self {
+        Self { arena, heap_fallbacks: AtomicU64::new(0), copied_bytes: AtomicU64::new(0) }
+    }
+
+    /// Creates the pool of this process on an arena, unless it exists.
+    pub(crate) fn place_global(arena: Arc<Arena>) {
+        GLOBAL.get_or_init(|| Self::on(arena));
     }
 
     /// Returns an empty buffer with a capacity of exactly `capacity` bytes.
@@ -108,9 +117,7 @@ impl BufferPool {
     /// Whether all of `data` lies in the pool's mapping.
     #[must_use]
     pub fn contains(&self, data: &[u8]) -> bool {
-        let capacity = self.arena.capacity_bytes();
-        let offset = data.as_ptr().addr().checked_sub(self.arena.base().addr());
-        offset.is_some_and(|offset| offset < capacity && data.len() <= capacity - offset)
+        self.arena.offset_of(data).is_some()
     }
 
     /// Returns the address and length of the first `most_bytes` of the mapping (`usize::MAX` for all), to register with

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_direct::Record;
 use forebay_fuse::abi::Handle;
-use forebay_types::{Cred, InodeId};
+use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::meta::XattrWhen;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,8 @@ struct OpenFile {
 struct State {
     jobs: Vec<Weak<Watched>>,
     files: HashMap<u64, OpenFile>,
+    /// The journal's record of each handle that writes and does not append.
+    journaled: HashMap<u64, Record>,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +95,13 @@ impl Checkpoints {
         }
     }
 
+    /// Has the guard mark a file if the daemon is killed before this handle's release.
+    pub fn opened(&self, fs: &Filesystem, (ino, handle): (InodeId, Handle), appends: bool) {
+        if !appends && let Some(record) = fs.journal_writer(ino) {
+            self.state().journaled.insert(handle.0, record);
+        }
+    }
+
     /// Notes a thread's `write`.
     pub fn written(&self, handle: Handle, (thread, uid): (u32, u32)) {
         if !self.jobs_of(uid).is_empty() && self.writer(handle).is_none_or(|(last, _)| last != thread) {
@@ -113,28 +123,45 @@ impl Checkpoints {
 
     /// Call it after the last close, while the shard still has the file as open.
     pub async fn release(&self, fs: &Filesystem, (ino, handle): (InodeId, Handle), flags: i32, has_flock: bool) {
+        let _until_marked = self.state().journaled.remove(&handle.0);
         let Some(OpenFile { writer, affected: jobs }) = self.state().files.remove(&handle.0) else { return };
         // A log is valid at any length, and a lock file needs no contents.
         if jobs.is_empty() || flags & nix::libc::O_APPEND != 0 || (has_flock && writer.is_none()) {
             return;
         }
-        // A timeout has taken its time, and any other error would come again.
-        while let Err(error) = Box::pin(mark(fs, ino, &jobs)).await {
-            tracing::info!(%ino, %error, "cannot mark a file whose writer has died");
-            if !matches!(error, ClientError::TimedOut { .. }) {
-                break;
-            }
+        keep_trying(ino, || Box::pin(mark_if_watched(fs, ino, &jobs))).await;
+    }
+}
+
+/// Marks a file whose writer has lost its mount. The guard does not know the jobs' directories.
+pub(crate) async fn mark_after_kill(fs: &Filesystem, ino: InodeId) {
+    keep_trying(ino, || async {
+        let attr = fs.getattr(ino).await?;
+        if attr.size == 0 && fs.has_locks(ino) { Ok(()) } else { mark(fs, &attr).await }
+    })
+    .await;
+}
+
+async fn keep_trying<F: Future<Output = Result<(), ClientError>>>(ino: InodeId, mark: impl Fn() -> F) {
+    // A timeout has taken its time, and any other error would come again.
+    while let Err(error) = mark().await {
+        tracing::info!(%ino, %error, "cannot mark a file whose writer has died");
+        if !matches!(error, ClientError::TimedOut { .. }) {
+            break;
         }
     }
 }
 
-async fn mark(fs: &Filesystem, ino: InodeId, jobs: &[Arc<Watched>]) -> Result<(), ClientError> {
+async fn mark_if_watched(fs: &Filesystem, ino: InodeId, jobs: &[Arc<Watched>]) -> Result<(), ClientError> {
     fs.fsync(ino).await?;
     let dir = format!("{}/", fs.path_of(fs.origin_of(ino).await?).await?);
     if !jobs.iter().flat_map(|job| &job.paths).any(|path| dir.starts_with(path)) {
         return Ok(());
     }
-    let mtime = fs.getattr(ino).await?.mtime;
+    mark(fs, &fs.getattr(ino).await?).await
+}
+
+async fn mark(fs: &Filesystem, &Attr { ino, mtime, .. }: &Attr) -> Result<(), ClientError> {
     let value = format!("{}.{:09}", mtime.secs, mtime.nanos);
     fs.setxattr(&Cred::ROOT, ino, ABANDONED, value.as_bytes(), XattrWhen::Always).await
 }

@@ -67,6 +67,7 @@ pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountErro
 pub(crate) fn set_up_process(options: &MountOptions) {
     forebay_program::panics::on_panic(|text| drop(PANIC.set(text.to_owned())));
     crate::launch::protect_from_oom_killer();
+    crate::journal::create(options);
     if let Some(limits) = &options.memory {
         limits.limit_process();
     }
@@ -238,9 +239,7 @@ async fn serve(
         Ok(datasets) => mount.datasets = datasets,
         Err(error) => return mount.finish(End::Forced).await.and(Err(error)),
     }
-    if let Err(error) = guard::start(&mount.session.entry) {
-        tracing::warn!(%error, "no guard (can fusectl be mounted?): a killed daemon may have to be ended by 'umount -f'");
-    }
+    mount.guard = guard::start(&mount);
     match Listener::replace(&restart::socket_of(&mount.session.entry)) {
         Ok(socket) => mount.restart_socket = Some(socket),
         Err(error) => tracing::warn!(%error, "cannot create the socket for 'forebay local restart' below /run/forebay"),
@@ -317,6 +316,9 @@ fn mount_datasets(
 pub(crate) fn configure(fs: &Filesystem, options: &MountOptions) {
     if options.export {
         crate::fuse::groups::trust_kernel();
+    }
+    if let Some(journal) = crate::journal::get() {
+        fs.keep_journal(journal.clone());
     }
     fs.respect_reservations();
     if options.lazy_directory_times {

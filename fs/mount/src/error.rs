@@ -164,7 +164,7 @@ pub enum MountError {
         /// Its log.
         log: PathBuf,
     },
-    /// The final flush failed, so dirty data was lost.
+    /// The final flush failed.
     #[error("some data could not be flushed before unmounting: {source}")]
     Flush {
         /// The cause.

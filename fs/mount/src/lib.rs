@@ -26,6 +26,7 @@ mod export_rule;
 pub mod fuse;
 pub mod guard;
 mod io_limit;
+mod journal;
 pub mod launch;
 mod losses;
 mod memory;

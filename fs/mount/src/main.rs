@@ -29,7 +29,8 @@ struct Arguments {
     /// Options, separated by commas: remount, ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, memory=SIZE, read_around=SIZE,
     /// read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, datasets=DIRECTORY|none,
-    /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, delegate=on|off, blkdev, export, name=NAME
+    /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, delegate=on|off, journal=on|off,
+    /// blkdev, export, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Ignore unknown options
@@ -61,6 +62,7 @@ struct Arguments {
 fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     if let Some(daemon) = guard::daemon_to_guard() {
+        start_logging();
         return ExitCode::from(u8::from(guard::run(daemon).is_err()));
     }
     if let Some(arguments) = umount::helper_arguments() {
@@ -79,12 +81,7 @@ fn main() -> ExitCode {
         }
     };
     processor::require("forebay-client", &[Library::ErasureCoding], 32);
-    let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(|| forebay_program::console::Log)
-        .with_ansi(false)
-        .init();
+    start_logging();
     match run(&arguments, handover) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -95,6 +92,15 @@ fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+fn start_logging() {
+    let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| forebay_program::console::Log)
+        .with_ansi(false)
+        .init();
 }
 
 fn run(arguments: &Arguments, handover: Option<std::io::Result<restart::Handover>>) -> Result<(), MountError> {

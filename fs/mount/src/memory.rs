@@ -63,8 +63,8 @@ const LEASE_BYTES: u64 = 1280;
 const DENTRY_BYTES: u64 = 384;
 /// A mirror counts only keys and values. Its trees take over twice that, and it may be 25% over its limit.
 const BYTES_PER_MIRROR_BYTE: u64 = 3;
-/// Operations in flight are copied and encoded.
-const BYTES_PER_LOG_BYTE: u64 = 2;
+/// The journal has each operation too, and those in flight are copied and encoded.
+const BYTES_PER_LOG_BYTE: u64 = 3;
 
 /// The index of a local cache, which has at most one entry for each block.
 struct LocalIndex {
@@ -140,7 +140,7 @@ impl MemoryLimits {
         let dirty_bytes = WRITES * part / BYTES_PER_DIRTY_BYTE;
         // Many readers together hold half of the dirty limit, whatever their window.
         let read_ahead_bytes = options.read_ahead.unwrap_or(READ_AHEAD * part / WINDOWS);
-        // Small writes are on the heap, and would leave their part of the pool resident but unused.
+        // Small writes are copied elsewhere, and would leave their part of the pool resident but unused.
         let pool_bytes = (WRITES + READ_AHEAD) * part - dirty_bytes
             + WINDOWS * options.read_ahead.unwrap_or(0)
             + readers * READER_BYTES;
@@ -198,9 +198,13 @@ pub(crate) async fn keep_trimming(total_bytes: u64) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        if anonymous_bytes(&status).is_none_or(|bytes| bytes > total_bytes / 2) {
+        if anonymous_bytes(&status).is_none_or(|bytes| bytes + crate::journal::resident_bytes() > total_bytes / 2) {
             // This fails only when the runtime shuts down.
-            let _ = tokio::task::spawn_blocking(forebay_direct::release_freed_memory).await;
+            let _ = tokio::task::spawn_blocking(|| {
+                crate::journal::get().into_iter().for_each(forebay_direct::Journal::trim);
+                forebay_direct::release_freed_memory()
+            })
+            .await;
         }
     }
 }

@@ -112,6 +112,8 @@ pub struct MountOptions {
     pub export: bool,
     /// `delegate=on|off`: whether directories may be delegated. Without that, names and closed files are durable at once.
     pub delegate: bool,
+    /// Whether the guard stores the work of a daemon that is killed.
+    pub journal: bool,
     /// `blkdev`: mount on a loop device, so that the kernel passes umount(2) and syncfs(2) on.
     pub blkdev: bool,
     /// `timeo=SECONDS`: how long an operation is retried before it fails.
@@ -171,6 +173,7 @@ impl Default for MountOptions {
             sync: false,
             export: false,
             delegate: true,
+            journal: true,
             blkdev: false,
             timeout: DEFAULT_TIMEOUT,
             hard: false,
@@ -335,7 +338,8 @@ impl MountOptions {
             "accounting" if value == "on" || value == "off" => self.accounting = value == "on",
             "accounting" => return Err(wrong("must be on or off")),
             "delegate" if value == "on" || value == "off" => self.delegate = value == "on",
-            "delegate" => return Err(wrong("must be on or off")),
+            "journal" if value == "on" || value == "off" => self.journal = value == "on",
+            "delegate" | "journal" => return Err(wrong("must be on or off")),
             "comment" | "user" => {}
             other => return Ok(other.starts_with("x-")),
         }
@@ -364,7 +368,7 @@ fn unknown(option: &str) -> MountError {
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               memory=SIZE, read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, \
               dir_times=exact|lazy, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, cores=LIST, \
-              metrics=IP:PORT, delegate=on|off, blkdev, export, and name=NAME";
+              metrics=IP:PORT, delegate=on|off, journal=on|off, blkdev, export, and name=NAME";
     let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
         Some(form) => format!("needs a value, as in {form}"),
         None => format!("is not known; there are {known}"),

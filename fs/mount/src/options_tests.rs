@@ -34,12 +34,13 @@ fn invalid_sources_show_the_syntax() {
 fn parses_own_and_generic_options() {
     let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
          cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0,read_ahead=32MiB,max_background=64,nconnect=4,\
-         dir_times=lazy,export,delegate=off";
+         dir_times=lazy,export,delegate=off,journal=off";
     let options = MountOptions::parse(options, false).unwrap();
     let expected = MountOptions {
         no_atime: true,
         no_dir_atime: true,
         delegate: false,
+        journal: false,
         timeout: Duration::from_secs(5),
         key: "/k".into(),
         node_socket: None,

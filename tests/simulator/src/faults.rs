@@ -31,6 +31,7 @@ pub enum Fault {
     PowerLoss,
     Blackout,
     KilledNode,
+    KilledClient,
     PausedHost,
     PausedNode,
     CutLink,
@@ -151,7 +152,7 @@ pub async fn power_off(site: &Site, machines: &[Machine], meanwhile: impl Future
 async fn strike(site: &Site, fault: Fault) {
     let (hosts, nodes) = (site.plan.host_machines(), site.plan.node_machines());
     let machine = match fault {
-        KilledNode | PausedNode | IsolatedNode | FullDrives => pick(&nodes),
+        KilledNode | KilledClient | PausedNode | IsolatedNode | FullDrives => pick(&nodes),
         CutLink | SlowLink | ClockStep => pick(&[hosts.clone(), nodes].concat()),
         _ => site.plan.unlucky_host.unwrap_or_else(|| pick(&hosts)),
     };
@@ -170,6 +171,7 @@ async fn strike(site: &Site, fault: Fault) {
     let target = match fault {
         SlowDisk | HungDisk | FailingDrive | FullMetadataDisk => Some((SlowDisk, machine)),
         Quota | Capacity | FullDrives => Some((fault, Machine(0))),
+        KilledClient => Some((KilledNode, machine)),
         KilledHost | KilledNode | SlowLink | BrokenTier | DrainedHost => Some((fault, machine)),
         _ => None,
     };
@@ -193,6 +195,11 @@ async fn strike(site: &Site, fault: Fault) {
     let outage = is_outage.then(|| model().begin_outage(host));
     match fault {
         KilledHost | KilledNode => during(&|on| if on { site.kill(machine) } else { site.boot(machine) }).await,
+        KilledClient => {
+            // A guard that has not finished by the end is killed too.
+            during(&|on| if on { site.kill_client(machine) } else { site.kill(machine) }).await;
+            site.boot(machine);
+        }
         PowerLoss => power_off(site, &[machine], lead_up(time)).await,
         Blackout => power_off(site, &hosts, lead_up(time)).await,
         PausedHost | PausedNode => {

@@ -126,6 +126,9 @@ pub struct Model {
     pub struck: BTreeSet<(crate::faults::Fault, Machine)>,
     pub is_ending: bool,
     pub working: BTreeSet<Machine>,
+    /// The journal of each node's client, and its region of the shared file.
+    pub journals: BTreeMap<Machine, forebay_direct::Journal>,
+    pub regions: BTreeMap<Machine, FileNumber>,
     pub sessions: Vec<SessionId>,
     /// The values that were stored in the locked counter.
     pub counter: BTreeSet<u64>,

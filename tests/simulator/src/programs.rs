@@ -8,7 +8,8 @@ pub mod shared;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, ClientOptions, Filesystem, InvalidationListener};
+use forebay_client::{ClientError, ClientOptions, Filesystem, InvalidationListener, Recovery};
+use forebay_direct::Journal;
 use forebay_simulated_os::random::{self, below, one_in, pick};
 use forebay_simulated_os::{self as os, Machine};
 use forebay_types::{ByteRange, Cred, Errno, InodeId};
@@ -68,6 +69,9 @@ async fn mount(plan: &Plan) -> Result<Filesystem, ClientError> {
         return Err(error);
     }
     fs.set_invalidation_listener(std::sync::Arc::new(Kernel));
+    let journal = Journal::create(1 << 30, 0).expect("it takes only address space");
+    fs.keep_journal(journal.clone());
+    model().journals.insert(Machine::current(), journal);
     fs.respect_reservations();
     fs.set_read_ahead(8 << 20);
 
@@ -99,6 +103,18 @@ pub async fn run_node(plan: &Plan) {
     model().sync(window, None);
     fs.unmount().await.expect("nothing is left to store");
     model().working.remove(&Machine::current());
+}
+
+/// Does what the guard of a killed client does. Everything that has returned on its node is durable afterwards.
+pub async fn run_guard(plan: &Plan, journal: &Journal) {
+    let window = model().open_window();
+    let cluster = plan.connect(ClientOptions { delegate: true, ..ClientOptions::default() });
+    let recovery = Recovery::open(&cluster, journal.file()).expect("it is whole").expect("it has a session");
+    shared::watch_losses(recovery.filesystem());
+    recovery.store().await.expect("no outage lasts two hours");
+    model().sync(window, None);
+    model().count("recoveries");
+    recovery.filesystem().abandon().await;
 }
 
 /// Says what an error means for its operation. Fails unless a fault explains it.

@@ -220,7 +220,17 @@ impl Site {
         if let Some(process) = self.processes.borrow_mut().remove(&machine) {
             process.kill();
             model().crash(machine);
+            model().journals.remove(&machine);
         }
+    }
+
+    /// Kills a node's client, and leaves its guard running.
+    pub fn kill_client(&self, node: Machine) {
+        let Some(journal) = model().journals.remove(&node) else { return self.kill(node) };
+        let plan = self.plan.clone();
+        self.process(node).expect("it has a journal").kill();
+        let guard = node.spawn(move || runtime().block_on(programs::run_guard(&plan, &journal)));
+        self.processes.borrow_mut().insert(node, guard);
     }
 
     /// Lets the programs finish, and waits until their nodes have unmounted.

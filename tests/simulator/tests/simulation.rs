@@ -23,6 +23,12 @@ fn fixed_seeds() {
 }
 
 #[test]
+fn guards_store_the_work_of_killed_clients() {
+    let lines = simulate("12 13 --faults killed-client,killed-host");
+    assert!(lines.iter().any(|line| line.contains(" recoveries")), "{lines:?}");
+}
+
+#[test]
 fn long_fresh_seeds() {
     let variable = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.into());
     let (first, seconds) = (variable("FOREBAY_SEED", "1"), variable("FOREBAY_SIM_SECONDS", "600"));

@@ -136,7 +136,7 @@ fn synced_data_survives_a_client_kill_with_open_files() {
     let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     let holder = in_background(&at, 0, "holder", SYNC_AND_HOLD);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
-    at.client(0).shell(&User::root(), "pkill -9 -x forebay-client").unwrap();
+    at.client(0).shell(&User::root(), "pkill -9 -x forebay-guard; pkill -9 -x forebay-client").unwrap();
     at.run(1, "ls | wc -l | grep -qx 7 && sha256sum -c --quiet /run/lab/shared/sums").unwrap();
     at.check_sound().unwrap();
 }
@@ -189,7 +189,7 @@ fn synced_directory_survives_a_client_kill() {
     let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     let holder = in_background(&at, 0, "holder", SYNC_FOLDER);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
-    at.client(0).shell(&User::root(), "pkill -9 -x forebay-client").unwrap();
+    at.client(0).shell(&User::root(), "pkill -9 -x forebay-guard; pkill -9 -x forebay-client").unwrap();
     let look =
         "ls names | grep -c ^f; ls names/deep | wc -l; ls names/f2 names/f299 names/deep/r0 names/deep/r297 | wc -l";
     assert_eq!(at.run(1, look).unwrap(), "100\n100\n4\n");

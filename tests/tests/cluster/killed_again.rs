@@ -214,9 +214,10 @@ fn long_synced_data_survives_repeated_client_kills() {
             Ok(if now >= wanted { wait::Seen::Yes(()) } else { wait::Seen::NotYet(format!("{now} of {wanted} turns")) })
         })
         .unwrap();
-        node.shell(&User::root(), "pkill -9 -x forebay-client").unwrap();
+        // The guard would store what `fsync` had left out. `umount -f` aborts the connection in its place.
+        let kill = format!("pkill -9 -x forebay-guard; pkill -9 -x forebay-client; umount -fl {MOUNT}");
+        node.shell(&User::root(), &kill).unwrap();
         assert!(!writer.wait(SOON).unwrap().success(), "it writes without a client");
-        node.command("umount").args(["-l", MOUNT]).deadline(SOON).run().unwrap();
         at.cluster.mount(&node).unwrap();
         turn = check_ledger(&at).max(ledger(&at).values().copied().max().unwrap_or(0));
     }

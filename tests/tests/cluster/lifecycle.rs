@@ -29,7 +29,9 @@ fn data_survives_the_death_of_every_process() {
     // Kill the clients as well, with no clean shutdown anywhere.
     at.cluster.kill(&all).unwrap();
     for client in &at.clients {
-        client.shell(&User::root(), "pkill -9 -x forebay-client; umount -l /mnt/forebay").unwrap();
+        client
+            .shell(&User::root(), "pkill -9 -x forebay-guard; pkill -9 -x forebay-client; umount -l /mnt/forebay")
+            .unwrap();
     }
     at.cluster.restart(&all).unwrap();
     at.clients.iter().try_for_each(|client| at.cluster.mount(client)).unwrap();

@@ -229,7 +229,7 @@ fn long_a_killed_nodes_removed_file_blocks_no_detach_and_ends_with_its_session()
     let at = crate::scenario::start();
     let script = r#"
 attach; noise $M/file 200K; fb fs evict demo /file; killed=$(own_sessions)
-exec 3<$M/file; rm $M/file; sync $M; pkill -KILL -x forebay-client; umount -l $M
+exec 3<$M/file; rm $M/file; sync $M; pkill -KILL -x forebay-guard; pkill -KILL -x forebay-client; umount -l $M
 has_chunks() { says "^$1" field 'any(host["chunks"] for host in j["hosts"])' status; }
 within 100 has_chunks False; fb fs tier detach demo cold; within 30 has_chunks True
 forebay-expire $HOSTS $KEY $killed; within 100 has_chunks False

@@ -45,7 +45,7 @@ from_macos=$'12\xef\x80\xa230'; noise "$O/$from_macos" 1K; smb bob "get $from_ma
 setfacl -m u:bob:- "$O/f"; refused ACCESS_DENIED smb bob "get f $T/new"; refused ACCESS_DENIED smb root ls
 refused ACCESS_DENIED smbclient //$(getent hosts c1 | cut -d ' ' -f 1)/team -U alice%pw -c ls
 install -d -o alice "$O/q"; fb fs quota set demo --path '/our team/q' --hard-limit 4MiB; refused DISK_FULL smb alice "put $T/data q/f"
-smb alice "$(printf 'mkdir d%d;' $(seq 30))"; pkill -KILL -f "demo $M "
+smb alice "$(printf 'mkdir d%d;' $(seq 30))"; pkill -KILL -x forebay-guard; pkill -KILL -f "demo $M "
 within 60 ls "$O" >/dev/null; test $(ls -d "$O"/d* | wc -l) = 30"#;
     run(&at, 0, &format!("{SAMBA}{checks}"), SOON);
 }

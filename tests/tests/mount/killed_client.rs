@@ -26,10 +26,69 @@ fn closed_files_survive_a_kill_without_delegation() {
     std::fs::write(at.lab.shared().join("writer.py"), WRITER).unwrap();
     run(
         &at,
-        "mount_fs demo /mnt/b delegate=off
+        "mount_fs demo /mnt/b delegate=off,journal=off
         python3 $T/writer.py $(pgrep -nx forebay-client) $T /mnt/b
         within 10 says 'not connected' stat -f /mnt/b
         diff -r $T/tree $M/tree",
+    );
+}
+
+/// Leaves a large file and a file with a time of its own open, and continues with [`WRITER`].
+const OPEN_FILES: &str = r#"
+import os, random, sys
+for top in sys.argv[2:]:
+    os.makedirs(f"{top}/tree")
+    large, dated = (os.open(f"{top}/tree/{name}", os.O_CREAT | os.O_WRONLY) for name in ("large", "dated"))
+    os.write(large, random.Random(1).randbytes(21_000_000))
+    os.pwrite(large, b"again", 20_000_000)
+    os.write(dated, b"old")
+    os.utime(dated, (1000, 1000))
+"#;
+
+#[test]
+fn the_guard_stores_what_a_killed_client_has_acknowledged() {
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    std::fs::write(at.lab.shared().join("writer.py"), [OPEN_FILES, WRITER].concat()).unwrap();
+    run(
+        &at,
+        "guards() { test $(pgrep -cx -r R,S,D forebay-guard) = $1; }
+        for first in true 'forebay local restart /mnt/b'; do
+            mount_fs demo /mnt/b; $first; within 10 guards 2
+            python3 $T/writer.py $(pgrep -nx forebay-client) $T /mnt/b
+            within 60 guards 1; refused 'not connected' stat -f /mnt/b
+            diff -r $T/tree $M/tree; test $(stat -c %Y $M/tree/dated) = 1000
+            says abandoned getfattr -d $M/tree/large; test -z \"$(getfattr -d $M/tree/below/1)\"
+            umount -l /mnt/b; rm -r $T/tree $M/tree
+        done
+        test $(grep -c 'stored the killed' $LOG/more-forebay-client.log) = 2",
+    );
+}
+
+/// Stops the client with a dirty write, changes that in its journal, and kills it.
+const DAMAGE: &str = r#"
+import os, signal, sys
+client, journal = int(sys.argv[1]), os.open(f"/proc/{sys.argv[2]}/fd/0", os.O_RDWR)
+file, at = os.open("/mnt/b/file", os.O_CREAT | os.O_WRONLY), 0
+os.fsync(file)
+os.write(file, b"acknowledged")
+os.kill(client, signal.SIGSTOP)
+while (found := os.pread(journal, 16384, at).find(b"acknowledged")) < 0:
+    at = os.lseek(journal, at + 16384, os.SEEK_DATA)
+os.pwrite(journal, b"A", at + found)
+os.kill(client, signal.SIGKILL)
+"#;
+
+#[test]
+fn a_damaged_journal_is_reported_and_not_stored() {
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    at.lab.expect_logged(&["the journal is damaged"]);
+    std::fs::write(at.lab.shared().join("damage.py"), DAMAGE).unwrap();
+    run(
+        &at,
+        "mount_fs demo /mnt/b; client=$(pgrep -nx forebay-client)
+        python3 $T/damage.py $client $(pgrep -P $client)
+        within 60 says 'killed client: the journal is damaged' fb events
+        test $(stat -c %s $M/file) = 0",
     );
 }
 

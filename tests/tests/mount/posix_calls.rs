@@ -261,7 +261,7 @@ fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
     for (round, flush) in ["umount /mnt/forebay", &sync].into_iter().enumerate() {
         let write = write_small_files(&format!("/mnt/forebay/{round}"));
         let script = format!(
-            "client=$(pgrep -nx forebay-client); {write}; {flush}
+            "client=$(pgrep -nx forebay-client); pkill -KILL -P $client; {write}; {flush}
             kill -KILL $client || true; umount -l /mnt/forebay || true"
         );
         node.shell(&User::root(), &script).unwrap();
@@ -293,7 +293,7 @@ fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
     let mount = || {
         root(&format!("{forebay} local umount --force /mnt/forebay || true"));
         root("while pgrep -x forebay-client >/dev/null; do sleep 0.1; done");
-        at.cluster.mount_command(node, ",blkdev").run().unwrap();
+        at.cluster.mount_command(node, ",blkdev,journal=off").run().unwrap();
     };
     for call in ["umount", "syncfs"] {
         mount();

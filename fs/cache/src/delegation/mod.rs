@@ -31,6 +31,7 @@
 mod acquisition;
 mod eviction;
 mod fallback;
+mod inheritance;
 mod op_log;
 mod quota;
 mod replay;
@@ -113,6 +114,25 @@ struct ShardState {
 }
 
 impl ShardState {
+    fn new(number: u64, mirror: DelegatedTree) -> Self {
+        let (clock, numbers, log, log_bytes, batch_in_flight, named, replay_since_ms, seals, asked, limits) =
+            Default::default();
+        Self {
+            number,
+            mirror,
+            clock,
+            numbers,
+            log,
+            log_bytes,
+            batch_in_flight,
+            named,
+            replay_since_ms,
+            seals,
+            asked,
+            limits,
+        }
+    }
+
     fn now(&self, now: Nanos) -> Timestamp {
         let (then, at) = self.clock;
         then.plus(Duration::from_nanos(now.saturating_sub(at)))
@@ -338,20 +358,7 @@ impl DelegationCache {
         }
         let number = self.last_mirror + 1;
         self.last_mirror = number;
-        let new = || ShardState {
-            number,
-            mirror: DelegatedTree::new(fs, session, dir.shard(), shards),
-            clock: (delegated.now, now),
-            numbers: 0..0,
-            log: Vec::new(),
-            log_bytes: 0,
-            batch_in_flight: None,
-            named: BTreeMap::new(),
-            replay_since_ms: None,
-            seals: 0,
-            asked: quota::RequestState::default(),
-            limits: quota::Limits::default(),
-        };
+        let new = || ShardState::new(number, DelegatedTree::new(fs, session, dir.shard(), shards));
         let shard = self.shards.entry(dir.shard()).or_insert_with(new);
         let knows = |since| shard.mirror.known_names(dir).is_some_and(|known| known.next_cookie == since);
         if shard.mirror.has_directory(dir) || delegated.since > 0 && !knows(delegated.since) {

@@ -81,7 +81,7 @@ impl ShardState {
     }
 
     /// The log position of the oldest operation that the shard has not acknowledged.
-    fn first_unacknowledged(&self) -> Option<u64> {
+    pub(super) fn first_unacknowledged(&self) -> Option<u64> {
         let in_flight = self.batch_in_flight.as_ref().and_then(|batch| batch.places.first());
         in_flight.or(self.log.first().map(|(place, _)| place)).copied()
     }

@@ -80,6 +80,12 @@ impl HeldLocks {
         here.flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock))).collect()
     }
 
+    /// The locks on a file.
+    #[must_use]
+    pub fn of_file(&self, ino: InodeId) -> Vec<FileLock> {
+        self.files.get(&ino).iter().flat_map(|file| file.held.iter().copied()).collect()
+    }
+
     /// All locks.
     pub fn all(&self) -> impl Iterator<Item = (InodeId, FileLock)> {
         self.files.iter().flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock)))

@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use crate::ClientError;
 use crate::cluster::SHARD_TIMEOUT;
 use crate::filesystem::Filesystem;
+use crate::journal::{Entry, Subject};
 use crate::shard::Shards;
 
 /// How long a host holds an RPC that waits for a lock.
@@ -203,7 +204,7 @@ impl PendingLock {
         if core.number(self.ino.shard()) != number {
             return false;
         }
-        self.shards.locks.held().hold(self.ino, self.lock);
+        self.shards.change_locks(self.ino, |held| held.hold(self.ino, self.lock));
         drop(core);
         self.asked = None;
         true
@@ -241,7 +242,18 @@ impl Shards {
             let FileLock { kind, first, last, pid, .. } = *lock;
             tracing::warn!(%ino, ?kind, first, last, pid, "an application lost a file lock: another client took it while this one was unreachable");
             self.files.lose_lock(ino);
+            // Last, so that a recovery that finds those writes learns of the loss too.
+            self.change_locks(ino, |_| ());
         }
+    }
+
+    /// Changes the locks held on a file, also in the journal.
+    pub fn change_locks<T>(&self, ino: InodeId, change: impl FnOnce(&mut HeldLocks) -> T) -> T {
+        let mut held = self.locks.held();
+        let result = change(&mut held);
+        let entry = || Entry::Locks { ino, locks: held.of_file(ino) };
+        self.leases.recorder.set(Subject::Locks(ino), || held.has_file(ino).then(entry));
+        result
     }
 
     /// How long a host should hold an RPC that waits for a lock, so that its reply arrives before the deadline.
@@ -341,7 +353,9 @@ impl Shards {
         match withdrawn {
             Some(lost) => lose(lost),
             None => {
-                lose(self.locks.held().within(ino, &span));
+                // `lose` locks the table too.
+                let had = self.locks.held().within(ino, &span);
+                lose(had);
                 drop(until_known);
                 withdrawal.await;
                 // The lock counts as lost, so nothing else would release it.
@@ -408,7 +422,7 @@ impl Filesystem {
         }
         if wait && lock.kind == LockKind::Flock {
             // `flock` releases the old lock while it waits for the new one.
-            shards.locks.held().clear(ino, &lock.span());
+            shards.change_locks(ino, |held| held.clear(ino, &lock.span()));
         }
         // A unique number identifies the wait.
         let name = if wait { shards.locks.number(ino.shard()).op } else { 0 };
@@ -436,7 +450,7 @@ impl Filesystem {
     pub async fn unlock(&self, ino: InodeId, span: LockSpan) -> Result<(), ClientError> {
         self.until_merged(ino).await;
         let span = LockSpan { session: self.session(), ..span };
-        if !self.shards.locks.held().clear(ino, &span) {
+        if !self.shards.change_locks(ino, |held| held.clear(ino, &span)) {
             return Ok(());
         }
         self.shards.release_locks((ino, span.owner), LockCall::Unlock { ino, span }).await
@@ -445,7 +459,7 @@ impl Filesystem {
     /// Releases all of an owner's locks of one kind on a file. See [`Self::unlock`].
     pub async fn unlock_all(&self, ino: InodeId, kind: LockKind, owner: u64) -> Result<(), ClientError> {
         self.until_merged(ino).await;
-        if !self.shards.locks.held().clear_owner(ino, kind, owner) {
+        if !self.shards.change_locks(ino, |held| held.clear_owner(ino, kind, owner)) {
             return Ok(());
         }
         let span = LockSpan { session: self.session(), kind, owner, first: 0, last: u64::MAX };
@@ -456,7 +470,7 @@ impl Filesystem {
     /// [`Self::unlock`].
     pub async fn close_locks(&self, ino: InodeId, handle: u64, flock: Option<u64>) -> Result<(), ClientError> {
         self.until_merged(ino).await;
-        if !self.shards.locks.held().close(ino, handle, flock) {
+        if !self.shards.change_locks(ino, |held| held.close(ino, handle, flock)) {
             return Ok(());
         }
         self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await

@@ -7,6 +7,7 @@ use forebay_wire::meta::{MetaReply, MutateOp, SetAttr, SharedBytes};
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
+use crate::journal::Entry;
 use crate::namespace::expect_attr;
 use crate::write_back::TO_END;
 
@@ -37,6 +38,8 @@ impl Filesystem {
         let _one_at_a_time = self.lock_whole(&file).await;
         self.write_back.flush_locked(&file, size).await?;
         file.lock().cuts_begun += 1;
+        let discards = !file.lock().journaled.is_empty();
+        let _record = discards.then(|| self.shards.leases.recorder.add(&Entry::Truncation { ino, size }));
         let op = MutateOp::SetAttr { ino, set };
         let attr = expect_attr(self.shards.mutate(ino.shard(), cred, op).await?)?;
         self.files.sub_dirty(file.lock().cut(size));

@@ -54,6 +54,7 @@ impl Leases {
 impl Filesystem {
     /// Handles revocations from a shard's leader.
     pub(super) async fn return_lease(self, shard: ShardId, number: u64, revokes: Vec<Revoke>) {
+        drop(self.shards.leases.releases.read().await);
         let asked = revokes.iter().filter(|revoke| revoke.keep.is_none()).map(|revoke| revoke.ino);
         self.shards.flush_deferred_closes_of(asked);
         let this = &self;

@@ -9,17 +9,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_cache::{Batch, BatchOutcome, DelegationCache, LocalResult, ServerFallback};
 use forebay_types::{Attr, Cred, FsId, InodeId, LeaseMode, Owner, SessionId, ShardId};
-use forebay_wire::meta::{Delegated, DelegatedDirectory, MetaAnswer, MetaReply, MutateOp, OwnerUsage, ReadOp};
+use forebay_wire::meta::{
+    Delegated, DelegatedDirectory, LoggedOp, MetaAnswer, MetaReply, MutateOp, Named, OwnerUsage, ReadOp,
+};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::kept_stripes::KeptStripes;
 use crate::ClientError;
+use crate::journal::{JournaledLog, Recorder};
 use crate::session::SequenceGuard;
 
 #[derive(Default)]
 struct State {
     core: DelegationCache,
+    journaled: JournaledLog,
     /// The operation id of each batch, reused on every retry.
     numbers: HashMap<u64, Arc<SequenceGuard>>,
     /// A shard's rejection of logged operations that has not been reported yet.
@@ -129,6 +133,22 @@ impl Delegations {
         state
     }
 
+    pub fn recorder(&self) -> Recorder {
+        self.lock().journaled.recorder.clone()
+    }
+
+    /// See [`DelegationCache::inherit`]. `number` returns the id of the batch in flight.
+    pub fn inherit(
+        &self,
+        of: (FsId, SessionId),
+        shard: (ShardId, u16),
+        log: Vec<(u64, LoggedOp, Named)>,
+        (sent_to, number): (u64, impl FnOnce() -> SequenceGuard),
+    ) {
+        let State { core, numbers, .. } = &mut *self.lock();
+        numbers.extend(core.inherit(of, shard, log, sent_to).map(|batch| (batch, Arc::new(number()))));
+    }
+
     /// A number that stays the same only while the mirrors do.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
@@ -177,9 +197,13 @@ impl Delegations {
     pub fn run(&self, good: bool, cred: &Cred, op: &MutateOp) -> LocalResult {
         let now = self.now();
         let (here, before, after) = {
-            let core = &mut self.lock().core;
-            let before = core.due(now);
-            (core.run(good, cred, op, now), before, core.due(now))
+            let State { core, journaled, .. } = &mut *self.lock();
+            let (before, logged) = (core.due(now), core.logged());
+            let here = core.run(good, cred, op, now);
+            if core.logged() > logged {
+                journaled.add_newest(core, op.inodes()[0].shard());
+            }
+            (here, before, core.due(now))
         };
         // Wake the sender only for an earlier deadline. It finds a later one when its timer fires.
         if after.is_some_and(|after| before.is_none_or(|before| after < before)) {
@@ -311,7 +335,7 @@ impl Delegations {
         &self,
         number: impl Fn() -> Result<SequenceGuard, ClientError>,
     ) -> Result<Vec<(ShardId, Batch, Arc<SequenceGuard>)>, ClientError> {
-        let State { core, numbers, .. } = &mut *self.lock();
+        let State { core, numbers, journaled, .. } = &mut *self.lock();
         let batches = core.next_batches();
         numbers.retain(|known, _| batches.iter().any(|(_, batch)| batch.number == *known));
         let mut all = Vec::with_capacity(batches.len());
@@ -320,6 +344,7 @@ impl Delegations {
                 Some(number) => number.clone(),
                 None => {
                     let number = Arc::new(number()?);
+                    journaled.add_batch(shard, &batch, number.id.sequence);
                     numbers.insert(batch.number, number.clone());
                     number
                 }
@@ -332,10 +357,11 @@ impl Delegations {
     /// See [`DelegationCache::answered`]. Unless the batch succeeded, also returns the inodes that were in the shard's mirror.
     pub fn answered(&self, shard: ShardId, batch: u64, answer: &MetaAnswer) -> (BatchOutcome, Vec<InodeId>) {
         let (sent, all) = {
-            let State { core, numbers, refused, .. } = &mut *self.lock();
+            let State { core, numbers, refused, journaled, .. } = &mut *self.lock();
             let is_done = matches!(&answer.reply, MetaReply::Logged { failed, .. } if failed.is_empty());
             let all = if is_done { Vec::new() } else { core.all_of(shard) };
             let sent = core.answered(shard, batch, answer);
+            journaled.update(core, shard);
             // Under the same lock, or a sync could find the loss without its cause.
             if let BatchOutcome::Refused { failed, reason } = &sent {
                 refused.get_or_insert(ClientError::LogRefused { shard, failed: *failed, reason: reason.clone() });
@@ -352,7 +378,9 @@ impl Delegations {
 
     /// Gives a batch a new operation id, after the shard has stored a refusal under its old one.
     pub fn renumber(&self, batch: u64) {
-        self.lock().numbers.remove(&batch);
+        let State { numbers, journaled, .. } = &mut *self.lock();
+        journaled.remove_batch(batch);
+        numbers.remove(&batch);
     }
 
     /// Marks a directory as about to be released. Returns whether it is delegated.
@@ -447,8 +475,10 @@ impl Delegations {
     /// Drops all delegations of a shard with their unsent operations. Returns the inodes that were in its mirror.
     pub fn lose(&self, shard: ShardId) -> Vec<InodeId> {
         let (all, ops) = {
-            let core = &mut self.lock().core;
-            (core.all_of(shard), core.lose(shard))
+            let State { core, journaled, .. } = &mut *self.lock();
+            let lost = (core.all_of(shard), core.lose(shard));
+            journaled.update(core, shard);
+            lost
         };
         if ops > 0 {
             tracing::error!(%shard, ops, "lost a delegation with unsent operations");
@@ -459,17 +489,19 @@ impl Delegations {
 
     /// See [`DelegationCache::begin_replay`]. Returns the inodes that were in the shard's mirror.
     pub fn begin_replay(&self, shard: ShardId, since_ms: i64) -> Vec<InodeId> {
-        let core = &mut self.lock().core;
+        let State { core, journaled, .. } = &mut *self.lock();
         let all = core.all_of(shard);
         core.begin_replay(shard, since_ms);
+        journaled.update(core, shard);
         self.news.send_replace(());
         all
     }
 
     /// See [`DelegationCache::end_replayed`].
     pub fn end_replayed(&self, shard: ShardId, batch: u64, lost: u64) {
-        let State { core, numbers, .. } = &mut *self.lock();
+        let State { core, numbers, journaled, .. } = &mut *self.lock();
         core.end_replayed(shard, batch, lost);
+        journaled.update(core, shard);
         numbers.remove(&batch);
     }
 

@@ -9,7 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use forebay_cache::{DelegationCache, StripePieces};
+use forebay_direct::Record;
+use forebay_erasure::StripeLayout;
 use forebay_types::{Cred, StripeId};
 use forebay_wire::chunk::Receipt;
 use forebay_wire::level::Level;
@@ -20,6 +23,7 @@ use tokio::time::Instant;
 use super::sender::OperationLog;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
+use crate::journal::Entry;
 use crate::stripe::Stripes;
 
 /// A commit waits for the log while the kept stripes take 1/this of the dirty limit.
@@ -34,6 +38,14 @@ struct KeptStripe {
     attempts: Option<(Instant, RetryBudget)>,
     /// A log position at or after its commit; `None` while that is being logged.
     position: Option<u64>,
+    _records: Vec<Record>,
+}
+
+impl KeptStripe {
+    fn new(data: StripePieces, drives: &Stripes, records: Vec<Record>) -> Self {
+        let (receipts, attempts, position) = Default::default();
+        Self { data, drives: drives.clone(), receipts, attempts, position, _records: records }
+    }
 }
 
 /// The stripes of the commits that no shard has acknowledged.
@@ -82,11 +94,21 @@ impl<'a> OperationLog<'a> {
             self.send_in_background().boxed().await?;
         }
         let keeping = Keeping { log: self, stripes: stripes.iter().map(|(stripe, _)| *stripe).collect() };
-        let keep = |(id, data)| {
-            (id, KeptStripe { data, drives: drives.clone(), receipts: BTreeMap::new(), attempts: None, position: None })
-        };
-        self.kept().extend(stripes.into_iter().map(keep));
+        for (stripe, mut data) in stripes {
+            let StripeLayout { geometry, chunk_bytes } = data.layout;
+            let (recorder, entry) =
+                (&self.shards.leases.recorder, Entry::StripePiece { stripe, geometry, chunk_bytes });
+            let records = data.pieces.iter_mut().filter_map(|piece| recorder.add_with(&entry, piece)).collect();
+            self.kept().insert(stripe, KeptStripe::new(data, drives, records));
+        }
         Ok(keeping)
+    }
+
+    /// Takes over the next piece of a stripe that a killed client has kept. Only a stripe that the log does not name can
+    /// lack pieces.
+    pub(crate) fn inherit_piece(self, drives: &Stripes, (stripe, layout): (StripeId, StripeLayout), piece: Bytes) {
+        let new = || KeptStripe::new(StripePieces { layout, pieces: Vec::new() }, drives, Vec::new());
+        self.kept().entry(stripe).or_insert_with(new).data.pieces.push(piece);
     }
 
     /// Frees the stripes whose commits are acknowledged or lost.

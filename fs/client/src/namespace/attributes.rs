@@ -38,7 +38,9 @@ impl Filesystem {
             && stays.is_some()
             && sets_mtime
         {
-            file.lock().touch.at = None;
+            let mut state = file.lock();
+            state.touch.at = None;
+            state.journaled.note_time_set(ino);
         }
         drop(stays);
         if let Some(file) = self.files.find(ino) {

@@ -88,6 +88,7 @@ impl Filesystem {
             let _abandoned = file.lock().take_prewritten();
         }
         self.shards.session.continue_as(&next);
+        self.journal_session();
         Ok(true)
     }
 

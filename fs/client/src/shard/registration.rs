@@ -61,17 +61,20 @@ impl Shards {
             self.cluster.count_rpc(&request.call);
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {
                 Ok(MetaReply::Introduced { number, exclusive, lost }) => {
-                    let claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
+                    let mut claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
                     // Check both under one lock, because the batch's reply may arrive at any time.
                     let verdict = self.leases.delegations.look(|mirrors| {
                         (!mirrors.has_overtaken(&being_created, &exclusive))
                             .then(|| mirrors.must_be_lost(&claimed, &exclusive))
                     });
                     let Some(must_be_lost) = verdict else { continue };
+                    // Until the leases expire, the shard's reply to the next batch decides.
+                    let has_expired = self.leases.settle_inherited_claims(shard, &mut claimed, &exclusive)
+                        && self.leases.now() >= good;
                     lost.iter().for_each(|(ino, lock)| self.lose_lock(*ino, lock));
                     let since_ms = self.leases.note_registration(shard);
                     self.files.quota_grants.revoke(shard);
-                    if must_be_lost {
+                    if must_be_lost || has_expired {
                         self.end_delegations(shard, since_ms);
                     }
                     self.withhold_from_replay(shard, lost.iter().map(|(ino, _)| *ino));
@@ -121,6 +124,9 @@ impl Shards {
         let good = self.leases.now() < until;
         let core = self.leases.lock();
         let releasing = self.leases.delegations.look(|mirrors| mirrors.releasing(shard));
-        forebay_cache::claims(&core, shard, &releasing, good)
+        let mut claims = forebay_cache::claims(&core, shard, &releasing, good);
+        drop(core);
+        self.leases.add_inherited_claims(shard, good, &mut claims);
+        claims
     }
 }

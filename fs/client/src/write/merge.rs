@@ -260,7 +260,7 @@ impl Filesystem {
             let mut state = file.lock();
             file.check_locks(locks_lost)?;
             for (offset, run) in batch.iter().flat_map(Patch::runs) {
-                self.write_back.buffer_data(&mut state, offset, (None, run));
+                self.write_back.buffer_data((file.ino, &mut state), offset, (None, run));
             }
         }
         self.settle_for_others(file.ino).await;
@@ -303,7 +303,7 @@ impl Filesystem {
                     patch.apply(offset, &mut data);
                 }
             }
-            unsent = self.write_back.buffer_data(&mut state, offset, (None, data.into()));
+            unsent = self.write_back.buffer_data((file.ino, &mut state), offset, (None, data.into()));
         }
         if conflicts {
             tracing::error!(%ino, "dropped mapped stores that conflict with another node's changes");

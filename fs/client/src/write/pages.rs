@@ -43,7 +43,7 @@ impl Filesystem {
             },
             () = &mut let_go => {}
         }
-        let dirty = self.write_back.buffer_data(&mut file.lock(), offset, (None, data));
+        let dirty = self.write_back.buffer_data((ino, &mut file.lock()), offset, (None, data));
         if self.write_back.must_throttle(dirty) && !let_go.is_terminated() {
             return self.flush_until(file, let_go).await;
         }

@@ -27,6 +27,12 @@ pub(crate) struct RangeWrites {
     suspended: u32,
 }
 
+impl RangeWrites {
+    pub fn may_be_dirty(&self) -> bool {
+        self.flushed < self.buffered
+    }
+}
+
 /// Keeps writes from using range leases.
 struct Suspension<'a>(&'a File);
 

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_types::{InodeId, LeaseMode};
 use tokio::time::Instant;
 
 use super::{FLUSH_AT_BYTES, TO_END, WriteBack};
 use crate::ClientError;
 use crate::dedup::{Author, Authors};
-use crate::file::{File, FileState, wall_clock};
+use crate::file::{File, FileState, Touch, wall_clock};
+use crate::journal::WriteEntry;
 
 /// A writer waits while its file has 1/`FILE_PART_OF_DIRTY_LIMIT` of the node's dirty limit unsent, clamped to the
 /// bounds below.
@@ -20,14 +22,18 @@ impl WriteBack {
     /// Buffers data, and returns the memory used by the file's unsent data.
     pub(crate) fn buffer_data(
         &self,
-        state: &mut FileState,
+        (ino, state): (InodeId, &mut FileState),
         offset: u64,
-        (author, data): (Option<Author>, Bytes),
+        (author, mut data): (Option<Author>, Bytes),
     ) -> u64 {
         let before = state.dirty.bytes();
         state.unleased_since_ms = state.replays_since_ms();
-        state.dirty.write(offset, data);
         state.touch.at = Some(wall_clock());
+        let Touch { at, drop_privileges, .. } = state.touch;
+        let has_range_lease = state.ranges.may_be_dirty() && self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive);
+        let entry = WriteEntry { ino, offset, at, drop_privileges, has_range_lease };
+        state.journaled.add(&self.shards.leases.recorder, entry, &mut data);
+        state.dirty.write(offset, data);
         state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));
         let after = state.dirty.bytes();
         state.dirty_since.get_or_insert_with(Instant::now);

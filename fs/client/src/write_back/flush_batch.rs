@@ -42,6 +42,7 @@ impl WriteBack {
         }
         let behind = self.shards.cluster.options().delegate && state.opens == 0;
         let buffer = Arc::new(state.dirty.take_below(end));
+        state.journaled.begin_flush(end);
         let prewritten = state.take_prewritten();
         state.flushing = Some(buffer.clone());
         state.flushing_touch = state.touch;
@@ -102,6 +103,9 @@ impl FlushBatch<'_> {
         self.done = true;
         let mut state = self.file.lock();
         state.known.clear();
+        if self.through.is_none() {
+            state.journaled.end_flush();
+        }
         state.written_through += u64::from(self.through.is_some());
         (state.flushing, state.is_writing_through) = (None, false);
         state.flushing_touch = Touch::default();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_direct::BufferPool;
+use forebay_direct::{BufferPool, Journal};
 use forebay_types::{Cred, Errno, ShardId};
 use forebay_wire::meta::ReadOp;
 use futures::stream::FuturesUnordered;
@@ -40,7 +40,11 @@ impl WriteBack {
             clean_ticks = if self.files.dirty_bytes() == 0 { clean_ticks + 1 } else { 0 };
             if clean_ticks == TRIM_AFTER_TICKS {
                 clean_ticks = 0;
-                tokio::task::spawn_blocking(|| BufferPool::global().trim());
+                let journal = self.shards.leases.recorder.journal().cloned();
+                tokio::task::spawn_blocking(move || {
+                    journal.iter().for_each(Journal::trim);
+                    BufferPool::global().trim()
+                });
             }
             let mut old: BTreeMap<ShardId, Vec<Arc<File>>> = BTreeMap::new();
             for file in self.files.all() {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_types::Errno;
 use forebay_wire::node::{Fault, FaultClass};
 use futures::future::OptionFuture;
 use nix::libc::EBUSY;
@@ -81,6 +82,8 @@ pub(crate) struct Mount {
     pub read_cache: Option<File>,
     pub node: Option<NodeServer>,
     pub restart_socket: Option<Listener>,
+    /// The pid of the [guard](crate::guard).
+    pub guard: Option<u32>,
     stop_requests: (mpsc::Sender<StopRequest>, mpsc::Receiver<StopRequest>),
 }
 
@@ -97,6 +100,7 @@ impl Mount {
             read_cache: None,
             node: None,
             restart_socket: None,
+            guard: None,
             stop_requests,
         }
     }
@@ -287,8 +291,10 @@ impl Mount {
         if !self.session.in_flight.close(self.request.options.timeout + GRACE).await {
             tracing::warn!("requests were still in flight at shutdown");
         }
+        // If the flush runs out of time, the guard continues it, so no destructor may empty the journal.
+        std::mem::forget(self.fs.clone());
         let dirty = self.fs.dirty_bytes();
-        let flushed = match timeout(self.request.options.timeout + GRACE, self.fs.unmount()).await {
+        let flushed = match timeout(self.request.options.timeout + GRACE, self.end_session()).await {
             Ok(flushed) => flushed,
             Err(_) => Err(ClientError::TimedOut {
                 timeout_ms: (self.request.options.timeout + GRACE).as_millis() as u64,
@@ -297,6 +303,17 @@ impl Mount {
         };
         tracing::info!(dirty, flushed = flushed.is_ok(), "ended");
         flushed.map_err(|source| MountError::Flush { source })
+    }
+
+    /// Flushes. What an outage keeps from being stored is left to the guard, with the session.
+    async fn end_session(&self) -> Result<(), ClientError> {
+        let flushed = self.fs.sync_all().await;
+        let is_outage = flushed.as_ref().is_err_and(|error| matches!(error.errno(), Errno::TimedOut | Errno::Io));
+        let has_work = self.fs.dirty_bytes() + self.fs.operations_not_sent() > 0;
+        if !(is_outage && has_work && self.guard.and(crate::journal::get()).is_some()) {
+            self.fs.abandon().await;
+        }
+        flushed
     }
 
     async fn log_unmount(&self, lazy: bool) {

@@ -17,7 +17,7 @@ use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
-use nix::libc::{O_DSYNC, O_NOATIME};
+use nix::libc::{O_APPEND, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
 use super::write_errors::Call;
@@ -143,6 +143,9 @@ impl Front {
     fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
         let mode = OpenMode::of(flags);
         let handle = self.ops.new_handle(mode.write);
+        if mode.write {
+            self.traffic.checkpoints.opened(&self.ops.fs, (ino, handle), flags & O_APPEND != 0);
+        }
         let starts_mark = self.ops.open_files.open((ino, handle), flags, is_new);
         if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
             // With passthrough, no read will reach the daemon.

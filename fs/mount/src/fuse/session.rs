@@ -193,8 +193,14 @@ impl FuseSession {
         let session = Self::serve(fs, request, unserved)?;
         let ops = &session.ops;
         ops.last_handle.store(saved.last_handle, Ordering::Relaxed);
+        let open = Vec::from_iter(saved.files.iter().map(|file| file.ino));
         ops.open_files.restore(saved.files);
         ops.appenders.restore(saved.appenders);
+        for ino in open {
+            for handle in ops.open_files.writers(ino) {
+                session.traffic.checkpoints.opened(&ops.fs, (ino, handle), ops.appenders.has(ino, handle));
+            }
+        }
         ops.mapped.restore(saved.mapped);
         ops.write_errors.restore(saved.write_errors);
         session.traffic.checkpoints.restore(saved.writers);

@@ -39,8 +39,8 @@ pub enum ForceError {
     },
 }
 
-/// Ends a mount at once: kills its daemon, fails all waiting requests, and detaches it. Unflushed data is lost. Returns
-/// the mountpoint. `mountpoint` may be `None` if there is only one mount.
+/// Ends a mount at once: kills its daemon, fails all waiting requests, and detaches it. Its guard stores what was
+/// not flushed. Returns the mountpoint. `mountpoint` may be `None` if there is only one mount.
 pub fn force_unmount(mountpoint: Option<&Path>) -> Result<PathBuf, ForceError> {
     let entry = find(mountpoint)?;
     let killed = daemons(&entry);

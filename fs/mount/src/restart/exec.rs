@@ -42,6 +42,8 @@ pub struct Handover {
     time_limit_s: u32,
     /// Why the new program has given the mount back.
     pub(super) failure: Option<String>,
+    /// The pid of the previous program's guard.
+    pub(super) guard: Option<u32>,
 }
 
 /// Copies of the descriptors that the next program gets.
@@ -104,6 +106,7 @@ impl Handover {
             name: nix::sys::prctl::get_name()?,
             time_limit_s: time_limit.as_secs() as u32,
             failure: None,
+            guard: None,
         })
     }
 

@@ -130,7 +130,8 @@ async fn attempt(mount: &Mount, program: &Program, call: &Call, blocked_after: D
     let mut descriptors = Descriptors::default();
     let saved = state::encode(&save(mount, &suspension, paused_at_ns, &mut descriptors)?);
     let time_limit = mount.request.options.timeout.clamp(SUCCESSOR_TIME.0, SUCCESSOR_TIME.1);
-    let handover = Handover::new([&mount.program, &program.path], (&saved, &call.0), &mut descriptors, time_limit)?;
+    let mut handover = Handover::new([&mount.program, &program.path], (&saved, &call.0), &mut descriptors, time_limit)?;
+    handover.guard = mount.guard;
     program.confirm()?;
     tracing::info!(program = %program.path.display(), state_bytes = saved.len(), "handing the mount over");
     channels.end_all();

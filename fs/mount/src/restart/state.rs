@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::SavedSession;
+pub(super) use forebay_direct::monotonic_ns as now_ns;
 use forebay_types::{Attr, Cred, Errno, FsId, InodeId};
 use forebay_wire::node::{IoLimit, PathBytes};
 use forebay_wire::stored::{self, Extensions, FormatError};
-use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoints::Watched;
@@ -223,11 +223,6 @@ pub(crate) struct SavedJob {
     pub main_mount_reason: Option<String>,
     pub failed_call: Option<String>,
     pub loss: Option<String>,
-}
-
-/// The time by a clock that all programs of this boot share.
-pub(super) fn now_ns() -> u64 {
-    clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(0, |time| Duration::from(time).as_nanos() as u64)
 }
 
 pub(super) fn since(time_ns: u64) -> Duration {

@@ -15,12 +15,12 @@ use tokio::runtime::Runtime;
 
 use super::state::{self, Saved};
 use super::{Call, Handover, Inherited, Restarted};
-use crate::MountError;
 use crate::daemon::{self, Mount, MountRequest, Signals};
 use crate::datasets::DatasetMount;
 use crate::fuse::{FuseSession, convert};
 use crate::io_limit::LIMITS;
 use crate::node::Listener;
+use crate::{MountError, guard};
 
 /// How long `rdma=require` may take to connect. Applications are waiting.
 const RDMA_TIME: Duration = Duration::from_secs(2);
@@ -93,6 +93,8 @@ fn take_over(
     if mount.request.options.hard {
         cluster.wait_through_outages();
     }
+    mount.guard = guard::start(&mount);
+    handover.guard.into_iter().for_each(guard::dismiss);
     mount.fs.rejoin(&saved.session);
     if let Some((listener, jobs)) = saved.node {
         mount.start_node_service(Listener::inherit(&listener, &mut inherited).map_err(failed)?, Some(jobs));

@@ -1,4 +1,4 @@
-//! `forebay-expire HOSTS KEY SESSION...` ends the sessions of killed clients, which the cluster does only after two hours.
+//! `forebay-expire HOSTS KEY SESSION...` ends the sessions of crashed nodes, which the cluster does only after two hours.
 
 use std::error::Error;
 use std::path::Path;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_simulated_os::Machine;
 use forebay_simulated_os::random::{below, one_in, pick};
 use forebay_types::{ByteRange, Errno, FileLock, InodeId, LockKind, LockMode};
 use forebay_wire::meta::{NewNode, SetAttr};
@@ -54,7 +55,16 @@ pub async fn prepare(fs: &Filesystem, top: InodeId) -> Result<(), ClientError> {
 pub async fn run(fs: &Filesystem) {
     let offset = REGIONS.fetch_add(1, Relaxed) * REGION_BYTES;
     let path = format!("{}#{offset}", paths()[0]);
-    let (region, losses) = (model().add_region(path.clone(), vec![0; REGION_BYTES].into()), Arc::<Losses>::default());
+    let region = model().add_region(path.clone(), vec![0; REGION_BYTES].into());
+    model().regions.insert(Machine::current(), region);
+    let losses = watch_losses(fs);
+    // The model has the outcomes.
+    let _ = tokio::join!(write_region(fs, (&path, region), &losses[0]), count(fs, &losses[1]));
+}
+
+/// Fails at any loss that no conflict explains.
+pub fn watch_losses(fs: &Filesystem) -> Arc<Losses> {
+    let (region, losses) = (model().regions.get(&Machine::current()).copied(), Arc::<Losses>::default());
     let reported = losses.clone();
     fs.on_loss(move |loss| {
         let (file, mut model) = (inodes().iter().position(|ino| loss.ino == Some(*ino)), model());
@@ -63,12 +73,11 @@ pub async fn run(fs: &Filesystem) {
         reported[file.unwrap_or_else(|| panic!("work was dropped without a conflict: {loss:?}"))].store(true, Relaxed);
         tracing::info!(?loss);
         model.count("losses");
-        if file == Some(0) {
+        if let (Some(0), Some(region)) = (file, region) {
             model.lose(region);
         }
     });
-    // The model has the outcomes.
-    let _ = tokio::join!(write_region(fs, (&path, region), &losses[0]), count(fs, &losses[1]));
+    losses
 }
 
 /// Ends at a loss, and at a write whose outcome is unknown.

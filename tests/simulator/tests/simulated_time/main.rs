@@ -3,6 +3,7 @@
 
 mod copies;
 mod hosts;
+mod killed_clients;
 mod late_commits;
 mod old_drives;
 mod packing;

@@ -58,6 +58,10 @@ impl Run {
     pub(super) fn crash_client(&mut self) {
         let node = self.below(2);
         self.shell(node, "own_sessions >>$T/killed");
+        // One node crashes as a whole, and the other keeps its guard.
+        if node == 0 {
+            self.shell(node, "pkill -KILL -x forebay-guard");
+        }
         self.shell(node, "pkill -KILL -x forebay-client; umount -l $M; umount -l $M-datasets || true");
         self.shell(node, "is_gone() { ! pgrep -x -r R,S,D forebay-client; }; within 20 is_gone");
         self.cluster.mount(&self.nodes[node]).unwrap();

@@ -1,0 +1,185 @@
+//! Records acknowledged work in a [`Journal`] until the cluster has it, for a [recovery](crate::recovery) after a kill.
+//!
+//! Each part of the client holds the [`Record`]s of its own state, and changes them under its own lock. A kill can come
+//! between any two changes, so a new record is added before the one that it replaces is dropped.
+
+mod operations;
+mod writes;
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use forebay_direct::{Journal, Record};
+use forebay_erasure::crc::crc32c;
+use forebay_types::{FileLock, FsId, Geometry, InodeId, SessionId, ShardId, StripeId, Timestamp};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{LoggedOp, Named};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::operations::JournaledLog;
+pub(crate) use self::writes::JournaledWrites;
+
+/// The head of a record. Times in `_ns` and `_ms` count from the start of the leases' clock.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Entry<'a> {
+    Session(SessionEntry),
+    LeaseExpiry {
+        shard: ShardId,
+        at_ns: u64,
+    },
+    Locks {
+        ino: InodeId,
+        locks: Vec<FileLock>,
+    },
+    Operation {
+        shard: ShardId,
+        place: u64,
+        logged: Cow<'a, LoggedOp>,
+        named: Named,
+    },
+    /// The shard's operations up to this log position may have been sent as the mutation `sequence`.
+    Batch {
+        shard: ShardId,
+        sent_to: u64,
+        sequence: u64,
+    },
+    /// The shard's log has outlived its delegations.
+    LogReplay {
+        shard: ShardId,
+        since_ms: i64,
+    },
+    /// The files whose locks were lost meanwhile.
+    Withheld {
+        shard: ShardId,
+        files: Vec<InodeId>,
+    },
+    /// The record's data is a piece of a stripe whose commit is in the log.
+    StripePiece {
+        stripe: StripeId,
+        geometry: Geometry,
+        chunk_bytes: u32,
+    },
+    /// A program has the file open for writing.
+    Writer {
+        ino: InodeId,
+    },
+    /// The record's data is dirty.
+    Write(WriteEntry),
+    /// The file's dirty data has outlived its lease.
+    WriteReplay {
+        ino: InodeId,
+        since_ms: i64,
+    },
+    /// The file's modification time was set after its earlier writes.
+    TimeSet {
+        ino: InodeId,
+    },
+    /// A truncation is in flight that discards dirty data.
+    Truncation {
+        ino: InodeId,
+        size: u64,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SessionEntry {
+    pub id: SessionId,
+    pub filesystem: (String, FsId),
+    pub shards: u16,
+    pub level: Level,
+    pub is_encrypted: bool,
+    pub renewal_interval_ms: u64,
+    pub numbers_from: u64,
+    /// When the leases' clock started, by [`forebay_direct::monotonic_ns`].
+    pub clock_start_ns: u64,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct WriteEntry {
+    pub ino: InodeId,
+    pub offset: u64,
+    pub at: Option<Timestamp>,
+    pub drop_privileges: bool,
+    pub has_range_lease: bool,
+}
+
+/// Something of which the journal has only the newest entry.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) enum Subject {
+    Session,
+    LeaseExpiry(ShardId),
+    Locks(InodeId),
+    Withheld(ShardId),
+}
+
+/// Writes entries, once it has a journal. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Recorder(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    journal: OnceLock<Journal>,
+    last_order: AtomicU64,
+    newest: Mutex<HashMap<Subject, Record>>,
+}
+
+impl Recorder {
+    pub fn start(&self, journal: Journal) {
+        self.0.journal.get_or_init(|| journal);
+    }
+
+    pub fn journal(&self) -> Option<&Journal> {
+        self.0.journal.get()
+    }
+
+    fn next_order(&self) -> u64 {
+        self.0.last_order.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    pub fn add(&self, entry: &Entry<'_>) -> Option<Record> {
+        self.add_with(entry, &mut Bytes::new())
+    }
+
+    /// Also replaces `data` with the journal's copy.
+    pub fn add_with(&self, entry: &Entry<'_>, data: &mut Bytes) -> Option<Record> {
+        self.add_at(self.next_order(), entry, data)
+    }
+
+    fn add_at(&self, order: u64, entry: &Entry<'_>, data: &mut Bytes) -> Option<Record> {
+        let journal = self.journal()?;
+        let mut head = forebay_wire::encode_after(Vec::with_capacity(128), &(order, crc32c(data), entry));
+        head.extend(crc32c(&head).to_le_bytes());
+        let record = journal.add(&head, std::mem::take(data));
+        *data = record.data().clone();
+        Some(record)
+    }
+
+    /// Replaces or removes the entry of a subject.
+    pub fn set(&self, subject: Subject, entry: impl FnOnce() -> Option<Entry<'static>>) {
+        if self.journal().is_some() {
+            let entry = entry();
+            let mut newest = self.0.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            match entry.and_then(|entry| self.add(&entry)) {
+                Some(record) => newest.insert(subject, record),
+                None => newest.remove(&subject),
+            };
+        }
+    }
+}
+
+/// Returns the entries of a journal with their data, oldest first.
+pub(crate) fn read(file: &std::fs::File) -> io::Result<Vec<(Entry<'static>, Bytes)>> {
+    let decode = |(head, data): (Bytes, Bytes)| {
+        let (head, _) = head.split_last_chunk().filter(|(head, crc)| crc32c(head).to_le_bytes() == **crc)?;
+        let (order, data_crc, entry): (u64, u32, Entry<'static>) = forebay_wire::decode(head).ok()?;
+        (crc32c(&data) == data_crc).then_some((order, (entry, data)))
+    };
+    let all: Option<Vec<_>> = Journal::read(file)?.into_iter().map(decode).collect();
+    let mut all = all.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the journal is damaged"))?;
+    all.sort_by_key(|(order, _)| *order);
+    Ok(all.into_iter().map(|(_, entry)| entry).collect())
+}

@@ -1,0 +1,108 @@
+//! The records of a file's dirty data: one for each write. Repeating them in their order gives that data.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use forebay_direct::Record;
+use forebay_types::InodeId;
+
+use super::{Entry, Recorder, WriteEntry};
+
+/// Approximate memory of a record without its data.
+const RECORD_BYTES: u64 = 256;
+
+#[derive(Default)]
+pub(crate) struct JournaledWrites {
+    recorder: Option<Recorder>,
+    /// By offset and order.
+    writes: BTreeMap<(u64, u64), (WriteEntry, Record)>,
+    last_order: u64,
+    /// The flush that began last has the writes up to this order, before this offset.
+    flushing: (u64, u64),
+    data_bytes: u64,
+    replay: Option<Record>,
+    time_set: Option<Record>,
+}
+
+impl JournaledWrites {
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
+    /// The memory of the records. It far exceeds the dirty data if the writes are tiny, or overlap in part.
+    pub fn memory_bytes(&self) -> u64 {
+        self.data_bytes + self.writes.len() as u64 * RECORD_BYTES
+    }
+
+    /// Records a write, and replaces `data` with the journal's copy.
+    pub fn add(&mut self, recorder: &Recorder, write: WriteEntry, data: &mut Bytes) {
+        if recorder.journal().is_none() || data.is_empty() {
+            return;
+        }
+        self.last_order = self.recorder.get_or_insert_with(|| recorder.clone()).next_order();
+        self.insert(self.last_order, write, data);
+        let end = write.offset + data.len() as u64;
+        let is_covered = |&(offset, order): &(u64, u64), (_, record): &mut (WriteEntry, Record)| {
+            order < self.last_order && offset + record.data().len() as u64 <= end
+        };
+        let covered = self.writes.extract_if((write.offset, 0)..(end, 0), is_covered);
+        self.data_bytes -= covered.map(|(_, (_, record))| record.data().len() as u64).sum::<u64>();
+    }
+
+    fn insert(&mut self, order: u64, write: WriteEntry, data: &mut Bytes) {
+        let record = self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(write), data));
+        self.data_bytes += data.len() as u64;
+        self.writes.extend(record.map(|record| ((write.offset, order), (write, record))));
+    }
+
+    /// Records that the data has outlived its lease.
+    pub fn note_replay(&mut self, ino: InodeId, since_ms: i64) {
+        self.replay = self.note(&Entry::WriteReplay { ino, since_ms });
+    }
+
+    /// Records that the writes so far no longer set the modification time.
+    pub fn note_time_set(&mut self, ino: InodeId) {
+        self.time_set = self.note(&Entry::TimeSet { ino });
+    }
+
+    fn note(&self, entry: &Entry<'_>) -> Option<Record> {
+        self.recorder.as_ref().filter(|_| !self.is_empty())?.add(entry)
+    }
+
+    /// Notes that a flush has taken the dirty data before `end`.
+    pub fn begin_flush(&mut self, end: u64) {
+        self.flushing = (self.last_order, end);
+    }
+
+    /// Removes what that flush has committed.
+    pub fn end_flush(&mut self) {
+        self.keep_only(self.flushing.0, self.flushing.1..u64::MAX);
+    }
+
+    /// Removes the data from `size` on.
+    pub fn truncate(&mut self, size: u64) {
+        self.keep_only(self.last_order, 0..size);
+    }
+
+    /// Cuts the writes up to `last_order` down to a range.
+    fn keep_only(&mut self, last_order: u64, kept: Range<u64>) {
+        let is_cut = |&(offset, order): &(u64, u64), (_, record): &mut (WriteEntry, Record)| {
+            order <= last_order && (offset < kept.start || offset + record.data().len() as u64 > kept.end)
+        };
+        let mut older: Vec<_> = self.writes.extract_if(.., is_cut).collect();
+        // Oldest first, or a kill could leave a write without the later one that has replaced its bytes.
+        older.sort_unstable_by_key(|((_, order), _)| *order);
+        for ((offset, order), (write, record)) in older {
+            self.data_bytes -= record.data().len() as u64;
+            let (start, end) = (offset.max(kept.start), (offset + record.data().len() as u64).min(kept.end));
+            if start < end {
+                let mut rest = record.data().slice((start - offset) as usize..(end - offset) as usize);
+                self.insert(order, WriteEntry { offset: start, ..write }, &mut rest);
+            }
+        }
+        if self.is_empty() {
+            (self.replay, self.time_set) = (None, None);
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Stores the work of a client that was killed, from its [journal](crate::journal).
+//!
+//! The recovery continues the session with the killed client's operation log and dirty data, and sends them as that client
+//! would have after a failover. It reclaims the leases and locks that cover this work, and releases none until all is
+//! stored. Other nodes therefore wait, and never see a state without it. Work whose leases have ended is
+//! [replayed](crate::replay).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_cache::HeldLocks;
+use forebay_direct::{Journal, Record, monotonic_ns};
+use forebay_erasure::StripeLayout;
+use forebay_types::{Cred, Errno, InodeId, ShardId};
+use forebay_wire::meta::{LeaseReclaim, LoggedOp, Named, ReadOp};
+use futures::StreamExt;
+use tokio::time::{sleep, timeout};
+
+use crate::journal::{self, Entry, SessionEntry, Subject, WriteEntry};
+use crate::leases::{InheritedLeases, Leases};
+use crate::namespace::expect_attr;
+use crate::session::Session;
+use crate::write_back::FILES_AT_ONCE;
+use crate::{ClientError, Cluster, Filesystem};
+
+/// How long a recovery renews its leases, and so keeps other nodes waiting.
+const RENEWAL_TIME: Duration = Duration::from_secs(20);
+/// The first and the longest pause after a failed attempt.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+
+impl Filesystem {
+    /// Records all acknowledged work from now on, for a [`Recovery`]. Call it before the first change. Only the first call
+    /// has an effect.
+    pub fn keep_journal(&self, journal: Journal) {
+        self.shards.leases.recorder.start(journal);
+        self.journal_session();
+        for shard in self.cluster().known_map().iter().flat_map(|map| &map.shards) {
+            self.shards.leases.journal_expiry(&self.shards.leases.lock(), shard.id);
+        }
+        let locked: BTreeSet<InodeId> = self.shards.locks.held().all().map(|(ino, _)| ino).collect();
+        locked.into_iter().for_each(|ino| self.shards.change_locks(ino, |_| ()));
+    }
+
+    /// Has a recovery count a file among the [unfinished](Recovery::unfinished_files) ones, until the result is dropped.
+    #[must_use]
+    pub fn journal_writer(&self, ino: InodeId) -> Option<Record> {
+        self.shards.leases.recorder.add(&Entry::Writer { ino })
+    }
+
+    pub(crate) fn journal_session(&self) {
+        let (session, leases) = (&self.shards.session, &self.shards.leases);
+        leases.recorder.set(Subject::Session, || {
+            Some(Entry::Session(SessionEntry {
+                id: session.id(),
+                filesystem: (self.name().into(), self.id()),
+                shards: self.cluster().known_map().map_or(1, |map| map.shards.len() as u16),
+                level: self.cluster().level(),
+                is_encrypted: session.is_encrypted,
+                renewal_interval_ms: session.renewal_interval.as_millis() as u64,
+                numbers_from: session.numbers_of_successor(),
+                clock_start_ns: monotonic_ns().saturating_sub(leases.now()),
+            }))
+        });
+    }
+}
+
+/// What a journal has of one shard's log.
+#[derive(Default)]
+struct ShardLog {
+    operations: Vec<(u64, LoggedOp, Named)>,
+    /// The end of the batch in flight, and its mutation's number.
+    batch: (u64, u64),
+    replay_since_ms: Option<i64>,
+    withheld: Vec<InodeId>,
+}
+
+/// The session of a killed client, with the work that it has left.
+pub struct Recovery {
+    fs: Filesystem,
+    truncations: Vec<(InodeId, u64)>,
+    unfinished: BTreeSet<InodeId>,
+}
+
+impl Recovery {
+    /// Whether a journal has a session that its client has not ended, or cannot be read.
+    #[must_use]
+    pub fn is_needed(journal: &File) -> bool {
+        journal::read(journal).map_or(true, |entries| entries.iter().any(|(it, _)| matches!(it, Entry::Session(_))))
+    }
+
+    /// Reads the journal of a client that no longer runs. Returns `None` if that has ended its session. `cluster` must
+    /// [delegate](crate::ClientOptions::delegate).
+    ///
+    /// # Errors
+    /// The journal is damaged or incomplete. None of it can be used then.
+    pub fn open(cluster: &Cluster, journal: &File) -> io::Result<Option<Self>> {
+        let entries = journal::read(journal)?;
+        let saved = entries.iter().rev().find_map(|(it, _)| if let Entry::Session(it) = it { Some(it) } else { None });
+        let Some(saved) = saved else { return Ok(None) };
+        let SessionEntry { shards, numbers_from, filesystem: (ref name, id), .. } = *saved;
+        cluster.learn_level(saved.level);
+        let age = Duration::from_nanos(monotonic_ns().saturating_sub(saved.clock_start_ns));
+        let leases = Leases::inheriting(cluster.options(), numbers_from, BTreeMap::new()).with_clock_at(age);
+        let fs = Filesystem::assemble(cluster, (name, id), Arc::new(Session::recover(cluster, saved)), leases, None);
+        let mut this = Self { fs, truncations: Vec::new(), unfinished: BTreeSet::new() };
+        let (mut logs, mut locks, mut replays) = (BTreeMap::<ShardId, ShardLog>::new(), BTreeMap::new(), Vec::new());
+        for (entry, data) in entries {
+            match entry {
+                Entry::Session(_) => {}
+                Entry::LeaseExpiry { shard, at_ns } => this.with_leases(shard, |it| it.expiry = at_ns),
+                Entry::Locks { ino, locks: held } => drop(locks.insert(ino, held)),
+                Entry::Operation { shard, place, logged, named } => {
+                    logs.entry(shard).or_default().operations.push((place, logged.into_owned(), named));
+                }
+                Entry::Batch { shard, sent_to, sequence } => logs.entry(shard).or_default().batch = (sent_to, sequence),
+                Entry::LogReplay { shard, since_ms } => logs.entry(shard).or_default().replay_since_ms = Some(since_ms),
+                Entry::Withheld { shard, files } => logs.entry(shard).or_default().withheld = files,
+                Entry::StripePiece { stripe, geometry, chunk_bytes } => {
+                    let layout = StripeLayout { geometry, chunk_bytes };
+                    this.fs.shards.log().inherit_piece(&this.fs.stripes, (stripe, layout), data);
+                }
+                Entry::Writer { ino } => {
+                    this.fs.shards.opens.lock().open(ino, true);
+                    this.unfinished.insert(ino);
+                }
+                Entry::Write(write) => this.restore_write(write, data),
+                Entry::WriteReplay { ino, since_ms } => replays.push((ino, since_ms)),
+                Entry::TimeSet { ino } => this.fs.files.get(ino).lock().touch.at = None,
+                Entry::Truncation { ino, size } => this.truncations.push((ino, size)),
+            }
+        }
+        for (ino, since_ms) in replays {
+            this.fs.files.replay_dirty(ino, since_ms);
+            this.with_leases(ino.shard(), |it| it.exclusive.remove(&ino));
+        }
+        logs.into_iter().for_each(|(shard, log)| this.restore_log((shard, shards), log));
+        let locks = Vec::from_iter(locks.into_iter().flat_map(|(ino, all)| all.into_iter().map(move |it| (ino, it))));
+        this.fs.shards.locks.inherit(HeldLocks::from_parts(&locks, &[]), numbers_from);
+        Ok(Some(this))
+    }
+
+    fn with_leases<T>(&self, shard: ShardId, work: impl FnOnce(&mut InheritedLeases) -> T) -> T {
+        work(self.fs.shards.leases.inherited().entry(shard).or_default())
+    }
+
+    fn restore_write(&self, WriteEntry { ino, offset, at, drop_privileges, has_range_lease }: WriteEntry, data: Bytes) {
+        let file = self.fs.files.get(ino);
+        let mut state = file.lock();
+        self.fs.write_back.buffer_data((ino, &mut state), offset, (None, data));
+        state.touch.at = at;
+        state.touch.drop_privileges |= drop_privileges;
+        let version = if has_range_lease { LeaseReclaim::RANGES } else { 0 };
+        self.with_leases(ino.shard(), |it| it.exclusive.insert(ino, version));
+    }
+
+    fn restore_log(&self, (shard, shards): (ShardId, u16), log: ShardLog) {
+        let ShardLog { operations, batch: (sent_to, sequence), replay_since_ms, withheld } = log;
+        let Filesystem { shards: all, files, .. } = &self.fs;
+        let since_ms = self.with_leases(shard, |leases| {
+            leases.has_delegated_log = replay_since_ms.is_none() && !operations.is_empty();
+            for (_, logged, named) in operations.iter().filter(|_| replay_since_ms.is_none()) {
+                let named = logged.op.inodes().into_iter().chain(named.moved).chain(named.victim);
+                leases.exclusive.extend(named.filter(|ino| ino.shard() == shard).map(|ino| (ino, 0)));
+            }
+            leases.created.extend(operations.iter().filter_map(|(_, logged, _)| logged.ino));
+            replay_since_ms.unwrap_or(crate::replay::conflicts_from_ms(leases.expiry))
+        });
+        // The reply to their creation may bring no lease.
+        operations.iter().filter_map(|(_, logged, _)| logged.ino).for_each(|ino| files.replay_dirty(ino, since_ms));
+        let batch = (sent_to, || all.session.number_again(sequence));
+        all.leases.delegations.inherit((all.fs, all.session.id()), (shard, shards), operations, batch);
+        if let Some(since_ms) = replay_since_ms {
+            all.leases.delegations.begin_replay(shard, since_ms);
+            all.withhold_from_replay(shard, withheld);
+        }
+    }
+
+    /// The session. Set its [listener for losses](Filesystem::on_loss) before [`Self::store`], and
+    /// [end it](Filesystem::abandon) afterwards.
+    #[must_use]
+    pub fn filesystem(&self) -> &Filesystem {
+        &self.fs
+    }
+
+    /// The files that programs were writing. Their shards have them as open until the session ends.
+    pub fn unfinished_files(&self) -> impl Iterator<Item = InodeId> {
+        self.unfinished.iter().copied()
+    }
+
+    /// Stores everything, and waits through outages for that.
+    ///
+    /// # Errors
+    /// The cluster has ended the session.
+    pub async fn store(&self) -> Result<(), ClientError> {
+        let leases = &self.fs.shards.leases;
+        let no_release = leases.releases.write().await;
+        let renew = async {
+            let _ = timeout(RENEWAL_TIME, self.fs.clone().run_lease_renewal()).await;
+            std::future::pending().await
+        };
+        let store = async {
+            let mut pause = PAUSE.0;
+            while self.fs.dirty_bytes() + self.fs.operations_not_sent() > 0 {
+                if let Err(error) = Box::pin(self.attempt()).await {
+                    tracing::info!(%error, "cannot store a killed client's work yet");
+                    // No event signals that the cluster is back.
+                    sleep(pause).await;
+                    pause = (2 * pause).min(PAUSE.1);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = store => {}
+            () = renew => {}
+            () = self.fs.shards.session.until_ended() => return Err(ClientError::SessionEnded),
+        }
+        leases.inherited().clear();
+        drop(no_release);
+        self.fs.spawn("lease-renewal", Filesystem::run_lease_renewal);
+        Ok(())
+    }
+
+    async fn attempt(&self) -> Result<(), ClientError> {
+        let Filesystem { shards, files, .. } = &self.fs;
+        // All at once, so that no lease expires while another shard is slow, and no new leader waits for this session.
+        let known = Vec::from_iter(shards.leases.inherited().keys().copied());
+        known.into_iter().for_each(|shard| shards.register_in_background(shard, 0));
+        // These need not wait for the log of a shard that may be down.
+        let mut independent = files.all();
+        independent.retain(|file| {
+            shards.leases.delegations.look(|log| log.progress(file.ino.shard())).0.is_none()
+                && self.truncations.iter().all(|(ino, _)| *ino != file.ino)
+        });
+        let flush = |file| async move { drop(self.fs.write_back.flush_file(&file).await) };
+        tokio::join!(shards.log().send(), futures::stream::iter(independent).for_each_concurrent(FILES_AT_ONCE, flush))
+            .0?;
+        for &(ino, size) in &self.truncations {
+            // Only the size shows whether the truncation has happened.
+            match shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await.and_then(expect_attr) {
+                Ok(attr) if attr.size == size => files.sub_dirty(files.get(ino).lock().cut(size)),
+                Ok(_) | Err(ClientError::Posix(Errno::NoEntry)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.fs.sync_within_limits().await
+    }
+}

@@ -1,0 +1,254 @@
+//! A client is killed, and its journal is recovered.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use forebay_client::{ClientOptions, Cluster, Filesystem, Loss, Recovery};
+use forebay_direct::Journal;
+use forebay_net::Role;
+use forebay_simulated_os::{Machine, Process};
+use forebay_testbed::directories::{directory, leader, make, names, read};
+use forebay_testbed::files::pattern;
+use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed, until};
+use forebay_types::{Cred, DriveId, FileLock, InodeId, LockKind, LockMode};
+use forebay_wire::cluster::AdminRequest;
+use forebay_wire::meta::{RenameHow, SetAttr};
+use tokio::time::{Instant, sleep};
+
+const ROOT: &Cred = &Cred::ROOT;
+const ONE_SHARD: Plan = Plan { shards: 1, ..Plan::THREE };
+
+fn connector(world: &Testbed) -> impl FnOnce() -> Cluster + Send + use<> {
+    let (hosts, key) = (world.addresses().to_vec(), world.key().clone());
+    move || Cluster::new(hosts, key, Role::Client, "node", ClientOptions { delegate: true, ..ClientOptions::default() })
+}
+
+/// A client in a process of its own.
+struct Client {
+    process: Process,
+    journal: Journal,
+    /// The steps that its program has counted, and one more when that has ended.
+    steps: Arc<AtomicUsize>,
+}
+
+impl Client {
+    fn start(world: &Testbed, program: impl AsyncFnOnce(&Filesystem, &AtomicUsize) + Send + 'static) -> Self {
+        let (journal, steps) = (Journal::create(64 << 20, 0).unwrap(), Arc::<AtomicUsize>::default());
+        let (connect, kept, counted) = (connector(world), journal.clone(), steps.clone());
+        let process = Machine(0).spawn(move || {
+            tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
+                let fs = Filesystem::mount(&connect(), FILESYSTEM, "node").await.unwrap();
+                fs.reopen_ended_sessions("node").await.unwrap();
+                fs.keep_journal(kept);
+                program(&fs, &counted).await;
+                counted.fetch_add(1, SeqCst);
+                std::future::pending::<()>().await;
+            });
+        });
+        Self { process, journal, steps }
+    }
+
+    async fn kill_after(self, steps: usize, delay: Duration) -> Self {
+        while self.steps.load(SeqCst) < steps {
+            // The processes share nothing but the counter.
+            sleep(Duration::from_millis(1)).await;
+        }
+        // This chooses the instant of the kill, more finely than the runtime's timers.
+        std::thread::sleep(delay);
+        self.process.kill();
+        self
+    }
+
+    async fn recover(&self, world: &Testbed) -> Vec<Loss> {
+        let recovery = Recovery::open(&connector(world)(), self.journal.file()).unwrap().unwrap();
+        let losses = Arc::<Mutex<Vec<Loss>>>::default();
+        let reported = losses.clone();
+        recovery.filesystem().on_loss(move |loss| reported.lock().unwrap().push(loss));
+        recovery.store().await.unwrap();
+        recovery.filesystem().abandon().await;
+        losses.lock().unwrap().clone()
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Step {
+    Create(&'static str),
+    Write(&'static str, usize, usize),
+    Truncate(&'static str, usize),
+    Close(&'static str),
+    Rename(&'static str, &'static str),
+    Remove(&'static str),
+    Sync(&'static str),
+    SyncNames,
+}
+use Step::*;
+
+#[rustfmt::skip]
+const STEPS: &[Step] = &[
+    Create("a"), Write("a", 0, 100), Close("a"), Create("b"), Write("b", 0, 50_000), Close("b"), Rename("a", "c"),
+    Create("a"), Write("a", 0, 90_000), Write("a", 1000, 10), Write("a", 500, 5000), SyncNames, Truncate("a", 30_000),
+    Write("a", 60_000, 100), Rename("b", "c"), Sync("a"), Write("a", 20_000, 70_000), Truncate("a", 40_000), Create("b"),
+    Write("b", 0, 20_000), Close("b"), Remove("b"), Create("b"), SyncNames, Write("b", 0, 7), Write("a", 0, 1), Close("a"),
+];
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+async fn take_steps(fs: &Filesystem, dir: InodeId, done: &AtomicUsize) {
+    let find = async |name: &str| fs.lookup(ROOT, dir, name.as_bytes()).await.unwrap().ino;
+    for (seed, step) in (0..).zip(STEPS) {
+        let result = match *step {
+            Create(name) => fs.create_open(ROOT, dir, name.as_bytes(), 0o644.into(), true).await.map(drop),
+            Write(name, at, len) => fs.write(find(name).await, at as u64, pattern(len, seed)).await,
+            Truncate(name, size) => {
+                let set = SetAttr { size: Some(size as u64), ..SetAttr::default() };
+                fs.truncate(ROOT, find(name).await, set).await.map(drop)
+            }
+            Close(name) => fs.release(find(name).await).await,
+            Rename(from, to) => fs.rename(ROOT, (dir, from.as_bytes()), (dir, to.as_bytes()), RenameHow::Replace).await,
+            Remove(name) => fs.unlink(ROOT, dir, name.as_bytes()).await,
+            Sync(name) => fs.fsync(find(name).await).await,
+            SyncNames => fs.sync_names().await,
+        };
+        result.unwrap();
+        done.fetch_add(1, SeqCst);
+        // A kill comes only while the client waits.
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn files_after(steps: usize) -> Files {
+    let mut files = Files::new();
+    for (seed, step) in (0..).zip(STEPS).take(steps) {
+        match *step {
+            Create(name) => drop(files.insert(name.into(), Vec::new())),
+            Write(name, at, len) => {
+                let file = files.get_mut(name).unwrap();
+                file.resize(file.len().max(at + len), 0);
+                file[at..at + len].copy_from_slice(&pattern(len, seed));
+            }
+            Truncate(name, size) => files.get_mut(name).unwrap().resize(size, 0),
+            Rename(from, to) => drop(files.remove(from).and_then(|file| files.insert(to.into(), file))),
+            Remove(name) => drop(files.remove(name)),
+            Close(_) | Sync(_) | SyncNames => {}
+        }
+    }
+    files
+}
+
+async fn files_in(fs: &Filesystem, dir: InodeId) -> Files {
+    let mut files = Files::new();
+    for name in names(fs, dir).await {
+        files.insert(name.clone(), read(fs, dir, &name).await.into());
+    }
+    files
+}
+
+/// Another node reads from the instant of the kill on, and must never see less than was acknowledged.
+async fn kill_and_compare(world: &mut Testbed, (steps, delay_us): (usize, u64), fails_over: bool) {
+    let other = world.mount("other").await;
+    let dir = directory(&other, format!("{steps}-{delay_us}").as_bytes()).await;
+    let (host, _) = leader(&other, dir.shard()).await;
+    let client = Client::start(world, async move |fs, done| take_steps(fs, dir, done).await);
+    let client = client.kill_after(steps, Duration::from_micros(delay_us)).await;
+    if fails_over {
+        world.kill(host);
+        world.restart(host).await;
+    }
+    let (done, began) = (client.steps.load(SeqCst), Instant::now());
+    let (found, losses) = tokio::join!(files_in(&other, dir), client.recover(world));
+    let sizes = Vec::from_iter(found.iter().map(|(name, file)| (name, file.len())));
+    assert!(found == files_after(done) || found == files_after(done + 1), "{sizes:?} after {done} steps; {losses:?}");
+    assert!(losses.is_empty(), "{losses:?} after {done} steps");
+    assert!(fails_over || began.elapsed() < Duration::from_secs(3), "no lease has to expire");
+    other.unmount().await.unwrap();
+}
+
+#[test]
+fn a_kill_after_or_within_any_step_loses_nothing() {
+    crate::simulate(async || {
+        let mut world = Testbed::start(ONE_SHARD).await;
+        for steps in 1..=STEPS.len() {
+            let waits = matches!(STEPS.get(steps), Some(Truncate(..) | Rename(..) | Sync(_) | SyncNames | Close(_)));
+            for delay_us in (0..=if waits { 8000 } else { 0 }).step_by(400) {
+                kill_and_compare(&mut world, (steps, delay_us), false).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn a_kill_together_with_the_leader_loses_nothing() {
+    crate::simulate(async || {
+        let mut world = Testbed::start(ONE_SHARD).await;
+        for steps in (3..=STEPS.len()).step_by(2) {
+            kill_and_compare(&mut world, (steps, 1500), true).await;
+        }
+    });
+}
+
+#[test]
+fn a_late_recovery_keeps_the_writes_and_locks_of_another_node() {
+    crate::simulate(async || {
+        let world = Testbed::start(ONE_SHARD).await;
+        let other = world.mount("other").await;
+        let dir = directory(&other, b"dir").await;
+        let written = make(&other, dir, "written", "....".into()).await;
+        let locked = make(&other, dir, "locked", "....".into()).await;
+        let lock = |fs: &Filesystem| {
+            let (kind, mode, last) = (LockKind::Flock, LockMode::Exclusive, i64::MAX as u64);
+            FileLock { session: fs.session(), kind, owner: 1, handle: 1, first: 0, last, mode, pid: 1 }
+        };
+        let client = Client::start(&world, async move |fs, _| {
+            for ino in [written, locked] {
+                fs.open(ROOT, ino, true, true).await.unwrap();
+                fs.write(ino, 0, "dead".into()).await.unwrap();
+            }
+            fs.lock(locked, lock(fs), true).await.unwrap();
+            make(fs, dir, "new", "kept".into()).await;
+        });
+        let client = client.kill_after(1, Duration::ZERO).await;
+        for ino in [written, locked] {
+            other.open(ROOT, ino, true, true).await.unwrap();
+        }
+        other.lock(locked, lock(&other), true).await.unwrap();
+        other.write(written, 2, "ON".into()).await.unwrap();
+        assert_eq!(names(&other, dir).await.len(), 2);
+
+        let mut lost = Vec::from_iter(client.recover(&world).await.iter().map(|loss| loss.ino.unwrap()));
+        lost.sort();
+        assert_eq!(lost, [written, locked]);
+        let wanted = [("written", "deON"), ("locked", "...."), ("new", "kept")];
+        assert_eq!(files_in(&other, dir).await, Files::from(wanted.map(|(name, text)| (name.into(), text.into()))));
+    });
+}
+
+#[test]
+fn logged_commits_are_recovered_after_all_their_slots_have_moved() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan { hosts: 6, ..ONE_SHARD }).await;
+        let other = world.mount("other").await;
+        let dir = directory(&other, b"dir").await;
+        let file = |n: u32| (n.to_string(), pattern(300_000, n));
+        let client = Client::start(&world, async move |fs, _| {
+            for (name, content) in (0..16).map(file) {
+                make(fs, dir, &name, content).await;
+            }
+            while fs.dirty_bytes() > 0 {
+                // Nothing announces the end of a write-back after close.
+                sleep(Duration::from_millis(1)).await;
+            }
+            assert!(fs.operations_not_sent() > 0);
+        });
+        let client = client.kill_after(1, Duration::ZERO).await;
+        for drive in (1..=3).map(DriveId) {
+            world.cluster("admin").administer(AdminRequest::DrainDrive { drive, drain: true }).await.unwrap();
+        }
+        for n in 0..3 {
+            until("the drive is empty", 30 * TIMEOUT, async || world.chunks(n).await.is_empty()).await;
+        }
+        assert_eq!(client.recover(&world).await.len(), 0);
+        assert!(files_in(&other, dir).await == (0..16).map(file).map(|(name, it)| (name, it.into())).collect());
+    });
+}
