@@ -31,12 +31,12 @@ fn the_controller_creates_expands_clones_and_deletes_volumes() {
     check(
         r#"
 says 'name: "csi.forebay"' csi Identity/GetPluginInfo Empty PluginInfo; says true csi Identity/Probe Empty Probed
-for _ in 1 2; do says 'capacity_bytes: 33554432 volume_id: "a"' create a 32; start_controller --key $T/csi.key; done
+# A call is repeated while it waits for the leases of a controller that was killed.
+for _ in 1 2; do within 60 says 'capacity_bytes: 33554432 volume_id: "a"' create a 32; start_controller --key $T/csi.key; done
 test "$(stat -c %U:%a $V/a) $(size_of $V/a)" = 'alice:770 32'
-refused 'status: 6' create a 64; refused 'status: 3.*colour' create b 1 'parameters {key: "colour" value: "red"}'
+within 60 says 'status: 6' create a 64; refused 'status: 3.*colour' create b 1 'parameters {key: "colour" value: "red"}'
 refused 'status: 3' create b 1 '' '{block {} access_mode {type: 5}}'; refused 'status: 12' csi Controller/ListVolumes Empty Empty
 for id in .. ../alice a/.. .trash /alice/../..; do refused 'status: 3' create $id 1; refused 'status: 3' delete $id; done
-# The first call waits for the leases of the controller that was killed.
 for _ in 1 2; do within 60 says 67108864 expand a 64; done; says 67108864 expand a 1; test $(size_of $V/a) = 64
 mkdir $M/alice; refused 'status: 5' expand none 64; refused 'static volume' expand /alice 64
 noise $V/other/f 10; refused 'status: 6.*other data' create other 8; refused 'other data' delete other; rm $V/other/f
