@@ -47,10 +47,7 @@ impl Plan {
         let is_long = one_in(50);
         faults.sort_unstable();
         if faults.is_empty() {
-            // Both kinds of kill are one draw, because another number of kinds gives every seed another plan.
-            let kinds = Vec::from_iter(Fault::value_variants().iter().filter(|kind| **kind != Fault::KilledClient));
-            faults.extend((0..1 + below(6)).map(|_| *pick(&kinds)));
-            faults.extend(faults.contains(&Fault::KilledNode).then_some(Fault::KilledClient));
+            faults.extend((0..1 + below(6)).map(|_| pick(Fault::value_variants())));
         }
         // A drain needs a host to move to.
         let data = if faults.contains(&Fault::DrainedHost) { 2 } else { data };

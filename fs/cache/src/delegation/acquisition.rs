@@ -2,7 +2,8 @@
 //!
 //! Before such a file is removed or renamed, the client acquires it together with the files that follow it in the
 //! directory, in growing batches. An acquired record is a snapshot from the time of the shard's reply. So a file is
-//! skipped if this client has it open or is concurrently changing it on the shard.
+//! skipped if this client has it open or is concurrently changing it on the shard. It is also skipped if its entry is no
+//! longer in the mirror, as after a revocation or a split: a removal by name would then leave its record behind.
 //!
 //! Call [`DelegationCache::begin_acquisition`], send [`ReadOp::Adopt`](forebay_wire::meta::ReadOp::Adopt), then call
 //! [`DelegationCache::end_acquisition`] even if the RPC failed. Only one acquisition may run at a time.
@@ -39,6 +40,8 @@ pub(super) struct Acquisitions {
 #[derive(Debug)]
 pub(super) struct InFlight {
     dir: InodeId,
+    /// The name of the first file, unless whole subtrees are acquired.
+    first: Bytes,
     /// Inodes named by mutations that were sent to shards since it began.
     pub touched: BTreeSet<InodeId>,
 }
@@ -61,7 +64,7 @@ impl DelegationCache {
             _ => return None,
         };
         let may = |ino| may(ino) && self.is_quiet(ino, now);
-        let (dir, files, most) = names.into_iter().find_map(|(dir, name)| {
+        let (dir, first, files, most) = names.into_iter().find_map(|(dir, name)| {
             let shard = self.shards.get(&dir.shard())?;
             let wanted = shard.mirror.find(dir, name)?;
             let recently_refused = self.refused.get(&dir).is_some_and(|until| now < *until);
@@ -76,14 +79,14 @@ impl DelegationCache {
             let first = if self.acquisitions.last.is_some_and(is_tree) { FIRST * GROWTH } else { FIRST };
             let most = self.acquisitions.next.get(&dir).copied().unwrap_or(first);
             let files = shard.mirror.acquirable_files(dir, name, most, may).ok()?;
-            (files.first() == Some(&wanted)).then_some((dir, files, most))
+            (files.first() == Some(&wanted)).then(|| (dir, name.clone(), files, most))
         })?;
         if self.acquisitions.next.len() >= MAX_DIRECTORIES {
             self.acquisitions.next.clear();
         }
         self.acquisitions.next.insert(dir, (most * GROWTH).min(limits::INODES_PER_ADOPTION));
         self.acquisitions.last = Some((dir, now));
-        self.acquisitions.in_flight = Some(InFlight { dir, touched: BTreeSet::new() });
+        self.acquisitions.in_flight = Some(InFlight { dir, first, touched: BTreeSet::new() });
         Some(files)
     }
 
@@ -92,7 +95,7 @@ impl DelegationCache {
         let has_space = self.of(dir).is_none_or(|mirror| mirror.bytes() <= limit_bytes);
         // The shard chooses the inodes, so any mutation in flight may concern one.
         let touched = self.in_flight.keys().chain(self.doubtful.keys()).copied().collect();
-        self.acquisitions.in_flight = has_space.then_some(InFlight { dir, touched });
+        self.acquisitions.in_flight = has_space.then_some(InFlight { dir, first: Bytes::new(), touched });
         has_space
     }
 
@@ -148,9 +151,12 @@ impl DelegationCache {
         may: impl Fn(InodeId) -> bool,
         now: Nanos,
     ) -> Result<bool, ShardError> {
-        let Some(InFlight { dir, touched }) = self.acquisitions.in_flight.take() else { return Ok(false) };
+        let Some(InFlight { dir, first, touched }) = self.acquisitions.in_flight.take() else { return Ok(false) };
+        let Some(mirror) = self.of(dir).filter(|mirror| mirror.has_directory(dir)) else { return Ok(false) };
+        let sent = BTreeSet::from_iter(files.iter().map(|(ino, _)| *ino));
+        let listed = BTreeSet::from_iter(mirror.acquirable_files(dir, &first, sent.len(), |ino| sent.contains(&ino))?);
         let mut any = false;
-        for (ino, record) in files {
+        for (ino, record) in files.iter().filter(|(ino, _)| listed.contains(ino)) {
             let Some(shard) = self.shards.get_mut(&ino.shard()).filter(|shard| shard.seals == 0) else { continue };
             // The shard still has files that were removed locally in the meantime.
             let is_old = touched.contains(ino) || self.gone.contains_key(ino);
@@ -165,3 +171,7 @@ impl DelegationCache {
         Ok(any)
     }
 }
+
+#[cfg(test)]
+#[path = "acquisition_tests.rs"]
+mod tests;

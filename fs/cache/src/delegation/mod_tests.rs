@@ -27,7 +27,7 @@ impl Placement for Nowhere {
 
 /// Shards with delegated directories, and the client's mirrors of them.
 pub(super) struct World {
-    shards: Vec<(Shard<Arc<MemoryKv>>, OpenTable)>,
+    pub(super) shards: Vec<(Shard<Arc<MemoryKv>>, OpenTable)>,
     sequence: u64,
     pub(super) delegation_cache: DelegationCache,
     dirs: Vec<InodeId>,
@@ -67,7 +67,7 @@ impl World {
         applied.reply.expect("it is of one shard")
     }
 
-    fn delegate(&mut self, dir: InodeId) {
+    pub(super) fn delegate(&mut self, dir: InodeId) {
         let (state, opens) = &mut self.shards[usize::from(dir.shard().0)];
         let reply = state.read(FS, ME, &Cred::ROOT, &ReadOp::Delegate { dir, known: None }, opens);
         let MetaReply::Delegated(mut delegated) = reply else { panic!("{reply:?}") };
