@@ -553,9 +553,9 @@ impl DelegatedTree {
                     range.len <= limits::LOGGED_RESERVE_BYTES && *free_bytes >= limits::LOGGED_RESERVE_FREE_BYTES;
                 (fits && self.has_full_file(*ino)).then_some(*ino)
             }
-            // The copy does not have a directory's extended attributes.
-            MutateOp::SetXattr { ino, .. } | MutateOp::RemoveXattr { ino, .. } => {
-                self.has_full_file(*ino).then_some(*ino)
+            // Of a directory's extended attributes, the copy has only the ACLs.
+            MutateOp::SetXattr { ino, name, .. } | MutateOp::RemoveXattr { ino, name } => {
+                (self.has_full_file(*ino) || self.has_directory(*ino) && acl::is_list(name)).then_some(*ino)
             }
             // A thin file lacks the extents that truncation removes and the capability that an owner change drops.
             MutateOp::SetAttr { ino, set } if self.thin.contains(ino) => {

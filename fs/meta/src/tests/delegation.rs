@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use forebay_env::Pair;
-use forebay_types::{ByteRange, Cred, Errno, Extent, FileKind, InodeId, Location, SessionId, ShardId, Timestamp};
+use forebay_types::{Acl, ByteRange, Cred, Errno, Extent, FileKind, InodeId, Location, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{
     DirEntry, FileBytes, LoggedOp, MetaError, MetaReply, MutateOp, Named, NewNode, ReadOp, RenameHow, Replay,
     ReplayedOp, SetAttr, SetTime, XattrWhen,
@@ -14,6 +14,7 @@ use proptest::prelude::*;
 use super::bytes::{allocate, commit, extent, receipts, stripe_at};
 use super::world::{FS, Rng, World, entry, make};
 use crate::key::{Keys, StatePrefix};
+use crate::namespace::acl;
 use crate::store::Store;
 use crate::{DelegatedTree, LocalRun};
 
@@ -235,6 +236,11 @@ fn behind(mut op: MutateOp) -> MutateOp {
 }
 
 /// A random operation that an application could run in one of the directories.
+pub(super) fn set_acl(ino: InodeId, name: &'static [u8]) -> MutateOp {
+    let list = Acl { owner: 7, users: vec![(10, 7)], group: 5, groups: Vec::new(), mask: Some(7), other: 5 };
+    MutateOp::SetXattr { ino, name: name.into(), value: acl::encode(&list), when: XattrWhen::Always }
+}
+
 fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
     let dirs = client.dirs.clone();
     let dir = dirs[rng.roll(2) as usize];
@@ -293,6 +299,11 @@ fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
                 _ => commit(ino, vec![extent(at, len, Location::Inline(bytes))], Vec::new()),
             }
         }
+        13 if ino == dirs[0] => match rng.roll(3) {
+            0 => set_acl(ino, acl::ACCESS),
+            1 => set_acl(ino, acl::DEFAULT),
+            _ => MutateOp::RemoveXattr { ino, name: acl::DEFAULT.into() },
+        },
         13 => {
             let when = [XattrWhen::Always, XattrWhen::Absent, XattrWhen::Present][rng.roll(3) as usize];
             MutateOp::SetXattr { ino, name: "user.x".into(), value: "v".into(), when }
@@ -500,7 +511,7 @@ fn unlink_of_open_file_falls_back_to_shard() {
 }
 
 #[test]
-fn acls_are_served_locally_but_other_xattrs_are_not() {
+fn acls_are_read_and_changed_locally_but_other_xattrs_are_not() {
     let mut client = Client::new(5);
     let dir = client.dirs[0];
     let get = |name: &'static str| ReadOp::GetXattr { ino: dir, name: name.into() };
@@ -509,6 +520,24 @@ fn acls_are_served_locally_but_other_xattrs_are_not() {
         assert_eq!(client.delegated_tree.read(&Cred::ROOT, &get(name)), Some(none), "{name}");
     }
     assert_eq!(client.delegated_tree.read(&Cred::ROOT, &get("user.x")), None);
+    client.mutate(&Cred::ROOT, set_acl(dir, acl::ACCESS));
+    client.mutate(&Cred::ROOT, set_acl(dir, acl::DEFAULT));
+    client.mutate(&Cred::ROOT, MutateOp::Mkdir { parent: dir, name: "heir".into(), mode: 0o755.into() });
+    client.mutate(&Cred::ROOT, MutateOp::RemoveXattr { ino: dir, name: acl::DEFAULT.into() });
+    assert_eq!(client.log.len(), 4);
+    client.check();
+    let other = MutateOp::RemoveXattr { ino: dir, name: "user.x".into() };
+    assert_eq!(client.delegated_tree.run(client.world.now, None, &Cred::ROOT, &other), LocalRun::Elsewhere);
+}
+
+#[test]
+fn a_logged_create_has_the_mode_that_its_caller_got() {
+    let mut client = Client::new(5);
+    let mode = forebay_types::NewMode { mode: 0o777, umask: 0o077 };
+    client.mutate(&Cred::ROOT, MutateOp::Mkdir { parent: client.dirs[0], name: "private".into(), mode });
+    let logged = client.log.last().map(|logged| &logged.op);
+    assert!(matches!(logged, Some(MutateOp::Mkdir { mode, .. }) if *mode == 0o700.into()), "{logged:?}");
+    client.check();
 }
 
 #[test]
