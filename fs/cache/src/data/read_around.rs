@@ -148,6 +148,17 @@ impl ReadAround {
             && self.data.begin_prefetch((stripe, range.start), range.end)
     }
 
+    /// [`Self::expect`] for data that may never be read, which is paid from the credit.
+    pub fn speculate(&mut self, stripe: StripeId, range: Range<u32>) -> bool {
+        self.collect_hits();
+        let Some(left) = self.credit.checked_sub(range.len() as u64) else { return false };
+        let is_expected = self.expect(stripe, range);
+        if is_expected {
+            self.credit = left;
+        }
+        is_expected
+    }
+
     fn has(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
         let before = self.kept.range((stripe, 0)..=(stripe, wanted.start)).next_back();
         before.is_some_and(|((_, start), kept)| u64::from(*start) + kept.bytes >= wanted.end.into())

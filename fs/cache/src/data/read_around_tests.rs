@@ -264,3 +264,16 @@ fn part_matches_the_slice_and_copies_only_across_pieces() {
     }
     assert_eq!(part(&pieces, 40..90).unwrap().as_ptr(), all[40..].as_ptr());
 }
+
+#[test]
+fn speculation_ends_with_the_credit_until_hits_earn_more() {
+    let mut read_around = ReadAround::new(2 * MIB);
+    for number in 0..2 {
+        assert!(read_around.speculate(stripe(number), 0..1 << 20));
+        read_around.keep(stripe(number), 0, vec![content(stripe(number), 0..1 << 20)]);
+    }
+    assert!(!read_around.speculate(stripe(2), 0..4096));
+    assert!(read_around.find(stripe(1), &(0..4096)).is_some());
+    assert!(!read_around.speculate(stripe(1), 0..4096), "that is cached");
+    assert!(read_around.speculate(stripe(2), 0..HIT_CREDIT as u32));
+}

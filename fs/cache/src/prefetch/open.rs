@@ -73,15 +73,24 @@ struct RequestState {
     requested: Option<InodeId>,
     /// The directory of a request whose reply was lost. The shard may have opened files for it.
     unheard: Option<InodeId>,
-    /// Queued directories, each with the name of the file that was opened and the caller's credentials.
-    wanted: VecDeque<(InodeId, Bytes, Cred)>,
+    /// Whether the request in flight is a sequel.
+    is_sequel: bool,
+    wanted: VecDeque<Wanted>,
+}
+
+/// A queued request.
+#[derive(Debug)]
+struct Wanted {
+    dir: InodeId,
+    after: Bytes,
+    cred: Cred,
+    is_sequel: bool,
 }
 
 /// The prefetch that continues a batch.
 #[derive(Debug)]
 struct Sequel {
-    /// The directory, the name of the batch's last file, and the credentials that it was opened with.
-    wanted: (InodeId, Bytes, Cred),
+    wanted: Wanted,
     hits: u32,
 }
 
@@ -141,8 +150,8 @@ impl OpenPrefetcher {
             return None;
         }
         let wanted = &mut self.shards.entry(dir.shard()).or_default().wanted;
-        if wanted.len() < MAX_QUEUED && wanted.iter().all(|(other, ..)| *other != dir) {
-            wanted.push_back((dir, after, cred.clone()));
+        if wanted.len() < MAX_QUEUED && wanted.iter().all(|other| other.dir != dir) {
+            wanted.push_back(Wanted { dir, after, cred: cred.clone(), is_sequel: false });
         }
         self.next(dir.shard())
     }
@@ -161,7 +170,8 @@ impl OpenPrefetcher {
             return None;
         }
         self.at_once -= 1;
-        self.shards.entry(dir.shard()).or_default().wanted.push_front((dir, Bytes::new(), cred.clone()));
+        let wanted = Wanted { dir, after: Bytes::new(), cred: cred.clone(), is_sequel: false };
+        self.shards.entry(dir.shard()).or_default().wanted.push_front(wanted);
         self.next(dir.shard())
     }
 
@@ -177,6 +187,12 @@ impl OpenPrefetcher {
         self.shards.get(&dir.shard()).is_some_and(|shard| shard.requested == Some(dir))
     }
 
+    /// Whether the request in flight to a shard continues a batch that is being used.
+    #[must_use]
+    pub fn is_sequel(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|shard| shard.is_sequel)
+    }
+
     fn is_in_flight(&self, shard: ShardId) -> bool {
         self.shards.get(&shard).is_some_and(|shard| shard.requested.is_some())
     }
@@ -190,8 +206,8 @@ impl OpenPrefetcher {
     fn next(&mut self, shard: ShardId) -> Option<OpenPrefetchRequest> {
         let limit = self.credit.min(limits::FILES_PER_OPENING as u32);
         let shard = self.shards.get_mut(&shard).filter(|shard| shard.requested.is_none() && limit >= MIN_FILES)?;
-        let (dir, after, cred) = shard.wanted.pop_front()?;
-        shard.requested = Some(dir);
+        let Wanted { dir, after, cred, is_sequel } = shard.wanted.pop_front()?;
+        (shard.requested, shard.is_sequel) = (Some(dir), is_sequel);
         // Charge the whole limit, which also pays for entries that the shard examines but does not open.
         self.credit -= limit;
         Some(OpenPrefetchRequest { cred, dir, after, limit, heard: shard.heard })
@@ -200,7 +216,8 @@ impl OpenPrefetcher {
     /// Plans the sequel of the request with sequence number `turn`, which opened `files` files up to the name `last`.
     pub fn plan_sequel(&mut self, request: &OpenPrefetchRequest, turn: u64, files: usize, last: &Bytes) {
         if files >= self.sequel_files {
-            self.sequels.note(turn, Sequel { wanted: (request.dir, last.clone(), request.cred.clone()), hits: 0 });
+            let wanted = Wanted { dir: request.dir, after: last.clone(), cred: request.cred.clone(), is_sequel: true };
+            self.sequels.note(turn, Sequel { wanted, hits: 0 });
         }
     }
 
@@ -213,7 +230,7 @@ impl OpenPrefetcher {
         files: Option<&[InodeId]>,
     ) -> Option<OpenPrefetchRequest> {
         let shard = self.shards.entry(next.dir.shard()).or_default();
-        shard.requested = None;
+        (shard.requested, shard.is_sequel) = (None, false);
         let Some(files) = files else {
             shard.unheard = Some(next.dir);
             return None;
@@ -237,7 +254,7 @@ impl OpenPrefetcher {
             return None;
         }
         let wanted = self.sequels.forget(turn)?.wanted;
-        let shard = wanted.0.shard();
+        let shard = wanted.dir.shard();
         let queue = &mut self.shards.entry(shard).or_default().wanted;
         if queue.len() < MAX_QUEUED {
             queue.push_back(wanted);

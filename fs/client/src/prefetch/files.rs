@@ -15,6 +15,9 @@ use crate::cluster::RetryBudget;
 const WAIT: Duration = Duration::from_secs(2);
 /// How long an open waits for a prefetch in flight before it sends its own RPC.
 const OPEN_WAIT: Duration = Duration::from_millis(250);
+/// The largest file whose data is fetched with its open, and the most such data for one request.
+const MAX_FILE_BYTES: u64 = 256 << 10;
+const MAX_DATA_BYTES: u64 = 4 << 20;
 
 impl Prefetcher<'_> {
     /// Records a lookup result, because the application may open the file next.
@@ -77,6 +80,9 @@ impl Prefetcher<'_> {
                     let names = files.iter().map(|file| (&file.name, Some((file.attr.ino, FileKind::Regular))));
                     leases.learn_names(dir, grant.attr.version, names, EntrySource::Ahead);
                     self.state.files.lock().refund(&next, grant.attr.size);
+                    if is_small(&grant.attr) || self.state.files.lock().is_sequel(shard) {
+                        self.fetch_data(&files);
+                    }
                 }
                 if let Some(last) = files.last() {
                     self.state.files.lock().plan_sequel(&next, turn, files.len(), &last.name);
@@ -96,6 +102,16 @@ impl Prefetcher<'_> {
         }
         self.defer_closes(inodes.iter().flatten().copied(), known).await;
         self.state.files.lock().ended(&next, turn, inodes.as_deref())
+    }
+
+    /// Starts fetching the data of the small ones among files that were opened together. They usually share a few stripes.
+    fn fetch_data(self, files: &[OpenedFile]) {
+        let mut bytes = 0;
+        let small = files.iter().filter(|file| file.attr.size <= MAX_FILE_BYTES).take_while(|file| {
+            bytes += file.attr.size;
+            bytes <= MAX_DATA_BYTES
+        });
+        self.fs.fetch_speculatively(small.flat_map(|file| &file.extents));
     }
 
     /// Records prefetched files as deferred closes, or closes them on the shard. `known` is the shard's registration

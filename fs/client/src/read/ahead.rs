@@ -7,13 +7,12 @@
 mod blocks;
 mod readers;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::ByInode;
-use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeId, StripeRef, limits};
+use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeRef, limits};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -22,7 +21,7 @@ pub(crate) use self::blocks::{Blocks, Source};
 use self::readers::{Held, Readers};
 use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
-use crate::read::around::stored_range;
+use crate::read::around::{spans, stored_range};
 
 /// Smaller reads are not announced: the kernel merges those of a stream.
 const MIN_READ_BYTES: u64 = 32 << 10;
@@ -34,8 +33,6 @@ const IDLE_WHEN_FULL: Duration = Duration::from_millis(100);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a read waits for the extents ahead of it.
 const EXTENTS_PATIENCE: Duration = Duration::from_millis(200);
-/// Parts of a stripe are fetched in one piece, gaps included, if that is at most this many times their size.
-const MAX_SPAN_FACTOR: u64 = 2;
 
 /// How long the bytes of a read stay in memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,7 +157,7 @@ impl Filesystem {
 
     /// Adds a block that has been fetched.
     #[cfg(test)]
-    pub(crate) fn add_block(&self, stripe: StripeId, data: bytes::Bytes) -> Prefetched {
+    pub(crate) fn add_block(&self, stripe: forebay_types::StripeId, data: bytes::Bytes) -> Prefetched {
         let block = self.blocks.add(Source::Stripe(stripe), 0..data.len() as u64);
         block.data.set(Some(vec![data])).unwrap();
         Prefetched(vec![block])
@@ -213,18 +210,7 @@ impl Filesystem {
 
     /// Starts fetching the hot data of these extents, with one request for all that share a stripe.
     pub(crate) fn prefetch_stripes<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
-        let mut by_stripe: BTreeMap<StripeId, Vec<(StripeRef, u32)>> = BTreeMap::new();
-        extents.filter_map(stored_range).for_each(|part| by_stripe.entry(part.0.stripe).or_default().push(part));
-        let mut blocks = Vec::new();
-        for mut parts in by_stripe.into_values() {
-            parts.sort_unstable_by_key(|(at, _)| at.offset);
-            let (first, end) = (parts[0].0, parts.iter().map(|(at, len)| at.offset + len).max().unwrap_or(0));
-            let wanted: u64 = parts.iter().map(|(_, len)| u64::from(*len)).sum();
-            if u64::from(end - first.offset) <= MAX_SPAN_FACTOR * wanted {
-                parts = vec![(first, end - first.offset)];
-            }
-            blocks.extend(parts.into_iter().flat_map(|(at, len)| self.stripe_blocks(at, len)));
-        }
+        let blocks = spans(extents).into_iter().flat_map(|(at, len)| self.stripe_blocks(at, len)).collect();
         self.while_active(blocks)
     }
 

@@ -1,5 +1,6 @@
 //! Reads stripe data from the nearest source: the read-around cache, read-ahead, the node's read cache, or the drives.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,6 +26,9 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// Timeout for a widened read or a prefetch. A hung drive must not stall a reader that needs none of its data.
 const TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Parts of a stripe are fetched in one piece, gaps included, if that is at most this many times their size.
+const MAX_SPAN_FACTOR: u64 = 2;
 
 /// Most files that are remembered as being read in strides, in each part of the table.
 const STRIDED_FILES: usize = 1024;
@@ -114,6 +118,23 @@ pub(crate) fn stored_range(extent: &Extent) -> Option<(StripeRef, u32)> {
         }
         Location::Hole | Location::Inline(_) | Location::Object(_) => None,
     }
+}
+
+/// The ranges of stripes to fetch for the hot data of these extents: one for all that lie close together in a stripe.
+pub(crate) fn spans<'a>(extents: impl Iterator<Item = &'a Extent>) -> Vec<(StripeRef, u32)> {
+    let mut by_stripe: BTreeMap<StripeId, Vec<(StripeRef, u32)>> = BTreeMap::new();
+    extents.filter_map(stored_range).for_each(|part| by_stripe.entry(part.0.stripe).or_default().push(part));
+    let merge = |mut parts: Vec<(StripeRef, u32)>| {
+        parts.sort_unstable_by_key(|(at, _)| at.offset);
+        let (first, end) = (parts[0].0, parts.iter().map(|(at, len)| at.offset + len).max().unwrap_or(0));
+        let wanted: u64 = parts.iter().map(|(_, len)| u64::from(*len)).sum();
+        if u64::from(end - first.offset) <= MAX_SPAN_FACTOR * wanted {
+            vec![(first, end - first.offset)]
+        } else {
+            parts
+        }
+    };
+    by_stripe.into_values().flat_map(merge).collect()
 }
 
 impl Filesystem {
@@ -215,6 +236,20 @@ impl Filesystem {
         let mut parts = Vec::from_iter(known.parts(range).filter_map(|part| stored_range(&part)).take(PARTS_AT_ONCE));
         parts.retain(|(at, len)| self.read_around.lock().expect(at.stripe, at.offset..at.offset + len));
         join_all(parts.into_iter().map(|(at, len)| self.run_prefetch(at, len))).await;
+    }
+
+    /// Starts fetching the hot data of extents that will probably be read, as far as the cache's credit reaches.
+    pub(crate) fn fetch_speculatively<'a>(&self, extents: impl Iterator<Item = &'a Extent>) {
+        // The node may have the data already.
+        if self.read_cache.get().is_some() {
+            return;
+        }
+        let mut spans = spans(extents);
+        spans.retain(|(at, len)| self.read_around.lock().speculate(at.stripe, at.offset..at.offset + len));
+        if !spans.is_empty() {
+            let this = self.clone();
+            tokio::spawn(async move { join_all(spans.into_iter().map(|(at, len)| this.run_prefetch(at, len))).await });
+        }
     }
 
     /// Runs an announced prefetch.

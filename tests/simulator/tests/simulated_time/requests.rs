@@ -285,6 +285,22 @@ fn strided_writers_take_a_few_lease_entries_each() {
     });
 }
 
+/// Reads and checks numbered files of `size` bytes. Returns during how many of them the hosts served a chunk.
+async fn files_that_start_chunk_reads(
+    world: &Testbed,
+    fs: &Filesystem,
+    files: impl Iterator<Item = (InodeId, u32)>,
+    size: usize,
+) -> u32 {
+    let (mut before, mut starters) = (0, 0);
+    for (dir, n) in files {
+        assert!(read(fs, dir, &n.to_string()).await == pattern(size, n));
+        let after = counted(world, stats::CHUNK_READS).await;
+        starters += u32::from(std::mem::replace(&mut before, after) < after);
+    }
+    starters
+}
+
 #[test]
 fn most_files_of_a_shuffled_epoch_start_no_chunk_read() {
     crate::simulate(async || {
@@ -298,13 +314,50 @@ fn most_files_of_a_shuffled_epoch_start_no_chunk_read() {
         }
         writer.unmount().await.unwrap();
         let options = ClientOptions { read_around_bytes: 256 << 20, ..ClientOptions::default() };
-        let (fs, mut before, mut starters) = (world.mount_delegating_with("reader", options).await, 0, 0);
-        for n in (0..1000).map(|n| n * 377 % 1000) {
-            assert!(read(&fs, dir, &n.to_string()).await == pattern(100 << 10, n));
-            let after = counted(&world, stats::CHUNK_READS).await;
-            starters += u32::from(std::mem::replace(&mut before, after) < after);
-        }
+        let (fs, files) =
+            (world.mount_delegating_with("reader", options).await, (0..1000).map(|n| (dir, n * 377 % 1000)));
+        let starters = files_that_start_chunk_reads(&world, &fs, files, 100 << 10).await;
         assert!(starters <= 300, "{starters} files started a chunk read");
+    });
+}
+
+#[test]
+fn the_data_of_a_small_directory_comes_with_its_opens() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan::SIX).await;
+        let writer = world.mount_delegating("writer").await;
+        let (top, mut dirs) = (directory(&writer, b"packages").await, Vec::new());
+        for package in 0..20 {
+            let dir = writer.mkdir(&ROOT, top, package.to_string().as_bytes(), 0o755).await.unwrap().ino;
+            for n in 0..20 {
+                make(&writer, dir, &n.to_string(), pattern(30_000, n)).await;
+            }
+            writer.sync_all().await.unwrap();
+            dirs.push(dir);
+        }
+        writer.unmount().await.unwrap();
+        let options = ClientOptions { read_around_bytes: 256 << 20, ..ClientOptions::default() };
+        let fs = world.mount_delegating_with("reader", options).await;
+        let files = dirs.into_iter().flat_map(|dir| [0, 7, 3, 15, 11].map(|n| (dir, n)));
+        let starters = files_that_start_chunk_reads(&world, &fs, files, 30_000).await;
+        assert!((20..=25).contains(&starters), "{starters} files of 20 directories started a chunk read");
+    });
+}
+
+#[test]
+fn a_reader_of_a_large_directory_gets_the_data_with_each_batch_of_opens() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan::SIX).await;
+        let writer = world.mount_delegating("writer").await;
+        let dir = directory(&writer, b"d").await;
+        for n in 0..1000 {
+            make(&writer, dir, &n.to_string(), pattern(30_000, n)).await;
+        }
+        writer.unmount().await.unwrap();
+        let options = ClientOptions { read_around_bytes: 256 << 20, ..ClientOptions::default() };
+        let fs = world.mount_delegating_with("reader", options).await;
+        let starters = files_that_start_chunk_reads(&world, &fs, (0..1000).map(|n| (dir, n)), 30_000).await;
+        assert!((8..=35).contains(&starters), "{starters} files in 29 stripes started a chunk read");
     });
 }
 
