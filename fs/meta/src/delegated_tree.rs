@@ -505,7 +505,13 @@ impl DelegatedTree {
             (_, _, Some(ino)) if !self.knows(ino) => drop(self.thin.remove(&ino)),
             _ => {}
         }
-        let logged = LoggedOp { now, ino: made, cred: mutation.cred, op: mutation.op };
+        let mut logged = LoggedOp { now, ino: made, cred: mutation.cred, op: mutation.op };
+        if let (MutateOp::Create { mode, .. } | MutateOp::Mkdir { mode, .. }, Some(attr)) =
+            (&mut logged.op, made.and_then(|ino| self.attr(ino)))
+        {
+            // The result is the same in this directory, and no more open if a replay finds another default ACL there.
+            *mode = (mode.mode & !0o777 | attr.mode & 0o777).into();
+        }
         Ok(LocalRun::Done(reply, Some(Box::new(logged))))
     }
 

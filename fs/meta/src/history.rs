@@ -9,8 +9,9 @@ use std::hash::BuildHasher;
 
 use forebay_env::Kv;
 use forebay_types::{ByteRange, Extent, FsId, InodeId, SessionId, Timestamp};
-use forebay_wire::meta::{MutateOp, Mutation, Overlap, Replay, ReplayedOp};
+use forebay_wire::meta::{MutateOp, Mutation, NewNode, Overlap, Replay, ReplayedOp};
 
+use crate::namespace::acl;
 use crate::{Input, Shard, ShardError};
 
 /// Changes kept for each shard, of 64 bytes each.
@@ -18,10 +19,13 @@ const KEPT: usize = 1 << 14;
 /// The most inodes whose change time is remembered for replays in progress.
 const MAX_EARLIER: usize = 1 << 17;
 
-/// Attributes count as bytes past the largest file: first the mode, the user and the group.
+/// Attributes count as bytes past the largest file: first the mode, the user, the group and the default ACL.
 const ATTRIBUTES: u64 = 1 << 63;
-/// Each extended attribute has one of the bytes from here on, by the hash of its name.
-const XATTRS: u64 = ATTRIBUTES + 3;
+const MODE: u64 = ATTRIBUTES;
+const GROUP: u64 = ATTRIBUTES + 2;
+const DEFAULT_ACL: u64 = ATTRIBUTES + 3;
+/// Each other extended attribute has one of the bytes from here on, by the hash of its name.
+const XATTRS: u64 = ATTRIBUTES + 4;
 const DATA: ByteRange = ByteRange { offset: 0, len: ATTRIBUTES };
 
 type Inode = (FsId, InodeId);
@@ -82,7 +86,13 @@ fn each_change(op: &MutateOp, visit: &mut dyn FnMut(InodeId, ByteRange)) {
             attributes.chain(set.size.map(|size| ByteRange::between(size, DATA.end()))).for_each(|it| visit(*ino, it));
         }
         MutateOp::SetXattr { ino, name, .. } | MutateOp::RemoveXattr { ino, name } => {
-            visit(*ino, byte(XATTRS + (rustc_hash::FxBuildHasher.hash_one(name) >> 2)));
+            let at = match &name[..] {
+                // Each of the two rewrites the other.
+                acl::ACCESS => MODE,
+                acl::DEFAULT => DEFAULT_ACL,
+                _ => XATTRS + (rustc_hash::FxBuildHasher.hash_one(name) >> 2),
+            };
+            visit(*ino, byte(at));
         }
         MutateOp::Logged { ops } => {
             // No other session can have unsent work on these.
@@ -165,6 +175,8 @@ impl ChangeHistory {
                 others.entry(change.inode.1).or_default().push(change);
             }
         }
+        // A directory's change time also moves with its entries, so only recorded changes count here.
+        let restricted = Vec::from_iter(ops.iter_mut().map(|replayed| restrict_heir(&mut replayed.logged.op, &others)));
         if self.earlier.len() > MAX_EARLIER {
             self.earlier.clear();
         }
@@ -178,11 +190,28 @@ impl ChangeHistory {
                 others.insert(inode.1, vec![Change { inode, session, at_ms, first, stride: 0, count: 1 }]);
             }
         }
-        for replayed in ops {
-            replayed.overlap = overlap(replayed, &others);
+        for (replayed, is_restricted) in ops.iter_mut().zip(restricted) {
+            replayed.overlap = if is_restricted { Overlap::Partial } else { overlap(replayed, &others) };
         }
         Ok(())
     }
+}
+
+/// Leaves a new inode to its owner alone if another session has changed what it inherits from its directory: the group,
+/// the set-group-id bit or the default ACL. Its mode was chosen for other users. Returns whether it has lost permissions.
+fn restrict_heir(op: &mut MutateOp, others: &BTreeMap<InodeId, Vec<Change>>) -> bool {
+    if matches!(op, MutateOp::Create { node: NewNode::Symlink(_), .. }) {
+        return false;
+    }
+    let (MutateOp::Create { parent, mode, .. } | MutateOp::Mkdir { parent, mode, .. }) = op else { return false };
+    let touches = |change: &Change, at| change.within(ByteRange { offset: at, len: 1 }).next().is_some();
+    let mut changes = others.get(parent).into_iter().flatten();
+    let restricts = mode.mode & 0o077 != 0
+        && changes.any(|change| [MODE, GROUP, DEFAULT_ACL].into_iter().any(|at| touches(change, at)));
+    if restricts {
+        mode.mode &= !0o077;
+    }
+    restricts
 }
 
 /// Compares an operation with the other sessions' changes. A commit loses the bytes that they have changed.

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, Extent, InodeId, Location, SessionId, ShardId};
-use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Named, ReadOp, Replay, ReplayedOp, SetAttr};
+use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Named, NewNode, ReadOp, Replay, ReplayedOp, SetAttr};
 
-use super::world::World;
+use super::delegation::set_acl;
+use super::world::{FS, World};
+use crate::namespace::acl;
 use crate::{ChangeHistory, Input};
 
 const SHARD: ShardId = ShardId(0);
@@ -133,5 +135,39 @@ fn after_a_restart_the_change_time_decides() {
         // The first replay moves the change time, which must not count against the second.
         assert_eq!([0, 1].map(|offset| at.conflicts(at.write(&[offset], "a"))), [is_changed; 2]);
         assert_eq!(at.text(), if is_changed { "BB" } else { "aa" });
+    }
+}
+
+#[test]
+fn a_mode_and_an_access_acl_conflict_with_each_other() {
+    for is_mode_later in [false, true] {
+        let mut outage = Outage::begin();
+        let mut changes =
+            [set_acl(outage.file, acl::ACCESS), outage.set(SetAttr { mode: Some(0o600), ..SetAttr::default() })];
+        changes.rotate_left(is_mode_later.into());
+        let [later, replayed] = changes;
+        outage.run(OTHER, later);
+        assert!(outage.conflicts(replayed));
+    }
+}
+
+#[test]
+fn a_new_inode_is_left_to_its_owner_if_it_would_inherit_other_permissions() {
+    let set = |set| MutateOp::SetAttr { ino: InodeId::ROOT, set };
+    for (later, expected) in [
+        (set(SetAttr { uid: Some(5), ..SetAttr::default() }), (false, 0o750)),
+        (set(SetAttr { gid: Some(5), ..SetAttr::default() }), (true, 0o700)),
+        (set(SetAttr { mode: Some(0o2755), ..SetAttr::default() }), (true, 0o700)),
+        (set_acl(InodeId::ROOT, acl::DEFAULT), (true, 0o700)),
+    ] {
+        let mut outage = Outage::begin();
+        outage.run(OTHER, later);
+        let (parent, name, mode) = (InodeId::ROOT, Bytes::from("new"), 0o750.into());
+        let create =
+            MutateOp::Create { parent, name, node: NewNode::File, mode, exclusive: true, open: false, content: None };
+        let is_reported = outage.conflicts(create);
+        let shard = &outage.world.hosts[0].shard;
+        let (ino, _) = shard.find(FS, parent, b"new").unwrap().unwrap();
+        assert_eq!((is_reported, shard.attr(FS, ino).unwrap().unwrap().mode), expected);
     }
 }
