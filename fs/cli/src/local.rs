@@ -32,7 +32,7 @@ pub enum Command {
     Umount {
         /// The mount point [default: this node's mount]. Any other mount needs --force or umount(8).
         mountpoint: Option<PathBuf>,
-        /// Do not wait for the storage hosts. Data that cannot be flushed is lost.
+        /// Do not wait for the storage hosts. The client's guard keeps trying to store unflushed data for two hours.
         #[arg(long)]
         force: bool,
     },

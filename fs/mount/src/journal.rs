@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -101,13 +102,21 @@ impl Contact {
         let (operations, bytes) = (fs.operations_not_sent(), fs.dirty_bytes());
         tracing::info!(operations, bytes, "the client has ended: storing its unsynced work");
         let reports = LossReports::start(fs.clone(), jobs.clone(), &tokio::runtime::Handle::current());
-        fs.on_loss(move |loss| reports.add(loss));
+        let losses = Arc::<AtomicU64>::default();
+        let counted = losses.clone();
+        fs.on_loss(move |loss| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            reports.add(loss);
+        });
         let store = async {
             recovery.store().await.map_err(|error| error.to_string())?;
             let unfinished = futures::stream::iter(recovery.unfinished_files());
             unfinished.for_each_concurrent(MARKS_AT_ONCE, |ino| mark_after_kill(fs, ino)).await;
             jobs.until_losses_are_assigned().await;
-            tracing::info!("stored the killed client's work");
+            match losses.load(Ordering::Relaxed) {
+                0 => tracing::info!("stored the killed client's work"),
+                losses => tracing::warn!(losses, "dropped a part of the killed client's work, and stored the rest"),
+            }
             Ok(())
         };
         let stored = timeout(RECOVERY_TIME, store).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use forebay_tests::logs::provoked;
 use forebay_tests::{ClusterSettings, Mounted, script};
 
 fn run(at: &Mounted, script: &str) -> String {
@@ -61,6 +62,55 @@ fn the_guard_stores_what_a_killed_client_has_acknowledged() {
             umount -l /mnt/b; rm -r $T/tree $M/tree
         done
         test $(grep -c 'stored the killed' $LOG/more-forebay-client.log) = 2",
+    );
+}
+
+/// Leaves a dirty write and a new name, and forces an unmount through the node socket.
+const FORCE: &str = r#"
+import os, select, socket, sys
+client = os.pidfd_open(int(sys.argv[1]))
+os.write(os.open("/mnt/b/open", os.O_CREAT | os.O_WRONLY), b"acknowledged")
+os.rename("/mnt/b/open", "/mnt/b/renamed")
+node = socket.socket(socket.AF_UNIX)
+node.connect("/run/b.sock")
+node.sendall(b'{"version":1,"request":{"unmount":{"force":true}}}\n')
+assert b"unmounting" in node.recv(1000)
+select.select([client], [], [])
+"#;
+
+#[test]
+fn a_forced_unmount_of_a_live_client_leaves_its_work_to_the_guard() {
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    std::fs::write(at.lab.shared().join("force.py"), FORCE).unwrap();
+    run(
+        &at,
+        "mount_fs demo /mnt/b node_socket=/run/b.sock
+        python3 $T/force.py $(pgrep -nx forebay-client)
+        within 60 says acknowledged cat $M/renamed",
+    );
+}
+
+/// Stops the client with a dirty write, overwrites that through another mount, and kills the client.
+const OVERWRITE: &str = r#"
+import os, signal, sys
+os.write(os.open("/mnt/b/file", os.O_WRONLY), b"early")
+os.kill(int(sys.argv[1]), signal.SIGSTOP)
+os.write(os.open(sys.argv[2], os.O_WRONLY | os.O_SYNC), b"later")
+os.kill(int(sys.argv[1]), signal.SIGKILL)
+"#;
+
+#[test]
+fn a_guard_that_drops_conflicting_work_does_not_log_a_success() {
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    at.lab.expect_logged(&["dropped a part of the killed client's work"]);
+    std::fs::write(at.lab.shared().join("overwrite.py"), OVERWRITE).unwrap();
+    run(
+        &at,
+        "mount_fs demo /mnt/b; echo first >/mnt/b/file; sync /mnt/b/file
+        python3 $T/overwrite.py $(pgrep -nx forebay-client) $M/file
+        within 60 grep -q 'dropped a part of the killed' $LOG/more-forebay-client.log
+        test $(cat $M/file) = later; test $(grep -c 'stored the killed' $LOG/more-forebay-client.log) = 0",
     );
 }
 

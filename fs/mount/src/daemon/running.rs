@@ -40,7 +40,7 @@ pub(super) enum End {
     Unmounted,
     /// SIGTERM or SIGINT.
     Asked,
-    /// A forced unmount, without flushing.
+    /// A forced unmount, which leaves unflushed work to the guard.
     Forced,
     /// A thread or task has panicked.
     Panicked,
@@ -219,7 +219,8 @@ impl Mount {
                 self.request.options.timeout.as_secs()
             )),
         };
-        flushed.map_err(|reason| infra("E-FLUSH", format!("cannot flush all data: {reason}; --force discards it")))?;
+        let remedy = if self.has_guard() { "--force leaves it to the guard" } else { "--force discards it" };
+        flushed.map_err(|reason| infra("E-FLUSH", format!("cannot flush all data: {reason}; {remedy}")))?;
         let busy = |entry: &MountEntry, holders: Vec<String>| {
             let by = if holders.is_empty() { String::new() } else { format!(" by {}", holders.join(", ")) };
             infra("E-MOUNT-BUSY", format!("{} is in use{by}; end them, or use --force", entry.mountpoint.display()))
@@ -282,8 +283,12 @@ impl Mount {
                     tracing::warn!(%error, "cannot abort the FUSE connection");
                 }
                 self.log_unmount(true).await;
-                // If the cluster cannot be notified in time, the session expires by itself.
-                let _ = timeout(Duration::from_secs(1), self.fs.abandon()).await;
+                // No destructor may empty the journal.
+                std::mem::forget(self.fs.clone());
+                if !self.has_guard() {
+                    // If the cluster cannot be notified in time, the session expires by itself.
+                    let _ = timeout(Duration::from_secs(1), self.fs.abandon()).await;
+                }
                 return Ok(());
             }
         }
@@ -310,10 +315,15 @@ impl Mount {
         let flushed = self.fs.sync_all().await;
         let is_outage = flushed.as_ref().is_err_and(|error| matches!(error.errno(), Errno::TimedOut | Errno::Io));
         let has_work = self.fs.dirty_bytes() + self.fs.operations_not_sent() > 0;
-        if !(is_outage && has_work && self.guard.and(crate::journal::get()).is_some()) {
+        if !(is_outage && has_work && self.has_guard()) {
             self.fs.abandon().await;
         }
         flushed
+    }
+
+    /// Whether a guard will store the work that this process leaves, and end its session.
+    fn has_guard(&self) -> bool {
+        self.guard.and(crate::journal::get()).is_some()
     }
 
     async fn log_unmount(&self, lazy: bool) {
