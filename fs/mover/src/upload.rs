@@ -21,6 +21,7 @@ use forebay_tier::upload::{
     Span, changes, id_of,
 };
 use forebay_types::{Attr, FileKind, FsId, InodeId, TierId, Uuid};
+use forebay_wire::access::WrappedKey;
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::snapshot::SnapshotState;
 use forebay_wire::tier::TierError;
@@ -76,7 +77,7 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
         Stored::Whole(manifest) => {
             if is_encrypted {
                 // The master key may have changed since.
-                repository.rewrap(&manifest, new_manifest(work, snapshot, true).await?.key).await?;
+                repository.rewrap(&manifest, Some(wrapped_key(work, snapshot).await?)).await?;
             }
             work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
             repository.put_receipt().await?;
@@ -91,6 +92,10 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
     write_layer(source, (&repository, tier), run, (base, &damaged), &mut manifest).await?;
     match read_run(&repository).await? {
         Some(found) if found == run => {
+            if is_encrypted {
+                // An upload can outlast a change of the master key.
+                manifest.key = Some(wrapped_key(work, snapshot).await?);
+            }
             let sent = repository.commit_as(&manifest, mode).await?;
             work.task.change(|account| account.moved(sent));
         }
@@ -102,7 +107,16 @@ async fn attempt(work: &Work, snapshot: FsId, tier: TierId) -> Result<(), TierEr
     repository.remove(&locator.marker_key()).await
 }
 
-/// Returns the manifest of a snapshot, without counts and layers.
+/// Returns the filesystem's data key in its current wrapping.
+async fn wrapped_key(work: &Work, snapshot: FsId) -> Result<WrappedKey, TierError> {
+    let cluster = work.stores.cluster();
+    // The policy is only as new as the known map.
+    cluster.current_map().await.map_err(|failure| error::filesystem("", failure))?;
+    let policy = cluster.access_policy().await.map_err(error::keys)?;
+    policy.filesystem(work.fs).and_then(|fs| fs.keys.first()).cloned().ok_or_else(|| source::deleted(snapshot))
+}
+
+/// Returns the manifest of a snapshot, without key, counts and layers.
 async fn new_manifest(work: &Work, snapshot: FsId, is_encrypted: bool) -> Result<Manifest, TierError> {
     let cluster = work.stores.cluster();
     let catalog = cluster.snapshots(work.fs).await.map_err(|failure| error::filesystem("", failure))?;
@@ -111,15 +125,9 @@ async fn new_manifest(work: &Work, snapshot: FsId, is_encrypted: bool) -> Result
     let (Some(entry), Some(fs)) = (entry, map.filesystems.iter().find(|fs| fs.id == work.fs)) else {
         return Err(source::deleted(snapshot));
     };
-    let mut key = None;
-    if is_encrypted {
-        let policy = cluster.access_policy().await.map_err(error::keys)?;
-        let own = policy.filesystem(work.fs).and_then(|fs| fs.keys.first());
-        key = Some(own.cloned().ok_or_else(|| source::deleted(snapshot))?);
-    }
     Ok(Manifest {
         format: if is_encrypted { ENCRYPTED_FORMAT } else { FORMAT },
-        key,
+        key: None,
         cluster: map.cluster.to_string(),
         fs: work.fs.0,
         number: snapshot.snapshot_number(),

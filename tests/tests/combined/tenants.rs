@@ -112,6 +112,38 @@ forebay snapshot delete $(<one); fb scrub
 }
 
 #[test]
+fn an_upload_that_outlasts_a_rewrap_needs_only_the_new_key() {
+    let at = Mounted::start(1, &ClusterSettings { encrypt: true, ..small() }).unwrap();
+    let on_hosts = |script: &str| at.cluster.hosts().iter().for_each(|host| drop(run_on(&at.cluster, host, script)));
+    let install =
+        |file| on_hosts(&format!("install -m 600 $T/{file} {MASTER_KEY}.new; mv {MASTER_KEY}.new {MASTER_KEY}"));
+    run(&at, &format!("cd $T; umask 077; forebay cluster keygen new; cat new {MASTER_KEY} >both"));
+    run(
+        &at,
+        r#"attach; noise $M/file 100K; fb fs snapshot create demo one
+        locator=$(field 'j["locator"]' fs snapshot upload demo one); forebay snapshot delete $locator
+        echo $locator >$T/locator; path=${locator#file://}; echo ${path%/uploads/*}/objects >$T/objects; mkdir -p $(<$T/objects)"#,
+    );
+    // The store is full, so the upload waits.
+    on_hosts("mount -t tmpfs -o size=4k full $(<$T/objects); echo >$(<$T/objects)/filler");
+    run(
+        &at,
+        "forebay --hosts $HOSTS --key $KEY fs snapshot upload demo one &>/dev/null &
+        within 30 says unfinished forebay snapshot list $(<$T/locator); kill $!",
+    );
+    install("both");
+    run(&at, "fb fs rewrap; refused 'until it is finished' fb fs keys --master-key $T/both");
+    on_hosts("umount -l $(<$T/objects)");
+    run(
+        &at,
+        r#"cd $T; within 90 fb fs keys --master-key both
+        test "$(field '*(it["key"] for it in j)' fs keys --tier cold --master-key both)" = '1 1'
+        refused 'tier.*warm' fb fs keys --tier warm --master-key both
+        forebay snapshot extract $(<locator) restored --master-key new; cmp $M/file restored/file"#,
+    );
+}
+
+#[test]
 fn a_killed_creation_leaves_no_filesystem_without_its_capacity() {
     let script = r#"
 for n in {10..90..4} {100..990..100} 30000; do

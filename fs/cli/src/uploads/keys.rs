@@ -1,6 +1,7 @@
 //! `forebay fs keys` and `forebay snapshot rewrap`: what still needs an earlier master key, and how to end that.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use forebay_admin::operations::Connection;
@@ -12,14 +13,22 @@ use forebay_server::master_key::MasterKey;
 use forebay_tier::upload::Locator;
 use forebay_types::FsId;
 use forebay_wire::access::WrappedKey;
+use forebay_wire::cluster::ClusterError;
 use forebay_wire::map::TierEntry;
+use forebay_wire::tier::TierError;
 use serde::Serialize;
 
 use super::MasterKeyFile;
 use crate::output::{Output, table};
 
+/// How long one request to a store may take, with its retries.
+const STORE_WAIT: Duration = Duration::from_secs(30);
+
 #[derive(clap::Args)]
 pub struct Arguments {
+    /// Of the uploads, show only those in tiers with this name. Use it if the tiers need different credentials.
+    #[arg(long, value_name = "NAME")]
+    tier: Option<String>,
     #[command(flatten)]
     master: MasterKeyFile,
     #[command(flatten)]
@@ -38,20 +47,32 @@ struct Need {
     problem: Option<String>,
 }
 
+async fn on_store<T>(request: impl Future<Output = Result<T, TierError>>) -> anyhow::Result<T> {
+    let reply = tokio::time::timeout(STORE_WAIT, request).await.ok();
+    Ok(reply.with_context(|| format!("the store has not replied within {} s", STORE_WAIT.as_secs()))??)
+}
+
 async fn keys_of_uploads(
     stores: &Arc<Stores>,
     tier: &TierEntry,
     locator: Locator,
     store: &StoreFlags,
-) -> anyhow::Result<Vec<(String, WrappedKey)>> {
+) -> anyhow::Result<Vec<(String, Result<WrappedKey, String>)>> {
     let store = store.open_attached(tier)?;
     // A bare mount point has no uploads either.
-    forebay_mover::check_tier_identity(stores, tier.id, &store).await?;
+    on_store(forebay_mover::check_tier_identity(stores, tier.id, &store)).await?;
     let (repository, mut all) = (Repository::new(store, locator), Vec::new());
-    for number in repository.complete().await? {
-        let upload = repository.with_number(number);
-        all.extend(upload.manifest().await?.key.map(|key| (upload.locator().to_string(), key)));
+    // In this order, an upload that ends meanwhile is in one of the lists.
+    let unfinished = on_store(repository.unfinished()).await?;
+    for number in on_store(repository.complete()).await?.difference(&unfinished) {
+        let upload = repository.with_number(*number);
+        all.extend(on_store(upload.manifest()).await?.key.map(|key| (upload.locator().to_string(), Ok(key))));
     }
+    // It may be about to store a wrapping that it has fetched earlier.
+    let problem = "unknown until it is finished: wait for that, upload it again, or run 'forebay snapshot delete'";
+    all.extend(
+        unfinished.iter().map(|number| (repository.locator().with_number(*number).to_string(), Err(problem.into()))),
+    );
     Ok(all)
 }
 
@@ -59,13 +80,17 @@ pub async fn show(connection: &Connection, arguments: Arguments, output: &Output
     connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
     let (cluster, master, mut needs) = (connection.cluster()?, MasterKey(arguments.master.master_key), Vec::new());
     let (map, policy) = (cluster.current_map().await?, cluster.access_policy().await?);
+    let is_wanted = |tier: &TierEntry| arguments.tier.as_ref().is_none_or(|name| *name == tier.name);
+    if let Some(name) = arguments.tier.as_ref().filter(|_| !map.tiers.iter().any(is_wanted)) {
+        return Err(ClientError::Cluster(ClusterError::NotFound { what: "tier".into(), name: name.clone() }).into());
+    }
     let stores = Arc::new(Stores::new(cluster.clone(), "forebay@keys".into()));
     for fs in policy.filesystems.iter().filter(|fs| !fs.keys.is_empty()) {
         let mut keys: Vec<_> = fs.keys.iter().map(|key| (None, Ok(key.clone()))).collect();
-        for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id) {
+        for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id && is_wanted(tier)) {
             let first = Locator::new(&tier.url, map.cluster, fs.id, FsId::FIRST_SNAPSHOT);
             match keys_of_uploads(&stores, tier, first, &arguments.store).await {
-                Ok(found) => keys.extend(found.into_iter().map(|(locator, key)| (Some(locator), Ok(key)))),
+                Ok(found) => keys.extend(found.into_iter().map(|(locator, key)| (Some(locator), key))),
                 Err(error) => keys.push((Some(tier.url.clone()), Err(format!("its uploads are unknown: {error:#}")))),
             }
         }
@@ -97,7 +122,7 @@ pub async fn show(connection: &Connection, arguments: Arguments, output: &Output
     });
     anyhow::ensure!(
         needs.iter().all(|need| need.problem.is_none()),
-        "some needs are unknown: remove no master key yet"
+        "some needs are unknown: remove no master key yet; if tiers need different settings, check each with --tier"
     );
     Ok(())
 }
