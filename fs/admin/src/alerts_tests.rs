@@ -44,6 +44,8 @@ fn a_host_that_does_not_report_cannot_stand_in_for_another() {
     status.hosts[1].error = Some("no reply".into());
     let reasons = |id| crate::status::margin::weaknesses(&status, Some(forebay_types::HostId(id))).len();
     assert_eq!([reasons(1), reasons(2)], [1, 0]);
+    status.redundancy.as_mut().unwrap().tolerated_failures = 2;
+    assert_eq!(status.judged().redundancy.unwrap().tolerated_failures, 1);
 }
 
 #[test]

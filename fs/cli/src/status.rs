@@ -253,7 +253,7 @@ fn as_text(
             "shards  {} with {} replicas each: any {spare}{} {} may fail",
             map.shards.len(),
             map.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0),
-            if down.is_empty() { "" } else { " more" },
+            if down.is_empty() && margin::silent_hosts(judged).is_empty() { "" } else { " more" },
             if spare == 1 { "host" } else { "hosts" }
         ),
     ];
@@ -268,6 +268,10 @@ fn as_text(
             Some(geometry) => format!("        new data is written {geometry} until they return"),
             None => "        too few hosts are up to write safely: writes wait".into(),
         });
+    }
+    let silent = margin::silent_hosts(judged);
+    if !silent.is_empty() {
+        lines.push(format!("CAUTION {}: no answer, so counted as failed", silent.join(", ")));
     }
     lines.extend(margin::weaknesses(judged, None).iter().map(|reason| format!("CAUTION {reason}")));
     lines.extend(redundancy::lines(status));

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::keys::USER_TIERS;
 use self::keys::UserTierRecord;
 pub(crate) use self::organizations::{GROUPS, ORGANIZATIONS};
-pub use self::recovery::{LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS};
+pub use self::recovery::{LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
 use self::rules::RuleList;
 pub(crate) use self::text::describe;
 use crate::cluster::Cluster;

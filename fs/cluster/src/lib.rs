@@ -43,7 +43,7 @@ mod snapshots;
 mod tiers;
 mod upgrade;
 
-pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS};
+pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
 pub use drives::spare_capacity::{RebuildShortfall, no_room};
 pub use form::{check_name, form, replica_count};

@@ -278,6 +278,7 @@ impl Inner {
             let degraded =
                 (forebay_cluster::NEW_DEGRADED_STRIPES, member.metadata.degraded_commits.may_be_unreported().into());
             let keyless = (forebay_cluster::KEYLESS_UPLOADS, member.scrubs.keyless_uploads());
+            let suspended = (forebay_cluster::SUSPENDED_S3_KEYS, member.group.suspended_s3_keys().await);
             let counts = member.metadata.lease_counts().into_iter().chain([
                 inline_reads,
                 lost,
@@ -285,6 +286,7 @@ impl Inner {
                 unreached,
                 degraded,
                 keyless,
+                suspended,
             ]);
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));

@@ -241,16 +241,18 @@ refused 'recovery has lost' mount_fs secret $M
 fb fs delete secret --yes
 test "$(field '[(it["name"], it["state"]) for it in j]' fs snapshot list demo)" = "[('kept', 'ready'), ('deleted', 'incomplete')]"
 refused incomplete fb fs snapshot restore demo deleted --yes; refused incomplete fb fs clone demo@deleted copy
+refused incomplete fb fs snapshot upload demo deleted
 refused 'has lost snapshot 3' fb fsck demo; refused "'deleted' is incomplete" fb fsck demo --repair
 fb fs snapshot delete demo deleted; fb fsck demo; fb fs snapshot restore demo kept --yes
 says 'stolen .* suspended' fb credential list
-within 30 says 'credentials-suspended.* 2 credentials' fb alerts
+within 30 says 'credentials-suspended.* 2 credentials and 2 S3 keys' fb alerts
 fb credential reinstate good
-fb s3 key reinstate $(fb s3 key list | awk '/suspended/ { print $1 }'); fb s3 key list | diff - $T/keys
 KEY=$T/stolen.key refused revoked mount_fs demo $M
 KEY=$T/good.key mount_fs demo $M
 noise $M/after 1K
 fb credential revoke stolen
+within 30 says 'has suspended 2 S3 keys' fb alerts
+fb s3 key reinstate $(fb s3 key list | awk '/suspended/ { print $1 }'); fb s3 key list | diff - $T/keys
 is_cleared() { ! says credentials-suspended fb alerts; }; within 30 is_cleared
 "#,
     );

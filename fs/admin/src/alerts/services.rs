@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use forebay_cluster::{SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
 use forebay_stager::core::short_size;
 use forebay_wire::report::StagerHealth;
 use forebay_wire::stats;
@@ -83,9 +84,12 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
 
 fn access(status: &Status, found: &mut Findings) {
     let most = |name| status.hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).max().unwrap_or(0);
-    if let suspended @ 1.. = most(forebay_cluster::SUSPENDED_CREDENTIALS) {
-        let cause = format!("a recovery has suspended {}", count(suspended as usize, "credential"));
-        let remedy = "check 'forebay credential list' and the export rules, then reinstate or revoke each";
+    let kinds = [(SUSPENDED_CREDENTIALS, "credential"), (SUSPENDED_S3_KEYS, "S3 key")];
+    let suspended = kinds.map(|(name, kind)| (most(name) > 0).then(|| count(most(name) as usize, kind)));
+    let suspended = Vec::from_iter(suspended.into_iter().flatten());
+    if !suspended.is_empty() {
+        let cause = format!("a recovery has suspended {}", suspended.join(" and "));
+        let remedy = "check the export rules, 'forebay credential list' and 'forebay s3 key list', then reinstate or revoke each";
         found.add(Warning, "credentials-suspended", "cluster", cause, remedy);
     }
     if most(stats::SHARED_CLUSTER_KEYS) > 0 {

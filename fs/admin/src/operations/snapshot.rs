@@ -79,7 +79,7 @@ pub(crate) async fn partial_restore(fs: &Filesystem) -> Result<Option<String>, C
     }
 }
 
-/// Refuses to restore or clone a snapshot that a shard lacks, because that work could neither end nor be undone.
+/// Refuses a snapshot that a shard lacks. Its restore or clone could neither end nor be undone, and its upload would fail late.
 async fn need_complete(connection: &Connection, fs: &str, entry: &SnapshotEntry, wait: &Wait) -> anyhow::Result<()> {
     let compare = async |fs: &Filesystem| wait.limit_check(fs.snapshot_mismatches()).await;
     // Both may begin while a shard is down, and a restore may be the remedy for one that cannot be read.
@@ -136,9 +136,8 @@ impl Operation for Delete {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let Self { fs, name, force, wait } = self;
-        let (cluster, id) = connect(connection, fs).await?;
-        let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
-        let work = cluster.begin_snapshot_deletion(entry.id, *force).await?;
+        let (cluster, entry) = wait.limit_check(find(connection, fs, name)).await?;
+        let work = wait.limit_start(cluster.begin_snapshot_deletion(entry.id, *force)).await?;
         let what = format!("the deletion of snapshot '{name}'");
         // The mounts' caches expire while the shards work.
         let expired = sleep(MOUNT_CACHE);
@@ -167,8 +166,7 @@ impl Operation for Restore {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let Self { fs, name, yes, wait } = self;
-        let (cluster, id) = connect(connection, fs).await?;
-        let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
+        let (cluster, entry) = wait.limit_check(find(connection, fs, name)).await?;
         need_complete(connection, fs, &entry, wait).await?;
         let search = async |fs: &forebay_client::Filesystem| wait.limit_check(fs.checker().lost_files()).await;
         // A restore may be the remedy for a filesystem that cannot be searched, and a credential may not search.
@@ -183,7 +181,8 @@ impl Operation for Restore {
         if !yes && !connection.frontend.confirm(&warning, fs)? {
             return Err(UsageError::RestoreNotConfirmed { fs: fs.clone() }.into());
         }
-        let work = super::sessions::once_unused(async || cluster.begin_restore(entry.id).await).await?;
+        let work =
+            super::sessions::once_unused(async || wait.limit_start(cluster.begin_restore(entry.id)).await).await?;
         let what = format!("the restore of filesystem '{fs}'");
         wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;
         let reassign = async |fs: &forebay_client::Filesystem| Ok(fs.quota().reassign_restored().await?);
@@ -206,6 +205,12 @@ async fn connect(connection: &Connection, fs: &str) -> anyhow::Result<(Cluster, 
             Err(UsageError::UnknownFilesystem { fs: fs.into(), have }.into())
         }
     }
+}
+
+async fn find(connection: &Connection, fs: &str, name: &str) -> anyhow::Result<(Cluster, SnapshotEntry)> {
+    let (cluster, id) = connect(connection, fs).await?;
+    let entry = cluster.find_snapshot(id, name).await.map_err(with_remedy(fs))?;
+    Ok((cluster, entry))
 }
 
 /// Adds the filesystem and a remedy to an error about the name of a snapshot or a schedule.

@@ -79,7 +79,7 @@ pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
     for alert in crate::alerts::evaluate(status) {
         let matters = match alert.code {
             "drives-unchecked" | "metadata-disk-full" | "metadata-failed" => true,
-            // It may have any of the others. A status waits only briefly for hosts, and has the warning.
+            // It may have any of the others. A status counts it as failed instead.
             "host-unreachable" => stopping.is_some(),
             // A broken link counts at both its ends, and those of the stopping host do no harm.
             "host-partitioned" => sum(&others, UNREACHED_HOSTS) > sum(&own, UNREACHED_HOSTS),
@@ -93,11 +93,18 @@ pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
     reasons
 }
 
+/// The hosts that count as up and have not answered. They may have failed a moment ago.
+#[must_use]
+pub fn silent_hosts(status: &Status) -> Vec<&str> {
+    status.hosts.iter().filter(|host| host.up && host.error.is_some()).map(|host| host.name.as_str()).collect()
+}
+
 impl Status {
     /// Adds the verdict, once the hosts' own reports are in.
-    pub(super) fn judged(mut self) -> Self {
-        if !weaknesses(&self, None).is_empty() {
-            self.redundancy.iter_mut().for_each(|state| state.tolerated_failures = 0);
+    pub(crate) fn judged(mut self) -> Self {
+        let doubtful = if weaknesses(&self, None).is_empty() { silent_hosts(&self).len() } else { usize::MAX };
+        if let Some(state) = &mut self.redundancy {
+            state.tolerated_failures = state.tolerated_failures.saturating_sub(doubtful);
         }
         Self { health: crate::alerts::health(&crate::alerts::evaluate(&self)), ..self }
     }

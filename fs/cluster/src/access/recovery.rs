@@ -14,6 +14,8 @@ use crate::Cluster;
 pub const SUSPENDED: Option<i64> = Some(0);
 /// The counter of a host for those credentials.
 pub const SUSPENDED_CREDENTIALS: &str = "suspended_credentials";
+/// The counter of the cluster group's leader for the S3 keys that were suspended with them.
+pub const SUSPENDED_S3_KEYS: &str = "suspended_s3_keys";
 /// The id of the key of a filesystem whose record a recovery has lost. It may be encrypted, so nothing can read it.
 pub const LOST_KEY: &str = "lost";
 /// More organizations and groups than the lost replicas can have created.

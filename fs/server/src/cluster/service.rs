@@ -5,6 +5,7 @@
 //! log.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use forebay_cluster::{Caller, Cluster};
@@ -19,6 +20,8 @@ use tokio::sync::Notify;
 use crate::host::clock::Clock;
 use crate::metadata::Metadata;
 
+/// How long a host's statistics wait for the state machine.
+const COUNT_WAIT: std::time::Duration = std::time::Duration::from_millis(200);
 /// Interval between checks for hosts and sessions that have timed out.
 const TICK: std::time::Duration = std::time::Duration::from_millis(500);
 /// A gap between checks of this many milliseconds means that this host stalled: it was suspended, starved of CPU or
@@ -40,11 +43,14 @@ pub(crate) struct ClusterGroup {
     clock: Arc<Clock>,
     /// Wakes the snapshot coordinator.
     catalog_changed: Notify,
+    /// The last result of [`Self::suspended_s3_keys`].
+    suspended_s3_keys: AtomicU64,
 }
 
 impl ClusterGroup {
     pub fn new(metadata: Arc<Metadata>, clock: Arc<Clock>) -> Self {
-        Self { led: tokio::sync::Mutex::default(), metadata, clock, catalog_changed: Notify::new() }
+        let (led, catalog_changed, suspended_s3_keys) = Default::default();
+        Self { led, metadata, clock, catalog_changed, suspended_s3_keys }
     }
 
     /// Returns when the catalog of snapshots may have new work. Only one task may wait for this.
@@ -76,6 +82,15 @@ impl ClusterGroup {
         if let Some(led) = self.led.lock().await.as_mut() {
             tell(&mut led.core);
         }
+    }
+
+    /// The number of suspended S3 keys, or 0 unless this host is the leader. While a commit takes long, it is the last one.
+    pub async fn suspended_s3_keys(&self) -> u64 {
+        if let Ok(led) = tokio::time::timeout(COUNT_WAIT, self.led.lock()).await {
+            let count = led.as_ref().map_or(0, |led| led.core.suspended_s3_keys());
+            self.suspended_s3_keys.store(count, Ordering::Relaxed);
+        }
+        self.suspended_s3_keys.load(Ordering::Relaxed)
     }
 
     /// Returns the filesystems that are not being deleted, restored or cloned; none if this host is not the leader.

@@ -3,7 +3,6 @@
 use clap::Args;
 
 use super::wait::Wait;
-use super::{connect, with_remedy};
 use crate::operations::{Connection, Operation};
 use crate::replies::filesystems::ClonedFilesystem;
 
@@ -39,10 +38,9 @@ impl Operation for CloneSnapshot {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let Self { source: Source { fs, snapshot }, new, wait } = self;
-        let (cluster, source) = connect(connection, fs).await?;
-        let entry = cluster.find_snapshot(source, snapshot).await.map_err(with_remedy(fs))?;
+        let (cluster, entry) = wait.limit_check(super::find(connection, fs, snapshot)).await?;
         super::need_complete(connection, fs, &entry, wait).await?;
-        let work = cluster.begin_clone(entry.id, new).await?;
+        let work = wait.limit_start(cluster.begin_clone(entry.id, new)).await?;
         let what = format!("the clone '{new}'");
         wait.until_done(&cluster, &what, cluster.await_snapshot_work(work), &*connection.frontend).await?;
         Ok(ClonedFilesystem { id: work.fs.0, name: new.clone(), filesystem: fs.clone(), snapshot: snapshot.clone() })

@@ -8,6 +8,7 @@ use forebay_types::TaskId;
 use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec, TaskState};
 
+use super::wait::Wait;
 use super::with_remedy;
 use crate::events::Category;
 use crate::operations::tier::choose_tier;
@@ -34,8 +35,9 @@ impl Operation for Upload {
         fs.abandon().await;
         let cluster = fs.cluster();
         cluster.require_level(Level::TWO, "uploading a snapshot").await?;
-        let snapshot = cluster.find_snapshot(fs.id(), &self.name).await.map_err(with_remedy(&self.fs))?.id;
-        let map = cluster.current_map().await?;
+        let entry = cluster.find_snapshot(fs.id(), &self.name).await.map_err(with_remedy(&self.fs))?;
+        super::need_complete(connection, &self.fs, &entry, &Wait::default()).await?;
+        let (snapshot, map) = (entry.id, cluster.current_map().await?);
         let tier = choose_tier(&map, &fs, self.tier.as_deref())?;
         let url = &map.tiers.iter().find(|entry| entry.id == tier).context("the tier has been detached")?.url;
         let locator = Locator::new(url, map.cluster, fs.id(), snapshot).to_string();

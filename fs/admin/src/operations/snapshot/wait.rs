@@ -22,7 +22,7 @@ pub struct WaitExpired {
     waiting: String,
 }
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(super) struct Wait {
     /// Exit with code 7 after waiting this many seconds for the metadata shards. The work goes on.
     #[arg(long, value_name = "SECONDS", value_parser = values::seconds)]
@@ -30,12 +30,29 @@ pub(super) struct Wait {
 }
 
 impl Wait {
-    /// Limits a check that precedes the work, and would wait for a shard that is down. Even a short timeout leaves it some seconds.
-    pub(super) async fn limit_check<T>(
+    /// Limits a check that precedes the work.
+    pub(super) async fn limit_check<T, E: Into<anyhow::Error>>(
         &self,
-        check: impl Future<Output = Result<T, ClientError>>,
+        check: impl Future<Output = Result<T, E>>,
     ) -> anyhow::Result<T> {
-        Ok(timeout(self.timeout.map_or(Duration::MAX, Duration::from_secs).max(NOTICE_AFTER), check).await??)
+        self.limit("nothing has begun", check).await?.map_err(Into::into)
+    }
+
+    /// Limits the request that begins the work.
+    pub(super) async fn limit_start<T>(
+        &self,
+        start: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        self.limit("the work may still begin, which 'forebay events' would show", start).await?
+    }
+
+    /// Even a short timeout leaves a request some seconds.
+    async fn limit<T>(&self, state: &str, request: impl Future<Output = T>) -> Result<T, ClientError> {
+        let limit = self.timeout.map_or(Duration::MAX, Duration::from_secs).max(NOTICE_AFTER);
+        timeout(limit, request).await.map_err(|_| ClientError::TimedOut {
+            timeout_ms: limit.as_millis() as u64,
+            reason: format!("the cluster does not reply (see 'forebay status'); {state}"),
+        })
     }
 
     /// Awaits the end of work that the cluster has accepted. `what` names it, as in "the restore of filesystem 'a'".

@@ -28,3 +28,12 @@ async fn an_unfinished_wait_says_why_and_that_the_work_goes_on() {
     hosts[1].state = HostState::Down;
     assert_eq!(describe_hosts(&hosts), format!("hosts that are down: {}; see 'forebay status'", hosts[1].name));
 }
+
+#[tokio::test]
+async fn the_timeout_also_ends_the_requests_before_the_work() {
+    let (wait, silence) = (Wait { timeout: Some(0) }, pending::<Result<(), ClientError>>);
+    let (check, start) = tokio::join!(wait.limit_check(silence()), wait.limit_start(silence()));
+    let check = check.unwrap_err();
+    assert!(check.to_string().contains("nothing has begun") && exit::code(&check) == 8, "{check}");
+    assert!(start.unwrap_err().to_string().contains("may still begin"));
+}
