@@ -370,4 +370,6 @@ fn long_a_stager_in_each_state() {
         }
         run("within 120 is_ok; job");
     }
+    run("stager=$(pgrep -x forebay-stagerd); kill -STOP $stager
+        refused 'stager does not answer' timeout 60 forebay selftest file://$COLD --timeout 1; kill -CONT $stager");
 }

@@ -3,6 +3,7 @@
 mod job;
 
 use std::io::Write;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::block_in_place;
 
-use self::job::{Job, one_line};
+use self::job::{Job, ask_stager, one_line};
 use super::tier::StoreFlags;
 use super::{Connection, invalid, values};
 
@@ -102,7 +103,8 @@ impl Selftest {
             let (data, key) = (futures::stream::iter([Ok(input.clone().into())]), format!("{own}/in/data"));
             let put = async { Ok(tier.put(&key, data, Some(INPUT_BYTES), PutMode::Create, None).await?) };
             self.on_store(put).await.with_context(|| format!("cannot write below {}", self.url))?;
-            let job = submitted.insert(block_in_place(|| self.submit(connection, &url))?);
+            let script = self.checked_script(connection, &url).await?;
+            let job = submitted.insert(block_in_place(|| self.submit(script.path()))?);
             job.wait(connection.stager()?, Duration::from_secs(self.timeout)).await?;
             self.on_store(self.compare(&tier, &format!("{own}/out"), &input)).await
         };
@@ -111,9 +113,16 @@ impl Selftest {
             () = interrupted => Err(anyhow!("the test was interrupted")),
         };
         if let Some(job) = submitted {
-            let stager = connection.stager()?;
-            if let Err(error) = block_in_place(|| job.clean_up(&stager, &url)) {
-                connection.frontend.notice(&format!("warning: {error:#}"));
+            let cleaned = tokio::select! {
+                biased;
+                cleaned = job.clean_up(connection.stager()?, url.clone()) => cleaned,
+                () = interruption()? => Err(anyhow!("the clean-up was interrupted")),
+            };
+            if let Err(error) = cleaned {
+                let remedy = format!("run 'forebay dataset evict {url}/in/ --remove' later");
+                connection
+                    .frontend
+                    .notice(&format!("warning: the test's input may still be staged ({error:#}): {remedy}"));
             }
         }
         let remove = async {
@@ -136,20 +145,20 @@ impl Selftest {
         self.size.div_ceil(INPUT_BYTES).max(1)
     }
 
-    fn submit(&self, connection: &Connection, url: &str) -> anyhow::Result<Job> {
+    async fn checked_script(&self, connection: &Connection, url: &str) -> anyhow::Result<tempfile::NamedTempFile> {
         let (stager, mut script) = (connection.stager()?, tempfile::NamedTempFile::new()?);
         writeln!(script, "#!/bin/bash\n#FOREBAY in {url}/in/ as=sample\n#FOREBAY scratch keep=0s")?;
         writeln!(script, "#FOREBAY out work:results/ {url}/out/ when=always\n{}", include_str!("selftest.sh"))?;
-        let checked = stager.check(script.path())?;
+        let path = script.path().to_owned();
+        let checked = ask_stager(Duration::from_secs(self.timeout), move || stager.check(&path)).await??;
         ensure!(checked.exit_code == 0, "the job could not be staged: {}", one_line(&checked.text));
+        Ok(script)
+    }
 
+    fn submit(&self, script: &Path) -> anyhow::Result<Job> {
         let mut sbatch = Command::new("sbatch");
         sbatch.args(["--parsable", "--job-name=forebay-selftest", "--output=/dev/null", "--chdir=/", "--no-requeue"]);
-        sbatch
-            .arg(format!("--nodes={}", self.nodes))
-            .args(&self.sbatch)
-            .arg(script.path())
-            .arg(self.copies().to_string());
+        sbatch.arg(format!("--nodes={}", self.nodes)).args(&self.sbatch).arg(script).arg(self.copies().to_string());
         let said = sbatch.output().context("cannot run sbatch: use a host that can submit jobs")?;
         Job::submitted(&said)
     }

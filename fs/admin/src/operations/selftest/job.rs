@@ -7,17 +7,35 @@ use anyhow::{anyhow, ensure};
 use forebay_stager::client::{JobId, StagerClient};
 use forebay_wire::dataset::DatasetRequest;
 use forebay_wire::stager::{Refusal, StagerReply, StagerRequest, WaitFor};
+use tokio::task::block_in_place;
 
 use crate::operations::Refused;
 use crate::operations::job::{Discard, JobOperation};
 
 /// How long the stager may take to notice the job's end and release its input.
 const CLEAN_UP_WAIT: Duration = Duration::from_secs(30);
+/// How much longer than its own wait a call to the stager may take.
+const REPLY_WAIT: Duration = Duration::from_secs(10);
+/// The exit code of `forebay job wait` without a stager.
+const STAGER_AWAY: u8 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Joins the lines of a report, because an error is printed as one line.
 pub(super) fn one_line(text: &str) -> String {
     Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty())).join("; ")
+}
+
+/// Runs blocking calls to the stager, which may take `time`. Dropping the future leaves them to end with the process.
+pub(super) async fn ask_stager<T: Send + 'static>(
+    time: Duration,
+    calls: impl FnOnce() -> T + Send + 'static,
+) -> anyhow::Result<T> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    // The runtime would wait for a thread of its own.
+    std::thread::spawn(move || sender.send(calls()).is_ok());
+    let text = "the stager does not answer: see 'systemctl status forebay-stagerd'".to_owned();
+    let silent = |_| Refused(Refusal { exit_code: STAGER_AWAY, code: String::new(), text });
+    Ok(tokio::time::timeout(time.saturating_add(REPLY_WAIT), result).await.map_err(silent)??)
 }
 
 pub(super) struct Job {
@@ -35,10 +53,8 @@ impl Job {
     }
 
     pub async fn wait(&mut self, stager: StagerClient, timeout: Duration) -> anyhow::Result<()> {
-        let (id, (sender, waited)) = (self.id, tokio::sync::oneshot::channel());
-        // The runtime would wait for a thread of its own after an interruption.
-        std::thread::spawn(move || sender.send(stager.wait_for(id, WaitFor::Out, timeout)).is_ok());
-        let waited = waited.await??;
+        let id = self.id;
+        let waited = ask_stager(timeout, move || stager.wait_for(id, WaitFor::Out, timeout)).await??;
         self.has_delivered = waited.exit_code == 0;
         if self.has_delivered {
             return Ok(());
@@ -58,12 +74,16 @@ impl Job {
     }
 
     /// Cancels the job unless it has delivered, and removes the dataset of its input below `url`.
-    pub fn clean_up(&self, stager: &StagerClient, url: &str) -> anyhow::Result<()> {
-        let (began, mut needs_discard) = (Instant::now(), !self.has_delivered);
-        if needs_discard {
+    pub async fn clean_up(self, stager: StagerClient, url: String) -> anyhow::Result<()> {
+        if !self.has_delivered {
             // This fails for a job that has ended.
-            let _ = Command::new("scancel").arg(&self.number).output();
+            let _ = block_in_place(|| Command::new("scancel").arg(&self.number).output());
         }
+        ask_stager(CLEAN_UP_WAIT, move || self.remove_input(&stager, &url)).await?
+    }
+
+    fn remove_input(&self, stager: &StagerClient, url: &str) -> anyhow::Result<()> {
+        let (began, mut needs_discard) = (Instant::now(), !self.has_delivered);
         loop {
             // The stager refuses both requests until the job has ended, and does not announce that.
             needs_discard = needs_discard
@@ -73,7 +93,7 @@ impl Job {
                 StagerReply::Refused(refusal) if refusal.code == "E-DATASET-BUSY" => {}
                 _ => return Ok(()),
             }
-            ensure!(began.elapsed() < CLEAN_UP_WAIT, "job {} has not ended: remove {url} once it has", self.number);
+            ensure!(began.elapsed() < CLEAN_UP_WAIT, "job {} still holds it", self.number);
             std::thread::sleep(POLL_INTERVAL);
         }
     }
