@@ -40,7 +40,7 @@ pub struct Named {
 pub enum Overlap {
     /// Nothing.
     None,
-    /// Some bytes of a commit, which the leader has removed from it. The rest is applied.
+    /// Some bytes of a commit, or permissions of a new inode, which the leader has removed. The rest is applied.
     Partial,
     /// All of it. It is not applied.
     Whole,
