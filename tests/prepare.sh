@@ -83,3 +83,18 @@ build_and_exec() {
     after_build
     exec "$CARGO_TARGET_DIR/$folder/$1" "${@:2}"
 }
+
+# make_cgroups NAME: adds to `cgroups` what a container's systemd needs. The next run removes those of a killed one.
+make_cgroups() {
+    local name path top
+    while IFS=: read -r _ name path; do
+        case $name in
+            name=systemd) top=/sys/fs/cgroup/systemd ;;
+            '') top=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET) || continue ;;
+            *) continue ;;
+        esac
+        cgroups+=("$top${path%/}/$1")
+    done </proc/self/cgroup
+    trap 'find "${cgroups[@]}" -depth -type d -delete' EXIT
+    mkdir -p "${cgroups[@]}"
+}

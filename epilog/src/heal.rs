@@ -54,10 +54,12 @@ impl Healer<'_> {
         (!state.view.is_empty() && self.has_lost_client(presence, deadline)).then(|| self.death())
     }
 
-    /// Whether the client with which the job started is gone.
+    /// Whether the client with which the job started is gone, and no other has taken its mount over.
     fn has_lost_client(&self, presence: Presence, deadline: Deadline) -> bool {
         match Client::probe(&self.settings.socket, deadline) {
-            Client::Mounted(status) => status.pid != presence.client_pid,
+            Client::Mounted(status) => {
+                ![status.first_pid, status.pid].iter().any(|pid| *pid != 0 && *pid == presence.client_pid)
+            }
             Client::Failed(CallError::Away { .. } | CallError::Broken { .. }) => true,
             Client::Detached | Client::Failed(_) => false,
         }

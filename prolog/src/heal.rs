@@ -24,7 +24,8 @@ impl Healer<'_> {
         // Without the lock the client still refuses a second mount, so a failure here only costs an attempt.
         let _lock = roster.lock(deadline).inspect_err(|error| self.log(&format!("cannot lock the mount: {error}")));
         let status = ensure_mounted(self.site, &self.settings.socket, deadline.rest());
-        let client_pid = status.as_ref().map_or(0, |status| status.pid);
+        let client_pid =
+            status.as_ref().map_or(0, |status| if status.first_pid == 0 { status.pid } else { status.first_pid });
         let presence = Presence { restart: self.key.restart, client_pid, by_plugin: false };
         let added = roster.add(self.key.job, presence);
         if let Err(error) = added.and_then(|()| roster.set_mount_required(self.site.mount.required)) {

@@ -13,7 +13,7 @@ controller:
   # Each VolumeSnapshot holds the whole filesystem. This needs a credential of the role org-admin, or the cluster key.
   snapshots: false
 
-# For nodes that do not mount the filesystem themselves. A pod is replaced only when you delete it.
+# For nodes that do not mount the filesystem themselves. A new pod takes the mount over from the old one.
 client:
   enabled: false
   # A Secret whose entry `key` is a credential of the role node.

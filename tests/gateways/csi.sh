@@ -35,5 +35,8 @@ start_plugin() {
     within 60 test -S "$SOCKETS/$1.sock"
 }
 start_controller() { start_plugin controller --hosts "$HOSTS" --filesystem demo "$@"; }
-restart_client() { pkill -KILL -f "/demo $M "; umount --lazy "$M"; "$@"; mount_fs demo "$M"; }
+# Returns once a successor serves the mount.
+kill_client() { local client; client=$(field "j['pid']" local status); kill -KILL "$client"; within 10 test ! -e "/proc/$client/exe"; stat -f "$M" >/dev/null; }
+restart_client() { forebay local umount --force "$M" >/dev/null; within 10 has_no_client; "$@"; mount_fs demo "$M"; }
+has_no_client() { ! pgrep -r R,S,D -f "/demo $M "; }
 size_of() { df --output=size --block-size=1M "$1" | tail -n 1 | tr -d ' '; }

@@ -22,6 +22,9 @@ import_image() {
     mkdir -p image/root/bin
     cp /bin/busybox image/root/bin
     chroot image/root /bin/busybox --install -s /bin
+    cp "$(command -v forebay-client)" image/root/bin
+    ldd image/root/bin/forebay-client | grep -o '/[^ ]*' | xargs cp --parents --dereference -t image/root
+    mkdir image/root/tmp
     tar -C image/root -cf image/layer.tar .
     echo '[{"Config": "config.json", "RepoTags": ["localhost/shell:1"], "Layers": ["layer.tar"]}]' >image/manifest.json
     echo '{"os": "linux", "architecture": "amd64", "config": {"Cmd": ["/bin/sleep", "9999"]}, "rootfs": {"type": "layers",' \
@@ -57,7 +60,8 @@ start_kubernetes() {
         'authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}' >kubelet.yaml
     daemon kubelet --config kubelet.yaml --kubeconfig config --root-dir $K/kubelet --node-ip "$ADDRESS"
     daemon kube-controller-manager --kubeconfig config --leader-elect=false --secure-port 0 \
-        --controllers persistentvolume-binder,pvc-protection,pv-protection
+        --controllers persistentvolume-binder,pvc-protection,pv-protection,daemonset
+    daemon kube-scheduler --kubeconfig config --leader-elect=false --secure-port 0
     within 180 kubectl get node "$NODE" &>/dev/null
 }
 
@@ -100,6 +104,37 @@ check_chart() {
     helm template lab "$T/chart" -f values.yaml --set image=localhost/shell:1 --show-only templates/driver.yaml | kubectl apply -f -
 }
 
+# The chart's DaemonSet replaces the node's mount. A pod without mount propagation writes through a rollout of it.
+check_client_pods() {
+    local writer
+    kubectl delete pod --all
+    within 120 has_no_volume_mounted
+    umount "$M"
+    kubectl taint node "$NODE" node.kubernetes.io/not-ready- || true
+    kubectl create secret generic forebay-node --from-file "key=$KEY"
+    helm template lab "$T/chart" -f values.yaml --set "image=localhost/shell:1,client.enabled=true,hosts={$HOSTS}" \
+        --set-json 'tolerations=[{"operator": "Exists"}]' --show-only templates/client.yaml | kubectl apply -f -
+    kubectl rollout status --timeout 120s daemonset/lab-client
+    pod plain false None
+    kubectl wait --for condition=Ready --timeout 180s pod plain
+    # shellcheck disable=SC2016 # the pod expands it
+    inside plain 'n=0; until [ -e /data/stop ]; do n=$((n + 1)); echo $n; sleep 0.02; done >/data/numbers' &
+    writer=$!
+    within 60 test -s "$volume/numbers"
+    kubectl rollout restart daemonset/lab-client
+    kubectl rollout status --timeout 120s daemonset/lab-client
+    within 120 has_one_client_pod
+    says 'inherited the mount' kubectl logs daemonset/lab-client
+    if [ "$RESENDS" = true ]; then
+        pkill -KILL -x forebay-client
+        within 60 says 'took over the mount' kubectl logs daemonset/lab-client
+    fi
+    touch "$volume/stop"
+    wait "$writer"
+    seq "$(wc -l <"$volume/numbers")" | cmp - "$volume/numbers"
+}
+has_one_client_pod() { [ "$(kubectl get pod --selector app=lab-client --no-headers | wc -l)" = 1 ]; }
+
 check_pods() {
     local volume=$M/volumes/shared
     create shared 16
@@ -129,13 +164,23 @@ END
     pkill -KILL -f '^forebay-csi node'
     inside plain 'echo second >/data/file; sync /data/file'
     start_plugin node
+    if [ "$RESENDS" = true ]; then
+        inside plain 'exec 3>/data/open; echo a >&3; until [ -e /data/killed ]; do sleep 0.1; done; echo b >&3' &
+        within 60 test -s "$volume/open"
+        kill_client
+        touch "$volume/killed"
+        wait $!
+        test "$(xargs <"$volume/open")" = 'a b'
+    fi
     restart_client refused 'not connected' inside writer 'ls /data'
     within 60 inside writer 'echo third >>/data/file'
     within 60 says third inside reader 'cat /data/file'
     refused 'Read-only' inside reader 'touch /data/other'
     refused 'not connected' inside plain 'ls /data'
 
-    kubectl delete pod --all
+    check_client_pods
+
+    kubectl delete pod plain
     within 120 has_no_volume_mounted
     test -e "$volume/file"
     delete shared

@@ -184,16 +184,55 @@ def preloaded() -> None:
     os.close(stream)
 
 
+def churn() -> None:
+    """Makes calls that fail, or leave a trace, if they run twice. The rival keeps this node from holding `shared`."""
+    os.mkdir("own")
+    wait_for("ready-disturb")
+    log = os.open("shared/records", os.O_WRONLY | os.O_APPEND)
+    for number in rounds("churn", 0.002):
+        for top in ["own", "shared"]:
+            os.mkdir(f"{top}/dir")
+            file = os.open(f"{top}/file", os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o400 if number % 2 else 0o600)
+            assert os.write(file, b"%d" % number)
+            os.close(file)
+            os.link(f"{top}/file", f"{top}/dir/link")
+            os.symlink("link", f"{top}/dir/symlink")
+            os.rename(f"{top}/dir", f"{top}/moved")
+            os.setxattr(f"{top}/moved", "user.mark", b"1", os.XATTR_CREATE)
+            os.removexattr(f"{top}/moved", "user.mark")
+            assert Path(f"{top}/moved/symlink").read_bytes() == b"%d" % number
+            for name in ["file", "moved/link", "moved/symlink"]:
+                os.unlink(f"{top}/{name}")
+            os.rmdir(f"{top}/moved")
+        os.write(log, b"churn %d\n" % number)
+    os.close(log)
+
+
+def disturb() -> None:
+    os.mkdir("shared")
+    log = os.open("shared/records", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+    for number in rounds("disturb", 0.02):
+        os.write(log, b"disturb %d\n" % number)
+        assert "records" in os.listdir("shared")
+    os.close(log)
+
+
 def c_api() -> None:
     api, channel = ctypes.CDLL(None), ctypes.c_void_p()
     api.forebay_buffer_alloc.restype = ctypes.c_void_p
     stream, size = os.open("c_api", os.O_CREAT | os.O_EXCL | os.O_RDWR), MIB // 16
     assert api.forebay_channel_create(stream, ctypes.c_size_t(MIB), ctypes.byref(channel)) == 0
     buffer, file = api.forebay_buffer_alloc(channel, ctypes.c_size_t(size)), api.forebay_register(channel, stream)
-    completion = ctypes.create_string_buffer(16)
+    completion, source = ctypes.create_string_buffer(16), os.open("listed/big", os.O_RDONLY)
+    read_only = api.forebay_register(channel, source)
 
-    def transfer(operation: int, number: int) -> None:
-        assert api.forebay_submit(channel, struct.pack("IiQQQQ", operation, file, number * size, buffer, size, 0), 1) == 1
+    def channel_bytes() -> int:
+        stats = ctypes.create_string_buffer(64)
+        assert api.forebay_channel_stats(channel, stats) == 0
+        return int(struct.unpack_from("Q", stats.raw)[0])
+
+    def transfer(operation: int, number: int, of: int = file) -> None:
+        assert api.forebay_submit(channel, struct.pack("IiQQQQ", operation, of, number * size, buffer, size, 0), 1) == 1
         assert api.forebay_wait(channel, completion, 1, 1, -1) == 1
         assert struct.unpack("Qq", completion.raw)[1] == size
 
@@ -202,6 +241,11 @@ def c_api() -> None:
         transfer(2, number)
         transfer(1, number // 2)
         assert ctypes.string_at(buffer, size) == data(number // 2, size)
+    before, deadline = channel_bytes(), time.monotonic() + 30
+    while channel_bytes() == before:
+        assert time.monotonic() < deadline, "the channel was not attached again"
+        transfer(1, 0, read_only)
+        assert ctypes.string_at(buffer, size) == data(3, size)
     os.close(stream)
 
 
@@ -256,7 +300,12 @@ def overwrite() -> None:
 def compare() -> None:
     idle("compare")
     wait_for("job-ended")
-    counts = {name: int(wait_for(f"count-{name}")) for name in ["append", "unpack", "checkpoint", "preloaded", "c_api"]}
+    counted = ["append", "unpack", "checkpoint", "preloaded", "c_api", "churn", "disturb"]
+    counts = {name: int(wait_for(f"count-{name}")) for name in counted}
+    shared = Path("shared/records").read_text().splitlines()
+    for name in ["churn", "disturb"]:
+        assert [line for line in shared if line.startswith(name)] == [f"{name} {n}" for n in range(counts[name])]
+    assert os.listdir("own") == [] and os.listdir("shared") == ["records"]
     assert Path("records").read_bytes() == b"".join(b"record %d\n" % number for number in range(counts["append"]))
     assert sum(len(files) for _, _, files in os.walk("tree")) == counts["unpack"]
     for number in range(counts["unpack"]):
@@ -294,9 +343,9 @@ ACTIVITIES: dict[str, list[Callable[[], None]]] = {
     "prepare": [prepare],
     "job": [
         *(append, unpack, checkpoint, hold_locks, wait_for_lock, interrupt_wait),
-        *(store_even, watch_cached, keep_unlinked, half_read, preloaded, c_api),
+        *(store_even, watch_cached, keep_unlinked, half_read, preloaded, c_api, churn),
     ],
-    "rival": [hold_wanted, compete, store_odd, overwrite, compare],
+    "rival": [hold_wanted, compete, store_odd, overwrite, disturb, compare],
 }
 for _ in [start(activity) for activity in ACTIVITIES[role]]:
     if os.wait()[1] != 0:

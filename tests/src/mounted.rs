@@ -112,3 +112,15 @@ impl Mounted {
         })
     }
 }
+
+/// Whether the kernel can resend FUSE requests, so that a mount outlives its client. If not, reports a skipped check.
+#[must_use]
+pub fn resends_requests() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let version: Vec<u32> = release.split(['.', '-']).take(2).filter_map(|number| number.parse().ok()).collect();
+    let resends = version[..] >= [6, 9][..];
+    if !resends {
+        forebay_skip::skipped("fuse-resend", "kernels before 6.9 cannot resend FUSE requests");
+    }
+    resends
+}

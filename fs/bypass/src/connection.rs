@@ -21,8 +21,8 @@ impl Connection {
         Ok(Self { id: ChannelId::attach(fd, memfd.number(), false)?, ring })
     }
 
-    /// Asks the mount of `fd` whether it still serves this channel. A mount dies with its daemon, so this never waits
-    /// for a dead one.
+    /// Asks the mount of `fd` whether it still serves this channel. After its daemon's death, this waits until a
+    /// successor serves the mount or that has ended.
     pub fn is_served(&self, fd: i32) -> bool {
         match self.id.bind(fd) {
             Ok(binding) => binding.attached,

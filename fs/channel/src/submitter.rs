@@ -114,6 +114,15 @@ impl Submitter {
         is_ready()
     }
 
+    /// Empties a closed channel, so that it can be attached again. No daemon may still serve it.
+    pub fn reopen(&mut self) {
+        let header = self.memory.header();
+        for side in [&header.daemon, &header.application] {
+            [&side.sleeping, &side.wake_at, &side.counter].into_iter().for_each(|word| word.store(0, SeqCst));
+        }
+        (self.submitted, self.collected) = (0, 0);
+    }
+
     /// Closes the channel and forgets its outstanding requests. The data area stays mapped.
     pub fn close(&mut self) {
         self.memory.header().application.counter.fetch_or(CLOSED, SeqCst);

@@ -129,7 +129,10 @@ fn text(status: &NodeStatus) -> String {
     let jobs: Vec<String> = status.jobs.iter().map(ToString::to_string).collect();
     let mut lines = vec![
         format!("{} on {} (cluster {}, epoch {})", status.filesystem, status.mountpoint, status.cluster, status.epoch),
-        format!("client {}, pid {}", status.version, status.pid),
+        match status.first_pid {
+            first if first == 0 || first == status.pid => format!("client {}, pid {}", status.version, status.pid),
+            first => format!("client {}, pid {} (took over after pid {first} died)", status.version, status.pid),
+        },
         format!("jobs   {}", if jobs.is_empty() { "none".into() } else { jobs.join(", ") }),
         format!("dirty  {}, {} operations not sent", bytes(status.dirty_bytes), status.operations_not_sent),
     ];

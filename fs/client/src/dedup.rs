@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::WriteBuffer;
-use forebay_types::{Cred, Extent, FsId, ShardId};
+use forebay_types::{Cred, Extent, FsId, ShardId, StripeId};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::dedup::{
@@ -27,6 +27,7 @@ pub(crate) use self::blocks::block_start;
 use self::blocks::{Block, ScopeKey};
 use self::outbox::{Outbox, Pins};
 use crate::cluster::RetryBudget;
+use crate::journal::Entry;
 use crate::shard::{self, Shards};
 use crate::stripe::Stripes;
 use crate::{ClientError, Cluster, Filesystem};
@@ -174,6 +175,11 @@ impl Deduplicator {
         self.outbox.clone().run(self.shards.clone())
     }
 
+    /// Queues the release of a killed client's pins.
+    pub fn unpin(&self, shard: ShardId, number: u64, stripes: &[StripeId]) {
+        self.outbox.unpin(shard, stripes.iter().map(|stripe| (*stripe, number)), None);
+    }
+
     /// Does that work at once, or gives up soon.
     pub async fn send_now(&self) {
         let (outbox, shards) = (self.outbox.clone(), self.shards.clone());
@@ -275,7 +281,9 @@ impl Deduplicator {
         let number = self.last_pin.fetch_add(1, Ordering::Relaxed);
         let request = async move {
             // After a failure, any of them may be pinned.
-            let mut pins = Pins { outbox, shard, number, stripes: ids.into_iter().collect() };
+            let ids = Vec::from_iter(ids);
+            let record = shards.leases.recorder.add(&Entry::Pins { shard, number, stripes: ids.as_slice().into() });
+            let mut pins = Pins { outbox, shard, number, stripes: ids, record };
             let op = DedupOp::Pin { number, stripes: stripes.into_iter().collect() };
             let reply = mutate(&shards, shard, op, RetryBudget::new(shards.cluster.options().timeout)).await;
             let Ok(MetaReply::Dedup(DedupReply::Pinned(granted))) = reply else { return None };

@@ -5,7 +5,7 @@
 //! each shard as after a failover, which reclaims the open files and the locks, and gives up all leases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use forebay_wire::meta::dedup::DedupMode;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
+use crate::journal::Entry;
 use crate::leases::{InheritedLeases, Leases};
 use crate::session::Session;
 use crate::shard::Shards;
@@ -43,16 +44,17 @@ pub struct SavedSession {
     filesystem: (String, FsId),
     map: ClusterMap,
     level: Level,
-    export: Option<Result<MountRule, Denial>>,
+    pub(crate) export: Option<Result<MountRule, Denial>>,
     /// The shards with which the session has registered, and for how many nanoseconds their leases remain valid.
     shards: Vec<(ShardId, u64)>,
     cached: Vec<InodeId>,
     open: Vec<(InodeId, bool)>,
     /// Files that no application has open, but that their shards may treat as open.
-    closed: Vec<InodeId>,
+    pub(crate) closed: Vec<InodeId>,
     locks: Vec<(InodeId, FileLock)>,
     lost_locks: Vec<(InodeId, u64)>,
-    unused_stripes: Vec<StripeId>,
+    /// Stripes that were allocated and will not be committed, among others that have been.
+    pub(crate) unused_stripes: Vec<StripeId>,
     /// The error that the next sync of the whole filesystem reports.
     loss: Option<Errno>,
 }
@@ -104,7 +106,7 @@ impl Suspension {
             locks,
             lost_locks,
             unused_stripes: self.fs.write_back.pool.unused(),
-            loss: files.losses.latest.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(ClientError::errno),
+            loss: files.losses.latest().as_ref().map(ClientError::errno),
         }
     }
 }
@@ -153,7 +155,7 @@ impl Filesystem {
         let (session, (name, id)) = (Arc::new(Session::resume(cluster, saved)), &saved.filesystem);
         let fs = Self::assemble(cluster, (name, *id), session, leases, saved.export.clone().map(|it| it.map(Arc::new)));
         fs.shards.locks.inherit(HeldLocks::from_parts(&saved.locks, &saved.lost_locks), saved.numbers_from);
-        *fs.files.losses.latest.lock().unwrap_or_else(PoisonError::into_inner) = saved.loss.map(ClientError::Posix);
+        fs.files.losses.replace_latest(saved.loss.map(ClientError::Posix));
         saved.open.iter().for_each(|(ino, _)| fs.opened(*ino));
         let mut opens = fs.shards.opens.lock();
         for (ino, write) in saved.open.iter().copied().chain(saved.closed.iter().map(|ino| (*ino, false))) {
@@ -184,6 +186,7 @@ impl Filesystem {
 
 /// Returns stripe ids to their shards, which would otherwise keep them until the session ends.
 async fn give_up(shards: Shards, mut stripes: Vec<StripeId>) {
+    let _record = shards.leases.recorder.add(&Entry::Stripes(stripes.as_slice().into()));
     stripes.sort_unstable_by_key(|stripe| stripe.shard());
     let batches: Vec<Vec<StripeId>> = stripes
         .chunk_by(|one, next| one.shard() == next.shard())
@@ -191,8 +194,9 @@ async fn give_up(shards: Shards, mut stripes: Vec<StripeId>) {
         .collect();
     for stripes in batches {
         let shard = stripes[0].shard();
-        if let Err(error) = shards.mutate(shard, &Cred::ROOT, MutateOp::GiveUpStripes { stripes, settled: true }).await
-        {
+        // A killed program's chunks may still be on their way.
+        let op = MutateOp::GiveUpStripes { stripes, settled: false };
+        if let Err(error) = shards.mutate(shard, &Cred::ROOT, op).await {
             return tracing::debug!(%shard, %error, "unused stripe ids stay allocated until the session ends");
         }
     }

@@ -4,6 +4,7 @@
 //! between any two changes, so a new record is added before the one that it replaces is dropped.
 
 mod operations;
+pub(crate) mod requests;
 mod writes;
 
 use std::borrow::Cow;
@@ -15,12 +16,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use bytes::Bytes;
 use forebay_direct::{Journal, Record};
 use forebay_erasure::crc::crc32c;
-use forebay_types::{FileLock, FsId, Geometry, InodeId, SessionId, ShardId, StripeId, Timestamp};
+use forebay_types::{Errno, FileLock, FsId, Geometry, InodeId, OpId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, Named};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::operations::JournaledLog;
+pub use self::requests::Request;
 pub(crate) use self::writes::JournaledWrites;
 
 /// The head of a record. Times in `_ns` and `_ms` count from the start of the leases' clock.
@@ -30,16 +32,21 @@ pub(crate) enum Entry<'a> {
     LeaseExpiry {
         shard: ShardId,
         at_ns: u64,
+        /// The registration that holds the leases, or 0.
+        number: u64,
     },
     Locks {
         ino: InodeId,
         locks: Vec<FileLock>,
+        /// The handles that have lost a lock.
+        lost: Vec<u64>,
     },
     Operation {
         shard: ShardId,
         place: u64,
         logged: Cow<'a, LoggedOp>,
         named: Named,
+        request: Option<u64>,
     },
     /// The shard's operations up to this log position may have been sent as the mutation `sequence`.
     Batch {
@@ -63,9 +70,37 @@ pub(crate) enum Entry<'a> {
         geometry: Geometry,
         chunk_bytes: u32,
     },
-    /// A program has the file open for writing.
-    Writer {
+    /// The session has allocated these, and may not have committed them.
+    Stripes(Cow<'a, [StripeId]>),
+    /// The session may have pinned these.
+    Pins {
+        shard: ShardId,
+        number: u64,
+        stripes: Cow<'a, [StripeId]>,
+    },
+    /// The shard has opened the file with its creation. Only a close ends that, and no registration.
+    Created {
         ino: InodeId,
+    },
+    /// The mutation that decides a [`Request`] may have been sent.
+    Sent {
+        request: u64,
+        shard: ShardId,
+        id: OpId,
+    },
+    /// A [`Request`] has run, and the record of its change is gone.
+    Completed {
+        request: u64,
+        created: Option<InodeId>,
+    },
+    /// The error that the next sync of the whole filesystem reports.
+    Loss(Errno),
+    /// See [`Notes`].
+    Note(Bytes),
+    /// The record's data is mapped pages before an application's stores, followed by those pages after them.
+    Patch {
+        ino: InodeId,
+        offset: u64,
     },
     /// The record's data is dirty.
     Write(WriteEntry),
@@ -94,6 +129,7 @@ pub(crate) struct SessionEntry {
     pub is_encrypted: bool,
     pub renewal_interval_ms: u64,
     pub numbers_from: u64,
+    pub reopens_as: Option<(String, Option<Bytes>)>,
     /// When the leases' clock started, by [`forebay_direct::monotonic_ns`].
     pub clock_start_ns: u64,
 }
@@ -105,6 +141,7 @@ pub(crate) struct WriteEntry {
     pub at: Option<Timestamp>,
     pub drop_privileges: bool,
     pub has_range_lease: bool,
+    pub request: Option<u64>,
 }
 
 /// Something of which the journal has only the newest entry.
@@ -114,6 +151,20 @@ pub(crate) enum Subject {
     LeaseExpiry(ShardId),
     Locks(InodeId),
     Withheld(ShardId),
+    Created(InodeId),
+    Loss,
+}
+
+/// Adds records that the client does not interpret to its journal. A [recovery](crate::Recovery::notes) returns them.
+#[derive(Clone)]
+pub struct Notes(pub(crate) Recorder);
+
+impl Notes {
+    /// Adds a note, which stays until the result is dropped. Replaces `data` with the journal's copy.
+    #[must_use]
+    pub fn add(&self, head: Bytes, data: &mut Bytes) -> Option<Record> {
+        self.0.add_with(&Entry::Note(head), data)
+    }
 }
 
 /// Writes entries, once it has a journal. Cheap to clone.

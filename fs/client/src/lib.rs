@@ -67,6 +67,7 @@ pub use file::wall_clock;
 pub use filesystem::Filesystem;
 pub use forebay_meta::mode_permits;
 pub use handover::{SavedSession, Suspension};
+pub use journal::{Notes, Request};
 pub use leases::InvalidationListener;
 pub use loss::Loss;
 pub use mover::{MoverOps, SmallFile};

@@ -12,6 +12,7 @@ use forebay_wire::meta::{MutateOp, ReplayedOp};
 use forebay_wire::xattr;
 
 use crate::file::FileState;
+use crate::journal::{Entry, Recorder, Subject};
 use crate::shard::Shards;
 use crate::{ClientError, Filesystem};
 
@@ -37,7 +38,8 @@ type Listener = Box<dyn Fn(Loss) + Send + Sync>;
 pub(crate) struct Losses {
     listener: OnceLock<Listener>,
     /// The cause of the listener's last loss, for a sync of the whole filesystem.
-    pub latest: Mutex<Option<ClientError>>,
+    latest: Mutex<Option<ClientError>>,
+    pub recorder: OnceLock<Recorder>,
 }
 
 impl Losses {
@@ -47,12 +49,24 @@ impl Losses {
 
     /// Fails if the listener has got a loss since the last call.
     pub fn take_latest(&self) -> Result<(), ClientError> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+        self.replace_latest(None).map_or(Ok(()), Err)
+    }
+
+    pub fn latest(&self) -> Option<ClientError> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn replace_latest(&self, error: Option<ClientError>) -> Option<ClientError> {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(recorder) = self.recorder.get() {
+            recorder.set(Subject::Loss, || error.as_ref().map(|error| Entry::Loss(error.errno())));
+        }
+        std::mem::replace(&mut latest, error)
     }
 
     fn report(&self, loss: Loss) {
         if let Some(listener) = self.listener.get() {
-            *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(loss.error.clone());
+            self.replace_latest(Some(loss.error.clone()));
             listener(loss);
         }
     }

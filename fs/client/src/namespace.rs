@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
+use crate::journal::{Entry, Subject};
 use crate::leases::{AttrPrefetch, Change};
 use crate::shard::reply;
 
@@ -366,6 +367,7 @@ impl Filesystem {
     async fn made_open(&self, ino: InodeId, known: u64) -> Result<(), ClientError> {
         self.shards.opens.lock().open(ino, true);
         if !self.shards.leases.delegations.is_open(ino) {
+            self.shards.leases.recorder.set(Subject::Created(ino), || Some(Entry::Created { ino }));
             self.shards.opens.tell(ino);
         }
         self.opened(ino);

@@ -3,7 +3,9 @@
 //! The recovery continues the session with the killed client's operation log and dirty data, and sends them as that client
 //! would have after a failover. It reclaims the leases and locks that cover this work, and releases none until all is
 //! stored. Other nodes therefore wait, and never see a state without it. Work whose leases have ended is
-//! [replayed](crate::replay).
+//! [replayed](crate::replay). Afterwards it ends the session, or [hands it to another program](takeover).
+
+mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -13,17 +15,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::HeldLocks;
-use forebay_direct::{Journal, Record, monotonic_ns};
+use forebay_direct::{Journal, monotonic_ns};
 use forebay_erasure::StripeLayout;
-use forebay_types::{Cred, Errno, InodeId, ShardId};
+use forebay_types::{Cred, Errno, InodeId, ShardId, StripeId};
 use forebay_wire::meta::{LeaseReclaim, LoggedOp, Named, ReadOp};
 use futures::StreamExt;
 use tokio::time::{sleep, timeout};
 
-use crate::journal::{self, Entry, SessionEntry, Subject, WriteEntry};
+use crate::journal::{self, Entry, Notes, SessionEntry, Subject, WriteEntry};
 use crate::leases::{InheritedLeases, Leases};
 use crate::namespace::expect_attr;
-use crate::session::Session;
+use crate::session::{SequenceGuard, Session};
+use crate::shard::Shards;
 use crate::write_back::FILES_AT_ONCE;
 use crate::{ClientError, Cluster, Filesystem};
 
@@ -36,19 +39,28 @@ impl Filesystem {
     /// Records all acknowledged work from now on, for a [`Recovery`]. Call it before the first change. Only the first call
     /// has an effect.
     pub fn keep_journal(&self, journal: Journal) {
-        self.shards.leases.recorder.start(journal);
+        let Shards { leases, locks, opens, .. } = &self.shards;
+        leases.recorder.start(journal);
         self.journal_session();
-        for shard in self.cluster().known_map().iter().flat_map(|map| &map.shards) {
-            self.shards.leases.journal_expiry(&self.shards.leases.lock(), shard.id);
+        for (&shard, &InheritedLeases { expiry: at_ns, .. }) in leases.inherited().iter() {
+            leases.recorder.set(Subject::LeaseExpiry(shard), || Some(Entry::LeaseExpiry { shard, at_ns, number: 0 }));
         }
-        let locked: BTreeSet<InodeId> = self.shards.locks.held().all().map(|(ino, _)| ino).collect();
+        for shard in self.cluster().known_map().iter().flat_map(|map| &map.shards) {
+            leases.journal_expiry(&leases.lock(), shard.id);
+        }
+        let mut locked: BTreeSet<InodeId> = locks.held().all().map(|(ino, _)| ino).collect();
+        locked.extend(locks.held().lost_handles().map(|(ino, _)| ino));
         locked.into_iter().for_each(|ino| self.shards.change_locks(ino, |_| ()));
+        let known = Vec::from_iter(opens.lock().known());
+        known.into_iter().for_each(|ino| leases.recorder.set(Subject::Created(ino), || Some(Entry::Created { ino })));
+        self.files.losses.recorder.get_or_init(|| leases.recorder.clone());
+        self.files.losses.replace_latest(self.files.losses.latest());
     }
 
-    /// Has a recovery count a file among the [unfinished](Recovery::unfinished_files) ones, until the result is dropped.
+    /// Returns a handle for adding the caller's own records to the journal.
     #[must_use]
-    pub fn journal_writer(&self, ino: InodeId) -> Option<Record> {
-        self.shards.leases.recorder.add(&Entry::Writer { ino })
+    pub fn notes(&self) -> Notes {
+        Notes(self.shards.leases.recorder.clone())
     }
 
     pub(crate) fn journal_session(&self) {
@@ -62,6 +74,7 @@ impl Filesystem {
                 is_encrypted: session.is_encrypted,
                 renewal_interval_ms: session.renewal_interval.as_millis() as u64,
                 numbers_from: session.numbers_of_successor(),
+                reopens_as: session.reopens_as.get().cloned(),
                 clock_start_ns: monotonic_ns().saturating_sub(leases.now()),
             }))
         });
@@ -83,7 +96,18 @@ struct ShardLog {
 pub struct Recovery {
     fs: Filesystem,
     truncations: Vec<(InodeId, u64)>,
-    unfinished: BTreeSet<InodeId>,
+    /// Each file and offset, with mapped pages before and after their stores.
+    patches: Vec<(InodeId, u64, Bytes)>,
+    notes: Vec<(Bytes, Bytes)>,
+    /// The numbers under which the client has polled its leases.
+    registrations: BTreeMap<ShardId, u64>,
+    /// The requests that have run, and those whose mutations may have.
+    completed: Vec<(u64, Option<InodeId>)>,
+    sent: Vec<(u64, ShardId, SequenceGuard)>,
+    /// What the end of the session would release.
+    stripes: Vec<StripeId>,
+    created: Vec<InodeId>,
+    has_pins: bool,
 }
 
 impl Recovery {
@@ -107,14 +131,18 @@ impl Recovery {
         let age = Duration::from_nanos(monotonic_ns().saturating_sub(saved.clock_start_ns));
         let leases = Leases::inheriting(cluster.options(), numbers_from, BTreeMap::new()).with_clock_at(age);
         let fs = Filesystem::assemble(cluster, (name, id), Arc::new(Session::recover(cluster, saved)), leases, None);
-        let mut this = Self { fs, truncations: Vec::new(), unfinished: BTreeSet::new() };
+        let mut this = Self::of(fs);
         let (mut logs, mut locks, mut replays) = (BTreeMap::<ShardId, ShardLog>::new(), BTreeMap::new(), Vec::new());
         for (entry, data) in entries {
             match entry {
                 Entry::Session(_) => {}
-                Entry::LeaseExpiry { shard, at_ns } => this.with_leases(shard, |it| it.expiry = at_ns),
-                Entry::Locks { ino, locks: held } => drop(locks.insert(ino, held)),
-                Entry::Operation { shard, place, logged, named } => {
+                Entry::LeaseExpiry { shard, at_ns, number } => {
+                    this.with_leases(shard, |it| it.expiry = at_ns);
+                    this.registrations.extend((number != 0).then_some((shard, number)));
+                }
+                Entry::Locks { ino, locks: held, lost } => drop(locks.insert(ino, (held, lost))),
+                Entry::Operation { shard, place, logged, named, request } => {
+                    this.completed.extend(request.map(|request| (request, logged.ino)));
                     logs.entry(shard).or_default().operations.push((place, logged.into_owned(), named));
                 }
                 Entry::Batch { shard, sent_to, sequence } => logs.entry(shard).or_default().batch = (sent_to, sequence),
@@ -124,10 +152,21 @@ impl Recovery {
                     let layout = StripeLayout { geometry, chunk_bytes };
                     this.fs.shards.log().inherit_piece(&this.fs.stripes, (stripe, layout), data);
                 }
-                Entry::Writer { ino } => {
-                    this.fs.shards.opens.lock().open(ino, true);
-                    this.unfinished.insert(ino);
+                Entry::Stripes(stripes) => this.stripes.extend(stripes.iter()),
+                Entry::Pins { shard, number, stripes } => {
+                    this.fs.dedup.unpin(shard, number, &stripes);
+                    this.has_pins = true;
                 }
+                Entry::Created { ino } => this.created.push(ino),
+                Entry::Sent { request, shard, id } if id.session == this.fs.session() => {
+                    this.sent.push((request, shard, this.fs.shards.session.number_again(id.sequence)));
+                }
+                // Its request was about to fail, because its session had ended.
+                Entry::Sent { .. } => {}
+                Entry::Completed { request, created } => this.completed.push((request, created)),
+                Entry::Loss(errno) => drop(this.fs.files.losses.replace_latest(Some(errno.into()))),
+                Entry::Note(head) => this.notes.push((head, data)),
+                Entry::Patch { ino, offset } => this.patches.push((ino, offset, data)),
                 Entry::Write(write) => this.restore_write(write, data),
                 Entry::WriteReplay { ino, since_ms } => replays.push((ino, since_ms)),
                 Entry::TimeSet { ino } => this.fs.files.get(ino).lock().touch.at = None,
@@ -139,16 +178,24 @@ impl Recovery {
             this.with_leases(ino.shard(), |it| it.exclusive.remove(&ino));
         }
         logs.into_iter().for_each(|(shard, log)| this.restore_log((shard, shards), log));
-        let locks = Vec::from_iter(locks.into_iter().flat_map(|(ino, all)| all.into_iter().map(move |it| (ino, it))));
-        this.fs.shards.locks.inherit(HeldLocks::from_parts(&locks, &[]), numbers_from);
+        let held = Vec::from_iter(locks.iter().flat_map(|(ino, (held, _))| held.iter().map(|lock| (*ino, *lock))));
+        let lost = Vec::from_iter(locks.iter().flat_map(|(ino, (_, lost))| lost.iter().map(|handle| (*ino, *handle))));
+        this.fs.shards.locks.inherit(HeldLocks::from_parts(&held, &lost), numbers_from);
         Ok(Some(this))
+    }
+
+    fn of(fs: Filesystem) -> Self {
+        let (truncations, patches, notes, registrations, completed, sent, stripes, created) = Default::default();
+        Self { fs, truncations, patches, notes, registrations, completed, sent, stripes, created, has_pins: false }
     }
 
     fn with_leases<T>(&self, shard: ShardId, work: impl FnOnce(&mut InheritedLeases) -> T) -> T {
         work(self.fs.shards.leases.inherited().entry(shard).or_default())
     }
 
-    fn restore_write(&self, WriteEntry { ino, offset, at, drop_privileges, has_range_lease }: WriteEntry, data: Bytes) {
+    fn restore_write(&mut self, write: WriteEntry, data: Bytes) {
+        let WriteEntry { ino, offset, at, drop_privileges, has_range_lease, request } = write;
+        self.completed.extend(request.map(|request| (request, None)));
         let file = self.fs.files.get(ino);
         let mut state = file.lock();
         self.fs.write_back.buffer_data((ino, &mut state), offset, (None, data));
@@ -187,9 +234,16 @@ impl Recovery {
         &self.fs
     }
 
-    /// The files that programs were writing. Their shards have them as open until the session ends.
-    pub fn unfinished_files(&self) -> impl Iterator<Item = InodeId> {
-        self.unfinished.iter().copied()
+    /// The head and the data of each [note](Notes), oldest first.
+    #[must_use]
+    pub fn notes(&self) -> &[(Bytes, Bytes)] {
+        &self.notes
+    }
+
+    /// Has the shard treat a file as open until the session ends. Call it before [`Self::store`], for each of the killed
+    /// client's open files.
+    pub fn keep_open(&self, ino: InodeId, write: bool) {
+        self.fs.shards.opens.lock().open(ino, write);
     }
 
     /// Stores everything, and waits through outages for that.
@@ -197,50 +251,78 @@ impl Recovery {
     /// # Errors
     /// The cluster has ended the session.
     pub async fn store(&self) -> Result<(), ClientError> {
+        tokio::select! {
+            biased;
+            () = Box::pin(self.store_all()) => Ok(()),
+            () = self.fs.shards.session.until_ended() => Err(ClientError::SessionEnded),
+        }
+    }
+
+    async fn store_all(&self) {
         let leases = &self.fs.shards.leases;
         let no_release = leases.releases.write().await;
         let renew = async {
             let _ = timeout(RENEWAL_TIME, self.fs.clone().run_lease_renewal()).await;
             std::future::pending().await
         };
-        let store = async {
-            let mut pause = PAUSE.0;
-            while self.fs.dirty_bytes() + self.fs.operations_not_sent() > 0 {
-                if let Err(error) = Box::pin(self.attempt()).await {
-                    tracing::info!(%error, "cannot store a killed client's work yet");
-                    // No event signals that the cluster is back.
-                    sleep(pause).await;
-                    pause = (2 * pause).min(PAUSE.1);
-                }
-            }
-        };
         tokio::select! {
             biased;
-            () = store => {}
+            () = self.flush(&self.truncations) => {}
             () = renew => {}
-            () = self.fs.shards.session.until_ended() => return Err(ClientError::SessionEnded),
         }
-        leases.inherited().clear();
+        for inherited in leases.inherited().values_mut() {
+            *inherited = InheritedLeases { expiry: inherited.expiry, ..InheritedLeases::default() };
+        }
         drop(no_release);
         self.fs.spawn("lease-renewal", Filesystem::run_lease_renewal);
-        Ok(())
+        if self.has_pins || !self.sent.is_empty() || !self.patches.is_empty() {
+            self.register();
+        }
+        // These need other nodes' leases, and those nodes may have waited for this one's.
+        for (ino, offset, both) in &self.patches {
+            let pages = (both.slice(..both.len() / 2), both.slice(both.len() / 2..));
+            if let Err(error) = self.fs.merge_pages(*ino, *offset, pages, std::future::pending()).await {
+                self.fs.files.losses.report_data(*ino, &mut self.fs.files.get(*ino).lock(), error);
+            }
+        }
+        for (ino, ..) in &self.patches {
+            self.fs.until_merged(*ino).await;
+        }
+        self.flush(&[]).await;
     }
 
-    async fn attempt(&self) -> Result<(), ClientError> {
+    /// Registers with all shards at once, so that no lease expires while another shard is slow, and no new leader waits for
+    /// this session.
+    fn register(&self) {
+        let known = Vec::from_iter(self.fs.shards.leases.inherited().keys().copied());
+        known.into_iter().for_each(|shard| self.fs.shards.register_in_background(shard, 0));
+    }
+
+    async fn flush(&self, truncations: &[(InodeId, u64)]) {
+        let mut pause = PAUSE.0;
+        while self.fs.dirty_bytes() + self.fs.operations_not_sent() > 0 {
+            if let Err(error) = Box::pin(self.attempt(truncations)).await {
+                tracing::info!(%error, "cannot store a killed client's work yet");
+                // No event signals that the cluster is back.
+                sleep(pause).await;
+                pause = (2 * pause).min(PAUSE.1);
+            }
+        }
+    }
+
+    async fn attempt(&self, truncations: &[(InodeId, u64)]) -> Result<(), ClientError> {
         let Filesystem { shards, files, .. } = &self.fs;
-        // All at once, so that no lease expires while another shard is slow, and no new leader waits for this session.
-        let known = Vec::from_iter(shards.leases.inherited().keys().copied());
-        known.into_iter().for_each(|shard| shards.register_in_background(shard, 0));
+        self.register();
         // These need not wait for the log of a shard that may be down.
         let mut independent = files.all();
         independent.retain(|file| {
             shards.leases.delegations.look(|log| log.progress(file.ino.shard())).0.is_none()
-                && self.truncations.iter().all(|(ino, _)| *ino != file.ino)
+                && truncations.iter().all(|(ino, _)| *ino != file.ino)
         });
         let flush = |file| async move { drop(self.fs.write_back.flush_file(&file).await) };
         tokio::join!(shards.log().send(), futures::stream::iter(independent).for_each_concurrent(FILES_AT_ONCE, flush))
             .0?;
-        for &(ino, size) in &self.truncations {
+        for &(ino, size) in truncations {
             // Only the size shows whether the truncation has happened.
             match shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await.and_then(expect_attr) {
                 Ok(attr) if attr.size == size => files.sub_dirty(files.get(ino).lock().cut(size)),

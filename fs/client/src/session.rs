@@ -80,8 +80,7 @@ impl Session {
             State { id: saved.id, has_ended: false, is_replaced: saved.reopens_as.is_some(), dedup: saved.dedup };
         let interval = Duration::from_millis(saved.renewal_interval_ms.max(1));
         let session = Self::start(cluster, state, interval, saved.is_encrypted);
-        session.lock().last = saved.numbers_from;
-        session
+        session.continuing(saved.numbers_from, saved.reopens_as.clone())
     }
 
     /// Continues the session of a client that was killed.
@@ -89,8 +88,15 @@ impl Session {
         // It is not replaced, but must outlast outages as such a session does.
         let state = State { id: saved.id, has_ended: false, is_replaced: true, dedup: DedupMode::Off };
         let session = Self::start(cluster, state, Duration::from_millis(saved.renewal_interval_ms), saved.is_encrypted);
-        session.lock().last = saved.numbers_from;
-        session
+        session.continuing(saved.numbers_from, saved.reopens_as.clone())
+    }
+
+    fn continuing(self, numbers_from: u64, reopens_as: Option<(String, Option<bytes::Bytes>)>) -> Self {
+        self.lock().last = numbers_from;
+        if let Some(reopens_as) = reopens_as {
+            self.reopens_as.get_or_init(|| reopens_as);
+        }
+        self
     }
 
     fn start(cluster: &Cluster, state: State, renewal_interval: Duration, is_encrypted: bool) -> Self {

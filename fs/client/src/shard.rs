@@ -15,6 +15,7 @@ use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
 use crate::file::locks::Locks;
 use crate::file::opens::Opens;
 use crate::file::{File, Files};
+use crate::journal::{Subject, requests};
 use crate::leases::Leases;
 use crate::namespace::accesses::Accesses;
 use crate::session::Session;
@@ -158,6 +159,7 @@ impl Shards {
         if told {
             let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op };
             Box::pin(self.call(ino.shard(), call)).await?;
+            self.leases.recorder.set(Subject::Created(ino), || None);
         }
         Ok(())
     }
@@ -248,8 +250,9 @@ impl Shards {
             let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
             self.session.until_open(&attempts).await?;
             let number = self.session.number()?;
+            let (id, _number) = (number.id, requests::note_sent(shard, &op, number));
             let kept = fallback.is_sealed().then(|| op.clone());
-            let answer = self.call_in(attempts, shard, self.mutation(number.id, cred, op), fence).await;
+            let answer = self.call_in(attempts, shard, self.mutation(id, cred, op), fence).await;
             Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
             answer
         })

@@ -41,6 +41,8 @@ pub trait Plugin: Send + Sync + 'static {
 
     /// Fails if the plugin cannot work.
     fn probe(self: Arc<Self>) -> impl Future<Output = Result<()>> + Send;
+
+    fn add_metrics(&self, _: &mut Page) {}
 }
 
 pub fn decode<T: Message + Default>(request: Bytes) -> Result<T> {
@@ -99,6 +101,7 @@ impl<P: Plugin> Server<P> {
         for ((method, code), count) in self.calls.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             page.add(CALLS, &[("method", method), ("code", code)], count);
         }
+        self.plugin.add_metrics(&mut page);
         page
     }
 

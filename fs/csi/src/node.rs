@@ -5,10 +5,13 @@ mod block;
 
 use std::collections::HashSet;
 use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_net::metrics::Page;
+use forebay_wire::metrics::{Kind, Metric};
 use nix::mount::MsFlags;
 use nix::sys::statvfs::statvfs;
 use prost::Message;
@@ -33,12 +36,19 @@ const HEAL_EVERY: Duration = Duration::from_secs(2);
 /// How long a call waits for a path on which another call or the healer is working.
 const CLAIM_WAIT: Duration = Duration::from_secs(20);
 
+const DEAD_VOLUMES: Metric = Metric {
+    name: "forebay_csi_dead_volumes",
+    kind: Kind::Gauge,
+    help: "Directories that are bound into pods of this node, and that no client serves.",
+};
+
 pub struct Node {
     mount: PathBuf,
     id: String,
     /// The targets and the images on which a thread is working.
     busy: Mutex<HashSet<PathBuf>>,
     released: Condvar,
+    dead_volumes: AtomicUsize,
 }
 
 /// Keeps a path in [`Node::busy`].
@@ -77,11 +87,12 @@ fn failed(what: impl std::fmt::Display) -> impl FnOnce(std::io::Error) -> Status
 
 impl Node {
     pub fn start(mount: PathBuf, id: String) -> Arc<Self> {
-        let node = Arc::new(Self { mount, id, busy: Mutex::default(), released: Condvar::new() });
+        let node =
+            Arc::new(Self { mount, id, busy: Mutex::default(), released: Condvar::new(), dead_volumes: 0.into() });
         let healer = node.clone();
         std::thread::spawn(move || {
             loop {
-                healer.heal();
+                healer.dead_volumes.store(healer.heal(), Ordering::Relaxed);
                 // A client's death changes no mount table, so there is no event to wait for.
                 std::thread::sleep(HEAL_EVERY);
             }
@@ -173,6 +184,10 @@ impl Node {
 
 impl Plugin for Node {
     const SERVICE: &'static str = "Node";
+
+    fn add_metrics(&self, page: &mut Page) {
+        page.add(DEAD_VOLUMES, &[], self.dead_volumes.load(Ordering::Relaxed));
+    }
 
     async fn call(self: Arc<Self>, method: &str, request: Bytes) -> Result<Vec<u8>> {
         match method {

@@ -2,7 +2,13 @@ use super::*;
 
 #[test]
 fn a_call_waits_for_the_healer() {
-    let node = Node { mount: "/mount".into(), id: "node".into(), busy: Mutex::default(), released: Condvar::new() };
+    let node = Node {
+        mount: "/mount".into(),
+        id: "node".into(),
+        busy: Mutex::default(),
+        released: Condvar::new(),
+        dead_volumes: 0.into(),
+    };
     let target = Path::new("/target");
     let healer = node.claim_within(target, Duration::ZERO).ok().unwrap();
     std::thread::scope(|scope| {

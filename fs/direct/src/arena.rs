@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::Seq
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_types::limits::BLOCK_BYTES;
+use nix::libc;
 use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap, mmap_anonymous, munmap};
 
 /// Trimming works in multiples of this, which every page size divides.
@@ -46,6 +47,7 @@ pub(crate) struct Arena {
     len: usize,
     /// Where the mapping begins in its file, if it has one.
     file_offset: Option<usize>,
+    collapses: bool,
     ranges: Mutex<Ranges>,
     /// Lock order: one of these, then `ranges`.
     caches: [Mutex<Cache>; CACHES],
@@ -82,9 +84,31 @@ impl Arena {
     pub fn in_file(file: &File, part: Range<usize>) -> io::Result<Self> {
         let len = NonZeroUsize::new(part.len()).ok_or(io::ErrorKind::InvalidInput)?;
         let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-        // SAFETY: the kernel chooses the address, and nothing else writes to this part of the file.
-        let base = unsafe { mmap(None, len, access, MapFlags::MAP_SHARED, file, part.start as i64) }?.cast();
+        // A huge page needs an aligned address. Dropping an arena leaves room for one, unless another thread takes it.
+        let near =
+            NonZeroUsize::new(Self::new(part.len() + TRIM_UNIT_BYTES).base().addr().next_multiple_of(TRIM_UNIT_BYTES));
+        // SAFETY: the address is only a hint, and nothing else writes to this part of the file.
+        let base = unsafe { mmap(near, len, access, MapFlags::MAP_SHARED, file, part.start as i64) }?.cast();
         Ok(Self::on(base, part.len(), Some(part.start)))
+    }
+
+    /// Has the kernel back a file's arena with huge pages as it grows. Most kernels ignore the usual advice for such memory.
+    pub fn with_huge_pages(mut self) -> Self {
+        self.collapses = true;
+        self
+    }
+
+    /// Asks for a huge page in each unit that begins in `grown`, except the first.
+    fn collapse(&self, grown: Range<usize>) {
+        const MADV_COLLAPSE: libc::c_int = 25;
+        let first = grown.start.max(1).next_multiple_of(TRIM_UNIT_BYTES);
+        for unit in (first..grown.end).step_by(TRIM_UNIT_BYTES).filter(|unit| unit + TRIM_UNIT_BYTES <= self.len) {
+            // The kernel collapses no unit that is empty.
+            for (len, advice) in [(1, libc::MADV_POPULATE_WRITE), (TRIM_UNIT_BYTES, MADV_COLLAPSE)] {
+                // SAFETY: the range lies in the mapping, and neither advice changes content. Failure leaves small pages.
+                unsafe { libc::madvise(self.base().add(unit).cast(), len, advice) };
+            }
+        }
     }
 
     /// Where `data` lies in the arena's file, if all of it does.
@@ -107,7 +131,7 @@ impl Arena {
         }
         let free = (len > 0).then_some((0, len)).into_iter().collect();
         let ranges = Mutex::new(Ranges { free, ..Ranges::default() });
-        Self { base, len, file_offset, ranges, caches: Default::default(), pinned: Mutex::new(0) }
+        Self { base, len, file_offset, collapses: false, ranges, caches: Default::default(), pinned: Mutex::new(0) }
     }
 
     pub fn base(&self) -> *mut u8 {
@@ -174,7 +198,12 @@ impl Arena {
             ranges.free.insert(offset + len, room - len);
         }
         ranges.used_bytes += len;
-        ranges.touched_end = ranges.touched_end.max(offset + len);
+        let grown = ranges.touched_end..offset + len;
+        ranges.touched_end = grown.start.max(grown.end);
+        drop(ranges);
+        if self.collapses {
+            self.collapse(grown);
+        }
         Some(offset)
     }
 
@@ -272,6 +301,12 @@ impl Allocation {
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `bytes`, and `&mut self` excludes every other reference to the range.
         unsafe { std::slice::from_raw_parts_mut(self.arena.base().add(self.offset), self.len) }
+    }
+
+    /// The memory as words that several threads may change. Do not mix this with [`Self::bytes`].
+    pub fn words(&self) -> &[AtomicU64] {
+        // SAFETY: as in `bytes`, and an allocation is page-aligned. Atomics may change behind a shared reference.
+        unsafe { std::slice::from_raw_parts(self.arena.base().add(self.offset).cast(), self.len / 8) }
     }
 
     /// Stores a word in one step, after all earlier stores and before all later ones, even if the process is killed.

@@ -1,8 +1,9 @@
 //! A set of records in a memory file, which another process reads after this one was killed.
 //!
 //! A record has a head and data, and stays until its [`Record`] is dropped, so nothing is ever compacted. The file has a
-//! table of slots, an arena for copies, and optionally the process's [`BufferPool`]. Data that is in the file already is not
-//! copied. One store to a slot's first word adds or removes a record. The same program reads the file, so it has no version.
+//! table of slots, an arena for copies, optionally the process's [`BufferPool`], and the [`Deadlines`]. Data that is in the file
+//! already is not copied. One store to a slot's first word adds or removes a record. The same program reads the file, so it has
+//! no version.
 
 use std::fs::File;
 use std::io;
@@ -16,11 +17,14 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::time::{ClockId, clock_gettime};
 
-use crate::BufferPool;
 use crate::arena::{Allocation, Appender, Arena};
+use crate::{BufferPool, Deadlines, deadlines};
 
-/// A slot has its state, the offsets of the head and of the data, and both lengths.
-const SLOT_WORDS: usize = 4;
+/// A slot has its state, the offsets of the head and of the data, both lengths, and room for a small head. In a shared block,
+/// the head of a long-lived record would keep the whole block in use.
+const SLOT_WORDS: usize = 16;
+const SLOT_BYTES: usize = SLOT_WORDS * 8;
+const SMALL_HEAD_BYTES: usize = SLOT_BYTES - 4 * 8;
 const LIVE: u64 = u64::from_le_bytes(*b"fb-live!");
 const FREE: u64 = u64::from_le_bytes(*b"fb-free!");
 /// The state of the slot after the last one that was ever used.
@@ -51,6 +55,7 @@ struct Parts {
     copies: Arc<Arena>,
     shared_block: Mutex<Option<Appender>>,
     pool: Option<Arc<Arena>>,
+    deadlines: Deadlines,
 }
 
 #[derive(Debug)]
@@ -84,7 +89,8 @@ impl Journal {
     pub fn create(copy_bytes: usize, pool_bytes: usize) -> io::Result<Self> {
         let table_end = (copy_bytes / TABLE_PART).next_multiple_of(PART_UNIT_BYTES);
         let copies_end = table_end + copy_bytes.next_multiple_of(PART_UNIT_BYTES);
-        let end = copies_end + pool_bytes / BLOCK_BYTES * BLOCK_BYTES;
+        let pool_end = copies_end + pool_bytes / BLOCK_BYTES * BLOCK_BYTES;
+        let end = pool_end.next_multiple_of(PART_UNIT_BYTES) + deadlines::BYTES;
         // Exceeding it would raise SIGXFSZ.
         if getrlimit(Resource::RLIMIT_FSIZE)?.0 < end as u64 {
             return Err(io::Error::other(format!("the limit on file sizes (ulimit -f) is below its {end} bytes")));
@@ -96,9 +102,17 @@ impl Journal {
         memory.publish(SLOT_WORDS, END);
         let table = Mutex::new(Table { memory, free: Vec::new(), end: 1, omitted: 0 });
         let copies = Arc::new(Arena::in_file(&file, table_end..copies_end)?);
-        let pool = (end > copies_end).then(|| Arena::in_file(&file, copies_end..end).map(Arc::new)).transpose()?;
+        let pool = (pool_end > copies_end)
+            .then(|| Arena::in_file(&file, copies_end..pool_end).map(|it| Arc::new(it.with_huge_pages())));
+        let (pool, deadlines) = (pool.transpose()?, Deadlines::in_file(&file, end - deadlines::BYTES)?);
         pool.iter().cloned().for_each(BufferPool::place_global);
-        Ok(Self(Arc::new(Parts { file, table, copies, shared_block: Mutex::default(), pool })))
+        Ok(Self(Arc::new(Parts { file, table, copies, shared_block: Mutex::default(), pool, deadlines })))
+    }
+
+    /// The deadlines in the same file.
+    #[must_use]
+    pub fn deadlines(&self) -> &Deadlines {
+        &self.0.deadlines
     }
 
     /// The file, for the process that will [read](Self::read) it.
@@ -130,17 +144,18 @@ impl Journal {
     #[must_use]
     pub fn add(&self, head: &[u8], data: Bytes) -> Record {
         let data = if self.offset_of(&data).is_some() { data } else { self.copy(&data).unwrap_or(data) };
-        let head = self.copy(head);
-        let place = |head: &Bytes| {
-            Some([self.offset_of(head)?, self.offset_of(&data)?, (head.len() as u64) << 32 | data.len() as u64])
+        let is_small = head.len() <= SMALL_HEAD_BYTES;
+        let large_head = if is_small { Some(Bytes::new()) } else { self.copy(head) };
+        let place = |copy: &Bytes| {
+            Some([self.offset_of(copy)?, self.offset_of(&data)?, (head.len() as u64) << 32 | data.len() as u64])
         };
-        let place = head.as_ref().and_then(place);
+        let place = large_head.as_ref().and_then(place);
         let mut table = self.table();
-        let slot = place.and_then(|place| table.fill(place));
+        let slot = place.and_then(|place| table.fill(place, is_small.then_some(head)));
         if slot.is_none() {
             table.count_omitted(1);
         }
-        Record { journal: self.clone(), slot, _head: head.unwrap_or_default(), data }
+        Record { journal: self.clone(), slot, _head: large_head.unwrap_or_default(), data }
     }
 
     /// Releases unused pages to the kernel.
@@ -160,7 +175,7 @@ impl Journal {
         let mut records = Vec::new();
         loop {
             match slots.next() {
-                Some([LIVE, head, data, lens]) => {
+                Some([LIVE, head, data, lens, ..]) => {
                     records.push(part(head, (lens >> 32) as u32).zip(part(data, lens as u32)).ok_or_else(damaged)?);
                 }
                 Some([FREE, ..]) => {}
@@ -172,12 +187,17 @@ impl Journal {
 }
 
 impl Table {
-    fn fill(&mut self, place: [u64; SLOT_WORDS - 1]) -> Option<usize> {
+    fn fill(&mut self, mut place: [u64; 3], small_head: Option<&[u8]>) -> Option<usize> {
         let slot = self.free.pop().or_else(|| {
-            self.end = Some(self.end + 1).filter(|end| end * SLOT_WORDS * 8 < self.memory.bytes().len())?;
+            self.end = Some(self.end + 1).filter(|end| end * SLOT_BYTES < self.memory.bytes().len())?;
             self.memory.publish(self.end * SLOT_WORDS, END);
             Some(self.end - 1)
         })?;
+        if let Some(head) = small_head {
+            let start = (slot + 1) * SLOT_BYTES - SMALL_HEAD_BYTES;
+            self.memory.bytes_mut()[start..][..head.len()].copy_from_slice(head);
+            place[0] = start as u64;
+        }
         let words = &mut self.memory.bytes_mut().as_chunks_mut().0[slot * SLOT_WORDS + 1..][..place.len()];
         words.copy_from_slice(&place.map(u64::to_ne_bytes));
         self.memory.publish(slot * SLOT_WORDS, LIVE);

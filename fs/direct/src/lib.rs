@@ -9,6 +9,7 @@
 #[allow(unsafe_code, reason = "the pool maps its own memory")]
 mod arena;
 mod buffer;
+mod deadlines;
 #[allow(unsafe_code, reason = "mallopt configures the allocator")]
 mod heap;
 mod journal;
@@ -23,6 +24,7 @@ use std::path::Path;
 use nix::libc::{EINVAL, O_DIRECT, off_t};
 
 pub use buffer::{AlignedBuffer, Spares};
+pub use deadlines::Deadlines;
 pub use heap::{keep_freed_memory, limit_heaps, release_freed_memory};
 pub use journal::{Journal, Record, monotonic_ns};
 pub use pool::{BufferPool, PoolBuffer, PoolStats};

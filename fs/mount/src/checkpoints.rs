@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::accounting::process_of;
 use crate::restart::state::SavedWriter;
+use crate::takeover::{Note, notes};
 
 /// Holds the file's modification time, so that any later write voids it. The stager reads it.
 const ABANDONED: &[u8] = b"user.forebay.abandoned";
@@ -33,14 +34,28 @@ struct OpenFile {
     writer: Option<(u32, u32)>,
     /// The jobs of the writer's user, once the writer has died.
     affected: Vec<Arc<Watched>>,
+    note: Option<Record>,
+}
+
+impl OpenFile {
+    fn save(&self, handle: u64) -> SavedWriter {
+        SavedWriter {
+            handle,
+            writer: self.writer,
+            affected: self.affected.iter().map(|job| Watched::clone(job)).collect(),
+        }
+    }
+
+    fn set_affected(&mut self, handle: u64, affected: Vec<Arc<Watched>>) {
+        self.affected = affected;
+        self.note = (!self.affected.is_empty()).then(|| notes::keep(|| Note::DeadWriter(self.save(handle)))).flatten();
+    }
 }
 
 #[derive(Debug, Default)]
 struct State {
     jobs: Vec<Weak<Watched>>,
     files: HashMap<u64, OpenFile>,
-    /// The journal's record of each handle that writes and does not append.
-    journaled: HashMap<u64, Record>,
 }
 
 #[derive(Debug, Default)]
@@ -78,34 +93,21 @@ impl Checkpoints {
     }
 
     pub fn save(&self) -> Vec<SavedWriter> {
-        let affected = |file: &OpenFile| file.affected.iter().map(|job| Watched::clone(job)).collect();
-        let save = |(handle, file): (&u64, &OpenFile)| SavedWriter {
-            handle: *handle,
-            writer: file.writer,
-            affected: affected(file),
-        };
-        self.state().files.iter().map(save).collect()
+        self.state().files.iter().map(|(handle, file)| file.save(*handle)).collect()
     }
 
     pub fn restore(&self, writers: Vec<SavedWriter>) {
         for SavedWriter { handle, writer, affected } in writers {
-            self.state()
-                .files
-                .insert(handle, OpenFile { writer, affected: affected.into_iter().map(Arc::new).collect() });
-        }
-    }
-
-    /// Has the guard mark a file if the daemon is killed before this handle's release.
-    pub fn opened(&self, fs: &Filesystem, (ino, handle): (InodeId, Handle), appends: bool) {
-        if !appends && let Some(record) = fs.journal_writer(ino) {
-            self.state().journaled.insert(handle.0, record);
+            let mut file = OpenFile { writer, ..OpenFile::default() };
+            file.set_affected(handle, affected.into_iter().map(Arc::new).collect());
+            self.state().files.insert(handle, file);
         }
     }
 
     /// Notes a thread's `write`.
     pub fn written(&self, handle: Handle, (thread, uid): (u32, u32)) {
         if !self.jobs_of(uid).is_empty() && self.writer(handle).is_none_or(|(last, _)| last != thread) {
-            let file = OpenFile { writer: Some((thread, process_of(thread))), affected: Vec::new() };
+            let file = OpenFile { writer: Some((thread, process_of(thread))), ..OpenFile::default() };
             self.state().files.insert(handle.0, file);
         }
     }
@@ -117,14 +119,16 @@ impl Checkpoints {
             && self.writer(handle).is_none_or(|(last, process)| last == thread || process == process_of(thread))
         {
             let affected = if forebay_fuse::session::is_failing(thread) { jobs } else { Vec::new() };
-            self.state().files.entry(handle.0).or_default().affected = affected;
+            self.state().files.entry(handle.0).or_default().set_affected(handle.0, affected);
         }
     }
 
     /// Call it after the last close, while the shard still has the file as open.
     pub async fn release(&self, fs: &Filesystem, (ino, handle): (InodeId, Handle), flags: i32, has_flock: bool) {
-        let _until_marked = self.state().journaled.remove(&handle.0);
-        let Some(OpenFile { writer, affected: jobs }) = self.state().files.remove(&handle.0) else { return };
+        let Some(OpenFile { writer, affected: jobs, note: _until_marked }) = self.state().files.remove(&handle.0)
+        else {
+            return;
+        };
         // A log is valid at any length, and a lock file needs no contents.
         if jobs.is_empty() || flags & nix::libc::O_APPEND != 0 || (has_flock && writer.is_none()) {
             return;

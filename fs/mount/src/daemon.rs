@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout};
 use crate::datasets::DatasetMount;
 use crate::fuse::{FuseSession, convert};
 use crate::node::Listener;
-use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, guard, mounts, restart};
+use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, mounts, restart, takeover};
 use running::End;
 pub(crate) use running::{Mount, Signals};
 
@@ -239,7 +239,6 @@ async fn serve(
         Ok(datasets) => mount.datasets = datasets,
         Err(error) => return mount.finish(End::Forced).await.and(Err(error)),
     }
-    mount.guard = guard::start(&mount);
     match Listener::replace(&restart::socket_of(&mount.session.entry)) {
         Ok(socket) => mount.restart_socket = Some(socket),
         Err(error) => tracing::warn!(%error, "cannot create the socket for 'forebay local restart' below /run/forebay"),
@@ -247,6 +246,7 @@ async fn serve(
     if let Some(listener) = listener {
         mount.start_node_service(listener, None);
     }
+    mount.start_guard();
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
     if request.options.hard {
         cluster.wait_through_outages();
@@ -319,6 +319,7 @@ pub(crate) fn configure(fs: &Filesystem, options: &MountOptions) {
     }
     if let Some(journal) = crate::journal::get() {
         fs.keep_journal(journal.clone());
+        takeover::notes::start(fs, options.takeovers > 0);
     }
     fs.respect_reservations();
     if options.lazy_directory_times {

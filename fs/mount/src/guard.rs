@@ -1,7 +1,7 @@
-//! The guard: a helper process that aborts a mount's FUSE connection when its daemon exits, and then stores the work in
-//! the daemon's [journal](crate::journal).
+//! The guard: a helper process that acts when a mount's daemon exits. It stores the work in the daemon's
+//! [journal](crate::journal), and starts a [successor](crate::takeover) or aborts the FUSE connection.
 //!
-//! The kernel aborts the connection itself when the daemon's last thread exits and closes its descriptors. But a thread may be in
+//! The kernel aborts the connection itself when its last descriptor is closed. But a thread may be in
 //! an uninterruptible wait for a page or directory that is locked by a request, which in turn waits for the daemon.
 //! Without the guard, a daemon killed in that state would never exit, nor would the applications that use its mount.
 
@@ -9,25 +9,38 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use forebay_fuse::session::is_ending;
+use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
-use nix::sys::wait::waitpid;
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::daemon::Mount;
 use crate::journal::{self, Contact};
+use crate::restart::Descriptors;
+use crate::takeover::{self, Plan, Refusal};
 
 /// The `argv[0]` that makes `forebay-client` act as a guard. `ps` shows it too, so killing daemons by name spares the
 /// guard.
 const NAME: &std::ffi::CStr = c"forebay-guard";
-/// The environment variable with the [`Contact`], if the guard's standard input is a journal.
-const VARIABLE: &str = "FOREBAY_GUARD";
+/// The environment variable with the [`Contact`] and any [`Plan`], if the guard's standard input is a journal.
+pub(crate) const VARIABLE: &str = "FOREBAY_GUARD";
+/// A rate limit: a guard that cannot run would be started in a tight loop.
+const REPLACE_AFTER: Duration = Duration::from_secs(5);
 
-/// Starts the guard for a mount served by this process, which must be `forebay-client`, and returns its pid. Call from the
-/// main thread.
+/// Whether this program calls [`daemon_to_guard`] when it starts. `forebay dev` serves a mount too, but cannot be a guard.
+static CAN_GUARD: AtomicBool = AtomicBool::new(false);
+
+/// Starts the guard for a mount served by this process, and returns its pid. Call from the main thread.
 pub(crate) fn start(mount: &Mount) -> Option<u32> {
+    if !CAN_GUARD.load(Ordering::Relaxed) {
+        return None;
+    }
     // Open the abort file now, because another mount may have the device number later.
     let abort = mount.session.entry.abort_switch().map_or_else(
         |error| {
@@ -40,10 +53,12 @@ pub(crate) fn start(mount: &Mount) -> Option<u32> {
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0(&*NAME.to_string_lossy()).arg(std::process::id().to_string()).current_dir("/").process_group(0);
         guard.stdin(Stdio::null()).stdout(abort);
+        let mut descriptors = Descriptors::default();
         if let Some(journal) = journal::get() {
-            let contact = serde_json::to_string(&Contact::of(&mount.request, mount.fs.cluster()))?;
-            guard.stdin(journal.file().try_clone()?).env(VARIABLE, contact);
+            let orders = (Contact::of(&mount.request, mount.fs.cluster()), Plan::of(mount, &mut descriptors)?);
+            guard.stdin(journal.file().try_clone()?).env(VARIABLE, serde_json::to_string(&orders)?);
         }
+        descriptors.pass_on()?;
         // The guard outlives this process, so it is never waited for.
         guard.spawn().map(|guard| guard.id())
     };
@@ -53,36 +68,79 @@ pub(crate) fn start(mount: &Mount) -> Option<u32> {
 /// Ends the guard of this process's previous program, which knows only that program's journal.
 pub(crate) fn dismiss(guard: u32) {
     let guard = Pid::from_raw(guard.cast_signed());
-    if let Err(error) = kill(guard, Signal::SIGKILL).and_then(|()| waitpid(guard, None)) {
-        tracing::warn!(%error, "cannot end the previous guard");
+    match kill(guard, Signal::SIGKILL).and_then(|()| waitpid(guard, None)) {
+        // In a takeover it is this process's parent.
+        Ok(_) | Err(Errno::ECHILD) => {}
+        Err(error) => tracing::warn!(%error, "cannot end the previous guard"),
     }
+}
+
+/// Returns [`REPLACE_AFTER`] after a guard has died.
+pub(crate) async fn until_replaceable(guard: u32) -> io::Result<()> {
+    let mut exits = signal(SignalKind::child())?;
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    while waitid(Id::Pid(Pid::from_raw(guard.cast_signed())), flags)? == WaitStatus::StillAlive {
+        exits.recv().await;
+    }
+    tokio::time::sleep(REPLACE_AFTER).await;
+    Ok(())
 }
 
 /// Returns the daemon's pid if this process was started as a guard.
 #[must_use]
 pub fn daemon_to_guard() -> Option<u32> {
+    CAN_GUARD.store(true, Ordering::Relaxed);
     let mut arguments = std::env::args_os();
     arguments.next().filter(|name| name.as_encoded_bytes() == NAME.to_bytes())?;
     arguments.next()?.to_str()?.parse().ok()
 }
 
-/// Waits for the daemon to exit, aborts the connection, and stores what the daemon has left. Termination signals are
-/// meant for the daemon, so they are blocked.
+/// Waits for the daemon to exit, and stores what it has left. Returns unless a successor continues the mount. Termination
+/// signals are meant for the daemon, so they are blocked.
 pub fn run(daemon: u32) -> io::Result<()> {
     SigSet::all().thread_block()?;
     prctl::set_name(NAME)?;
     // This signal is also sent if the parent thread exits before the daemon's other threads.
     prctl::set_pdeathsig(Signal::SIGUSR1)?;
-    let contact = std::env::var_os(VARIABLE).map(|text| serde_json::from_slice(text.as_encoded_bytes())).transpose()?;
-    let key = contact.as_ref().and_then(Contact::read_key);
+    let orders = std::env::var_os(VARIABLE).map(|text| serde_json::from_slice(text.as_encoded_bytes())).transpose()?;
+    let (contact, plan): (Option<Contact>, Option<Option<Plan>>) = orders.unzip();
+    let (key, mount) = (contact.as_ref().and_then(Contact::read_key), Orphan(plan.flatten()));
+    mount.0.iter().try_for_each(Plan::prepare)?;
     while parent_id() == daemon && !is_ending(daemon) {
         SigSet::from(Signal::SIGUSR1).wait()?;
     }
-    let aborted = io::stdout().write_all(b"1\n");
+    let mount = match mount.plan().map_or(Err(Refusal::Ended), |_| takeover::wait_for_exit(daemon)) {
+        Ok(()) => mount,
+        Err(refusal) => {
+            mount.abort(&refusal);
+            Orphan(None)
+        }
+    };
     if let Some(contact) = contact
-        && let Err(error) = contact.recover(&io::stdin().as_fd().try_clone_to_owned()?.into(), key)
+        && let Err(error) = contact.recover((&io::stdin().as_fd().try_clone_to_owned()?.into(), &mount), key)
     {
         tracing::error!(%error, "the killed client's unsynced work is lost, and no event says so");
     }
-    aborted
+    mount.abort(&Refusal::Ended);
+    Ok(())
+}
+
+/// A mount whose daemon has exited.
+pub(crate) struct Orphan(Option<Plan>);
+
+impl Orphan {
+    /// How a successor can continue it, if one can.
+    pub fn plan(&self) -> Option<&Plan> {
+        self.0.as_ref()
+    }
+
+    /// Fails all requests from now on. It can be called again.
+    pub fn abort(&self, refusal: &Refusal) {
+        if !matches!(refusal, Refusal::Ended) {
+            tracing::error!(reason = %refusal, "no client takes the mount over: unmount it and mount again");
+        }
+        // Without fusectl, the connection ends with its last descriptor.
+        let _ = io::stdout().write_all(b"1\n");
+        self.0.iter().for_each(Plan::give_up);
+    }
 }

@@ -16,6 +16,8 @@ use forebay_wire::node::IoLimit;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::takeover::{Note, notes};
+
 /// The limits of this process's mounts.
 pub(crate) static LIMITS: LazyLock<Limits> = LazyLock::new(Limits::default);
 
@@ -33,6 +35,7 @@ struct Job {
     limit: IoLimit,
     /// When the bytes, and the requests, so far are paid for.
     paid_at: Mutex<[Instant; 2]>,
+    _note: Option<forebay_direct::Record>,
 }
 
 #[derive(Default)]
@@ -92,9 +95,10 @@ impl Limits {
     }
 
     pub fn set(&self, limit: IoLimit) {
+        let _note = notes::keep(|| Note::Limit(limit));
         self.change(|jobs| {
             jobs.retain(|job| job.limit.job != limit.job);
-            jobs.push(Arc::new(Job { limit, paid_at: Mutex::new([Instant::now(); 2]) }));
+            jobs.push(Arc::new(Job { limit, paid_at: Mutex::new([Instant::now(); 2]), _note }));
         });
     }
 

@@ -10,17 +10,19 @@ use std::time::Duration;
 use forebay_client::{ClientOptions, Cluster, Filesystem, Recovery};
 use forebay_direct::{Journal, Sizing};
 use forebay_net::{ClusterKey, Role};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::checkpoints::mark_after_kill;
 use crate::daemon::{self, MountRequest};
+use crate::guard::Orphan;
 use crate::losses::{JobErrors, LossReports};
+use crate::takeover::{Noted, Refusal};
 use crate::{MountError, MountOptions};
 
-/// The room for copies is this plus a multiple of the dirty limit. Writers wait at that limit and at the log's long before
-/// it is full, and unused room takes no memory.
+/// The room for copies is this plus a multiple of the limits on dirty data and on copies of mapped pages. Those and the
+/// log's limit are reached long before it is full, and unused room takes no memory.
 const BASE_BYTES: u64 = 2 << 30;
 const BYTES_PER_DIRTY_BYTE: u64 = 4;
 /// How long a recovery waits for the cluster, which has ended the session by then.
@@ -36,8 +38,8 @@ pub(crate) fn create(options: &MountOptions) {
     }
     let sizing = Sizing::of_this_machine();
     let pool_bytes = options.within_memory(sizing.pool_bytes, |limits| limits.pool_bytes);
-    match Journal::create((BASE_BYTES + BYTES_PER_DIRTY_BYTE * sizing.dirty_limit_bytes) as usize, pool_bytes as usize)
-    {
+    let bounded_bytes = sizing.dirty_limit_bytes + crate::fuse::page_copy_limit_bytes(options);
+    match Journal::create((BASE_BYTES + BYTES_PER_DIRTY_BYTE * bounded_bytes) as usize, pool_bytes as usize) {
         Ok(journal) => drop(JOURNAL.set(journal)),
         Err(error) => tracing::warn!(%error, "cannot create the journal: a killed client will lose its unsynced work"),
     }
@@ -76,8 +78,13 @@ impl Contact {
         ClusterKey::load(self.key.as_ref()).ok()
     }
 
-    /// Stores the work in a daemon's journal and ends its session, unless the daemon has done so itself. Blocks.
-    pub fn recover(&self, journal: &File, earlier_key: Option<ClusterKey>) -> Result<(), MountError> {
+    /// Stores the work in a daemon's journal and ends its session, unless the daemon has done so itself or a successor
+    /// continues it. Blocks.
+    pub fn recover(
+        &self,
+        (journal, mount): (&File, &Orphan),
+        earlier_key: Option<ClusterKey>,
+    ) -> Result<(), MountError> {
         if !Recovery::is_needed(journal) {
             return Ok(());
         }
@@ -85,8 +92,9 @@ impl Contact {
         daemon::run_on(daemon::runtime()?, async {
             let options = ClientOptions { timeout: self.timeout, delegate: true, ..ClientOptions::default() };
             let cluster = Cluster::new(self.hosts.clone(), key, Role::Client, &self.name, options);
-            let Err(reason) = self.store(&cluster, journal).await else { return Ok(()) };
+            let Err(reason) = self.store(&cluster, journal, mount).await else { return Ok(()) };
             tracing::error!(reason, "cannot store the killed client's unsynced work");
+            mount.abort(&Refusal::Ended);
             let fs = Filesystem::mount(&cluster, &self.filesystem, &self.name).await.map_err(daemon::cluster_error)?;
             let recorded = fs.record_loss(format!("the unsynced work of its killed client: {reason}")).await;
             fs.abandon().await;
@@ -94,10 +102,12 @@ impl Contact {
         })
     }
 
-    async fn store(&self, cluster: &Cluster, journal: &File) -> Result<(), String> {
+    async fn store(&self, cluster: &Cluster, journal: &File, mount: &Orphan) -> Result<(), String> {
         let Some(recovery) = Recovery::open(cluster, journal).map_err(|error| error.to_string())? else {
             return Ok(());
         };
+        let noted = Noted::read(recovery.notes()).map_err(|error| error.to_string())?;
+        noted.opens().for_each(|(ino, write)| recovery.keep_open(ino, write));
         let (fs, jobs) = (recovery.filesystem(), Arc::<JobErrors>::default());
         let (operations, bytes) = (fs.operations_not_sent(), fs.dirty_bytes());
         tracing::info!(operations, bytes, "the client has ended: storing its unsynced work");
@@ -108,9 +118,14 @@ impl Contact {
             counted.fetch_add(1, Ordering::Relaxed);
             reports.add(loss);
         });
+        let stored = recovery.store().shared();
+        if let Some(plan) = mount.plan() {
+            let check = || if losses.load(Ordering::Relaxed) == 0 { Ok(()) } else { Err(Refusal::Loss) };
+            mount.abort(&plan.take_over((&recovery, journal, &noted), (stored.clone(), check), self.timeout).await);
+        }
         let store = async {
-            recovery.store().await.map_err(|error| error.to_string())?;
-            let unfinished = futures::stream::iter(recovery.unfinished_files());
+            stored.await.map_err(|error| error.to_string())?;
+            let unfinished = futures::stream::iter(noted.unfinished_files());
             unfinished.for_each_concurrent(MARKS_AT_ONCE, |ino| mark_after_kill(fs, ino)).await;
             jobs.until_losses_are_assigned().await;
             match losses.load(Ordering::Relaxed) {

@@ -2,7 +2,8 @@
 //!
 //! [`fuse`] translates between the kernel's FUSE requests and the client library. [`daemon`], [`launch`] and [`guard`]
 //! make up `forebay-client`, which starts and stops a mount. [`node`] serves local requests from Slurm's Prolog and
-//! Epilog and from `forebay local`. [`restart`] hands a busy mount to a new program.
+//! Epilog and from `forebay local`. [`restart`] hands a busy mount to a new program, and a takeover continues
+//! one whose daemon was killed.
 //!
 //! Invariants:
 //!
@@ -38,6 +39,8 @@ mod passthrough;
 pub mod remount;
 pub mod restart;
 mod snapshots;
+pub mod supervisor;
+mod takeover;
 mod traffic;
 pub mod umount;
 

@@ -8,11 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem, Loss};
+use forebay_direct::Record;
 use forebay_fuse::Errno;
 use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::xattr::{CUT, INCOMPLETE};
 use tokio::sync::{mpsc, watch};
+
+use crate::takeover::{Note, notes};
 
 /// How long a failed call waits to learn its job. The process may hold a lock that the lookup needs.
 const JOB_LOOKUP: Duration = Duration::from_secs(1);
@@ -20,11 +23,29 @@ const JOB_LOOKUP: Duration = Duration::from_secs(1);
 const NAMED_BYTES: usize = 500;
 
 /// The first errors of each kind in a job.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ErrorsOfJob {
     /// A `close` has failed, or a write has found no space. Few scripts check either.
-    pub failed_call: OnceLock<String>,
-    pub loss: OnceLock<String>,
+    pub failed_call: FirstError,
+    pub loss: FirstError,
+}
+
+#[derive(Debug)]
+pub(crate) struct FirstError {
+    job: u32,
+    is_loss: bool,
+    text: OnceLock<(String, Option<Record>)>,
+}
+
+impl FirstError {
+    pub fn get(&self) -> Option<String> {
+        self.text.get().map(|(text, _)| text.clone())
+    }
+
+    pub fn set(&self, text: String) {
+        let Self { job, is_loss, .. } = *self;
+        self.text.get_or_init(|| (text.clone(), notes::keep(|| Note::JobError { job, is_loss, text })));
+    }
 }
 
 /// A job and its user.
@@ -48,7 +69,9 @@ impl JobErrors {
     /// Notes the errors of a job for as long as the result exists.
     pub fn watch(&self, job: Job) -> Arc<ErrorsOfJob> {
         let mut all = self.attached();
-        let watched = all.get(&job).and_then(Weak::upgrade).unwrap_or_default();
+        let [failed_call, loss] =
+            [false, true].map(|is_loss| FirstError { job: job.0, is_loss, text: OnceLock::new() });
+        let watched = all.get(&job).and_then(Weak::upgrade).unwrap_or(Arc::new(ErrorsOfJob { failed_call, loss }));
         all.insert(job, Arc::downgrade(&watched));
         watched
     }
@@ -88,7 +111,7 @@ impl JobErrors {
         if let Ok(Ok(Some(job))) = tokio::time::timeout(JOB_LOOKUP, lookup).await
             && let Some(watched) = self.attached().get(&(job, uid)).and_then(Weak::upgrade)
         {
-            watched.failed_call.get_or_init(|| error);
+            watched.failed_call.set(error);
         }
     }
 
@@ -106,15 +129,16 @@ impl JobErrors {
 /// The queue of a task that reports losses.
 pub(crate) struct LossReports {
     jobs: Arc<JobErrors>,
-    queue: mpsc::UnboundedSender<Loss>,
+    queue: mpsc::UnboundedSender<(Loss, Option<Record>)>,
 }
 
 impl LossReports {
     pub fn start(fs: Filesystem, jobs: Arc<JobErrors>, runtime: &tokio::runtime::Handle) -> Self {
         let ((queue, mut queued), own) = (mpsc::unbounded_channel(), jobs.clone());
         runtime.spawn(async move {
-            let mut losses = Vec::new();
-            while queued.recv_many(&mut losses, usize::MAX).await > 0 {
+            let mut batch = Vec::new();
+            while queued.recv_many(&mut batch, usize::MAX).await > 0 {
+                let (losses, _notes): (Vec<Loss>, Vec<_>) = batch.drain(..).unzip();
                 // A timeout has taken its time, and any other error would come again.
                 while let Err(error) = report(&fs, &own, &losses).await {
                     tracing::info!(%error, "cannot report lost work to the cluster");
@@ -122,7 +146,7 @@ impl LossReports {
                         break;
                     }
                 }
-                own.unassigned.send_modify(|count| *count -= std::mem::take(&mut losses).len());
+                own.unassigned.send_modify(|count| *count -= losses.len());
             }
         });
         Self { jobs, queue }
@@ -131,7 +155,7 @@ impl LossReports {
     pub fn add(&self, loss: Loss) {
         self.jobs.unassigned.send_modify(|count| *count += 1);
         // The task ends only with the daemon.
-        let _ = self.queue.send(loss);
+        let _ = self.queue.send((loss, notes::keep(|| Note::UnreportedLoss)));
     }
 }
 
@@ -221,7 +245,7 @@ async fn report(fs: &Filesystem, jobs: &JobErrors, losses: &[Loss]) -> Result<()
     let mut named = String::new();
     for (job, paths) in by_job {
         if let Some(watched) = jobs.attached().get(&job).and_then(Weak::upgrade) {
-            watched.loss.get_or_init(|| some_of(&paths));
+            watched.loss.set(some_of(&paths));
         }
         named += &format!("job {}, ", job.0);
     }

@@ -11,7 +11,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use forebay_mount::daemon::MountRequest;
-use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch, remount, restart, umount};
+use forebay_mount::{
+    MountError, MountOptions, MountSource, daemon, guard, launch, remount, restart, supervisor, umount,
+};
 use forebay_program::console;
 use forebay_program::processor::{self, Library};
 use tracing_subscriber::EnvFilter;
@@ -30,7 +32,7 @@ struct Arguments {
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, memory=SIZE, read_around=SIZE,
     /// read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, datasets=DIRECTORY|none,
     /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, delegate=on|off, journal=on|off,
-    /// blkdev, export, name=NAME
+    /// restart=on|off|COUNT, blkdev, export, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Ignore unknown options
@@ -51,6 +53,13 @@ struct Arguments {
     /// Stay in the foreground and log to standard error
     #[arg(long)]
     foreground: bool,
+    /// Like --foreground, as the main process of a container or service: outlive a killed client, take over the mount
+    /// if another client serves it, and keep FILE while this one does
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["foreground", "fake"])]
+    supervise: Option<PathBuf>,
+    /// How --supervise starts this program
+    #[arg(long, hide = true, requires = "supervise")]
+    supervised: bool,
     /// Report success or failure on standard output, then close it: how this program starts itself
     #[arg(long, hide = true, conflicts_with = "foreground")]
     report_on_stdout: bool,
@@ -82,8 +91,13 @@ fn main() -> ExitCode {
     };
     processor::require("forebay-client", &[Library::ErasureCoding], 32);
     start_logging();
-    match run(&arguments, handover) {
-        Ok(()) => ExitCode::SUCCESS,
+    let ended = match arguments.supervise.as_ref().filter(|_| !arguments.supervised) {
+        Some(ready_file) => supervisor::run(&arguments.mountpoint, ready_file)
+            .map_err(|source| MountError::Start { what: "--supervise".into(), source }),
+        None => run(&arguments, handover).map(|()| 0),
+    };
+    match ended {
+        Ok(code) => ExitCode::from(code),
         Err(error) => {
             if arguments.report_on_stdout {
                 launch::report_failure(&error);
@@ -120,12 +134,16 @@ fn run(arguments: &Arguments, handover: Option<std::io::Result<restart::Handover
         let _ = console::write_stdout(restart::check(&request, version)?);
         return Ok(());
     }
+    let ready = || arguments.supervise.iter().for_each(|file| supervisor::report_ready(file));
     if let Some(handover) = handover {
-        return restart::resume(&request, handover);
+        return restart::resume(&request, handover, ready);
     }
     if arguments.report_on_stdout {
         launch::detach_from_caller(&request.mountpoint);
         return daemon::run(&request, launch::report_ready);
+    }
+    if arguments.supervised {
+        return supervisor::serve(&request, list, ready);
     }
     if arguments.foreground {
         return daemon::run(&request, || {});

@@ -14,10 +14,20 @@ use crate::Traffic;
 
 /// Most jobs with series of their own.
 const JOBS: usize = 64;
+const BIND_RETRIES: u32 = 30;
 
 /// Serves until dropped. Only logs a port that cannot be bound, because jobs do not need it.
-pub(crate) async fn serve(address: SocketAddr, fs: Filesystem, traffic: Arc<Traffic>) {
-    match MetricsListener::bind(address).await {
+pub(crate) async fn serve(address: SocketAddr, fs: Filesystem, traffic: Arc<Traffic>, is_successor: bool) {
+    let mut bound = MetricsListener::bind(address).await;
+    // A killed daemon has the port until its last thread has exited, which nothing signals.
+    for _ in 0..BIND_RETRIES {
+        if bound.is_ok() || !is_successor {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        bound = MetricsListener::bind(address).await;
+    }
+    match bound {
         Ok(listener) => listener.serve(move || std::future::ready(collect(&fs, &traffic))).await,
         Err(error) => tracing::error!("mount option metrics: {error}"),
     }

@@ -20,7 +20,7 @@ pub(crate) const AUTOFS: &str = "autofs";
 pub const SUBTYPE: &str = "forebay";
 /// The FUSE subtype of a dataset mount.
 pub const DATASETS_SUBTYPE: &str = "forebay-datasets";
-/// How long [`MountEntry::is_dead_dataset_mount`] waits for an answer. A dead connection fails at once.
+/// How long [`MountEntry::is_dead`] waits for an answer. A dead connection fails at once.
 const PROBE_WAIT: Duration = Duration::from_secs(1);
 /// Where the kernel lists FUSE connections, by device number.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
@@ -128,9 +128,11 @@ impl MountEntry {
 
     /// Whether this is a dataset mount whose daemon has exited.
     pub(crate) fn is_dead_dataset_mount(&self) -> bool {
-        if self.fstype.strip_prefix("fuse.") != Some(DATASETS_SUBTYPE) {
-            return false;
-        }
+        self.fstype.strip_prefix("fuse.") == Some(DATASETS_SUBTYPE) && self.is_dead()
+    }
+
+    /// Whether its FUSE connection has ended.
+    pub(crate) fn is_dead(&self) -> bool {
         // The kernel never answers statfs from a cache. It blocks if the daemon is alive but stuck, hence the thread.
         let (mountpoint, (sender, answer)) = (self.mountpoint.clone(), std::sync::mpsc::channel());
         std::thread::spawn(move || sender.send(nix::sys::statvfs::statvfs(&mountpoint)));

@@ -18,6 +18,9 @@ pub const DEFAULT_LOG: &str = "/var/log/forebay-client.log";
 /// Default operation timeout (`timeo=`).
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The count of `restart=on`.
+const DEFAULT_TAKEOVERS: u32 = 2;
+
 /// Options for fstab, mount(8) and systemd, which are accepted and ignored.
 const IGNORED: [&str; 20] = [
     "defaults",
@@ -114,6 +117,8 @@ pub struct MountOptions {
     pub delegate: bool,
     /// Whether the guard stores the work of a daemon that is killed.
     pub journal: bool,
+    /// `restart=on|off|COUNT`: how often within a minute a successor takes over from a daemon that is killed.
+    pub takeovers: u32,
     /// `blkdev`: mount on a loop device, so that the kernel passes umount(2) and syncfs(2) on.
     pub blkdev: bool,
     /// `timeo=SECONDS`: how long an operation is retried before it fails.
@@ -174,6 +179,7 @@ impl Default for MountOptions {
             export: false,
             delegate: true,
             journal: true,
+            takeovers: DEFAULT_TAKEOVERS,
             blkdev: false,
             timeout: DEFAULT_TIMEOUT,
             hard: false,
@@ -238,6 +244,9 @@ impl MountOptions {
         }
         let alone =
             |option: &str, other| MountError::Option { option: option.into(), reason: format!("also needs {other}") };
+        if !options.journal && options.takeovers > 0 && list.split(',').any(|option| option.starts_with("restart=")) {
+            return Err(alone("restart", "journal=on"));
+        }
         let options = match cache {
             (Some(_), None, None) => Err(alone("cache", "cache_size=SIZE or passthrough=SIZE")),
             (None, Some(_), _) => Err(alone("cache_size", "cache=DIRECTORY")),
@@ -340,6 +349,12 @@ impl MountOptions {
             "delegate" if value == "on" || value == "off" => self.delegate = value == "on",
             "journal" if value == "on" || value == "off" => self.journal = value == "on",
             "delegate" | "journal" => return Err(wrong("must be on or off")),
+            "restart" if value == "on" => self.takeovers = DEFAULT_TAKEOVERS,
+            "restart" if value == "off" => self.takeovers = 0,
+            "restart" => {
+                let count = value.parse().ok().filter(|count| (1..=1000).contains(count));
+                self.takeovers = count.ok_or_else(|| wrong("must be on, off, or a number from 1 to 1000"))?;
+            }
             "comment" | "user" => {}
             other => return Ok(other.starts_with("x-")),
         }
@@ -368,7 +383,7 @@ fn unknown(option: &str) -> MountError {
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               memory=SIZE, read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, \
               dir_times=exact|lazy, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, cores=LIST, \
-              metrics=IP:PORT, delegate=on|off, journal=on|off, blkdev, export, and name=NAME";
+              metrics=IP:PORT, delegate=on|off, journal=on|off, restart=on|off|COUNT, blkdev, export, and name=NAME";
     let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
         Some(form) => format!("needs a value, as in {form}"),
         None => format!("is not known; there are {known}"),

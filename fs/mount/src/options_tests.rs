@@ -64,6 +64,8 @@ fn parses_own_and_generic_options() {
 fn later_conflicting_option_wins() {
     assert!(MountOptions::parse("rw,ro", false).unwrap().read_only);
     assert!(!MountOptions::parse("ro,rw", false).unwrap().read_only);
+    let takeovers = |list| MountOptions::parse(list, false).unwrap().takeovers;
+    assert_eq!(["", "restart=off", "restart=off,restart=on", "restart=7"].map(takeovers), [2, 0, 2, 7]);
     let default = MountOptions::default();
     assert!(!default.suid && !default.dev && default.exec);
 }
@@ -90,6 +92,8 @@ fn invalid_options_are_explained() {
         ("dir_times", "needs a value, as in dir_times=exact|lazy"),
         ("dir_times=never", "exact or lazy"),
         ("delegate=no", "on or off"),
+        ("restart=often", "on, off"),
+        ("restart=3,journal=off", "needs journal=on"),
         ("datasets=relative", "absolute path"),
         ("rdma=yes", "auto, off or require"),
     ] {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use forebay_cache::{CopyJob, PassthroughCache};
 use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::transport::{Backing, Backings};
+use forebay_types::limits::BLOCK_BYTES;
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::node::PassthroughStatus;
 use tokio::runtime::Handle;
@@ -22,6 +23,7 @@ use tokio::sync::{Notify, RwLock, RwLockWriteGuard};
 
 use crate::MountError;
 use crate::restart::state::SavedPassthrough;
+use crate::takeover::{Note, notes};
 
 /// Number of files copied concurrently, and bytes per read.
 const COPIERS: usize = 4;
@@ -34,11 +36,27 @@ pub struct Passthrough {
     fs: Filesystem,
     dir: PathBuf,
     backings: Backings,
-    copies: Mutex<PassthroughCache<Backing>>,
+    copies: Mutex<PassthroughCache<LocalCopy>>,
     wanted: Notify,
     /// Read-locked while a copy is being made or evicted.
     copying: RwLock<()>,
     is_paused: AtomicBool,
+}
+
+/// The note goes first, because the kernel may give a closed backing file's id to another.
+struct LocalCopy {
+    _note: Option<forebay_direct::Record>,
+    backing: Backing,
+}
+
+impl LocalCopy {
+    fn new(ino: InodeId, bytes: u64, backing: Backing) -> Self {
+        Self { _note: notes::keep(|| Note::Copy { ino, bytes, backing: backing.number() }), backing }
+    }
+
+    fn number(&self) -> u32 {
+        self.backing.number()
+    }
 }
 
 /// Keeps the copies as they are until it is dropped.
@@ -98,18 +116,19 @@ impl Passthrough {
 
     /// [`Self::start`] with the copies of the previous program.
     pub(crate) fn resume(self: &Arc<Self>, saved: SavedPassthrough, runtime: &Handle) {
-        let copies = saved.copies.into_iter().map(|(ino, bytes, number)| (ino, bytes, self.backings.inherit(number)));
+        let inherit = |(ino, bytes, number)| (ino, bytes, LocalCopy::new(ino, bytes, self.backings.inherit(number)));
+        let copies = saved.copies.into_iter().map(inherit);
         self.lock().inherit(copies, saved.open);
         self.start_copiers(runtime);
     }
 
-    fn lock(&self) -> MutexGuard<'_, PassthroughCache<Backing>> {
+    fn lock(&self) -> MutexGuard<'_, PassthroughCache<LocalCopy>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records an open. Returns the id of the backing file that the kernel should read, if any.
     pub(crate) fn open(&self, ino: InodeId) -> Option<u32> {
-        self.lock().open(ino).map(Backing::number)
+        self.lock().open(ino).map(LocalCopy::number)
     }
 
     /// Records the release that matches one [`Self::open`].
@@ -163,7 +182,7 @@ impl Passthrough {
         }
     }
 
-    async fn copy(&self, CopyJob { ino, size, evicted }: CopyJob<Backing>) -> Result<Backing, Failure> {
+    async fn copy(&self, CopyJob { ino, size, evicted }: CopyJob<LocalCopy>) -> Result<LocalCopy, Failure> {
         let dir = self.dir.clone();
         let make = move || {
             drop(evicted);
@@ -175,7 +194,8 @@ impl Passthrough {
         self.fs.release(ino).await?;
         let (file, backings) = (filled?, self.backings.clone());
         // Sync first: a later write-back error would go unnoticed, and readers would get zeros.
-        Ok(blocking(move || file.sync_data().and_then(|()| backings.add(&file))).await?)
+        let backing = blocking(move || file.sync_data().and_then(|()| backings.add(&file))).await?;
+        Ok(LocalCopy::new(ino, size.next_multiple_of(BLOCK_BYTES as u64), backing))
     }
 
     async fn fill(&self, mut file: File, ino: InodeId, size: u64) -> Result<File, Failure> {

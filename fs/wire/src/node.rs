@@ -223,6 +223,9 @@ pub struct NodeStatus {
     pub version: String,
     /// Process id of the daemon.
     pub pid: u32,
+    /// Process id of the mount's first daemon. It differs from `pid` once another has taken over after a kill.
+    #[serde(default)]
+    pub first_pid: u32,
     /// Where it is mounted.
     pub mountpoint: String,
     /// Name of the filesystem.

@@ -16,6 +16,7 @@ use nix::unistd::geteuid;
 
 /// Maximum size of a reply, in bytes.
 pub const MAX_REPLY_BYTES: usize = 1 << 20;
+const HUNG_UP: &str = "bytes without a newline and hung up";
 
 /// The time by which a hook must finish.
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +105,22 @@ pub enum CallError {
 
 /// Sends `request` to `socket` and returns the reply. The caller must check that the reply's kind matches the request.
 /// [`NodeReply::Error`] is returned as [`CallError::Garbled`].
+///
+/// A daemon that hangs up may have been killed. Its successor has the same socket, so the request is sent once more.
 pub fn call(socket: &Path, request: NodeRequest, deadline: Deadline) -> Result<NodeReply, CallError> {
+    let has_hung_up = |error: &CallError| match error {
+        CallError::Garbled { reason, .. } => reason.ends_with(HUNG_UP),
+        error => matches!(error, CallError::Broken { .. }),
+    };
+    match call_once(socket, request.clone(), deadline) {
+        Err(error) if has_hung_up(&error) && !matches!(request, NodeRequest::Unmount { .. }) => {
+            call_once(socket, request, deadline).or(Err(error))
+        }
+        result => result,
+    }
+}
+
+fn call_once(socket: &Path, request: NodeRequest, deadline: Deadline) -> Result<NodeReply, CallError> {
     let garbled = |reason: String| CallError::Garbled { socket: socket.to_owned(), reason };
     let mut stream = connect(socket, deadline)?;
     let mut line = serde_json::to_vec(&NodeCall { version: VERSION, request }).map_err(|e| garbled(e.to_string()))?;
@@ -174,7 +190,7 @@ fn receive(stream: &mut UnixStream, socket: &Path, deadline: Deadline) -> Result
         let left = remaining(socket, deadline)?;
         stream.set_read_timeout(Some(left)).map_err(|e| broken(e, socket, deadline))?;
         match stream.read(&mut chunk) {
-            Ok(0) => return Err(garbled(format!("{} bytes without a newline and hung up", reply.len()))),
+            Ok(0) => return Err(garbled(format!("{} {HUNG_UP}", reply.len()))),
             Ok(len) => {
                 let end = chunk[..len].iter().position(|b| *b == b'\n');
                 reply.extend_from_slice(&chunk[..end.unwrap_or(len)]);

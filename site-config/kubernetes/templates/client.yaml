@@ -5,8 +5,8 @@ kind: DaemonSet
 metadata:
   name: {{ $name }}
 spec:
-  # Replacing a client interrupts every pod of its node.
-  updateStrategy: {type: OnDelete}
+  # A new pod takes the mount over while the old one still runs.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   selector:
     matchLabels: {app: {{ $name }}}
   template:
@@ -28,15 +28,18 @@ spec:
           command:
             - sh
             - -c
-            - 'stat -f "$1" >/dev/null 2>&1 || umount --lazy "$1" 2>/dev/null; mkdir -p "$1"; exec forebay-client --foreground "$0" "$1" -o "$2"'
+            - 'stat -f "$1" >/dev/null 2>&1 || umount --lazy "$1" 2>/dev/null; mkdir -p "$1"; exec forebay-client --supervise /tmp/serving "$0" "$1" -o "$2"'
             - {{ printf "%s/%s" (join "," .Values.hosts) .Values.filesystem | quote }}
             - {{ .Values.mount | quote }}
             - {{ printf "key=/etc/forebay/secret/key,datasets=none,%s" .Values.client.options | quote }}
+          readinessProbe: {exec: {command: [test, -e, /tmp/serving]}, periodSeconds: 5}
           securityContext: {privileged: true}
           volumeMounts:
             - {name: mounts, mountPath: {{ dir .Values.mount | quote }}, mountPropagation: Bidirectional}
+            - {name: sockets, mountPath: /run/forebay}
             - {name: key, mountPath: /etc/forebay/secret, readOnly: true}
       volumes:
         - {name: mounts, hostPath: {path: {{ dir .Values.mount | quote }}, type: DirectoryOrCreate}}
+        - {name: sockets, hostPath: {path: "/run/forebay-pods/{{ .Release.Namespace }}.{{ $name }}", type: DirectoryOrCreate}}
         - {name: key, secret: {secretName: {{ .Values.client.secret | quote }}, defaultMode: 256}}
 {{- end }}

@@ -8,6 +8,8 @@ use super::balancers::share_services;
 use crate::Additions;
 use crate::schema::SiteConfig;
 
+const REMOUNT: &str = "forebay-remount.service";
+
 /// One file below `/etc/systemd/system`.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct Unit {
@@ -38,17 +40,43 @@ pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> 
     }
     let mut exported = config.clone();
     exported.mount.options += if config.mount.options.is_empty() { "export" } else { ",export" };
-    let mount = Unit { hosts: "gateways", ..mount(&exported) };
+    let mut mount = Unit { hosts: "gateways", ..mount(&exported) };
+    mount.content = mount.content.replacen("\nWants=", &format!("\nWants={REMOUNT} "), 1);
+    units.push(remount(config, &mount.name));
     if services.contains(&"nfs-server") {
         services.extend(["nfsdcld", "nfs-mountd"]);
     }
-    // With a dead mount they would return errors. While they are stopped, their clients wait.
-    let content = format!("[Unit]\nBindsTo={0}\nAfter={0}\n", mount.name);
+    // With a dead mount they would return errors. While they are stopped, their clients wait. Those that are enabled
+    // start with the mount, and a standby's are not.
+    let content = format!("[Unit]\nBindsTo={0}\nAfter={0}\n\n[Install]\nWantedBy={0}\n", mount.name);
     let bind =
         |name| Unit { name: format!("{name}.service.d/forebay.conf"), content: content.clone(), hosts: "gateways" };
     units.extend(services.into_iter().map(bind));
     units.push(mount);
     units
+}
+
+/// The unit that replaces a gateway's dead mount, which no Prolog does there. Its mount unit would stay active.
+fn remount(config: &SiteConfig, mount: &str) -> Unit {
+    let path = config.node.mount.display();
+    let content = format!(
+        "\
+[Unit]
+Description=Mount Forebay again when no client serves it
+StartLimitIntervalSec=0
+
+[Service]
+Environment=LC_ALL=C \"MOUNTPOINT={path}\"
+# The restart stops the servers that are bound to the mount, and starts them again.
+ExecStart=/bin/sh -c 'until stat -f \"$$MOUNTPOINT\" 2>&1 | grep -q \"not connected\"; do sleep 1; done; \\
+    systemctl restart \"$$0\" && exit; umount -l \"$$MOUNTPOINT\"; \\
+    until systemctl start \"$$0\"; do sleep 5; done' {escaped}
+Restart=always
+RestartSec=1
+",
+        escaped = mount.replace('\\', "\\\\"),
+    );
+    Unit { name: REMOUNT.to_owned(), content, hosts: "gateways" }
 }
 
 /// Returns the template unit that serves one block image over NBD.

@@ -29,6 +29,7 @@ pub mod fuse;
 pub mod gateways;
 pub mod ior;
 pub mod jobs;
+pub mod journal;
 pub mod mounts;
 pub mod nodes;
 pub mod options;
@@ -57,8 +58,8 @@ use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
     ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, IOR, JOBS,
-    MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES,
-    TRAIN,
+    JOURNAL, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT,
+    STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -178,6 +179,11 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
     if options.wants(ACCOUNTING) {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, accounting::measure(&ours)?);
+        ours.end()?;
+    }
+    if options.wants(JOURNAL) {
+        let ours = Ours::start(1, ClusterSettings::default().shards)?;
+        add(report, Ours::LABEL, journal::measure(&ours)?);
         ours.end()?;
     }
     if options.wants(SNAPSHOTS) {

@@ -6,7 +6,7 @@ use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 31] = [
+pub const GROUPS: [&str; 32] = [
     "seq",
     "rand",
     "sync",
@@ -30,6 +30,7 @@ pub const GROUPS: [&str; 31] = [
     BYPASS,
     JOBS,
     ACCOUNTING,
+    JOURNAL,
     SECURITY,
     DEDUP,
     GATEWAYS,
@@ -69,6 +70,8 @@ pub const BYPASS: &str = "bypass";
 pub const JOBS: &str = "jobs";
 /// The cost of per-job accounting to the client. Runs only when selected by name.
 pub const ACCOUNTING: &str = "accounting";
+/// The cost of the client's journal. Runs only when selected by name.
+pub const JOURNAL: &str = "journal";
 /// The cost of TLS. Runs only when selected by name.
 pub const SECURITY: &str = "security";
 /// Writes of unique and of duplicate data with deduplication. Runs only when selected by name.
@@ -86,12 +89,13 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 13] = [
+pub const APART: [&str; 14] = [
     NODES,
     DIRECTORY,
     BYPASS,
     JOBS,
     ACCOUNTING,
+    JOURNAL,
     SECURITY,
     DEDUP,
     GATEWAYS,

@@ -1,5 +1,5 @@
 //! The demo: a two-node training job on a real Slurm. It reads a staged dataset, writes a checkpoint with the bypass
-//! library, and has its results delivered while two storage hosts are down.
+//! library, and has its results delivered while two storage hosts are down. One node's client is killed too.
 //!
 //! This file sequences the steps. The parts are [`dataset`], [`cold`], [`scripts`] (the user's files), [`job`],
 //! [`verify`], [`record`] (`--json`), [`screen`] and [`interrupt`]. Every reported figure is measured.
@@ -180,7 +180,11 @@ fn train(stage: &Stage<'_>, cluster: &mut Cluster, record: &mut Record, job: &mu
     record.hosts_killed = kill_two_hosts(stage, cluster, id)?;
 
     screen.step("The job reads two shuffled epochs and writes a checkpoint with the bypass library");
+    record.clients_killed = kill_client(stage)?;
     stage.await_end(id, job)?;
+    if stage.site.slurm.job(id)?.field("Restarts") != "0" {
+        return Err(LabError::Slurm(format!("job {id} did not finish in its first attempt")));
+    }
 
     screen.step("Deliver the results to the cold tier and verify them");
     stage.await_results(job)?;
@@ -214,6 +218,23 @@ fn kill_two_hosts(stage: &Stage<'_>, cluster: &mut Cluster, id: u32) -> Result<u
     cluster.wait_down(&victims, DETECTED)?;
     stage.screen.note(&format!("SIGKILL to {}, chosen at random; they stay down", victims.join(" and ")));
     Ok(killed)
+}
+
+/// Kills the client of the first node while its task has a half-written checkpoint open. Returns how many it has killed.
+fn kill_client(stage: &Stage<'_>) -> Result<u64, LabError> {
+    let (shared, resends) = (stage.lab.shared(), crate::mounted::resends_requests());
+    wait::until_true("the task on n1 writes its checkpoint", RUNNING, || shared.join("checkpointing.n1").exists())?;
+    if resends {
+        stage.lab.node("n1").shell(&User::root(), "pkill -KILL -x forebay-client")?;
+        stage
+            .screen
+            .note("SIGKILL to the client on n1, in the middle of a checkpoint; a successor takes its mount over");
+    } else {
+        stage.screen.note("left out: that needs Linux 6.9");
+    }
+    let marker = shared.join("client-killed");
+    std::fs::write(&marker, "").context(|| format!("write {}", marker.display()))?;
+    Ok(resends.into())
 }
 
 /// Picks two different names at random, and returns them in their original order.

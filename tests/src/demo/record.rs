@@ -26,6 +26,8 @@ pub struct Record {
     pub checksum_errors: u64,
     /// Storage hosts that died by SIGKILL while a job ran.
     pub hosts_killed: u64,
+    /// Clients that were killed while a job ran; none on a kernel that cannot resend requests.
+    pub clients_killed: u64,
     /// Result objects found in the cold tier, over all jobs.
     pub out_objects: u64,
     /// Result objects that match the job's checksums and the manifest.

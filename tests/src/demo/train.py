@@ -71,11 +71,15 @@ def run_epoch(epoch: int, expected: dict[str, str], signals: Path) -> tuple[int,
     return len(names), total, errors
 
 
-def write_checkpoint() -> None:
+def write_checkpoint(signals: Path) -> None:
     """Large sequential writes to a new file, which is what the bypass library takes over."""
     weights, digest = random.Random(RANK), hashlib.sha256()
     with (RESULTS / f"checkpoint-{RANK}.bin").open("xb") as file:
-        for _ in range(CHECKPOINT_WRITES):
+        for index in range(CHECKPOINT_WRITES):
+            if index == CHECKPOINT_WRITES // 2:
+                # The demo kills a node's client here, when nothing of this file has been synced.
+                (signals / f"checkpointing.{NODE}").touch()
+                wait_for(signals / "client-killed")
             block = weights.randbytes(WRITE_BYTES)
             digest.update(block)
             file.write(block)
@@ -95,7 +99,7 @@ def main() -> int:
     expected = {line[66:]: line[:64] for line in checksums.read_text().splitlines()}
     RESULTS.mkdir(exist_ok=True)
     epochs = [run_epoch(epoch, expected, signals) for epoch in range(EPOCHS)]
-    write_checkpoint()
+    write_checkpoint(signals)
     errors = sum(epoch[2] for epoch in epochs)
     errors += sum(not is_checkpoint_intact(rank) for rank in range(RANKS) if rank != RANK)
     files, total, _ = epochs[-1]

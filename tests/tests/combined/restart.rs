@@ -56,7 +56,7 @@ fn only_a_working_program_takes_over_and_the_mount_ends_as_before() {
             before=$(inherited); restart $M; test $(inherited) = $before
             mount -o remount,noexec $M; refused 'cannot be set' mount -o remount,timeo=7 $M
 
-            mount_fs demo /mnt/b 3>&-; ! flock -n /mnt/b/open true || fail "the lock is lost"
+            mount_fs demo /mnt/b restart=off 3>&-; ! flock -n /mnt/b/open true || fail "the lock is lost"
             echo last >&3; exec 3>&-; kill $client; within 30 test ! -e /proc/$client/exe
             printf '%s\n' one refused given-back upgraded last | cmp - /mnt/b/open
             test -z "$(ls /run/forebay/node.sock 2>/dev/null)"; test $(ls /run/forebay/mount | wc -l) = 1

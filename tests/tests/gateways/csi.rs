@@ -21,6 +21,7 @@ statistics() { csi Node/NodeGetVolumeStats Published Statistics "volume_id: '$1'
 
 fn check(script: &str) {
     let at = Mounted::start(1, &settings()).unwrap();
+    at.lab.expect_logged(&["took over the mount"]);
     share_scripts(&at.lab);
     run(&at, 0, &format!("{START}{script}"), SOON);
     at.cluster.ask(&["fsck", "demo"]).unwrap();
@@ -79,14 +80,19 @@ kill -KILL $store; diff -r $COLD/store/set $V/a; test $(stat -c %U $V/a/d/large)
 fn the_node_binds_volumes_and_heals_them_after_a_restart_of_the_client() {
     let script = r#"
 create a 32; ln -s /etc $V/a/link; echo old >$V/a/file; sync -f $M; fb fs snapshot create demo first
-for _ in 1 2; do publish a writer; publish a reader 'readonly: true'; start_plugin node; done
+for _ in 1 2; do publish a writer; publish a reader 'readonly: true'; start_plugin node --metrics 127.0.0.1:9441; done
 publish /.snapshots/first/volumes/a earlier; test $(grep -c $P /proc/self/mountinfo) = 3
 echo new >$P/writer/file; sync $P/writer/file; test "$(cat $P/{reader,earlier}/file | xargs)" = 'new old'
 refused Read-only touch $P/reader/other; refused 'status: 6' publish a reader; says 'total: 33554432' statistics a writer
 for id in /volumes/a/link /volumes/a/link/ssl /volumes/../.. ../..; do refused 'status: 3' publish $id bad; done
 refused 'status: 5' publish none bad; refused 'status: 3' publish a bad '' '{mount {mount_flags: "suid"}}'
-while_down() { says 'abnormal: true' statistics a writer; refused 'no Forebay client serves' publish a bad; }
-for _ in 1 2; do restart_client while_down; for name in writer reader earlier; do within 60 ls $P/$name/file; done; done
+# The kubelet binds a subPath like this.
+S=/run/pods/volume-subpaths; mkdir -p $S/0 $V/a/part; touch $S/1; echo part >$V/a/part/file
+mount --bind $P/writer/part $S/0; mount --bind $P/reader/file $S/1; sync -f $M
+dead() { within 30 says "^forebay_csi_dead_volumes $1$" curl -s 127.0.0.1:9441/metrics; }
+while_down() { says 'abnormal: true' statistics a writer; refused 'no Forebay client serves' publish a bad; dead 5; }
+for _ in 1 2; do restart_client while_down; for name in writer reader earlier; do within 60 ls $P/$name/file; done; dead 0; done
+test "$(cat $S/0/file $S/1 | xargs)" = 'part new'; refused Read-only touch $S/1
 touch $P/writer/other; refused Read-only touch $P/reader/other
 for _ in 1 2; do for name in writer reader earlier; do unpublish a $name; done; done
 test -z "$(grep $P /proc/self/mountinfo; ls $P)"; test -e $V/a/other"#;
@@ -115,6 +121,23 @@ within 60 unpublish $id first; within 60 publish $id first '' "$BLOCK"; cmp -n 4
 }
 
 #[test]
+fn volumes_and_loop_devices_outlive_a_kill_of_the_client() {
+    if !std::path::Path::new("/dev/loop-control").exists() {
+        return forebay_skip::skipped("loop-device", "this kernel has no loop devices");
+    }
+    let script = r#"
+BLOCK='{block {} access_mode {type: 1}}' id=disk-$SRANDOM; mkdir -p $P; noise $T/data 8M; create $id 8 '' "$BLOCK"; create a 32
+trap 'losetup -nlO NAME -j $V/$id | xargs -r losetup -d' EXIT
+publish $id disk '' "$BLOCK"; publish a writer
+{ head -c 4M $T/data; kill_client; start_plugin node; tail -c 4M $T/data; } |
+    tee $P/writer/file | dd of=$P/disk bs=64K iflag=fullblock oflag=direct conv=fsync status=none
+says 'it works' statistics $id disk; unpublish $id disk; unpublish a writer; cmp $T/data $V/$id; cmp $T/data $V/a/file"#;
+    if forebay_tests::mounted::resends_requests() {
+        check(&format!("{NODE}{script}"));
+    }
+}
+
+#[test]
 fn long_pods_on_a_real_kubelet_share_a_volume() {
     let tools = paths::build_dir().join("kubernetes");
     assert!(tools.exists(), "run tests/kubernetes first");
@@ -126,7 +149,10 @@ fn long_pods_on_a_real_kubelet_share_a_volume() {
     let chart = paths::workspace().join("site-config/kubernetes");
     assert!(Command::new("cp").arg("-r").arg(chart).arg(lab.shared().join("chart")).status().unwrap().success());
     let checks = ". $T/kubernetes.sh; start_kubernetes; check_chart; start_plugin node; register_plugin; check_pods";
-    script::run(&cluster, &node, &format!("{START}{checks}"), 2 * SOON).unwrap_or_else(|error| panic!("{error}"));
+    let resends = forebay_tests::mounted::resends_requests();
+    lab.expect_logged(&["took over the mount"]);
+    script::run(&cluster, &node, &format!("RESENDS={resends}{START}{checks}"), 2 * SOON)
+        .unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]

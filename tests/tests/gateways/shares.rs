@@ -51,6 +51,20 @@ within 60 ls "$O" >/dev/null; test $(ls -d "$O"/d* | wc -l) = 30"#;
 }
 
 #[test]
+fn an_smb_upload_outlives_a_kill_of_the_client() {
+    if !forebay_tests::mounted::resends_requests() {
+        return;
+    }
+    let at = Mounted::start(1, &settings()).unwrap();
+    at.lab.expect_logged(&["took over the mount"]);
+    let checks = r#"
+noise $T/data 8M; client=$(pgrep -f "^[^ ]*forebay-client .*demo $M ")
+{ head -c 4M $T/data; kill -KILL $client; tail -c 4M $T/data; } | smb alice 'put - f'
+cmp $T/data "$O/f"; test ! -e /proc/$client/exe"#;
+    run(&at, 0, &format!("{SAMBA}{checks}"), SOON);
+}
+
+#[test]
 fn long_samba_passes_the_same_torture_tests_as_on_a_local_filesystem() {
     let at = Mounted::start(1, &settings()).unwrap();
     let checks = r#"
@@ -75,6 +89,13 @@ fn long_nfsd_in_a_guest_keeps_permissions_handles_and_acknowledged_changes() {
         .unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("all checks have passed"), "{said}");
+}
+
+#[test]
+fn long_systemd_replaces_a_lost_mount_and_restarts_its_servers() {
+    let (script, programs) = (paths::workspace().join("tests/gateway-units"), paths::built("forebayd").unwrap());
+    let output = Command::new(script).arg(programs.parent().unwrap()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

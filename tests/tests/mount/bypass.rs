@@ -42,7 +42,7 @@ fn start() -> Mounted {
     at.recall_dataset("set").unwrap();
     at.make_view(1, &["set"]).unwrap();
     at.run(PLAIN, "true").unwrap();
-    remount(&at, CACHING, &format!(",cache={},cache_size=64MiB", paths::DISK));
+    remount(&at, CACHING, &format!(",cache={},cache_size=64MiB,restart=off", paths::DISK));
     at
 }
 

@@ -191,8 +191,8 @@ fn the_dataset_mount_comes_and_goes_with_the_main_mount() {
     assert!(error.contains(&format!("{DATASET_MOUNT} is in use")), "{error}");
     assert_eq!(mounted(), both);
 
-    // The documented recovery from a killed daemon names only the main mount.
-    root(&format!("kill -9 {}; umount -l /mnt/forebay", at.local_status(1).unwrap()["pid"]));
+    // The documented recovery from a lost mount names only the main mount.
+    root(&format!("kill -9 $(pgrep -P {0}) {0}; umount -l /mnt/forebay", at.local_status(1).unwrap()["pid"]));
     assert!(mount("").status.success());
     assert_eq!(at.attach_job(1, 7).unwrap()["FOREBAY_IN_SET"], SET);
     assert_eq!(alice(&at, &format!("{SET}/run.sh")), "it runs\n");

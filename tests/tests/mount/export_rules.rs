@@ -42,6 +42,7 @@ fn squashed_root_and_unlisted_users_are_refused_what_the_owner_has_cached() {
     let (at, root, alice, bob) = (start(), User::root(), User::alice(), User::bob());
     at.run(0, "echo private >secret; chmod 600 secret; echo open >public; mkdir -m 700 own; mkdir -m 777 all").unwrap();
     at.run(0, "echo granted >by-acl; chmod 600 by-acl; setfacl -m u:65534:r by-acl; sync -f .").unwrap();
+    at.run(0, "mkdir -m 744 listed; echo inner >listed/file; sync -f .").unwrap();
     at.cluster.ask(&["fs", "snapshot", "create", "demo", "first"]).unwrap();
     let squashing = allow(&at, &["--root-squash"]);
     at.cluster.mount_command(at.client(1), "").run().unwrap();
@@ -52,6 +53,7 @@ fn squashed_root_and_unlisted_users_are_refused_what_the_owner_has_cached() {
         assert_eq!(said(&at, &root, &format!("cat {dir}/public {dir}/by-acl")), "open\ngranted");
     }
     let in_dir = |script: &str| format!("cd {MOUNT}/alice; {script}");
+    refused(&at, &root, &in_dir("ls listed; cat listed/file"), "Permission denied");
     for script in ["echo more >>public", "truncate -s 0 public", "rm -f public", "touch new", "mv public all/"] {
         refused(&at, &root, &in_dir(script), "Permission denied");
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use forebay_tests::logs::provoked;
 use forebay_tests::{ClusterSettings, Mounted, script};
+use nix::sys::signal::Signal;
 
 fn run(at: &Mounted, script: &str) -> String {
     script::run(&at.cluster, at.client(0), script, Duration::from_secs(120)).unwrap_or_else(|error| panic!("{error}"))
@@ -54,7 +55,7 @@ fn the_guard_stores_what_a_killed_client_has_acknowledged() {
         &at,
         "guards() { test $(pgrep -cx -r R,S,D forebay-guard) = $1; }
         for first in true 'forebay local restart /mnt/b'; do
-            mount_fs demo /mnt/b; $first; within 10 guards 2
+            mount_fs demo /mnt/b restart=off; $first; within 10 guards 2
             python3 $T/writer.py $(pgrep -nx forebay-client) $T /mnt/b
             within 60 guards 1; refused 'not connected' stat -f /mnt/b
             diff -r $T/tree $M/tree; test $(stat -c %Y $M/tree/dated) = 1000
@@ -103,13 +104,14 @@ os.kill(int(sys.argv[1]), signal.SIGKILL)
 fn a_guard_that_drops_conflicting_work_does_not_log_a_success() {
     let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);
-    at.lab.expect_logged(&["dropped a part of the killed client's work"]);
+    at.lab.expect_logged(&["dropped a part of the killed client's work", "no client takes the mount over"]);
     std::fs::write(at.lab.shared().join("overwrite.py"), OVERWRITE).unwrap();
     run(
         &at,
         "mount_fs demo /mnt/b; echo first >/mnt/b/file; sync /mnt/b/file
         python3 $T/overwrite.py $(pgrep -nx forebay-client) $M/file
         within 60 grep -q 'dropped a part of the killed' $LOG/more-forebay-client.log
+        refused 'not connected|connection abort' stat -f /mnt/b
         test $(cat $M/file) = later; test $(grep -c 'stored the killed' $LOG/more-forebay-client.log) = 0",
     );
 }
@@ -131,15 +133,98 @@ os.kill(client, signal.SIGKILL)
 #[test]
 fn a_damaged_journal_is_reported_and_not_stored() {
     let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
-    at.lab.expect_logged(&["the journal is damaged"]);
+    at.lab.expect_logged(&["the journal is damaged", "no client takes the mount over"]);
     std::fs::write(at.lab.shared().join("damage.py"), DAMAGE).unwrap();
     run(
         &at,
         "mount_fs demo /mnt/b; client=$(pgrep -nx forebay-client)
         python3 $T/damage.py $client $(pgrep -P $client)
         within 60 says 'killed client: the journal is damaged' fb events
-        test $(stat -c %s $M/file) = 0",
+        test $(stat -c %s $M/file) = 0; refused 'not connected|connection abort' stat -f /mnt/b",
     );
+}
+
+/// `kill_client MOUNTPOINT` returns once a successor serves the mount, and fails if none does.
+const KILL: &str = r#"
+client_of() { pgrep -r R,S,D -f "^[^ ]*forebay-client .*$1 " | xargs -r ps -o pid=,comm= -p | awk '/forebay-client/ { print $1 }'; }
+kill_client() {
+    local client=$(client_of $1); kill -KILL $client; within 10 test ! -e /proc/$client/exe
+    timeout 70 stat -f $1 >/dev/null
+}
+"#;
+
+fn start_with_takeovers() -> Option<Mounted> {
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    at.lab.expect_logged(&["took over the mount", "no client takes the mount over"]);
+    forebay_tests::mounted::resends_requests().then_some(at)
+}
+
+#[test]
+fn a_crash_loop_ends_the_mount_and_loses_nothing() {
+    let Some(at) = start_with_takeovers() else { return };
+    let script = r#"
+        mkdir -p $M/below/deep; mount_fs demo/below /mnt/b; cd /mnt/b/deep; exec 3>>file
+        for round in 1 2; do echo $round >&3; kill_client /mnt/b; done
+        echo 3 >&3; refused 'not connected|connection abort' kill_client /mnt/b
+        cd /; within 60 says 3 cat $M/below/deep/file; seq 3 | cmp - $M/below/deep/file
+        grep -q 'has died 3 times within a minute' $LOG/more-forebay-client.log"#;
+    run(&at, &[KILL, script].concat());
+}
+
+#[test]
+fn a_client_replaces_its_killed_guard() {
+    let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    at.lab.expect_logged(&["guard has died"]);
+    run(
+        &at,
+        "mount_fs demo /mnt/b restart=off; client=$(pgrep -nx forebay-client); first=$(pgrep -P $client); kill -KILL $first
+        within 30 test ! -e /proc/$first; within 10 pgrep -xP $client forebay-guard
+        exec 3>/mnt/b/file; echo kept >&3; kill -KILL $client; within 60 says kept cat $M/file",
+    );
+}
+
+#[test]
+fn a_takeover_without_the_cluster_ends_at_timeo() {
+    let Some(mut at) = start_with_takeovers() else { return };
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    run(&at, "umount $M; mount_fs demo /mnt/b timeo=3");
+    let hosts = at.cluster.names();
+    hosts.iter().for_each(|host| at.cluster.daemon(host).signal(Signal::SIGSTOP).unwrap());
+    let script = "refused 'not connected|connection abort' kill_client /mnt/b
+        grep -q 'not been served again within timeo' $LOG/more-forebay-client.log";
+    run(&at, &[KILL, script].concat());
+    hosts.iter().for_each(|host| at.cluster.daemon(host).signal(Signal::SIGCONT).unwrap());
+}
+
+/// Each supervisor has a mount namespace of its own, as a pod has.
+#[test]
+fn a_supervisor_outlives_its_client_and_passes_the_mount_to_the_next() {
+    let Some(at) = start_with_takeovers() else { return };
+    at.lab.expect_logged(&["not restarted", "the mount is lost"]);
+    let script = r#"
+        mkdir /mnt/pods; mount -t tmpfs pods /mnt/pods; mount --make-shared /mnt/pods; P=/mnt/pods/forebay; mkdir $P
+        pod() { exec unshare -m --propagation unchanged forebay-client --supervise $T/$1 $HOSTS/demo $P             -o key=$KEY,node_socket=none,datasets=none${2:-} 3>&-; }
+        pod first &>>$LOG/more-forebay-client.log & first=$!
+        within 30 test -e $T/first; exec 3>>$P/file; flock 3; echo 1 >&3
+        rm $T/first; kill_client $P; echo 2 >&3; within 10 test -e $T/first
+
+        other() { (pod other ,ro); }; refused 'other mount options' other; test ! -e $T/other; echo 3 >&3
+        # This heir never answers.
+        python3 -c 'import socket, sys, time; heir = socket.socket(socket.AF_UNIX); heir.connect(sys.argv[1])
+heir.sendall(sys.argv[2].encode() + b"\n"); heir.recv(1); open(sys.argv[3], "w"); time.sleep(6)'             /run/forebay/mount/$(mountpoint -d $P).sock             '{"heir": {"source": "s1/demo", "options": "key='$KEY',node_socket=none,datasets=none"}}' $T/offered 3>&- &
+        within 30 test -e $T/offered; echo 4 >&3
+
+        pod second &>>$LOG/more-forebay-client.log & second=$!
+        within 60 test -e $T/second; within 10 test ! -e $T/first; echo 5 >&3
+        sleep 1; kill $first; wait $first; echo 6 >&3
+        kill_client $P; ! flock -n $M/file true || fail 'the lock is lost'; echo 7 >&3; exec 3>&-
+        kill $second; wait $second; ! mountpoint -q $P; test ! -e $T/second; seq 7 | cmp - $M/file
+
+        pod third ,restart=off &>>$LOG/more-forebay-client.log & third=$!
+        within 30 test -e $T/third; refused 'not connected|connection abort' kill_client $P
+        wait $third && fail 'a dead mount is no success'; test ! -e $T/third"#;
+    run(&at, &[KILL, script].concat());
 }
 
 #[test]

@@ -342,6 +342,7 @@ fn cross_shard_rename_over_a_new_file_does_not_deadlock() {
 #[test]
 fn killed_client_gives_enotconn_and_can_be_remounted() {
     let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    remount(&at, 0, ",restart=off");
     let node = at.client(0).clone();
     node.shell(&User::root(), &format!("echo kept >{MOUNT}/f; sync {MOUNT}/f; pkill -9 -x forebay-client")).unwrap();
     let said =
@@ -361,6 +362,7 @@ fn killed_client_gives_enotconn_and_can_be_remounted() {
 #[test]
 fn killed_client_with_open_descriptors_blocks_no_process() {
     let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    remount(&at, 0, ",restart=off");
     let program = r#"
 import ctypes, errno, os, sys
 PIDFD_GETFD, daemon = 438, int(sys.argv[1])

@@ -261,8 +261,8 @@ fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
     for (round, flush) in ["umount /mnt/forebay", &sync].into_iter().enumerate() {
         let write = write_small_files(&format!("/mnt/forebay/{round}"));
         let script = format!(
-            "client=$(pgrep -nx forebay-client); pkill -KILL -P $client; {write}; {flush}
-            kill -KILL $client || true; umount -l /mnt/forebay || true"
+            "client=$(pgrep -nx forebay-client); guard=$(pgrep -P $client); kill -STOP $guard; {write}; {flush}
+            kill -KILL $guard $client || true; umount -l /mnt/forebay || true"
         );
         node.shell(&User::root(), &script).unwrap();
         at.run(1, &format!("cat ../{round}/* | cmp - <(seq 100000 199999)")).unwrap();

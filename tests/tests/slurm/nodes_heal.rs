@@ -24,7 +24,7 @@ struct Nodes {
 impl Nodes {
     fn start() -> Self {
         let lab = Lab::builder().slurm_nodes(3).storage_hosts(3).start().unwrap();
-        lab.expect_logged(&["node fault"]);
+        lab.expect_logged(&["node fault", "took over the mount", "no client takes the mount over"]);
         let settings = ClusterSettings { code: "1+1".into(), hosts: 3, shards: 2, ..ClusterSettings::default() };
         let cluster = Cluster::start(&lab, &settings).unwrap();
         let cold = ColdTier::start(&lab, false).unwrap();
@@ -49,10 +49,17 @@ impl Nodes {
         self.lab.node(node).shell(&User::root(), script).unwrap()
     }
 
-    fn kill_client(&self, node: &str) {
+    /// Returns whether a successor serves the mount.
+    fn kill_client_once(&self, node: &str) -> bool {
         let status = self.cluster.forebay(&self.lab.node(node)).unwrap().args(["--json", "local", "status"]).run();
-        let status: serde_json::Value = serde_json::from_str(&status.unwrap()).unwrap();
-        self.root(node, &format!("kill -9 {}; while stat -f /mnt/forebay; do sleep 0.05; done", status["pid"]));
+        let pid = serde_json::from_str::<serde_json::Value>(&status.unwrap()).unwrap()["pid"].clone();
+        let kill = format!("kill -9 {pid}; while [ -e /proc/{pid}/exe ]; do sleep 0.05; done");
+        !self.root(node, &format!("{kill}; stat -f /mnt/forebay || true")).is_empty()
+    }
+
+    /// Ends the mount with a crash loop.
+    fn kill_client(&self, node: &str) {
+        assert!((0..4).any(|_| !self.kill_client_once(node)));
     }
 
     fn output(&self, id: u32) -> String {
@@ -90,7 +97,7 @@ fn nodes_heal_and_path_rules_apply() {
     let at = Nodes::start();
     path_rules_recall_export_and_evict(&at);
     prolog_restarts_a_dead_client_and_mounts(&at);
-    job_outlives_a_restart_of_its_client(&at);
+    job_outlives_a_restart_and_a_kill_of_its_client(&at);
     job_that_loses_its_client_is_requeued_unless_cancelled(&at);
     epilog_unmounts_after_the_last_job(&at);
     at.site.assert_none_drained().unwrap();
@@ -140,12 +147,14 @@ fn prolog_restarts_a_dead_client_and_mounts(at: &Nodes) {
     }
 }
 
-fn job_outlives_a_restart_of_its_client(at: &Nodes) {
+fn job_outlives_a_restart_and_a_kill_of_its_client(at: &Nodes) {
     let script = "mkdir $FOREBAY_WORK/results; cd $FOREBAY_IN_SET; exec 3>$FOREBAY_WORK/results/file
         touch /run/lab/shared/opened; until [ -e /run/lab/shared/restarted ]; do sleep 0.1; done; cat file >&3\n";
     let id = at.submit(&format!("{STAGED}{script}"), &["-w", "n1"]);
     wait::until_true("the job runs", SOON, || at.lab.shared().join("opened").exists()).unwrap();
-    at.root("n1", "forebay local restart && touch /run/lab/shared/restarted");
+    at.root("n1", "forebay local restart");
+    assert!(!forebay_tests::mounted::resends_requests() || at.kill_client_once("n1"));
+    at.root("n1", "touch /run/lab/shared/restarted");
     assert_eq!(at.ends(id, "COMPLETED").field("Restarts"), "0");
     at.is_delivered(id);
 }

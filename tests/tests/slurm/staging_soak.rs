@@ -70,7 +70,7 @@ fn wait_delivered(site: &Site, cold: &ColdTier, jobs: &[u32], wanted: usize) {
 fn long_site_runs_unattended_with_three_times_its_hot_tier() {
     let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).start().unwrap();
     lab.expect_logged(provoked::HOST_OUTAGE);
-    lab.expect_logged(&["node fault: the Forebay client on n1 died"]);
+    lab.expect_logged(&["node fault: the Forebay client on n1 died", "took over the mount"]);
     let settings = ClusterSettings { code: "1+1".into(), hosts: 4, shards: 2, drive_mib: 512, ..Default::default() };
     let mut cluster = Cluster::start(&lab, &settings).unwrap();
     let cold = ColdTier::start(&lab, false).unwrap();

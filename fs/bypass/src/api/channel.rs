@@ -1,8 +1,10 @@
 //! A channel of the C API: registered files, outstanding requests, and the fallback to system calls.
 
+use core::mem::ManuallyDrop;
+
 use forebay_channel::control::ChannelId;
 use forebay_channel::entry::{self, NO_ACCESS_TIME, Operation, Outcome, is_valid_range};
-use forebay_channel::sys::{self, Deadline, Errno, Status};
+use forebay_channel::sys::{self, Deadline, Descriptor, Errno, Status};
 use forebay_channel::{RING_ENTRIES, Submitter};
 
 use super::allocator::{ALIGNMENT, Allocator};
@@ -26,8 +28,42 @@ struct File {
     may_write: bool,
 }
 
+impl File {
+    /// Fails if the application has closed the descriptor, whose number may belong to another file by now.
+    fn check(&self) -> Result<(), Errno> {
+        let status = Status::of(self.fd)?;
+        if (status.device, status.inode) == (self.device, self.inode) { Ok(()) } else { Err(sys::EBADF) }
+    }
+}
+
+/// What it takes to attach a channel to the next daemon of its mount.
+struct Attachment {
+    memfd: ManuallyDrop<Descriptor>,
+    /// The device and the inode of the memfd. An application may close descriptors that it does not know.
+    identity: ([u32; 2], u64),
+    mount_device: [u32; 2],
+    next_attempt: Deadline,
+}
+
+impl Attachment {
+    fn has_memfd(&self) -> bool {
+        Status::of(self.memfd.number()).is_ok_and(|status| (status.device, status.inode) == self.identity)
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        if self.has_memfd() {
+            // SAFETY: nothing uses the field after this.
+            unsafe { ManuallyDrop::drop(&mut self.memfd) };
+        }
+    }
+}
+
 pub struct Channel {
     connection: Connection,
+    /// `None` if the channel has never been attached.
+    attachment: Option<Attachment>,
     data_bytes: usize,
     allocator: Allocator,
     /// The dataset mount of this channel's daemon, once a file of it has been registered.
@@ -48,13 +84,21 @@ impl Channel {
     /// Creates a channel. If the mount of `fd` does not attach it, it serves every request through the kernel.
     pub fn new(fd: i32, data_bytes: usize) -> Result<Self, Errno> {
         let data_bytes = data_bytes.checked_next_multiple_of(ALIGNMENT).ok_or(sys::EINVAL)?;
-        let may_attach = Status::of(fd)?.may_be_fuse() && glibc::is_bypass_enabled();
+        let status = Status::of(fd)?;
+        let may_attach = status.may_be_fuse() && glibc::is_bypass_enabled();
         let (mut ring, memfd) = Submitter::create(data_bytes, true)?;
         let id = may_attach.then(|| ChannelId::attach(fd, memfd.number(), true).ok()).flatten();
         if id.is_none() {
             ring.close();
         }
+        let attachment = id.and_then(|_| Status::of(memfd.number()).ok()).map(|own| Attachment {
+            memfd: ManuallyDrop::new(memfd),
+            identity: (own.device, own.inode),
+            mount_device: status.device,
+            next_attempt: Deadline::after_ms(0),
+        });
         Ok(Self {
+            attachment,
             connection: Connection { ring, id: id.unwrap_or(ChannelId::NONE) },
             data_bytes,
             allocator: Allocator::new(data_bytes as u32),
@@ -85,11 +129,16 @@ impl Channel {
     }
 
     pub fn register(&mut self, fd: i32) -> Result<usize, Errno> {
+        let index = self.files.iter().position(Option::is_none).ok_or(sys::EMFILE)?;
+        self.files[index] = Some(self.bind(fd)?);
+        Ok(index)
+    }
+
+    fn bind(&mut self, fd: i32) -> Result<File, Errno> {
         let (status, flags) = (Status::of(fd)?, sys::open_flags(fd)?);
         if !status.is_regular() {
             return Err(sys::EINVAL);
         }
-        let index = self.files.iter().position(Option::is_none).ok_or(sys::EMFILE)?;
         let mut file = File { fd, device: status.device, inode: status.inode, handle: 0, read: None, may_write: false };
         if status.may_be_fuse()
             && !self.connection.ring.is_closed()
@@ -108,8 +157,36 @@ impl Channel {
         if self.dataset_device == Some(status.device) {
             file.read = allows_reads(flags).then_some((Operation::ReadFrozen, 0));
         }
-        self.files[index] = Some(file);
-        Ok(index)
+        Ok(file)
+    }
+
+    /// Attaches a channel that has lost its daemon to the next one, and binds its files again. Tries once a second.
+    fn attach_again(&mut self) -> Option<()> {
+        let is_idle = self.connection.ring.is_closed() && self.connection.ring.outstanding() == 0;
+        let attachment = self.attachment.as_mut().filter(|it| is_idle && it.next_attempt.has_passed())?;
+        attachment.next_attempt = Deadline::after_ms(CHECK_INTERVAL_MS);
+        let is_on_mount =
+            |file: &&File| file.read.is_some() || file.may_write || file.device == attachment.mount_device;
+        let fd = self.files.iter().flatten().filter(is_on_mount).find(|file| file.check().is_ok())?.fd;
+        self.stats.system_calls += 4;
+        // The previous daemon may not have let go of the rings yet.
+        if !attachment.has_memfd() || self.connection.is_served(fd) {
+            return None;
+        }
+        self.connection.ring.reopen();
+        self.connection.id = ChannelId::attach(fd, attachment.memfd.number(), true)
+            .inspect_err(|_| self.connection.ring.close())
+            .ok()?;
+        for index in 0..MAX_FILES {
+            let Some(file) = self.files[index] else { continue };
+            let bound = file.check().and_then(|()| self.bind(file.fd));
+            self.files[index] = Some(bound.unwrap_or(File { read: None, may_write: false, ..file }));
+        }
+        // If that daemon has died too, files may be unbound, and no request would use the rings and notice.
+        if !self.connection.is_served(fd) {
+            self.connection.ring.close();
+        }
+        Some(())
     }
 
     pub fn unregister(&mut self, index: i32) -> Result<(), Errno> {
@@ -137,6 +214,7 @@ impl Channel {
     /// Each request's buffer must be valid for its length and direction until the request completes.
     pub unsafe fn submit(&mut self, requests: &[Request]) -> usize {
         let requests = &requests[..requests.len().min(DEPTH - self.unclaimed())];
+        self.attach_again();
         if self.connection.ring.outstanding() == 0 {
             self.check_daemon_at = Deadline::after_ms(CHECK_INTERVAL_MS);
         }
@@ -182,11 +260,7 @@ impl Channel {
         };
         let file = self.file(request.file)?;
         self.stats.system_calls += 2;
-        // If the application has closed the descriptor, its number may belong to another file by now.
-        let status = Status::of(file.fd)?;
-        if (status.device, status.inode) != (file.device, file.inode) {
-            return Err(sys::EBADF);
-        }
+        file.check()?;
         let (buffer, len) = (request.buffer.wrapping_add(done) as usize, request.length as usize - done);
         // SAFETY: the caller of `submit` vouches for the buffer.
         unsafe { sys::call(call, [file.fd as usize, buffer, len, (request.offset as usize).wrapping_add(done)]) }

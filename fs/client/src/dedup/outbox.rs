@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_direct::Record;
 use forebay_types::{ShardId, StripeId};
 use forebay_wire::meta::dedup::{BLOCKS_PER_MESSAGE, DedupOp, Hint, PINS_PER_MESSAGE};
 use futures::future::join_all;
@@ -24,6 +25,8 @@ const MAX_AUTHORS: usize = 4096;
 #[derive(Default)]
 struct Unsent {
     pins: Vec<(StripeId, u64)>,
+    /// The journal's records of the pins.
+    records: Vec<Record>,
     saved_bytes: u64,
     hints: Vec<Hint>,
 }
@@ -48,12 +51,13 @@ pub(super) struct Pins {
     pub shard: ShardId,
     pub number: u64,
     pub stripes: Vec<StripeId>,
+    pub record: Option<Record>,
 }
 
 impl Drop for Pins {
     fn drop(&mut self) {
         if !self.stripes.is_empty() {
-            self.outbox.add(self.shard, |unsent| unsent.pins.extend(self.stripes.iter().map(|it| (*it, self.number))));
+            self.outbox.unpin(self.shard, self.stripes.iter().map(|it| (*it, self.number)), self.record.take());
         }
     }
 }
@@ -62,6 +66,18 @@ impl Outbox {
     fn add(&self, shard: ShardId, change: impl FnOnce(&mut Unsent)) {
         change(lock(&self.unsent).entry(shard).or_default());
         self.added.notify_one();
+    }
+
+    pub fn unpin(
+        &self,
+        shard: ShardId,
+        pins: impl IntoIterator<Item = (StripeId, u64)>,
+        records: impl IntoIterator<Item = Record>,
+    ) {
+        self.add(shard, |unsent| {
+            unsent.pins.extend(pins);
+            unsent.records.extend(records);
+        });
     }
 
     pub fn publish(&self, shard: ShardId, hint: Hint) {
@@ -97,8 +113,8 @@ impl Outbox {
         let batch = std::mem::take(&mut *lock(&self.unsent));
         // A commit that is still in the operation log needs its pins.
         if !batch.is_empty() && shards.log().send_in_background().await.is_err() {
-            for (shard, Unsent { pins, saved_bytes, hints }) in batch {
-                self.add(shard, |unsent| unsent.pins.extend(pins));
+            for (shard, Unsent { pins, records, saved_bytes, hints }) in batch {
+                self.unpin(shard, pins, records);
                 self.count_saved(shard, None, saved_bytes);
                 hints.into_iter().for_each(|hint| self.publish(shard, hint));
             }
@@ -107,7 +123,8 @@ impl Outbox {
         join_all(batch.into_iter().map(|(shard, unsent)| self.send_to(shards, shard, unsent))).await;
     }
 
-    async fn send_to(&self, shards: &Shards, shard: ShardId, Unsent { mut pins, mut saved_bytes, hints }: Unsent) {
+    async fn send_to(&self, shards: &Shards, shard: ShardId, unsent: Unsent) {
+        let Unsent { mut pins, records, mut saved_bytes, hints } = unsent;
         while !pins.is_empty() || saved_bytes > 0 {
             let some = pins.split_off(pins.len().saturating_sub(PINS_PER_MESSAGE));
             // A failed request may have been applied, so its bytes are not sent again.
@@ -115,7 +132,7 @@ impl Outbox {
             if let Err(error) = mutate(shards, shard, op, RetryBudget::new(shards.cluster.options().timeout)).await {
                 tracing::debug!(%shard, %error, "cannot drop pins");
                 if shards.session.check().is_ok() {
-                    self.add(shard, |unsent| unsent.pins.extend(pins.into_iter().chain(some)));
+                    self.unpin(shard, pins.into_iter().chain(some), records);
                 }
                 break;
             }

@@ -251,8 +251,11 @@ impl Shards {
     pub fn change_locks<T>(&self, ino: InodeId, change: impl FnOnce(&mut HeldLocks) -> T) -> T {
         let mut held = self.locks.held();
         let result = change(&mut held);
-        let entry = || Entry::Locks { ino, locks: held.of_file(ino) };
-        self.leases.recorder.set(Subject::Locks(ino), || held.has_file(ino).then(entry));
+        self.leases.recorder.set(Subject::Locks(ino), || {
+            let lost = held.lost_handles().filter(|(of, _)| *of == ino).map(|(_, handle)| handle);
+            let entry = || Entry::Locks { ino, locks: held.of_file(ino), lost: lost.collect() };
+            (held.has_file(ino) || held.has_only_lost(ino)).then(entry)
+        });
         result
     }
 

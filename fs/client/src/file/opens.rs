@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use super::silent_writers::SilentWriters;
 use crate::ClientError;
 use crate::filesystem::Filesystem;
+use crate::journal::Subject;
 use crate::shard::Shards;
 
 /// Number of locks that serialize `Open` and `Close` per inode.
@@ -143,6 +144,7 @@ impl Shards {
                 if let Err(error) = self.call(shard, call).await {
                     tracing::debug!(%shard, %error, "cannot report closed files to their shard");
                 }
+                inodes.iter().for_each(|ino| self.leases.recorder.set(Subject::Created(*ino), || None));
             }
         }
     }

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use forebay_cache::{Batch, DelegationCache};
 use forebay_direct::Record;
-use forebay_types::ShardId;
+use forebay_types::{InodeId, ShardId};
 
+use super::requests::Origin;
 use super::{Entry, Recorder};
 
 #[derive(Default)]
@@ -15,9 +16,16 @@ pub(crate) struct JournaledLog {
     shards: BTreeMap<ShardId, OfShard>,
 }
 
+struct Operation {
+    place: u64,
+    origin: Option<Origin>,
+    created: Option<InodeId>,
+    _record: Record,
+}
+
 #[derive(Default)]
 struct OfShard {
-    operations: VecDeque<(u64, Record)>,
+    operations: VecDeque<Operation>,
     /// The batch that may have been sent, by its number.
     batch: Option<(u64, Record)>,
     replay: Option<Record>,
@@ -26,11 +34,11 @@ struct OfShard {
 impl JournaledLog {
     /// Records the operation that has just been logged.
     pub fn add_newest(&mut self, log: &DelegationCache, shard: ShardId) {
-        if let Some((place, logged, named)) = log.newest(shard)
-            && let Some(record) =
-                self.recorder.add(&Entry::Operation { shard, place, logged: Cow::Borrowed(logged), named })
-        {
-            self.shards.entry(shard).or_default().operations.push_back((place, record));
+        let Some((place, logged, named)) = log.newest(shard) else { return };
+        let (origin, created) = (Origin::of(&logged.op), logged.ino);
+        let (logged, request) = (Cow::Borrowed(logged), origin.as_ref().map(|origin| origin.id));
+        if let Some(_record) = self.recorder.add(&Entry::Operation { shard, place, logged, named, request }) {
+            self.shards.entry(shard).or_default().operations.push_back(Operation { place, origin, created, _record });
         }
     }
 
@@ -51,9 +59,11 @@ impl JournaledLog {
     pub fn update(&mut self, log: &DelegationCache, shard: ShardId) {
         let Some(of) = self.shards.get_mut(&shard) else { return };
         let (first, since_ms) = log.progress(shard);
-        let ended = of.operations.partition_point(|(place, _)| first.is_none_or(|first| *place < first));
+        let ended = of.operations.partition_point(|it| first.is_none_or(|first| it.place < first));
         // Newest first, because an operation may depend on earlier ones.
-        of.operations.drain(..ended).rev().for_each(drop);
+        for operation in of.operations.drain(..ended).rev() {
+            operation.origin.iter().for_each(|origin| origin.outlive(operation.created));
+        }
         of.batch.take_if(|(number, _)| !log.is_in_flight(shard, *number));
         of.replay = since_ms.and_then(|since_ms| self.recorder.add(&Entry::LogReplay { shard, since_ms }));
     }

@@ -7,16 +7,35 @@ use bytes::Bytes;
 use forebay_direct::Record;
 use forebay_types::InodeId;
 
+use super::requests::Origin;
 use super::{Entry, Recorder, WriteEntry};
 
 /// Approximate memory of a record without its data.
-const RECORD_BYTES: u64 = 256;
+const RECORD_BYTES: u64 = 320;
+
+struct Write {
+    entry: WriteEntry,
+    origin: Option<Origin>,
+    record: Record,
+}
+
+impl Write {
+    fn len(&self) -> u64 {
+        self.record.data().len() as u64
+    }
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        self.origin.iter().for_each(|origin| origin.outlive(None));
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct JournaledWrites {
     recorder: Option<Recorder>,
     /// By offset and order.
-    writes: BTreeMap<(u64, u64), (WriteEntry, Record)>,
+    writes: BTreeMap<(u64, u64), Write>,
     last_order: u64,
     /// The flush that began last has the writes up to this order, before this offset.
     flushing: (u64, u64),
@@ -41,19 +60,21 @@ impl JournaledWrites {
             return;
         }
         self.last_order = self.recorder.get_or_insert_with(|| recorder.clone()).next_order();
-        self.insert(self.last_order, write, data);
+        let origin = Origin::current();
+        let request = origin.as_ref().map(|origin| origin.id);
+        self.insert(self.last_order, (WriteEntry { request, ..write }, origin), data);
         let end = write.offset + data.len() as u64;
-        let is_covered = |&(offset, order): &(u64, u64), (_, record): &mut (WriteEntry, Record)| {
-            order < self.last_order && offset + record.data().len() as u64 <= end
+        let is_covered = |&(offset, order): &(u64, u64), earlier: &mut Write| {
+            order < self.last_order && offset + earlier.len() <= end
         };
         let covered = self.writes.extract_if((write.offset, 0)..(end, 0), is_covered);
-        self.data_bytes -= covered.map(|(_, (_, record))| record.data().len() as u64).sum::<u64>();
+        self.data_bytes -= covered.map(|(_, earlier)| earlier.len()).sum::<u64>();
     }
 
-    fn insert(&mut self, order: u64, write: WriteEntry, data: &mut Bytes) {
-        let record = self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(write), data));
+    fn insert(&mut self, order: u64, (entry, origin): (WriteEntry, Option<Origin>), data: &mut Bytes) {
+        let record = self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(entry), data));
         self.data_bytes += data.len() as u64;
-        self.writes.extend(record.map(|record| ((write.offset, order), (write, record))));
+        self.writes.extend(record.map(|record| ((entry.offset, order), Write { entry, origin, record })));
     }
 
     /// Records that the data has outlived its lease.
@@ -87,18 +108,18 @@ impl JournaledWrites {
 
     /// Cuts the writes up to `last_order` down to a range.
     fn keep_only(&mut self, last_order: u64, kept: Range<u64>) {
-        let is_cut = |&(offset, order): &(u64, u64), (_, record): &mut (WriteEntry, Record)| {
-            order <= last_order && (offset < kept.start || offset + record.data().len() as u64 > kept.end)
+        let is_cut = |&(offset, order): &(u64, u64), write: &mut Write| {
+            order <= last_order && (offset < kept.start || offset + write.len() > kept.end)
         };
         let mut older: Vec<_> = self.writes.extract_if(.., is_cut).collect();
         // Oldest first, or a kill could leave a write without the later one that has replaced its bytes.
         older.sort_unstable_by_key(|((_, order), _)| *order);
-        for ((offset, order), (write, record)) in older {
-            self.data_bytes -= record.data().len() as u64;
-            let (start, end) = (offset.max(kept.start), (offset + record.data().len() as u64).min(kept.end));
+        for ((offset, order), write) in older {
+            self.data_bytes -= write.len();
+            let (start, end) = (offset.max(kept.start), (offset + write.len()).min(kept.end));
             if start < end {
-                let mut rest = record.data().slice((start - offset) as usize..(end - offset) as usize);
-                self.insert(order, WriteEntry { offset: start, ..write }, &mut rest);
+                let mut rest = write.record.data().slice((start - offset) as usize..(end - offset) as usize);
+                self.insert(order, (WriteEntry { offset: start, ..write.entry }, None), &mut rest);
             }
         }
         if self.is_empty() {

@@ -65,7 +65,8 @@ impl Leases {
     /// Records when a shard's leases expire, for a recovery.
     pub fn journal_expiry(&self, core: &LeaseCache, shard: ShardId) {
         if let at_ns @ 1.. = core.valid_for(shard, 0) {
-            self.recorder.set(Subject::LeaseExpiry(shard), || Some(Entry::LeaseExpiry { shard, at_ns }));
+            let number = core.number(shard);
+            self.recorder.set(Subject::LeaseExpiry(shard), || Some(Entry::LeaseExpiry { shard, at_ns, number }));
         }
     }
 }

@@ -4,12 +4,14 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_cache::StripePieces;
+use forebay_direct::Record;
 use forebay_types::{Cred, Geometry, LifetimeClass, ShardId, StripeId};
 use forebay_wire::chunk::{BATCH_ALLOCATION_STRIPES, CHUNKS_PER_BATCH};
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp};
 
 use crate::ClientError;
+use crate::journal::Entry;
 use crate::shard::Shards;
 use crate::stripe::WriteFailure;
 
@@ -17,6 +19,23 @@ use crate::stripe::WriteFailure;
 const SINGLE_ALLOCATION_STRIPES: u32 = 16;
 /// With ids left for fewer batches than this, more are allocated.
 const LOW_BATCHES: usize = 8;
+
+/// An allocated id.
+#[derive(Clone)]
+struct Id {
+    stripe: StripeId,
+    geometry: Geometry,
+    /// The journal's record of all ids that were allocated with it.
+    record: Option<Arc<Record>>,
+}
+
+impl Id {
+    fn take(self, shards: &Shards) -> (StripeId, Geometry, UncommittedStripe) {
+        let Self { stripe, geometry, record } = self;
+        let shards = shards.clone();
+        (stripe, geometry, UncommittedStripe { shards, stripe: Some(stripe), settled: false, data: None, record })
+    }
+}
 
 /// A stripe that was taken for writing and is not committed yet. If this is dropped before the stripe is
 /// [referenced](Self::named), the shard is notified that it is abandoned. A retry writes another stripe, and the drives
@@ -27,13 +46,10 @@ pub(crate) struct UncommittedStripe {
     /// Whether none of its chunks is still in flight.
     settled: bool,
     data: Option<StripePieces>,
+    record: Option<Arc<Record>>,
 }
 
 impl UncommittedStripe {
-    fn new(shards: &Shards, stripe: StripeId) -> Self {
-        Self { shards: shards.clone(), stripe: Some(stripe), settled: false, data: None }
-    }
-
     /// Keeps the stripe's data, in case its commit goes through the operation log.
     pub fn holding(mut self, data: StripePieces) -> Self {
         self.data = self.shards.leases.delegations.wanted.then_some(data);
@@ -61,35 +77,36 @@ impl Drop for UncommittedStripe {
     fn drop(&mut self) {
         // Without a runtime the session is ending, and the shard then reclaims the stripe by itself.
         let (Some(stripe), Ok(runtime)) = (self.stripe, tokio::runtime::Handle::try_current()) else { return };
-        let (shards, settled) = (self.shards.clone(), self.settled);
+        let (shards, settled, record) = (self.shards.clone(), self.settled, self.record.take());
         runtime.spawn(async move {
             let op = MutateOp::GiveUpStripes { stripes: vec![stripe], settled };
             if let Err(error) = shards.mutate(stripe.shard(), &Cred::ROOT, op).await {
                 tracing::debug!(%stripe, %error, "its chunks are erased when the session has ended");
             }
+            drop(record);
         });
     }
 }
 
-type Allocated = VecDeque<(StripeId, Geometry)>;
+type Allocated = VecDeque<Id>;
 
 /// Ids for batches of stripes, of one shard and lifetime class.
 #[derive(Default)]
 struct BatchIds {
     /// Each entry's stripes are in one placement group.
-    free: Mutex<VecDeque<Vec<(StripeId, Geometry)>>>,
+    free: Mutex<VecDeque<Vec<Id>>>,
     /// Held during an allocation, so that concurrent batches share it.
     allocating: tokio::sync::Mutex<()>,
 }
 
 impl BatchIds {
-    fn free(&self) -> MutexGuard<'_, VecDeque<Vec<(StripeId, Geometry)>>> {
+    fn free(&self) -> MutexGuard<'_, VecDeque<Vec<Id>>> {
         self.free.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, map: &ClusterMap) -> Option<Vec<(StripeId, Geometry)>> {
+    fn take(&self, map: &ClusterMap) -> Option<Vec<Id>> {
         let mut free = self.free();
-        free.retain(|ids| map.group(ids[0].0.pg()).is_some_and(|group| group.writable));
+        free.retain(|ids| map.group(ids[0].stripe.pg()).is_some_and(|group| group.writable));
         free.pop_front()
     }
 }
@@ -111,10 +128,10 @@ impl StripePool {
     /// All ids that have not been taken.
     pub fn unused(&self) -> Vec<StripeId> {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut all: Vec<StripeId> = free.values().flatten().map(|(stripe, _)| *stripe).collect();
+        let mut all: Vec<StripeId> = free.values().flatten().map(|id| id.stripe).collect();
         drop(free);
         for ids in self.batches.lock().unwrap_or_else(PoisonError::into_inner).values() {
-            all.extend(ids.free().iter().flatten().map(|(stripe, _)| *stripe));
+            all.extend(ids.free().iter().flatten().map(|id| id.stripe));
         }
         all
     }
@@ -126,8 +143,7 @@ impl StripePool {
         shard: ShardId,
         class: LifetimeClass,
     ) -> Result<(StripeId, Geometry, UncommittedStripe), ClientError> {
-        let (stripe, geometry) = self.take_one(shards, shard, class).await?;
-        Ok((stripe, geometry, UncommittedStripe::new(shards, stripe)))
+        Ok(self.take_one(shards, shard, class).await?.take(shards))
     }
 
     /// One to [`CHUNKS_PER_BATCH`] stripes of one group that can be written.
@@ -151,10 +167,7 @@ impl StripePool {
             }
         }
         let found = found.ok_or(ClientError::UnexpectedReply { what: "AllocateStripes" })?;
-        Ok(found
-            .into_iter()
-            .map(|(stripe, geometry)| (stripe, geometry, UncommittedStripe::new(shards, stripe)))
-            .collect())
+        Ok(found.into_iter().map(|id| id.take(shards)).collect())
     }
 
     /// Allocates ids for later batches if few are left.
@@ -174,12 +187,7 @@ impl StripePool {
         self.batches.lock().unwrap_or_else(PoisonError::into_inner).entry((shard, class)).or_default().clone()
     }
 
-    async fn take_one(
-        &self,
-        shards: &Shards,
-        shard: ShardId,
-        class: LifetimeClass,
-    ) -> Result<(StripeId, Geometry), ClientError> {
+    async fn take_one(&self, shards: &Shards, shard: ShardId, class: LifetimeClass) -> Result<Id, ClientError> {
         let map = shards.cluster.map().await?;
         if let Some(found) = self.take_free(shard, class, &map) {
             return Ok(found);
@@ -192,22 +200,21 @@ impl StripePool {
     }
 
     /// Ids in groups that cannot be written any more are dropped: the shard takes them back when the session ends.
-    fn take_free(&self, shard: ShardId, class: LifetimeClass, map: &ClusterMap) -> Option<(StripeId, Geometry)> {
+    fn take_free(&self, shard: ShardId, class: LifetimeClass, map: &ClusterMap) -> Option<Id> {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         let queue = free.get_mut(&(shard, class))?;
-        queue.retain(|(stripe, _)| map.group(stripe.pg()).is_some_and(|group| group.writable));
+        queue.retain(|id| map.group(id.stripe.pg()).is_some_and(|group| group.writable));
         queue.pop_front()
     }
 }
 
-async fn allocate(
-    shards: &Shards,
-    shard: ShardId,
-    class: LifetimeClass,
-    count: u32,
-) -> Result<Vec<(StripeId, Geometry)>, ClientError> {
+async fn allocate(shards: &Shards, shard: ShardId, class: LifetimeClass, count: u32) -> Result<Vec<Id>, ClientError> {
     match shards.mutate(shard, &Cred::ROOT, MutateOp::AllocateStripes { count, class }).await? {
-        MetaReply::Stripes { stripes, geometries } => Ok(stripes.into_iter().zip(geometries).collect()),
+        MetaReply::Stripes { stripes, geometries } => {
+            let record = shards.leases.recorder.add(&Entry::Stripes(stripes.as_slice().into())).map(Arc::new);
+            let id = |(stripe, geometry)| Id { stripe, geometry, record: record.clone() };
+            Ok(stripes.into_iter().zip(geometries).map(id).collect())
+        }
         _ => Err(ClientError::UnexpectedReply { what: "AllocateStripes" }),
     }
 }
@@ -216,8 +223,8 @@ async fn allocate_batches(
     shards: &Shards,
     shard: ShardId,
     class: LifetimeClass,
-) -> Result<VecDeque<Vec<(StripeId, Geometry)>>, ClientError> {
+) -> Result<VecDeque<Vec<Id>>, ClientError> {
     let ids = allocate(shards, shard, class, BATCH_ALLOCATION_STRIPES).await?;
-    let groups = ids.chunk_by(|one, next| one.0.pg() == next.0.pg());
+    let groups = ids.chunk_by(|one, next| one.stripe.pg() == next.stripe.pg());
     Ok(groups.flat_map(|group| group.chunks(CHUNKS_PER_BATCH)).map(<[_]>::to_vec).collect())
 }

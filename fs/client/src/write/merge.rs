@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_direct::Record;
 use forebay_types::InodeId;
 use futures::future::BoxFuture;
 
@@ -18,6 +19,7 @@ use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::file::{File, FileState};
 use crate::filesystem::Filesystem;
+use crate::journal::Entry;
 
 /// Bytes of pages that are merged in one step.
 const BATCH_BYTES: usize = 8 << 20;
@@ -38,6 +40,7 @@ struct Patch {
     locks_lost: u64,
     /// When it was queued, by the clock of the leases.
     queued_at: u64,
+    _record: Option<Arc<Record>>,
 }
 
 impl Patch {
@@ -171,12 +174,14 @@ impl Filesystem {
             return Err(forebay_types::Errno::Invalid.into());
         }
         let file = self.files.get(ino);
-        // A request's buffer can be much larger than its data.
-        let after = Bytes::copy_from_slice(&after);
-        let patch =
-            Patch { offset, before, after, locks_lost: file.times_lock_lost(), queued_at: self.shards.leases.now() };
+        let (locks_lost, queued_at) = (file.times_lock_lost(), self.shards.leases.now());
         // After the count was taken, so that one of the two shows a loss.
         self.check_mapped_stores(ino)?;
+        // A copy, because a request's buffer can be much larger than its data.
+        let mut both = Bytes::from([before, after].concat());
+        let _record = self.shards.leases.recorder.add_with(&Entry::Patch { ino, offset }, &mut both).map(Arc::new);
+        let patch =
+            Patch { offset, before: both.split_to(both.len() / 2), after: both, locks_lost, queued_at, _record };
         {
             let merges = &mut file.lock().merges;
             if merges.is_empty() {

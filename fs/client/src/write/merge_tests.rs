@@ -3,7 +3,14 @@ use bytes::Bytes;
 use super::{Patch, spans};
 
 fn patch(offset: u64, before: &'static [u8], after: &'static [u8]) -> Patch {
-    Patch { offset, before: Bytes::from_static(before), after: Bytes::from_static(after), locks_lost: 0, queued_at: 0 }
+    Patch {
+        offset,
+        before: Bytes::from_static(before),
+        after: Bytes::from_static(after),
+        locks_lost: 0,
+        queued_at: 0,
+        _record: None,
+    }
 }
 
 #[test]

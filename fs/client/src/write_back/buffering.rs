@@ -31,7 +31,7 @@ impl WriteBack {
         state.touch.at = Some(wall_clock());
         let Touch { at, drop_privileges, .. } = state.touch;
         let has_range_lease = state.ranges.may_be_dirty() && self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive);
-        let entry = WriteEntry { ino, offset, at, drop_privileges, has_range_lease };
+        let entry = WriteEntry { ino, offset, at, drop_privileges, has_range_lease, request: None };
         state.journaled.add(&self.shards.leases.recorder, entry, &mut data);
         state.dirty.write(offset, data);
         state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));

@@ -83,6 +83,7 @@ impl WriteBack {
             state.is_writing_through = true;
             (state.flushing.insert(Arc::new(buffer)).clone(), file.times_lost())
         };
+        crate::journal::requests::note_write_through();
         let (files, through) = (&self.files, Some(admission));
         self.flush_taken(
             file,

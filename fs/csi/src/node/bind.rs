@@ -1,7 +1,9 @@
 //! Binds directories of the node's mount, and binds them again after its client has been restarted.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,8 +16,9 @@ use nix::sys::statvfs::statvfs;
 use super::{Node, failed};
 use crate::status::{Result, status};
 
-/// A name in the path of every directory at which the kubelet has a CSI volume published.
-const KUBELET_DIRECTORY: &str = "kubernetes.io~csi";
+/// One of these names is in every path at which the kubelet has a CSI volume published, or has bound a `subPath` of it.
+const KUBELET_DIRECTORIES: [&str; 2] = ["kubernetes.io~csi", SUBPATHS];
+const SUBPATHS: &str = "volume-subpaths";
 
 pub fn mounted_at(target: &Path) -> Result<Option<MountEntry>> {
     mounts::at(target).map_err(failed("read the mount table"))
@@ -47,9 +50,13 @@ pub fn bind(source: &Path, target: &Path) -> Result<()> {
 /// target must not be a peer of the node's mount, or healing a writable volume would cover a read-only one.
 fn bind_with_flags(source: &OwnedFd, target: &Path, flags: MsFlags) -> Result<()> {
     let made = nix::unistd::mkdtemp(&std::env::temp_dir().join("forebay-csi-XXXXXX"));
-    let between = made.map_err(|errno| failed("create a temporary directory")(errno.into()))?;
+    let folder = made.map_err(|errno| failed("create a temporary directory")(errno.into()))?;
+    let (source, between) = (PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd())), folder.join("mount"));
+    let is_file = source.metadata().is_ok_and(|found| !found.is_dir());
     let bound = (|| {
-        bind(&PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd())), &between)?;
+        let made = if is_file { std::fs::write(&between, "") } else { std::fs::create_dir(&between) };
+        made.map_err(failed("create a temporary mountpoint"))?;
+        bind(&source, &between)?;
         change(None, &between, MsFlags::MS_PRIVATE)?;
         change(
             None,
@@ -58,7 +65,10 @@ fn bind_with_flags(source: &OwnedFd, target: &Path, flags: MsFlags) -> Result<()
         )?;
         bind(&between, target)
     })();
-    bound.and(unmount_all(&between)).and(std::fs::remove_dir(&between).map_err(failed("remove a temporary directory")))
+    let unmounted = unmount_all(&between);
+    // Nothing recursive, because the volume may still be there. If this fails, so does the next call.
+    let _ = if is_file { std::fs::remove_file(&between) } else { std::fs::remove_dir(&between) };
+    bound.and(unmounted).and(std::fs::remove_dir(&folder).map_err(failed("remove a temporary directory")))
 }
 
 impl Node {
@@ -105,28 +115,43 @@ impl Node {
     }
 
     /// Covers each dead volume of this filesystem with a live one. Pods with `HostToContainer` propagation then see that.
-    pub(super) fn heal(&self) {
-        let (Ok(live), Ok(all)) = (self.live_mount(), mounts::ours()) else { return };
-        let filesystem = |entry: &MountEntry| entry.source.split_once('/').map(|(_, rest)| rest.to_owned());
-        for old in all.iter().filter(|entry| entry.device != live.device && filesystem(entry) == filesystem(&live)) {
+    /// Returns the number of volumes that stay dead.
+    pub(super) fn heal(&self) -> usize {
+        let (live, all) = (self.live_mount().ok(), mounts::ours().unwrap_or_default());
+        let is_volume =
+            |old: &&MountEntry| old.mountpoint.iter().any(|name| KUBELET_DIRECTORIES.iter().any(|it| name == *it));
+        let stays_dead = |old: &&MountEntry| {
             let target = &old.mountpoint;
-            let is_volume = target.iter().any(|name| name == KUBELET_DIRECTORY);
-            let (Ok(path), true) = (old.root.strip_prefix(&live.root), is_volume) else { continue };
-            let Ok(_claim) = self.claim_within(target, Duration::ZERO) else { continue };
-            if !mounted_at(target).is_ok_and(|top| top.as_ref() == Some(old)) || !is_dead(target) {
-                continue;
-            }
-            let mut flags = MsFlags::empty();
-            flags.set(MsFlags::MS_RDONLY, old.read_only);
-            flags.set(MsFlags::MS_NOEXEC, old.no_exec);
-            match self.publish_directory(path, target, flags) {
-                Ok(()) => {
-                    tracing::info!(target = %target.display(), "bound a volume again after a restart of the client")
-                }
-                Err(status) => {
-                    tracing::debug!(target = %target.display(), reason = status.message, "cannot bind a volume again")
-                }
-            }
+            let Ok(_claim) = self.claim_within(target, Duration::ZERO) else { return false };
+            let is_top = mounted_at(target).is_ok_and(|top| top.as_ref() == Some(old));
+            is_top && is_dead(target) && !live.as_ref().is_some_and(|live| self.bind_again(old, live))
+        };
+        let is_old = |entry: &&MountEntry| live.as_ref().is_none_or(|live| entry.device != live.device);
+        all.iter().filter(is_volume).filter(is_old).filter(stays_dead).count()
+    }
+
+    fn bind_again(&self, old: &MountEntry, live: &MountEntry) -> bool {
+        let filesystem = |entry: &MountEntry| entry.source.split_once('/').map(|(_, rest)| rest.to_owned());
+        // A failed lookup in the dead mount marks a name like this, and the kernel then refuses to cover its mounts. The
+        // kubelet binds a missing `subPath` again, but would give a pod the empty directory below a volume.
+        let is_subpath = old.mountpoint.iter().any(|name| name == SUBPATHS);
+        let unlinked = old.root.as_os_str().as_bytes().strip_suffix(b"//deleted").filter(|_| is_subpath);
+        let root = unlinked.map_or(old.root.as_path(), |root| Path::new(OsStr::from_bytes(root)));
+        let (Ok(path), true) = (root.strip_prefix(&live.root), filesystem(old) == filesystem(live)) else {
+            return false;
+        };
+        let (mut flags, target) = (MsFlags::empty(), old.mountpoint.display());
+        flags.set(MsFlags::MS_RDONLY, old.read_only);
+        flags.set(MsFlags::MS_NOEXEC, old.no_exec);
+        // A `subPath` may be a file.
+        let bound = self.open(path, OFlag::empty()).and_then(|source| {
+            unlinked.map_or(Ok(()), |_| unmount_all(&old.mountpoint))?;
+            bind_with_flags(&source, &old.mountpoint, flags)
+        });
+        match &bound {
+            Ok(()) => tracing::info!(%target, "bound a volume again after a restart of the client"),
+            Err(status) => tracing::debug!(%target, reason = status.message, "cannot bind a volume again"),
         }
+        bound.is_ok()
     }
 }

@@ -100,6 +100,8 @@ pub mod init {
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
     /// Files may be opened with a backing file, which the kernel reads directly (Linux 6.9).
     pub const PASSTHROUGH: u64 = 1 << 37;
+    /// The kernel can send unanswered requests again (Linux 6.9). Only offered; the reply need not accept it.
+    pub const HAS_RESEND: u64 = 1 << 39;
     /// `sync` and `syncfs` are passed on as SYNCFS (protocol 7.47). Offered only to a privileged daemon.
     pub const HAS_SYNCFS: u64 = 1 << 44;
 }

@@ -47,6 +47,8 @@ pub enum Notification {
         /// The data.
         data: Bytes,
     },
+    /// Has the kernel send all requests again that were read and not answered. Needs `HAS_RESEND`.
+    Resend,
     /// Drops an inode's dentry, unless the inode is in use or has cached children. Needs version 7.45.
     Prune {
         /// The inode.
@@ -77,6 +79,7 @@ impl Notification {
                 head.u64(node.0).u64(offset).u32(bytes.len() as u32).u32(0);
                 data.push(bytes);
             }
+            Self::Resend => {}
             Self::Prune { node } => {
                 // A count of one node id.
                 head.u32(1).u32(0).u64(0).u64(node.0);
@@ -91,6 +94,7 @@ impl Notification {
             Self::InvalEntry { .. } => 3,
             Self::Store { .. } => 4,
             Self::Delete { .. } => 6,
+            Self::Resend => 7,
             Self::Prune { .. } => 9,
         }
     }

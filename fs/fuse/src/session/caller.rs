@@ -93,6 +93,15 @@ pub fn is_ending(pid: u32) -> bool {
     flags(&stat).is_some_and(|flags| flags & EXITING != 0)
 }
 
+/// Whether every thread of a killed process is exiting. With `or_is_stuck`, one in an uninterruptible wait counts too.
+#[must_use]
+pub fn has_stopped(pid: u32, or_is_stuck: bool) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok()).all(|stat| {
+        flags(&stat).is_none_or(|flags| flags & EXITING != 0) || or_is_stuck && field(&stat, 3) == Some('D')
+    })
+}
+
 /// Whether a thread is closing its files because its process was killed, or exits with an error.
 #[must_use]
 pub fn is_failing(pid: u32) -> bool {

@@ -39,7 +39,7 @@ use pause::Gate;
 use requests::Requests;
 
 pub use blocking::Blocking;
-pub use caller::{is_ending, is_failing, is_killed_program_stuck};
+pub use caller::{has_stopped, is_ending, is_failing, is_killed_program_stuck};
 pub use negotiate::{Negotiated, Settings};
 pub use notifier::Notifier;
 pub use pause::{Control, LockWait};

@@ -66,6 +66,8 @@ pub struct Negotiated {
     pub write_bytes: u32,
     /// Whether the kernel can expire a dentry. Others drop it instead.
     pub expires_names: bool,
+    /// Whether the kernel can send unanswered requests again.
+    pub can_resend: bool,
 }
 
 impl Negotiated {
@@ -96,7 +98,8 @@ pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Negoti
         max_pages: write_bytes.div_ceil(kernel_page_bytes()) as u16,
     };
     let expires_names = kernel.flags & init::HAS_EXPIRE_ONLY != 0 || kernel.minor >= EXPIRES_FROM_MINOR;
-    Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes, expires_names }, reply))
+    let can_resend = kernel.flags & init::HAS_RESEND != 0;
+    Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes, expires_names, can_resend }, reply))
 }
 
 /// Returns this kernel's page size, which is 64 KiB on some Arm servers.

@@ -4,7 +4,8 @@ use std::time::Duration;
 use super::*;
 use crate::abi::Encoded;
 
-const KERNEL: Negotiated = Negotiated { kernel_minor: 36, flags: 0, write_bytes: 1 << 20, expires_names: true };
+const KERNEL: Negotiated =
+    Negotiated { kernel_minor: 36, flags: 0, write_bytes: 1 << 20, expires_names: true, can_resend: false };
 
 /// A port that blocks notifications about node 1 until it is released.
 struct Held(Mutex<std::sync::mpsc::Receiver<()>>);

@@ -15,6 +15,9 @@ use crate::transport::Ticket;
 /// Cancels a lock wait in order to [park](super::pause) it. No caller gets this error.
 pub(super) const PARKED: Errno = Errno::ERESTART;
 
+/// Set in the id of a request that the kernel sends again.
+const RESENT: u64 = 1 << 63;
+
 type Cleanup = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A request in flight.
@@ -181,10 +184,16 @@ impl Context {
         self.pending.has_waited.load(Ordering::Relaxed)
     }
 
-    /// The request's id.
+    /// The request's id, which no other request of the mount has. It is never 0, and a resent request keeps it.
     #[must_use]
     pub fn unique(&self) -> u64 {
-        self.pending.header.unique
+        self.pending.header.unique & !RESENT
+    }
+
+    /// Whether an earlier process has read this request and not answered it.
+    #[must_use]
+    pub fn is_resent(&self) -> bool {
+        self.pending.header.unique & RESENT != 0
     }
 
     /// Keeps `guard` alive until the reply has been written to the kernel.

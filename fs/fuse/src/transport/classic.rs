@@ -9,7 +9,7 @@ use forebay_direct::BufferPool;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc::{ENODEV, ENOENT};
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, PAGE_BYTES, touch};
 use super::polling::Polling;
 use super::{Backings, Device, Lane, Port, Received, Ticket, Transport};
 use crate::abi::{Encoded, Opcode};
@@ -25,6 +25,8 @@ pub struct Classic {
     /// If there are any, the lanes poll and take these cores in turn.
     cores: Vec<usize>,
     polling: Arc<Polling>,
+    /// How much of each request buffer is resident before a read.
+    resident_bytes: usize,
 }
 
 /// The descriptors of a mount's lanes. Cheap to clone.
@@ -62,7 +64,14 @@ impl Classic {
     pub fn polling(device: Device, cores: &[usize], idle: Duration) -> Self {
         let device = Arc::new(device);
         let lanes = Lanes(Arc::new(Mutex::new(vec![device.clone()])));
-        Self { device, lanes, cores: cores.to_vec(), polling: Arc::new(Polling::new(idle)) }
+        let (cores, polling) = (cores.to_vec(), Arc::new(Polling::new(idle)));
+        Self { device, lanes, cores, polling, resident_bytes: 2 * PAGE_BYTES }
+    }
+
+    /// Lets large requests, and not only those without data, survive a kill of the thread that reads them.
+    #[must_use]
+    pub fn with_resident_buffers(self) -> Self {
+        Self { resident_bytes: usize::MAX, ..self }
     }
 
     /// Adds the device's existing clones, which the further lanes use before new ones are made.
@@ -83,7 +92,8 @@ impl Classic {
         if core.is_some() {
             fcntl(device.file(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
-        let (buffer, polling) = (Buffer::new(BufferPool::global(), buffer_bytes), core.map(|_| self.polling.clone()));
+        let buffer = Buffer::new(BufferPool::global(), buffer_bytes).resident(self.resident_bytes);
+        let polling = core.map(|_| self.polling.clone());
         Ok(Box::new(Descriptor { device, number: number as u64, buffer, core, polling }))
     }
 
@@ -181,6 +191,7 @@ fn write(mut device: impl Write, what: &Encoded) -> io::Result<()> {
     } else {
         &what.data[..]
     };
+    data.iter().for_each(|piece| touch(piece));
     let mut parts = Vec::with_capacity(1 + data.len());
     parts.push(IoSlice::new(&what.head));
     parts.extend(data.iter().filter(|piece| !piece.is_empty()).map(|piece| IoSlice::new(piece)));

@@ -3,12 +3,14 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::block;
+use super::{Port, block};
+use crate::abi::Notification;
 
 /// Flags of mount(2).
 pub type MountFlags = MsFlags;
@@ -91,6 +93,22 @@ impl Device {
     #[must_use]
     pub fn file(&self) -> &File {
         &self.file
+    }
+
+    /// Sends a notification. Blocks while it waits for a page or a directory that a request has locked.
+    pub fn notify(&self, notification: Notification) -> io::Result<()> {
+        match self.send(0, &notification.encode()) {
+            // The kernel has nothing cached.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Whether the mount has neither ended nor been aborted.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        let mut polled = [PollFd::new(self.file.as_fd(), PollFlags::empty())];
+        poll(&mut polled, PollTimeout::ZERO) != Ok(1)
     }
 
     /// Writes `head` followed by one byte from address 0, in a single call.

@@ -17,7 +17,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::{MountRequest, PANIC, client_name};
-use crate::MountError;
 use crate::datasets::DatasetMount;
 use crate::fuse::FuseSession;
 use crate::fuse::connection::Connection;
@@ -26,6 +25,8 @@ use crate::node::{DataPaths, Listener, NodeServer, Service, StopRequest};
 use crate::restart::Call;
 use crate::restart::predecessor::hand_over;
 use crate::restart::state::SavedJobs;
+use crate::takeover::{Lineage, Note, notes};
+use crate::{MountError, guard};
 
 /// How long shutdown waits for requests in flight, beyond their own deadline.
 const GRACE: Duration = Duration::from_secs(5);
@@ -82,8 +83,11 @@ pub(crate) struct Mount {
     pub read_cache: Option<File>,
     pub node: Option<NodeServer>,
     pub restart_socket: Option<Listener>,
-    /// The pid of the [guard](crate::guard).
+    /// The pid of the [guard].
     pub guard: Option<u32>,
+    pub lineage: Lineage,
+    /// While the journal has this, the guard starts a successor after a kill.
+    serving: Option<forebay_direct::Record>,
     stop_requests: (mpsc::Sender<StopRequest>, mpsc::Receiver<StopRequest>),
 }
 
@@ -101,8 +105,16 @@ impl Mount {
             node: None,
             restart_socket: None,
             guard: None,
+            lineage: Lineage::default(),
+            serving: None,
             stop_requests,
         }
+    }
+
+    /// Call it from the main thread, once the mount has all its parts.
+    pub fn start_guard(&mut self) {
+        self.serving = notes::keep(|| Note::Serving);
+        self.guard = guard::start(self);
     }
 
     /// Serves the node socket. `jobs` are those of the previous program, after a restart.
@@ -115,8 +127,9 @@ impl Mount {
             inherited_bytes: jobs.as_ref().map(|jobs| jobs.bytes).unwrap_or_default(),
         };
         let (passthrough, stop) = (self.session.passthrough.clone(), self.stop_requests.0.clone());
-        let service = Service::new(self.fs.clone(), passthrough, paths, &self.session.entry.mountpoint, stop);
-        self.node = Some(NodeServer::start(listener, service, jobs.map(|jobs| jobs.attached).unwrap_or_default()));
+        let mount = (self.session.entry.mountpoint.as_path(), self.lineage.first_pid);
+        let service = Service::new(self.fs.clone(), passthrough, paths, mount, stop);
+        self.node = Some(NodeServer::start(listener, service, jobs));
     }
 
     /// The FUSE connections of the main mount and of the dataset mounts.
@@ -128,12 +141,14 @@ impl Mount {
     /// Serves until the mount ends, and flushes.
     pub async fn serve(mut self, mut signals: Signals) -> Result<(), MountError> {
         if let Some(address) = self.request.options.metrics {
-            tokio::spawn(crate::metrics::serve(address, self.fs.clone(), self.session.traffic.clone()));
+            let is_successor = self.lineage.first_pid != std::process::id();
+            tokio::spawn(crate::metrics::serve(address, self.fs.clone(), self.session.traffic.clone(), is_successor));
         }
         let reports = self.session.traffic.accounting.get().cloned().map(|accounting| {
             tokio::spawn(accounting.keep_reporting(self.fs.clone(), client_name(&self.request.options)))
         });
         let end = self.until_end(&mut signals).await;
+        self.serving = None;
         // The flush may take long. Meanwhile no restart may begin, and after a panic no hook may find a working client.
         self.restart_socket = None;
         let mut node = self.node.take();
@@ -170,6 +185,11 @@ impl Mount {
                     return End::Unmounted;
                 }
                 () = signals.next() => return End::Asked,
+                Some(Ok(())) = OptionFuture::from(self.guard.map(guard::until_replaceable)) => {
+                    tracing::warn!("the client's guard has died: starting another");
+                    self.guard.into_iter().for_each(guard::dismiss);
+                    self.guard = guard::start(self);
+                }
                 Some(stop_request) = self.stop_requests.1.recv() => {
                     if stop_request.force {
                         // This fails only if the caller has gone away.
@@ -195,12 +215,12 @@ impl Mount {
     /// Handles a connection to the restart socket. Returns only if this program stays, with the reason if it must end.
     async fn restart(&self, caller: UnixStream, signals: &mut Signals) -> Option<End> {
         let read = Call::read(caller).await;
-        let (call, program) = read.inspect_err(|error| tracing::info!(%error, "invalid request to restart")).ok()?;
+        let (call, request) = read.inspect_err(|error| tracing::info!(%error, "invalid request to restart")).ok()?;
         tokio::select! {
             biased;
             _ = PANIC.wait() => Some(End::Panicked),
             () = signals.next() => Some(End::Asked),
-            Err(refusal) = hand_over(self, program, &call) => {
+            Err(refusal) = hand_over(self, request, &call) => {
                 tracing::warn!(reason = %refusal, "not restarted");
                 call.answer(Err(refusal.to_string()));
                 None

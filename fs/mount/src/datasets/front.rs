@@ -65,7 +65,6 @@ pub(super) struct Front {
     is_read_only: bool,
     places: Mutex<Places>,
     pages: Mutex<HashMap<u64, Page>>,
-    last_handle: AtomicU64,
     /// Requests that read, look up, open or close.
     pub requests: AtomicU64,
 }
@@ -85,19 +84,17 @@ impl Front {
             traffic,
             channels,
             is_read_only,
-            places: Mutex::default(),
+            places: Mutex::new(Places::new(is_read_only)),
             pages: Mutex::default(),
-            last_handle: AtomicU64::new(0),
             requests: AtomicU64::new(0),
         }
     }
 
     pub fn save(&self) -> SavedPlaces {
-        self.places().save(self.last_handle.load(Ordering::Relaxed))
+        self.places().save()
     }
 
     pub fn restore(&self, saved: SavedPlaces) {
-        self.last_handle.store(saved.last_handle, Ordering::Relaxed);
         self.places().restore(saved);
     }
 
@@ -344,9 +341,9 @@ impl forebay_fuse::Filesystem for Front {
         Ok(pieces)
     }
 
-    async fn opendir(&self, _: &Context, _: NodeId, _flags: u32) -> Result<Opened, Errno> {
+    async fn opendir(&self, at: &Context, _: NodeId, _flags: u32) -> Result<Opened, Errno> {
         self.count();
-        Ok(Opened { handle: Handle(self.last_handle.fetch_add(1, Ordering::Relaxed) + 1), flags: 0, backing: 0 })
+        Ok(Opened { handle: Handle(at.unique()), flags: 0, backing: 0 })
     }
 
     async fn readdir(

@@ -53,7 +53,7 @@ pub struct DatasetMount {
     /// The connections of those two.
     pub(crate) connections: [Connection; 2],
     /// Whether the daemon created the mountpoint, and so removes it.
-    created: bool,
+    pub(crate) created: bool,
     fs: Filesystem,
     fronts: [Arc<Front>; 2],
     files: Arc<Files>,

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fuse::convert;
 use crate::restart::state::{SavedPlace, SavedPlaces};
+use crate::takeover::{Note, notes};
 
 /// The directory of the dataset mount on which the read-only mount sits.
 pub(crate) const READ_ONLY: &str = "ro";
@@ -71,6 +72,18 @@ struct Node {
     path: Path,
     place: Place,
     lookups: u64,
+    note: Option<forebay_direct::Record>,
+}
+
+impl Node {
+    fn save(&self, node: u64) -> SavedPlace {
+        SavedPlace { node, path: self.path.clone(), place: self.place, lookups: self.lookups }
+    }
+
+    fn set_lookups(&mut self, (node, is_read_only): (u64, bool), lookups: u64) {
+        self.lookups = lookups;
+        self.note = notes::keep(|| Note::Place { is_read_only, place: self.save(node) });
+    }
 }
 
 /// The nodes with allocated ids that the kernel holds.
@@ -79,9 +92,14 @@ pub(super) struct Places {
     nodes: FxHashMap<u64, Node>,
     ids: FxHashMap<Path, u64>,
     allocated: u64,
+    is_read_only: bool,
 }
 
 impl Places {
+    pub fn new(is_read_only: bool) -> Self {
+        Self { is_read_only, ..Self::default() }
+    }
+
     /// The inode and the place of a node. A frozen inode whose number is its node id has no place.
     pub fn of(&self, node: NodeId) -> (InodeId, Option<Place>) {
         match self.nodes.get(&node.0) {
@@ -99,33 +117,30 @@ impl Places {
             self.allocated += 1;
             ALLOCATED | self.allocated
         });
-        self.nodes.entry(id).or_insert(Node { path, place, lookups: 0 }).lookups += 1;
+        let node = self.nodes.entry(id).or_insert(Node { path, place, lookups: 0, note: None });
+        node.set_lookups((id, self.is_read_only), node.lookups + 1);
         NodeId(id)
     }
 
-    pub fn save(&self, last_handle: u64) -> SavedPlaces {
-        let nodes = self.nodes.iter().map(|(node, &Node { ref path, place, lookups })| SavedPlace {
-            node: *node,
-            path: path.clone(),
-            place,
-            lookups,
-        });
-        SavedPlaces { last_handle, allocated: self.allocated, nodes: nodes.collect() }
+    pub fn save(&self) -> SavedPlaces {
+        SavedPlaces { allocated: self.allocated, nodes: self.nodes.iter().map(|(id, node)| node.save(*id)).collect() }
     }
 
     pub fn restore(&mut self, saved: SavedPlaces) {
-        self.allocated = saved.allocated;
-        for SavedPlace { node, path, place, lookups } in saved.nodes {
-            self.ids.insert(path.clone(), node);
-            self.nodes.insert(node, Node { path, place, lookups });
+        self.allocated = saved.nodes.iter().map(|it| it.node & !ALLOCATED).fold(saved.allocated, u64::max);
+        for SavedPlace { node: id, path, place, lookups } in saved.nodes {
+            self.ids.insert(path.clone(), id);
+            let node = self.nodes.entry(id).or_insert(Node { path, place, lookups, note: None });
+            node.set_lookups((id, self.is_read_only), lookups);
         }
     }
 
     /// Counts the kernel's FORGET.
     pub fn forget(&mut self, node: NodeId, lookups: u64) {
         let Some(known) = self.nodes.get_mut(&node.0) else { return };
-        known.lookups = known.lookups.saturating_sub(lookups);
-        if known.lookups == 0 {
+        if let left @ 1.. = known.lookups.saturating_sub(lookups) {
+            known.set_lookups((node.0, self.is_read_only), left);
+        } else {
             self.ids.remove(&known.path);
             self.nodes.remove(&node.0);
         }

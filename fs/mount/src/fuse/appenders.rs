@@ -40,7 +40,11 @@ impl Appenders {
         match flags & O_ACCMODE {
             access if access != O_WRONLY && !self.may_be_mapped.load(Ordering::Relaxed) => false,
             O_RDONLY => lock(&self.open).range((ino, 0)..=(ino, u64::MAX)).next().is_some(),
-            _ => flags & O_APPEND != 0 && lock(&self.open).insert((ino, handle.0)),
+            _ if flags & O_APPEND == 0 => false,
+            _ => {
+                lock(&self.open).insert((ino, handle.0));
+                true
+            }
         }
     }
 

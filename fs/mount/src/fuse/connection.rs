@@ -35,7 +35,8 @@ impl Unserved {
     }
 
     pub fn inherited(saved: &SavedConnection, inherited: &mut Inherited, options: &MountOptions) -> io::Result<Self> {
-        let &SavedConnection { read_only, no_exec, kernel_minor, flags, write_bytes, expires_names, .. } = saved;
+        let &SavedConnection { read_only, no_exec, kernel_minor, flags, write_bytes, .. } = saved;
+        let (expires_names, can_resend) = (saved.expires_names, saved.can_resend);
         let (device, fstype, source) = (saved.device.clone(), saved.fstype.clone(), saved.source.clone());
         let (root, mountpoint) = (saved.root.path(), saved.mountpoint.path());
         let entry = MountEntry { device, root, read_only, no_exec, mountpoint, fstype, source };
@@ -46,7 +47,7 @@ impl Unserved {
         Ok(Self {
             entry,
             transport: crate::cores::transport(first, &options.cores).with_clones(devices),
-            paused: Some((Negotiated { kernel_minor, flags, write_bytes, expires_names }, waits)),
+            paused: Some((Negotiated { kernel_minor, flags, write_bytes, expires_names, can_resend }, waits)),
         })
     }
 
@@ -68,10 +69,15 @@ impl Unserved {
 }
 
 impl Connection {
+    /// Has the kernel send the requests again that a killed daemon has read. Call it while the session is paused.
+    pub fn resend(&self) -> io::Result<()> {
+        self.lanes.devices().iter().take(1).try_for_each(|lane| lane.notify(forebay_fuse::abi::Notification::Resend))
+    }
+
     /// Call it while the session is paused and its lock waits are parked.
     pub fn save(&self, descriptors: &mut Descriptors) -> io::Result<SavedConnection> {
         let MountEntry { device, root, read_only, no_exec, mountpoint, fstype, source } = self.entry.clone();
-        let Negotiated { kernel_minor, flags, write_bytes, expires_names } = self.negotiated;
+        let Negotiated { kernel_minor, flags, write_bytes, expires_names, can_resend } = self.negotiated;
         Ok(SavedConnection {
             device,
             root: SavedPath::of(&root),
@@ -84,6 +90,7 @@ impl Connection {
             flags,
             write_bytes,
             expires_names,
+            can_resend,
             lanes: self.lanes.devices().iter().map(|lane| descriptors.add(lane.file())).collect::<io::Result<_>>()?,
             lock_waits: self.control.lock_waits().into_iter().map(|wait| (wait.lane, wait.request)).collect(),
         })

@@ -7,16 +7,16 @@
 //! forever. A listing that needs a second batch therefore gets a [`Budget`].
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_fuse::abi::Caller;
+use forebay_fuse::Context;
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::meta::DirEntry;
 use forebay_wire::meta::split::{FIRST_PART_COOKIE, cookie_in_whole, place_in_part};
 
 use crate::fuse::{Ops, Outcome};
 use crate::restart::state::SavedListings;
+use crate::takeover::{Note, notes};
 
 /// Entries per RPC. They come with attributes, because applications often stat what they list.
 const BATCH: u32 = 1024;
@@ -24,7 +24,6 @@ const BATCH: u32 = 1024;
 /// The open directories, by handle.
 #[derive(Default)]
 pub(super) struct Listings {
-    last: AtomicU64,
     open: Mutex<HashMap<u64, Arc<Listing>>>,
 }
 
@@ -33,6 +32,7 @@ struct Listing {
     /// The opener's credentials. Reads are checked against them, whichever process has the descriptor now.
     cred: Cred,
     known: tokio::sync::Mutex<BufferedEntries>,
+    _note: Option<forebay_direct::Record>,
 }
 
 /// Buffered entries: a contiguous run that follows the cookie `after`.
@@ -100,23 +100,18 @@ impl Listings {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a directory and returns its handle.
-    fn open(&self, cred: Cred) -> u64 {
-        let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.lock().insert(handle, Arc::new(Listing { cred, known: tokio::sync::Mutex::default() }));
-        handle
+    fn open(&self, handle: u64, cred: Cred) {
+        let _note = notes::keep(|| Note::Listing { is_snapshot: false, handle, cred: cred.clone() });
+        self.lock().insert(handle, Arc::new(Listing { cred, known: tokio::sync::Mutex::default(), _note }));
     }
 
     /// Saves the handles without their buffers. A listing continues from its cookie.
     pub fn save(&self) -> SavedListings {
-        let open = self.lock().iter().map(|(handle, listing)| (*handle, listing.cred.clone())).collect();
-        SavedListings { last_handle: self.last.load(Ordering::Relaxed), open }
+        self.lock().iter().map(|(handle, listing)| (*handle, listing.cred.clone())).collect()
     }
 
     pub fn restore(&self, saved: SavedListings) {
-        self.last.store(saved.last_handle, Ordering::Relaxed);
-        let listing = |cred| Arc::new(Listing { cred, known: tokio::sync::Mutex::default() });
-        self.lock().extend(saved.open.into_iter().map(|(handle, cred)| (handle, listing(cred))));
+        saved.into_iter().for_each(|(handle, cred)| self.open(handle, cred));
     }
 
     /// Closes a directory handle.
@@ -127,8 +122,9 @@ impl Listings {
 
 impl Ops {
     /// `opendir`. The kernel has already checked permissions.
-    pub(super) fn open_directory(&self, caller: Caller) -> u64 {
-        self.listings.open(self.cred(caller))
+    pub(super) fn open_directory(&self, at: &Context) -> u64 {
+        self.listings.open(at.unique(), self.cred(at.caller()));
+        at.unique()
     }
 
     /// Passes the entries after the cookie to `take` until it returns false. Passes at least one, except at the end of

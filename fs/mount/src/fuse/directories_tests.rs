@@ -52,13 +52,11 @@ fn cookie_between_entries_is_a_valid_position() {
 }
 
 #[test]
-fn handles_are_never_used_twice() {
+fn a_resent_open_or_close_changes_nothing() {
     let listings = Listings::default();
-    let first = listings.open(Cred::ROOT);
-    listings.close(first);
-    let second = listings.open(Cred::ROOT);
-    assert_ne!(first, second);
-    assert_eq!(listings.lock().len(), 1);
+    [2, 4, 4].into_iter().for_each(|handle| listings.open(handle, Cred::ROOT));
+    [2, 2].into_iter().for_each(|handle| listings.close(handle));
+    assert_eq!(listings.save(), [(4, Cred::ROOT)]);
 }
 
 #[test]

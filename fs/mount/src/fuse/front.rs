@@ -17,15 +17,16 @@ use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
-use nix::libc::{O_APPEND, O_DSYNC, O_NOATIME};
+use nix::libc::{O_ACCMODE, O_APPEND, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
 use super::write_errors::Call;
 use crate::accounting::DataPath;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
-use crate::fuse::{Channels, Ops, flush, writes};
+use crate::fuse::{Channels, Ops, flush, handle_of, writes};
 use crate::losses::LossReports;
+use crate::takeover::notes::{self, OpenHandle};
 use crate::{MountOptions, Passthrough, Traffic, umount};
 
 /// Unit of `statfs`, in bytes.
@@ -133,6 +134,7 @@ impl Front {
     fn keeps(&self, ino: InodeId) -> u32 {
         let (fs, counts) = (&self.ops.fs, |attr: forebay_types::Attr| attr.access_counts(wall_clock()));
         match fs.cached_attr(ino) {
+            _ if self.ops.kernel.unknown_pages.may_have(ino) => 0,
             // This node may have a read that it has yet to report.
             Some(attr) if self.no_atime || !counts(attr) || !fs.seen(ino).is_none_or(counts) => opened::KEEP_CACHE,
             _ => 0,
@@ -140,21 +142,32 @@ impl Front {
     }
 
     /// Builds the reply to an `open` with these flags. `is_new` means that it created an empty file.
-    fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
-        let mode = OpenMode::of(flags);
-        let handle = self.ops.new_handle(mode.write);
-        if mode.write {
-            self.traffic.checkpoints.opened(&self.ops.fs, (ino, handle), flags & O_APPEND != 0);
-        }
+    fn opened(&self, at: &Context, ino: InodeId, flags: i32, is_new: bool) -> Opened {
+        let (mode, handle) = (OpenMode::of(flags), handle_of(at, flags));
+        let is_counted = self.is_open_already(at, handle);
         let starts_mark = self.ops.open_files.open((ino, handle), flags, is_new);
-        if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
+        let backing = self.passthrough.as_ref().and_then(|copies| copies.open(ino));
+        if let Some(copies) = self.passthrough.as_ref().filter(|_| is_counted) {
+            copies.release(ino);
+        }
+        let direct = backing.is_none() && self.ops.appenders.open(ino, handle, flags);
+        let (access, appends, by_copy) = (flags & O_ACCMODE, flags & O_APPEND != 0, backing.is_some());
+        let note =
+            notes::keep_open(ino, handle.0, OpenHandle { access, appends, is_direct: direct && mode.write, by_copy });
+        self.ops.open_files.replace_note((ino, handle), note);
+        if let Some(backing) = backing {
             // With passthrough, no read will reach the daemon.
             self.accessed(ino, flags);
             return Opened { handle, flags: opened::PASSTHROUGH, backing };
         }
-        let direct = if self.ops.appenders.open(ino, handle, flags) { opened::DIRECT_IO } else { 0 };
-        let drops_pages = (mode.read && mode.write && self.ops.mapped.opened(ino, handle)) || starts_mark;
+        let direct = if direct { opened::DIRECT_IO } else { 0 };
+        let drops_pages = (mode.read && mode.write && self.ops.mapped.opened(ino, handle)) || starts_mark || is_counted;
         Opened { handle, flags: if drops_pages { direct } else { self.keeps(ino) | direct }, backing: 0 }
+    }
+
+    /// Whether a killed daemon has opened the handle of a resent request.
+    fn is_open_already(&self, at: &Context, handle: Handle) -> bool {
+        at.is_resent() && self.ops.open_files.file_of(handle).is_some()
     }
 
     /// Records a read for the access time, unless the mount options or the open flags disable that.
@@ -253,7 +266,10 @@ impl forebay_fuse::Filesystem for Front {
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(Attr, Duration), Errno> {
         let change = pin!(self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()));
         let changed = match set.size {
-            Some(size) => self.ops.resize((inode(node), set.handle), size, at.caller().pid, change).await,
+            Some(size) => {
+                let change = self.ops.change_once(at, inode(node), change);
+                self.ops.resize((inode(node), set.handle), size, at, change).await
+            }
             None => change.await,
         };
         let attr = changed.map_err(self.refuse_found(at))?;
@@ -272,8 +288,8 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn symlink(&self, at: &Context, node: NodeId, name: Bytes, target: Bytes) -> Result<Entry, Errno> {
-        let made = self.ops.make(at.caller(), inode(node), &name, NewNode::Symlink(target), 0o777.into()).await;
-        made.map(|attr| self.entry(at, node, &name, &attr)).map_err(refuse(at))
+        let make = pin!(self.ops.make(at.caller(), inode(node), &name, NewNode::Symlink(target), 0o777.into()));
+        self.ops.create_once(at, make).await.map(|attr| self.entry(at, node, &name, &attr)).map_err(refuse(at))
     }
 
     async fn mknod(
@@ -287,16 +303,14 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<Entry, Errno> {
         let kind = convert::new_node(mode, rdev).ok_or(Errno::EINVAL)?;
         let mode = convert::new_mode(mode, umask);
-        self.ops
-            .make(at.caller(), inode(node), &name, kind, mode)
-            .await
-            .map(|attr| self.entry(at, node, &name, &attr))
-            .map_err(refuse(at))
+        let make = pin!(self.ops.make(at.caller(), inode(node), &name, kind, mode));
+        self.ops.create_once(at, make).await.map(|attr| self.entry(at, node, &name, &attr)).map_err(refuse(at))
     }
 
     async fn mkdir(&self, at: &Context, node: NodeId, name: Bytes, mode: u32, umask: u32) -> Result<Entry, Errno> {
         let (cred, mode) = (self.ops.cred(at.caller()), convert::new_mode(mode, umask));
-        let attr = self.ops.fs.mkdir(&cred, inode(node), &name, mode).await.map_err(refuse(at))?;
+        let make = pin!(self.ops.fs.mkdir(&cred, inode(node), &name, mode));
+        let attr = self.ops.create_once(at, make).await.map_err(refuse(at))?;
         self.ops.kernel.place(inode(node), &name, &attr).await;
         Ok(self.entry(at, node, &name, &attr))
     }
@@ -304,13 +318,13 @@ impl forebay_fuse::Filesystem for Front {
     async fn unlink(&self, at: &Context, node: NodeId, name: Bytes) -> Result<(), Errno> {
         let (cred, dir) = (self.ops.cred(at.caller()), inode(node));
         let remove = pin!(self.ops.fs.unlink(&cred, dir, &name));
-        self.ops.kernel.changing(&[(dir, &name)], remove).await.map_err(refuse(at))
+        self.ops.kernel.changing(&[(dir, &name)], self.ops.once(at, remove)).await.map_err(refuse(at))
     }
 
     async fn rmdir(&self, at: &Context, node: NodeId, name: Bytes) -> Result<(), Errno> {
         let (cred, dir) = (self.ops.cred(at.caller()), inode(node));
         let remove = pin!(self.ops.fs.rmdir(&cred, dir, &name));
-        self.ops.kernel.changing(&[(dir, &name)], remove).await.map_err(refuse(at))
+        self.ops.kernel.changing(&[(dir, &name)], self.ops.once(at, remove)).await.map_err(refuse(at))
     }
 
     async fn rename(
@@ -324,7 +338,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(), Errno> {
         let (from, to) = ((inode(node), &name[..]), (inode(new_parent), &new_name[..]));
         let rename = pin!(self.ops.rename(at.caller(), from, to, flags));
-        self.ops.kernel.changing(&[from, to], rename).await.map_err(refuse(at))?;
+        self.ops.kernel.changing(&[from, to], self.ops.once(at, rename)).await.map_err(refuse(at))?;
         let exchanged = convert::rename_how(flags) == Some(RenameHow::Exchange);
         self.ops.kernel.moved(at, (from.0, &name), (to.0, &new_name), exchanged);
         Ok(())
@@ -333,14 +347,17 @@ impl forebay_fuse::Filesystem for Front {
     async fn link(&self, at: &Context, node: NodeId, target: NodeId, name: Bytes) -> Result<Entry, Errno> {
         let cred = self.ops.cred(at.caller());
         let link = pin!(self.ops.fs.link(&cred, inode(target), inode(node), &name));
+        let link = self.ops.change_once(at, inode(target), link);
         let linked = self.ops.kernel.changing(&[(inode(node), &name)], link).await;
         linked.map(|attr| self.entry(at, node, &name, &attr)).map_err(refuse(at))
     }
 
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
-        let mode = OpenMode::of(flags.cast_signed());
-        self.ops.open(at.caller(), inode(node), mode).await.map_err(self.refuse_found(at))?;
-        Ok(self.opened(inode(node), flags.cast_signed(), false))
+        let flags = flags.cast_signed();
+        if !self.is_open_already(at, handle_of(at, flags)) {
+            self.ops.open(at.caller(), inode(node), OpenMode::of(flags)).await.map_err(self.refuse_found(at))?;
+        }
+        Ok(self.opened(at, inode(node), flags, false))
     }
 
     async fn create(
@@ -353,8 +370,9 @@ impl forebay_fuse::Filesystem for Front {
         umask: u32,
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
-        let attr = self.ops.create(at.caller(), inode(node), &name, mode, flags).await.map_err(refuse(at))?;
-        Ok((self.entry(at, node, &name, &attr), self.opened(attr.ino, flags, attr.size == 0)))
+        let create = pin!(self.ops.create(at.caller(), inode(node), &name, mode, flags));
+        let attr = self.ops.create_open_once(at, handle_of(at, flags), create).await.map_err(refuse(at))?;
+        Ok((self.entry(at, node, &name, &attr), self.opened(at, attr.ino, flags, attr.size == 0)))
     }
 
     async fn tmpfile(
@@ -366,13 +384,14 @@ impl forebay_fuse::Filesystem for Front {
         umask: u32,
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
-        let attr = self.ops.tmpfile(at.caller(), inode(node), mode, flags).await.map_err(refuse(at))?;
+        let create = pin!(self.ops.tmpfile(at.caller(), inode(node), mode, flags));
+        let attr = self.ops.create_open_once(at, handle_of(at, flags), create).await.map_err(refuse(at))?;
         // There is no dentry to cache.
         let (kept, life) = self.attributes(at, &attr);
         let node = convert::node(attr.ino);
         let entry =
             Entry { node, generation: attr.generation, entry_timeout: Duration::ZERO, attr_timeout: life, attr: kept };
-        Ok((entry, self.opened(attr.ino, flags, true)))
+        Ok((entry, self.opened(at, attr.ino, flags, true)))
     }
 
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
@@ -441,6 +460,9 @@ impl forebay_fuse::Filesystem for Front {
         flock: Option<LockOwner>,
     ) -> Result<(), Errno> {
         let ino = inode(node);
+        // A killed daemon may have released it.
+        let Some(_until_released) = self.ops.open_files.replace_note((ino, handle), None) else { return Ok(()) };
+        self.ops.kernel.unknown_pages.released(ino);
         self.ops.appenders.release(ino, handle);
         self.ops.mapped.released(ino, handle);
         if let Some(copies) = &self.passthrough {
@@ -461,12 +483,12 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn fsync(&self, at: &Context, node: NodeId, handle: Handle, _data_only: bool) -> Result<(), Errno> {
         let (synced, errors) = (self.ops.fs.fsync(inode(node)).await, &self.ops.write_errors);
-        let lost = errors.check(handle, at.caller().pid, Call::Sync).and(errors.take(inode(node), Some(handle)));
+        let lost = errors.check(handle, at.caller().pid, Call::Sync).and(errors.take(at, inode(node), Some(handle)));
         lost.and(synced).map_err(refuse(at))
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {
-        Ok(Opened { handle: Handle(self.ops.open_directory(at.caller())), flags: 0, backing: 0 })
+        Ok(Opened { handle: Handle(self.ops.open_directory(at)), flags: 0, backing: 0 })
     }
 
     async fn readdir(
@@ -500,7 +522,7 @@ impl forebay_fuse::Filesystem for Front {
 
     // Directory changes are durable once they return, except in delegated directories.
     async fn fsyncdir(&self, at: &Context, node: NodeId, _handle: Handle, _data_only: bool) -> Result<(), Errno> {
-        self.ops.fs.sync_names().await.and(self.ops.write_errors.take(inode(node), None)).map_err(refuse(at))
+        self.ops.fs.sync_names().await.and(self.ops.write_errors.take(at, inode(node), None)).map_err(refuse(at))
     }
 
     async fn statfs(&self, at: &Context, node: NodeId) -> Result<StatFs, Errno> {
@@ -539,7 +561,8 @@ impl forebay_fuse::Filesystem for Front {
         _clear_sgid: bool,
     ) -> Result<(), Errno> {
         let flags = flags.cast_signed();
-        self.ops.set_xattr(at.caller(), inode(node), &name, &value, flags).await.map_err(refuse(at))
+        let set = pin!(self.ops.set_xattr(at.caller(), inode(node), &name, &value, flags));
+        self.ops.once(at, set).await.map_err(refuse(at))
     }
 
     async fn getxattr(&self, at: &Context, node: NodeId, name: Bytes, size: u32) -> Result<SizedValue, Errno> {
@@ -553,7 +576,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn removexattr(&self, at: &Context, node: NodeId, name: Bytes) -> Result<(), Errno> {
-        self.ops.remove_xattr(at.caller(), inode(node), &name).await.map_err(refuse(at))
+        self.ops.once(at, pin!(self.ops.remove_xattr(at.caller(), inode(node), &name))).await.map_err(refuse(at))
     }
 
     async fn getlk(&self, at: &Context, node: NodeId, lock: LockRequest) -> Result<Option<HeldLock>, Errno> {

@@ -1,5 +1,6 @@
 //! File operations: open, write, resize, allocate, copy and seek.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,12 +49,12 @@ impl Ops {
         truncated.map(Some)
     }
 
-    /// Runs a request by `thread` that changes a file's size.
+    /// Runs a request that changes a file's size.
     pub(super) async fn resize(
         &self,
         (ino, handle): (InodeId, Option<forebay_fuse::abi::Handle>),
         size: u64,
-        thread: u32,
+        at: &Context,
         change: impl Future<Output = Outcome<Attr>>,
     ) -> Outcome<Attr> {
         let resizing = self.open_files.begin_resize(ino, size);
@@ -65,14 +66,14 @@ impl Ops {
         let attr = self.kernel.resizing(ino, self.fs.through_handle(ino, handle.map_or(0, |it| it.0), change)).await?;
         // An emptied file lacks nothing any more.
         if size == 0 {
-            let _ = self.write_errors.take(ino, None);
+            let _ = self.write_errors.take(at, ino, None);
             if attr.xattrs {
                 Box::pin(crate::losses::unmark(&self.fs, &attr)).await;
             }
         }
         self.mapped.zeroed(ino, size..u64::MAX);
         if attr.size == size {
-            resizing.finish(thread);
+            resizing.finish(at.caller().pid);
         }
         Ok(attr)
     }
@@ -126,7 +127,7 @@ impl Ops {
 
     /// Handles the kernel's write-back of mapped pages.
     async fn write_back(&self, ino: InodeId, offset: u64, data: Bytes) -> Outcome<()> {
-        let before = self.mapped.written_back(ino, offset, &data);
+        let (before, _updates_copies) = self.mapped.writing_back(ino, offset, &data);
         let let_go = self.killed.are_stuck();
         if self.fs.writes_behind(ino) && !self.fs.is_merging(ino) && !self.kernel.pages.is_pending(ino) {
             // No other node has changed the file since the kernel read these pages.
@@ -141,13 +142,18 @@ impl Ops {
         let WriteRequest { handle, offset, data, flags, kill_privileges, .. } = write;
         let author = Author::new(at.caller().uid, at.caller().pid);
         let by = (Writer { id: handle.0, unprivileged: kill_privileges }, Some(author));
+        if self.is_completed(at) {
+            // Its offset is not known, and other nodes may have overwritten it since.
+            pages.must_not_keep();
+            return Ok(());
+        }
         if flags.cast_signed() & nix::libc::O_APPEND == 0 {
-            return self.fs.write_by(by, ino, offset, data).await;
+            return self.recorded(at, pin!(self.fs.write_by(by, ino, offset, data))).await;
         }
         // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
         let pending_invalidation = self.kernel.pages.pending_invalidation(ino);
         at.hold(pending_invalidation.clone());
-        if self.fs.append_by(by, ino, data).await? != offset {
+        if self.recorded(at, pin!(self.fs.append_by(by, ino, data))).await? != offset {
             pages.confirms(pending_invalidation);
         }
         Ok(())

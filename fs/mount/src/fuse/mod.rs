@@ -35,18 +35,19 @@ mod negative_xattr_cache;
 mod privileges;
 mod reads;
 mod recent_page_reads;
+mod resent;
 pub(crate) mod session;
 pub(crate) mod write_errors;
 pub(crate) mod xattrs;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::{Caller, Handle};
 use forebay_types::Cred;
 
 pub use channel::{Channels, FrozenFile, FrozenFiles};
+pub(crate) use mapped::page_copy_limit_bytes;
 pub use session::FuseSession;
 
 /// State shared by all operations: the filesystem, and what is kept between requests.
@@ -66,7 +67,7 @@ struct Ops {
     recent_page_reads: recent_page_reads::RecentPageReads,
     open_files: channel::open_files::OpenFiles,
     write_errors: write_errors::WriteErrors,
-    last_handle: AtomicU64,
+    completed: resent::Completed,
 }
 
 impl Ops {
@@ -89,7 +90,7 @@ impl Ops {
             writes: inflight_ranges::InflightRanges::default(),
             recent_page_reads: recent_page_reads::RecentPageReads::default(),
             write_errors: write_errors::WriteErrors::default(),
-            last_handle: AtomicU64::new(0),
+            completed: resent::Completed::default(),
         }
     }
 
@@ -97,11 +98,11 @@ impl Ops {
     fn cred(&self, caller: Caller) -> Cred {
         self.groups.cred(caller)
     }
+}
 
-    /// Allocates a handle for an opened file. The lowest bit records whether it is writable.
-    fn new_handle(&self, writes: bool) -> Handle {
-        Handle((self.last_handle.fetch_add(1, Ordering::Relaxed) + 1) << 1 | u64::from(writes))
-    }
+/// The handle that a request opens with these flags. The lowest bit records whether it is writable.
+fn handle_of(at: &forebay_fuse::Context, flags: i32) -> Handle {
+    Handle(at.unique() << 1 | u64::from(convert::OpenMode::of(flags).write))
 }
 
 /// Whether the handle is open for writing.

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use forebay_client::Filesystem;
 use forebay_direct::Sizing;
@@ -23,6 +22,7 @@ use crate::mounts::{self, MountEntry};
 use crate::restart::state::SavedMain;
 use crate::restart::{Descriptors, Inherited};
 use crate::snapshots::Router;
+use crate::takeover::notes::{self, OpenHandle};
 use crate::{MountError, MountOptions, Passthrough, Traffic};
 
 /// The kernel's read-ahead, in KiB. It is also what a page fault fetches, so the client does the rest of the read-ahead.
@@ -117,7 +117,10 @@ impl FuseSession {
         started
     }
 
-    fn serve(fs: Filesystem, request: &MountRequest, unserved: Unserved) -> Result<Self, MountError> {
+    fn serve(fs: Filesystem, request: &MountRequest, mut unserved: Unserved) -> Result<Self, MountError> {
+        if notes::are_kept() {
+            unserved.transport = unserved.transport.with_resident_buffers();
+        }
         let (entry, options) = (unserved.entry.clone(), &request.options);
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
         // looked up by number, for NFS export. Listings include attributes. Append descriptors can be mapped.
@@ -142,6 +145,12 @@ impl FuseSession {
             unserved.serve(router.clone(), settings).map_err(|source| mount_error(&entry.mountpoint, source))?;
         let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
         kernel_attacher(session.notifier, probe, session.negotiated.flags);
+        if notes::are_kept() && !session.negotiated.can_resend {
+            tracing::info!(
+                "this kernel cannot resend FUSE requests (Linux 6.9), so the mount ends if its client is killed"
+            );
+            notes::stop();
+        }
         // A site's nodes share mount options but may run different kernels.
         let passthrough = passthrough.filter(|_| session.negotiated.flags & init::PASSTHROUGH != 0);
         let (ended, in_flight) = (session.ended, session.in_flight);
@@ -162,7 +171,6 @@ impl FuseSession {
         let ops = &self.ops;
         let saved = SavedMain {
             connection: self.connection.save(descriptors)?,
-            last_handle: ops.last_handle.load(Ordering::Relaxed),
             files: ops.open_files.save(),
             appenders: ops.appenders.save(),
             mapped: ops.mapped.save(),
@@ -172,6 +180,8 @@ impl FuseSession {
             directories: ops.kernel.save_directories(),
             snapshots: self.router.save_snapshots(),
             passthrough: self.passthrough.as_ref().map(|copies| copies.save()),
+            has_unknown_pages: ops.kernel.unknown_pages.exist(),
+            completed: Vec::new(),
         };
         let mut cached = ops.kernel.pages.recently_used();
         cached.extend(saved.files.iter().map(|file| file.ino));
@@ -192,15 +202,21 @@ impl FuseSession {
         }
         let session = Self::serve(fs, request, unserved)?;
         let ops = &session.ops;
-        ops.last_handle.store(saved.last_handle, Ordering::Relaxed);
-        let open = Vec::from_iter(saved.files.iter().map(|file| file.ino));
+        let open = Vec::from_iter(saved.files.iter().flat_map(|file| file.handles.iter().map(|it| (file.ino, *it))));
+        let by_copy = saved.passthrough.iter().flat_map(|it| &it.open).filter_map(|(ino, _, is)| is.then_some(*ino));
+        let by_copy = std::collections::BTreeSet::from_iter(by_copy);
         ops.open_files.restore(saved.files);
         ops.appenders.restore(saved.appenders);
-        for ino in open {
-            for handle in ops.open_files.writers(ino) {
-                session.traffic.checkpoints.opened(&ops.fs, (ino, handle), ops.appenders.has(ino, handle));
-            }
+        for (ino, (number, access)) in open {
+            let (handle, by_copy) = (forebay_fuse::abi::Handle(number), by_copy.contains(&ino));
+            let is_direct = ops.appenders.has(ino, handle);
+            let note = notes::keep_open(ino, number, OpenHandle { access, appends: is_direct, is_direct, by_copy });
+            ops.open_files.replace_note((ino, handle), note);
         }
+        if saved.has_unknown_pages {
+            ops.kernel.unknown_pages.begin();
+        }
+        ops.completed.restore(saved.completed);
         ops.mapped.restore(saved.mapped);
         ops.write_errors.restore(saved.write_errors);
         session.traffic.checkpoints.restore(saved.writers);

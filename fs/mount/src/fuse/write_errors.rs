@@ -10,12 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use forebay_client::{ClientError, Loss};
+use forebay_direct::Record;
+use forebay_fuse::Context;
 use forebay_fuse::abi::Handle;
 use forebay_types::InodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::accounting::process_of;
 use crate::restart::state::SavedWriteErrors;
+use crate::takeover::{Note, notes};
 
 /// A call that reports a loss.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -25,11 +28,25 @@ pub(crate) enum Call {
     Sync,
 }
 
+/// The last call that has reported an error to each process.
+type Told = HashMap<u32, Call>;
+
 #[derive(Default)]
 struct Errors {
-    /// For each open file, the error and the last call that has reported it to each process.
-    by_handle: HashMap<u64, (ClientError, HashMap<u32, Call>)>,
-    by_inode: HashMap<InodeId, ClientError>,
+    by_handle: HashMap<u64, (ClientError, Told, Option<Record>)>,
+    by_inode: HashMap<InodeId, (ClientError, Option<Record>)>,
+}
+
+impl Errors {
+    fn add_to_handle(&mut self, handle: u64, error: ClientError, told: Told) {
+        let note = notes::keep(|| Note::HandleError { handle, errno: error.errno() });
+        self.by_handle.insert(handle, (error, told, note));
+    }
+
+    fn add_to_inode(&mut self, ino: InodeId, error: ClientError) {
+        let note = notes::keep(|| Note::InodeError { ino, errno: error.errno() });
+        self.by_inode.insert(ino, (error, note));
+    }
 }
 
 #[derive(Default)]
@@ -52,10 +69,10 @@ impl WriteErrors {
         // Under the lock, so that no entry is added after its release.
         self.with(|errors| {
             for handle in loss.ino.into_iter().flat_map(writers) {
-                errors.by_handle.insert(handle.0, (loss.error.clone(), HashMap::new()));
+                errors.add_to_handle(handle.0, loss.error.clone(), HashMap::new());
             }
             let inodes = loss.ino.into_iter().chain(loss.entry.as_ref().map(|(dir, _)| *dir));
-            errors.by_inode.extend(inodes.map(|ino| (ino, loss.error.clone())));
+            inodes.for_each(|ino| errors.add_to_inode(ino, loss.error.clone()));
         });
     }
 
@@ -65,7 +82,7 @@ impl WriteErrors {
             return Ok(());
         }
         self.with(|errors| {
-            let Some((error, told)) = errors.by_handle.get_mut(&handle.0) else { return Ok(()) };
+            let Some((error, told, _)) = errors.by_handle.get_mut(&handle.0) else { return Ok(()) };
             let process = process_of(thread);
             match (told.get(&process), call) {
                 (Some(Call::Sync), _) | (Some(_), Call::Write) => return Ok(()),
@@ -77,10 +94,13 @@ impl WriteErrors {
     }
 
     /// Takes the error that an inode keeps, unless `handle` has had its own.
-    pub fn take(&self, ino: InodeId, handle: Option<Handle>) -> Result<(), ClientError> {
+    pub fn take(&self, at: &Context, ino: InodeId, handle: Option<Handle>) -> Result<(), ClientError> {
         self.with(|errors| match handle {
             Some(handle) if errors.by_handle.contains_key(&handle.0) => Ok(()),
-            _ => errors.by_inode.remove(&ino).map_or(Ok(()), Err),
+            _ => errors.by_inode.remove(&ino).map_or(Ok(()), |(error, note)| {
+                at.hold(note);
+                Err(error)
+            }),
         })
     }
 
@@ -88,18 +108,18 @@ impl WriteErrors {
     pub fn save(&self) -> SavedWriteErrors {
         self.with(|errors| SavedWriteErrors {
             by_handle: (errors.by_handle.iter())
-                .map(|(handle, (error, told))| (*handle, error.errno(), told.clone().into_iter().collect()))
+                .map(|(handle, (error, told, _))| (*handle, error.errno(), told.clone().into_iter().collect()))
                 .collect(),
-            by_inode: errors.by_inode.iter().map(|(ino, error)| (*ino, error.errno())).collect(),
+            by_inode: errors.by_inode.iter().map(|(ino, (error, _))| (*ino, error.errno())).collect(),
         })
     }
 
     pub fn restore(&self, saved: SavedWriteErrors) {
         self.with(|errors| {
             for (handle, errno, told) in saved.by_handle {
-                errors.by_handle.insert(handle, (errno.into(), told.into_iter().collect()));
+                errors.add_to_handle(handle, errno.into(), told.into_iter().collect());
             }
-            errors.by_inode.extend(saved.by_inode.into_iter().map(|(ino, errno)| (ino, errno.into())));
+            saved.by_inode.into_iter().for_each(|(ino, errno)| errors.add_to_inode(ino, errno.into()));
         });
     }
 

@@ -14,6 +14,7 @@ use crate::datasets::{DatasetMount, Warming};
 use crate::fuse::Channels;
 use crate::losses::ErrorsOfJob;
 use crate::restart::state::SavedJob;
+use crate::takeover::{Note, notes};
 
 /// The variable of a job with `opt warm=yes`.
 const WARM: &str = "FOREBAY_OPT_WARM";
@@ -38,17 +39,22 @@ pub(super) struct JobPaths {
     errors: Arc<ErrorsOfJob>,
     _warming: Vec<Arc<Warming>>,
     watched: Arc<Watched>,
+    _note: Option<Arc<forebay_direct::Record>>,
 }
 
 impl JobPaths {
+    fn noted(self, job: u32) -> Self {
+        Self { _note: notes::keep(|| Note::Job(self.save(job))).map(Arc::new), ..self }
+    }
+
     pub fn save(&self, job: u32) -> SavedJob {
         SavedJob {
             job,
             checkpoints: Watched::clone(&self.watched),
             start: self.start,
             main_mount_reason: self.main_mount_reason.clone(),
-            failed_call: self.errors.failed_call.get().cloned(),
-            loss: self.errors.loss.get().cloned(),
+            failed_call: self.errors.failed_call.get(),
+            loss: self.errors.loss.get(),
         }
     }
 }
@@ -63,7 +69,7 @@ impl DataPaths {
     /// The report since a job was attached. It includes the traffic of other jobs on the node.
     pub(super) fn of_job(&self, job: &JobPaths) -> PathReport {
         let mut report = self.report(job.start, job.main_mount_reason.clone());
-        (report.close_error, report.loss) = (job.errors.failed_call.get().cloned(), job.errors.loss.get().cloned());
+        (report.close_error, report.loss) = (job.errors.failed_call.get(), job.errors.loss.get());
         if report.bytes.channel_bytes == 0 {
             let reason = "no program used the preload library (sbatch --forebay-bypass) or the C API";
             report.unused.entry("channel".into()).or_insert_with(|| reason.into());
@@ -98,7 +104,9 @@ impl DataPaths {
             errors,
             _warming: warming.unwrap_or_default(),
             watched: self.traffic.checkpoints.watch(job, &document.unmarked_checkpoints),
+            _note: None,
         }
+        .noted(job.0)
     }
 
     /// Continues what the previous program's [`Self::attach`] began, except for warming.
@@ -107,7 +115,7 @@ impl DataPaths {
         let errors = self.traffic.jobs.watch(job);
         for (error, text) in [(&errors.failed_call, saved.failed_call), (&errors.loss, saved.loss)] {
             if let Some(text) = text {
-                error.get_or_init(|| text);
+                error.set(text);
             }
         }
         let watched = self.traffic.checkpoints.watch(job, &saved.checkpoints.paths);
@@ -117,7 +125,9 @@ impl DataPaths {
             errors,
             _warming: Vec::new(),
             watched,
+            _note: None,
         }
+        .noted(saved.job)
     }
 
     /// Ends what [`Self::attach`] began.

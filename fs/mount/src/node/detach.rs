@@ -11,6 +11,8 @@ use forebay_wire::node::{Detach, FaultClass, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::{ATTACHED, DETACHED, NODES, PATHS, Service, absent_is_none, fault, is_node_name};
+use crate::restart::state::SavedDetach;
+use crate::takeover::{Note, notes};
 
 /// Interval between retries of a flush that did not finish during the Epilog.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -99,16 +101,24 @@ impl Service {
             "data that job {job} wrote on {} is not flushed yet ({reason}); the client keeps it and retries",
             asked.node
         );
-        if self.jobs().flushing.insert(job) {
-            tokio::spawn(async move {
-                while let Err(error) = self.finish(&asked).await {
-                    tracing::info!(job, %error, "still not flushed");
-                    sleep(RETRY_INTERVAL).await;
-                }
-                self.jobs().flushing.remove(&job);
-            });
-        }
+        self.keep_flushing(SavedDetach { job, restart: asked.restart, node: asked.node });
         NodeReply::Failed(fault(FaultClass::Infra, "E-FLUSH-BUDGET", text))
+    }
+
+    pub(super) fn keep_flushing(self: Arc<Self>, ended: SavedDetach) {
+        if !self.jobs().flushing.insert(ended.job) {
+            return;
+        }
+        let note = notes::keep(|| Note::Flushing(ended.clone()));
+        let asked = Detach { job: ended.job, restart: ended.restart, node: ended.node, budget_ms: 0 };
+        tokio::spawn(async move {
+            while let Err(error) = self.finish(&asked).await {
+                tracing::info!(job = asked.job, %error, "still not flushed");
+                sleep(RETRY_INTERVAL).await;
+            }
+            self.jobs().flushing.remove(&asked.job);
+            drop(note);
+        });
     }
 
     /// Returns the directories of the attempts, up to the given one, that this node has attached and not detached.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -39,18 +40,19 @@ pub enum ForceError {
     },
 }
 
-/// Ends a mount at once: kills its daemon, fails all waiting requests, and detaches it. Its guard stores what was
+/// Ends a mount at once: fails all waiting requests, kills its daemon, and detaches it. Its guard stores what was
 /// not flushed. Returns the mountpoint. `mountpoint` may be `None` if there is only one mount.
 pub fn force_unmount(mountpoint: Option<&Path>) -> Result<PathBuf, ForceError> {
     let entry = find(mountpoint)?;
     let killed = daemons(&entry);
+    // First, or the guard would start a successor. A forced unmount aborts too, and needs no fusectl.
+    if let Err(error) = entry.abort() {
+        tracing::info!(%error, "connection not aborted through fusectl");
+        let _ = umount2(&entry.mountpoint, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+    }
     for daemon in &killed {
         // It does not matter if the process is already gone.
         let _ = kill(Pid::from_raw(*daemon), Signal::SIGKILL);
-    }
-    if let Err(error) = entry.abort() {
-        // This fails if fusectl cannot be mounted. Killing the daemon has had the same effect.
-        tracing::info!(%error, "connection not aborted");
     }
     let what = format!("umount -l {}", entry.mountpoint.display());
     entry.unmount(true).map_err(|source| ForceError::Refused { what, source })?;
@@ -68,6 +70,7 @@ fn remove_dead_dataset_mounts(main: &MountEntry, killed: &[i32]) {
         std::thread::sleep(EXIT_WAIT / 100);
     }
     for entry in mounts::all().unwrap_or_default() {
+        // The probe waits while the guard still has the connection.
         if entry.source == main.source
             && entry.is_dead_dataset_mount()
             && let Err(error) = entry.unmount(true)

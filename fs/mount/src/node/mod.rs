@@ -39,6 +39,7 @@ use crate::node::data_paths::JobPaths;
 
 pub use call::{NodeCallError, node_call};
 pub(crate) use data_paths::DataPaths;
+pub(crate) use force::real_path;
 pub use force::{ForceError, force_unmount};
 pub(crate) use running::NodeServer;
 pub use server::Listener;
@@ -66,6 +67,7 @@ pub struct Service {
     passthrough: Option<Arc<Passthrough>>,
     paths: DataPaths,
     mountpoint: PathBuf,
+    first_pid: u32,
     stop_request: mpsc::Sender<StopRequest>,
     jobs: Mutex<Jobs>,
 }
@@ -85,10 +87,10 @@ impl Service {
         fs: Filesystem,
         passthrough: Option<Arc<Passthrough>>,
         paths: DataPaths,
-        mountpoint: &Path,
+        (mountpoint, first_pid): (&Path, u32),
         stop_request: mpsc::Sender<StopRequest>,
     ) -> Self {
-        Self { fs, passthrough, paths, mountpoint: mountpoint.into(), stop_request, jobs: Mutex::default() }
+        Self { fs, passthrough, paths, mountpoint: mountpoint.into(), first_pid, stop_request, jobs: Mutex::default() }
     }
 
     /// Handles a request.
@@ -116,6 +118,7 @@ impl Service {
         NodeStatus {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),
+            first_pid: self.first_pid,
             mountpoint: self.mountpoint.display().to_string(),
             filesystem: self.fs.name().into(),
             cluster: map.as_ref().map(|map| map.name.clone()).unwrap_or_default(),

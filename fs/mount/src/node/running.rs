@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use crate::node::server::Paused;
 use crate::node::{Listener, Service};
 use crate::restart::Descriptors;
-use crate::restart::state::{SavedJob, SavedJobs, SavedListener};
+use crate::restart::state::{SavedJobs, SavedListener};
 
 /// A node service that is running.
 pub(crate) struct NodeServer {
@@ -20,9 +20,12 @@ pub(crate) struct NodeServer {
 
 impl NodeServer {
     /// Starts serving, with the jobs that the previous program has attached.
-    pub fn start(listener: Listener, service: Service, jobs: Vec<SavedJob>) -> Self {
-        service.jobs().attached.extend(jobs.into_iter().map(|job| (job.job, service.paths.restore_job(job))));
+    pub fn start(listener: Listener, service: Service, jobs: Option<SavedJobs>) -> Self {
         let (listener, service) = (Arc::new(listener), Arc::new(service));
+        if let Some(SavedJobs { attached, flushing, .. }) = jobs {
+            service.jobs().attached.extend(attached.into_iter().map(|job| (job.job, service.paths.restore_job(job))));
+            flushing.into_iter().for_each(|ended| service.clone().keep_flushing(ended));
+        }
         Self { task: tokio::spawn(listener.clone().serve(service.clone())), listener, service }
     }
 
@@ -39,8 +42,14 @@ impl NodeServer {
         self.service.jobs().flushing.is_empty().then_some(paused)
     }
 
+    pub fn save_socket(&self, descriptors: &mut Descriptors) -> io::Result<SavedListener> {
+        self.listener.save(descriptors)
+    }
+
+    /// Call it while [paused](Self::pause), when no job is being flushed.
     pub fn save(&self, descriptors: &mut Descriptors) -> io::Result<(SavedListener, SavedJobs)> {
         let attached = self.service.jobs().attached.iter().map(|(job, paths)| paths.save(*job)).collect();
-        Ok((self.listener.save(descriptors)?, SavedJobs { bytes: self.service.paths.bytes(), attached }))
+        let jobs = SavedJobs { bytes: self.service.paths.bytes(), attached, flushing: Vec::new() };
+        Ok((self.save_socket(descriptors)?, jobs))
     }
 }

@@ -40,6 +40,8 @@ pub enum RestartError {
 pub(crate) enum Refusal {
     #[error("{} cannot take over: {reason}; correct that, or name another forebay-client with --program", program.display())]
     Program { program: PathBuf, reason: String },
+    #[error("the new client has other mount options, or another filesystem; end the running one first")]
+    OtherMount,
     #[error("cannot flush: {0}; see 'forebay status', and try again")]
     Flush(#[from] ClientError),
     #[error("it has waited {seconds} s for {what}; try again when the node is less busy")]

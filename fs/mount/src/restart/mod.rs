@@ -4,18 +4,20 @@
 //! stay, and neither a service manager nor the Epilog sees a change.
 //!
 //! [`request`] carries the command. [`program`] tries the new program first. [`predecessor`] pauses the mount, flushes
-//! and saves its [`state`], and [`exec`] passes that on with the descriptors. [`successor`] continues.
+//! and saves its [`state`], and [`exec`] passes that on with the descriptors. [`successor`] continues. [`relay`]
+//! moves the mount to another process instead.
 //!
 //! Invariants:
 //!
 //! * Until `execve`, any failure leaves the old program serving.
 //! * A new program that cannot take the state executes the old one again.
-//! * If neither serves in time, the process dies and the guard aborts the mount.
+//! * If neither serves in time, the process dies, and its guard treats that as any other death.
 
 mod error;
 mod exec;
 pub(crate) mod predecessor;
 mod program;
+pub(crate) mod relay;
 mod request;
 pub(crate) mod state;
 mod successor;
@@ -24,6 +26,7 @@ pub use error::RestartError;
 pub use exec::Handover;
 pub(crate) use exec::{Descriptors, Inherited};
 pub use program::check;
-pub(crate) use request::{Call, socket_of};
+pub(crate) use request::{Call, Request, socket_of};
 pub use request::{Restarted, restart};
+pub(crate) use successor::inherit;
 pub use successor::resume;

@@ -7,7 +7,6 @@
 //! moment, and makes another attempt.
 
 use std::convert::Infallible;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use forebay_client::Suspension;
@@ -18,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::error::Refusal;
 use super::program::Program;
 use super::state::{self, Saved};
-use super::{Call, Descriptors, Handover};
+use super::{Call, Descriptors, Handover, Request};
 use crate::daemon::Mount;
 use crate::fuse::convert;
 use crate::io_limit::LIMITS;
@@ -52,9 +51,13 @@ fn busy(what: impl Into<String>, time: Duration) -> Refusal {
     Refusal::Busy { what: what.into(), seconds: time.as_secs() }
 }
 
-/// Executes `program`, or the running program's path. Returns only if the mount stays with this program.
-pub(crate) async fn hand_over(mount: &Mount, program: Option<PathBuf>, call: &Call) -> Result<Infallible, Refusal> {
-    let program = Program::check(program.unwrap_or_else(|| mount.program.clone()), mount).await?;
+/// Executes the program that `request` asks for. Returns only if the mount stays with this program.
+pub(crate) async fn hand_over(mount: &Mount, request: Request, call: &Call) -> Result<Infallible, Refusal> {
+    let program = match request.heir {
+        Some(heir) if heir.matches(&mount.request) => Program::relay()?,
+        Some(_) => return Err(Refusal::OtherMount),
+        None => Program::check(request.program.unwrap_or_else(|| mount.program.clone()), mount).await?,
+    };
     let prepared = async {
         mount.fs.sync_within_limits().await?;
         let copies = OptionFuture::from(mount.session.passthrough.as_ref().map(|copies| copies.pause())).await;
@@ -131,7 +134,7 @@ async fn attempt(mount: &Mount, program: &Program, call: &Call, blocked_after: D
     let saved = state::encode(&save(mount, &suspension, paused_at_ns, &mut descriptors)?);
     let time_limit = mount.request.options.timeout.clamp(SUCCESSOR_TIME.0, SUCCESSOR_TIME.1);
     let mut handover = Handover::new([&mount.program, &program.path], (&saved, &call.0), &mut descriptors, time_limit)?;
-    handover.guard = mount.guard;
+    (handover.guard, handover.is_relay) = (mount.guard, program.is_relay);
     program.confirm()?;
     tracing::info!(program = %program.path.display(), state_bytes = saved.len(), "handing the mount over");
     channels.end_all();
@@ -165,6 +168,7 @@ fn save(
         paused_at_ns,
         saved_at_ns,
         session: suspension.save(open.collect(), cached),
+        lineage: mount.lineage.clone(),
         root: convert::inode(forebay_fuse::abi::NodeId::ROOT),
         is_rule_read_only: mount.request.options.is_rule_read_only,
         main,
@@ -174,7 +178,7 @@ fn save(
         },
         read_cache: mount.read_cache.as_ref().map(|file| descriptors.add(file)).transpose()?,
         node: mount.node.as_ref().map(|node| node.save(descriptors)).transpose()?,
-        restart_socket: mount.restart_socket.as_ref().ok_or(std::io::ErrorKind::NotFound)?.save(descriptors)?,
+        restart_socket: mount.restart_socket.as_ref().map(|socket| socket.save(descriptors)).transpose()?,
         io_limits: LIMITS.all(),
     })
 }

@@ -40,6 +40,8 @@ pub fn check(request: &MountRequest, version: u8) -> Result<&'static str, MountE
 pub(super) struct Program {
     pub path: PathBuf,
     identity: Identity,
+    /// Whether it only [passes the mount on](super::relay).
+    pub is_relay: bool,
 }
 
 /// A file's device, inode and change time.
@@ -50,6 +52,12 @@ fn identity(path: &Path) -> std::io::Result<Identity> {
 }
 
 impl Program {
+    /// The running program, which needs no check.
+    pub fn relay() -> std::io::Result<Self> {
+        let path = PathBuf::from("/proc/self/exe");
+        Ok(Self { identity: identity(&path)?, path, is_relay: true })
+    }
+
     pub async fn check(path: PathBuf, mount: &Mount) -> Result<Self, Refusal> {
         let refused = |reason: String| Refusal::Program { program: path.clone(), reason };
         let identity = identity(&path).map_err(|error| refused(error.to_string()))?;
@@ -65,7 +73,7 @@ impl Program {
             Err(_) => return Err(refused(format!("its check has not ended within {} s", CHECK_TIME.as_secs()))),
         };
         if output.status.success() && output.stdout.trim_ascii() == READY.as_bytes() {
-            return Ok(Self { path, identity });
+            return Ok(Self { path, identity, is_relay: false });
         }
         let said = String::from_utf8_lossy(&output.stderr);
         Err(refused(match said.lines().next() {

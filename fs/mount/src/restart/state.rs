@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoints::Watched;
 use crate::datasets::Place;
 use crate::fuse::write_errors::Call;
+use crate::takeover::Lineage;
 
 pub(super) const VERSION: u8 = 1;
 
@@ -29,6 +30,7 @@ pub(crate) struct Saved {
     pub paused_at_ns: u64,
     pub saved_at_ns: u64,
     pub session: SavedSession,
+    pub lineage: Lineage,
     /// The directory at the top of the mount.
     pub root: InodeId,
     pub is_rule_read_only: bool,
@@ -38,12 +40,12 @@ pub(crate) struct Saved {
     /// The file of the read cache. Its contents are not used again.
     pub read_cache: Option<RawFd>,
     pub node: Option<(SavedListener, SavedJobs)>,
-    pub restart_socket: SavedListener,
+    pub restart_socket: Option<SavedListener>,
     pub io_limits: Vec<IoLimit>,
 }
 
 /// A path, which need not be UTF-8.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedPath(Bytes);
 
 impl SavedPath {
@@ -56,7 +58,7 @@ impl SavedPath {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedListener {
     pub descriptor: RawFd,
     pub path: SavedPath,
@@ -64,7 +66,7 @@ pub(crate) struct SavedListener {
 }
 
 /// A FUSE connection: its line of the mount table, what INIT has negotiated, and its lanes.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedConnection {
     pub device: String,
     pub root: SavedPath,
@@ -77,6 +79,7 @@ pub(crate) struct SavedConnection {
     pub flags: u64,
     pub write_bytes: u32,
     pub expires_names: bool,
+    pub can_resend: bool,
     pub lanes: Vec<RawFd>,
     /// The lane and the bytes of each request that waits for a lock.
     pub lock_waits: Vec<(u64, Bytes)>,
@@ -85,7 +88,6 @@ pub(crate) struct SavedConnection {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedMain {
     pub connection: SavedConnection,
-    pub last_handle: u64,
     pub files: Vec<SavedFile>,
     /// The handles that append with direct I/O.
     pub appenders: Vec<(InodeId, u64)>,
@@ -96,6 +98,10 @@ pub(crate) struct SavedMain {
     pub directories: SavedDirectories,
     pub snapshots: SavedSnapshots,
     pub passthrough: Option<SavedPassthrough>,
+    /// Whether the kernel may have stale pages of closed files, which a killed daemon has given it.
+    pub has_unknown_pages: bool,
+    /// The requests that a killed daemon has run, each with the inode that it has created.
+    pub completed: Vec<(u64, Option<InodeId>)>,
 }
 
 /// An open file.
@@ -129,7 +135,7 @@ pub(crate) struct SavedWriteErrors {
 }
 
 /// A handle that may belong to a [checkpoint](crate::checkpoints).
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedWriter {
     pub handle: u64,
     pub writer: Option<(u32, u32)>,
@@ -137,11 +143,7 @@ pub(crate) struct SavedWriter {
 }
 
 /// The open directories, each with its opener's credentials.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedListings {
-    pub last_handle: u64,
-    pub open: Vec<(u64, Cred)>,
-}
+pub(crate) type SavedListings = Vec<(u64, Cred)>;
 
 /// The directories that the kernel has cached.
 #[derive(Serialize, Deserialize)]
@@ -166,7 +168,7 @@ pub(crate) struct SavedSnapshots {
     pub listings: SavedListings,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedSnapshotNode {
     pub node: u64,
     pub snapshot: FsId,
@@ -194,12 +196,11 @@ pub(crate) struct SavedDatasets {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedPlaces {
-    pub last_handle: u64,
     pub allocated: u64,
     pub nodes: Vec<SavedPlace>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedPlace {
     pub node: u64,
     /// Its parent, name and inode.
@@ -213,9 +214,18 @@ pub(crate) struct SavedJobs {
     /// The bytes moved since the mount began.
     pub bytes: PathBytes,
     pub attached: Vec<SavedJob>,
+    pub flushing: Vec<SavedDetach>,
 }
 
-#[derive(Serialize, Deserialize)]
+/// A job whose Epilog has not waited for its flush.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SavedDetach {
+    pub job: u32,
+    pub restart: u32,
+    pub node: String,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SavedJob {
     pub job: u32,
     pub checkpoints: Watched,
@@ -234,7 +244,7 @@ pub(super) fn check_version(version: u8) -> Result<(), FormatError> {
     if version == VERSION { Ok(()) } else { Err(FormatError::Version(version)) }
 }
 
-pub(super) fn encode(saved: &Saved) -> Vec<u8> {
+pub(crate) fn encode(saved: &Saved) -> Vec<u8> {
     stored::encode(VERSION, saved, &Extensions::default())
 }
 

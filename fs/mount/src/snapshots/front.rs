@@ -101,7 +101,7 @@ impl forebay_fuse::Filesystem for Tree {
     }
 
     async fn opendir(&self, at: &Context, _: NodeId, _flags: u32) -> Result<Opened, Errno> {
-        Ok(Opened { handle: self.listings.open(self.cred(at.caller())), flags: 0, backing: 0 })
+        Ok(Opened { handle: self.listings.open(Handle(at.unique()), self.cred(at.caller())), flags: 0, backing: 0 })
     }
 
     async fn readdir(

@@ -1,7 +1,6 @@
 //! Lists `.snapshots` and the directories of a snapshot.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use crate::restart::state::SavedListings;
 use crate::snapshots::catalog::CATALOG_TTL;
 use crate::snapshots::nodes::{DIRECTORY_NODE, shown_number};
 use crate::snapshots::tree::{Node, Tree};
+use crate::takeover::{Note, notes};
 
 /// Entries per RPC.
 const BATCH: u32 = 1024;
@@ -40,12 +40,12 @@ struct OpenDirectory {
     /// The opener's credentials. Reads are checked against them, whichever process has the descriptor now.
     cred: Cred,
     page: Option<Arc<Page>>,
+    _note: Option<Arc<forebay_direct::Record>>,
 }
 
 /// The open directories.
 #[derive(Default)]
 pub(super) struct Listings {
-    last: AtomicU64,
     open: Mutex<HashMap<Handle, OpenDirectory>>,
 }
 
@@ -54,21 +54,20 @@ impl Listings {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn open(&self, cred: Cred) -> Handle {
-        let handle = Handle(self.last.fetch_add(1, Ordering::Relaxed) + 1);
-        self.lock().insert(handle, OpenDirectory { cred, page: None });
+    pub fn open(&self, handle: Handle, cred: Cred) -> Handle {
+        let note = notes::keep(|| Note::Listing { is_snapshot: true, handle: handle.0, cred: cred.clone() });
+        self.lock().insert(handle, OpenDirectory { cred, page: None, _note: note.map(Arc::new) });
         handle
     }
 
     pub fn save(&self) -> SavedListings {
-        let open = self.lock().iter().map(|(handle, dir)| (handle.0, dir.cred.clone())).collect();
-        SavedListings { last_handle: self.last.load(Ordering::Relaxed), open }
+        self.lock().iter().map(|(handle, dir)| (handle.0, dir.cred.clone())).collect()
     }
 
     pub fn restore(&self, saved: SavedListings) {
-        self.last.store(saved.last_handle, Ordering::Relaxed);
-        self.lock()
-            .extend(saved.open.into_iter().map(|(handle, cred)| (Handle(handle), OpenDirectory { cred, page: None })));
+        for (handle, cred) in saved {
+            self.open(Handle(handle), cred);
+        }
     }
 
     pub fn close(&self, handle: Handle) {
@@ -76,7 +75,7 @@ impl Listings {
     }
 
     async fn page(&self, handle: Handle, dir: &Node, after: u64) -> Result<Arc<Page>, ClientError> {
-        let OpenDirectory { cred, page } = self.lock().get(&handle).cloned().ok_or(Errno::BadHandle)?;
+        let OpenDirectory { cred, page, .. } = self.lock().get(&handle).cloned().ok_or(Errno::BadHandle)?;
         if let Some(page) = page.filter(|page| page.continues(after)) {
             return Ok(page);
         }

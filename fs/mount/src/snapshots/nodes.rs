@@ -6,8 +6,12 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use forebay_direct::Record;
 use forebay_fuse::abi::NodeId;
 use forebay_types::{FsId, InodeId};
+
+use crate::restart::state::SavedSnapshotNode;
+use crate::takeover::{Note, notes};
 
 const TOP_BIT: u64 = 1 << 63;
 /// The node of `.snapshots` itself, and its inode number. It is not in the table.
@@ -48,6 +52,17 @@ struct Slot<T> {
     key: Key,
     lookups: u64,
     value: T,
+    note: Option<Record>,
+}
+
+impl<T> Slot<T> {
+    fn set_lookups(&mut self, node: NodeId, lookups: u64) {
+        let (snapshot, ino) = self.key;
+        self.lookups = lookups;
+        // A successor then asks the shard for extended attributes.
+        let saved = SavedSnapshotNode { node: node.0, snapshot, ino, lookups, has_xattrs: true };
+        self.note = notes::keep(|| Note::SnapshotNode(saved));
+    }
 }
 
 /// The nodes that the kernel knows, each with a value.
@@ -79,7 +94,8 @@ impl<T> Nodes<T> {
                 NodeId(TOP_BIT | self.last)
             })
         });
-        self.slots.entry(node).or_insert(Slot { key, lookups: 0, value }).lookups += 1;
+        let slot = self.slots.entry(node).or_insert(Slot { key, lookups: 0, value, note: None });
+        slot.set_lookups(node, slot.lookups + 1);
         node
     }
 
@@ -91,14 +107,15 @@ impl<T> Nodes<T> {
     /// Adds an item of another table's [`Self::all`].
     pub fn inherit(&mut self, node: NodeId, key: Key, lookups: u64, value: T) {
         self.ids.insert(key, node);
-        self.slots.insert(node, Slot { key, lookups, value });
+        self.last = self.last.max(if key_of(node).is_some() { 0 } else { node.0 & !TOP_BIT });
+        self.slots.entry(node).or_insert(Slot { key, lookups, value, note: None }).set_lookups(node, lookups);
     }
 
     /// Ends some lookups of a node. Removes it and returns its value if none is left.
     pub fn forget(&mut self, node: NodeId, lookups: u64) -> Option<T> {
         let Entry::Occupied(mut slot) = self.slots.entry(node) else { return None };
-        if slot.get().lookups > lookups {
-            slot.get_mut().lookups -= lookups;
+        if let left @ 1.. = slot.get().lookups.saturating_sub(lookups) {
+            slot.get_mut().set_lookups(node, left);
             return None;
         }
         let Slot { key, value, .. } = slot.remove();

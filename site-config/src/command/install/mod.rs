@@ -148,6 +148,10 @@ impl Plan<'_> {
                 continue;
             }
             let step = format!("systemctl daemon-reload, then enable or restart {}", unit.name.replace('@', "@main"));
+            let step = match unit.name.split_once(".service.d/") {
+                Some((server, _)) => format!("systemctl reenable {server}, if it is enabled"),
+                None => step,
+            };
             // A unit that cannot be enabled is started by another.
             let step = unit.content.contains("[Install]").then_some(step);
             self.put(&path, format!("# Written by `forebay-site install`.\n{}", unit.content), step)?;

@@ -97,22 +97,30 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 async fn take_steps(fs: &Filesystem, dir: InodeId, done: &AtomicUsize) {
     let find = async |name: &str| fs.lookup(ROOT, dir, name.as_bytes()).await.unwrap().ino;
-    for (seed, step) in (0..).zip(STEPS) {
-        let result = match *step {
-            Create(name) => fs.create_open(ROOT, dir, name.as_bytes(), 0o644.into(), true).await.map(drop),
-            Write(name, at, len) => fs.write(find(name).await, at as u64, pattern(len, seed)).await,
-            Truncate(name, size) => {
-                let set = SetAttr { size: Some(size as u64), ..SetAttr::default() };
-                fs.truncate(ROOT, find(name).await, set).await.map(drop)
+    for (seed, step) in (0..).zip(STEPS).skip(done.load(SeqCst)) {
+        let request = fs.begin_request(seed.into());
+        let call = async {
+            match *step {
+                Create(name) => fs.create_open(ROOT, dir, name.as_bytes(), 0o644.into(), true).await.map(drop),
+                Write(name, at, len) => fs.write(find(name).await, at as u64, pattern(len, seed)).await,
+                Truncate(name, size) => {
+                    let set = SetAttr { size: Some(size as u64), ..SetAttr::default() };
+                    fs.truncate(ROOT, find(name).await, set).await.map(drop)
+                }
+                Close(name) => fs.release(find(name).await).await,
+                Rename(from, to) => {
+                    fs.rename(ROOT, (dir, from.as_bytes()), (dir, to.as_bytes()), RenameHow::Replace).await
+                }
+                Remove(name) => fs.unlink(ROOT, dir, name.as_bytes()).await,
+                Sync(name) => fs.fsync(find(name).await).await,
+                SyncNames => fs.sync_names().await,
             }
-            Close(name) => fs.release(find(name).await).await,
-            Rename(from, to) => fs.rename(ROOT, (dir, from.as_bytes()), (dir, to.as_bytes()), RenameHow::Replace).await,
-            Remove(name) => fs.unlink(ROOT, dir, name.as_bytes()).await,
-            Sync(name) => fs.fsync(find(name).await).await,
-            SyncNames => fs.sync_names().await,
         };
-        result.unwrap();
+        request.run(call).await.unwrap();
+        // The reply has not been delivered yet.
+        sleep(Duration::from_millis(1)).await;
         done.fetch_add(1, SeqCst);
+        drop(request);
         // A kill comes only while the client waits.
         sleep(Duration::from_millis(1)).await;
     }
@@ -173,6 +181,54 @@ fn a_kill_after_or_within_any_step_loses_nothing() {
             let waits = matches!(STEPS.get(steps), Some(Truncate(..) | Rename(..) | Sync(_) | SyncNames | Close(_)));
             for delay_us in (0..=if waits { 8000 } else { 0 }).step_by(400) {
                 kill_and_compare(&mut world, (steps, delay_us), false).await;
+            }
+        }
+    });
+}
+
+/// A successor repeats the step that was in flight unless it has run, and takes the remaining ones.
+async fn kill_and_continue(world: &mut Testbed, (steps, delay_us): (usize, u64), fails_over: bool) {
+    let other = world.mount("other").await;
+    let dir = directory(&other, format!("{steps}-{delay_us}-{fails_over}").as_bytes()).await;
+    let (host, _) = leader(&other, dir.shard()).await;
+    let client = Client::start(world, async move |fs, done| take_steps(fs, dir, done).await);
+    let client = client.kill_after(steps, Duration::from_micros(delay_us)).await;
+    if fails_over {
+        world.kill(host);
+        world.restart(host).await;
+    }
+    let recovery = Recovery::open(&connector(world)(), client.journal.file()).unwrap().unwrap();
+    recovery.store().await.unwrap();
+    let mut done = client.steps.load(SeqCst).min(STEPS.len());
+    done += usize::from(recovery.completed_requests().await.unwrap().contains_key(&(done as u64)));
+    assert!(files_in(&other, dir).await == files_after(done), "after {done} steps and {delay_us} µs");
+
+    let mut open = BTreeMap::new();
+    for name in ["a", "b"] {
+        let last = STEPS[..done].iter().rfind(|step| matches!(step, Create(it) | Close(it) if *it == name));
+        if let Some(Create(_)) = last {
+            open.insert(other.lookup(ROOT, dir, name.as_bytes()).await.unwrap().ino, true);
+        }
+    }
+    let (_suspension, saved) = recovery.hand_over(open.into_iter().collect(), Vec::new()).await.unwrap();
+    let successor = Filesystem::resume(&connector(world)(), &saved, Duration::ZERO);
+    successor.rejoin(&saved);
+    take_steps(&successor, dir, &done.into()).await;
+    successor.unmount().await.unwrap();
+    assert!(files_in(&other, dir).await == files_after(STEPS.len()), "after {done} steps and {delay_us} µs");
+    other.unmount().await.unwrap();
+}
+
+#[test]
+fn a_successor_continues_after_or_within_any_step_and_runs_each_once() {
+    crate::simulate(async || {
+        let mut world = Testbed::start(ONE_SHARD).await;
+        for steps in 1..STEPS.len() {
+            for delay_us in (0..=8000).step_by(800) {
+                kill_and_continue(&mut world, (steps, delay_us), false).await;
+            }
+            if steps % 2 == 0 {
+                kill_and_continue(&mut world, (steps, 2500), true).await;
             }
         }
     });

@@ -59,10 +59,12 @@ impl Run {
         let node = self.below(2);
         self.shell(node, "own_sessions >>$T/killed");
         // One node crashes as a whole, and the other keeps its guard.
-        if node == 0 {
-            self.shell(node, "pkill -KILL -x forebay-guard");
-        }
-        self.shell(node, "pkill -KILL -x forebay-client; umount -l $M; umount -l $M-datasets || true");
+        let kill = match node {
+            0 => "pkill -KILL -x forebay-guard; pkill -KILL -x forebay-client; umount -l $M",
+            // The guard starts no successor for an aborted mount.
+            _ => "pkill -STOP -x forebay-client; umount -ciflq $M; pkill -KILL -x forebay-client",
+        };
+        self.shell(node, &format!("{kill}; umount -l $M-datasets || true"));
         self.shell(node, "is_gone() { ! pgrep -x -r R,S,D forebay-client; }; within 20 is_gone");
         self.cluster.mount(&self.nodes[node]).unwrap();
     }

@@ -1,4 +1,4 @@
-//! The job of `tests/restart/job.py` runs through restarts of its node's client.
+//! The job of `tests/restart/job.py` runs through restarts and kills of its node's client.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::scenario::{run, run_on, small};
 
 const SOON: Duration = Duration::from_secs(120);
 /// The processes of the job and of its rival.
-const ACTIVITIES: usize = 17;
+const ACTIVITIES: usize = 19;
 const JOB: u32 = 7;
 
 /// Limits a job of bob to 4 MiB/s, as the Prolog would.
@@ -33,6 +33,37 @@ const RESTART: &str = r#"
 restarted() { forebay local restart 2>$T/refusal || { grep 'try again when' $T/refusal || fail "$(<$T/refusal)"; false; }; }
 within 120 restarted
 "#;
+
+/// Kills the client, after a pause that `$RANDOM` chooses, and waits for its successor.
+const KILL: &str = r#"
+pid=$(field "j['pid']" local status); sleep 0.$((RANDOM % 10))$((RANDOM % 10)); kill -KILL $pid
+is_replaced() { next=$(field "j['pid']" local status 2>/dev/null) && test $next != $pid; }
+within 70 is_replaced
+"#;
+
+/// Has the kernel kill the client for the memory that another process of its cgroup takes.
+const OOM_KILL: &str = r#"
+pid=$(field "j['pid']" local status); echo 1000 >/proc/$pid/oom_score_adj
+group=$PARENT/forebay-oom; mkdir -p $group; trap 'rmdir $group' EXIT
+echo 200M >$group/memory.limit_in_bytes; echo 0 >$group/memory.swappiness; echo $pid >$group/cgroup.procs
+(echo 0 >$group/cgroup.procs; exec python3 -c "import os
+taken = []
+while os.path.exists('/proc/$pid/exe'): taken.append(b'x' * (1 << 20))") || true
+is_replaced() { next=$(field "j['pid']" local status 2>/dev/null) && test $next != $pid; }
+within 70 is_replaced; grep -q 'oom_kill [1-9]' $group/memory.oom_control
+"#;
+
+/// Starts a cluster whose first node takes over from any number of killed clients.
+fn start_with_takeovers(settings: &ClusterSettings, prepare: impl FnOnce(&Mounted)) -> Option<Mounted> {
+    let at = Mounted::start(2, settings).unwrap();
+    at.lab.expect_logged(&["took over the mount"]);
+    prepare(&at);
+    for node in &at.clients {
+        at.cluster.unmount(node).unwrap();
+        at.cluster.mount_command(node, ",restart=1000").run().unwrap();
+    }
+    forebay_tests::mounted::resends_requests().then_some(at)
+}
 
 struct Job {
     at: Mounted,
@@ -84,14 +115,22 @@ impl Job {
         self.at.local_status(0).unwrap()["paths"]["bytes"]["channel_bytes"].as_u64().unwrap()
     }
 
-    /// Restarts a client, and checks that the hooks see no change.
     fn restart(&self, place: usize) {
+        self.replace_client(place, RESTART, "pid");
+    }
+
+    fn kill(&self, place: usize, seed: usize) {
+        self.replace_client(place, &format!("RANDOM={seed}{KILL}"), "first_pid");
+    }
+
+    /// Checks that the hooks see no change.
+    fn replace_client(&self, place: usize, script: &str, pid: &str) {
         let seen = || {
             let status = self.at.local_status(place).unwrap();
-            [&status["pid"], &status["jobs"], &status["dataset_mount"]["mountpoint"]].map(Clone::clone)
+            [&status[pid], &status["jobs"], &status["dataset_mount"]["mountpoint"]].map(Clone::clone)
         };
         let before = seen();
-        print!("{}", run_on(&self.at.cluster, self.at.client(place), RESTART));
+        print!("{}", run_on(&self.at.cluster, self.at.client(place), script));
         assert_eq!(seen(), before);
         assert_eq!(self.running(), 2);
     }
@@ -109,15 +148,59 @@ impl Job {
     }
 }
 
-#[test]
-fn a_busy_job_sees_no_error_in_restarts() {
-    let job = Job::start(Mounted::start(2, &small()).unwrap());
+fn outlives(at: Mounted, disturb: impl FnOnce(&Job)) {
+    let job = Job::start(at);
     run(&job.at, &format!("{LIMITED}limit; install -d -o bob $M/bob"));
-    (0..3).for_each(|_| job.restart(0));
+    disturb(&job);
     let at = job.finish();
     let began = std::time::Instant::now();
     run(&at, "as_user bob dd if=/dev/zero of=$M/bob/limited bs=1M count=6 status=none");
     assert!(began.elapsed() >= Duration::from_secs(1), "the limit of 4 MiB/s is gone");
+}
+
+#[test]
+fn a_busy_job_sees_no_error_in_restarts() {
+    outlives(Mounted::start(2, &small()).unwrap(), |job| (0..3).for_each(|_| job.restart(0)));
+}
+
+#[test]
+fn a_busy_job_sees_no_error_in_kills() {
+    let Some(at) = start_with_takeovers(&small(), |_| ()) else { return };
+    outlives(at, |job| {
+        (0..2).for_each(|seed| job.kill(0, seed));
+        job.restart(0);
+        job.kill(0, 2);
+    });
+}
+
+#[test]
+fn long_a_busy_job_sees_no_error_in_200_kills() {
+    let Some(at) = start_with_takeovers(&ClusterSettings { drive_mib: 4096, ..ClusterSettings::small() }, |_| ())
+    else {
+        return;
+    };
+    let job = Job::start(at);
+    for round in 0..200 {
+        job.kill(0, round);
+        if round % 10 == 0 {
+            job.kill(1, round);
+        }
+    }
+    job.finish().check_sound().unwrap();
+}
+
+#[test]
+fn long_a_busy_job_sees_no_error_when_memory_runs_out() {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap();
+    let Some((_, own)) = groups.lines().find_map(|line| line.split_once(":memory:")) else {
+        return forebay_skip::skipped("memory-cgroup", "this machine has no memory cgroups of version 1");
+    };
+    let Some(at) = start_with_takeovers(&small(), |_| ()) else { return };
+    let script = format!(
+        "mkdir -p /run/memory; mountpoint -q /run/memory || mount -t cgroup -o memory memory /run/memory
+        PARENT=/run/memory{own}{OOM_KILL}"
+    );
+    outlives(at, |job| (0..3).for_each(|_| job.replace_client(0, &script, "first_pid")));
 }
 
 #[test]
@@ -132,14 +215,8 @@ fn long_a_busy_job_sees_no_error_in_50_restarts() {
     job.finish().check_sound().unwrap();
 }
 
-#[test]
-fn long_restarts_keep_keys_credentials_and_shared_blocks_through_a_failover() {
-    let at = Mounted::start(2, &ClusterSettings { hosts: 4, encrypt: true, ..ClusterSettings::small() }).unwrap();
+fn keeps_keys_credentials_and_shared_blocks_through_a_failover(at: Mounted, disturb: impl Fn(&Job, usize)) {
     at.lab.expect_logged(provoked::HOST_OUTAGE);
-    run(&at, "fb fs update demo --dedup user");
-    at.cluster.equip_with_credential(at.client(1), "rival", &[]).unwrap();
-    run(&at, "fb fs access add demo --credential rival");
-    (0..2).for_each(|place| at.remount(place).unwrap());
     let mut job = Job::start(at);
     for round in 0..8 {
         match round {
@@ -147,7 +224,31 @@ fn long_restarts_keep_keys_credentials_and_shared_blocks_through_a_failover() {
             5 => job.at.cluster.restart(&["s1"]).unwrap(),
             _ => {}
         }
-        job.restart(round % 2);
+        disturb(&job, round);
     }
     job.finish().check_sound().unwrap();
+}
+
+fn encrypted() -> ClusterSettings {
+    ClusterSettings { hosts: 4, encrypt: true, ..ClusterSettings::small() }
+}
+
+fn add_dedup_and_credential(at: &Mounted) {
+    run(at, "fb fs update demo --dedup user");
+    at.cluster.equip_with_credential(at.client(1), "rival", &[]).unwrap();
+    run(at, "fb fs access add demo --credential rival");
+}
+
+#[test]
+fn long_restarts_keep_keys_credentials_and_shared_blocks_through_a_failover() {
+    let at = Mounted::start(2, &encrypted()).unwrap();
+    add_dedup_and_credential(&at);
+    (0..2).for_each(|place| at.remount(place).unwrap());
+    keeps_keys_credentials_and_shared_blocks_through_a_failover(at, |job, round| job.restart(round % 2));
+}
+
+#[test]
+fn long_kills_keep_keys_credentials_and_shared_blocks_through_a_failover() {
+    let Some(at) = start_with_takeovers(&encrypted(), add_dedup_and_credential) else { return };
+    keeps_keys_credentials_and_shared_blocks_through_a_failover(at, |job, round| job.kill(round % 2, round));
 }

@@ -9,10 +9,12 @@
 //! The rule for reads: no dirty mapped page is missed. Either no handle of the node can write the file, or the read lies
 //! above the mark.
 
+use std::collections::hash_map::Entry;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
 use forebay_channel::control::ChannelId;
+use forebay_direct::Record;
 use forebay_fuse::abi::Handle;
 use forebay_types::InodeId;
 use nix::libc::{O_ACCMODE, O_APPEND, O_DSYNC, O_RDONLY, O_RDWR, O_WRONLY};
@@ -38,6 +40,7 @@ struct OpenHandle {
     channels: Vec<ChannelId>,
     /// Whether its open has the kernel drop the file's pages.
     drops_pages: bool,
+    note: Option<Record>,
 }
 
 /// The kernel orders its own writes against truncation with the inode's lock, which bypassed writes do not take.
@@ -119,9 +122,23 @@ impl OpenFiles {
             bypassed_end: 0,
         });
         let drops_pages = may_bypass && file.has_old_pages && file.mark == 0;
-        file.handles.insert(handle.0, OpenHandle { access, channels: Vec::new(), drops_pages });
-        file.writers += usize::from(access != O_RDONLY);
+        // A resent OPEN finds its handle.
+        if let Entry::Vacant(new) = file.handles.entry(handle.0) {
+            new.insert(OpenHandle { access, channels: Vec::new(), drops_pages, note: None });
+            file.writers += usize::from(access != O_RDONLY);
+        }
         drops_pages
+    }
+
+    /// Replaces the journal's record of a handle. Returns the earlier one, or `None` if the handle is not open.
+    pub fn replace_note(&self, (ino, handle): OpenId, note: Option<Record>) -> Option<Option<Record>> {
+        Some(std::mem::replace(&mut self.part(ino).files.get_mut(&ino)?.handles.get_mut(&handle.0)?.note, note))
+    }
+
+    /// The file of a handle, if that is open. This searches the whole table.
+    pub fn file_of(&self, handle: Handle) -> Option<InodeId> {
+        let has_it = |(ino, file): (&InodeId, &OpenFile)| file.handles.contains_key(&handle.0).then_some(*ino);
+        self.parts.iter().find_map(|part| lock(part).files.iter().find_map(has_it))
     }
 
     /// Forgets a handle. Returns whether a channel had it, whose last write may be in flight.
@@ -159,7 +176,9 @@ impl OpenFiles {
 
     pub fn restore(&self, files: Vec<SavedFile>) {
         for SavedFile { ino, handles, uncached_from } in files {
-            let open = |(handle, access)| (handle, OpenHandle { access, channels: Vec::new(), drops_pages: false });
+            let open = |(handle, access)| {
+                (handle, OpenHandle { access, channels: Vec::new(), drops_pages: false, note: None })
+            };
             let file = OpenFile {
                 writers: handles.iter().filter(|(_, access)| *access != O_RDONLY).count(),
                 handles: handles.into_iter().map(open).collect(),

@@ -3,17 +3,52 @@
 //! It could invalidate them itself, but only while every request waits, and a large cache takes seconds.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, OnceLock};
 use std::time::Instant;
 
 use forebay_client::InvalidationListener;
+use forebay_types::InodeId;
 use futures::StreamExt;
 use futures::future::join_all;
+use rustc_hash::FxHashSet;
 
 use super::{Kernel, lock};
 use crate::restart::state::SavedDirectories;
 
 /// Inodes that are invalidated concurrently.
 const AT_ONCE: usize = 256;
+
+/// The most files that are known to have none of a killed daemon's pages. A full table is cleared.
+const MAX_CLEAN_FILES: usize = 1 << 18;
+
+/// After a [takeover](crate::takeover), any closed file may have pages that were valid under the killed daemon's leases. Its
+/// opens drop its pages until one of them has certainly returned.
+#[derive(Default)]
+pub(in crate::fuse) struct UnknownPages(OnceLock<Mutex<FxHashSet<InodeId>>>);
+
+impl UnknownPages {
+    pub fn begin(&self) {
+        self.0.get_or_init(Mutex::default);
+    }
+
+    pub fn exist(&self) -> bool {
+        self.0.get().is_some()
+    }
+
+    pub fn may_have(&self, ino: InodeId) -> bool {
+        self.0.get().is_some_and(|clean| !lock(clean).contains(&ino))
+    }
+
+    /// Handles RELEASE.
+    pub fn released(&self, ino: InodeId) {
+        if let Some(mut clean) = self.0.get().map(lock) {
+            if clean.len() >= MAX_CLEAN_FILES {
+                clean.clear();
+            }
+            clean.insert(ino);
+        }
+    }
+}
 
 /// The kernel gets no timeouts until this is dropped, and the files whose pages it uses are recorded.
 pub(in crate::fuse) struct Uncached<'a>(&'a Kernel);

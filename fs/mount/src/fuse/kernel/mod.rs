@@ -43,6 +43,7 @@ use tokio::time::sleep_until;
 
 use crate::export_rule::admits_every_caller;
 use crate::fuse::{Outcome, convert};
+use crate::takeover::notes::timeout_sent;
 use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
 use dir_parents::DirParents;
 use locked::Locked;
@@ -88,6 +89,7 @@ pub(super) struct Kernel {
     replies_in_flight: Arc<RwLock<()>>,
     /// Whether all timeouts are zero, before a [`handover`].
     is_caching_stopped: AtomicBool,
+    pub unknown_pages: handover::UnknownPages,
 }
 
 /// Expires dentries when dropped, which happens with the reply to a rename. The notification blocks in the kernel until
@@ -125,6 +127,7 @@ impl Kernel {
             sizes: Sizes::default(),
             replies_in_flight: Arc::default(),
             is_caching_stopped: AtomicBool::new(false),
+            unknown_pages: handover::UnknownPages::default(),
         });
         fs.set_invalidation_listener(this.clone());
         this
@@ -155,7 +158,7 @@ impl Kernel {
         if life.is_zero() && attr.kind == FileKind::Regular {
             self.sizes.shared(attr.ino, attr.size);
         }
-        life
+        timeout_sent(Some(convert::node(attr.ino)), life)
     }
 
     fn attr_ttl(&self, at: &Context, attr: &Attr) -> Duration {
@@ -193,16 +196,20 @@ impl Kernel {
             None => self.short_timeout(dir, name, target),
         };
         at.hold(guard);
-        life
+        timeout_sent(None, life)
     }
 
     /// Returns the timeout for a dentry in a listing. Applications often stat every entry right after listing, so
     /// files' dentries are cached briefly too. A change to such a file waits for the timeout.
+    ///
+    /// An export rule that treats callers differently must see each lookup: a listing needs no permission to search.
     pub fn listed_entry_timeout(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
-        let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
+        let Some(guard) = self.mark_in_flight().filter(|_| admits_every_caller(&self.fs)) else {
+            return Duration::ZERO;
+        };
         let life = self.long_timeout(dir, name, target).unwrap_or_else(|| self.short_timeout(dir, name, target));
         at.hold(guard);
-        life
+        timeout_sent(None, life)
     }
 
     /// Returns a long timeout if only this client can change the dentry.

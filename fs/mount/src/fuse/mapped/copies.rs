@@ -4,25 +4,31 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use forebay_direct::Record;
+use forebay_types::InodeId;
+
+use crate::takeover::{Note, notes};
 
 /// Memory that a page's entry takes besides its data.
-const ENTRY_BYTES: u64 = 64;
+const ENTRY_BYTES: u64 = 320;
 
 struct Page {
-    /// `None` for a page of zeros.
-    data: Option<Box<[u8]>>,
+    /// Empty for a page of zeros.
+    data: Bytes,
     /// The age in which the kernel may have got the page.
     age: u64,
+    _note: Option<Record>,
 }
 
 impl Page {
     fn memory_bytes(&self) -> u64 {
-        ENTRY_BYTES + self.data.as_ref().map_or(0, |data| data.len() as u64)
+        ENTRY_BYTES + self.data.len() as u64
     }
 }
 
 /// The copies, by the offset of their page. The kernel may have dropped any of the pages since.
 pub(super) struct PageCopies {
+    ino: InodeId,
     page_bytes: u64,
     pages: BTreeMap<u64, Page>,
     memory_bytes: u64,
@@ -30,8 +36,8 @@ pub(super) struct PageCopies {
 }
 
 impl PageCopies {
-    pub fn new(page_bytes: u64) -> Self {
-        Self { page_bytes, pages: BTreeMap::new(), memory_bytes: 0, age: 0 }
+    pub fn new(ino: InodeId, page_bytes: u64) -> Self {
+        Self { ino, page_bytes, pages: BTreeMap::new(), memory_bytes: 0, age: 0 }
     }
 
     pub fn memory_bytes(&self) -> u64 {
@@ -61,12 +67,12 @@ impl PageCopies {
     /// kernel reads any other such page before it maps it.
     pub fn write(&mut self, offset: u64, data: &[u8]) {
         for (start, within, part) in split(self.page_bytes, offset, data) {
-            let page = match self.take(start) {
-                Some(page) => page.data.map(Vec::from),
-                None if part.len() as u64 == self.page_bytes => None,
+            let mut page = match self.pages.get(&start) {
+                _ if part.len() as u64 == self.page_bytes => Vec::new(),
+                Some(page) => page.data.to_vec(),
                 None => continue,
             };
-            let mut page = page.unwrap_or_else(|| vec![0; self.page_bytes as usize]);
+            page.resize(self.page_bytes as usize, 0);
             page[within..within + part.len()].copy_from_slice(part);
             self.put(start, page);
         }
@@ -91,8 +97,8 @@ impl PageCopies {
         let mut before = Vec::with_capacity(data.len());
         for (start, within, part) in split(self.page_bytes, offset, data) {
             match self.pages.get(&start).map(|page| &page.data) {
-                Some(Some(page)) => before.extend_from_slice(&page[within..within + part.len()]),
-                Some(None) => before.resize(before.len() + part.len(), 0),
+                Some(page) if page.is_empty() => before.resize(before.len() + part.len(), 0),
+                Some(page) => before.extend_from_slice(&page[within..within + part.len()]),
                 None => before.extend(part.iter().map(|byte| !byte)),
             }
         }
@@ -101,8 +107,7 @@ impl PageCopies {
 
     /// Each page's offset and data, which is empty for zeros.
     pub fn save(&self) -> Vec<(u64, Bytes)> {
-        let data = |page: &Page| page.data.clone().map(Bytes::from).unwrap_or_default();
-        self.pages.iter().map(|(start, page)| (*start, data(page))).collect()
+        self.pages.iter().map(|(start, page)| (*start, page.data.clone())).collect()
     }
 
     /// Starts a new age and returns it.
@@ -118,9 +123,11 @@ impl PageCopies {
     }
 
     fn put(&mut self, start: u64, data: Vec<u8>) {
-        self.take(start);
         let is_zero = data.chunks(64).all(|part| part.iter().fold(0, |all, byte| all | byte) == 0);
-        let page = Page { data: (!is_zero).then(|| data.into()), age: self.age };
+        let mut data = if is_zero { Bytes::new() } else { data.into() };
+        let _note = notes::keep_with(|| Note::Page { ino: self.ino, offset: start }, &mut data);
+        let page = Page { data, age: self.age, _note };
+        self.take(start);
         self.memory_bytes += page.memory_bytes();
         self.pages.insert(start, page);
     }

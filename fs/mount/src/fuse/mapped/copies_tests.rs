@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::{ENTRY_BYTES, PageCopies};
 
 fn filled() -> PageCopies {
-    let mut copies = PageCopies::new(4);
+    let mut copies = PageCopies::new(forebay_types::InodeId(70), 4);
     copies.fill(4..16, &[Bytes::from_static(b"abc"), Bytes::new(), Bytes::from_static(b"def")]);
     copies
 }

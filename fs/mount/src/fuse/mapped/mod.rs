@@ -61,11 +61,31 @@ pub(super) struct MappedFiles {
     is_trimming: AtomicBool,
 }
 
+/// The memory that all copies may take.
+pub(crate) fn page_copy_limit_bytes(options: &crate::MountOptions) -> u64 {
+    let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
+    options.within_memory((memory / MEMORY_DIVISOR).max(LEAST_LIMIT_BYTES), |limits| limits.page_copy_bytes)
+}
+
+/// A write-back in progress. Dropping it updates the copies. A successor must still find the stores in a resent request until
+/// the journal has them.
+pub(super) struct WritingBack<'a> {
+    files: &'a Arc<MappedFiles>,
+    file: Arc<Mutex<File>>,
+    offset: u64,
+    data: Bytes,
+}
+
+impl Drop for WritingBack<'_> {
+    fn drop(&mut self) {
+        self.files.change(&mut lock(&self.file), |copies| copies.write(self.offset, &self.data));
+        self.files.trim_if_over_limit();
+    }
+}
+
 impl MappedFiles {
     pub fn new(pages: Arc<Pages>, options: &crate::MountOptions) -> Arc<Self> {
-        let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
-        let limit_bytes = (memory / MEMORY_DIVISOR).max(LEAST_LIMIT_BYTES);
-        let limit_bytes = options.within_memory(limit_bytes, |limits| limits.page_copy_bytes);
+        let limit_bytes = page_copy_limit_bytes(options);
         let (files, bytes, is_trimming) = Default::default();
         Arc::new(Self { pages, files, bytes, limit_bytes, is_trimming })
     }
@@ -75,7 +95,7 @@ impl MappedFiles {
     pub fn opened(&self, ino: InodeId, handle: Handle) -> bool {
         let new = || File {
             handles: FxHashSet::default(),
-            copies: PageCopies::new(self.pages.page_bytes),
+            copies: PageCopies::new(ino, self.pages.page_bytes),
             usage: Use::Unmapped,
         };
         let mut files = self.files.lock(ino);
@@ -117,19 +137,24 @@ impl MappedFiles {
         }
     }
 
-    /// Records a write-back, and returns what the pages held before the stores. For a page without a copy, every byte
+    /// Begins a write-back, and returns what the pages held before the stores. For a page without a copy, every byte
     /// of the result differs from `data`.
-    pub fn written_back(self: &Arc<Self>, ino: InodeId, offset: u64, data: &[u8]) -> Bytes {
-        let Some(file) = self.find(ino) else { return data.iter().map(|byte| !byte).collect() };
-        let mut file = lock(&file);
+    pub fn writing_back<'a>(
+        self: &'a Arc<Self>,
+        ino: InodeId,
+        offset: u64,
+        data: &Bytes,
+    ) -> (Bytes, Option<WritingBack<'a>>) {
+        let Some(entry) = self.find(ino) else { return (data.iter().map(|byte| !byte).collect(), None) };
+        let mut file = lock(&entry);
         if std::mem::replace(&mut file.usage, Use::Mapped) == Use::Unmapped {
             let pages = self.pages.clone();
             tokio::spawn(async move { pages.forget(ino, pages.pending_invalidation(ino)).await });
         }
-        let before = file.copies.read(offset, data);
-        self.change(&mut file, |copies| copies.write(offset, data));
-        self.trim_if_over_limit();
-        before
+        (
+            file.copies.read(offset, data),
+            Some(WritingBack { files: self, file: entry.clone(), offset, data: data.clone() }),
+        )
     }
 
     /// Makes the kernel write back the file's mapped pages, if it is known to have any or `thread` has mapped it.
@@ -160,7 +185,7 @@ impl MappedFiles {
 
     fn untrack(&self, file: &mut File) {
         file.usage = Use::Unmapped;
-        self.change(file, |copies| *copies = PageCopies::new(self.pages.page_bytes));
+        self.change(file, |copies| copies.drop_older_than(u64::MAX));
     }
 
     fn record(self: &Arc<Self>, ino: InodeId, thread: u32, change: impl FnOnce(&mut PageCopies)) {
@@ -233,7 +258,7 @@ impl MappedFiles {
     pub fn restore(&self, files: Vec<SavedMappedFile>) {
         for SavedMappedFile { ino, handles, is_mapped, pages } in files {
             let usage = is_mapped.map_or(Use::Unknown, |is_mapped| if is_mapped { Use::Mapped } else { Use::Unmapped });
-            let (handles, copies) = (handles.into_iter().collect(), PageCopies::new(self.pages.page_bytes));
+            let (handles, copies) = (handles.into_iter().collect(), PageCopies::new(ino, self.pages.page_bytes));
             let mut file = File { handles, copies, usage };
             for (start, data) in pages {
                 self.change(&mut file, |copies| copies.fill(start..start + 1, &[data]));
