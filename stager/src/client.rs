@@ -102,7 +102,9 @@ impl StagerClient {
     pub fn call(&self, request: StagerRequest) -> Result<StagerReply, ClientError> {
         let own_wait = match &request {
             StagerRequest::Wait { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
-            StagerRequest::Out(_) | StagerRequest::Workspace(_) => Duration::from_secs(24 * 3600),
+            StagerRequest::Out(_) | StagerRequest::Workspace(_) | StagerRequest::Purge(_) => {
+                Duration::from_secs(24 * 3600)
+            }
             _ => Duration::ZERO,
         };
         self.call_within(request, REPLY_TIMEOUT.saturating_add(own_wait))
@@ -227,6 +229,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         }
         // Their commands format these themselves.
         StagerReply::Workspaces(_)
+        | StagerReply::Purge(_)
         | StagerReply::Tiers(_)
         | StagerReply::Quota(_)
         | StagerReply::Dataset(_)

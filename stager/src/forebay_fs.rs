@@ -172,6 +172,15 @@ impl ForebayFs {
         self.said(session, path.into(), work(calls).await).await
     }
 
+    /// Like [`Self::with`], for other modules.
+    pub(crate) async fn with_session<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        path: &str,
+        work: impl FnOnce(Filesystem) -> F,
+    ) -> Result<T, FsError> {
+        self.with(path, |calls| work(calls.fs)).await
+    }
+
     /// Converts the result of a session's calls. If the session has ended, drops it so that the next call opens a new
     /// one.
     async fn said<T>(&self, session: SessionId, path: String, result: Result<T, ClientError>) -> Result<T, FsError> {

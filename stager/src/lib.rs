@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod node_faults;
 pub mod path_rules;
 pub mod perform;
+pub mod purge;
 pub mod reached;
 pub mod remote;
 pub mod server;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_wire::activity::{ActivityQuery, JobIo};
+use forebay_wire::purge::PurgeRequest;
 use forebay_wire::stager::{Amendment, Refusal, StagerCall, StagerReply, StagerRequest, VERSION};
 use forebay_wire::workspace::WorkspaceRequest;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -32,6 +33,7 @@ use crate::job_io;
 use crate::node_faults::NodeFaults;
 use crate::path_rules::Failures;
 use crate::perform::{Performer, tier_user};
+use crate::purge::Purging;
 use crate::remote::Munge;
 use crate::workspaces::Workspaces;
 
@@ -77,6 +79,7 @@ struct Service {
     inspector: Option<Arc<dyn Inspect>>,
     node_faults: Option<Arc<NodeFaults>>,
     workspaces: Option<Arc<Workspaces>>,
+    purging: Option<Arc<Purging>>,
     path_rules: Failures,
     probes: Probes,
 }
@@ -107,10 +110,10 @@ impl Server {
         }
         let listener = UnixListener::bind(path).map_err(failed)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).map_err(failed)?;
-        let (inspector, node_faults, workspaces, path_rules, probes) = Default::default();
+        let (inspector, node_faults, workspaces, purging, path_rules, probes) = Default::default();
         Ok(Self {
             listener,
-            service: Service { handle, performer, inspector, node_faults, workspaces, path_rules, probes },
+            service: Service { handle, performer, inspector, node_faults, workspaces, purging, path_rules, probes },
         })
     }
 
@@ -132,6 +135,13 @@ impl Server {
     #[must_use]
     pub fn with_workspaces(mut self, workspaces: Arc<Workspaces>) -> Self {
         self.service.workspaces = Some(workspaces);
+        self
+    }
+
+    /// Lets the server answer `forebay fs usage` and `forebay fs purge`.
+    #[must_use]
+    pub fn with_purging(mut self, purging: Arc<Purging>) -> Self {
+        self.service.purging = Some(purging);
         self
     }
 
@@ -291,6 +301,7 @@ impl Service {
             }
             StagerRequest::Out(request) => return waits::copy(handle, caller, request).await,
             StagerRequest::Workspace(request) => return self.workspaces(uid, gid, request).await,
+            StagerRequest::Purge(request) => return self.purge(uid, gid, request).await,
             StagerRequest::ListKeys => return self.own_keys(uid, None).await,
             StagerRequest::SetKeys { url, keys } => return self.own_keys(uid, Some((url, keys))).await,
             StagerRequest::Gate { job, until } => LoopRequest::Gate(job, until),
@@ -341,6 +352,19 @@ impl Service {
             }
         });
         served.await.unwrap_or_else(|_| to_reply(None, false))
+    }
+
+    async fn purge(&self, uid: u32, gid: u32, request: PurgeRequest) -> StagerReply {
+        let Some(purging) = &self.purging else { return to_reply(None, false) };
+        let caller = match tier_user(uid, gid).await {
+            Ok(user) => forebay_types::Cred { uid, gid, groups: user.groups },
+            Err(problem) => return refused(8, &problem.code, problem.text),
+        };
+        match purging.serve(&caller, request).await {
+            Ok(reply) => StagerReply::Purge(Box::new(reply)),
+            Err(error @ crate::fs::FsError::Namespace { .. }) => refused(2, "E-PURGE-DENIED", error.to_string()),
+            Err(error) => unreachable_fs(&error),
+        }
     }
 
     async fn check(&self, script: &str, uid: u32, gid: u32) -> StagerReply {

@@ -61,7 +61,7 @@ pub struct Alert {
     pub code: &'static str,
     /// How urgent it is.
     pub severity: Severity,
-    /// What it concerns: a host's name, `drive-3`, `FILESYSTEM/TIER`, `stager`, `admin` or `cluster`.
+    /// What it concerns: a host's or rack's name, `drive-3`, `FILESYSTEM/TIER`, `stager`, `admin` or `cluster`.
     pub subject: String,
     /// What is wrong.
     pub cause: String,

@@ -42,7 +42,7 @@ fn only(code: &str, verdict: Health, change: impl FnOnce(&mut Status)) -> String
 fn a_host_that_does_not_report_cannot_stand_in_for_another() {
     let mut status = healthy();
     status.hosts[1].error = Some("no reply".into());
-    let reasons = |id| crate::status::margin::weaknesses(&status, Some(forebay_types::HostId(id))).len();
+    let reasons = |id| crate::status::margin::weaknesses(&status, &[forebay_types::HostId(id)].into()).len();
     assert_eq!([reasons(1), reasons(2)], [1, 0]);
     status.redundancy.as_mut().unwrap().tolerated_failures = 2;
     assert_eq!(status.judged().redundancy.unwrap().tolerated_failures, 1);

@@ -3,6 +3,7 @@
 //! [`collect`] takes one snapshot, and a [`Collector`] takes them repeatedly. Neither fails: every request has a
 //! timeout, and a part that does not respond is described by its `error` field.
 
+mod background;
 mod cluster;
 mod collector;
 pub mod margin;
@@ -15,6 +16,7 @@ use forebay_wire::stats::HostStats;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+pub use self::background::{Background, Progress, Rewrite};
 pub use self::collector::{Collector, collect, collect_hosts};
 pub(crate) use self::probe::SAMPLING_CLIENT;
 pub use self::probe::{filesystem_usage, tier_status};
@@ -46,6 +48,10 @@ pub struct Status {
     pub capacity: Option<Capacity>,
     /// Lost redundancy and rebuild progress; absent if the cluster did not report its state.
     pub redundancy: Option<Redundancy>,
+    /// The racks that hosts have been put into.
+    pub racks: Vec<Rack>,
+    /// The work in the background, other than rebuilds.
+    pub background: Background,
     /// The filesystems.
     pub filesystems: Vec<Filesystem>,
     /// Their cold tiers.
@@ -109,6 +115,8 @@ pub struct Host {
     pub name: String,
     /// Where it listens.
     pub address: String,
+    /// Its rack.
+    pub rack: Option<String>,
     /// Whether the cluster counts it as up. If the cluster did not report its state: whether the host responded.
     pub up: bool,
     /// Whether its data is being moved to other hosts.
@@ -143,6 +151,19 @@ pub struct Host {
     /// Its own report.
     #[serde(skip)]
     pub report: Option<HostReport>,
+}
+
+/// Hosts that may fail together.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Rack {
+    /// Its name.
+    pub name: String,
+    /// The names of its hosts.
+    pub hosts: Vec<String>,
+    /// Whether all data and metadata would stay available if it failed now.
+    pub may_fail: bool,
+    /// Whether that is not so because of where data or metadata is placed, even with all other hosts up.
+    pub holds_too_much: bool,
 }
 
 /// A drive.
@@ -250,6 +271,12 @@ pub struct Redundancy {
     pub blocked_drives: usize,
     /// A host whose data could not be rebuilt if it failed, because the other hosts lack the space.
     pub no_room_for_host: Option<String>,
+    /// If stripes span all hosts: a drive whose data the other drives of its host could not take.
+    pub no_room_for_drive: Option<u32>,
+    /// Whether there are enough racks, with enough hosts, for any one rack to fail.
+    pub racks_suffice: bool,
+    /// The erasure code with the least parity, and then the fewest data chunks, that still holds data.
+    pub weakest_geometry: Option<String>,
     /// The running rebuild.
     pub rebuild: Option<Rebuild>,
 }

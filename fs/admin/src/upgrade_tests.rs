@@ -26,7 +26,7 @@ fn healthy(hosts: u8, data: u8, parity: u8) -> ClusterStatus {
 }
 
 fn reasons(before: &ClusterStatus, after: &ClusterStatus, host: u32) -> String {
-    stop::judge(before, after, HostId(host)).join("; ")
+    stop::judge(before, after, &[HostId(host)].into()).join("; ")
 }
 
 #[test]

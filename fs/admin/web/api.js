@@ -11,6 +11,9 @@
  *   stalled: string | null }} Rebuild
  * @typedef {{ whole: boolean, degraded_stripes: number, unreadable_groups: number,
  *   rebuild: Rebuild | null }} Redundancy
+ * @typedef {{ left_bytes: number, bytes_per_sec: number, eta_s: number | null }} Progress
+ * @typedef {{ paused: string[], balance: Progress | null, rewrite: { progress: Progress } | null,
+ *   scrub: Progress | null }} Background
  * @typedef {{ used_bytes: number, hot_bytes: number, cold_bytes: number, used_files: number,
  *   capacity_bytes?: number | null, dedup?: string, deduplicated_bytes?: number }} Usage
  * @typedef {{ name: string, usage: Usage | null, error: string | null }} Filesystem
@@ -22,7 +25,7 @@
  * @typedef {{ time_ms: number, health: "ok" | "warning" | "critical", cluster: string, geometry: string,
  *   error: { reason: string } | null, hosts: Host[], drives: Drive[], capacity: Capacity | null,
  *   redundancy: Redundancy | null, filesystems: Filesystem[], tiers: Tier[], stager: Stager | null,
- *   sessions: number }} Status
+ *   background?: Background, racks?: { may_fail: boolean }[], sessions: number }} Status
  *
  * @typedef {{ code: string, severity: string, subject: string, cause: string, remedy: string }} Alert
  * @typedef {{ time_s: number, severity: string, category: string, text: string, actor: string }} ClusterEvent

@@ -60,7 +60,7 @@ function capacityTile(capacity) {
 }
 
 /** @param {Status} status */
-function protectionTile({ redundancy, geometry }) {
+function protectionTile({ redundancy, geometry, racks = [] }) {
   const title = "Redundancy";
   if (!redundancy) return tile(title, UNKNOWN, "not reported");
   const { whole, rebuild, unreadable_groups: unreadable, degraded_stripes: degraded } = redundancy;
@@ -71,8 +71,28 @@ function protectionTile({ redundancy, geometry }) {
     const detail = rebuild.stalled ?? byteRate(rebuild.bytes_per_sec) + left;
     return tile(title, `${percent(share)} rebuilt`, detail, "warning", bar(detail, ["warning", share]));
   }
-  if (whole) return tile(title, "Full", `erasure code ${geometry}`);
+  const safe = racks.length === 0 ? "" : `, ${racks.filter((rack) => rack.may_fail).length} of ${racks.length} racks may fail`;
+  if (whole) return tile(title, "Full", `erasure code ${geometry}${safe}`);
   return tile(title, "Reduced", degraded > 0 ? plural(degraded, "degraded stripe") : "see the alerts", "warning");
+}
+
+/**
+ * A tile for each kind of background work that is running or paused.
+ * @param {Status} status
+ */
+function backgroundTiles({ background }) {
+  if (!background) return [];
+  const kinds = [
+    { name: "balance", title: "Balancing", progress: background.balance },
+    { name: "rewrite", title: "Rewrite", progress: background.rewrite?.progress },
+    { name: "scrub", title: "Scrub", progress: background.scrub },
+  ];
+  return kinds.flatMap(({ name, title, progress }) => {
+    const paused = background.paused.includes(name);
+    if (!progress) return paused ? [tile(title, "Paused", "nothing is due")] : [];
+    const pace = progress.eta_s === null ? "waiting" : `${byteRate(progress.bytes_per_sec)}, ${duration(progress.eta_s)} left`;
+    return [tile(title, `${bytes(progress.left_bytes)} left`, paused ? "paused" : pace)];
+  });
 }
 
 /**
@@ -100,6 +120,7 @@ export function showSummary(status, latest) {
     tile("Read", read === undefined ? UNKNOWN : byteRate(read), ops(load?.ops.read_per_sec), "read"),
     tile("Write", write === undefined ? UNKNOWN : byteRate(write), ops(load?.ops.write_per_sec), "write"),
     tile("Metadata", load ? `${count(load.ops.meta_per_sec)} ops/s` : UNKNOWN, plural(status.sessions, "client session")),
+    ...backgroundTiles(status),
   );
 }
 

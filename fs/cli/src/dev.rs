@@ -95,6 +95,7 @@ async fn start(dir: &Path, key: &ClusterKey, drive_mib: u64, port: u16) -> anyho
             key: key.clone(),
             master_key: dir.join("master.key"),
             drives: vec![drive],
+            trim: false,
             most_leases: DEFAULT_MAX_LEASES,
             metadata_threads: 1,
             split_above: limits::NAMES_PER_DIRECTORY_PART,

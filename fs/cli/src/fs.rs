@@ -2,6 +2,7 @@
 
 mod export;
 mod location;
+mod purge;
 mod quota;
 mod settings;
 mod show;
@@ -13,6 +14,7 @@ use clap::Subcommand;
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::access::rules::FILESYSTEM;
 use forebay_admin::operations::filesystem::delete::Delete;
+use forebay_admin::operations::filesystem::purge::Usage;
 use forebay_admin::operations::filesystem::settings::{Create, Rewrap, Update};
 use forebay_admin::operations::filesystem::show::{List, Show};
 use forebay_admin::operations::snapshot::clone::CloneSnapshot;
@@ -50,6 +52,10 @@ pub enum Command {
     /// Manage quotas for users, groups, directories and jobs.
     #[command(subcommand)]
     Quota(quota::Command),
+    Usage(Usage),
+    /// Purge the files that nobody uses, and restore them.
+    #[command(subcommand)]
+    Purge(purge::Command),
     Import(Import),
     /// Copy files to a URL of an attached tier, under their own names, with a manifest and a marker.
     Export(export::Arguments),
@@ -102,6 +108,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Tier(TierCommand::Collect(collect)) => output.show(connection.perform(&collect).await?, collected),
         Command::Tier(TierCommand::Location(arguments)) => location::run(&arguments, output)?,
         Command::Quota(command) => quota::run(connection, command, output).await?,
+        Command::Usage(usage) => output.show(connection.perform(&usage).await?, purge::usage),
+        Command::Purge(command) => purge::run(connection, command, output).await?,
         Command::Import(import) => output.show(connection.perform(&import).await?, moved("imported")),
         Command::Export(arguments) => {
             output.show(connection.perform(&arguments.resolve(connection).await?).await?, moved("exported"))
@@ -127,5 +135,11 @@ fn moved(verb: &'static str) -> impl Fn(&Moved) -> String {
 fn collected(done: &Collected) -> String {
     let verb = if done.dry_run { "would delete" } else { "deleted" };
     let (deleted, kept) = (bytes(done.deleted_bytes), bytes(done.kept_bytes));
-    format!("{verb}: {} objects, {deleted}; kept: {}, {kept}", done.deleted_objects, done.kept_objects)
+    let summary = format!("{verb}: {} objects, {deleted}; kept: {}, {kept}", done.deleted_objects, done.kept_objects);
+    match (done.compacted_objects, if done.dry_run { "would compact" } else { "compacted" }) {
+        (0, _) => summary,
+        (objects, verb) => {
+            format!("{verb}: {objects} objects with {} of live data\n{summary}", bytes(done.copied_bytes))
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! `forebay status`.
 
 pub(crate) mod alerts;
+mod background;
 pub(crate) mod redundancy;
 
 use std::collections::BTreeMap;
@@ -40,12 +41,16 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         capacities(&cluster, &status.map)
     );
     value["health"] = json!(judged.health);
+    value["racks"] = json!(judged.racks);
+    value["background"] = json!(judged.background);
+    value["weakest_geometry"] = json!(judged.redundancy.as_ref().and_then(|state| state.weakest_geometry.as_ref()));
     let level = level.ok().and_then(Result::ok);
     value["level"] = json!(level.map(|level| level.0));
     for (at, host) in hosts.iter().enumerate() {
         value["hosts"][at]["version"] = json!(host.version);
         value["hosts"][at]["protocol"] = json!(host.protocol);
         value["hosts"][at]["level"] = json!(host.level);
+        value["hosts"][at]["rack"] = json!(judged.hosts[at].rack);
     }
     for (at, fs) in status.map.filesystems.iter().enumerate() {
         let (capacity_bytes, hot_bytes) = capacities.get(&fs.id).copied().flatten().unzip();
@@ -257,6 +262,7 @@ fn as_text(
             if spare == 1 { "host" } else { "hosts" }
         ),
     ];
+    lines.extend(background::racks(judged));
     let leaderless = map.shards.iter().filter(|shard| leader(status, shard.id).is_none()).count();
     if leaderless > 0 {
         lines.push(format!("ELECTING {leaderless} shards have no leader at present (see -v)"));
@@ -273,8 +279,9 @@ fn as_text(
     if !silent.is_empty() {
         lines.push(format!("CAUTION {}: no answer, so counted as failed", silent.join(", ")));
     }
-    lines.extend(margin::weaknesses(judged, None).iter().map(|reason| format!("CAUTION {reason}")));
+    lines.extend(margin::weaknesses(judged, &Default::default()).iter().map(|reason| format!("CAUTION {reason}")));
     lines.extend(redundancy::lines(status));
+    lines.extend(background::lines(judged));
     lines.extend(draining(status));
     let slow: Vec<&str> = map.hosts.iter().filter(|host| host.slow).map(|host| host.name.as_str()).collect();
     if !slow.is_empty() {

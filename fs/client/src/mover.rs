@@ -7,6 +7,7 @@ mod create_tree;
 mod exchange_all;
 mod import_all;
 mod repack;
+mod rewrite;
 
 use bytes::Bytes;
 use forebay_cache::WriteBuffer;

@@ -403,8 +403,15 @@ impl Filesystem {
                 location =
                     match self.fetch_cold((object, Some((file.ino, range.offset))), range.len, &mut attempts).await {
                         Ok(pieces) => Location::Inline(joined(pieces)),
-                        Err(_) if self.fetch_extents(file.ino, range).await?.attr != known.attr => return Ok(None),
-                        Err(error) => return Err(error),
+                        Err(error) => {
+                            // A compaction of the object changes no version.
+                            let now = self.fetch_extents(file.ino, range).await?;
+                            if now.attr == known.attr && now.parts(range).eq(known.parts(range)) {
+                                return Err(error);
+                            }
+                            file.lock().known.clear();
+                            return Ok(None);
+                        }
                     };
             }
             read.push(Extent { range, location });

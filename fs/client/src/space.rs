@@ -6,7 +6,9 @@ pub(crate) mod reserved;
 use std::time::Duration;
 
 use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs, limits};
-use forebay_wire::cluster::ClusterStatus;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::details::DriveSpace;
+use forebay_wire::level::Level;
 use forebay_wire::meta::{FsckRead, FsckReply, MetaCall, MetaReply, ReadOp};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -149,25 +151,24 @@ impl Filesystem {
         Ok((sum, reserved))
     }
 
-    /// The space of the drives. A new leader of the cluster group receives drive reports one by one. This waits
-    /// until half of the drives have reported, and extrapolates to the rest.
+    /// The space of the drives. Waits until half of them have reported to a new leader of the cluster group.
     pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
-        let mut attempts = self.shards.cluster.retry_budget();
+        let (cluster, mut attempts) = (&self.shards.cluster, self.shards.cluster.retry_budget());
         loop {
-            let ClusterStatus { map, drives, .. } = self.status().await?;
-            let up = map.drives.iter().filter(|drive| map.drive_is_up(drive.id)).count() as u64;
-            let told = drives.iter().filter(|drive| map.drive_is_up(drive.drive));
-            let (known, total, free) = told.fold((0, 0, 0), |(known, total, free), drive| {
-                let spare = map.settings.spare_bytes(drive.capacity_bytes);
-                (known + 1, total + drive.capacity_bytes - spare, free + drive.free_bytes.saturating_sub(spare))
-            });
-            if known * 2 < up {
-                attempts.pause("most drives have not reported to the cluster group").await?;
-                continue;
+            let space = if cluster.level() >= Level::FOUR {
+                let ClusterReply::Space(space) = cluster.ask(&ClusterRequest::Space).await? else {
+                    return Err(ClientError::UnexpectedReply { what: "Space" });
+                };
+                space
+            } else {
+                self.status().await.map(|status| DriveSpace::of(&status.map, &status.drives))?
+            };
+            match space {
+                Some(DriveSpace { total_bytes, free_bytes }) => {
+                    return Ok(Statfs { total_bytes, free_bytes, ..Statfs::default() });
+                }
+                None => attempts.pause("most drives have not reported to the cluster group").await?,
             }
-            let (width, data) = (map.geometry.width() as u64, u64::from(map.geometry.data));
-            let share = |bytes: u64| bytes / known.max(1) * up / width * data;
-            return Ok(Statfs { total_bytes: share(total), free_bytes: share(free), ..Statfs::default() });
         }
     }
 }

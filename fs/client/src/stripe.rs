@@ -253,7 +253,7 @@ impl Stripes {
                     missing += usize::from(failure.not_found);
                     reason = failure.reason;
                 }
-                None if missing > usize::from(wants.geometry.parity) => return Err(ReadError::Gone),
+                None if is_gone(wants.geometry, have, missing) => return Err(ReadError::Gone),
                 None => return Err(too_few(stripe, wants.geometry, have, reason)),
             }
         }
@@ -335,6 +335,12 @@ impl Stripes {
             Err(error) => Err(error.to_string().into()),
         }
     }
+}
+
+/// Whether a stripe has been erased, if `have` of its chunks were read and the drives of `missing` others have none. With
+/// no more data than parity chunks, that must also show while as many hosts are down as may be.
+fn is_gone(geometry: Geometry, have: usize, missing: usize) -> bool {
+    missing > usize::from(geometry.parity) || (have == 0 && missing >= usize::from(geometry.data).max(2))
 }
 
 fn too_few(stripe: StripeId, geometry: Geometry, have: usize, reason: String) -> ReadError {

@@ -8,9 +8,9 @@ use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{
     AdminRequest, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
 };
+use forebay_wire::details::{BackgroundWork, ClusterDetails, DriveSpace};
 use forebay_wire::level::Level;
-use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState, Settings};
-use forebay_wire::stored::Extensions;
+use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState};
 
 use crate::access::Access;
 use crate::answers::StoredReplies;
@@ -19,26 +19,25 @@ use crate::drives::health::Health;
 use crate::drives::is_full;
 use crate::events::EventLog;
 use crate::events::event_text::{self, MapSummary};
+use crate::extensions::MapExtensions;
 use crate::grants::SpaceGrants;
 use crate::hosts::Ids;
 use crate::hosts::slow::Detector;
 use crate::hosts::stalls::Stalls;
-use crate::placement;
+use crate::placement::targets::Conditions;
 use crate::rebuild::Rebuilds;
 use crate::records::Table;
 use crate::sessions::Sessions;
 use crate::snapshots::Catalog;
 use crate::tiers::Tiers;
 use crate::upgrade::Upgrade;
+use crate::{placement, racks};
 
 /// A host is down after this many milliseconds without a heartbeat. Hosts send heartbeats at 1/6 of this interval.
 pub const HOST_TIMEOUT_MS: u64 = 3_000;
 
 /// Interval between balancing passes, in milliseconds.
 const BALANCE_EVERY_MS: u64 = 5_000;
-
-/// Upper limit of the spare setting. Rebuilding one of several hosts never needs more than half of a drive.
-const MAX_SPARE_PERCENT: u8 = 50;
 
 pub(crate) const MAP: Table<ClusterMap> = Table::new("cluster map", b"c/map");
 
@@ -86,11 +85,12 @@ pub struct Cluster {
     pub(crate) access: Access,
     /// The highest id that a deleted filesystem had. Ids are never reused.
     pub(crate) last_deleted_fs: u32,
-    /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
-    pub(crate) map_extensions: Extensions,
+    pub(crate) extensions: MapExtensions,
     pub(crate) upgrade: Upgrade,
     /// When the next balancing pass is due.
     balance_at_ms: u64,
+    /// Whether this leader has looked at the layout. An earlier release may have computed it.
+    has_regrouped: bool,
 }
 
 impl Cluster {
@@ -109,7 +109,7 @@ impl Cluster {
 
     /// Loads the stored state. The timeouts of all hosts and sessions start at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Option<Self>, KvError> {
-        let Some((map, map_extensions)) = MAP.get(kv, b"")? else { return Ok(None) };
+        let Some((map, extensions)) = MAP.get(kv, b"")? else { return Ok(None) };
         let upgrade = Upgrade::load(kv)?;
         let mut events = EventLog::load(kv)?;
         events.is_off = upgrade.level < Level::TWO;
@@ -135,9 +135,10 @@ impl Cluster {
             snapshots: Catalog::load(kv)?,
             access: Access::load(kv)?,
             last_deleted_fs: crate::filesystems::load_last_deleted(kv)?,
-            map_extensions,
+            extensions: MapExtensions::decode(extensions)?,
             upgrade,
             balance_at_ms: now_ms + BALANCE_EVERY_MS,
+            has_regrouped: false,
         }))
     }
 
@@ -198,14 +199,9 @@ impl Cluster {
             }
         }
         changed |= self.health.judge(now_ms, &mut self.map);
-        let full = self.drives.values().flatten().filter(|stats| is_full(stats, 0));
-        let unwell = self.map.drives.iter().filter(|drive| drive.health != DriveHealth::Well).map(|drive| drive.id);
-        let avoided: BTreeSet<DriveId> = full.map(|stats| stats.drive).chain(unwell).collect();
-        changed |= self.rebuilds.tick(now_ms, &mut self.map, &|drive| avoided.contains(&drive));
-        // If the map has just changed, the hosts' drive stats no longer match it.
-        changed |= !changed && self.rebalance(now_ms);
-        if changed {
-            placement::regroup(&mut self.map);
+        changed |= self.move_slots(now_ms, changed);
+        if !std::mem::replace(&mut self.has_regrouped, true) || changed {
+            changed |= self.regroup();
         }
         changed |= self.slow.judge(now_ms, &mut self.map);
         changed |= self.move_replicas(now_ms);
@@ -215,20 +211,46 @@ impl Cluster {
         self.at_level(stores)
     }
 
-    /// Runs a balancing pass if one is due and all live hosts have reported drive usage under the current map. Returns
-    /// whether any slot moved.
-    fn rebalance(&mut self, now_ms: u64) -> bool {
-        let above_percent = self.map.settings.balance_above_percent;
+    /// Reassigns the slots of lost drives. If there are none, moves slots to other racks or to emptier drives. Returns
+    /// whether the map has changed.
+    fn move_slots(&mut self, now_ms: u64, has_changed: bool) -> bool {
+        let reports: BTreeMap<_, _> = self.drives.values().flatten().map(|stats| (stats.drive, stats)).collect();
+        let full = reports.values().filter(|stats| is_full(stats, 0)).map(|stats| stats.drive);
+        let unwell = self.map.drives.iter().filter(|drive| drive.health != DriveHealth::Well).map(|drive| drive.id);
+        let avoided: BTreeSet<DriveId> = full.chain(unwell).collect();
+        let conditions = Conditions { racks: self.extensions.racks.clone(), reports, avoided };
+        if self.rebuilds.tick(now_ms, &mut self.map, &conditions) {
+            return true;
+        }
+        // The hosts' drive stats must match the map.
         let mut up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
-        if above_percent == 0
+        if has_changed
             || now_ms < self.balance_at_ms
+            || self.extensions.paused.contains(&BackgroundWork::Balance)
             || up.any(|host| self.reported_epochs.get(&host.id) != Some(&self.map.epoch))
         {
             return false;
         }
+        if !conditions.racks.is_empty() && racks::spread_groups(&mut self.map, &conditions) > 0 {
+            return true;
+        }
         self.balance_at_ms = now_ms + BALANCE_EVERY_MS;
-        let stats = self.drives.values().flatten().map(|stats| (stats.drive, stats)).collect();
-        balance::rebalance(&mut self.map, &stats, above_percent) > 0
+        let above_percent = self.map.settings.balance_above_percent;
+        above_percent > 0 && balance::rebalance(&mut self.map, &conditions, above_percent) > 0
+    }
+
+    /// Updates the writable groups, and returns whether the map has changed.
+    pub(crate) fn regroup(&mut self) -> bool {
+        placement::regroup_in(&mut self.map, &self.extensions.racks)
+    }
+
+    fn details(&self) -> ClusterDetails {
+        ClusterDetails {
+            racks: self.extensions.racks.clone(),
+            paused: self.extensions.paused.clone(),
+            oversized_groups: placement::oversized_groups(&self.map, self.drives.values().flatten()),
+            has_older_clients: self.sessions.may_have_older_than(forebay_wire::compat::V21),
+        }
     }
 
     /// Handles a request of a holder of the cluster key. `is_host` says whether that is a storage host.
@@ -319,6 +341,8 @@ impl Cluster {
             ClusterRequest::S3Catalog { known, secrets } => Ok(ClusterReply::S3Catalog(
                 (known != self.map.epoch).then(|| Box::new(self.s3_catalog(caller, secrets))),
             )),
+            ClusterRequest::Details => Ok(ClusterReply::Details(Box::new(self.details()))),
+            ClusterRequest::Space => Ok(ClusterReply::Space(DriveSpace::of(&self.map, self.drives.values().flatten()))),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
@@ -406,49 +430,15 @@ impl Cluster {
             AdminRequest::RemoveDrive { drive, force } => self.remove_drive(drive, force, stores),
             AdminRequest::FinishUpgrade(level) => self.finish_upgrade(level, stores),
             AdminRequest::Configure(settings) => self.configure(settings, stores),
+            AdminRequest::SetRack { hosts, rack } => self.set_rack(&hosts, rack, stores),
+            AdminRequest::SetGeometry(code) => self.set_geometry(code, stores),
+            AdminRequest::SetPaused(changes) => Ok(self.set_paused(&changes, stores)),
         }
-    }
-
-    fn configure(&mut self, settings: Settings, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
-        if settings.rebuild_bytes_per_sec == 0 {
-            return Err(ClusterError::Invalid { reason: "the rebuild rate must be greater than 0".into() });
-        }
-        if settings.scrub_bytes_per_sec == 0 {
-            return Err(ClusterError::Invalid {
-                reason: "the scrub rate must be greater than 0; to disable scrubs, use --scrub-every never".into(),
-            });
-        }
-        if settings.pack_bytes_per_sec == 0 {
-            return Err(ClusterError::Invalid {
-                reason: "the defragmentation (pack) rate must be greater than 0".into(),
-            });
-        }
-        if settings.spare_percent > MAX_SPARE_PERCENT {
-            return Err(ClusterError::Invalid {
-                reason: format!(
-                    "cannot reserve {}% of each drive for rebuilds: the maximum is {MAX_SPARE_PERCENT}%",
-                    settings.spare_percent
-                ),
-            });
-        }
-        if settings.balance_above_percent > 100 {
-            return Err(ClusterError::Invalid {
-                reason: format!(
-                    "invalid balance threshold {}%: use 1 to 100, or never",
-                    settings.balance_above_percent
-                ),
-            });
-        }
-        if self.map.settings != settings {
-            self.map.settings = settings;
-            self.store_map(stores);
-        }
-        Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
 
     pub(crate) fn store_map(&mut self, stores: &mut Batch) {
         self.map.epoch = self.map.epoch.next();
-        MAP.rewrite(stores, b"", &self.map, &self.map_extensions);
+        MAP.rewrite(stores, b"", &self.map, &self.extensions.encode());
         for event in self.summary.advance(&self.map) {
             self.events.append(None, event, stores);
         }
@@ -470,7 +460,7 @@ impl Cluster {
             drive.state = state;
         }
         if changed {
-            placement::regroup(&mut self.map);
+            self.regroup();
             self.store_map(stores);
         }
         self.slow.note(beat.host, beat.flush_us, beat.answers_us);

@@ -13,7 +13,7 @@ use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::map::{DriveEntry, DriveHealth, DriveState, HostState, PlacementGroup};
 
 use crate::Cluster;
-use crate::placement::{geometry_for, regroup};
+use crate::placement::geometry_for;
 
 /// A drive is full when less than 1/`FULL_PART` of it is free.
 const FULL_PART: u64 = 10;
@@ -78,7 +78,7 @@ impl Cluster {
         let drive = self.map.drives.iter_mut().find(|drive| drive.id == id && drive.draining != drain);
         if let Some(drive) = drive {
             drive.draining = drain;
-            regroup(&mut self.map);
+            self.regroup();
             self.store_map(stores);
         }
         Ok(ClusterReply::Done { epoch: self.map.epoch })
@@ -104,7 +104,7 @@ impl Cluster {
             return refused(reason);
         }
         self.forget_drives(&drives);
-        regroup(&mut self.map);
+        self.regroup();
         self.store_map(stores);
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }

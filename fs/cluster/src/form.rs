@@ -2,6 +2,7 @@
 
 use forebay_types::{DriveId, Epoch, Geometry, HostId, ShardId, limits};
 use forebay_wire::cluster::{ClusterError, Formation, FormingHost};
+use forebay_wire::details::Racks;
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, Settings, ShardEntry};
 
 use crate::hosts::replicas::{self, MembershipState};
@@ -48,7 +49,7 @@ pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
         settings: Settings::default(),
     };
     placement::regroup(&mut map);
-    while let Some(change) = replicas::next_move(&map, &|_| MembershipState::Settled) {
+    while let Some(change) = replicas::next_move(&map, &Racks::new(), &|_| MembershipState::Settled) {
         change.apply(&mut map);
     }
     Ok(map)

@@ -16,7 +16,7 @@ use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEnt
 use self::replicas::{MembershipState, missing_hosts, next_move};
 use crate::Cluster;
 use crate::form::{check_name, replica_count};
-use crate::placement::{geometry_for, regroup};
+use crate::placement::geometry_for;
 
 /// Maximum number of Raft groups that change membership at once.
 pub(crate) const MOVES_AT_ONCE: usize = 2;
@@ -119,7 +119,7 @@ impl Cluster {
         let host = self.map.hosts.iter_mut().find(|host| host.id == id && host.draining != drain);
         if let Some(host) = host {
             host.draining = drain;
-            regroup(&mut self.map);
+            self.regroup();
             self.store_map(stores);
         }
         Ok(ClusterReply::Done { epoch: self.map.epoch })
@@ -146,7 +146,8 @@ impl Cluster {
         self.reported_epochs.remove(&id);
         self.replicas.remove(&id);
         self.slow.forget(id);
-        regroup(&mut self.map);
+        self.extensions.racks.remove(&id);
+        self.regroup();
         self.store_map(stores);
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
@@ -211,7 +212,7 @@ impl Cluster {
         let all: Vec<MembershipState> = self.map.shards.iter().map(|shard| standing(shard.id)).collect();
         let moving = all.iter().filter(|standing| **standing != MembershipState::Settled).count();
         let seen = self.rebuilds.without_lost_hosts(now_ms, &self.map);
-        let next = next_move(&seen, &|shard| match &all[usize::from(shard.0)] {
+        let next = next_move(&seen, &self.extensions.racks, &|shard| match &all[usize::from(shard.0)] {
             MembershipState::Settled if moving >= MOVES_AT_ONCE => {
                 MembershipState::Moving { members: self.map.shards[usize::from(shard.0)].replicas.clone() }
             }

@@ -4,7 +4,7 @@
 //! filesystems are created and tiers are attached, and tracks client sessions. It uses no I/O, clock, randomness or
 //! threads: callers pass in milliseconds of a monotonic clock, and get back a batch of writes to store.
 //!
-//! * [`placement`] lays out placement groups.
+//! * [`placement`] lays out placement groups, and `racks` limits what one rack holds.
 //! * `hosts` adds and removes hosts, and places metadata replicas. From their [`LatencyStats`], it finds those that should
 //!   not lead shards.
 //! * `drives` adds and removes drives, judges their health, balances their fill, and checks the spare capacity.
@@ -30,18 +30,23 @@ mod answers;
 mod cluster;
 mod drives;
 mod events;
+mod extensions;
 mod filesystems;
 mod form;
 mod grants;
 mod hosts;
 pub mod placement;
+mod racks;
 mod rebuild;
 mod records;
 pub mod recovery;
 mod sessions;
+mod settings;
 mod snapshots;
 mod tiers;
 mod upgrade;
+#[cfg(test)]
+mod world;
 
 pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
@@ -51,6 +56,7 @@ pub use grants::is_full;
 pub use hosts::addresses::check_addresses;
 pub use hosts::latency::LatencyStats;
 pub use hosts::replicas::{metadata_is_fully_replicated, missing_hosts};
+pub use racks::racks_suffice;
 pub use rebuild::throttle::Throttle;
 pub use rebuild::urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};
 pub use rebuild::{KEYLESS_UPLOADS, LOST_STRIPES, NEW_DEGRADED_STRIPES, UNCHECKED_DRIVES, UNREACHED_HOSTS};

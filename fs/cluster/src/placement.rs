@@ -1,23 +1,30 @@
 //! Placement groups.
 //!
-//! A group is a list of drives on distinct hosts. Groups are laid out greedily so that every pair of hosts shares about
-//! the same number of groups (approximately a balanced block design). Rebuilding a lost drive then reads evenly from
-//! all others. Each group's positions are rotated, so that data and parity chunks spread evenly too.
+//! A group is a list of drives on distinct hosts. Groups that were computed together form a *layout*, and new stripes go
+//! to one layout. A drive that it lacks gets a new layout while the map is small, which moves no data. In a large map the
+//! drive takes over some slots instead, because groups are never deleted.
 //!
 //! While hosts are down, new stripes go to narrower groups with the same parity, which costs space but not redundancy;
-//! see [`geometry_for`]. Draining hosts count as down. Groups that were computed together form a *layout*. When hosts
-//! or drives join that the current layout does not include, a new layout replaces it. `rebuild` reassigns the slots of
-//! lost drives.
+//! see [`geometry_for`]. Draining hosts count as down. `rebuild` reassigns the slots of lost drives.
+
+mod join;
+mod layout;
+pub(crate) mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{DriveId, Geometry, HostId, PgId};
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, PlacementGroup};
+use forebay_wire::chunk::DriveStats;
+use forebay_wire::details::Racks;
+use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, HostState};
 
-/// Groups per host in a layout: enough to even out the load to within a few percent, few enough to keep the map small.
-const GROUPS_PER_HOST: usize = 4;
-/// Minimum number of groups per drive, provided that a host's drives are alike.
-const GROUPS_PER_DRIVE: usize = 2;
+/// A map with this many groups gets no new layout for a new drive.
+const JOIN_FROM_GROUPS: usize = 1024;
+/// A slot is oversized if it holds more than this fraction of its drive.
+const OVERSIZED_PART: u64 = 10;
+
+/// Drives by host.
+type Members = BTreeMap<HostId, Vec<DriveId>>;
 
 /// Returns the code for new stripes when `hosts` hosts are up in a cluster configured for `full`, or `None` if stripes
 /// cannot be written safely.
@@ -41,29 +48,23 @@ pub fn geometry_for(full: Geometry, hosts: usize) -> Option<Geometry> {
     }
 }
 
+/// [`regroup_in`] for a cluster without racks.
+pub fn regroup(map: &mut ClusterMap) -> bool {
+    regroup_in(map, &Racks::new())
+}
+
 /// Updates which groups are writable to match the drives that take new stripes. Returns whether anything changed.
 ///
-/// Among the layouts that have the right geometry and include all these drives, it picks the one whose usable groups
-/// cover the most drives, and the newest on a tie. If there is none, it computes a new layout. Only the groups of that
-/// layout whose drives are all available are writable.
-///
-/// Unhealthy drives are excluded as long as the others suffice for the same geometry.
-pub fn regroup(map: &mut ClusterMap) -> bool {
+/// Only groups of one layout are writable, and only those whose drives are all available. Unhealthy drives are excluded
+/// as long as the others suffice for the same geometry.
+pub(crate) fn regroup_in(map: &mut ClusterMap, racks: &Racks) -> bool {
     let all = drives_by_host(map, &|_| true);
     let well = drives_by_host(map, &|drive| drive.health == DriveHealth::Well);
     let will_do = geometry_for(map.geometry, well.len()) == geometry_for(map.geometry, all.len());
     let hosts = if will_do { well } else { all };
-    let target = geometry_for(map.geometry, hosts.len());
     let drives: BTreeSet<DriveId> = hosts.values().flatten().copied().collect();
-    let layout = target.map(|geometry| {
-        best_layout(map, geometry, &drives).unwrap_or_else(|| {
-            let first = map.groups.iter().map(|group| group.id.0 + 1).max().unwrap_or(1);
-            let layout = map.groups.iter().map(|group| group.layout + 1).max().unwrap_or(1);
-            map.groups.extend(lay_out(geometry, &hosts, first, layout));
-            layout
-        })
-    });
-    let mut changed = false;
+    let chosen = geometry_for(map.geometry, hosts.len()).map(|geometry| choose_layout(map, racks, geometry, &hosts));
+    let (layout, mut changed) = (chosen.map(|(layout, _)| layout), chosen.is_some_and(|(_, changed)| changed));
     for group in &mut map.groups {
         let writable = Some(group.layout) == layout && group.drives.iter().all(|drive| drives.contains(drive));
         changed |= group.writable != writable;
@@ -72,71 +73,99 @@ pub fn regroup(map: &mut ClusterMap) -> bool {
     changed
 }
 
-fn best_layout(map: &ClusterMap, geometry: Geometry, drives: &BTreeSet<DriveId>) -> Option<u32> {
-    let mut known: BTreeMap<u32, BTreeSet<DriveId>> = BTreeMap::new();
-    let mut reached: BTreeMap<u32, BTreeSet<DriveId>> = BTreeMap::new();
+/// What a layout offers to the available drives.
+#[derive(Default)]
+struct Coverage {
+    groups: usize,
+    /// The drives that have a slot in it.
+    known: BTreeSet<DriveId>,
+    /// The drives of the groups that can be written.
+    reached: BTreeSet<DriveId>,
+}
+
+/// Returns the layout for new stripes, and whether the map has changed for it. Among several that would do, it picks the
+/// one whose usable groups cover the most drives, and the newest on a tie.
+fn choose_layout(map: &mut ClusterMap, racks: &Racks, geometry: Geometry, hosts: &Members) -> (u32, bool) {
+    let drives: BTreeSet<DriveId> = hosts.values().flatten().copied().collect();
+    let mut usable: BTreeMap<u32, Coverage> = BTreeMap::new();
     for group in map.groups.iter().filter(|group| group.geometry == geometry) {
-        known.entry(group.layout).or_default().extend(&group.drives);
+        let coverage = usable.entry(group.layout).or_default();
+        coverage.groups += 1;
+        coverage.known.extend(&group.drives);
         if group.drives.iter().all(|drive| drives.contains(drive)) {
-            reached.entry(group.layout).or_default().extend(&group.drives);
+            coverage.reached.extend(&group.drives);
         }
     }
-    let complete = reached.iter().filter(|(layout, _)| known[layout].is_superset(drives));
-    complete.map(|(layout, reached)| (reached.len(), *layout)).max().map(|(_, layout)| layout)
+    usable.retain(|_, coverage| !coverage.reached.is_empty());
+    let best = |admits: &dyn Fn(&Coverage) -> bool| {
+        let admitted = usable.iter().filter(|(_, coverage)| admits(coverage));
+        admitted.map(|(layout, coverage)| (coverage.reached.len(), *layout)).max().map(|(_, layout)| layout)
+    };
+    let wanted_groups = layout::group_count(geometry, hosts);
+    let has_small_slots = |coverage: &Coverage| 2 * coverage.groups > wanted_groups;
+    let is_complete = |coverage: &Coverage| coverage.known.is_superset(&drives);
+    let is_outage = map.hosts.iter().any(|host| host.state == HostState::Down && !host.draining);
+    let complete = best(&|it| is_complete(it) && has_small_slots(it));
+    if let Some(layout) = complete.or_else(|| best(&|it| is_complete(it) && is_outage)) {
+        return (layout, false);
+    }
+    if let Some(layout) = best(&has_small_slots).filter(|_| map.groups.len() >= JOIN_FROM_GROUPS)
+        && join::add_newcomers(map, racks, layout, &drives)
+    {
+        return (layout, true);
+    }
+    // Each outage may need a layout of its own, which then gets little data.
+    let count = if is_outage && usable.is_empty() { layout::least_group_count(geometry, hosts) } else { wanted_groups };
+    let first = map.groups.iter().map(|group| group.id.0 + 1).max().unwrap_or(1);
+    let number = map.groups.iter().map(|group| group.layout + 1).max().unwrap_or(1);
+    let groups = layout::lay_out(map, racks, (geometry, count), hosts, (first, number));
+    map.groups.extend(groups);
+    (number, true)
 }
 
 /// Returns the drives that take new stripes and satisfy `is_wanted`, by host.
-fn drives_by_host(map: &ClusterMap, is_wanted: &dyn Fn(&DriveEntry) -> bool) -> BTreeMap<HostId, Vec<DriveId>> {
-    let mut out: BTreeMap<HostId, Vec<DriveId>> = BTreeMap::new();
+fn drives_by_host(map: &ClusterMap, is_wanted: &dyn Fn(&DriveEntry) -> bool) -> Members {
+    let mut out = Members::new();
     for drive in map.drives.iter().filter(|drive| map.drive_takes_new(drive.id) && is_wanted(drive)) {
         out.entry(drive.host).or_default().push(drive.id);
     }
     out
 }
 
-/// Lays out groups of `geometry` over `hosts`, with ids starting at `first`. Needs at least `geometry.width()` hosts.
-fn lay_out(geometry: Geometry, hosts: &BTreeMap<HostId, Vec<DriveId>>, first: u32, layout: u32) -> Vec<PlacementGroup> {
-    let most = hosts.values().map(Vec::len).max().unwrap_or(0);
-    let count = (hosts.len() * GROUPS_PER_HOST).max((hosts.len() * most * GROUPS_PER_DRIVE).div_ceil(geometry.width()));
-    let names: Vec<HostId> = hosts.keys().copied().collect();
-    let mut host_load = vec![0u32; names.len()];
-    let mut pair_load = vec![vec![0u32; names.len()]; names.len()];
-    let mut drive_load: BTreeMap<DriveId, u32> = BTreeMap::new();
-    let mut groups = Vec::new();
-    for n in 0..count {
-        let mut members: Vec<usize> = Vec::new();
-        while members.len() < geometry.width() {
-            let best = (0..names.len())
-                .filter(|host| !members.contains(host))
-                .min_by_key(|&host| {
-                    let shared: u32 = members.iter().map(|&member| pair_load[host][member]).sum();
-                    (host_load[host], shared, (host + n) % names.len())
-                })
-                .expect("as many hosts as the group is wide");
-            members.push(best);
-        }
-        for &a in &members {
-            host_load[a] += 1;
-            members.iter().filter(|&&b| b != a).for_each(|&b| pair_load[a][b] += 1);
-        }
-        members.sort_unstable();
-        members.rotate_left(n % geometry.width());
-        let drives = members
-            .iter()
-            .map(|&host| {
-                let drives = &hosts[&names[host]];
-                let drive = *drives
-                    .iter()
-                    .min_by_key(|drive| (drive_load.get(drive).copied().unwrap_or(0), **drive))
-                    .expect("a host has a drive");
-                *drive_load.entry(drive).or_default() += 1;
-                drive
-            })
-            .collect();
-        let id = PgId(first + n as u32);
-        groups.push(PlacementGroup { id, geometry, drives, writable: true, layout, moves: Vec::new() });
+/// The sizes of the drives, in 16ths of the largest. Drives of about one size have the same weight.
+pub(crate) struct Weights(BTreeMap<DriveId, u64>);
+
+impl Weights {
+    const LARGEST: u64 = 16;
+
+    pub fn of(map: &ClusterMap) -> Self {
+        let largest = u128::from(map.drives.iter().map(|drive| drive.capacity_bytes).max().unwrap_or(0).max(1));
+        let weight = |bytes: u64| ((u128::from(bytes) * u128::from(Self::LARGEST) + largest / 2) / largest).max(1);
+        Self(map.drives.iter().map(|drive| (drive.id, weight(drive.capacity_bytes) as u64)).collect())
     }
-    groups
+
+    pub fn get(&self, drive: DriveId) -> u64 {
+        self.0.get(&drive).copied().unwrap_or(1)
+    }
+}
+
+/// Ranks the candidates for one more slot, lowest first, so that slots end in proportion to weights. Candidates of the
+/// `largest` weight rank by their slots, and often tie.
+pub(crate) fn rank(slots: u32, weight: u64, largest: u64) -> u64 {
+    (2 * u64::from(slots) + 1) * largest / (2 * weight.max(1))
+}
+
+/// Returns the groups whose data should be rewritten: one of their slots could not be rebuilt on a fairly full drive, and
+/// the current layout has much smaller ones.
+pub(crate) fn oversized_groups<'a>(map: &ClusterMap, reports: impl Iterator<Item = &'a DriveStats>) -> BTreeSet<PgId> {
+    let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();
+    map.groups.iter().for_each(|group| *sizes.entry(group.layout).or_default() += 1);
+    let current = map.groups.iter().find(|group| group.writable).map_or(0, |group| sizes[&group.layout]);
+    let is_coarse = |pg: &PgId| map.group(*pg).is_some_and(|group| 2 * sizes[&group.layout] <= current);
+    let large = reports.flat_map(|stats| {
+        stats.groups.iter().filter(|(_, bytes)| *bytes > stats.capacity_bytes / OVERSIZED_PART).map(|(pg, _)| *pg)
+    });
+    large.filter(is_coarse).collect()
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ fn new_host_triggers_a_new_even_layout() {
         let mine = |drive: &DriveId| map.drive(*drive).unwrap().host == HostId(host);
         map.groups.iter().filter(|group| group.writable && group.drives.iter().any(mine)).count()
     };
-    assert_eq!((1..=7).map(on).collect::<Vec<_>>(), [24; 7]);
+    assert_eq!((1..=7).map(on).collect::<Vec<_>>(), [48; 7]);
     // While the new host is down, all the old groups are writable. When it returns, the new ones are.
     map.hosts[6].state = HostState::Down;
     regroup(&mut map);
@@ -147,5 +147,5 @@ fn every_drive_is_used_on_hosts_with_many_drives() {
     let wide = formed(3, 27, Geometry { data: 1, parity: 1 });
     let mut load: BTreeMap<DriveId, usize> = wide.drives.iter().map(|d| (d.id, 0)).collect();
     wide.groups.iter().flat_map(|g| &g.drives).for_each(|d| *load.get_mut(d).unwrap() += 1);
-    assert!(load.values().all(|groups| *groups >= GROUPS_PER_DRIVE), "{load:?}");
+    assert!(load.values().all(|groups| *groups == 8), "{load:?}");
 }

@@ -1,8 +1,8 @@
 //! Reassigns the placement group slots of lost drives.
 //!
 //! A drive is *lost* if it has been down for longer than the rebuild delay, if it or its host is draining, or if it has
-//! left the map. [`reassign`] gives each of its slots to a live drive on a host that has no other slot of the group,
-//! keeping slots even across hosts, host pairs and drives. A slot that no drive can take stays where it is.
+//! left the map. [`reassign`] gives each of its slots to a live drive on a host that has no other slot of the group;
+//! [`Targets`] chooses which. A slot that no drive can take stays where it is.
 //!
 //! The map records a slot's previous drives ([`SlotMove`]) until all shard leaders report that their chunks are on the
 //! new drive; see [`finish`]. If the new drive turns out to be full, [`redirect`] moves the slot to another drive, or
@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use forebay_types::{DriveId, Epoch, HostId, PgId, ShardId};
 use forebay_wire::cluster::{RebuildStatus, SlotProgress, Waiting, WaitsFor};
 use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, SlotMove};
+
+use crate::placement::targets::{Conditions, Targets};
 
 /// The counter of a host for the stripes of its shards that lack more chunks than they have parity.
 pub const LOST_STRIPES: &str = "lost_stripes";
@@ -32,39 +34,6 @@ const RATE_OVER_MS: u64 = 15_000;
 /// A moving slot is redirected after this many milliseconds without progress, if its target is full or unhealthy.
 const STALLED_AFTER_MS: u64 = 30_000;
 
-/// Slot counts of one layout: per host, per drive, and groups shared per pair of hosts.
-#[derive(Default)]
-struct Loads {
-    hosts: BTreeMap<HostId, u32>,
-    drives: BTreeMap<DriveId, u32>,
-    pairs: BTreeMap<(HostId, HostId), u32>,
-}
-
-impl Loads {
-    fn of(map: &ClusterMap, layout: u32) -> Self {
-        let mut loads = Self::default();
-        for group in map.groups.iter().filter(|group| group.layout == layout) {
-            let members: Vec<(usize, HostId)> = members(map, group).collect();
-            for (index, host) in &members {
-                loads.add(group.drives[*index], *host, &others(&members, *index));
-            }
-        }
-        loads
-    }
-
-    fn add(&mut self, drive: DriveId, host: HostId, others: &[HostId]) {
-        *self.hosts.entry(host).or_default() += 1;
-        *self.drives.entry(drive).or_default() += 1;
-        for other in others {
-            *self.pairs.entry((host, *other)).or_default() += 1;
-        }
-    }
-
-    fn shared(&self, host: HostId, others: &[HostId]) -> u32 {
-        others.iter().filter_map(|other| self.pairs.get(&(host, *other))).sum()
-    }
-}
-
 /// Returns the index and host of each slot of `group` whose drive is in the map.
 pub(crate) fn members<'a>(
     map: &'a ClusterMap,
@@ -77,76 +46,49 @@ pub(crate) fn others(members: &[(usize, HostId)], index: usize) -> Vec<HostId> {
     members.iter().filter(|(at, _)| *at != index).map(|(_, host)| *host).collect()
 }
 
-/// Gives each slot of a lost drive to an eligible drive, if there is one, and returns the number reassigned. Drives for
-/// which `is_avoided` holds are a last resort.
-pub(crate) fn reassign(
-    map: &mut ClusterMap,
-    is_lost: &dyn Fn(DriveId) -> bool,
-    is_avoided: &dyn Fn(DriveId) -> bool,
-) -> usize {
-    let since = map.epoch.next();
-    let mut loads: BTreeMap<u32, Loads> = BTreeMap::new();
-    let mut given = 0;
+/// Gives each slot of a lost drive to an eligible drive, if there is one, and returns the number reassigned.
+pub(crate) fn reassign(map: &mut ClusterMap, is_lost: &dyn Fn(DriveId) -> bool, conditions: &Conditions<'_>) -> usize {
+    let (since, mut targets, mut given) = (map.epoch.next(), None, 0);
     for at in 0..map.groups.len() {
         for index in 0..map.groups[at].drives.len() {
             if !is_lost(map.groups[at].drives[index]) {
                 continue;
             }
-            let layout = map.groups[at].layout;
-            let loads = loads.entry(layout).or_insert_with(|| Loads::of(map, layout));
-            let Some(drive) = best(map, loads, (at, index), is_lost, is_avoided) else { continue };
-            give(&mut map.groups[at], index, drive, since);
+            let targets = targets.get_or_insert_with(|| Targets::new(map, conditions));
+            let Some(target) = targets.best(map, (at, index), is_lost) else { continue };
+            give(&mut map.groups[at], index, target.drive, since);
+            targets.note(map, (at, index));
             given += 1;
         }
     }
     given
 }
 
-/// Picks the best replacement drive for a slot, if there is one, and adds it to `loads`.
-fn best(
-    map: &ClusterMap,
-    loads: &mut Loads,
-    (at, index): (usize, usize),
-    is_lost: &dyn Fn(DriveId) -> bool,
-    is_avoided: &dyn Fn(DriveId) -> bool,
-) -> Option<DriveId> {
-    let beside = others(&members(map, &map.groups[at]).collect::<Vec<_>>(), index);
-    let free = map
-        .drives
-        .iter()
-        .filter(|drive| map.drive_takes_new(drive.id) && !is_lost(drive.id) && !beside.contains(&drive.host));
-    let best = free.min_by_key(|drive| {
-        let host = loads.hosts.get(&drive.host).copied().unwrap_or(0);
-        let own = loads.drives.get(&drive.id).copied().unwrap_or(0);
-        (is_avoided(drive.id), host, loads.shared(drive.host, &beside), own, drive.id)
-    })?;
-    loads.add(best.id, best.host, &beside);
-    Some(best.id)
-}
-
-/// Moves each stalled slot to a drive that is not avoided, or else back to the drive that had all its chunks when the
-/// move began. Returns whether any slot was redirected.
+/// Moves each stalled slot to a drive that is not avoided or has room for it, or else back to the drive that had all its
+/// chunks when the move began. Returns whether any slot was redirected.
 fn redirect(
     map: &mut ClusterMap,
     stalled: &[(PgId, u8)],
     is_lost: &dyn Fn(DriveId) -> bool,
-    is_avoided: &dyn Fn(DriveId) -> bool,
+    conditions: &Conditions<'_>,
 ) -> bool {
-    let since = map.epoch.next();
-    let mut redirected = false;
+    let (since, mut targets, mut redirected) = (map.epoch.next(), None, false);
     for &(pg, slot) in stalled {
         let index = usize::from(slot);
         let Some(at) = map.groups.iter().position(|group| group.id == pg) else { continue };
-        let mut loads = Loads::of(map, map.groups[at].layout);
-        let better = best(map, &mut loads, (at, index), is_lost, is_avoided).filter(|drive| !is_avoided(*drive));
+        let targets = targets.get_or_insert_with(|| Targets::new(map, conditions));
+        let best = targets.best(map, (at, index), is_lost);
+        let roomy = best.filter(|best| !conditions.avoided.contains(&best.drive)).map(|best| best.drive);
         let back = || {
             let drive = *map.groups[at].moving(slot)?.from.first()?;
             let beside = others(&members(map, &map.groups[at]).collect::<Vec<_>>(), index);
             let is_there = map.drive_takes_new(drive) && !is_lost(drive);
             (is_there && !beside.contains(&map.drive(drive)?.host)).then_some(drive)
         };
-        if let Some(drive) = better.or_else(back) {
+        let tight = best.filter(|best| best.fits == Some(true)).map(|best| best.drive);
+        if let Some(drive) = roomy.or_else(back).or(tight) {
             give(&mut map.groups[at], index, drive, since);
+            targets.note(map, (at, index));
             redirected = true;
         }
     }
@@ -233,7 +175,7 @@ impl Rebuilds {
 
     /// Tracks which drives are down, reassigns the slots of lost drives, and ends completed moves. Returns whether the
     /// map changed.
-    pub fn tick(&mut self, now_ms: u64, map: &mut ClusterMap, is_avoided: &dyn Fn(DriveId) -> bool) -> bool {
+    pub fn tick(&mut self, now_ms: u64, map: &mut ClusterMap, conditions: &Conditions<'_>) -> bool {
         let away: BTreeSet<DriveId> =
             map.drives.iter().map(|drive| drive.id).filter(|drive| !map.drive_is_up(*drive)).collect();
         self.away_since_ms.retain(|drive, _| away.contains(drive));
@@ -247,9 +189,9 @@ impl Rebuilds {
             self.down_since_ms.entry(host).or_insert(now_ms);
         });
         let lost = self.lost(now_ms, map);
-        let given = reassign(map, &|drive| lost.contains(&drive), is_avoided);
-        let stalled = self.stalled(now_ms, map, is_avoided);
-        let redirected = redirect(map, &stalled, &|drive| lost.contains(&drive), is_avoided);
+        let given = reassign(map, &|drive| lost.contains(&drive), conditions);
+        let stalled = self.stalled(now_ms, map, &conditions.avoided);
+        let redirected = redirect(map, &stalled, &|drive| lost.contains(&drive), conditions);
         let shards = map.shards.len();
         let told = &self.told;
         let ended = finish(map, &|pg, index, since| {
@@ -267,7 +209,7 @@ impl Rebuilds {
     }
 
     /// Returns the slots that have stalled while moving to a drive that is now avoided.
-    fn stalled(&mut self, now_ms: u64, map: &ClusterMap, is_avoided: &dyn Fn(DriveId) -> bool) -> Vec<(PgId, u8)> {
+    fn stalled(&mut self, now_ms: u64, map: &ClusterMap, avoided: &BTreeSet<DriveId>) -> Vec<(PgId, u8)> {
         let mut all: BTreeMap<(PgId, u8, Epoch), (u64, bool)> = BTreeMap::new();
         for ((pg, index, since, _), slot) in &self.told {
             let (done_bytes, fails) = all.entry((*pg, *index, *since)).or_default();
@@ -285,7 +227,7 @@ impl Rebuilds {
         let moves = map.groups.iter().flat_map(|group| group.moves.iter().map(move |slot| (group, slot)));
         let stalled = moves.filter(|(group, slot)| {
             since(&(group.id, slot.index, slot.since)).is_some_and(|since_ms| since_ms + STALLED_AFTER_MS <= now_ms)
-                && is_avoided(group.drives[usize::from(slot.index)])
+                && avoided.contains(&group.drives[usize::from(slot.index)])
         });
         stalled.map(|(group, slot)| (group.id, slot.index)).collect()
     }

@@ -15,6 +15,10 @@ fn formed(hosts: usize, drives: usize, geometry: Geometry) -> ClusterMap {
     crate::form(&Formation { name: "t".into(), cluster: Uuid([1; 16]), geometry, shards: 4, hosts }).unwrap()
 }
 
+fn avoiding(drives: impl IntoIterator<Item = DriveId>) -> Conditions<'static> {
+    Conditions { avoided: drives.into_iter().collect(), ..Conditions::default() }
+}
+
 fn told(shard: u16, pg: PgId, slot: &SlotMove, done_bytes: u64, whole: bool) -> SlotProgress {
     let (index, since, reason) = (slot.index, slot.since, String::new());
     SlotProgress { shard: ShardId(shard), pg, index, since, done_bytes, total_bytes: 100, whole, reason }
@@ -73,7 +77,7 @@ proptest! {
             }
             lost.extend(map.drives.iter().map(|d| d.id).filter(|d| !map.drive_takes_new(*d)));
             let before = map.clone();
-            let given = reassign(&mut map, &|drive| lost.contains(&drive), &|_| false);
+            let given = reassign(&mut map, &|drive| lost.contains(&drive), &Conditions::default());
             check(&before, &map, &lost);
             let moved = |(old, new): (&PlacementGroup, &PlacementGroup)| {
                 old.drives.iter().zip(&new.drives).filter(|(a, b)| a != b).count()
@@ -82,7 +86,7 @@ proptest! {
             map.epoch = map.epoch.next();
             // A second run changes nothing.
             let again = map.clone();
-            prop_assert_eq!(reassign(&mut map, &|drive| lost.contains(&drive), &|_| false), 0);
+            prop_assert_eq!(reassign(&mut map, &|drive| lost.contains(&drive), &Conditions::default()), 0);
             prop_assert_eq!(again, map.clone());
         }
     }
@@ -93,7 +97,7 @@ proptest! {
         map.hosts[dead].state = HostState::Down;
         let lost: BTreeSet<DriveId> =
             map.drives.iter().filter(|d| d.host == map.hosts[dead].id).map(|d| d.id).collect();
-        reassign(&mut map, &|drive| lost.contains(&drive), &|_| false);
+        reassign(&mut map, &|drive| lost.contains(&drive), &Conditions::default());
         let mut load: BTreeMap<HostId, usize> =
             map.hosts.iter().filter(|h| h.state == HostState::Up).map(|h| (h.id, 0)).collect();
         for drive in map.groups.iter().flat_map(|group| &group.drives) {
@@ -111,7 +115,7 @@ fn full_drives_are_the_last_to_be_given_slots() {
     let full = DriveId(9);
     let of = |map: &ClusterMap| map.groups.iter().filter(|group| group.drives.contains(&full)).count();
     let before = of(&map);
-    reassign(&mut map, &|drive| drive == DriveId(1), &|drive| drive == full);
+    reassign(&mut map, &|drive| drive == DriveId(1), &avoiding([full]));
     assert_eq!(of(&map), before);
 }
 
@@ -122,7 +126,7 @@ fn slot_may_move_to_another_drive_of_the_same_host() {
     map.drives[0].state = DriveState::Failed;
     let lost = BTreeSet::from([DriveId(1)]);
     let before = map.clone();
-    assert!(reassign(&mut map, &|drive| lost.contains(&drive), &|_| false) > 0);
+    assert!(reassign(&mut map, &|drive| lost.contains(&drive), &Conditions::default()) > 0);
     check(&before, &map, &lost);
     assert!(map.groups.iter().all(|group| !group.drives.contains(&DriveId(1)) && group.drives.contains(&DriveId(2))));
 }
@@ -132,7 +136,7 @@ fn move_ends_when_all_shards_confirm_the_latest_drive() {
     let mut map = formed(8, 1, Geometry { data: 4, parity: 2 });
     let mut rebuilds = Rebuilds::default();
     map.hosts[0].draining = true;
-    assert!(rebuilds.tick(0, &mut map, &|_| false));
+    assert!(rebuilds.tick(0, &mut map, &Conditions::default()));
     map.epoch = map.epoch.next();
     let (pg, slot) = map.groups.iter().find_map(|group| Some((group.id, group.moves.first()?.clone()))).unwrap();
     let say = |rebuilds: &mut Rebuilds, map: &ClusterMap, slot: &SlotMove, shards: std::ops::Range<u16>, whole| {
@@ -140,7 +144,7 @@ fn move_ends_when_all_shards_confirm_the_latest_drive() {
     };
     say(&mut rebuilds, &map, &slot, 0..3, true);
     say(&mut rebuilds, &map, &slot, 3..4, false);
-    assert!(!rebuilds.tick(1000, &mut map, &|_| false));
+    assert!(!rebuilds.tick(1000, &mut map, &Conditions::default()));
     // A new shard leader starts over, but completed slots stay complete.
     say(&mut rebuilds, &map, &slot, 0..4, false);
     assert_eq!(rebuilds.status(2000, &map).slots.iter().filter(|slot| slot.whole).count(), 3);
@@ -148,14 +152,14 @@ fn move_ends_when_all_shards_confirm_the_latest_drive() {
     // The new drive is lost too, so the reports about it no longer count.
     let second = map.group(pg).unwrap().drives[usize::from(slot.index)];
     map.hosts.iter_mut().find(|host| host.id.0 == second.0).unwrap().draining = true;
-    assert!(rebuilds.tick(3000, &mut map, &|_| false));
+    assert!(rebuilds.tick(3000, &mut map, &Conditions::default()));
     map.epoch = map.epoch.next();
     say(&mut rebuilds, &map, &slot, 0..4, true);
-    assert!(!rebuilds.tick(4000, &mut map, &|_| false));
+    assert!(!rebuilds.tick(4000, &mut map, &Conditions::default()));
     let new = map.group(pg).unwrap().moving(slot.index).unwrap().clone();
     assert_eq!(new.from, [DriveId(1), second]);
     say(&mut rebuilds, &map, &new, 0..4, true);
-    assert!(rebuilds.tick(5000, &mut map, &|_| false));
+    assert!(rebuilds.tick(5000, &mut map, &Conditions::default()));
     assert!(map.group(pg).unwrap().moving(slot.index).is_none());
     assert!(rebuilds.status(6000, &map).slots.iter().all(|told| (told.pg, told.index) != (pg, slot.index)));
     assert!(rebuilds.status(6000, &map).bytes_per_sec > 0);
@@ -210,20 +214,21 @@ fn stalled_move_is_redirected_or_reverted() {
     // The move makes progress, however slowly.
     for round in 0..5 {
         say(&mut rebuilds, &map, round, "no room");
-        assert!(!rebuilds.tick(round * STALLED_AFTER_MS / 2, &mut map, &|drive| full.contains(&drive)));
+        assert!(!rebuilds.tick(round * STALLED_AFTER_MS / 2, &mut map, &avoiding(full.clone())));
     }
     let mut now_ms = 10 * STALLED_AFTER_MS;
-    assert!(!rebuilds.tick(now_ms, &mut map, &|_| false), "there is free space, so the cause is different");
-    assert!(rebuilds.tick(now_ms, &mut map, &|drive| full.contains(&drive)));
+    assert!(!rebuilds.tick(now_ms, &mut map, &Conditions::default()), "there is free space, so the cause is different");
+    assert!(rebuilds.tick(now_ms, &mut map, &avoiding(full.clone())));
     map.epoch = map.epoch.next();
     let second = now(&map);
     assert!(second != first && second != old);
     assert_eq!(map.group(pg).unwrap().moving(0).unwrap().from, [old, first]);
     // That drive is full too, and so are all others.
+    let all = avoiding(map.drives.iter().map(|drive| drive.id));
     say(&mut rebuilds, &map, 0, "no room");
-    assert!(!rebuilds.tick(now_ms, &mut map, &|_| true));
+    assert!(!rebuilds.tick(now_ms, &mut map, &all));
     now_ms += STALLED_AFTER_MS;
-    assert!(rebuilds.tick(now_ms, &mut map, &|_| true));
+    assert!(rebuilds.tick(now_ms, &mut map, &all));
     map.epoch = map.epoch.next();
     assert_eq!((now(&map), map.group(pg).unwrap().moving(0).unwrap().from[0]), (old, first));
 }

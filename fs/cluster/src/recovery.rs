@@ -220,7 +220,7 @@ impl Cluster {
     #[must_use]
     pub fn recover(mut self, order: &RecoveryOrder) -> Batch {
         let mut stores = Batch::default();
-        MAP.rewrite(&mut stores, b"", &order.map, &self.map_extensions);
+        MAP.rewrite(&mut stores, b"", &order.map, &self.extensions.encode());
         self.tiers.adopt(&order.map.tiers, &mut stores);
         if order.is_lossy {
             self.sessions.close_all(SKIPPED_SESSIONS, &mut stores);

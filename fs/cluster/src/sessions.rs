@@ -289,6 +289,11 @@ impl Sessions {
         self.active().filter_map(|(id, session)| Some((*id, session.protocol?))).collect()
     }
 
+    /// Whether a session speaks an older protocol, or has not reached this leader yet.
+    pub fn may_have_older_than(&self, version: u16) -> bool {
+        self.active().any(|(_, session)| session.protocol.is_none_or(|known| known < version))
+    }
+
     /// Moves every record to its versioned key.
     pub fn migrate(&self, stores: &mut Batch) {
         self.live.iter().for_each(|(id, session)| SESSIONS.put_migrated(stores, &id.0.to_be_bytes(), &session.stored));

@@ -51,6 +51,7 @@ impl NullDrive {
             for effect in effects {
                 match effect {
                     Effect::Write { number, .. } => todo.push_back(Input::WriteDone { number, ok: true }),
+                    Effect::Discard(segment) => todo.push_back(Input::DiscardDone(segment)),
                     Effect::Flush => todo.push_back(Input::FlushDone { ok: true }),
                     Effect::Read { read, .. } => {
                         let found = (Bytes::from_static(&ZEROS), vec![0; CHUNK_BYTES / BLOCK]);
@@ -66,7 +67,7 @@ impl NullDrive {
         let (geometry, epoch) = (Geometry { data: 4, parity: 2 }, Epoch(1));
         let (payload, crcs) = (Bytes::from_static(&ZEROS), vec![0; CHUNK_BYTES / BLOCK]);
         self.last += 1;
-        self.step(Input::Put(self.last, ChunkPut { key, geometry, epoch, payload, crcs }));
+        self.step(Input::Put(self.last, ChunkPut { key, geometry, epoch, payload, crcs, uses_reserve: false }));
     }
 
     fn delete(&mut self, keys: Vec<ChunkKey>) {

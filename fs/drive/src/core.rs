@@ -36,6 +36,8 @@ pub struct ChunkPut {
     pub payload: Bytes,
     /// CRC32C of each block; the caller has checked them.
     pub crcs: Vec<u32>,
+    /// Whether it may take one of the free segments that other puts leave.
+    pub uses_reserve: bool,
 }
 
 /// Metadata of a stored chunk.
@@ -77,6 +79,10 @@ pub enum Input {
         /// The read's result.
         outcome: ReadOutcome,
     },
+    /// From now on, discard the segments that become free.
+    EnableDiscard,
+    /// The [`Effect::Discard`] of this segment has ended, or has failed.
+    DiscardDone(u32),
     /// Record the durable sequence number before the drive is closed; done when that record is durable.
     Shutdown(OpNumber),
 }
@@ -137,6 +143,8 @@ pub enum Effect {
         /// The chunk's metadata.
         info: ChunkInfo,
     },
+    /// Tell the device that nothing in this segment is needed but its header. Its blocks may then read as anything.
+    Discard(u32),
     /// A request has completed.
     Done(OpNumber, Result<Done, Refusal>),
 }
@@ -257,6 +265,7 @@ pub struct DriveCore {
     pub(crate) reads: HashMap<ReadNumber, (ChunkKey, u64, u32, Purpose)>,
     pub(crate) last_read: ReadNumber,
     pub(crate) failed: bool,
+    pub(crate) discards: bool,
     pub(crate) stats: CoreStats,
     /// Bytes that were unused when a chunk was last refused. They are too fragmented to hold a chunk.
     pub(crate) unusable_bytes: u64,
@@ -274,6 +283,8 @@ impl DriveCore {
             Input::WriteDone { number, ok } => self.write_done(number, ok, effects),
             Input::FlushDone { ok } => self.flush_done(ok, effects),
             Input::ReadDone { read, outcome } => self.read_done(read, outcome, effects),
+            Input::EnableDiscard => self.discards = true,
+            Input::DiscardDone(segment) => self.make_free(segment),
             Input::Shutdown(op) => self.shut_down(op, effects),
         }
         self.settle(effects);
@@ -383,7 +394,8 @@ impl DriveCore {
         let ChunkPut { key, geometry, epoch, .. } = put;
         let bytes = (BLOCK + put.payload.len()) as u32;
         let (stream, origin) = (Stream::Chunks(key.0.class()), Origin::Shard(key.0.shard()));
-        let Some(place) = self.space.place(stream, origin, bytes, Privilege::Put) else {
+        let privilege = if put.uses_reserve { Privilege::Compaction } else { Privilege::Put };
+        let Some(place) = self.space.place(stream, origin, bytes, privilege) else {
             return Err(put);
         };
         let fingerprint = fingerprint(&put.crcs);

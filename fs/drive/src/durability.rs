@@ -3,7 +3,7 @@
 use crate::core::{Done, DriveCore, Effect, Issued, OpNumber, Pending, Refusal};
 use crate::index::{ChunkKey, Entry};
 use crate::record::Tombstone;
-use crate::space::{Segment, State};
+use crate::space::{RESERVE_PUT, Segment, State};
 
 impl DriveCore {
     pub(crate) fn write_done(&mut self, number: u64, ok: bool, effects: &mut Vec<Effect>) {
@@ -167,10 +167,14 @@ impl DriveCore {
 
     /// Releases a segment once its free header is durable. Its old contents are never read again.
     fn freed(&mut self, segment: u32, effects: &mut Vec<Effect>) {
-        let old = std::mem::replace(self.space.get(segment), Segment::FREE);
+        let old = std::mem::replace(self.space.get(segment), Segment { state: State::Freeing, ..Segment::FREE });
         assert_eq!(old.state, State::Freeing, "segment {segment} was freed without being declared free");
-        self.space.freeing -= 1;
-        self.space.free.push_back(segment);
+        // A nearly full drive is about to write the segment again, and must not wait.
+        if self.discards && self.space.free.len() > RESERVE_PUT + 1 {
+            effects.push(Effect::Discard(segment));
+        } else {
+            self.make_free(segment);
+        }
         for key in old.keys {
             let Some(dead) = self.index.dead.get_mut(&key) else {
                 continue;
@@ -188,6 +192,12 @@ impl DriveCore {
             }
         }
         self.cleaning.take_if(|cleaning| cleaning.victim == segment);
+    }
+
+    pub(crate) fn make_free(&mut self, segment: u32) {
+        self.space.get(segment).state = State::Free;
+        self.space.freeing -= 1;
+        self.space.free.push_back(segment);
     }
 
     /// Panics if the index, the segment table and the statistics disagree.

@@ -1,7 +1,7 @@
 //! Cuts the power after every step of a history, with each unflushed write lost, torn or kept.
 
-use crate::ChunkKey;
 use crate::world::{Image, World, key, put};
+use crate::{ChunkKey, ChunkPut, Input};
 
 /// Chunk size in blocks; four such chunks fill a segment.
 const QUARTER: usize = 60;
@@ -142,4 +142,48 @@ fn power_may_fail_at_any_moment() {
         }
     }
     println!("{crashes} times");
+}
+
+#[test]
+fn power_may_fail_while_free_segments_are_discarded_and_reused() {
+    let mut discards = 0;
+    for most in 1..200 {
+        let mut world = World::new();
+        world.step(Input::EnableDiscard);
+        let mut steps = 0..most;
+        'history: for round in 0..16 {
+            world.delete((0..5).map(one_class).collect());
+            (0..5).for_each(|n| _ = world.put(put(one_class(n), round, QUARTER)));
+            while world.advance(most) {
+                discards += world.discarding.len();
+                if steps.next().is_none() {
+                    break 'history;
+                }
+            }
+        }
+        world.crash(most as u64).drain();
+    }
+    assert!(discards > 0);
+}
+
+#[test]
+fn compaction_can_write_to_a_full_drive_which_can_then_be_emptied_and_filled_again() {
+    let mut world = World::new();
+    let fill = |world: &mut World, first: u64, uses_reserve: bool| {
+        let fits = |n: &u64| {
+            world.put(ChunkPut { uses_reserve, ..put(one_class(*n), 0, QUARTER) });
+            world.drain();
+            world.refused.pop().is_none()
+        };
+        (first..).take_while(fits).count() as u64
+    };
+    let plain = fill(&mut world, 0, false);
+    assert_eq!(fill(&mut world, plain, true), 4);
+    for n in (0..plain + 4).step_by(2) {
+        world.delete(vec![one_class(n)]);
+        world.drain();
+    }
+    assert_eq!(world.refused, []);
+    assert!(fill(&mut world, 1000, false) >= plain / 2 - 6);
+    world.check();
 }

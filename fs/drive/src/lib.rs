@@ -25,6 +25,7 @@
 //! * Writes are acknowledged in sequence order: everything up to `durable` is on the medium.
 //! * A tombstone stays until no record that it kills is left on the device. A segment is reused only after its free
 //!   header is durable, and that header is written only after everything that emptied the segment is durable.
+//! * A segment is discarded only after its free header is durable, and is not reused before the discard has ended.
 //! * A failed write or flush stops all further writes, because the device's contents are then unknown.
 //! * Chunks of one lifetime class share segments. Tombstones have their own, so that no two segments wait for each
 //!   other. A large drive also separates shards, and cleaner copies from new data. Only a nearly full drive mixes them.

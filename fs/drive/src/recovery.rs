@@ -119,6 +119,7 @@ impl Recovered {
             reads: HashMap::new(),
             last_read: 0,
             failed: false,
+            discards: false,
             stats: CoreStats { live_bytes, ..CoreStats::default() },
             unusable_bytes: 0,
             group_bytes,

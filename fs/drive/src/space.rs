@@ -36,6 +36,8 @@ pub(crate) enum Origin {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Privilege {
     Put,
+    /// A put that frees more than it takes, on a drive that keeps no other space for that.
+    Compaction,
     /// Deleting and cleaning, which free space.
     Relief,
 }
@@ -47,7 +49,7 @@ pub(crate) enum State {
     Open(Stream),
     /// Closed for appends.
     Sealed,
-    /// Its free header is being written.
+    /// Its free header is being written, or its blocks are being discarded.
     Freeing,
 }
 
@@ -194,7 +196,7 @@ impl Space {
 
     /// Allocates `bytes` for a record, or returns `None` if there is no space at this privilege.
     pub(crate) fn place(&mut self, stream: Stream, origin: Origin, bytes: u32, privilege: Privilege) -> Option<Place> {
-        let is_put = privilege == Privilege::Put;
+        let is_put = privilege != Privilege::Relief;
         if is_put && self.free.len() < MIN_FOR_PUTS {
             return None;
         }
@@ -202,7 +204,11 @@ impl Space {
         let own = self.open[lane].filter(|&s| self.has_space(s, bytes));
         // Mixing streams costs a later copy; refusing would cost the caller the drive.
         let other = || self.open.iter().flatten().copied().find(|&s| self.has_space(s, bytes));
-        let reserve = if is_put { RESERVE_PUT } else { RESERVE_OTHERS };
+        let reserve = match privilege {
+            Privilege::Put => RESERVE_PUT,
+            Privilege::Compaction => MIN_FOR_PUTS,
+            Privilege::Relief => RESERVE_OTHERS,
+        };
         let known = own.or_else(|| if self.free.len() > reserve { None } else { other() });
         let (segment, opened) = match known {
             Some(segment) => (segment, None),

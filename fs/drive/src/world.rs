@@ -6,7 +6,7 @@ use bytes::Bytes;
 use forebay_erasure::crc;
 use forebay_types::{Epoch, Geometry, LifetimeClass, PgId, ShardId, StripeId, Uuid};
 
-use crate::record::{BLOCK, Record, RecordKind};
+use crate::record::{BLOCK, Record, RecordKind, SEGMENT_HEAD_BYTES};
 use crate::space::{Segment, State};
 use crate::{
     ChunkKey, ChunkPut, DriveCore, Effect, IndexRow, Input, Layout, Need, OpNumber, Purpose, ReadOutcome, Recovered,
@@ -38,7 +38,7 @@ pub(crate) fn content(key: ChunkKey, version: u8, blocks: usize) -> Bytes {
 pub(crate) fn put(key: ChunkKey, version: u8, blocks: usize) -> ChunkPut {
     let payload = content(key, version, blocks);
     let crcs = crc::block_crcs(&payload);
-    ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs }
+    ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs, uses_reserve: false }
 }
 
 /// A key's content after an operation, or `None` if it is deleted.
@@ -68,6 +68,8 @@ pub(crate) struct World {
     flying: Vec<Write>,
     flush: Option<usize>,
     reads: Vec<Effect>,
+    /// The segments that are being discarded.
+    pub(crate) discarding: Vec<u32>,
     next_op: OpNumber,
     open_ops: BTreeMap<OpNumber, Vec<(ChunkKey, KeyState)>>,
     /// The last acknowledged state of each key.
@@ -168,6 +170,7 @@ impl World {
             flying,
             flush: None,
             reads,
+            discarding: Vec::new(),
             next_op: 0,
             open_ops,
             acked,
@@ -184,7 +187,7 @@ impl World {
         &mut self.medium
     }
 
-    fn step(&mut self, input: Input) {
+    pub(crate) fn step(&mut self, input: Input) {
         let mut effects = Vec::new();
         self.core.step(input, &mut effects);
         self.absorb(effects);
@@ -197,12 +200,19 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Write { number, segment, offset, head, payload } => {
+                    assert!(!self.discarding.contains(&segment), "a write beside a discard");
                     let at = at(segment, offset);
                     self.flying.push(Write { number, at, bytes: [head, payload.to_vec()].concat() });
                 }
                 Effect::Flush => {
                     assert!(self.flush.is_none(), "one flush at a time");
                     self.flush = Some(self.cached.len());
+                }
+                Effect::Discard(segment) => {
+                    // A device may act at once, and on any part of the range.
+                    let blocks = &mut self.medium[at(segment, SEGMENT_HEAD_BYTES as u32)..at(segment + 1, 0)];
+                    blocks.chunks_mut(BLOCK).step_by(1 + segment as usize % 3).for_each(|block| block.fill(0));
+                    self.discarding.push(segment);
                 }
                 read @ Effect::Read { .. } => self.reads.push(read),
                 Effect::Done(op, result) => {
@@ -284,7 +294,7 @@ impl World {
     pub(crate) fn advance(&mut self, pick: usize) -> bool {
         let choices = self.flying.len() + self.reads.len() + usize::from(self.flush.is_some());
         if choices == 0 {
-            return false;
+            return self.discarding.pop().map(|segment| self.step(Input::DiscardDone(segment))).is_some();
         }
         let pick = pick % choices;
         if pick < self.flying.len() {

@@ -7,7 +7,7 @@ pub(crate) mod pins;
 pub(crate) mod placement;
 pub(crate) mod ragged;
 pub(crate) mod receipt;
+pub(crate) mod references;
 pub(crate) mod reservation;
 pub(crate) mod slots;
-pub(crate) mod sparse;
 pub(crate) mod stripes;

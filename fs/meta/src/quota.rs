@@ -63,6 +63,7 @@ pub(crate) fn enforced(op: &MutateOp) -> Enforce {
         | MutateOp::Replay(_)
         | MutateOp::Commit { behind: true, .. }
         | MutateOp::CommitAll { .. }
+        | MutateOp::Rewrite(_)
         | MutateOp::Quota(_) => Enforce::No,
         _ => Enforce::Yes,
     }

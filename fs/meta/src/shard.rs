@@ -2,6 +2,7 @@
 
 use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
+use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{
     LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId,
 };
@@ -196,7 +197,9 @@ impl<K: Kv> Shard<K> {
                 entry.placements = placement.pick(count, *class)?;
                 None
             }
-            MutateOp::CommitAll { receipts, .. } | MutateOp::ExchangeAll { receipts, .. } => {
+            MutateOp::CommitAll { receipts, .. }
+            | MutateOp::ExchangeAll { receipts, .. }
+            | MutateOp::Rewrite(RewriteOp::Admit { receipts, .. }) => {
                 receipts.retain(|receipt| self.config.receipt_key.check_receipt(receipt));
                 None
             }

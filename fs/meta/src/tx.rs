@@ -105,6 +105,8 @@ pub(crate) struct Tx<'a> {
     pub remote_dirs: Vec<InodeId>,
     /// Stripes whose live bytes changed.
     pub touched: BTreeSet<StripeId>,
+    /// Extent rows that now reference a copy of their data. Snapshots see the change, so the rows get no versions.
+    pub repointed: BTreeSet<Key>,
     pub effects: Vec<Effect>,
     /// The effect that reports an exceeded budget. It survives the rollback of the refused operation.
     pub wanted: Option<Effect>,
@@ -150,6 +152,7 @@ impl<'a> Tx<'a> {
             operation: None,
             remote_dirs: Vec::new(),
             touched: BTreeSet::new(),
+            repointed: BTreeSet::new(),
             effects: Vec::new(),
             wanted: None,
             named: Vec::new(),

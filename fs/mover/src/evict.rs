@@ -6,6 +6,7 @@
 //! deletes the objects that no file needs any more.
 
 mod collector;
+mod compact;
 mod file;
 mod objects;
 mod pack;
@@ -20,6 +21,7 @@ use forebay_types::{Attr, ByteRange, Cred, Extent, FileKind, InodeId, TierId};
 use forebay_wire::tier::TierError;
 
 pub(crate) use self::collector::collect;
+pub(crate) use self::compact::compact;
 pub use self::objects::read_object;
 pub(crate) use self::objects::{read_cold, read_for_client, read_verified, write_verified};
 pub(crate) use self::policy::{apply_policy, note_recall};

@@ -295,6 +295,7 @@ pub fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::Export { fs, .. }
         | TaskSpec::ApplyPolicy { fs, .. }
         | TaskSpec::Collect { fs, .. }
+        | TaskSpec::CompactEvicted { fs, .. }
         | TaskSpec::Upload { fs, .. }
         | TaskSpec::Download { fs, .. }
         | TaskSpec::ReleaseTier { fs, .. }
@@ -326,6 +327,7 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
         }
         TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
         TaskSpec::ApplyPolicy { free_bytes, .. } => evict::apply_policy(work, free_bytes).await,
+        TaskSpec::CompactEvicted { dry_run, .. } => evict::compact(work, dry_run).await,
         TaskSpec::Collect { dry_run, legacy, .. } => evict::collect(work, dry_run, legacy).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
             let (id, tag) = (String::new(), String::new());

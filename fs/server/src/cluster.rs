@@ -1,5 +1,6 @@
 //! A host's part in the cluster group, and what it coordinates while it leads that group.
 
+pub(crate) mod details;
 pub(crate) mod heartbeat;
 pub(crate) mod links;
 pub(crate) mod peers;

@@ -80,7 +80,7 @@ impl Member {
 
     /// Asks the shards that allocated the stripes who references them. A dead stripe has `None`, and one whose shard
     /// does not answer is left out.
-    pub(crate) async fn users_of(&self, mut stripes: Vec<StripeId>) -> BTreeMap<StripeId, Option<StripeUsers>> {
+    async fn users_of(&self, mut stripes: Vec<StripeId>) -> BTreeMap<StripeId, Option<StripeUsers>> {
         stripes.sort_unstable_by_key(|stripe| (stripe.shard(), *stripe));
         stripes.dedup();
         let mut found = BTreeMap::new();

@@ -108,6 +108,8 @@ pub(crate) struct Drives {
     inline_reads: AtomicU64,
     readers: Readers,
     cache: ChunkCache,
+    /// Whether the drives that are opened discard their free segments.
+    pub trims: bool,
 }
 
 impl Drives {
@@ -117,7 +119,20 @@ impl Drives {
         let (slots, damage, has_lost, unchecked, inline_reads) = Default::default();
         let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
         let (rings, readers, cache) = (rings.ok(), Readers::default(), ChunkCache::new(cache_bytes));
-        Self { slots, receipt_key, map, index, damage, has_lost, unchecked, rings, inline_reads, readers, cache }
+        Self {
+            slots,
+            receipt_key,
+            map,
+            index,
+            damage,
+            has_lost,
+            unchecked,
+            rings,
+            inline_reads,
+            readers,
+            cache,
+            trims: false,
+        }
     }
 
     /// The number of reads that did not need a drive's thread.
@@ -197,6 +212,11 @@ impl Drives {
         }
         let state = match open(entry, path, cluster, self.index.clone()) {
             Ok((working, has_lost)) => {
+                if self.trims
+                    && let Err(error) = working.trim()
+                {
+                    tracing::warn!(drive = %id, %error, "the drive is not trimmed");
+                }
                 self.has_lost.fetch_or(has_lost, Ordering::SeqCst);
                 State::Working(working)
             }
@@ -334,7 +354,11 @@ impl Drives {
         }
         let key: ChunkKey = (stripe, index);
         let sample = header::sample(key, &payload);
-        let chunk = ChunkPut { key, geometry, epoch, payload, crcs };
+        let keeps_none = |slot: Arc<Slot>| {
+            slot.latest.lock().as_ref().is_some_and(|it| self.map.get().settings.spare_bytes(it.capacity_bytes) == 0)
+        };
+        let uses_reserve = spare && self.slot(drive).is_some_and(keeps_none);
+        let chunk = ChunkPut { key, geometry, epoch, payload, crcs, uses_reserve };
         let _stays = self.enter(drive, epoch).await;
         // The writer used an old map. The chunk would be leaked on a drive that may already have been found empty.
         if epoch <= self.map.epoch() && !self.may_have(drive, key) {

@@ -58,6 +58,7 @@ impl Member {
     /// Returns the next garbage stripes whose grace period has ended and that no commit can revive.
     async fn erasable_stripes(&self, shard: ShardId, sweep: &mut GarbageSweep) -> Result<Vec<StripeId>, MetaError> {
         let now = (self.clock.nanos(), self.clock.wall());
+        sweep.hastened = self.rewrites.hastened(shard);
         let due = self.metadata.read_applied(shard, |state| sweep.next_page(state, now, STRIPES_PER_ROUND));
         let due = due.transpose()?.unwrap_or_default();
         let mut erasable = Vec::new();

@@ -44,6 +44,7 @@ use crate::monitoring::activity::ActivityTable;
 use crate::monitoring::counters::{self, Counters};
 use crate::packer::Packer;
 use crate::rebuild::{Rebuilder, Rebuilds};
+use crate::rewrite::{Rewriter, Rewrites};
 use crate::scrub::{Scrubber, Scrubs};
 
 /// Interval between checks of the map for added and removed drives.
@@ -67,6 +68,8 @@ pub struct HostConfig {
     /// The host's drives. Missing files are created. Drives are identified by superblock, so their paths may change
     /// between starts.
     pub drives: Vec<DriveSpec>,
+    /// Whether block devices discard their free segments.
+    pub trim: bool,
     /// Maximum number of leases that a shard leader grants, which bounds its memory.
     pub most_leases: usize,
     /// Number of threads that drive the metadata shards.
@@ -154,7 +157,9 @@ pub(crate) struct Member {
     pub group: Arc<ClusterGroup>,
     pub mover: Arc<Mover>,
     pub clock: Arc<Clock>,
+    pub details: crate::cluster::details::KnownDetails,
     pub rebuilds: Rebuilds,
+    pub rewrites: Rewrites,
     pub links: crate::cluster::links::Links,
     pub scrubs: Scrubs,
     pub receipt_key: ReceiptKey,
@@ -288,6 +293,7 @@ impl Inner {
                 keyless,
                 suspended,
             ]);
+            let counts = counts.chain(member.rewrites.counts()).chain(member.scrubs.counts(&drives));
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }
@@ -374,7 +380,8 @@ impl Inner {
         let outgoing = if self.rdma_mode == RdmaMode::Off { RdmaMode::Off } else { RdmaMode::Auto };
         client.use_rdma(outgoing).await.expect("only a required RDMA can fail");
         let HostMemory { chunk_cache_bytes, recall_bytes } = self.config.memory;
-        let drives = Drives::new(receipt_key.clone(), shared.clone(), self.kv.clone(), chunk_cache_bytes);
+        let mut drives = Drives::new(receipt_key.clone(), shared.clone(), self.kv.clone(), chunk_cache_bytes);
+        drives.trims = self.config.trim;
         open_drives(&drives, &self.known_drives.borrow(), &map, id)?;
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(HostError::Random)?;
@@ -416,7 +423,9 @@ impl Inner {
             group,
             mover,
             clock,
+            details: Default::default(),
             rebuilds,
+            rewrites: Rewrites::new(id, &map),
             links: Default::default(),
             scrubs,
             receipt_key: receipt_key.clone(),
@@ -453,7 +462,9 @@ impl Inner {
         tasks.spawn(nudge::run());
         tasks.spawn(Scrubber::new(member.clone()).run());
         tasks.spawn(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run());
+        tasks.spawn(Rewriter::new(member.clone(), self.counters.clone(), &self.config.name).run());
         tasks.spawn(crate::tiering::run(member.clone(), self.config.name.clone()));
+        tasks.spawn(crate::purge::run(member.clone(), self.config.name.clone()));
         tasks.spawn(member.clone().share_quotas());
         tasks.spawn(member.clone().sweep_hints());
         tasks.spawn(member.group.clone().run());

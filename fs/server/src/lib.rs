@@ -24,8 +24,10 @@ pub mod master_key;
 mod metadata;
 mod monitoring;
 mod packer;
+mod purge;
 mod rebuild;
 mod relay;
+mod rewrite;
 mod scrub;
 mod tiering;
 

@@ -45,6 +45,9 @@ struct Arguments {
     /// Split directories with more entries than this across metadata shards, or never. Each shard goes by its leader's value.
     #[arg(long, value_name = "NAMES", default_value_t = limits::NAMES_PER_DIRECTORY_PART, value_parser = names_or_never)]
     split_above: u64,
+    /// Tell the drives which space has become free (TRIM). They must be block devices.
+    #[arg(long)]
+    trim: bool,
     /// Leases that each metadata shard grants before it revokes the oldest [default: one per 16 KiB of memory].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1000..))]
     max_leases: Option<u32>,
@@ -99,6 +102,7 @@ fn start_and_serve() -> anyhow::Result<()> {
         key,
         master_key: arguments.master_key,
         drives: arguments.drives,
+        trim: arguments.trim,
         most_leases: arguments.max_leases.map_or(sizing.leases_per_shard, |count| count as usize),
         metadata_threads: arguments.metadata_threads.map_or(sizing.metadata_threads, usize::from),
         split_above: arguments.split_above,

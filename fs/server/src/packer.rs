@@ -6,23 +6,18 @@
 //! ([`forebay_cache::repack`]), writes them as stripes, and swaps them in if the map is unchanged. The swap revokes any
 //! exclusive lease, so a file in use is skipped until its extent map is the greater cost ([`URGENT_EXTENTS`]).
 //!
-//! The same task compacts mostly dead stripes, so that they can be erased ([`sparse`]).
-//!
 //! Only the completion of a file is persisted ([`Input::Packed`]), so a new leader starts from the shard's list. The
-//! rate is limited by a cluster setting, and reduced while drives are slow ([`Throttle`]).
+//! rate limit is shared with the [rewrite](crate::rewrite).
 
-mod sparse;
-
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use forebay_cache::repack::{Part, plan};
 use forebay_client::{ClientError, Filesystem};
-use forebay_cluster::Throttle;
 use forebay_meta::{FragmentedFile, Input};
 use forebay_mover::Stores;
 use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
+use forebay_wire::details::BackgroundWork;
 use futures::StreamExt;
 
 use crate::host::Member;
@@ -54,36 +49,30 @@ enum PassOutcome {
     Changed,
 }
 
-/// The host's background task for defragmentation and stripe compaction.
+/// The host's background task for defragmentation.
 pub(crate) struct Packer {
     member: Arc<Member>,
     counters: Arc<Counters>,
     /// The task's own sessions, which take no leases. They are closed whenever the task is idle.
     stores: Stores,
-    pace: Mutex<Throttle>,
 }
 
 impl Packer {
     /// Creates the task for the host `host_name`.
     pub fn new(member: Arc<Member>, counters: Arc<Counters>, host_name: &str) -> Self {
-        let pace = Mutex::new(Throttle::new(member.map.get().settings.pack_bytes_per_sec));
         let stores = Stores::new(member.client.clone(), format!("packer@{host_name}"));
-        Self { member, counters, stores, pace }
+        Self { member, counters, stores }
     }
 
     /// Runs the task until the host stops.
     pub async fn run(self) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut looks: BTreeMap<ShardId, sparse::SparseScan> = BTreeMap::new();
         loop {
             timer.tick().await;
             let mut any = false;
-            let led = self.member.metadata.led();
-            looks.retain(|shard, _| led.contains(shard));
-            for shard in led {
+            for shard in self.member.metadata.led() {
                 any |= self.pack_shard(shard).await;
-                any |= self.compact_sparse(shard, looks.entry(shard).or_default()).await;
             }
             if !any {
                 self.stores.close().await;
@@ -113,6 +102,9 @@ impl Packer {
                     || file.extents >= URGENT_EXTENTS
             };
             for file in files.iter().filter(due) {
+                if self.member.is_paused(BackgroundWork::Rewrite).await {
+                    return false;
+                }
                 any = true;
                 self.pack_file(shard, file).await;
             }
@@ -192,35 +184,15 @@ impl Packer {
         }
     }
 
-    /// Defragments one part. Returns the file's new version.
+    /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new version.
     async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<u64, ClientError> {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
-        let version = self.rewrite_part(fs, ino, class, part).await?;
-        self.counters.packed(extents, bytes);
-        Ok(version)
-    }
-
-    /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new version.
-    async fn rewrite_part(
-        &self,
-        fs: &Filesystem,
-        ino: InodeId,
-        class: LifetimeClass,
-        part: Part,
-    ) -> Result<u64, ClientError> {
-        let (bytes, extents) = (part.range.len, part.expect.len() as u64);
-        let wait_ms = {
-            let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
-            pace.set_budget(self.member.map.get().settings.pack_bytes_per_sec);
-            pace.take(self.member.clock.millis(), bytes)
-        };
-        // This sleep is the rate limit, so there is no event to wait for.
-        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        self.member.wait_for_pack_rate(bytes).await;
         let begun = Instant::now();
         let attr = fs.mover().repack(ino, class, part).await?;
         // Reading a part takes one request per extent, so record the latency per extent.
-        let took_us = begun.elapsed().as_micros() as u64 / extents.max(1);
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner).took(took_us);
+        self.member.rewrites.note_latency(begun.elapsed() / extents.max(1) as u32);
+        self.counters.packed(extents, bytes);
         Ok(attr.version)
     }
 }

@@ -9,7 +9,8 @@
 //! Stripes that were committed with chunks missing are on the shard's degraded list, and are rebuilt the same way. The
 //! stripes that have lost the most go first ([`work_by_urgency`]).
 //!
-//! The rate is limited by a cluster setting, and reduced while drives are slow ([`Throttle`]).
+//! The rate is limited by a cluster setting, and reduced while drives are slow ([`Throttle`]), unless a stripe has no
+//! redundancy left.
 
 mod pass;
 
@@ -56,7 +57,8 @@ impl Rebuilds {
     pub fn report(&self, led: &[ShardId]) -> (Vec<SlotProgress>, Vec<(ShardId, u64)>) {
         let all = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let mut slots: Vec<SlotProgress> = all.values().filter(|slot| led.contains(&slot.shard)).cloned().collect();
-        slots.sort_by_key(|slot| slot.whole);
+        // All hosts report the same complete slots first, because a move ends only with every shard's report.
+        slots.sort_by_key(|slot| (slot.whole, slot.pg, slot.index));
         slots.truncate(REBUILDS_PER_HEARTBEAT);
         let lacking = self.lacking.lock().unwrap_or_else(PoisonError::into_inner);
         (slots, lacking.iter().filter(|(shard, _)| led.contains(shard)).map(|(shard, n)| (*shard, *n)).collect())
@@ -162,7 +164,7 @@ impl Rebuilder {
                 told.push(shard);
             }
         }
-        for work in work_by_urgency(&map) {
+        for work in work_by_urgency(&map, self.member.id) {
             let need = match work {
                 Work::Group(need) => need,
                 Work::Lacking { spare } => {
@@ -269,6 +271,10 @@ impl Rebuilder {
 
     async fn repair_one(&self, shard: ShardId, map: &ClusterMap, repair: RepairRequest) -> RepairOutcome {
         let bytes = u64::from(repair.chunk_bytes) * repair.missing.len() as u64;
+        let missing = repair.missing.iter().fold(0, |mask, index| mask | 1 << index);
+        if map.group(repair.stripe.pg()).is_some_and(|group| spare(map, group, missing) <= 0) {
+            self.pace().hurry();
+        }
         let wait_ms = self.pace().take(self.now_ms(), bytes);
         // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;

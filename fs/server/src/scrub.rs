@@ -2,13 +2,14 @@
 //!
 //! The shards list the live stripes of each placement group, page by page; other chunks do not matter. A corrupt or
 //! missing chunk is reported to its shard at once and rebuilt ([`crate::drives::damage`]). The rate is limited by a cluster
-//! setting, and reduced while drives are busy ([`Throttle`]). The time of the last scrub is persisted in the host's store.
-//! An interrupted scrub starts over.
+//! setting, and reduced while drives are busy ([`Throttle`]). The host's store has the time of the last scrub, and the
+//! [`position`] of a running one.
 //!
 //! For the shards that the host leads, it also compares the [`replicas`] and checks the [`cold`] data. The leader of shard 0
 //! checks the [`uploads`].
 
 mod cold;
+pub(crate) mod position;
 mod presence;
 mod replicas;
 mod uploads;
@@ -23,11 +24,14 @@ use forebay_drive::ChunkKey;
 use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_mover::Stores;
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
-use forebay_wire::chunk::ChunkError;
+use forebay_wire::chunk::{ChunkError, DriveStats};
+use forebay_wire::details::BackgroundWork;
 use forebay_wire::meta::{LiveStripe, MetaReply, StripeCall};
 use forebay_wire::scrub::{Damage, DamageKind, REASONS_MAX, ScrubFindings, ScrubReport, ScrubStatus};
+use forebay_wire::stats;
 use tokio::sync::Notify;
 
+use self::position::{Position, RUNNING, RunningScrub};
 use crate::drives::unchecked::settled_slots;
 use crate::host::Member;
 
@@ -52,6 +56,8 @@ pub(crate) struct Scrubs {
     /// Whether the requested or running scrub is to read all cold data.
     is_full: AtomicBool,
     wanted: Notify,
+    /// The scrub that was running when the host stopped, until it continues.
+    interrupted: Mutex<Option<RunningScrub>>,
 }
 
 impl Scrubs {
@@ -60,8 +66,13 @@ impl Scrubs {
         let last = LAST_REPORT.get(kv, b"")?.map(|(report, _)| report);
         let findings = Mutex::new(LAST_FINDINGS.get(kv, b"")?.unwrap_or_default().0);
         let keyless_uploads = KEYLESS_UPLOADS.get(kv, b"")?.unwrap_or_default().0.into();
+        // Without its position, the scrub starts over when it is due.
+        let interrupted = RUNNING.get(kv, b"").unwrap_or_default().map(|(running, _)| running);
+        let current = interrupted.as_ref().map(|running| running.report.clone());
         Ok(Self {
-            status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }),
+            status: Mutex::new(ScrubStatus { last, current, ..ScrubStatus::default() }),
+            is_full: interrupted.as_ref().is_some_and(|running| running.is_full).into(),
+            interrupted: Mutex::new(interrupted),
             findings,
             keyless_uploads,
             ..Self::default()
@@ -71,6 +82,14 @@ impl Scrubs {
     /// The uploads that none of this host's master keys opened in the last scrub.
     pub fn keyless_uploads(&self) -> u64 {
         self.keyless_uploads.load(Ordering::Relaxed)
+    }
+
+    /// The host's counters for the running scrub.
+    pub fn counts(&self, drives: &[DriveStats]) -> [(&'static str, u64); 2] {
+        let live_bytes: u64 = drives.iter().map(|drive| drive.live_bytes).sum();
+        let progress = |it: &ScrubReport| (live_bytes.saturating_sub(it.bytes), it.bytes * 1000 / it.took_ms.max(1));
+        let (left_bytes, bytes_per_sec) = self.status().current.as_ref().map(progress).unwrap_or_default();
+        [(stats::SCRUB_LEFT_BYTES, left_bytes), (stats::SCRUB_BYTES_PER_SEC, bytes_per_sec)]
     }
 
     /// The findings of the last scrub.
@@ -129,6 +148,12 @@ pub(crate) struct Scrubber {
     /// Whether this runs scrubs, and not the checks of single drives.
     shows_progress: bool,
     since: Instant,
+    /// How long the scrub had run before `since`.
+    earlier_ms: u64,
+    /// The shards whose replicas and cold data this scrub checks.
+    shards: Vec<ShardId>,
+    /// The last part of the drives that is done, and when that was stored.
+    done: Option<(Position, Instant)>,
     /// Shards that timed out in this scrub. They are skipped, to avoid waiting again for every placement group.
     silent: BTreeSet<ShardId>,
 }
@@ -146,6 +171,9 @@ impl Scrubber {
             verifies: true,
             shows_progress: true,
             since: Instant::now(),
+            earlier_ms: 0,
+            shards: Vec::new(),
+            done: None,
             silent,
         }
     }
@@ -169,6 +197,8 @@ impl Scrubber {
 
     fn is_due(&self) -> bool {
         if self.member.drives.take_lost() {
+            // The loss may be in the part that an interrupted scrub has read.
+            self.member.scrubs.interrupted.lock().unwrap_or_else(PoisonError::into_inner).take();
             self.member.scrubs.ask(true);
         }
         let every_ms = self.member.map.get().settings.scrub_every_ms;
@@ -189,23 +219,31 @@ impl Scrubber {
         }
     }
 
-    /// Scrubs all of the host's drives once.
-    async fn scrub(&mut self) {
-        self.since = Instant::now();
-        self.member.adopt_read_damage();
-        self.silent.clear();
+    /// Starts a new scrub, and checks what comes before the drives.
+    async fn begin(&mut self) {
+        (self.since, self.earlier_ms, self.done) = (Instant::now(), 0, None);
         self.report = ScrubReport { begun_s: self.member.clock.wall().secs, ..ScrubReport::default() };
         self.show();
-        let is_cold = |kind| matches!(kind, DamageKind::EvictedFile | DamageKind::UploadedFile);
-        self.had_cold_damage = self.member.scrubs.findings().damage.iter().any(|damage| is_cold(damage.kind));
-        if let lost @ 1.. = self.member.rebuilds.lost_stripes(&self.member.metadata.led()) {
+        // Read once, while the other hosts do the same, so that each shard is covered whatever the leaders do later.
+        self.shards = self.member.metadata.led();
+        if let lost @ 1.. = self.member.rebuilds.lost_stripes(&self.shards) {
             self.note_skipped(format!("{lost} stripes whose data is lost: 'forebay fsck FS' lists their files"));
         }
-        // Read once, while the other hosts do the same, so that each shard is covered whatever the leaders do later.
-        let (map, me, led) = (self.member.map.get(), self.member.id, self.member.metadata.led());
-        for shard in &led {
-            self.compare_replicas(*shard).await;
+        for shard in self.shards.clone() {
+            self.compare_replicas(shard).await;
         }
+    }
+
+    /// Scrubs all of the host's drives once.
+    async fn scrub(&mut self) {
+        self.member.adopt_read_damage();
+        self.silent.clear();
+        let is_cold = |kind| matches!(kind, DamageKind::EvictedFile | DamageKind::UploadedFile);
+        self.had_cold_damage = self.member.scrubs.findings().damage.iter().any(|damage| is_cold(damage.kind));
+        if !self.resume().await {
+            self.begin().await;
+        }
+        let (map, me, led) = (self.member.map.get(), self.member.id, self.shards.clone());
         for drive in map.drives.iter().filter(|drive| drive.host == me) {
             self.slots(drive.id, settled_slots(&self.member.map.get(), drive.id)).await;
         }
@@ -219,6 +257,7 @@ impl Scrubber {
         let report = std::mem::take(&mut self.report);
         tracing::info!(?report, "scrub ended");
         let mut batch = Batch::default();
+        RUNNING.delete(&mut batch, b"");
         LAST_REPORT.put(&mut batch, b"", &report);
         LAST_FINDINGS.put(&mut batch, b"", &findings);
         if self.member.scrubs.keyless_uploads.swap(keyless, Ordering::Relaxed) != keyless {
@@ -247,13 +286,17 @@ impl Scrubber {
 
     /// Waits until the rate limit allows reading `bytes`.
     async fn throttle(&mut self, bytes: u64) {
+        while self.shows_progress && self.member.is_paused(BackgroundWork::Scrub).await {
+            // Nothing announces a new map.
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
         self.pace.set_budget(self.member.map.get().settings.scrub_bytes_per_sec);
         // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(self.pace.take(self.member.clock.millis(), bytes))).await;
     }
 
     fn show(&mut self) {
-        self.report.took_ms = self.since.elapsed().as_millis() as u64;
+        self.report.took_ms = self.earlier_ms + self.since.elapsed().as_millis() as u64;
         if self.shows_progress {
             self.member.scrubs.status().current = Some(self.report.clone());
         }
@@ -269,12 +312,13 @@ impl Scrubber {
         let map = self.member.map.get();
         for (pg, index) in slots {
             for shard in map.shards.iter().map(|shard| shard.id) {
-                if self.silent.contains(&shard) {
+                if self.silent.contains(&shard) || self.is_done((drive, pg, shard)) {
                     continue;
                 }
                 if let Err(reason) = self.group(drive, (pg, index), shard).await {
                     self.note_skipped(reason);
                 }
+                self.note_done((drive, pg, shard));
             }
         }
     }

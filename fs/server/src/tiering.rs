@@ -48,7 +48,7 @@ pub(crate) async fn run(member: Arc<Member>, host_name: String) {
 }
 
 /// Reads a JSON attribute of a filesystem's root from the local replica.
-fn root_xattr<T: DeserializeOwned>(member: &Member, fs: FsId, name: &'static str) -> Option<T> {
+pub(crate) fn root_xattr<T: DeserializeOwned>(member: &Member, fs: FsId, name: &'static str) -> Option<T> {
     let op = ReadOp::GetXattr { ino: InodeId::ROOT, name: Bytes::from_static(name.as_bytes()) };
     let reply = member
         .metadata

@@ -21,7 +21,9 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
         TaskSpec::Job(task) => site_tier(task.place().1) == fenced,
         TaskSpec::Stage(staging) => site_tier(staging.tier) == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.
-        TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } => *fs == of,
+        TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } | TaskSpec::CompactEvicted { fs, .. } => {
+            *fs == of
+        }
         TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } | TaskSpec::ReleaseTier { .. } => {
             false
         }

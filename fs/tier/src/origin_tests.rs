@@ -107,3 +107,13 @@ fn a_record_is_valid_only_on_its_own_file() {
     assert_eq!(Origin::decode(&record), Some(origin.clone()), "earlier releases still read it");
     assert_eq!(Origin::decode_for(&origin.encode(), file), Some(Origin { version: 0, ..origin }));
 }
+
+#[test]
+fn a_shard_can_carry_a_record_over_to_the_next_version() {
+    let key = r#"x,"version":7,"file":"#.to_owned();
+    let (origin, file) =
+        (Origin { tier: TierId(1), key, etag: "e".into(), size: 7, version: 7 }, (FsId(1), InodeId(2)));
+    let next = |record: &[u8], version| forebay_wire::xattr::origin_for_next_version(record, version);
+    assert_eq!(next(&origin.encode_for(file), 7), Some(Origin { version: 8, ..origin.clone() }.encode_for(file)));
+    assert_eq!((next(&origin.encode_for(file), 6), next(&origin.encode(), 7)), (None, None));
+}

@@ -5,18 +5,20 @@
 
 mod heartbeat;
 mod parameters;
+mod status;
 
 use bytes::Bytes;
-use forebay_types::{Compression, DriveId, Epoch, FsId, HostId, SessionId, ShardId, TierId, Uuid};
+use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
 pub use self::heartbeat::{DriveFailure, Heartbeat, ReplicaStatus, SlotProgress};
 pub use self::parameters::{AttachTier, Formation, FormingHost, TierCredentials};
+pub use self::status::{ClusterStatus, RebuildStatus, Waiting, WaitsFor};
 use crate::access::{
     AccessChange, AccessPolicy, DataKeys, Denial, MountRule, NewFilesystem, PolicyVersion, S3Catalog, WrappedKey,
 };
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
-use crate::chunk::DriveStats;
+use crate::details::{BackgroundWork, ClusterDetails, DriveSpace};
 use crate::event::{EventBody, EventPage, EventQuery};
 use crate::grant::{SpaceGrant, SpaceRequest};
 use crate::keys::KeyStatus;
@@ -241,6 +243,10 @@ pub enum ClusterRequest {
         /// The request.
         request: Enclosed,
     },
+    /// Get the racks, and what steers background work. Returns [`ClusterReply::Details`].
+    Details,
+    /// Get the space of the drives. Returns [`ClusterReply::Space`].
+    Space,
 }
 
 /// An administrative change to the cluster.
@@ -359,6 +365,17 @@ pub enum AdminRequest {
     Access(AccessChange),
     /// Create a filesystem in an organization or a group, or an encrypted one. Returns [`ClusterReply::Filesystem`].
     CreateOwnedFs(Box<NewFilesystem>),
+    /// Put hosts into a rack.
+    SetRack {
+        /// The hosts' names.
+        hosts: Vec<String>,
+        /// The rack's name; `None` takes them out of their racks.
+        rack: Option<String>,
+    },
+    /// Change the erasure code to one with at least as many data and parity chunks.
+    SetGeometry(Geometry),
+    /// Pause or resume background work.
+    SetPaused(Vec<(BackgroundWork, bool)>),
 }
 
 /// The latency reported for a host that has not replied to repeated requests for 3 s.
@@ -498,6 +515,10 @@ pub enum ClusterReply {
     SpaceGrant(SpaceGrant),
     /// The encoded reply to a relayed request.
     Relayed(Bytes),
+    /// Reply to [`ClusterRequest::Details`].
+    Details(Box<ClusterDetails>),
+    /// Reply to [`ClusterRequest::Space`]; `None` until half of the drives have reported.
+    Space(Option<DriveSpace>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the
@@ -525,59 +546,6 @@ pub struct Identity {
     pub host: HostId,
     /// Its drives: identity and size in bytes.
     pub drives: Vec<(Uuid, u64)>,
-}
-
-/// Health of the cluster.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct ClusterStatus {
-    /// The map.
-    pub map: ClusterMap,
-    /// Last reported state of every drive that has reported.
-    pub drives: Vec<DriveStats>,
-    /// Client sessions: id, client's host name, filesystem, milliseconds since the last renewal.
-    pub sessions: Vec<(SessionId, String, String, u64)>,
-    /// Last reported metadata replicas of each host.
-    pub replicas: Vec<(HostId, Vec<ReplicaStatus>)>,
-    /// Lost redundancy and rebuild progress.
-    pub rebuild: RebuildStatus,
-}
-
-/// The state of rebuilds across the cluster.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-pub struct RebuildStatus {
-    /// Moving slots, as reported by the shard leaders.
-    pub slots: Vec<SlotProgress>,
-    /// Number of degraded stripes per shard.
-    pub lacking: Vec<(ShardId, u64)>,
-    /// Recent rebuild rate, in chunk bytes written to new drives per second.
-    pub bytes_per_sec: u64,
-    /// Drives whose slots have not been reassigned yet.
-    pub waiting: Vec<Waiting>,
-    /// Shards whose leaders have not reported their degraded stripes to the cluster group's current leader.
-    pub unheard: Vec<ShardId>,
-}
-
-/// A drive that is down or leaving the cluster, and still has slots.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Waiting {
-    /// The drive.
-    pub drive: DriveId,
-    /// Number of its slots.
-    pub slots: u32,
-    /// Why they have not been reassigned.
-    pub what: WaitsFor,
-}
-
-/// Why the slots of a down or leaving drive have not been reassigned.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub enum WaitsFor {
-    /// The drive may still return within the rebuild delay.
-    Return {
-        /// Remaining delay, in milliseconds.
-        left_ms: u64,
-    },
-    /// There is no target: every live host already has a drive in the same placement groups.
-    Spare,
 }
 
 /// Why a cluster request failed.

@@ -85,7 +85,7 @@ impl Request for ClusterRequest {
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => V20,
             Self::ReportDeduplicated(_) | Self::Deduplicated(_) => V20,
             Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => V21,
-            Self::Relay { .. } | Self::Relayed { .. } => V21,
+            Self::Relay { .. } | Self::Relayed { .. } | Self::Details | Self::Space => V21,
         }
     }
 }
@@ -111,6 +111,7 @@ impl Request for AdminRequest {
             | Self::UpdateTier { .. } => V19,
             Self::DeleteFs { .. } | Self::Snapshot(_) => V19,
             Self::Access(_) | Self::CreateOwnedFs(_) => V20,
+            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) => V21,
         }
     }
 }
@@ -138,6 +139,7 @@ impl Request for MetaRequest {
             MetaCall::Peer(step) => step.action.min_version(),
             MetaCall::Stripes(StripeCall::Gone { .. } | StripeCall::Live { .. } | StripeCall::Lost { .. }) => V18,
             MetaCall::Stripes(StripeCall::Users { .. }) => V20,
+            MetaCall::Stripes(StripeCall::References { .. }) => V21,
         }
     }
 }
@@ -187,7 +189,7 @@ impl Request for FsckRead {
             Self::Examine { .. } | Self::Watch { .. } | Self::Look { .. } | Self::Loans { .. } => V18,
             Self::ColdFiles { .. } | Self::EvictedObjects { .. } | Self::FileUse { .. } => V19,
             Self::ImportsInUse { .. } | Self::FreesSpace => V20,
-            Self::Writers { .. } => V21,
+            Self::Writers { .. } | Self::ObjectUses { .. } => V21,
         }
     }
 }
@@ -225,7 +227,7 @@ impl Request for MutateOp {
             Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => V21,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => V20,
-            Self::Replay(_) | Self::Rewritable { .. } => V21,
+            Self::Replay(_) | Self::Rewritable { .. } | Self::Rewrite(_) => V21,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }
@@ -323,7 +325,7 @@ impl Request for TaskSpec {
             | Self::Download { .. }
             | Self::Collect { .. } => V19,
             Self::ReleaseTier { .. } => V20,
-            Self::Job(_) => V21,
+            Self::Job(_) | Self::CompactEvicted { .. } => V21,
         }
     }
 }

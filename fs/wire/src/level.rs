@@ -135,6 +135,7 @@ impl ClusterRequest {
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => Level::THREE,
+            Self::Details | Self::Space => Level::FOUR,
             Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => {
                 Level::FOUR
             }
@@ -163,6 +164,7 @@ impl AdminRequest {
             Self::ReattachTier { .. } | Self::AttachStore { .. } | Self::UpdateTier { .. } => Level::TWO,
             Self::DeleteFs { .. } | Self::Snapshot(_) => Level::TWO,
             Self::Access(_) | Self::CreateOwnedFs(_) => Level::THREE,
+            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) => Level::FOUR,
         }
     }
 }
@@ -204,6 +206,7 @@ impl MutateOp {
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => Level::THREE,
             Self::Replay(_) | Self::Rewritable { .. } | Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => Level::FOUR,
+            Self::Rewrite(_) => Level::FOUR,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }
@@ -273,7 +276,7 @@ impl TaskSpec {
             // Both rely on the leader of every shard, and the collector on every mover.
             Self::ApplyPolicy { .. } | Self::Collect { .. } => Level::TWO,
             Self::Upload { .. } | Self::Download { .. } => Level::TWO,
-            Self::Job(_) => Level::FOUR,
+            Self::Job(_) | Self::CompactEvicted { .. } => Level::FOUR,
         }
     }
 }

@@ -13,6 +13,7 @@ mod quota;
 mod read;
 mod replay;
 mod reply;
+pub mod rewrite;
 mod snapshot;
 pub mod split;
 
@@ -131,6 +132,15 @@ pub enum StripeCall {
     Users {
         /// The stripes, at most [`forebay_types::limits::STRIPES_PER_QUESTION`].
         stripes: Vec<StripeId>,
+    },
+    /// Get a page of the extents that reference a range of another shard's stripes. Returns [`MetaReply::References`].
+    References {
+        /// The first stripe. Those of other shards than its own are left out.
+        first: StripeId,
+        /// The last stripe.
+        last: StripeId,
+        /// Where to continue; empty at the start.
+        from: bytes::Bytes,
     },
 }
 

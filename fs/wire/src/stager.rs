@@ -139,6 +139,8 @@ pub enum StagerRequest {
         /// Its place.
         url: String,
     },
+    /// A request about usage or purging.
+    Purge(crate::purge::PurgeRequest),
 }
 
 /// The arguments of `forebay job out`.
@@ -266,6 +268,8 @@ pub enum StagerReply {
     Keys(Vec<String>),
     /// The generations of a checkpoint, newest first.
     Generations(Vec<crate::tier::Generation>),
+    /// Reply to [`StagerRequest::Purge`].
+    Purge(Box<crate::purge::PurgeReply>),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.

@@ -33,6 +33,22 @@ pub const PACKED_EXTENTS: &str = "packed_extents";
 pub const PACKED_BYTES: &str = "packed_bytes";
 /// Bytes that stripe compaction moved out of mostly dead stripes.
 pub const MOVED_BYTES: &str = "moved_bytes";
+/// Live bytes that the host has yet to move out of sparse stripes.
+pub const REWRITE_SPARSE_BYTES: &str = "rewrite_sparse_bytes";
+/// Live bytes that it has yet to convert to the cluster's erasure code.
+pub const REWRITE_CODE_BYTES: &str = "rewrite_code_bytes";
+/// Live bytes that it has yet to move out of oversized placement groups.
+pub const REWRITE_PLACEMENT_BYTES: &str = "rewrite_placement_bytes";
+/// The part of these that waits until no client of an older release has a session.
+pub const REWRITE_HELD_BYTES: &str = "rewrite_held_bytes";
+/// The recent rate at which it rewrites them.
+pub const REWRITE_BYTES_PER_SEC: &str = "rewrite_bytes_per_sec";
+/// 1 if its rewrites have only failed for ten minutes.
+pub const REWRITE_STALLED: &str = "rewrite_stalled";
+/// The bytes on its drives that its running scrub has yet to read.
+pub const SCRUB_LEFT_BYTES: &str = "scrub_left_bytes";
+/// The mean rate of that scrub.
+pub const SCRUB_BYTES_PER_SEC: &str = "scrub_bytes_per_sec";
 /// Bytes that drives wrote for incoming chunks, headers included.
 pub const DRIVE_WRITTEN_BYTES: &str = "drive_written_bytes";
 /// Bytes that the drives' cleaners copied to free segments.

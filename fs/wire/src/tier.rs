@@ -336,6 +336,14 @@ pub enum TaskSpec {
     },
     /// Deliver a running job's files, or work on a checkpoint.
     Job(Box<JobTask>),
+    /// Copy the live data of the evicted objects that are less than half in use into new ones. The progress counts the
+    /// old objects and their live bytes. The next collection deletes them.
+    CompactEvicted {
+        /// The filesystem.
+        fs: FsId,
+        /// Only count.
+        dry_run: bool,
+    },
 }
 
 /// An export of a path in a job's view. Symbolic links are followed inside the view, with the user's permissions.

@@ -22,6 +22,16 @@ pub const INCOMPLETE: &str = "user.forebay.incomplete";
 /// Why such a file is not delivered, after its path.
 pub const INCOMPLETE_REASON: &str = "has lost writes ('setfattr -x user.forebay.incomplete' accepts it as it is)";
 
+/// Returns an [`ORIGIN`] record that is valid for the inode's next version, if `record` is valid for `version`. Applying a
+/// log entry depends on this, so it must never change.
+#[must_use]
+pub fn origin_for_next_version(record: &[u8], version: u64) -> Option<Vec<u8>> {
+    // No key or ETag can contain this, because JSON escapes their quotes.
+    let field = |version: u64| format!(r#","version":{version},"file":"#);
+    let (before, after) = std::str::from_utf8(record).ok()?.split_once(&field(version))?;
+    Some([before, &field(version.checked_add(1)?), after].concat().into_bytes())
+}
+
 /// Whether an attribute holds Forebay's own state.
 #[must_use]
 pub fn is_internal(name: &[u8]) -> bool {

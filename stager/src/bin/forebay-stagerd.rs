@@ -17,6 +17,7 @@ use forebay_stager::forebay_fs::ForebayFs;
 use forebay_stager::journal::Journal;
 use forebay_stager::node_faults::NodeFaults;
 use forebay_stager::path_rules::PathRules;
+use forebay_stager::purge::Purging;
 use forebay_stager::remote::Munge;
 use forebay_stager::server::Server;
 use forebay_stager::settings::Settings;
@@ -115,6 +116,7 @@ async fn serve(
         tracing::warn!("the filesystem was restored or replaced: every dataset is checked again before its next use");
     }
     let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone())?;
+    let purging = Purging::start(config, fs.clone(), slurm.clone());
     let workspaces =
         Workspaces::start(config, limits.workspace, fs.clone(), slurm, (handle.clone(), daemon.performer()));
     let daemon = daemon.with_audit(Audit::start(fs.clone()));
@@ -130,6 +132,7 @@ async fn serve(
         .with_inspector(fs.clone())
         .with_node_faults(node_faults)
         .with_workspaces(workspaces)
+        .with_purging(purging)
         .with_journal(&config.store.journal)
         .with_path_rules(failures);
     if config.remote.enabled {

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use forebay_client::{ClientError, Filesystem};
 use forebay_site_config::{AccessRule, PathRule};
-use forebay_types::{Attr, FileKind};
+use forebay_types::{Attr, Cred, FileKind, InodeId};
+use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{Conflict, TaskSpec, TaskState, TierError};
 use tokio::sync::Semaphore;
 
@@ -19,6 +21,8 @@ use crate::stall_detector::StallDetector;
 const JOBS_AT_ONCE: usize = 16;
 /// Name of the object that an export writes last.
 const MARKER: &str = "_FOREBAY_SUCCESS";
+/// Keeps the purge away from a directory until it is exported.
+const UNDELIVERED_XATTR: &[u8] = b"trusted.forebay-undelivered";
 /// Maximum time for which a host holds a task poll open, in milliseconds.
 const POLL_MS: u32 = 2_000;
 
@@ -61,6 +65,7 @@ impl Applier {
         let fs = self.fs.fs_id();
         if let Some(destination) = rule.export() {
             check_exportable(&root, job)?;
+            self.set_undelivered(root.ino, true).await?;
             let uri = destination.resolve(&substitutions(job)).map_err(|error| error.to_string())?.to_string();
             let (directory, wanted) =
                 (format!("{}/", uri.trim_end_matches('/')), Use::Write(forebay_directive::Conflict::Fail));
@@ -85,12 +90,25 @@ impl Applier {
                 label: format!("{}/{}@{} {path}", self.cluster, job.job, job.submit_s),
             };
             self.run(job, step, TaskKind::Export, export).await?;
+            self.set_undelivered(root.ino, false).await?;
         }
         if let Some(url) = rule.evict() {
             let tier = self.locate(url).await?.tier;
             self.run(job, step, TaskKind::Evict, TaskSpec::Evict { fs, root: root.ino, range: None, tier }).await?;
         }
         Ok(())
+    }
+
+    async fn set_undelivered(&self, dir: InodeId, is_so: bool) -> Result<(), String> {
+        let change = |fs: Filesystem| async move {
+            let changed = match is_so {
+                true => fs.setxattr(&Cred::ROOT, dir, UNDELIVERED_XATTR, b"1", XattrWhen::Always).await,
+                false => fs.removexattr(&Cred::ROOT, dir, UNDELIVERED_XATTR).await,
+            };
+            // A directory that is frozen or gone needs no mark.
+            changed.or_else(|error| if matches!(error, ClientError::Posix(_)) { Ok(()) } else { Err(error) })
+        };
+        self.fs.with_session("", change).await.map_err(|error| error.to_string())
     }
 
     async fn locate(&self, uri: &str) -> Result<Located, String> {

@@ -33,6 +33,8 @@ fn is_change(request: &StagerRequest) -> bool {
         | R::Workspace(WorkspaceRequest::List) => false,
         R::Retry { .. } | R::Cancel { .. } | R::Amend { .. } | R::Out(_) | R::SetKeys { .. } => true,
         R::Dataset(_) | R::Workspace(_) => true,
+        // A node's root could otherwise list every user's files.
+        R::Purge(request) => *request != forebay_wire::purge::PurgeRequest::Status,
     }
 }
 

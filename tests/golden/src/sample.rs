@@ -60,7 +60,7 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
 
     numbers!(deserialize_u16 visit_u16 u16, deserialize_u32 visit_u32 u32, deserialize_u64 visit_u64 u64);
     numbers!(deserialize_u128 visit_u128 u128, deserialize_i32 visit_i32 i32, deserialize_i64 visit_i64 i64);
-    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char map identifier ignored_any);
+    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char identifier ignored_any);
 
     fn is_human_readable(&self) -> bool {
         false
@@ -112,6 +112,10 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_tuple(1, visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_map(Elements { sampler: self, left: 1 })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
@@ -174,6 +178,18 @@ impl<'de> de::SeqAccess<'de> for Elements<'_> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
         seed.deserialize(&mut *self.sampler).map(Some)
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Elements<'_> {
+    type Error = Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
+        seed.deserialize(&mut *self.sampler)
     }
 }
 

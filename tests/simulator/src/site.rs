@@ -75,6 +75,7 @@ fn serve(plan: &Plan) {
         listen: address(Machine::current()),
         key: key(),
         master_key: "master.key".into(),
+        trim: false,
         most_leases: DEFAULT_MAX_LEASES,
         metadata_threads: plan.host_threads,
         split_above: plan.split_above,

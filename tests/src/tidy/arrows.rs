@@ -7,7 +7,7 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 30] = [
+const LIST: [&str; 31] = [
     "types",
     "wire",
     "program",
@@ -29,6 +29,7 @@ const LIST: [&str; 30] = [
     "object",
     "fuse",
     "client",
+    "purge",
     "mover",
     "server",
     "mount",

@@ -45,8 +45,10 @@ pub static SIMULATED_ADDRESS: std::sync::OnceLock<std::net::IpAddr> = std::sync:
 /// The shape of a test cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Storage hosts, with a drive each.
+    /// Storage hosts.
     pub hosts: usize,
+    /// Drives of each.
+    pub drives: usize,
     /// The erasure code.
     pub geometry: Geometry,
     /// Metadata shards.
@@ -67,6 +69,7 @@ impl Plan {
     /// The smallest cluster with parity: three hosts, 2+1.
     pub const THREE: Self = Self {
         hosts: 3,
+        drives: 1,
         geometry: Geometry { data: 2, parity: 1 },
         shards: 4,
         drive_bytes: 256 << 20,
@@ -136,26 +139,41 @@ impl Testbed {
             _panics: PanicCheck::new(),
         };
         let mut forming = Vec::new();
-        for n in 0..plan.hosts {
-            let listen = SIMULATED_ADDRESS.get().map_or("127.0.0.1:0".into(), |ip| format!("{ip}:{}", 7000 + n));
-            let host = Host::start(bed.config(n, &listen)).await.unwrap_or_else(|error| panic!("h{n}: {error}"));
-            let listens = host.address();
-            let address = match &mut bed.wires {
-                Some(wires) => wires.lead_to(n, listens).await,
-                None => listens.to_string(),
-            };
-            let reply = bed.call(&address, ClusterRequest::Identify).await;
-            let ClusterReply::Identity(identity) = reply else { panic!("h{n} did not identify itself: {reply:?}") };
-            forming.push(FormingHost { name: identity.name, address: address.clone(), drives: identity.drives });
-            bed.hosts.push(Some(host));
-            bed.listens.push(listens.to_string());
-            bed.addresses.push(address);
+        for _ in 0..plan.hosts {
+            forming.push(bed.start_host().await);
         }
         bed.form(forming).await;
         let request = AdminRequest::CreateFs { name: FILESYSTEM.into(), compression: Compression::default() };
         let reply = bed.cluster("maker").administer(request).await.expect("the cluster group answers");
         assert!(matches!(reply, ClusterReply::Filesystem { .. }), "cannot create the filesystem: {reply:?}");
         bed
+    }
+
+    async fn start_host(&mut self) -> FormingHost {
+        let n = self.hosts.len();
+        let listen = SIMULATED_ADDRESS.get().map_or("127.0.0.1:0".into(), |ip| format!("{ip}:{}", 7000 + n));
+        let host = Host::start(self.config(n, &listen)).await.unwrap_or_else(|error| panic!("h{n}: {error}"));
+        let listens = host.address();
+        let address = match &mut self.wires {
+            Some(wires) => wires.lead_to(n, listens).await,
+            None => listens.to_string(),
+        };
+        let reply = self.call(&address, ClusterRequest::Identify).await;
+        let ClusterReply::Identity(identity) = reply else { panic!("h{n} did not identify itself: {reply:?}") };
+        self.hosts.push(Some(host));
+        self.listens.push(listens.to_string());
+        self.addresses.push(address.clone());
+        FormingHost { name: identity.name, address, drives: identity.drives }
+    }
+
+    /// Starts one more host, and adds it to the cluster.
+    pub async fn add_host(&mut self) {
+        let (cluster, host) = (self.cluster("maker"), self.start_host().await);
+        let reply = cluster.administer(AdminRequest::AddHost(host.clone())).await;
+        let Ok(ClusterReply::Host { host: you, .. }) = reply else { panic!("{} is not added: {reply:?}", host.name) };
+        let map = Box::new((*cluster.current_map().await.expect("the cluster group answers")).clone());
+        let reply = self.call(&host.address, ClusterRequest::Join { map, you }).await;
+        assert!(matches!(reply, ClusterReply::Done { .. }), "{} does not join: {reply:?}", host.name);
     }
 
     async fn form(&self, hosts: Vec<FormingHost>) {
@@ -172,7 +190,8 @@ impl Testbed {
     fn config(&self, n: usize, listen: &str) -> HostConfig {
         let (name, dir) = (wires::name(n), self.dir.join(wires::name(n)));
         let size_bytes = self.plan.drive_bytes;
-        let more = (2..=1 + self.more_drives.get(&n).copied().unwrap_or(0)).map(|number| format!("drive-{number}"));
+        let more = (2..=self.plan.drives + self.more_drives.get(&n).copied().unwrap_or(0))
+            .map(|number| format!("drive-{number}"));
         let names = std::iter::once("drive".to_owned()).chain(more);
         let drives = names.map(|name| DriveSpec { path: dir.join(name), size_bytes }).collect();
         let listen = listen.parse().expect("an address");
@@ -185,6 +204,7 @@ impl Testbed {
             key: self.key.clone(),
             master_key,
             drives,
+            trim: false,
             most_leases,
             metadata_threads,
             split_above,

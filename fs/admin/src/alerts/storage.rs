@@ -6,7 +6,7 @@ use forebay_wire::scrub::DamageKind;
 
 use super::Severity::{Critical, Info, Warning};
 use super::{FULL_PERCENT, Findings, NEARLY_FULL_PERCENT, count, disk_fullness};
-use crate::status::{Capacity, Drive, DriveCondition, Filesystem, Host, Redundancy, Status};
+use crate::status::{Background, Capacity, Drive, DriveCondition, Filesystem, Host, Rack, Redundancy, Status};
 
 /// A steady growth that fills the hot tier within this time is reported before it is nearly full.
 const FILLING_WITHIN_S: u64 = 3600;
@@ -54,7 +54,9 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     if let Some(state) = &status.redundancy {
         availability(state, found);
         redundancy(state, found);
+        racks(&status.racks, state.racks_suffice, found);
     }
+    background(&status.background, found);
     if let Some(space) = &status.capacity {
         capacity(space, &status.drives, found);
     }
@@ -223,6 +225,45 @@ fn redundancy(state: &Redundancy, found: &mut Findings) {
     if let Some(host) = &state.no_room_for_host {
         let cause = format!("if {host} failed, the other hosts would lack the space to rebuild its data");
         warn("no-room-to-rebuild", cause, "add drives or hosts, or remove files");
+    }
+    if let Some(drive) = state.no_room_for_drive {
+        let cause = format!("if drive-{drive} failed, the other drives of its host would lack the space for its data");
+        warn("no-room-to-rebuild", cause, "add drives or hosts, or remove files");
+    }
+}
+
+fn racks(racks: &[Rack], suffice: bool, found: &mut Findings) {
+    let remedy = match suffice {
+        true => {
+            "wait: chunks and replicas move to other racks while those are up and have space, and balancing is not paused"
+        }
+        false => "add hosts in other racks: with a K+M code, a rack may hold M of K+M chunks, and M of 2M+1 replicas",
+    };
+    for Rack { name, .. } in racks.iter().filter(|rack| rack.holds_too_much) {
+        let cause = format!("if rack {name} failed, data or metadata would be unavailable");
+        found.add(Warning, "rack-unsafe", name, cause, remedy);
+    }
+}
+
+fn background(work: &Background, found: &mut Findings) {
+    for paused in &work.paused {
+        let remedy = format!("run 'forebay cluster set --resume {paused}'");
+        found.add(
+            Info,
+            "work-paused",
+            &paused.to_string(),
+            format!("the background work '{paused}' is paused"),
+            &remedy,
+        );
+    }
+    let Some(rewrite) = &work.rewrite else { return };
+    for host in &rewrite.stalled_hosts {
+        let cause = format!("host {host} has been unable to rewrite stripes for ten minutes");
+        found.add(Warning, "rewrite-stalled", host, cause, "fix the cause that its log gives; it resumes by itself");
+    }
+    if rewrite.held_bytes > 0 {
+        let cause = format!("{} in snapshots cannot be rewritten under older clients", short_size(rewrite.held_bytes));
+        found.add(Info, "rewrite-held", "cluster", cause, "upgrade those that 'forebay cluster upgrade status' lists");
     }
 }
 

@@ -45,10 +45,27 @@ pub const SETTINGS: &[Field] = &[
     text("rebuild_rate", "Rebuild rate per host and second, as in 200MiB"),
     text("scrub_every", "Time between scrubs, as in 14d, or never"),
     text("scrub_rate", "Scrub rate per host and second"),
-    text("pack_rate", "Defragmentation rate per host and second"),
+    text("pack_rate", "Rate of defragmentation and stripe rewrites per host and second"),
     text("balance_above", "Difference in fullness at which chunks move, as in 10%, or never"),
     text("spare", "Share of each drive reserved for rebuilds, as in 17%, or none"),
+    text("ec", "A wider erasure code, as in 8+2; it cannot be narrowed again"),
+    list("pause", "Background work to pause: balance, rewrite or scrub"),
+    list("resume", "Background work to resume"),
 ];
+pub const USAGE: &[Field] =
+    &[text("path", "Count only below this directory"), text("user", "Count only this user's files")];
+pub const PURGE: &[Field] = &[
+    required(list("path", "The directories below which files are purged")),
+    required(text("after", "How long a file must have been unused, as in 60d")),
+    text("notice", "How long before that its owner is told"),
+    text("grace", "How long it can be restored"),
+    list("exempt", "Files and directories to leave out"),
+    list("exempt_user", "Users whose files are left out"),
+    list("exempt_group", "Groups whose files are left out"),
+    switch("no_mail", "Do not wait for the stager to mail the owners"),
+    switch("dry_run", "Change nothing, and list the files"),
+];
+pub const RACK: &[Field] = &[required(text("rack", "The rack's name, or none"))];
 pub const NEW_HOSTS: &[Field] = &[Field { kind: Kind::List, ..operand("addresses", "Each host's HOST:PORT") }];
 pub const NEW_DRIVE: &[Field] = &[Field {
     is_required: false,
@@ -102,6 +119,7 @@ pub const TARGET: &[Field] = &[PATH, text("range", "Bytes of a file as A-B, excl
 pub const TIER: &[Field] = &[text("tier", "The tier for data that has no cold copy yet")];
 pub const COLLECT: &[Field] = &[
     switch("dry_run", "Only count what would be deleted"),
+    switch("compact", "First copy the live data of the objects that are less than half in use"),
     switch("legacy", "Include objects of release 0.1.0; only if no other cluster has evicted to the same URL"),
 ];
 pub const NEW_TIER: &[Field] = &[

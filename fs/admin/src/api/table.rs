@@ -10,7 +10,7 @@ use crate::operations::access::organization::{self, EXISTING, NEW};
 use crate::operations::access::rules::{self, FILESYSTEM, GROUP};
 use crate::operations::access::{credential, group};
 use crate::operations::cluster::{self, drive, host, key, scrub, stats, upgrade};
-use crate::operations::filesystem::{delete, fsck, quota, settings, show};
+use crate::operations::filesystem::{delete, fsck, purge, quota, settings, show};
 use crate::operations::snapshot::{self, clone, download, schedule, upload};
 use crate::operations::tier::{self, attach, policy, transfer};
 use crate::operations::{Operation, dataset, job};
@@ -73,6 +73,14 @@ pub static ROUTES: &[Route] = &[
         "Check that a host may be stopped",
         &[],
     ),
+    run::<host::OkToStop>(
+        Get,
+        "/racks/{rack}/ok-to-stop",
+        "cluster host ok-to-stop --rack",
+        "Check that a rack may be stopped",
+        &[],
+    ),
+    run::<host::Set>(Patch, "/hosts/{host}", "cluster host set", "Put a host into a rack", &[f::RACK]),
     run::<host::Drain>(Put, "/hosts/{host}/drain", "cluster host drain", "Drain a host", &[]),
     run::<host::Drain>(Delete, "/hosts/{host}/drain", "cluster host drain --cancel", "Stop draining a host", &[]),
     run::<host::Remove>(Delete, "/hosts/{host}", "cluster host remove", "Remove a drained host", &[f::FORCE]),
@@ -164,6 +172,16 @@ pub static ROUTES: &[Route] = &[
         &[f::POLICY, f::TIER],
     ),
     run::<policy::Clear>(Delete, "/filesystems/{fs}/policy", "fs tier policy clear", "Remove the tiering policy", &[]),
+    run::<purge::Usage>(
+        Get,
+        "/filesystems/{fs}/usage",
+        "fs usage",
+        "Show usage by user, directory and age",
+        &[f::USAGE],
+    ),
+    run::<purge::Show>(Get, "/filesystems/{fs}/purge", "fs purge show", "Show the purge policy", &[]),
+    run::<purge::Set>(Put, "/filesystems/{fs}/purge", "fs purge set", "Set the purge policy", &[f::PURGE]),
+    run::<purge::Clear>(Delete, "/filesystems/{fs}/purge", "fs purge clear", "Turn purging off", &[]),
     run::<quota::List>(Get, "/filesystems/{fs}/quotas", "fs quota list", "List quotas and usage", &[f::ALL]),
     run::<quota::Set>(
         Put,

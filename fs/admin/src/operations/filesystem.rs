@@ -3,6 +3,7 @@
 pub(crate) mod capacity;
 pub mod delete;
 pub mod fsck;
+pub mod purge;
 pub mod quota;
 pub mod settings;
 pub mod show;

@@ -47,12 +47,16 @@ pub struct Settings {
     pub scrub_every_ms: u64,
     /// The rate of scrubs.
     pub scrub_bytes_per_sec: u64,
-    /// The rate of stripe compaction.
+    /// The rate of defragmentation and stripe rewrites.
     pub pack_bytes_per_sec: u64,
     /// The difference in fullness at which drives are balanced; 0 for never.
     pub balance_above_percent: u8,
     /// The part of each drive that is reserved for rebuilds.
     pub spare_percent: u8,
+    /// The erasure code, as in `4+2`.
+    pub geometry: String,
+    /// The work that is paused.
+    pub paused: Vec<forebay_wire::details::BackgroundWork>,
 }
 
 /// The end of an upgrade.
@@ -64,10 +68,19 @@ pub struct FinishedUpgrade {
     pub changed: bool,
 }
 
-/// Whether a host may be stopped.
+/// Hosts whose rack has been set.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct HostRack {
+    /// Their names.
+    pub names: Vec<String>,
+    /// Their rack; null if they have none.
+    pub rack: Option<String>,
+}
+
+/// Whether a host or a rack may be stopped.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct OkToStop {
-    /// The host's name.
+    /// Its name.
     pub name: String,
     /// Whether it may.
     pub ok: bool,

@@ -34,6 +34,10 @@ pub struct Collected {
     pub kept_objects: u64,
     /// Their bytes.
     pub kept_bytes: u64,
+    /// Objects whose live data was first copied into new ones.
+    pub compacted_objects: u64,
+    /// That data.
+    pub copied_bytes: u64,
 }
 
 /// A tier that the hosts have tried.
@@ -77,6 +81,8 @@ pub struct TierUsage {
     pub files: u64,
     /// Its bytes.
     pub bytes: u64,
+    /// The bytes that nothing references in evicted objects that are still needed; null below cluster level 4.
+    pub dead_bytes: Option<u64>,
     /// The key of one of the objects.
     pub example_key: Option<String>,
 }

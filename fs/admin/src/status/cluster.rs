@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_cluster::{missing_hosts, no_room};
+use forebay_cluster::{missing_hosts, no_room, racks_suffice};
 use forebay_types::{DriveId, HostId, ShardId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterStatus, WaitsFor};
+use forebay_wire::details::{ClusterDetails, DriveSpace};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
 
-use super::{Capacity, Drive, DriveCondition, Filesystem, Host, Rebuild, Redundancy, Status, Tier, slots};
+use super::{Capacity, Drive, DriveCondition, Filesystem, Host, Progress, Rebuild, Redundancy, Status, Tier, slots};
 use crate::alerts;
 
 type Reports<'a> = BTreeMap<DriveId, &'a DriveStats>;
@@ -28,10 +29,23 @@ impl Status {
             filesystem.sessions = report.sessions.iter().filter(|(_, _, name, _)| *name == filesystem.name).count();
         }
         status.sessions = report.sessions.len();
-        status.capacity = capacity(&report.map, &reports);
+        status.capacity = capacity(report);
+        status.background.balance = Progress::of_balance(report);
         status.redundancy = Some(redundancy(report, report.map.shards.len().saturating_sub(leaders.len())));
         status.health = alerts::health(&alerts::evaluate(&status));
         status
+    }
+
+    /// Adds the racks and the paused work.
+    pub(super) fn add_details(&mut self, report: &ClusterStatus, details: &ClusterDetails) {
+        for host in &mut self.hosts {
+            host.rack = details.racks.get(&HostId(host.id)).cloned();
+        }
+        self.racks = super::margin::racks(report, &details.racks);
+        if let Some(redundancy) = &mut self.redundancy {
+            redundancy.racks_suffice = racks_suffice(&details.racks, &report.map, report.map.geometry);
+        }
+        self.background.paused = details.paused.iter().copied().collect();
     }
 
     /// Returns what a map and the given drive reports show.
@@ -116,19 +130,10 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
     }
 }
 
-/// Computes the space as `statfs` does: the drives that have reported stand for all that are up.
-fn capacity(map: &ClusterMap, reports: &Reports<'_>) -> Option<Capacity> {
-    let up = map.drives.iter().filter(|drive| map.drive_is_up(drive.id)).count() as u64;
-    let reported = reports.values().filter(|stats| map.drive_is_up(stats.drive));
-    let (known, total, free) = reported.fold((0, 0, 0), |(known, total, free), stats| {
-        let spare = map.settings.spare_bytes(stats.capacity_bytes);
-        (known + 1, total + stats.capacity_bytes.saturating_sub(spare), free + stats.free_bytes.saturating_sub(spare))
-    });
-    if known == 0 || known * 2 < up {
-        return None;
-    }
-    let usable = |bytes: u64| bytes / known * up / map.geometry.width() as u64 * u64::from(map.geometry.data);
-    let (total_bytes, free_bytes) = (usable(total), usable(free));
+/// Computes the space as `statfs` does.
+fn capacity(report: &ClusterStatus) -> Option<Capacity> {
+    let DriveSpace { total_bytes, free_bytes } =
+        DriveSpace::of(&report.map, &report.drives).filter(|space| space.total_bytes > 0)?;
     Some(Capacity { total_bytes, used_bytes: total_bytes.saturating_sub(free_bytes), free_bytes, trend: None })
 }
 
@@ -161,6 +166,10 @@ fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
     let waiting = &report.rebuild.waiting;
     let blocked_drives = waiting.iter().filter(|drive| drive.what == WaitsFor::Spare).count();
     let degraded_stripes = slots::lacking(report);
+    let shortfall = no_room(report);
+    let short_host = shortfall.filter(|found| found.drive.is_none()).and_then(|found| map.host(found.host));
+    let codes = with_data.iter().filter_map(|id| map.group(*id)).map(|group| group.geometry);
+    let weakest = codes.min_by_key(|code| (code.parity, code.data));
     Redundancy {
         whole: rebuild.is_none() && degraded_stripes == 0 && waiting.is_empty() && report.rebuild.unheard.is_empty(),
         degraded_stripes,
@@ -173,7 +182,10 @@ fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
         tolerated_failures: super::margin::tolerated_failures(report),
         awaited_drives: waiting.len() - blocked_drives,
         blocked_drives,
-        no_room_for_host: no_room(report).and_then(|found| map.host(found.host)).map(|host| host.name.clone()),
+        no_room_for_host: short_host.map(|host| host.name.clone()),
+        no_room_for_drive: shortfall.and_then(|found| found.drive).map(|drive| drive.0),
+        racks_suffice: false,
+        weakest_geometry: weakest.map(|code| code.to_string()),
         rebuild,
     }
 }

@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 
 use forebay_cluster::UNREACHED_HOSTS;
-use forebay_types::{HostId, ShardId};
+use forebay_types::{DriveId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterStatus, ReplicaStatus};
-use forebay_wire::map::{ClusterMap, HostState, PlacementGroup};
+use forebay_wire::details::Racks;
+use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, ShardEntry};
 
-use super::{Host, Status};
+use super::{Host, Rack, Status};
 
 pub(crate) fn is_up(map: &ClusterMap, host: HostId) -> bool {
     map.host(host).is_some_and(|entry| entry.state == HostState::Up)
@@ -63,11 +64,49 @@ pub fn tolerated_failures(report: &ClusterStatus) -> usize {
     least.filter(|_| super::slots::lacking(report) == 0 && report.rebuild.unheard.is_empty()).unwrap_or(0)
 }
 
-/// Returns what hosts report about themselves that keeps them from standing in for `stopping`, or for any host.
+/// Returns the map as it would be if these hosts were down.
+pub(crate) fn without(map: &ClusterMap, hosts: &BTreeSet<HostId>) -> ClusterMap {
+    let mut map = map.clone();
+    map.hosts.iter_mut().filter(|host| hosts.contains(&host.id)).for_each(|host| host.state = HostState::Down);
+    map
+}
+
+/// Judges each rack.
+pub(crate) fn racks(report: &ClusterStatus, racks: &Racks) -> Vec<Rack> {
+    let (map, used) = (&report.map, Vec::from_iter(used_groups(report)));
+    let is_known = super::slots::lacking(report) == 0 && report.rebuild.unheard.is_empty();
+    let judge = |name: &String| {
+        let hosts: BTreeSet<HostId> = racks.iter().filter(|(_, its)| *its == name).map(|(host, _)| *host).collect();
+        let left = without(map, &hosts);
+        let keeps_majority = |shard: &ShardEntry| {
+            let voters = leader(report, shard.id).map_or(&[][..], |leader| &leader.voters);
+            let staying = replicas(report, shard.id).filter(|(host, _)| voters.contains(host) && !hosts.contains(host));
+            staying.count() > voters.len() / 2
+        };
+        let is_in_rack = |drive: &&DriveId| map.drive(**drive).is_some_and(|drive| hosts.contains(&drive.host));
+        let has_too_many_chunks =
+            |group: &&PlacementGroup| group.drives.iter().filter(is_in_rack).count() > group.geometry.parity.into();
+        let has_too_many_replicas = |shard: &ShardEntry| {
+            2 * shard.replicas.iter().filter(|host| hosts.contains(host)).count() >= shard.replicas.len()
+        };
+        Rack {
+            name: name.clone(),
+            hosts: hosts.iter().filter_map(|host| Some(map.host(*host)?.name.clone())).collect(),
+            may_fail: is_known
+                && used.iter().all(|group| spare_slots(&left, group).is_some())
+                && map.shards.iter().all(keeps_majority),
+            holds_too_much: used.iter().any(has_too_many_chunks) || map.shards.iter().any(has_too_many_replicas),
+        }
+    };
+    BTreeSet::from_iter(racks.values()).into_iter().map(judge).collect()
+}
+
+/// Returns what hosts report about themselves that keeps them from standing in for `stopping`. Without any, it is for any
+/// host.
 #[must_use]
-pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
+pub fn weaknesses(status: &Status, stopping: &BTreeSet<HostId>) -> Vec<String> {
     let (own, others): (Vec<&Host>, Vec<&Host>) =
-        status.hosts.iter().filter(|host| host.up).partition(|host| Some(HostId(host.id)) == stopping);
+        status.hosts.iter().filter(|host| host.up).partition(|host| stopping.contains(&HostId(host.id)));
     let sum =
         |hosts: &[&Host], name| hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).sum::<u64>();
     let mut reasons = Vec::new();
@@ -80,7 +119,7 @@ pub fn weaknesses(status: &Status, stopping: Option<HostId>) -> Vec<String> {
         let matters = match alert.code {
             "drives-unchecked" | "metadata-disk-full" | "metadata-failed" => true,
             // It may have any of the others. A status counts it as failed instead.
-            "host-unreachable" => stopping.is_some(),
+            "host-unreachable" => !stopping.is_empty(),
             // A broken link counts at both its ends, and those of the stopping host do no harm.
             "host-partitioned" => sum(&others, UNREACHED_HOSTS) > sum(&own, UNREACHED_HOSTS),
             "key-unavailable" => others.iter().all(is_locked),
@@ -102,7 +141,13 @@ pub fn silent_hosts(status: &Status) -> Vec<&str> {
 impl Status {
     /// Adds the verdict, once the hosts' own reports are in.
     pub(crate) fn judged(mut self) -> Self {
-        let doubtful = if weaknesses(&self, None).is_empty() { silent_hosts(&self).len() } else { usize::MAX };
+        let is_weak = !weaknesses(&self, &BTreeSet::new()).is_empty();
+        let silent: Vec<String> = silent_hosts(&self).into_iter().map(str::to_owned).collect();
+        let doubtful = if is_weak { usize::MAX } else { silent.len() };
+        for rack in &mut self.racks {
+            rack.may_fail &= !is_weak && silent.iter().all(|host| rack.hosts.contains(host));
+        }
+        self.background.add_hosts(&self.hosts);
         if let Some(state) = &mut self.redundancy {
             state.tolerated_failures = state.tolerated_failures.saturating_sub(doubtful);
         }

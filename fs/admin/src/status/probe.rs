@@ -50,11 +50,20 @@ async fn report(cluster: &Cluster) -> Result<ClusterStatus, ClientError> {
     }
 }
 
+/// What the report shows. It has no racks if the cluster group does not reply again within `limit`.
+async fn with_details(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Status {
+    let mut status = Status::of_cluster(report);
+    if let Ok(details) = within(limit, cluster.details()).await {
+        status.add_details(report, &details);
+    }
+    status
+}
+
 /// Requests the cluster group's report, and then each host's version and counters.
 pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
     let mut status = match report(cluster).await {
         Ok(report) => {
-            let status = Status::of_cluster(&report);
+            let status = with_details(cluster, &report, HOST_TIMEOUT).await;
             cluster.learn(report.map);
             status
         }
@@ -90,7 +99,7 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
 
 /// A snapshot of the cluster group's report, and of what its hosts report within `limit`, such as a panic or a full disk.
 pub async fn storage_status(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Status {
-    let mut status = Status::of_cluster(report);
+    let mut status = with_details(cluster, report, limit).await;
     let mut calls = Vec::new();
     for host in status.hosts.iter_mut().filter(|host| host.up) {
         calls.push(async move {

@@ -1,4 +1,4 @@
-//! Decides whether the cluster can do without a host. It uses only requests that release 0.1.0 has.
+//! Decides whether the cluster can do without some hosts. It uses only requests that release 0.1.0 has.
 //!
 //! A follower under load is always a little behind. It counts as caught up if, a moment later, it has applied all that
 //! its leader had applied at first.
@@ -16,16 +16,16 @@ use futures::future::join_all;
 
 use super::{HOST_TIMEOUT, report};
 use crate::status::collect_hosts;
-use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups, weaknesses};
+use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups, weaknesses, without};
 
 /// Time between the two reports. Every live host sends at least two heartbeats in it.
 const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
 
-/// Returns why `host` must not be stopped now; empty if it may be.
-pub async fn reasons_not_to_stop(cluster: &Cluster, host: HostId) -> Result<Vec<String>, ClientError> {
+/// Returns why `hosts` must not be stopped now; empty if they may be.
+pub async fn reasons_not_to_stop(cluster: &Cluster, hosts: &BTreeSet<HostId>) -> Result<Vec<String>, ClientError> {
     let before = report(cluster).await?;
     // Before the pause, so that the second report has what a finished check of a drive has found.
-    let weaknesses = weaknesses(&collect_hosts(cluster).await, Some(host));
+    let weaknesses = weaknesses(&collect_hosts(cluster).await, hosts);
     let mut silent = silent_hosts(cluster, &before.map).await;
     tokio::time::sleep(BETWEEN_REPORTS).await;
     let mut after = report(cluster).await?;
@@ -34,7 +34,7 @@ pub async fn reasons_not_to_stop(cluster: &Cluster, host: HostId) -> Result<Vec<
     for entry in after.map.hosts.iter_mut().filter(|entry| silent.contains(&entry.id)) {
         entry.state = HostState::Down;
     }
-    Ok([judge(&before, &after, host), weaknesses].concat())
+    Ok([judge(&before, &after, hosts), weaknesses].concat())
 }
 
 /// Returns the hosts that count as up, but do not reply.
@@ -51,9 +51,8 @@ async fn silent_hosts(cluster: &Cluster, map: &ClusterMap) -> BTreeSet<HostId> {
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-pub(super) fn judge(before: &ClusterStatus, after: &ClusterStatus, host: HostId) -> Vec<String> {
-    let mut without = after.map.clone();
-    without.hosts.iter_mut().filter(|entry| entry.id == host).for_each(|entry| entry.state = HostState::Down);
+pub(super) fn judge(before: &ClusterStatus, after: &ClusterStatus, hosts: &BTreeSet<HostId>) -> Vec<String> {
+    let without = without(&after.map, hosts);
     let mut reasons = metadata(before, after, &without);
     reasons.extend(data(after, &without));
     reasons
@@ -84,7 +83,8 @@ fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap)
             format!("host {name} is {}", if is_up(&after.map, host) { "still catching up" } else { "down" })
         };
         let causes: Vec<String> = lacking.into_iter().map(describe).collect();
-        let cause = if causes.is_empty() { "they have too few replicas".into() } else { causes.join(" and ") };
+        let cause =
+            if causes.is_empty() { "they have too few replicas elsewhere".into() } else { causes.join(" and ") };
         reasons.push(format!("{weak} metadata shards would lose their majority, because {cause}"));
     }
     reasons

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use forebay_admin::operations::Connection;
-use forebay_admin::operations::cluster::host::{Add, Drain, List, OkToStop, Remove, SetAddress};
+use forebay_admin::operations::cluster::host::{Add, Drain, List, OkToStop, Remove, Set, SetAddress};
 use forebay_admin::replies::cluster::HostDrain;
 use forebay_admin::status::Host;
 
@@ -12,6 +12,7 @@ use crate::output::{Output, bytes, table};
 pub enum Command {
     List(List),
     Add(Add),
+    Set(Set),
     SetAddress(SetAddress),
     OkToStop(OkToStop),
     Drain(Drain),
@@ -19,7 +20,7 @@ pub enum Command {
 }
 
 fn list(hosts: &[Host]) -> String {
-    let heading = ["HOST", "ADDRESS", "STATE", "DRIVES", "SIZE", "FREE", "LEADS", "VERSION", "CLOCK"];
+    let heading = ["HOST", "ADDRESS", "STATE", "DRIVES", "SIZE", "FREE", "LEADS", "VERSION", "CLOCK", "RACK"];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     for host in hosts {
         let notes =
@@ -35,6 +36,7 @@ fn list(hosts: &[Host]) -> String {
             host.leads.to_string(),
             host.version.clone().unwrap_or_else(|| "-".into()),
             host.clock_offset_ms.map_or_else(|| "-".into(), |offset| format!("{offset:+} ms")),
+            host.rack.clone().unwrap_or_else(|| "-".into()),
         ]);
     }
     table(&rows)
@@ -52,6 +54,12 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 names.join(", ")
             )
         }),
+        Command::Set(set) => output.show(connection.perform(&set).await?, |set| match &set.rack {
+            Some(rack) => {
+                format!("in rack {rack}: {}. 'forebay status' shows which racks may fail", set.names.join(", "))
+            }
+            None => format!("in no rack: {}", set.names.join(", ")),
+        }),
         Command::SetAddress(set) => output.show(connection.perform(&set).await?, |hosts| {
             let moved: String =
                 hosts.iter().map(|host| format!("host {} is at {}\n", host.name, host.address)).collect();
@@ -59,9 +67,10 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         }),
         Command::OkToStop(check) => {
             let (reply, name) = (connection.perform(&check).await?, &check.name);
+            let kind = if check.rack { "rack" } else { "host" };
             output.print_line(&reply, || match reply.ok {
-                true => format!("host {name} may be stopped"),
-                false => format!("host {name} must not be stopped now: {}", reply.reasons.join("; ")),
+                true => format!("{kind} {name} may be stopped"),
+                false => format!("{kind} {name} must not be stopped now: {}", reply.reasons.join("; ")),
             });
             return Ok(u8::from(!reply.ok));
         }

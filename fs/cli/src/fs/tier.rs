@@ -70,6 +70,10 @@ fn usage_text(fs: &str, tiers: &[TierUsage]) -> String {
         rows.push(vec![tier.id.to_string(), name, tier.files.to_string(), bytes(tier.bytes), key]);
     }
     let mut text = table(&rows);
+    for (id, dead) in tiers.iter().filter_map(|tier| Some((tier.id, tier.dead_bytes.filter(|dead| *dead > 0)?))) {
+        let command = format!("forebay fs tier collect {fs} --compact");
+        text.push_str(&format!("\nobjects in tier {id} also hold {} that nothing needs: {command}", bytes(dead)));
+    }
     for TierUsage { id, .. } in tiers.iter().filter(|tier| tier.name.is_none()) {
         let command = format!("forebay fs tier attach {fs} NAME URL --id {id}");
         text.push_str(&format!("\nfiles in tier {id} are unreadable until it is attached again: {command}"));

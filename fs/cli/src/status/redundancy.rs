@@ -44,7 +44,8 @@ pub fn as_json(status: &ClusterStatus) -> Value {
             },
         })).collect::<Vec<_>>(),
         "no_room": no_room(status).map(|found| json!({
-            "host": found.host.0, "live_bytes": found.live_bytes, "homeless_bytes": found.homeless_bytes,
+            "host": found.host.0, "drive": found.drive.map(|drive| drive.0),
+            "live_bytes": found.live_bytes, "homeless_bytes": found.homeless_bytes,
         })),
         "rebuild_delay_ms": status.map.settings.rebuild_delay_ms,
         "rebuild_bytes_per_sec": status.map.settings.rebuild_bytes_per_sec,
@@ -58,7 +59,7 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
     let (balanced, lost): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| slot.is_whole(&status.map));
     for (what, slots) in [
         ("REBUILD {} slots of placement groups are being rebuilt on other drives", lost),
-        ("BALANCE {} slots of placement groups are moving to emptier drives", balanced),
+        ("BALANCE {} slots of placement groups are moving to emptier drives or other racks", balanced),
     ] {
         if slots.is_empty() {
             continue;
@@ -122,8 +123,9 @@ fn shortages(status: &ClusterStatus) -> Vec<String> {
     }
     if let Some(found) = no_room(status) {
         let host = status.map.host(found.host).map_or_else(|| found.host.to_string(), |host| host.name.clone());
+        let (lost, others) = found.drive.map_or((host, "hosts"), |drive| (name(&status.map, drive), "drives"));
         lines.push(format!(
-            "FULL    {} of the {} on {host} could not be rebuilt if it failed: the other hosts lack the space. Add \
+            "FULL    {} of the {} on {lost} could not be rebuilt if it failed: the other {others} lack the space. Add \
              drives or hosts, or remove files",
             bytes(found.homeless_bytes),
             bytes(found.live_bytes)

@@ -190,7 +190,8 @@ impl Quotas<'_> {
         Ok(())
     }
 
-    async fn quota_dir(self, ino: InodeId) -> Result<Option<InodeId>, ClientError> {
+    /// The directory whose quota an inode is charged to.
+    pub async fn quota_dir(self, ino: InodeId) -> Result<Option<InodeId>, ClientError> {
         match self.fs.shards.read(ino.shard(), &Cred::ROOT, ReadOp::QuotaDir { ino }).await? {
             MetaReply::QuotaDir(dir) => Ok(dir),
             _ => Err(ClientError::UnexpectedReply { what: "QuotaDir" }),

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::details::ClusterDetails;
 use forebay_wire::level::{Level, LevelStatus};
 
 use crate::{ClientError, Cluster};
@@ -32,6 +33,17 @@ impl Cluster {
     pub async fn require_level(&self, needed: Level, what: &str) -> Result<(), ClientError> {
         let level = if self.level() >= needed { self.level() } else { self.current_level().await? };
         Ok(level.require(needed, what).map_err(ClusterError::from)?)
+    }
+
+    /// The racks and the paused work. A cluster below level 4 has neither.
+    pub async fn details(&self) -> Result<ClusterDetails, ClientError> {
+        if self.current_level().await? < Level::FOUR {
+            return Ok(ClusterDetails::default());
+        }
+        match self.ask(&ClusterRequest::Details).await? {
+            ClusterReply::Details(details) => Ok(*details),
+            _ => Err(ClientError::UnexpectedReply { what: "Details" }),
+        }
     }
 
     /// Asks the cluster group for the level and, if `sessions` is set, for the protocol versions of the sessions.

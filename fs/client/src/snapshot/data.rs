@@ -1,4 +1,5 @@
-//! Reads the files of a snapshot. Their extents never change, so they are cached without a lease.
+//! Reads the files of a snapshot. Their extents are cached without a lease: they change only when their data is
+//! rewritten, which a read notices when the old stripe is gone.
 
 use std::collections::HashMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -65,6 +66,11 @@ fn described(known: &KnownExtents, range: ByteRange) -> Result<ByteRange, Client
     Ok(ByteRange::between(inside.offset, inside.end().min(known.range.end())))
 }
 
+/// Whether an object is missing or refused, as after its compaction.
+fn lacks_object<T>(read: &Result<T, ClientError>) -> bool {
+    matches!(read, Err(ClientError::Tier(_)))
+}
+
 impl SnapshotReader {
     /// Reads up to `len` bytes from `offset` on, as consecutive pieces; fewer only where the file ends.
     pub async fn read(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
@@ -72,6 +78,7 @@ impl SnapshotReader {
         let extents = async |wanted| Some(self.window_at(ino, wanted).await.ok()?.parts(wanted).collect());
         let size = self.maps().files.get(&ino).and_then(ExtentCache::file).map_or(u64::MAX, |(attr, _)| attr.size);
         let _prefetched = self.fs.prefetch((ino, size), rest, Keep::UntilRead, extents).await;
+        let mut attempts = None;
         while !rest.is_empty() {
             let known = self.window_at(ino, rest).await?;
             let wanted = described(&known, rest)?;
@@ -79,7 +86,13 @@ impl SnapshotReader {
                 break;
             }
             let parts = known.parts(wanted).collect();
-            pieces.extend(self.fetch(Some(ino), parts, wanted).await?);
+            let read = self.fetch(Some(ino), parts, wanted).await;
+            let Some(read) = (if attempts.is_none() && lacks_object(&read) { None } else { read? }) else {
+                self.release(ino);
+                self.before_refetch(&mut attempts).await?;
+                continue;
+            };
+            pieces.extend(read);
             rest = ByteRange::between(wanted.end(), rest.end().min(known.attr.size));
         }
         Ok(pieces)
@@ -98,10 +111,29 @@ impl SnapshotReader {
     }
 
     /// Reads a range, hot or cold, given its extents in order. Gaps between them read as zeros. Cold data
-    /// needs the cluster key.
+    /// needs the cluster key. [`Errno::Again`] if the data has been rewritten since: see [`Self::read_listed`].
     pub async fn read_extents(&self, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
         let parts = extents.iter().filter_map(|extent| extent.clip(range)).collect();
-        self.fetch(None, parts, range).await.map(joined)
+        self.fetch(None, parts, range).await?.map(joined).ok_or_else(|| Errno::Again.into())
+    }
+
+    /// [`Self::read_extents`] of the file `ino`, which fetches the extents again if they are outdated.
+    pub async fn read_listed(&self, ino: InodeId, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
+        let (mut read, mut attempts) = (self.read_extents(extents, range).await, None);
+        while matches!(read, Err(ClientError::Posix(Errno::Again))) || (attempts.is_none() && lacks_object(&read)) {
+            self.before_refetch(&mut attempts).await?;
+            read = self.read_extents(&self.extents(ino, range).await?, range).await;
+        }
+        read
+    }
+
+    /// Pauses unless this is the first time, because the data may be lost.
+    async fn before_refetch(&self, attempts: &mut Option<RetryBudget>) -> Result<(), ClientError> {
+        match attempts {
+            Some(attempts) => attempts.pause("the drives do not have the snapshot's data; run 'forebay fsck'").await?,
+            None => *attempts = Some(RetryBudget::new(self.fs.cluster().options().timeout)),
+        }
+        Ok(())
     }
 
     /// [`Filesystem::seek`](crate::Filesystem::seek) in the snapshot.
@@ -159,28 +191,21 @@ impl SnapshotReader {
         Ok(known)
     }
 
-    /// Fetches the data of a range, given its clipped extents.
+    /// Fetches the data of a range, given its clipped extents. `None` if the drives no longer have one of their stripes.
     async fn fetch(
         &self,
         ino: Option<InodeId>,
         parts: Vec<Extent>,
         wanted: ByteRange,
-    ) -> Result<Vec<Bytes>, ClientError> {
-        let mut attempts = RetryBudget::new(self.fs.cluster().options().timeout);
-        loop {
-            // Data is freed only after the snapshot's deletion, which a read of the root then reports.
-            match Box::pin(self.fs.fetch_all(ino, parts.clone(), wanted)).await {
-                Ok(pieces) => return Ok(pieces),
-                Err(ReadError::Gone) => {
-                    Box::pin(self.getattr(InodeId::ROOT)).await?;
-                    attempts.pause("the drives do not have the snapshot's data; run 'forebay fsck'").await?;
-                }
-                Err(ReadError::Failed(error @ ClientError::Tier(_))) => {
-                    Box::pin(self.getattr(InodeId::ROOT)).await?;
-                    return Err(error);
-                }
-                Err(ReadError::Failed(error)) => return Err(error),
-            }
-        }
+    ) -> Result<Option<Vec<Bytes>>, ClientError> {
+        let result = match Box::pin(self.fs.fetch_all(ino, parts, wanted)).await {
+            Ok(pieces) => return Ok(Some(pieces)),
+            Err(ReadError::Gone) => Ok(None),
+            Err(ReadError::Failed(error @ ClientError::Tier(_))) => Err(error),
+            Err(ReadError::Failed(error)) => return Err(error),
+        };
+        // If the snapshot's deletion is the cause, a read of the root reports that.
+        Box::pin(self.getattr(InodeId::ROOT)).await?;
+        result
     }
 }

@@ -90,6 +90,9 @@ impl Cluster {
             | A::DrainHost { .. }
             | A::RemoveHost { .. }
             | A::Configure(_)
+            | A::SetRack { .. }
+            | A::SetGeometry(_)
+            | A::SetPaused(_)
             | A::AddDrives { .. }
             | A::DrainDrive { .. }
             | A::RemoveDrive { .. }

@@ -13,6 +13,8 @@ use forebay_wire::chunk::DriveStats;
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth};
 
 use crate::drives::is_full;
+use crate::placement::targets::Conditions;
+use crate::racks::RackLimit;
 use crate::rebuild::{give, members, others};
 
 /// Maximum number of slots moving at once. The next round is planned from the results of this one.
@@ -54,9 +56,10 @@ struct Candidate {
 }
 
 /// Moves slots to drives that are emptier by at least `above_percent` of their size, and returns the number moved.
-/// `stats` must cover all drives and be reported under a map with the same slots. Does nothing while any slot is moving
+/// The reports must cover all drives and be made under a map with the same slots. Does nothing while any slot is moving
 /// or is on an unavailable drive.
-pub(crate) fn rebalance(map: &mut ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>, above_percent: u8) -> usize {
+pub(crate) fn rebalance(map: &mut ClusterMap, conditions: &Conditions<'_>, above_percent: u8) -> usize {
+    let stats = &conditions.reports;
     let settled = map
         .groups
         .iter()
@@ -66,11 +69,15 @@ pub(crate) fn rebalance(map: &mut ClusterMap, stats: &BTreeMap<DriveId, &DriveSt
     }
     let Some(mut loads) = loads(map, stats) else { return 0 };
     let since = map.epoch.next();
+    let mut limits = BTreeMap::new();
+    for group in &map.groups {
+        limits.entry(group.layout).or_insert_with(|| RackLimit::for_group(&conditions.racks, map, group.geometry));
+    }
     let above = u128::from(above_percent) * WHOLE / 100;
     let mut moved = 0;
     while moved < AT_ONCE {
         loads.sort_by_key(|load| (Reverse(load.fill()), load.drive));
-        let Some((from, to, slot)) = best_move(map, stats, &loads, above) else { break };
+        let Some((from, to, slot)) = best_move(map, (stats, &limits), &loads, above) else { break };
         loads[from].used_bytes -= slot.bytes;
         loads[to].used_bytes += slot.bytes;
         loads[to].given_bytes += slot.bytes;
@@ -105,7 +112,7 @@ fn loads(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec
 /// fits. `loads` must be sorted fullest first.
 fn best_move(
     map: &ClusterMap,
-    stats: &BTreeMap<DriveId, &DriveStats>,
+    (stats, limits): (&BTreeMap<DriveId, &DriveStats>, &BTreeMap<u32, RackLimit>),
     loads: &[Load],
     above: u128,
 ) -> Option<(usize, usize, Candidate)> {
@@ -120,6 +127,7 @@ fn best_move(
                 let beside = others(&members(map, group).collect::<Vec<_>>(), slot.index);
                 full.part(slot.bytes) + empty.part(slot.bytes) <= gap
                     && !beside.contains(&empty.host)
+                    && limits[&group.layout].admits_move(&beside, full.host, empty.host)
                     && stats.get(&empty.drive).is_some_and(|stats| !is_full(stats, empty.given_bytes + slot.bytes))
             };
             if let Some(slot) = slots.iter().filter(fits).max_by_key(|slot| (slot.bytes, Reverse(slot.group))) {

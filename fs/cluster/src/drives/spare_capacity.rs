@@ -1,4 +1,4 @@
-//! Checks whether a host's data could be rebuilt on the other hosts. Without reserved space
+//! Checks whether the data of a host or drive could be rebuilt on the other drives. Without reserved space
 //! ([`spare_percent`](forebay_wire::map::Settings::spare_percent)), a cluster can be filled completely. This check
 //! warns the administrator once losing a host would leave stripes degraded.
 
@@ -11,49 +11,54 @@ use forebay_wire::cluster::ClusterStatus;
 
 use crate::rebuild::members;
 
-/// The host with the most data, and how much of that could not be rebuilt elsewhere.
+/// The host or drive with the most data, and how much of that could not be rebuilt elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RebuildShortfall {
-    /// The host with the most data.
+    /// The host.
     pub host: HostId,
+    /// Its drive, if stripes span all hosts. Only the drives of the same host can then take over.
+    pub drive: Option<DriveId>,
     /// Total size of its live chunks.
     pub live_bytes: u64,
-    /// The part of `live_bytes` in slots that no other host could take.
+    /// The part of `live_bytes` in slots that no other drive could take.
     pub homeless_bytes: u64,
 }
 
-/// Returns what could not be rebuilt if the host with the most data were lost, or `None` if everything fits. Also
-/// returns `None` if stripes span all hosts: then nothing can be rebuilt, however much space is free.
+/// Returns what could not be rebuilt if the host with the most data were lost, or `None` if everything fits. If stripes
+/// span all hosts, no host can be rebuilt however much space is free, and it checks the fullest drive that has a neighbour.
 #[must_use]
 pub fn no_room(status: &ClusterStatus) -> Option<RebuildShortfall> {
     let map = &status.map;
-    let of_drive: BTreeMap<DriveId, &DriveStats> = status.drives.iter().map(|stats| (stats.drive, stats)).collect();
-    let mut hosts: BTreeMap<HostId, (u64, u64)> = BTreeMap::new();
-    for drive in map.drives.iter().filter(|drive| map.drive_takes_new(drive.id)) {
-        let Some(stats) = of_drive.get(&drive.id).filter(|stats| stats.failure.is_empty()) else { continue };
-        let (live_bytes, free_bytes) = hosts.entry(drive.host).or_default();
-        *live_bytes += stats.live_bytes;
-        *free_bytes += stats.free_bytes;
+    let mut hosts: BTreeMap<HostId, Vec<&DriveStats>> = BTreeMap::new();
+    for stats in status.drives.iter().filter(|stats| stats.failure.is_empty() && map.drive_takes_new(stats.drive)) {
+        hosts.entry(map.drive(stats.drive)?.host).or_default().push(stats);
     }
-    if hosts.len() <= map.geometry.width() {
-        return None;
+    let live_bytes = |drives: &[&DriveStats]| drives.iter().map(|stats| stats.live_bytes).sum::<u64>();
+    let has_spare_host = hosts.len() > map.geometry.width();
+    let failures = hosts.iter().flat_map(|(host, drives)| {
+        let together = if has_spare_host { drives.len() } else { 1 };
+        drives.chunks(together).filter(|_| has_spare_host || drives.len() > 1).map(|lost| (*host, lost))
+    });
+    let (host, lost) = failures.max_by_key(|(_, lost)| live_bytes(lost))?;
+    let mut free: Vec<(HostId, u64)> = Vec::new();
+    for (host, drives) in &hosts {
+        let others = drives.iter().filter(|stats| lost.iter().all(|lost| lost.drive != stats.drive));
+        free.extend(others.map(|stats| (*host, stats.free_bytes)));
     }
-    let (host, (live_bytes, _)) = hosts.iter().map(|(host, has)| (*host, *has)).max_by_key(|(_, has)| has.0)?;
-    hosts.remove(&host);
-    let on_host = map.drives.iter().filter(|drive| drive.host == host).filter_map(|drive| of_drive.get(&drive.id));
-    let mut slots: Vec<(PgId, u64)> = on_host.flat_map(|stats| stats.groups.iter().copied()).collect();
+    let mut slots: Vec<(PgId, u64)> = lost.iter().flat_map(|stats| stats.groups.iter().copied()).collect();
     slots.sort_by_key(|(group, bytes)| (Reverse(*bytes), *group));
     let mut homeless_bytes = 0;
     for (group, bytes) in slots {
         let Some(group) = map.group(group) else { continue };
-        let beside: Vec<HostId> = members(map, group).map(|(_, host)| host).collect();
-        let free = hosts.iter_mut().filter(|(host, _)| !beside.contains(host)).map(|(_, (_, free_bytes))| free_bytes);
+        let beside: Vec<HostId> = members(map, group).map(|(_, other)| other).filter(|other| *other != host).collect();
+        let free = free.iter_mut().filter(|(host, _)| !beside.contains(host)).map(|(_, free_bytes)| free_bytes);
         match free.max().filter(|free_bytes| **free_bytes >= bytes) {
             Some(free_bytes) => *free_bytes -= bytes,
             None => homeless_bytes += bytes,
         }
     }
-    (homeless_bytes > 0).then_some(RebuildShortfall { host, live_bytes, homeless_bytes })
+    let drive = (!has_spare_host).then(|| lost[0].drive);
+    (homeless_bytes > 0).then(|| RebuildShortfall { host, drive, live_bytes: live_bytes(lost), homeless_bytes })
 }
 
 #[cfg(test)]

@@ -154,6 +154,18 @@ pub(crate) fn of_request(map: &ClusterMap, catalog: &Catalog, actor: String, req
             (Drive, format!("removed {}{}", drive_name(map, *drive), forced(force)))
         }
         AdminRequest::FinishUpgrade(level) => (Cluster, format!("finished the upgrade to cluster level {level}")),
+        AdminRequest::SetRack { hosts, rack: Some(rack) } => {
+            (Host, format!("put {} into rack {rack}", hosts.join(", ")))
+        }
+        AdminRequest::SetRack { hosts, rack: None } => (Host, format!("cleared the rack of {}", hosts.join(", "))),
+        AdminRequest::SetGeometry(code) => {
+            (Cluster, format!("changed the erasure code from {} to {code}", map.geometry))
+        }
+        AdminRequest::SetPaused(changes) => {
+            let each =
+                changes.iter().map(|(work, pause)| format!("{} {work}", if *pause { "paused" } else { "resumed" }));
+            (Cluster, each.collect::<Vec<_>>().join(", "))
+        }
         AdminRequest::Configure(new) => {
             let pairs = numbers(&map.settings).into_iter().zip(numbers(new)).filter(|(old, new)| old != new);
             let changes: Vec<_> = pairs.map(|((name, old), (_, new))| format!("{name} from {old} to {new}")).collect();

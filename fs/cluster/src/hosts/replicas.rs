@@ -12,9 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{HostId, ShardId};
 use forebay_wire::cluster::{ClusterStatus, ReplicaStatus};
+use forebay_wire::details::Racks;
 use forebay_wire::map::{ClusterMap, HostEntry, HostState, ShardEntry};
 
 use crate::form::replica_count;
+use crate::racks::RackLimit;
 
 /// Whether a shard's Raft group matches the map.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,14 +111,39 @@ fn takes(map: &ClusterMap, host: HostId) -> bool {
 }
 
 /// Returns the next change of the map, or `None` if no move is needed or currently possible.
-pub(crate) fn next_move(map: &ClusterMap, standing: &dyn Fn(ShardId) -> MembershipState) -> Option<Move> {
-    let loads = Loads::of(map);
-    let repair_step = map.shards.iter().find_map(|shard| repair_move(map, &loads, shard, &standing(shard.id)));
-    repair_step.or_else(|| balance(map, &loads, standing)).or_else(|| balance_leaders(map, &loads))
+pub(crate) fn next_move(
+    map: &ClusterMap,
+    racks: &Racks,
+    standing: &dyn Fn(ShardId) -> MembershipState,
+) -> Option<Move> {
+    let (loads, limit) = (Loads::of(map), RackLimit::for_replicas(racks, map, map.geometry));
+    let mut settled = map.shards.iter().filter(|shard| standing(shard.id) == MembershipState::Settled);
+    let repair_step =
+        map.shards.iter().find_map(|shard| repair_move(map, (&loads, &limit), shard, &standing(shard.id)));
+    repair_step
+        .or_else(|| settled.find_map(|shard| rack_move(map, (&loads, &limit), shard)))
+        .or_else(|| balance(map, (&loads, &limit), standing))
+        .or_else(|| balance_leaders(map, &loads))
+}
+
+/// Returns a move for a shard that has too many replicas in one rack.
+fn rack_move(map: &ClusterMap, (loads, limit): (&Loads, &RackLimit), shard: &ShardEntry) -> Option<Move> {
+    let crowded = shard.replicas.iter().copied().filter(|host| limit.is_exceeded_at(&shard.replicas, *host));
+    let from = crowded.max_by_key(|host| loads.replicas(*host))?;
+    let is_free = |host: &HostId| !shard.replicas.contains(host) && limit.admits(&shard.replicas, *host);
+    let free = loads.replicas.keys().copied().filter(|host| takes(map, *host)).filter(is_free);
+    let to = free.min_by_key(|host| loads.replicas(*host))?;
+    let replicas = shard.replicas.iter().map(|host| if *host == from { to } else { *host }).collect();
+    Some(Move { shard: shard.id, replicas })
 }
 
 /// Returns a move for a shard that has too few replicas, or has one on a host that should have none.
-fn repair_move(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &MembershipState) -> Option<Move> {
+fn repair_move(
+    map: &ClusterMap,
+    (loads, limit): (&Loads, &RackLimit),
+    shard: &ShardEntry,
+    standing: &MembershipState,
+) -> Option<Move> {
     let stays = |host: &HostId| {
         let entry = map.host(*host);
         match standing {
@@ -140,12 +167,22 @@ fn repair_move(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &M
     // If there are too few replacements, keep the outgoing hosts, preferring those that are up.
     let mut left: Vec<HostId> = shard.replicas.iter().copied().filter(|host| !replicas.contains(host)).collect();
     left.sort_by_key(|host| map.host(*host).is_none_or(|entry| entry.state != HostState::Up));
-    replicas.extend(free.into_iter().chain(left).take(missing));
+    let count = replicas.len() + missing;
+    while replicas.len() < count && !free.is_empty() {
+        let best = free.iter().position(|host| limit.admits(&replicas, *host)).unwrap_or(0);
+        replicas.push(free.remove(best));
+    }
+    left.truncate(count - replicas.len());
+    replicas.extend(left);
     (replicas != shard.replicas).then_some(Move { shard: shard.id, replicas })
 }
 
 /// Moves one replica from the host with the most replicas to the host with the fewest.
-fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> MembershipState) -> Option<Move> {
+fn balance(
+    map: &ClusterMap,
+    (loads, limit): (&Loads, &RackLimit),
+    standing: &dyn Fn(ShardId) -> MembershipState,
+) -> Option<Move> {
     let (least, few) = loads
         .replicas
         .iter()
@@ -157,7 +194,8 @@ fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Member
     crowded.sort_by_key(|(host, count)| (std::cmp::Reverse(*count), *host));
     for (most, _) in crowded {
         let there = map.shards.iter().filter(|s| s.replicas.contains(&most) && !s.replicas.contains(&least));
-        let movable = there.filter(|shard| standing(shard.id) == MembershipState::Settled);
+        let allowed = there.filter(|shard| limit.admits_move(&shard.replicas, most, least));
+        let movable = allowed.filter(|shard| standing(shard.id) == MembershipState::Settled);
         // Callers look for the leader in list order, so replacing a late entry is least disruptive.
         let place = |shard: &ShardEntry| shard.replicas.iter().position(|host| *host == most);
         if let Some(shard) = movable.min_by_key(|shard| (std::cmp::Reverse(place(shard)), shard.id)) {

@@ -31,7 +31,7 @@ fn settled(_: ShardId) -> MembershipState {
 /// changes.
 fn settle(map: &mut ClusterMap) -> Result<usize, TestCaseError> {
     for moves in 0..10_000 {
-        let Some(next) = next_move(map, &settled) else { return Ok(moves) };
+        let Some(next) = next_move(map, &Racks::new(), &settled) else { return Ok(moves) };
         let before = &map.shards[usize::from(next.shard.0)].replicas;
         let fresh = next.replicas.iter().filter(|host| !before.contains(host)).count();
         let grown = next.replicas.len().saturating_sub(before.len());
@@ -74,7 +74,7 @@ proptest! {
     #[test]
     fn a_formed_cluster_is_even_and_nothing_moves(hosts in 5u32..12, shards in 1u16..70, parity in 0u8..3) {
         let map = formed(hosts, shards, parity);
-        prop_assert_eq!(next_move(&map, &settled), None);
+        prop_assert_eq!(next_move(&map, &Racks::new(), &settled), None);
         check_even(&map)?;
     }
 
@@ -118,10 +118,10 @@ proptest! {
 fn down_hosts_get_no_replicas_and_groups_never_shrink() {
     let mut map = formed(5, 4, 2);
     map.hosts[1].state = HostState::Down;
-    assert_eq!(next_move(&map, &settled), None, "it may come back");
+    assert_eq!(next_move(&map, &Racks::new(), &settled), None, "it may come back");
     map.hosts[0].draining = true;
     // Only four hosts are eligible, and one of them is down, so the draining host keeps its replicas.
-    while let Some(next) = next_move(&map, &settled) {
+    while let Some(next) = next_move(&map, &Racks::new(), &settled) {
         next.apply(&mut map);
     }
     assert!(map.shards.iter().all(|shard| shard.replicas.len() == 5), "{:?}", map.shards);
@@ -129,7 +129,7 @@ fn down_hosts_get_no_replicas_and_groups_never_shrink() {
     // A new host replaces the draining host, not the one that is down.
     let like = map.hosts[2].clone();
     map.hosts.push(HostEntry { id: HostId(6), name: "new".into(), ..like });
-    while let Some(next) = next_move(&map, &settled) {
+    while let Some(next) = next_move(&map, &Racks::new(), &settled) {
         next.apply(&mut map);
     }
     for shard in &map.shards {
@@ -143,9 +143,9 @@ fn changing_groups_are_left_alone() {
     map.hosts[0].draining = true;
     let moving =
         |shard: ShardId| MembershipState::Moving { members: map.shards[usize::from(shard.0)].replicas.clone() };
-    assert_eq!(next_move(&map, &moving), None);
+    assert_eq!(next_move(&map, &Racks::new(), &moving), None);
     let unknown = |_: ShardId| MembershipState::Moving { members: Vec::new() };
-    assert_eq!(next_move(&map, &unknown), None);
+    assert_eq!(next_move(&map, &Racks::new(), &unknown), None);
 }
 
 #[test]
@@ -157,10 +157,10 @@ fn host_that_fails_before_catching_up_is_replaced() {
     map.shards[0].replicas[0] = outside[0];
     map.hosts.iter_mut().find(|host| host.id == outside[0]).unwrap().state = HostState::Down;
     let members = replicas.clone();
-    let next = next_move(&map, &|_| MembershipState::Moving { members: members.clone() }).unwrap();
+    let next = next_move(&map, &Racks::new(), &|_| MembershipState::Moving { members: members.clone() }).unwrap();
     assert!(!next.replicas.contains(&outside[0]) && next.replicas.len() == 3, "{next:?}");
     // A failed voter is not replaced; it may come back.
     map.shards[0].replicas = replicas.clone();
     map.hosts.iter_mut().find(|host| host.id == replicas[1]).unwrap().state = HostState::Down;
-    assert_eq!(next_move(&map, &|_| MembershipState::Moving { members: members.clone() }), None);
+    assert_eq!(next_move(&map, &Racks::new(), &|_| MembershipState::Moving { members: members.clone() }), None);
 }

@@ -6,8 +6,10 @@
 
 /// A request is slow if it takes this many times as long as the fastest recent one.
 const SLOW_FACTOR: u64 = 6;
-/// Requests faster than this are never slow, in microseconds.
-const SLOW_MIN_US: u64 = 30_000;
+/// On a fast drive, a request must also take this many times as long, because small delays are not the drive's.
+const FAST_DRIVE_FACTOR: u64 = 40;
+/// The bounds of that second threshold, in microseconds.
+const SLOW_MIN_US: (u64, u64) = (10_000, 30_000);
 /// The rate never falls below the budget divided by this.
 const MIN_RATE_DIVISOR: u64 = 16;
 /// The rate is adjusted once per this many requests.
@@ -58,6 +60,11 @@ impl Throttle {
         self.rate_per_sec
     }
 
+    /// Returns to the full budget, for work that must not give way to others.
+    pub fn hurry(&mut self) {
+        (self.rate_per_sec, self.requests, self.slow) = (self.budget_per_sec, 0, 0);
+    }
+
     /// Charges `bytes` and returns how many milliseconds the caller must wait before transferring them.
     pub fn take(&mut self, now_ms: u64, bytes: u64) -> u64 {
         let begin = self.paid_ms.max(now_ms.saturating_sub(BURST_MS));
@@ -72,7 +79,8 @@ impl Throttle {
         // Let the minimum drift upwards slowly, because drives and workloads change.
         self.least_us = us.min(self.least_us.saturating_add(self.least_us >> 10));
         self.requests += 1;
-        self.slow += u32::from(us >= SLOW_MIN_US && us / SLOW_FACTOR > self.least_us);
+        let floor_us = self.least_us.saturating_mul(FAST_DRIVE_FACTOR).clamp(SLOW_MIN_US.0, SLOW_MIN_US.1);
+        self.slow += u32::from(us >= floor_us && us / SLOW_FACTOR > self.least_us);
         if self.requests < ADJUST_EVERY {
             return;
         }

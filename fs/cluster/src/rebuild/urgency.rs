@@ -1,6 +1,7 @@
 //! Orders rebuild work. Stripes that have lost the most redundancy go first, whether they lost a drive or were written
 //! while one was down.
 
+use forebay_types::HostId;
 use forebay_wire::map::{ClusterMap, PlacementGroup};
 
 /// A placement group with moving slots, and its remaining redundancy.
@@ -26,11 +27,17 @@ pub enum Work<'a> {
     Group(GroupUrgency<'a>),
 }
 
-/// Returns all possible rebuild work, most urgent first.
+/// Returns all possible rebuild work, most urgent first. Each host orders equally urgent groups differently, so that the
+/// hosts do not all write to one drive.
 #[must_use]
-pub fn work_by_urgency(map: &ClusterMap) -> Vec<Work<'_>> {
+pub fn work_by_urgency(map: &ClusterMap, host: HostId) -> Vec<Work<'_>> {
     let parity = map.groups.iter().map(|group| group.geometry.parity).max().unwrap_or(0);
-    let mut groups = groups_by_urgency(map).into_iter().peekable();
+    let mut groups = groups_by_urgency(map);
+    let place = map.hosts.iter().position(|entry| entry.id == host).unwrap_or(0);
+    for equals in groups.chunk_by_mut(|one, next| one.spare == next.spare) {
+        equals.rotate_left(equals.len() * place / map.hosts.len().max(1));
+    }
+    let mut groups = groups.into_iter().peekable();
     let mut work = Vec::new();
     for spare in 0..=i32::from(parity) {
         work.push(Work::Lacking { spare });

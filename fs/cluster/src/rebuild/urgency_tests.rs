@@ -18,7 +18,7 @@ fn after_two_have_failed() -> ClusterMap {
     for host in [0, 1] {
         map.hosts[host].state = HostState::Down;
     }
-    reassign(&mut map, &|drive| lost.contains(&drive), &|_| false);
+    reassign(&mut map, &|drive| lost.contains(&drive), &Default::default());
     map
 }
 
@@ -40,7 +40,7 @@ fn groups_that_have_lost_most_come_first() {
 #[test]
 fn degraded_stripes_come_after_less_redundant_groups() {
     let map = after_two_have_failed();
-    let order: Vec<(i32, bool)> = work_by_urgency(&map)
+    let order: Vec<(i32, bool)> = work_by_urgency(&map, HostId(1))
         .iter()
         .map(|work| match work {
             Work::Lacking { spare } => (*spare, false),

@@ -1,4 +1,5 @@
-//! Pins: a session's references to stripes that it has found by [deduplication](crate::data::dedup) and not committed yet.
+//! Pins: a session's references to stripes that no extent of its own references yet. It has found them by
+//! [deduplication](crate::data::dedup), or written them for a [rewrite](crate::ops::rewrite).
 //!
 //! A pin counts as one live byte of its stripe, and lets the session commit extents of it. A stripe of another shard is
 //! [borrowed](crate::data::loans) first. The session drops its pins after the commit, and they end with the session.
@@ -98,17 +99,24 @@ impl PinTxn {
         let is_awaited = !session.ended && self.id.sequence >= session.acknowledged_below;
         let mut pinned = Vec::new();
         for shape in self.stripes.iter().filter(|_| is_awaited) {
-            let (stripe, row) = (shape.stripe, tx.keys.pin(self.id.session, shape.stripe, self.number));
+            let stripe = shape.stripe;
             if (stripe.shard() == tx.me || lent.contains(&stripe)) && is_whole(tx, shape)? {
-                if tx.get_raw(&row)?.is_none() {
-                    tx.put_raw(row, Vec::new());
-                    stripes::add_live(tx, stripe, 1)?;
-                }
+                add(tx, self.id.session, stripe, self.number)?;
                 pinned.push(stripe);
             }
         }
         Ok(MetaReply::Dedup(DedupReply::Pinned(pinned)))
     }
+}
+
+/// Pins a live stripe, unless the session has that pin already.
+pub(crate) fn add(tx: &mut Tx<'_>, session: SessionId, stripe: StripeId, number: u64) -> Result<(), Fault> {
+    let row = tx.keys.pin(session, stripe, number);
+    if tx.get_raw(&row)?.is_none() {
+        tx.put_raw(row, Vec::new());
+        stripes::add_live(tx, stripe, 1)?;
+    }
+    Ok(())
 }
 
 /// Whether the session has a pin on the stripe.

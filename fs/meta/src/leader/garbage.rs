@@ -7,8 +7,8 @@
 //!   ([`GarbageSweep`]).
 //! * Erasure begins only after the log guarantees that no commit can revive the stripe ([`Shard::plan_erasure`]).
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::{Key, Kv};
 use forebay_types::{DriveId, StripeId, Timestamp};
@@ -27,6 +27,9 @@ const GRACE_NS: u64 = ERASE_GRACE_SECS as u64 * 1_000_000_000;
 /// A sweep starts over after this many pages, which bounds its memory.
 const PAGES_MAX: usize = 32;
 
+/// The grace period of a stripe whose space writers are waiting for. A late reader finds the copy of its data.
+const SHORT_GRACE_NS: u64 = 500_000_000;
+
 /// A leader's repeated walk over its shard's garbage list.
 #[derive(Default, Debug)]
 pub struct GarbageSweep {
@@ -37,6 +40,8 @@ pub struct GarbageSweep {
     current: BTreeMap<Key, u64>,
     /// The same for the previous sweep.
     previous: BTreeMap<Key, u64>,
+    /// The stripes that get only a short grace period.
+    pub hastened: BTreeSet<StripeId>,
 }
 
 impl GarbageSweep {
@@ -62,8 +67,9 @@ impl GarbageSweep {
         let mut due = Vec::new();
         for (row, _) in page {
             let seen_ns = self.previous.remove(&row).unwrap_or(now_ns);
-            let has_waited = now_ns.saturating_sub(seen_ns) >= GRACE_NS;
             let stripe = key::stripe_of(&row);
+            let grace_ns = if self.hastened.contains(&stripe) { SHORT_GRACE_NS } else { GRACE_NS };
+            let has_waited = now_ns.saturating_sub(seen_ns) >= grace_ns;
             if has_waited || (row < past_deadline && garbage(&view, stripe)?.is_some_and(was_never_committed)) {
                 due.push(stripe);
             }

@@ -21,6 +21,7 @@ pub(crate) mod reap;
 pub(crate) mod rename;
 mod replay;
 mod reserve;
+pub(crate) mod rewrite;
 mod rmdir;
 mod setattr;
 pub(crate) mod share;
@@ -96,6 +97,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::Logged { ops } => logged::apply(tx, m, ops),
         MutateOp::Replay(replay) => replay::apply(tx, m, &replay.ops),
         MutateOp::Rewritable { .. } => Ok(MetaReply::Done),
+        MutateOp::Rewrite(op) => rewrite::apply(tx, m, op),
         MutateOp::Quota(change) => return quota::apply(tx, m, change),
         MutateOp::Dedup(op) => return crate::data::dedup::apply(tx, m, op),
         MutateOp::Purge { from } => purge::apply(tx, m, from.as_deref()),

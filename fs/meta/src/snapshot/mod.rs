@@ -3,7 +3,8 @@
 //! Invariants:
 //!
 //! * A snapshot sees a row's version with the lowest `until` that is at least its id, and otherwise the live row.
-//! * An entry that changes a row first saves it, unless the newest snapshot already sees a version of it.
+//! * An entry that changes a row first saves it, unless the newest snapshot already sees a version of it. Only a
+//!   rewrite does not: it changes where the row's data is, for the snapshots too.
 //! * A version of an extent counts in its stripe's live bytes.
 
 mod copy;

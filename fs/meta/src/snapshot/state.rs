@@ -148,12 +148,4 @@ impl Snapshots {
             (found, _) => Ok(found.copied()),
         }
     }
-
-    /// The sequence number from which this shard's stripes are in no snapshot; `None` without snapshots.
-    pub fn stripes_below(&self) -> Option<u64> {
-        if !self.unreadable.is_empty() {
-            return Some(u64::MAX);
-        }
-        self.states.values().filter_map(|state| state.cuts.last()).map(|cut| cut.stripes_below).max()
-    }
 }

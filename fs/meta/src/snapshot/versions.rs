@@ -75,6 +75,16 @@ fn end_of_versions(row: &[u8]) -> Key {
     key
 }
 
+/// The keys of all versions of a row.
+pub(crate) fn all_of(row: &[u8]) -> Range {
+    (version_key(row, FsId(0)), end_of_versions(row))
+}
+
+/// The key of a row, given that key or the key of one of its versions. `None` if it is malformed.
+pub(crate) fn row_of(key: &[u8]) -> Option<Key> {
+    if is_version(&key[3..]) { parse(key).map(|(row, _)| row) } else { is_row(key).then(|| Key::from_slice(key)) }
+}
+
 /// The key that separates the versions of the rows below `at` from the others.
 fn bound(at: &[u8]) -> Key {
     match at {
@@ -209,7 +219,7 @@ pub(crate) fn save(tx: &mut Tx<'_>) -> Result<(), Fault> {
         return Ok(());
     }
     let mut written: Vec<(Key, bool, FsId)> = Vec::new();
-    for (row, exists) in tx.written_keys().filter(|(row, _)| is_row(row)) {
+    for (row, exists) in tx.written_keys().filter(|(row, _)| is_row(row) && !tx.repointed.contains(*row)) {
         let fs = key::fs_of(row);
         snapshots.need_readable(fs)?;
         written.extend(snapshots.newest(fs).map(|newest| (row.clone(), exists, newest)));

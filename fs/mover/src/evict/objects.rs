@@ -184,9 +184,9 @@ async fn discard(tier: &Tier, key: String) {
 /// An object that is uploaded and verified, and that no file references yet.
 pub(super) struct NewObject<'a> {
     tier: Tier,
-    object: ObjectRef,
+    pub object: ObjectRef,
     /// The session that the key names. No other may reference the object.
-    writer: Filesystem,
+    pub writer: Filesystem,
     session: &'a OwnSession,
 }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use forebay_client::{Filesystem, wall_clock};
+use forebay_purge::walk::File;
 use forebay_tier::evict::policy::{Coldest, Policy, RECALLED_XATTR, XATTR};
 use forebay_tier::evict::{PACK_FILES, PACKED_MAX_BYTES};
 use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, limits};
@@ -19,7 +20,7 @@ use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
-use self::candidates::{Candidate, Candidates};
+use self::candidates::Candidates;
 use self::snapshots::Snapshots;
 use super::{Evictor, Item, check_no_hold_above};
 use crate::lock;
@@ -46,7 +47,7 @@ pub(crate) async fn apply_policy(work: &Work, free_bytes: u64) -> Result<(), Tie
         let reason = "the policy was copied from another filesystem: set it again, or clear it".to_owned();
         return Err(TierError::Invalid { reason });
     }
-    let snapshots = Snapshots::of(work).await?;
+    let snapshots = Snapshots::of(work, policy.watermarks).await?;
     let evictor = Evictor::new(work, policy.tier, Some(ATTEMPTS));
     let pass = Pass { evictor, stager, snapshots, unheld: Mutex::default() };
     let ended = pass.run(&policy, free_bytes).await;
@@ -125,16 +126,16 @@ impl Pass<'_> {
     async fn evict_old(
         &self,
         policy: &Policy,
-        (coldest, retained): (&mut Coldest<Candidate>, &mut Coldest<Candidate>),
+        (coldest, retained): (&mut Coldest<File>, &mut Coldest<File>),
         for_space: bool,
     ) -> Result<bool, TierError> {
-        let mut candidates = Candidates::start(self.evictor.work, policy).await;
+        let mut candidates = Candidates::start(self.evictor.work, policy);
         let (mut old, mut old_bytes, mut is_held_up) = (Vec::new(), 0, false);
         while let Some(files) = candidates.next().await? {
             let mut young = Vec::new();
             for file in files {
                 let hot_bytes = file.hot_bytes();
-                if policy.is_due(file.idle_s) {
+                if policy.is_due(file.last_use.idle_s) {
                     old_bytes += hot_bytes;
                     old.push(file);
                 } else if for_space && hot_bytes > limits::INLINE_MAX as u64 {
@@ -146,9 +147,9 @@ impl Pass<'_> {
             for file in young {
                 let bytes = file.hot_bytes().saturating_sub(file.attr.saved_bytes);
                 if !shared.contains(&file.attr.ino) {
-                    coldest.offer(file.idle_s, bytes, file);
+                    coldest.offer(file.last_use.idle_s, bytes, file);
                 } else if self.snapshots.will_release(&file.attr) {
-                    retained.offer(file.idle_s, bytes, file);
+                    retained.offer(file.last_use.idle_s, bytes, file);
                 } else {
                     is_held_up = true;
                 }
@@ -163,8 +164,8 @@ impl Pass<'_> {
     }
 
     /// The files whose eviction frees nothing at once, because a snapshot keeps the hot copy.
-    async fn shared_with_snapshots(&self, files: &[Candidate]) -> Result<BTreeSet<InodeId>, TierError> {
-        if files.is_empty() {
+    async fn shared_with_snapshots(&self, files: &[File]) -> Result<BTreeSet<InodeId>, TierError> {
+        if files.is_empty() || !self.snapshots.are_in_the_way {
             return Ok(BTreeSet::new());
         }
         let inodes: Vec<InodeId> = files.iter().map(|file| file.attr.ino).collect();
@@ -176,29 +177,29 @@ impl Pass<'_> {
     }
 
     /// Evicts files. The small ones go first, so that none waits in the queue for long after its last check.
-    async fn evict(&self, files: Vec<Candidate>) {
+    async fn evict(&self, files: Vec<File>) {
         let (small, large): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.attr.size <= PACKED_MAX_BYTES);
         for group in [small, large] {
-            let evict = |file: Candidate| self.evict_if_unused(file).boxed();
+            let evict = |file: File| self.evict_if_unused(file).boxed();
             stream::iter(group).for_each_concurrent(CONCURRENCY, evict).boxed().await;
             self.evictor.flush().await;
         }
         lock(&self.unheld).clear();
     }
 
-    async fn evict_if_unused(&self, file: Candidate) {
+    async fn evict_if_unused(&self, file: File) {
         match self.is_still_unused(&file).await {
             Ok(true) => {
                 let counted = self.evictor.work.found_stored(&Attr { size: file.hot_bytes(), ..file.attr });
                 let range = ByteRange::new(0, file.attr.size);
-                self.evictor.evict(Item { path: file.path, attr: file.attr, range, counted }).await;
+                self.evictor.evict(Item { path: file.shown(), attr: file.attr, range, counted }).await;
             }
             Ok(false) | Err(TierError::Held { .. }) => {}
             Err(error) => self.evictor.failed(error),
         }
     }
 
-    async fn is_still_unused(&self, file: &Candidate) -> Result<bool, TierError> {
+    async fn is_still_unused(&self, file: &File) -> Result<bool, TierError> {
         let (work, ino) = (self.evictor.work, file.attr.ino);
         let is_known = lock(&self.unheld).get(&file.dir).is_some_and(|checked| checked.elapsed() < HOLDS_TTL);
         if !is_known {
@@ -207,11 +208,11 @@ impl Pass<'_> {
             }
             lock(&self.unheld).insert(file.dir, Instant::now());
         }
-        let attr = work.retry_on_fs(&file.path, |fs| async move { fs.getattr(ino).await }).await?;
-        if attr.version != file.attr.version || (attr.xattrs && holder(work, &file.path, ino).await?.is_some()) {
+        let attr = work.retry_on_fs(&file.shown(), |fs| async move { fs.getattr(ino).await }).await?;
+        if attr.version != file.attr.version || (attr.xattrs && holder(work, &file.shown(), ino).await?.is_some()) {
             return Ok(false);
         }
         let again = candidates::with_idle_times(work, vec![file.clone()]).await?;
-        Ok(again.first().is_some_and(|now| now.idle_s >= file.idle_s))
+        Ok(again.first().is_some_and(|now| now.last_use.idle_s >= file.last_use.idle_s))
     }
 }

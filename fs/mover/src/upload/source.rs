@@ -53,12 +53,15 @@ impl<'a> Source<'a> {
     /// Reads the data of a span of the file with this id. If that data is lost, the error has the file's path.
     pub async fn read(self, file: u64, span: &Span) -> Result<Bytes, TierError> {
         let id = self.snapshot;
-        let cause =
-            match self.work.retry_on_fs("the snapshot's data", move |fs| read(fs.snapshot(id), span).boxed()).await {
-                Err(error @ TierError::Filesystem { .. }) => return Err(self.explain(error)),
-                Err(cause) => cause,
-                data => return data,
-            };
+        let cause = match self
+            .work
+            .retry_on_fs("the snapshot's data", move |fs| read(fs.snapshot(id), file, span).boxed())
+            .await
+        {
+            Err(error @ TierError::Filesystem { .. }) => return Err(self.explain(error)),
+            Err(cause) => cause,
+            data => return data,
+        };
         let ino = upload::ino_of(file);
         let mut paths = crate::paths::find(&self.work.filesystem().await?, Some(id), [ino].into()).await;
         let reason = format!(
@@ -100,8 +103,8 @@ impl Pages<'_> {
     }
 }
 
-async fn read(reader: SnapshotReader, span: &Span) -> Result<Bytes, ClientError> {
-    let data = reader.read_extents(&span.extents, span.range).await?;
+async fn read(reader: SnapshotReader, file: u64, span: &Span) -> Result<Bytes, ClientError> {
+    let data = reader.read_listed(upload::ino_of(file), &span.extents, span.range).await?;
     if data.len() as u64 == span.range.len { Ok(data) } else { Err(ClientError::UnexpectedReply { what: "a read" }) }
 }
 

@@ -209,6 +209,7 @@ impl<'a> Principal<'a> {
         match request {
             // The replies lose what belongs to other filesystems.
             C::Identify | C::GetMap { .. } | C::CurrentMap | C::Status | C::Level { .. } | C::HostLevel => Ok(()),
+            C::Details | C::Space => Ok(()),
             C::Snapshots { fs } => fs.map_or(Ok(()), |fs| self.readable(fs).map(drop)),
             // The reply says that its organization has no such filesystem.
             C::MountRule { .. } if self.is_admin() => Ok(()),
@@ -309,6 +310,9 @@ impl<'a> Principal<'a> {
             | A::DrainHost { .. }
             | A::RemoveHost { .. }
             | A::Configure(_)
+            | A::SetRack { .. }
+            | A::SetGeometry(_)
+            | A::SetPaused(_)
             | A::AddDrives { .. }
             | A::DrainDrive { .. }
             | A::RemoveDrive { .. }
@@ -381,12 +385,14 @@ impl<'a> Principal<'a> {
             | R::Adopt { .. }
             | R::DelegateSubtrees { .. }
             | R::GrantQuota { .. } => (true, true),
-            R::Fsck(FsckRead::ColdFiles { .. }) | R::Snapshot(SnapshotRead::Space { .. } | SnapshotRead::Ids)
+            R::Fsck(FsckRead::ColdFiles { .. } | FsckRead::ObjectUses { .. })
+            | R::Snapshot(SnapshotRead::Space { .. } | SnapshotRead::Ids)
                 if self.is_admin() =>
             {
                 (false, false)
             }
             R::Fsck(FsckRead::Writers { .. }) => (false, false),
+            R::Fsck(FsckRead::FileUse { .. }) if self.stager_of(fs, "scan").is_ok() => (false, false),
             R::Fsck(_) | R::Snapshot(_) => return self.never("scan a filesystem's inodes"),
             R::Above { .. } | R::Movable { .. } => return self.never("act as a storage host"),
         };
@@ -493,6 +499,7 @@ impl<'a> Principal<'a> {
             M::MakeRoot
             | M::Exchange { .. }
             | M::ExchangeAll { .. }
+            | M::Rewrite(_)
             | M::CreateAll { .. }
             | M::ShareHotCopy(_)
             | M::Dedup(DedupOp::Forget(_))
@@ -560,7 +567,9 @@ impl<'a> Principal<'a> {
                 self.admin_of(*fs, "manage cold tiers")
             }
             S::ReleaseTier { fs, tier } => self.admin("manage cold tiers").and(self.stager_of_tier(Some(*fs), *tier)),
-            S::Collect { fs, legacy: false, .. } => self.admin_of(*fs, "manage cold tiers"),
+            S::Collect { fs, legacy: false, .. } | S::CompactEvicted { fs, .. } => {
+                self.admin_of(*fs, "manage cold tiers")
+            }
             S::ApplyPolicy { .. } | S::Collect { legacy: true, .. } | S::Download { .. } => {
                 self.never("manage cold tiers")
             }

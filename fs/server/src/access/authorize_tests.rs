@@ -93,7 +93,7 @@ fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
 fn each_role_and_rule_allows_exactly_its_requests() {
     let mut expected = names(&[
         ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
-        ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss"),
+        ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss Details Space"),
         ("lease", "Poll Give Offer Withdraw"),
         ("tier", "Poll Cancel LeftOut"),
     ]);
@@ -161,7 +161,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("access", "S3 SetDedup"),
         ("read", "Snapshot"),
         ("mutate", "Purge"),
-        ("task", "Upload ReleaseTier Collect"),
+        ("task", "Upload ReleaseTier Collect CompactEvicted"),
     ];
     check(&administering, CredentialRole::OrgAdmin, &[]);
 }

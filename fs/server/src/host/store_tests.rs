@@ -133,5 +133,6 @@ fn golden_bytes() {
     check::<forebay_wire::scrub::ScrubFindings>(&mut golden, "v/h/findings");
     check::<forebay_wire::access::AuthMode>(&mut golden, "v/h/auth");
     check::<u64>(&mut golden, "v/h/keyless-uploads");
+    check::<crate::scrub::position::RunningScrub>(&mut golden, "v/h/running-scrub");
     golden.finish();
 }

@@ -39,8 +39,8 @@ impl Metadata {
                 own.borrow_mut().push((fs, ino));
                 false
             });
-            let written = own.take().into_iter().filter(|(fs, ino)| opens.holds_for_write(*fs, session, *ino));
-            leader_state.left_open.entry(session).or_default().extend(written);
+            let open = own.take().into_iter().map(|file| (file, opens.holds_for_write(file.0, session, file.1)));
+            leader_state.left_open.entry(session).or_default().extend(open);
             opens.close_named(session, |fs, ino| shard.is_orphan(fs, ino).is_ok_and(|is_orphan| !is_orphan));
             leader_state.absences.remove(session);
             if reply == MetaReply::Error(MetaError::Busy) {

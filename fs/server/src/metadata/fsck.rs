@@ -11,7 +11,8 @@ use std::time::Duration;
 use forebay_env::Kv;
 use forebay_meta::Export;
 use forebay_meta::fsck::Scope;
-use forebay_types::{Errno, FsId, InodeId, ShardId};
+use forebay_tier::evict::key;
+use forebay_types::{Errno, FsId, InodeId, SessionId, ShardId};
 use forebay_wire::meta::{FsckPage, FsckRead, FsckReply, MetaError, MetaReply, Part};
 use tokio::time::Instant;
 
@@ -143,6 +144,15 @@ impl Metadata {
             FsckRead::ImportsInUse { scan, digests, with_hot_files } => {
                 self.imports_in_use(served, scan, digests, with_hot_files).await
             }
+            FsckRead::ObjectUses { digests: (first, last), from } => {
+                let directory = key::directory(self.map.get().cluster, fs);
+                let is_wanted =
+                    |of: &str| (first..=last).contains(&key::digest(of)) && key::writer(&directory, of).is_some();
+                match read_lock(&served.shard).object_uses(&is_wanted, &from) {
+                    Ok((found, next)) => MetaReply::Fsck(Box::new(FsckReply::ObjectUses(found, next))),
+                    Err(error) => MetaReply::Error(error.into()),
+                }
+            }
             FsckRead::FreesSpace => match read_lock(&served.shard).frees_space(self.clock.wall()) {
                 Ok(frees) => MetaReply::Fsck(Box::new(FsckReply::FreesSpace(frees))),
                 Err(error) => MetaReply::Error(error),
@@ -156,7 +166,7 @@ impl Metadata {
                             served.leases.with(|state| {
                                 for (_, left) in state.left_open.iter().filter(|(session, _)| !joined.contains(session))
                                 {
-                                    open.extend(inodes.iter().filter(|ino| left.contains(&(fs, **ino))));
+                                    open.extend(inodes.iter().filter(|ino| left.get(&(fs, **ino)) == Some(&true)));
                                 }
                             });
                         }
@@ -171,6 +181,17 @@ impl Metadata {
                     // These count as in use, or the policy would keep selecting them and free nothing.
                     let shard = read_lock(&served.shard);
                     open.extend(inodes.iter().filter(|ino| shard.is_mostly_reserved(fs, **ino)));
+                    drop(shard);
+                    let had_open = |(session, left): (&SessionId, &BTreeMap<(FsId, InodeId), bool>)| {
+                        (*session, Vec::from_iter(inodes.iter().copied().filter(|ino| left.contains_key(&(fs, *ino)))))
+                    };
+                    let left: Vec<_> = served.leases.with(|state| state.left_open.iter().map(had_open).collect());
+                    for (session, files) in left.into_iter().filter(|(_, files)| !files.is_empty()) {
+                        // One that has returned has reported its open files again.
+                        if !matches!(read_lock(&served.shard).has_joined(session), Ok(Some(true))) {
+                            open.extend(files);
+                        }
+                    }
                 }
                 MetaReply::Fsck(Box::new(reply))
             }

@@ -18,6 +18,7 @@ use forebay_types::{DriveId, Epoch, Geometry, PgId, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
+use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use futures::future::join_all;
 use tokio::sync::watch;
@@ -94,7 +95,10 @@ fn retain_receipts(op: &mut MutateOp, keep: &mut dyn FnMut(Chunk) -> bool) {
         MutateOp::Commit { receipts, .. }
         | MutateOp::CommitAll { receipts, .. }
         | MutateOp::Exchange { receipts, .. }
-        | MutateOp::ExchangeAll { receipts, .. } => receipts.retain(|it| keep((it.stripe, it.index, it.drive))),
+        | MutateOp::ExchangeAll { receipts, .. }
+        | MutateOp::Rewrite(RewriteOp::Admit { receipts, .. }) => {
+            receipts.retain(|it| keep((it.stripe, it.index, it.drive)))
+        }
         MutateOp::Logged { ops } => ops.iter_mut().for_each(|logged| retain_receipts(&mut logged.op, keep)),
         MutateOp::Replay(replay) => replay.ops.iter_mut().for_each(|it| retain_receipts(&mut it.logged.op, keep)),
         _ => {}

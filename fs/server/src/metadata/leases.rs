@@ -1,7 +1,7 @@
 //! The lease service. Wraps the shard leader's lease table and held replies ([`LeaderLeases`]) in a mutex, and wakes the
 //! [requests that wait](super::waiters) for them to change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(crate) struct LeaderState {
     pub quota_grants: QuotaGrants,
     pub absences: Absences,
     pub searches: Searches,
-    /// The files that each absent session had open for writing. They are not at rest until it returns or ends.
-    pub left_open: BTreeMap<SessionId, BTreeSet<(FsId, InodeId)>>,
+    /// The files that each absent session had open, and whether for writing. They are in use until it returns or ends.
+    pub left_open: BTreeMap<SessionId, BTreeMap<(FsId, InodeId), bool>>,
     waiters: Waiters,
 }
 

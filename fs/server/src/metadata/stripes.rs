@@ -19,6 +19,13 @@ impl Metadata {
             StripeCall::Live { pg, after } => self.live(shard, pg, after).await,
             StripeCall::Lost { drive, chunks } => self.lost(shard, drive, chunks).await,
             StripeCall::Users { stripes } => self.users(shard, stripes).await,
+            StripeCall::References { first, last, from } => {
+                let is_wanted = |stripe: StripeId| stripe.shard() == first.shard() && (first..=last).contains(&stripe);
+                match self.read_led(shard, |it| it.references(&is_wanted, &from, limits::STRIPES_PER_QUESTION)).await {
+                    None => self.not_served(shard, self.leader(shard)),
+                    Some(page) => page.map_or_else(|error| storage(&error), MetaReply::References),
+                }
+            }
         }
     }
 

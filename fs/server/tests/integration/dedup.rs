@@ -194,7 +194,7 @@ async fn recall_twice(mode: DedupMode) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compaction_keeps_shared_stripes_until_one_shard_is_left() {
+async fn compaction_keeps_the_sharing_of_two_borrowers() {
     const FILES: u32 = 60;
     let bed = Testbed::start(Plan::THREE).await;
     set_mode(&bed, DedupMode::Filesystem).await;
@@ -212,20 +212,18 @@ async fn compaction_keeps_shared_stripes_until_one_shard_is_left() {
         fs.sync_all().await.unwrap();
     }
     assert_eq!(fs.cluster().dedup_totals(fs.id()).await.unwrap().saved_bytes, 20 * (40 << 10));
-    let remove = async |dir, step| {
-        for n in (0..FILES).step_by(step) {
-            fs.unlink(&ROOT, dir, n.to_string().as_bytes()).await.unwrap();
-        }
-        fs.sync_all().await.unwrap();
-    };
-    for (dir, step) in [(dirs[0], 1), (dirs[1], 6)] {
-        // Nothing signals a scan that has found no work. Compaction starts with the second one, and they are 10 s apart.
-        tokio::time::sleep(Duration::from_secs(23)).await;
-        assert_eq!(total(&bed, stats::MOVED_BYTES).await, 0);
-        remove(dir, step).await;
+    for n in 0..FILES {
+        fs.unlink(&ROOT, dirs[0], n.to_string().as_bytes()).await.unwrap();
     }
-    until("the last copy is compacted", SOON, async || total(&bed, stats::MOVED_BYTES).await > 0).await;
-    for n in (0..FILES).step_by(6) {
-        assert!(read(&fs, dirs[2], &n.to_string()).await == content(n), "file {n}");
+    fs.sync_all().await.unwrap();
+    until("the shared files are compacted", SOON, async || total(&bed, stats::MOVED_BYTES).await > 0).await;
+    for name in (0..FILES).step_by(6).map(|n| n.to_string()) {
+        let mut places = Vec::new();
+        for dir in &dirs[1..] {
+            assert!(read(&fs, *dir, &name).await == content(name.parse().unwrap()), "file {name}");
+            let ino = fs.lookup(&ROOT, *dir, name.as_bytes()).await.unwrap().ino;
+            places.push(fs.mover().extents_of(ino, forebay_types::ByteRange::new(0, 1)).await.unwrap().1);
+        }
+        assert_eq!(places[0], places[1], "file {name}");
     }
 }

@@ -296,3 +296,52 @@ async fn a_large_file_is_recalled_into_narrow_stripes_while_a_host_is_down() {
     world.recall(ino, None).await.unwrap();
     assert!(!world.is_cold(ino).await && world.read(ino).await == data);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_shrinks_the_tier_beside_a_collector_and_keeps_snapshots_and_clones() {
+    let world = World::new().await;
+    let (fs, mut files) = (&world.fs, Vec::new());
+    let dirs = [world.directory("a").await, world.directory("b").await];
+    for n in 0..200 {
+        let (dir, data) = (dirs[n % 2], noise(20_000 + n, n as u64));
+        files.push((dir, world.write(dir, &n.to_string(), &data).await, data));
+    }
+    for dir in dirs {
+        world.evict(dir).await.unwrap();
+    }
+    for (n, (dir, ..)) in files.iter().enumerate().filter(|(n, _)| n % 20 > 1) {
+        fs.unlink(&ROOT, *dir, n.to_string().as_bytes()).await.unwrap();
+    }
+    let kept = || files.iter().enumerate().filter(|(n, _)| n % 20 <= 1).map(|(_, file)| file);
+    let live_bytes = async || fs.mover().object_uses(0).await.unwrap().0.iter().map(|it| it.live_bytes()).sum::<u64>();
+    let kept_bytes: u64 = kept().map(|(.., data)| data.len() as u64).sum();
+    until("the removed files are gone", SOON, async || live_bytes().await == kept_bytes).await;
+    let snapshot = fs.cluster().create_snapshot(fs.id(), "before").await.unwrap().id;
+    fs.cluster().clone_snapshot(snapshot, "clone").await.unwrap();
+    fs.unlink(&ROOT, dirs[0], b"0").await.unwrap();
+    let reader = fs.snapshot(snapshot);
+    let check_snapshot = async || {
+        for (_, ino, data) in kept() {
+            assert!(reader.read(*ino, 0, 1 << 20).await.unwrap().concat() == *data, "{ino}");
+        }
+    };
+    check_snapshot().await;
+    let stored_bytes = || world.objects().iter().filter_map(|it| Some(it.metadata().ok()?.len())).sum::<u64>();
+    let before = stored_bytes();
+
+    let compact = async |dry_run| world.run(TaskSpec::CompactEvicted { fs: fs.id(), dry_run }).await.unwrap();
+    assert_eq!((compact(true).await.bytes, stored_bytes()), (kept_bytes, before));
+    let (done, _) = tokio::join!(compact(false), world.collect(false, false));
+    assert_eq!((done.done_files, done.done_bytes), (2, kept_bytes));
+    world.collect(false, false).await;
+    assert!(stored_bytes() < before / 5 && world.objects().len() == 1, "{} of {before}", stored_bytes());
+    assert_eq!(compact(false).await.files, 0);
+
+    check_snapshot().await;
+    let clone = Filesystem::mount(fs.cluster(), "clone", "reader").await.unwrap();
+    for (at, (_, ino, data)) in kept().enumerate() {
+        assert!(clone.read_all(*ino, 1 << 20).await.unwrap() == *data, "the clone's {ino}");
+        assert!(at == 0 || (world.is_cold(*ino).await && world.read(*ino).await == *data), "{ino}");
+    }
+    assert_eq!(fs.checker().run(false, |_| {}).await.unwrap().findings, []);
+}

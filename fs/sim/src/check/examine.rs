@@ -54,6 +54,7 @@ impl Pages {
             | FsckRead::ImportsInUse { .. }
             | FsckRead::FreesSpace
             | FsckRead::Writers { .. }
+            | FsckRead::ObjectUses { .. }
             | FsckRead::FileUse { .. } => {
                 unreachable!("only tiering sends these")
             }

@@ -100,3 +100,28 @@ async fn open_drive_is_claimed_and_udev_does_not_keep_it_from_opening() {
     let refusal = device.open(IoEngine::Auto).err().expect("another program has claimed it").to_string();
     assert!(refusal.contains("in use"), "{refusal}");
 }
+
+#[tokio::test]
+async fn trim_returns_free_segments_to_the_device_and_keeps_the_other_chunks() {
+    let Some(device) = LoopDevice::new() else { return };
+    create(&device.path, &NewDrive { size_bytes: 0, ..new_drive() }).unwrap();
+    let (drive, _) = device.open(IoEngine::Auto).unwrap();
+    drive.trim().unwrap();
+    for n in 0..24 {
+        drive.put(chunk(key(n), 5, 60)).await.unwrap();
+    }
+    let stored_bytes = || std::os::unix::fs::MetadataExt::blocks(&device._file.as_file().metadata().unwrap()) * 512;
+    let (before, began) = (stored_bytes(), std::time::Instant::now());
+    drive.delete((0..18).map(key).collect()).await.unwrap();
+    while stored_bytes() > before - (2 << 20) {
+        assert!(began.elapsed().as_secs() < 60, "{} of {before} bytes are left", stored_bytes());
+        // Nothing announces a discard.
+        thread::sleep(Duration::from_millis(20));
+    }
+    drive.shutdown().await.unwrap();
+    let (drive, report) = device.open(IoEngine::Auto).unwrap();
+    assert_eq!(report, RecoveryReport { chunks: 6, ..RecoveryReport::default() });
+    for n in 18..24 {
+        expect(&drive, &chunk(key(n), 5, 60)).await;
+    }
+}

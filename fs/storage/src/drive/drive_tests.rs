@@ -84,7 +84,7 @@ pub(super) fn key(n: u64) -> ChunkKey {
 pub(super) fn chunk(key: ChunkKey, seed: u8, blocks: usize) -> ChunkPut {
     let payload: Bytes = (0..blocks * 4096).map(|i| (i / 7) as u8 ^ seed ^ key.1).collect::<Vec<u8>>().into();
     let crcs = crc::block_crcs(&payload);
-    ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs }
+    ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs, uses_reserve: false }
 }
 
 pub(super) async fn expect(drive: &Drive, want: &ChunkPut) {

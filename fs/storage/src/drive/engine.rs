@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::checksums::ChecksumCache;
 use super::device::{Completion, Device, Io};
+use super::discard::Discarder;
 use super::error::DriveError;
 use super::inline::DriveView;
 use super::rows::RowWriter;
@@ -54,6 +55,7 @@ pub(super) enum Request {
     Info(ChunkKey, Reply<Option<ChunkInfo>>),
     Locate(ChunkKey, Reply<Option<ChunkPlace>>),
     Stats(Reply<DriveFigures>),
+    Trim(Discarder, OwnedSemaphorePermit),
     Shutdown(Reply<()>),
 }
 
@@ -116,6 +118,7 @@ pub(super) struct Engine {
     times: DeviceTimes,
     /// Writes index rows to the host's store, if the drive was opened with one.
     rows: Option<RowWriter>,
+    discarder: Option<Discarder>,
 }
 
 impl Engine {
@@ -143,6 +146,7 @@ impl Engine {
             failure: String::new(),
             times: DeviceTimes::default(),
             rows,
+            discarder: None,
         };
         engine.perform(effects);
         (engine, report)
@@ -157,6 +161,9 @@ impl Engine {
         let (mut ended, mut overdue_since) = (Vec::new(), None);
         loop {
             self.take_requests();
+            while let Some(segment) = self.discarder.as_ref().and_then(|discarder| discarder.ended.try_recv().ok()) {
+                self.step(Input::DiscardDone(segment));
+            }
             self.keep_row();
             self.continue_closing();
             if matches!(self.state, State::Closed) {
@@ -222,6 +229,10 @@ impl Engine {
                     times,
                 });
             }
+            Request::Trim(discarder, _turn) => {
+                self.discarder.get_or_insert(discarder);
+                self.step(Input::EnableDiscard);
+            }
             Request::Shutdown(reply) => {
                 self.closers.push(reply);
                 if is_open {
@@ -258,7 +269,7 @@ impl Engine {
                 self.step(Input::Shutdown(self.last_op));
             }
             State::Closing if idle => {
-                self.state = State::Closed;
+                (self.state, self.discarder) = (State::Closed, None);
                 for closer in self.closers.drain(..) {
                     closer.send(());
                 }
@@ -282,6 +293,7 @@ impl Engine {
                     let at = self.shared.core().layout().segment_offset(segment) + u64::from(offset);
                     self.begin(IoPurpose::Write(number), write_record(at, &head, payload));
                 }
+                Effect::Discard(segment) => self.discarder.iter().for_each(|discarder| discarder.begin(segment)),
                 Effect::Flush => self.begin(IoPurpose::Flush, Io::Flush),
                 Effect::Read { read, purpose, key, sequence, segment, offset, info } => {
                     let at = self.shared.core().layout().segment_offset(segment) + u64::from(offset);

@@ -123,7 +123,7 @@ fn chunk(n: u64) -> ChunkPut {
     let key: ChunkKey = (StripeId::new(PgId(1), ShardId(0), LifetimeClass::Job, n), 0);
     let payload = Bytes::from(vec![n as u8; BLOCK]);
     let crcs = crc::block_crcs(&payload);
-    ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs }
+    ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs, uses_reserve: false }
 }
 
 #[tokio::test]

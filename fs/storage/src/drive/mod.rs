@@ -17,6 +17,7 @@
 
 mod checksums;
 mod device;
+mod discard;
 mod engine;
 mod error;
 mod file;
@@ -197,6 +198,21 @@ impl Drive {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.shared.path
+    }
+
+    /// Makes the drive discard the segments that become free. It logs a warning if the device cannot.
+    ///
+    /// # Errors
+    /// The drive is closed or busy, or no thread can be started.
+    pub fn trim(&self) -> io::Result<()> {
+        let Shared { path, superblock, file, waker, turns, requests, .. } = &*self.shared;
+        let file = file.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        let discarder = discard::Discarder::start(path.clone(), file, superblock.layout, waker.clone())?;
+        let turn = turns.clone().try_acquire_owned().map_err(io::Error::other)?;
+        let requests = requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = requests.as_ref().and_then(|requests| requests.send(Request::Trim(discarder, turn)).ok());
+        waker();
+        Ok(sent.ok_or(io::ErrorKind::NotConnected)?)
     }
 
     /// Stores a chunk and returns when it is durable. Idempotent.

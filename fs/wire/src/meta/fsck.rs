@@ -123,6 +123,14 @@ pub enum FsckRead {
         /// Files of this shard.
         inodes: Vec<InodeId>,
     },
+    /// Find the references to the objects that this filesystem has evicted, among the next rows of the extent table.
+    /// Returns [`FsckReply::ObjectUses`].
+    ObjectUses {
+        /// The lowest and the highest digest of a wanted key.
+        digests: (u64, u64),
+        /// Where to begin; empty at the start.
+        from: bytes::Bytes,
+    },
 }
 
 impl FsckRead {
@@ -174,6 +182,8 @@ pub enum FsckReply {
     FreesSpace(bool),
     /// Reply to [`FsckRead::Writers`]. A new leader names all of them until the sessions have registered.
     Writers(Vec<InodeId>),
+    /// Reply to [`FsckRead::ObjectUses`], and where the next page begins; `None` at the end.
+    ObjectUses(Vec<super::rewrite::ObjectUse>, Option<bytes::Bytes>),
 }
 
 /// One page of a scan's results.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use forebay_types::InodeId;
 
+use super::rewrite::RewriteOp;
 use super::{DirMove, MutateOp, QuotaChange, ReadOp};
 
 impl ReadOp {
@@ -82,7 +83,11 @@ impl MutateOp {
             Self::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
             Self::ExchangeAll { files, .. } => files.iter().map(|file| file.ino).collect(),
             Self::CreateAll { files } => Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.parent))),
+            Self::Rewrite(RewriteOp::Repoint { extents, .. }) => {
+                Vec::from_iter(BTreeSet::from_iter(extents.iter().map(|(ino, _)| *ino)))
+            }
             Self::MakeRoot
+            | Self::Rewrite(RewriteOp::Allocate { .. } | RewriteOp::Admit { .. } | RewriteOp::RepointEvicted { .. })
             | Self::AllocateStripes { .. }
             | Self::AllocateTaggedStripes { .. }
             | Self::GiveUpStripes { .. }

@@ -311,6 +311,8 @@ pub enum MutateOp {
         /// The stripes that the batch commits.
         stripes: Vec<StripeId>,
     },
+    /// A step of rewriting stripes (superuser only).
+    Rewrite(super::rewrite::RewriteOp),
 }
 
 /// One entry of [`MutateOp::CreateTree`].

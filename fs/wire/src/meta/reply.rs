@@ -181,6 +181,8 @@ pub enum MetaReply {
     Listings(Vec<(InodeId, Vec<DirEntry>)>),
     /// Directories that are now delegated.
     Delegations(Vec<DelegatedDirectory>),
+    /// Reply to [`StripeCall::References`](super::StripeCall::References).
+    References(super::rewrite::ReferencePage),
 }
 
 /// A directory of a delegated subtree.

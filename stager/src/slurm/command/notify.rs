@@ -108,7 +108,13 @@ impl SlurmCommands {
     /// Runs `MailProg -s SUBJECT ADDRESS` as `SlurmUser`, as the controller does.
     async fn mail(&self, config: &str, notice: &Notice) -> Result<(), SlurmError> {
         let (program, address) = (Path::new(setting(config, "MailProg")), self.recipient(config, notice).await);
+        let is_needed = notice.topic == crate::purge::TOPIC;
+        let unsent =
+            |reason: &str| SlurmError::Refused { command: format!("MailProg {program:?}"), reason: reason.into() };
         if !program.is_file() || !is_address(&address) {
+            if is_needed {
+                return Err(unsent(&format!("it is no file, or {address:?} is no address")));
+            }
             tracing::warn!(job = notice.id, ?program, address, "no mail is sent: check MailProg, or set [notify] mail");
             return Ok(());
         }
@@ -134,6 +140,7 @@ impl SlurmCommands {
             Ok(Ok(status)) if status.success() => return Ok(()),
             Ok(Ok(status)) => status.to_string(),
             Ok(Err(error)) => error.to_string(),
+            Err(_) if is_needed => return Err(unsent("it did not end in time")),
             // It may have sent the mail, and another try would repeat that.
             Err(_) => {
                 tracing::warn!(job = notice.id, ?program, "MailProg did not end in time");

@@ -1,14 +1,18 @@
 //! Tests of a [`Testbed`] on the simulated operating system. Timers cost no real time here, and counts of requests do not
 //! depend on the machine's load.
 
+mod ageing;
 mod copies;
+mod growth;
 mod hosts;
 mod killed_clients;
 mod late_commits;
 mod old_drives;
 mod packing;
+mod purge;
 mod refused_writes;
 mod requests;
+mod rewrites;
 mod store;
 mod trees;
 

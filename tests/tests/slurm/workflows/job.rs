@@ -209,6 +209,14 @@ fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
 }
 
 #[test]
+fn purge_mails_the_owners_who_can_restore_their_own_files() {
+    let slurm_conf = format!("MailProg={}/mailer\n", forebay_tests::paths::SHARED);
+    let at = Workflows::start(&SiteSettings { slurm_conf, ..SiteSettings::default() });
+    at.lab.expect_logged(&["its mails cannot be sent"]);
+    at.run("purge", workspaces::PURGE_WAITS_FOR_ITS_MAIL_AND_SPARES_WORKSPACES);
+}
+
+#[test]
 fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
     let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n".into();
     let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });

@@ -55,3 +55,22 @@ team share data --user bob; as_user bob cmp moved/sub/f $w/set/sub/f
 says ' bob:ro,@alice:rw ' team extend data --lifetime 2d; refused E-WS-LIMIT team extend data --lifetime 3d
 team archive data $U/archive/; within 60 team delete data; appears archive/_FOREBAY_SUCCESS; cmp moved/sub/f archive/set/sub/f
 "#;
+
+/// The site's `MailProg` is `$T/mailer`, which does not exist yet.
+pub const PURGE_WAITS_FOR_ITS_MAIL_AND_SPARES_WORKSPACES: &str = r#"
+own() { as_user $1 forebay fs "${@:2}"; }
+install -d -m 1777 $M/purged
+for user in alice bob; do as_user $user sh -c "umask 077; mkdir $M/purged/$user; echo $user >$M/purged/$user/f"; done
+w=$(as_user bob forebay workspace create spared --size 1M); as_user bob sh -c "echo kept >$w/f"
+says '^alice +1 ' own alice usage demo --path $M/purged; if says bob own alice usage demo --path /purged; then false; fi
+refused denied own alice usage demo --path /purged/bob
+fb fs purge set demo --path /purged --path /workspace --after 6s --notice 3s --grace 1h
+within 60 says 'its mails cannot be sent' fb events; says 'mails to 2 users' fb fs purge show demo
+says 'not mailed yet +/purged/alice/f' own alice purge due demo; says '^1 files' own alice purge due demo
+printf '#!/bin/sh\n{ echo "$2 to $3"; cat; } >>%s/mail\n' $T | install /dev/stdin $T/mailer
+within 90 says '1 unused files were purged.* to alice' cat $T/mail; says 'will be purged in .* to alice' cat $T/mail
+within 60 says /purged/bob/f own bob purge list demo; fb fs purge clear demo
+refused 'no purged file' own alice purge restore demo /purged/bob; refused 'not permitted' own alice purge list demo --user bob
+own alice purge restore demo $M/purged/alice; same "$(as_user alice cat $M/purged/alice/f) $(<$w/f)" 'alice kept'
+test ! -e $M/purged/bob/f
+"#;

@@ -1,14 +1,17 @@
 //! Lists, adds, drains and removes storage hosts.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail};
 use clap::Args;
 use forebay_client::Cluster;
 use forebay_cluster::missing_hosts;
 use forebay_types::{HostId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, FormingHost};
+use forebay_wire::level::Level;
 
 use super::{ask, change, host_named};
-use crate::operations::{Connection, Operation, UsageError, values};
+use crate::operations::{Connection, Operation, UsageError, invalid, values};
 use crate::replies::cluster::{HostAddress, HostDrain};
 use crate::replies::{Named, cluster as replies};
 use crate::status;
@@ -99,14 +102,45 @@ impl Operation for SetAddress {
     }
 }
 
-/// Check that a host can be stopped now without interrupting service. Exits with 1 and the reasons if not.
+/// Put hosts into a rack. Chunks and metadata replicas then move so that any one rack may fail.
 ///
-/// Without the host, every metadata shard must keep a majority that has caught up, and all data must stay readable
+/// With a K+M code, a rack may hold M of a stripe's K+M chunks, and M of a shard's 2M+1 replicas, so 4+2 needs three
+/// racks. A host without a rack counts as one of its own. 'forebay status' shows which racks may fail.
+#[derive(Args)]
+pub struct Set {
+    /// The hosts' names.
+    #[arg(required = true, value_name = "NAME")]
+    pub names: Vec<String>,
+    /// The rack's name, or none.
+    #[arg(long)]
+    pub rack: String,
+}
+
+impl Operation for Set {
+    type Reply = replies::HostRack;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        let cluster = connection.cluster()?;
+        cluster.require_level(Level::FOUR, "a rack").await?;
+        let map = cluster.current_map().await?;
+        self.names.iter().try_for_each(|name| host_named(&map, name).map(drop))?;
+        let rack = Some(self.rack.clone()).filter(|rack| !rack.eq_ignore_ascii_case("none"));
+        change(&cluster, AdminRequest::SetRack { hosts: self.names.clone(), rack: rack.clone() }, "SetRack").await?;
+        Ok(replies::HostRack { names: self.names.clone(), rack })
+    }
+}
+
+/// Check that a host or a rack can be stopped now without interrupting service. Exits with 1 and the reasons if not.
+///
+/// Without it, every metadata shard must keep a majority that has caught up, and all data must stay readable
 /// and writable.
 #[derive(Args)]
 pub struct OkToStop {
-    /// The host's name.
+    /// The host's name, or with --rack the rack's.
     pub name: String,
+    /// Check for all hosts of a rack at once.
+    #[arg(long)]
+    pub rack: bool,
 }
 
 impl Operation for OkToStop {
@@ -114,10 +148,24 @@ impl Operation for OkToStop {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let cluster = connection.cluster()?;
-        let host = host_named(&*cluster.current_map().await?, &self.name)?.id;
-        let reasons = crate::upgrade::reasons_not_to_stop(&cluster, host).await?;
+        let hosts = match self.rack {
+            true => hosts_of_rack(&cluster, &self.name).await?,
+            false => BTreeSet::from([host_named(&*cluster.current_map().await?, &self.name)?.id]),
+        };
+        let reasons = crate::upgrade::reasons_not_to_stop(&cluster, &hosts).await?;
         Ok(replies::OkToStop { name: self.name.clone(), ok: reasons.is_empty(), reasons })
     }
+}
+
+async fn hosts_of_rack(cluster: &Cluster, name: &str) -> anyhow::Result<BTreeSet<HostId>> {
+    let racks = cluster.details().await?.racks;
+    let hosts: BTreeSet<HostId> = racks.iter().filter(|(_, rack)| *rack == name).map(|(host, _)| *host).collect();
+    if hosts.is_empty() {
+        let have = Vec::from_iter(BTreeSet::from_iter(racks.into_values())).join(", ");
+        let have = if have.is_empty() { "none; see 'forebay cluster host set'" } else { &have };
+        return Err(invalid(format!("there is no rack '{}'; there are: {have}", name.escape_debug())));
+    }
+    Ok(hosts)
 }
 
 /// Stop writing to a host and move its metadata replicas and chunks to other hosts. 'forebay status' shows the

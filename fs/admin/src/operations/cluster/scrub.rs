@@ -55,6 +55,13 @@ impl Operation for Scrub {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let cluster = connection.cluster()?;
         let map = cluster.refresh().await?;
+        // A scrub also runs while the cluster group has no leader.
+        if !self.status
+            && let Ok(Ok(details)) = tokio::time::timeout(4 * POLL, cluster.details()).await
+            && details.paused.contains(&forebay_wire::details::BackgroundWork::Scrub)
+        {
+            anyhow::bail!("scrubs are paused: run 'forebay cluster set --resume scrub' first");
+        }
         let hosts =
             join_all(map.hosts.iter().map(|host| one(cluster.clone(), host.name.clone(), host.address.clone(), *self)))
                 .await;
@@ -91,9 +98,10 @@ impl Watch {
         self.misses = 0;
         match self.until {
             Some(until) if status.ended >= until => return true,
-            // The host has restarted and lost the scrub, so request it again.
+            // The host has restarted before it had stored a position, so request it again.
             Some(_) if status.current.is_none() => self.until = None,
-            Some(_) => {}
+            // A host that has restarted continues the scrub, and counts from zero.
+            Some(_) => self.until = Some(status.ended + 1),
             None => self.until = Some(status.ended + 1),
         }
         false

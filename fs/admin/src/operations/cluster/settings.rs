@@ -1,13 +1,16 @@
 //! Shows and changes the cluster's settings.
 
 use clap::Args;
+use forebay_types::Geometry;
 use forebay_wire::cluster::AdminRequest;
+use forebay_wire::details::BackgroundWork;
+use forebay_wire::level::Level;
 use forebay_wire::map::Settings;
 
-use crate::operations::{Connection, Operation, values};
+use crate::operations::{Connection, Operation, invalid, values};
 use crate::replies::cluster as replies;
 
-/// Show or change the settings for rebuild, scrub, balancing and defragmentation.
+/// Show or change the erasure code, and the settings for rebuild, scrub, balancing and rewrites.
 #[derive(Args)]
 pub struct Configure {
     /// How long a drive or host may be down before its chunks are rebuilt elsewhere, such as 10m.
@@ -22,7 +25,7 @@ pub struct Configure {
     /// Maximum scrub rate per host and second. It drops while drives are busy.
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub scrub_rate: Option<u64>,
-    /// Maximum defragmentation rate per host and second. It drops while drives are busy.
+    /// Maximum rate of defragmentation and stripe rewrites per host and second. It drops while drives are busy.
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub pack_rate: Option<u64>,
     /// Move chunks to a drive that is emptier by this share of its size, such as 10%, or never.
@@ -32,6 +35,16 @@ pub struct Configure {
     /// ENOSPC when only this reserve is left.
     #[arg(long, value_name = "PERCENT", value_parser = percent_or_none)]
     pub spare: Option<u8>,
+    /// Widen the erasure code, such as to 8+2. Existing data is converted in the background. Neither number can be
+    /// lowered again.
+    #[arg(long, value_name = "K+M")]
+    pub ec: Option<Geometry>,
+    /// Pause background work: balance, rewrite or scrub. May be repeated.
+    #[arg(long, value_name = "WORK", value_delimiter = ',')]
+    pub pause: Vec<BackgroundWork>,
+    /// Resume it. May be repeated.
+    #[arg(long, value_name = "WORK", value_delimiter = ',')]
+    pub resume: Vec<BackgroundWork>,
 }
 
 impl Operation for Configure {
@@ -39,6 +52,14 @@ impl Operation for Configure {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let cluster = connection.cluster()?;
+        if let Some(both) = self.pause.iter().find(|work| self.resume.contains(work)) {
+            return Err(invalid(format!("--pause and --resume both name {both}: leave out one of them")));
+        }
+        let pauses = self.pause.iter().map(|work| (*work, true)).chain(self.resume.iter().map(|work| (*work, false)));
+        let pauses: Vec<(BackgroundWork, bool)> = pauses.collect();
+        if self.ec.is_some() || !pauses.is_empty() {
+            cluster.require_level(Level::FOUR, "--ec, --pause or --resume").await?;
+        }
         let known = cluster.current_map().await?.settings;
         let settings = Settings {
             rebuild_delay_ms: self.rebuild_delay.unwrap_or(known.rebuild_delay_ms),
@@ -52,7 +73,16 @@ impl Operation for Configure {
         if settings != known {
             super::change(&cluster, AdminRequest::Configure(settings), "Configure").await?;
         }
+        if !pauses.is_empty() {
+            super::change(&cluster, AdminRequest::SetPaused(pauses), "SetPaused").await?;
+        }
+        // Last, because it cannot be undone, and the other options may be meant for the conversion.
+        if let Some(code) = self.ec {
+            super::change(&cluster, AdminRequest::SetGeometry(code), "SetGeometry").await?;
+        }
         Ok(replies::Settings {
+            geometry: cluster.current_map().await?.geometry.to_string(),
+            paused: cluster.details().await?.paused.into_iter().collect(),
             rebuild_delay_ms: settings.rebuild_delay_ms,
             rebuild_bytes_per_sec: settings.rebuild_bytes_per_sec,
             scrub_every_ms: settings.scrub_every_ms,

@@ -234,17 +234,27 @@ pub struct Collect {
     /// cluster has ever evicted to the same URL: its data would be deleted.
     #[arg(long)]
     pub legacy: bool,
+    /// First copy the live data of the objects that are less than half in use into new ones.
+    #[arg(long)]
+    pub compact: bool,
 }
 
 impl Operation for Collect {
     type Reply = Collected;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let Self { fs: ref name, dry_run, legacy } = *self;
+        let Self { fs: ref name, dry_run, legacy, compact } = *self;
         let fs = connection.filesystem(name).await?;
         fs.abandon().await;
         if !fs.cluster().current_map().await?.tiers.iter().any(|tier| tier.fs == fs.id()) {
             return Err(UsageError::NoTier { fs: name.clone() }.into());
+        }
+        let mut compacted = (0, 0);
+        if compact {
+            let spec = TaskSpec::CompactEvicted { fs: fs.id(), dry_run };
+            fs.cluster().require_level(spec.level(), "--compact").await?;
+            let done = task::run_quietly(fs.cluster(), spec).await?;
+            compacted = if dry_run { (done.files, done.bytes) } else { (done.done_files, done.done_bytes) };
         }
         let spec = TaskSpec::Collect { fs: fs.id(), dry_run, legacy };
         fs.cluster().require_level(spec.level(), "collecting evicted objects").await?;
@@ -256,6 +266,8 @@ impl Operation for Collect {
             deleted_bytes: done.done_bytes,
             kept_objects: kept,
             kept_bytes,
+            compacted_objects: compacted.0,
+            copied_bytes: compacted.1,
         })
     }
 

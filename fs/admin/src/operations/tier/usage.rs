@@ -42,6 +42,16 @@ pub async fn list(fs: &Filesystem) -> anyhow::Result<Vec<TierUsage>> {
     for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id()) {
         tiers.entry(tier.id).or_default();
     }
+    let counts_dead = fs.cluster().current_level().await? >= forebay_wire::level::Level::FOUR;
+    let (mut dead_bytes, mut next) = (BTreeMap::<TierId, u64>::new(), counts_dead.then_some(0));
+    while let Some(first) = next {
+        let objects;
+        (objects, next) = fs.mover().object_uses(first).await?;
+        for used in objects {
+            *dead_bytes.entry(used.object.tier).or_default() +=
+                used.object.object_bytes.saturating_sub(used.live_bytes());
+        }
+    }
     let name = |id: &TierId| map.tiers.iter().find(|tier| tier.id == *id).map(|tier| tier.name.as_str());
     let key = |usage: &Usage| usage.examples.first().map(|(_, key)| key.clone());
     let value = tiers.iter().map(|(id, usage)| TierUsage {
@@ -49,6 +59,7 @@ pub async fn list(fs: &Filesystem) -> anyhow::Result<Vec<TierUsage>> {
         name: name(id).map(Into::into),
         files: usage.files,
         bytes: usage.bytes,
+        dead_bytes: counts_dead.then(|| dead_bytes.get(id).copied().unwrap_or(0)),
         example_key: key(usage),
     });
     Ok(value.collect())

@@ -86,6 +86,7 @@ impl World {
                     | FsckRead::ImportsInUse { .. }
                     | FsckRead::FreesSpace
                     | FsckRead::Writers { .. }
+                    | FsckRead::ObjectUses { .. }
                     | FsckRead::FileUse { .. } => {
                         unreachable!("only tiering sends these")
                     }

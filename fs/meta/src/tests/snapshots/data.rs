@@ -10,8 +10,9 @@ use super::{ROOT, S0, copy, delete, id, read, rows_of, take, unlink, version_cou
 use crate::record::{StripeRecord, StripeState};
 use crate::tests::bytes::{commit, extent};
 use crate::tests::fsck::assert_repaired;
+use crate::tests::shared_stripes::references;
 use crate::tests::world::{FS, World};
-use crate::{MIN_EXTENTS, SparseStripes, key};
+use crate::{MIN_EXTENTS, key};
 
 fn ask(world: &World, fs: FsId, question: SnapshotRead) -> SnapshotReply {
     match read(world, fs, &ROOT, ReadOp::Snapshot(question)) {
@@ -22,13 +23,6 @@ fn ask(world: &World, fs: FsId, question: SnapshotRead) -> SnapshotReply {
 
 fn record(world: &World, stripe: StripeId) -> StripeRecord {
     world.hosts[0].shard.view(world.now).stripe(stripe).unwrap().unwrap()
-}
-
-/// The stripes to compact, found in pages of `limit` rows.
-fn sparse(world: &World, limit: usize) -> Vec<StripeId> {
-    let mut stripes = SparseStripes::default();
-    while world.hosts[0].shard.scan_for_sparse(&mut stripes, limit).unwrap() {}
-    stripes.found.into_keys().collect()
 }
 
 /// Inline extents of one byte, with a hole after each.
@@ -47,7 +41,10 @@ fn deleting_a_snapshot_frees_what_only_it_holds() {
     let space = |world: &World| ask(world, FS, SnapshotRead::Space { from: Bytes::new() });
     assert_eq!(space(&world), SnapshotReply::Space { held: Vec::new(), next: None });
     let stripes = BTreeSet::from([stripe]);
-    assert_eq!(world.hosts[0].shard.extents_referencing(&stripes, None, 10).unwrap(), (Vec::new(), None));
+    assert_eq!(
+        references(&world, stripe).iter().map(|it| (it.fs, it.ino, it.len)).collect::<Vec<_>>(),
+        [(FS, ino, 100)]
+    );
     assert_eq!(world.hosts[0].shard.export().retain_unreferenced(stripes).unwrap(), BTreeSet::new());
     delete(&mut world, id(2));
     let held = HeldSpace { snapshot: id(1), stripe: Some(stripe), bytes: 100, live_bytes: 100, stripe_bytes: 8192 };
@@ -59,28 +56,25 @@ fn deleting_a_snapshot_frees_what_only_it_holds() {
 }
 
 #[test]
-fn shared_data_is_neither_defragmented_nor_compacted() {
+fn shared_data_is_not_defragmented() {
     let mut world = World::new(1, 1);
     let fragmented = |world: &mut World, name: &str| {
         let ino = world.create(&ROOT, InodeId::ROOT, name, 0o644);
         world.ok(&ROOT, S0, commit(ino, pieces(MIN_EXTENTS, 1), Vec::new()));
-        (ino, write(world, ino, 1000, 10))
+        ino
     };
-    let work = |world: &World| {
-        let files = world.hosts[0].shard.ragged(None, 10).unwrap().0.into_iter().map(|file| file.ino);
-        (files.collect::<Vec<_>>(), sparse(world, 10))
-    };
-    let (old, old_stripe) = fragmented(&mut world, "old");
+    let work = |world: &World| Vec::from_iter(world.hosts[0].shard.ragged(None, 10).unwrap().0.iter().map(|it| it.ino));
+    let old = fragmented(&mut world, "old");
     take(&mut world, id(1));
-    let (new, new_stripe) = fragmented(&mut world, "new");
+    let new = fragmented(&mut world, "new");
     assert_eq!(ask(&world, FS, SnapshotRead::Shared { inodes: vec![old, new] }), SnapshotReply::Shared(vec![old]));
-    assert_eq!(work(&world), (vec![new], vec![new_stripe]));
+    assert_eq!(work(&world), [new]);
     delete(&mut world, id(1));
-    assert_eq!(work(&world), (vec![old, new], vec![old_stripe, new_stripe]));
+    assert_eq!(work(&world), [old, new]);
 }
 
 #[test]
-fn compaction_skips_only_the_stripes_that_a_snapshot_sees() {
+fn references_say_whether_a_snapshot_sees_them() {
     let mut world = World::new(1, 1);
     let file = |world: &mut World, name: &str| {
         let ino = world.create(&ROOT, InodeId::ROOT, name, 0o644);
@@ -93,16 +87,14 @@ fn compaction_skips_only_the_stripes_that_a_snapshot_sees() {
     world.ok(&ROOT, S0, unlink("cloned"));
     delete(&mut world, id(1));
 
-    let unchanged = file(&mut world, "unchanged");
-    file(&mut world, "removed");
+    let (unchanged, removed) = (file(&mut world, "unchanged"), file(&mut world, "removed"));
     take(&mut world, id(3));
     world.ok(&ROOT, S0, unlink("removed"));
     let new = file(&mut world, "new");
-    for limit in [1, 2, 100] {
-        assert_eq!(sparse(&world, limit), [of_clone, new], "pages of {limit}");
-    }
+    let seen = |world: &World, stripe| Vec::from_iter(references(world, stripe).iter().map(|it| it.is_in_snapshot));
+    assert_eq!([of_clone, unchanged, removed, new].map(|it| seen(&world, it)), [[false], [true], [true], [false]]);
     delete(&mut world, id(3));
-    assert_eq!(sparse(&world, 1), [of_clone, unchanged, new]);
+    assert_eq!((seen(&world, unchanged), seen(&world, removed)), (vec![false], vec![]));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod data;
 mod histories;
+mod rewrite;
 mod steps;
 
 use bytes::Bytes;

@@ -1,9 +1,13 @@
 //! How a filesystem's snapshots affect eviction for space.
 //!
 //! Evicting a file that a snapshot holds frees its space only when that snapshot is deleted. A schedule does that by
-//! itself. A snapshot that was taken by hand may stay for ever, so its files stay hot.
+//! itself. A snapshot that was taken by hand may stay for ever, so its files stay hot. A filesystem's capacity counts
+//! live files only, so snapshots do not matter while that is the only limit.
 
+use forebay_client::{ClientError, Filesystem};
+use forebay_tier::evict::policy::Watermarks;
 use forebay_types::{Attr, FsId};
+use forebay_wire::details::DriveSpace;
 use forebay_wire::snapshot::SnapshotEntry;
 use forebay_wire::tier::TierError;
 
@@ -11,7 +15,10 @@ use crate::task::Work;
 use crate::{error, lock};
 
 /// The snapshots at the start of a pass.
+#[derive(Default)]
 pub(super) struct Snapshots {
+    /// Whether the pass must free space on the drives.
+    pub are_in_the_way: bool,
     /// The newest snapshot that a schedule will delete.
     newest_scheduled: Option<FsId>,
     /// The newest of the others.
@@ -21,9 +28,14 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub async fn of(work: &Work) -> Result<Self, TierError> {
+    pub async fn of(work: &Work, marks: Option<Watermarks>) -> Result<Self, TierError> {
         let list = || async { work.stores.cluster().snapshots(work.fs).await.map_err(|e| error::filesystem("", e)) };
         let catalog = work.retry(list).await?;
+        if let Some(marks) = marks.filter(|_| !catalog.snapshots.is_empty())
+            && work.retry_on_fs("", |fs| async move { only_capacity_is_full(&fs, marks).await }).await?
+        {
+            return Ok(Self::default());
+        }
         let is_scheduled = |entry: &SnapshotEntry| {
             catalog.schedules.iter().any(|schedule| entry.schedule.as_ref() == Some(&schedule.name))
         };
@@ -31,7 +43,8 @@ impl Snapshots {
         let oldest = scheduled.first().map(|entry| entry.id);
         let retained_bytes =
             lock(&work.stores.retained).entry(work.fs).or_default().bytes(work.stores.now_ms(), oldest);
-        Ok(Self { newest_scheduled: scheduled.last().map(|entry| entry.id), newest_kept: kept.pop(), retained_bytes })
+        let (newest_scheduled, newest_kept) = (scheduled.last().map(|entry| entry.id), kept.pop());
+        Ok(Self { are_in_the_way: true, newest_scheduled, newest_kept, retained_bytes })
     }
 
     /// Whether only scheduled snapshots hold a file that shares its data with the newest snapshot.
@@ -54,4 +67,15 @@ impl Snapshots {
             format!("snapshot '{name}' holds the data of the files that are left: delete it to free their space");
         TierError::Invalid { reason }
     }
+}
+
+/// Whether the filesystem has a capacity, and the drives are below the high watermark.
+async fn only_capacity_is_full(fs: &Filesystem, marks: Watermarks) -> Result<bool, ClientError> {
+    if fs.quota().capacity().await?.is_none() {
+        return Ok(false);
+    }
+    let status = fs.status().await?;
+    Ok(DriveSpace::of(&status.map, &status.drives).is_some_and(|DriveSpace { total_bytes, free_bytes }| {
+        total_bytes.saturating_sub(free_bytes) <= total_bytes / 100 * u64::from(marks.high_percent)
+    }))
 }

@@ -1,13 +1,11 @@
-//! Finding mostly dead stripes for compaction, and the extents that reference them.
-
-use std::collections::BTreeSet;
+//! Stripes that hold several files, and the scans for their use.
 
 use forebay_types::{Cred, Errno, Extent, InodeId, ShardId, StripeId};
+use forebay_wire::meta::rewrite::Reference;
 use forebay_wire::meta::{FileBytes, MutateOp};
 
 use super::bytes::{allocate, extent, receipts, stripe_at};
 use super::world::{FS, World};
-use crate::{ExtentsOf, SparseStripes};
 
 const S0: ShardId = ShardId(0);
 const ROOT: Cred = Cred::ROOT;
@@ -31,44 +29,47 @@ fn together(world: &mut World, names: &[&str]) -> (StripeId, Vec<(InodeId, Exten
     (stripe, made)
 }
 
-fn look(world: &World) -> SparseStripes {
-    let mut all = SparseStripes::default();
-    // Use pages of one row, to test resuming the scan.
-    while world.hosts[0].shard.scan_for_sparse(&mut all, 1).unwrap() {}
+/// The live stripes with their live bytes, read in pages of one row.
+fn uses(world: &World) -> Vec<(StripeId, u64)> {
+    let (mut all, mut after) = (Vec::new(), None);
+    loop {
+        let (page, next) = world.hosts[0].shard.stripe_uses(after, 1).unwrap();
+        all.extend(page.iter().map(|stripe| (stripe.shape.stripe, stripe.live_bytes)));
+        after = next;
+        if after.is_none() {
+            return all;
+        }
+    }
+}
+
+/// The references of shard 0 to a stripe, read in pages of one row.
+pub fn references(world: &World, stripe: StripeId) -> Vec<Reference> {
+    let (mut all, mut from) = (Vec::new(), Some(bytes::Bytes::new()));
+    while let Some(at) = from {
+        let page = world.hosts[0].shard.references(&|it| it == stripe, &at, 1).unwrap();
+        all.extend(page.found);
+        from = page.next;
+    }
     all
 }
 
 #[test]
-fn stripe_is_sparse_after_most_files_are_removed() {
+fn scans_find_what_is_left_of_a_stripe() {
     let mut world = World::new(1, 1);
     let (stripe, files) = together(&mut world, &["a", "b", "c", "d", "e"]);
     let (other, _) = together(&mut world, &["f", "g", "h", "i", "j", "k"]);
     let unlink = |name: &str| MutateOp::Unlink { parent: InodeId::ROOT, name: name.as_bytes().to_vec().into() };
-    let all = look(&world);
-    assert_eq!((all.found.len(), all.room_bytes), (0, 2 * 8192));
     for name in ["a", "c"] {
         world.ok(&ROOT, S0, unlink(name));
     }
-    assert_eq!(look(&world).found.into_iter().collect::<Vec<_>>(), [(stripe, (8192, 3 * BYTES))]);
+    assert_eq!(uses(&world), [(stripe, 3 * BYTES), (other, 6 * BYTES)]);
     world.check();
-    // Find the referencing extents, in pages of one extent each.
-    let (wanted, mut after, mut named) = (BTreeSet::from([stripe]), None, Vec::new());
-    loop {
-        let (found, next) = world.hosts[0].shard.extents_referencing(&wanted, after, 1).unwrap();
-        named.extend(found);
-        match next {
-            Some(next) => after = Some(next),
-            None => break,
-        }
-    }
-    let left = [1, 3, 4].map(|n: usize| ExtentsOf { fs: FS, ino: files[n].0, extents: vec![files[n].1.clone()] });
-    assert_eq!(named, left);
+    let found = references(&world, stripe).into_iter().map(|it| (it.fs, it.ino, it.stored.offset, it.stored.len));
+    assert_eq!(Vec::from_iter(found), [1, 3, 4].map(|n| (FS, files[n].0, n as u32 * 1000, 1000)));
     for name in ["b", "d", "e"] {
         world.ok(&ROOT, S0, unlink(name));
     }
-    let all = look(&world);
-    assert_eq!((all.found.len(), all.room_bytes), (0, 8192), "garbage stripes are not listed");
-    assert_ne!(stripe, other);
+    assert_eq!(uses(&world), [(other, 6 * BYTES)], "garbage stripes are not listed");
 }
 
 #[test]
@@ -87,7 +88,6 @@ fn commit_all_is_atomic() {
     let refused = world.errno(&ROOT, S0, MutateOp::CommitAll { files, receipts: receipts(stripe, 3) });
     assert_eq!(refused, Some(Errno::NoEntry));
     assert_eq!(world.attr(kept).size, 0);
-    let (named, _) = world.hosts[0].shard.extents_referencing(&BTreeSet::from([stripe]), None, 10).unwrap();
-    assert_eq!(named, []);
+    assert_eq!(references(&world, stripe), []);
     world.check();
 }

@@ -1,0 +1,190 @@
+//! The rewrite: each shard leader moves the live data of some of its shard's stripes into new ones.
+//!
+//! That compacts sparse stripes, converts stripes to the cluster's erasure code, and empties oversized placement groups.
+//! A round makes a [`survey`] of each shard, derives a [`plan`], and [copies](copy) it batch by batch. Shared data is
+//! copied once, and files, clones and snapshots go on sharing it. Nothing is persisted: a new leader starts with a survey.
+
+mod copy;
+mod plan;
+mod progress;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use forebay_mover::Stores;
+use forebay_types::ShardId;
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::details::BackgroundWork;
+use forebay_wire::map::ClusterMap;
+
+use self::plan::{Batch, Goal, Reason};
+pub(crate) use self::progress::Rewrites;
+use self::survey::{Census, ShardState};
+use crate::host::Member;
+use crate::monitoring::counters::Counters;
+
+/// Interval between checks for due surveys, and for free space.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Least interval between surveys of a shard that has no work.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after such a survey is at least this many times its duration.
+const SURVEY_PAUSE_FACTOR: u32 = 50;
+/// How old the cluster group's word may be that no older client has a session.
+const DETAILS_AGE: Duration = Duration::from_secs(2);
+/// Writers are short of space when a drive has less than this fraction free.
+const SHORT_PART: u64 = 8;
+/// After this many batches have failed in a row, the shard waits for its next survey.
+const FAILURES_MAX: u32 = 8;
+
+/// The host's background task for rewrites.
+pub(crate) struct Rewriter {
+    member: Arc<Member>,
+    counters: Arc<Counters>,
+    /// The task's own sessions, which take no leases. They are closed whenever the task is idle.
+    stores: Arc<Stores>,
+}
+
+impl Drop for Rewriter {
+    /// A session goes on being renewed while its process lives, and would keep an interrupted batch's stripes pinned.
+    fn drop(&mut self) {
+        if let (stores, Ok(runtime)) = (self.stores.clone(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async move { stores.close().await });
+        }
+    }
+}
+
+impl Rewriter {
+    /// Creates the task for the host `host_name`.
+    pub fn new(member: Arc<Member>, counters: Arc<Counters>, host_name: &str) -> Self {
+        let stores = Arc::new(Stores::new(member.client.clone(), format!("packer@{host_name}")));
+        Self { member, counters, stores }
+    }
+
+    /// Runs the task until the host stops.
+    pub async fn run(self) {
+        let mut timer = tokio::time::interval(INTERVAL);
+        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut shards: BTreeMap<ShardId, ShardState> = BTreeMap::new();
+        loop {
+            timer.tick().await;
+            let led = self.member.metadata.led();
+            shards.retain(|shard, _| led.contains(shard));
+            self.member.rewrites.keep_shards(&led);
+            // All shards are counted first, so that the status shows the whole work.
+            let mut due = Vec::new();
+            for shard in led {
+                let (state, begun) = (shards.entry(shard).or_default(), Instant::now());
+                if state.is_due(begun, self.member.map.get().geometry)
+                    && let Some(goal) = self.goal().await
+                    && let Some(census) = self.count(shard, &goal, state).await
+                {
+                    due.push((shard, goal, census, begun.elapsed()));
+                }
+            }
+            for (shard, goal, census, counting) in due {
+                self.work(shard, &goal, (census, counting), shards.entry(shard).or_default()).await;
+            }
+            self.stores.close().await;
+        }
+    }
+
+    /// What stripes should be like now. `None` while the cluster cannot write, or is below level 4.
+    async fn goal(&self) -> Option<Goal> {
+        let (details, map) = (self.member.details(DETAILS_AGE).await?, self.member.map.get());
+        let is_short_of_space = self.member.drives.stats().await.iter().any(|drive| {
+            drive.failure.is_empty()
+                && drive.free_bytes < map.settings.spare_bytes(drive.capacity_bytes) + drive.capacity_bytes / SHORT_PART
+        });
+        let writable = map.groups.iter().find(|group| group.writable)?.geometry;
+        Some(Goal { code: map.geometry, writable, is_short_of_space, details })
+    }
+
+    /// Surveys a shard, and rewrites what is due.
+    async fn work(&self, shard: ShardId, goal: &Goal, (census, counting): (Census, Duration), state: &mut ShardState) {
+        let (begun, rewrites) = (Instant::now(), &self.member.rewrites);
+        let found = self.find_references(shard, (goal, census), state).await;
+        let pause = SURVEY_INTERVAL.max((counting + begun.elapsed()) * SURVEY_PAUSE_FACTOR);
+        let Some((stripes, unmeasured)) = found else { return state.wait(pause, goal.code) };
+        let map = self.member.map.get();
+        let plan = plan::plan(stripes, goal, state.is_compacting, &|fs| is_in_service(&map, fs));
+        state.is_compacting = plan.is_compacting;
+        rewrites.set_left(shard, unmeasured.plus(plan.left));
+        let (mut has_moved, mut failures) = (false, 0);
+        for batch in &plan.batches {
+            if failures == FAILURES_MAX || !self.may_go_on(shard, goal, batch).await {
+                break;
+            }
+            match self.copy(shard, batch).await {
+                Ok(()) => {
+                    (has_moved, failures) = (true, 0);
+                    self.counters.moved(batch.bytes());
+                    rewrites.note_moved(shard, batch);
+                    let emptied = batch.sources.iter().map(|source| source.shape.stripe);
+                    rewrites.hasten(emptied.filter(|stripe| goal.is_short_of_space && state.is_settled(*stripe)));
+                }
+                Err(error) => {
+                    failures += 1;
+                    if rewrites.note_failure() {
+                        tracing::info!(%shard, %error, "cannot rewrite stripes now, will try again");
+                    }
+                    // Ending the sessions frees whatever the batch has left pinned or allocated.
+                    self.stores.close().await;
+                }
+            }
+        }
+        if !plan.batches.is_empty() || plan.is_unsettled {
+            state.start_over();
+        }
+        // On full drives, a batch fails until the last ones are erased.
+        let goes_on = has_moved && (failures == 0 || goal.is_short_of_space);
+        let pause = if goal.is_short_of_space && failures > 0 { pause / 5 } else { pause };
+        state.wait(if goes_on { Duration::ZERO } else { pause }, goal.code);
+    }
+
+    /// Whether the plan still holds and may be followed. Waits for space, if the batch needs some.
+    async fn may_go_on(&self, shard: ShardId, goal: &Goal, batch: &Batch) -> bool {
+        loop {
+            let Some(now) = self.goal().await.filter(|now| (now.code, now.writable) == (goal.code, goal.writable))
+            else {
+                return false;
+            };
+            // A rebuild comes first, unless it may need the space.
+            let is_urgent = batch.reason == Reason::Sparse && now.is_short_of_space;
+            if self.member.metadata.leads(shard).is_none()
+                || now.details.paused.contains(&BackgroundWork::Rewrite)
+                || (now.details.has_older_clients && batch.is_in_snapshot())
+                || (is_rebuilding(&self.member.map.get()) && !is_urgent)
+            {
+                return false;
+            }
+            if batch.reason == Reason::Sparse || self.has_room().await {
+                return true;
+            }
+            // Nothing announces that the old stripes have been erased.
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Whether the copies whose old stripes are not erased yet leave most of the free space to jobs.
+    async fn has_room(&self) -> bool {
+        let (map, unerased_bytes) = (self.member.map.get(), self.member.rewrites.unerased_bytes());
+        let leaders = map.hosts.len().min(map.shards.len()) as u64;
+        unerased_bytes == 0
+            || matches!(
+                self.member.call_group(ClusterRequest::Space).await,
+                Ok(ClusterReply::Space(Some(space))) if 2 * leaders * unerased_bytes < space.free_bytes
+            )
+    }
+}
+
+/// Whether slots are moving away from a drive that is down or draining.
+fn is_rebuilding(map: &ClusterMap) -> bool {
+    let mut sources = map.groups.iter().flat_map(|group| &group.moves).map(|slot| slot.from.first());
+    sources.any(|drive| drive.is_none_or(|drive| !map.drive_takes_new(*drive)))
+}
+
+fn is_in_service(map: &ClusterMap, fs: forebay_types::FsId) -> bool {
+    map.filesystems.iter().any(|entry| entry.id == fs && !entry.is_being_deleted() && !entry.is_being_restored())
+}

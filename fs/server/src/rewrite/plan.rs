@@ -1,0 +1,282 @@
+//! Decides which surveyed stripes to rewrite, and how their data fills new stripes. It does no I/O.
+//!
+//! A job's files are usually deleted together with their stripes, but long-lived data loses a file at a time. A sparse
+//! stripe is compacted only if it is unchanged since the previous survey, because one deletion is often followed by more.
+//! Compaction starts when it would free a set fraction of the space ([`WORTH`]), and continues until almost nothing is
+//! left to gain ([`ENOUGH`]). With a single threshold, gradual deletions could waste that fraction permanently.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use forebay_erasure::StripeLayout;
+use forebay_meta::StripeUse;
+use forebay_types::{FsId, Geometry, LifetimeClass, limits};
+use forebay_wire::details::ClusterDetails;
+use forebay_wire::meta::dedup::StripeShape;
+use forebay_wire::meta::rewrite::{Reference, StoredRun};
+
+/// A stripe is sparse if more than this fraction of it is dead.
+const SPARSE_PART: u64 = 3;
+/// The same while writers are short of space.
+const SPARSE_PART_IF_SHORT: u64 = 8;
+/// Compaction starts when it would free 1/`WORTH` of the surveyed space.
+const WORTH: u64 = 8;
+/// Compaction stops when it would free less than 1/`ENOUGH` of that space.
+const ENOUGH: u64 = 64;
+/// A batch ends with the stripe that brings it to this many full new stripes. Until the old stripes are erased, the drives
+/// need space for both, so a batch is one stripe while they are short of it.
+const STRIPES_PER_BATCH: u64 = 8;
+
+/// Why a stripe is rewritten.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Reason {
+    /// Much of it is dead.
+    Sparse,
+    /// It has another erasure code than the cluster.
+    Code,
+    /// Its placement group is oversized.
+    Placement,
+}
+
+/// Live bytes that wait for a rewrite.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Left {
+    /// By [`Reason`].
+    pub bytes: [u64; 3],
+    /// The part that waits for older clients.
+    pub held_bytes: u64,
+}
+
+impl Left {
+    pub fn add(&mut self, reason: Reason, bytes: u64) {
+        self.bytes[reason as usize] += bytes;
+    }
+
+    pub fn subtract(&mut self, reason: Reason, bytes: u64) {
+        self.bytes[reason as usize] = self.bytes[reason as usize].saturating_sub(bytes);
+    }
+
+    pub fn plus(self, other: Self) -> Self {
+        let bytes = std::array::from_fn(|reason| self.bytes[reason] + other.bytes[reason]);
+        Self { bytes, held_bytes: self.held_bytes + other.held_bytes }
+    }
+}
+
+/// What stripes should be like.
+pub(super) struct Goal {
+    /// The cluster's erasure code.
+    pub code: Geometry,
+    /// The code of new stripes, which is narrower while hosts are down.
+    pub writable: Geometry,
+    pub is_short_of_space: bool,
+    pub details: Arc<ClusterDetails>,
+}
+
+impl Goal {
+    /// Why a stripe is due, as far as its record shows.
+    pub fn reason_by_record(&self, stripe: &StripeUse) -> Option<Reason> {
+        let is_sparse = !stripe.is_lent && self.is_sparse(stripe.shape, stripe.live_bytes);
+        self.misplacement(stripe.shape).or(is_sparse.then_some(Reason::Sparse))
+    }
+
+    fn misplacement(&self, shape: StripeShape) -> Option<Reason> {
+        let is_oversized = self.details.oversized_groups.contains(&shape.stripe.pg());
+        (shape.geometry != self.code).then_some(Reason::Code).or(is_oversized.then_some(Reason::Placement))
+    }
+
+    fn is_sparse(&self, shape: StripeShape, live_bytes: u64) -> bool {
+        let part = if self.is_short_of_space { SPARSE_PART_IF_SHORT } else { SPARSE_PART };
+        data_bytes(shape).saturating_sub(live_bytes) > data_bytes(shape) / part
+    }
+}
+
+/// A stripe and all references to it.
+#[derive(Clone, Debug)]
+pub(super) struct Surveyed {
+    pub shape: StripeShape,
+    /// Whether its live bytes are those of the previous survey.
+    pub is_unchanged: bool,
+    pub references: Vec<Reference>,
+}
+
+/// A stripe that is to be emptied.
+#[derive(Clone, Debug)]
+pub(super) struct Source {
+    pub shape: StripeShape,
+    /// Its live data, in order. Each reference lies within one run, and a run is never split.
+    pub runs: Vec<StoredRun>,
+    pub references: Vec<Reference>,
+}
+
+impl Source {
+    fn of(Surveyed { shape, references, .. }: Surveyed) -> Self {
+        let mut runs: Vec<StoredRun> = references.iter().map(|reference| reference.stored).collect();
+        runs.sort_unstable();
+        runs.dedup_by(|next, run| {
+            let overlaps = next.offset < run.end();
+            if overlaps {
+                run.len = run.len.max(next.end() - run.offset);
+            }
+            overlaps
+        });
+        Self { shape, runs, references }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.runs.iter().map(|run| u64::from(run.len)).sum()
+    }
+
+    fn is_in_snapshot(&self) -> bool {
+        self.references.iter().any(|reference| reference.is_in_snapshot)
+    }
+}
+
+/// Stripes that are emptied together.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub reason: Reason,
+    /// A filesystem that references them all, and so has their key.
+    pub fs: FsId,
+    pub tag: FsId,
+    pub class: LifetimeClass,
+    pub geometry: Geometry,
+    pub sources: Vec<Source>,
+    /// The runs of each new stripe.
+    pub targets: Vec<Vec<StoredRun>>,
+}
+
+impl Batch {
+    /// The bytes to copy.
+    pub fn bytes(&self) -> u64 {
+        self.sources.iter().map(Source::bytes).sum()
+    }
+
+    pub fn is_in_snapshot(&self) -> bool {
+        self.sources.iter().any(Source::is_in_snapshot)
+    }
+
+    /// Whether the new stripes are clearly smaller than the old ones, padding included.
+    fn frees_space(&self) -> bool {
+        let size = |runs: &Vec<StoredRun>| {
+            let sizes: Vec<usize> = runs.iter().map(|run| run.len as usize).collect();
+            StripeLayout::for_several(self.geometry, &sizes).map_or(u64::MAX >> 8, |(it, _)| it.data_bytes().into())
+        };
+        let old_bytes: u64 = self.sources.iter().map(|source| data_bytes(source.shape)).sum();
+        self.targets.iter().map(size).sum::<u64>() < old_bytes - old_bytes / (2 * SPARSE_PART_IF_SHORT)
+    }
+}
+
+/// The work of one survey.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub batches: Vec<Batch>,
+    /// All that is due, whether or not it can be rewritten now.
+    pub left: Left,
+    pub is_compacting: bool,
+    /// Whether a sparse stripe waits for the next survey.
+    pub is_unsettled: bool,
+}
+
+fn data_bytes(shape: StripeShape) -> u64 {
+    u64::from(shape.geometry.data) * u64::from(shape.chunk_bytes)
+}
+
+/// Plans the rewrite of the due ones among `stripes`.
+pub(super) fn plan(
+    stripes: Vec<Surveyed>,
+    goal: &Goal,
+    was_compacting: bool,
+    is_in_service: &dyn Fn(FsId) -> bool,
+) -> Plan {
+    let surveyed_bytes: u64 = stripes.iter().map(|stripe| data_bytes(stripe.shape)).sum();
+    let (mut left, mut is_unsettled) = (Left::default(), false);
+    let mut kinds: BTreeMap<(Reason, FsId, FsId, LifetimeClass), Vec<Source>> = BTreeMap::new();
+    for stripe in stripes {
+        let (shape, is_unchanged, source) = (stripe.shape, stripe.is_unchanged, Source::of(stripe));
+        let Some(fs) = source.references.iter().map(|reference| reference.fs).min() else { continue };
+        let (misplacement, is_sparse) = (goal.misplacement(shape), goal.is_sparse(shape, source.bytes()));
+        is_unsettled |= is_sparse && !is_unchanged;
+        // While hosts are down, only compaction is worth a narrow stripe.
+        let convertible = misplacement.filter(|_| goal.writable == goal.code);
+        let reason = convertible.or((is_sparse && is_unchanged).then_some(Reason::Sparse));
+        let is_held = goal.details.has_older_clients && source.is_in_snapshot();
+        let is_possible = !is_held
+            && shape.geometry.parity <= goal.writable.parity
+            && source.runs.iter().all(|run| u64::from(run.len) <= capacity(goal.writable))
+            && source.references.iter().all(|reference| is_in_service(reference.fs));
+        if let Some(reason) = misplacement {
+            left.add(reason, source.bytes());
+            left.held_bytes += if is_held { source.bytes() } else { 0 };
+        }
+        if let Some(reason) = reason.filter(|_| is_possible) {
+            kinds.entry((reason, fs, FsId(shape.stripe.tag()), shape.stripe.class())).or_default().push(source);
+        }
+    }
+    let mut batches = Vec::new();
+    for ((reason, fs, tag, class), sources) in kinds {
+        batches.extend(into_batches(sources, goal, reason).into_iter().map(|sources| {
+            let targets = fill(&sources, goal.writable);
+            Batch { reason, fs, tag, class, geometry: goal.writable, sources, targets }
+        }));
+    }
+    batches.retain(|batch| batch.reason != Reason::Sparse || batch.frees_space());
+    let sparse = || batches.iter().filter(|batch| batch.reason == Reason::Sparse);
+    let dead_bytes: u64 = sparse().flat_map(|batch| &batch.sources).map(|it| data_bytes(it.shape) - it.bytes()).sum();
+    let part = if was_compacting || goal.is_short_of_space { ENOUGH } else { WORTH };
+    let is_compacting = dead_bytes > 0 && dead_bytes >= surveyed_bytes / part;
+    if is_compacting {
+        left.add(Reason::Sparse, sparse().map(Batch::bytes).sum());
+    } else {
+        batches.retain(|batch| batch.reason != Reason::Sparse);
+    }
+    Plan { batches, left, is_compacting, is_unsettled }
+}
+
+/// The most data that a stripe holds.
+fn capacity(geometry: Geometry) -> u64 {
+    u64::from(geometry.data) * limits::CHUNK_MAX_BYTES as u64
+}
+
+/// Divides stripes into batches. Neighbours in a file or directory stay together, because they are read and deleted
+/// together. Writers that are short of space get the emptiest stripes first instead.
+fn into_batches(mut sources: Vec<Source>, goal: &Goal, reason: Reason) -> Vec<Vec<Source>> {
+    let mut batch_bytes = STRIPES_PER_BATCH * capacity(goal.writable);
+    sources.sort_by_cached_key(|source| source.references.iter().map(|it| (it.ino, it.offset)).min());
+    if goal.is_short_of_space && reason == Reason::Sparse {
+        sources.sort_by_cached_key(|source| source.bytes() * 16 / data_bytes(source.shape));
+        batch_bytes = capacity(goal.writable) / 2;
+    }
+    let (mut batches, mut bytes): (Vec<Vec<Source>>, u64) = (Vec::new(), 0);
+    for source in sources {
+        let more_bytes = source.bytes();
+        match batches.last_mut().filter(|_| bytes < batch_bytes) {
+            Some(batch) => batch.push(source),
+            None => {
+                batches.push(vec![source]);
+                bytes = 0;
+            }
+        }
+        bytes += more_bytes;
+    }
+    batches
+}
+
+/// Distributes the runs over new stripes, in order.
+fn fill(sources: &[Source], geometry: Geometry) -> Vec<Vec<StoredRun>> {
+    let (mut targets, mut room): (Vec<Vec<StoredRun>>, u64) = (Vec::new(), 0);
+    for &run in sources.iter().flat_map(|source| &source.runs) {
+        match targets.last_mut().filter(|_| u64::from(run.len) <= room) {
+            Some(target) => target.push(run),
+            None => {
+                targets.push(vec![run]);
+                room = capacity(geometry);
+            }
+        }
+        room -= u64::from(run.len);
+    }
+    targets
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

@@ -1,0 +1,146 @@
+//! The progress of a host's rewrites, and the rate limit that they share with defragmentation.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use forebay_cluster::Throttle;
+use forebay_meta::ERASE_GRACE_SECS;
+use forebay_types::{Geometry, HostId, PgId, ShardId, StripeId};
+use forebay_wire::map::ClusterMap;
+use forebay_wire::stats;
+
+use super::plan::{Batch, Left, Reason};
+use crate::host::Member;
+
+/// The time after which an emptied stripe is off the drives.
+const ERASED_AFTER: Duration = Duration::from_secs(ERASE_GRACE_SECS as u64 + 5);
+/// Rewrites count as stalled when they have only failed for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(600);
+
+pub(crate) struct Rewrites(Mutex<State>);
+
+struct State {
+    left: BTreeMap<ShardId, Left>,
+    /// When each recent batch ended, and its bytes.
+    recent: VecDeque<(Instant, u64)>,
+    /// The stripes that were emptied for writers, and when.
+    hastened: VecDeque<(Instant, StripeId)>,
+    /// Since when no batch has succeeded.
+    failing_since: Option<Instant>,
+    throttle: Throttle,
+    /// Counts the new stripes, to take the groups in turn.
+    turn: usize,
+}
+
+impl State {
+    fn recent_bytes(&mut self) -> u64 {
+        while self.recent.pop_front_if(|(at, _)| at.elapsed() > ERASED_AFTER).is_some() {}
+        self.recent.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
+
+impl Rewrites {
+    pub fn new(host: HostId, map: &ClusterMap) -> Self {
+        let (throttle, turn) = (Throttle::new(map.settings.pack_bytes_per_sec), host.0 as usize * 7);
+        let (left, recent, hastened) = Default::default();
+        Self(Mutex::new(State { left, recent, hastened, failing_since: None, throttle, turn }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The host's counters.
+    pub fn counts(&self) -> [(&'static str, u64); 6] {
+        let mut state = self.state();
+        let Left { bytes, held_bytes } = state.left.values().fold(Left::default(), |sum, left| sum.plus(*left));
+        if bytes == [0; 3] {
+            state.failing_since = None;
+        }
+        let recent_bytes = state.recent_bytes();
+        let seconds = state.recent.front().map_or(0, |(first, _)| first.elapsed().as_secs()) + 1;
+        [
+            (stats::REWRITE_SPARSE_BYTES, bytes[Reason::Sparse as usize]),
+            (stats::REWRITE_CODE_BYTES, bytes[Reason::Code as usize]),
+            (stats::REWRITE_PLACEMENT_BYTES, bytes[Reason::Placement as usize]),
+            (stats::REWRITE_HELD_BYTES, held_bytes),
+            (stats::REWRITE_BYTES_PER_SEC, recent_bytes / seconds),
+            (stats::REWRITE_STALLED, state.failing_since.is_some_and(|since| since.elapsed() > STALLED_AFTER).into()),
+        ]
+    }
+
+    /// The stripes of a shard that are to be erased as soon as they are garbage.
+    pub fn hastened(&self, shard: ShardId) -> BTreeSet<StripeId> {
+        let hastened = &mut self.state().hastened;
+        while hastened.pop_front_if(|(at, _)| at.elapsed() > ERASED_AFTER).is_some() {}
+        hastened.iter().map(|(_, stripe)| *stripe).filter(|stripe| stripe.shard() == shard).collect()
+    }
+
+    pub(super) fn hasten(&self, stripes: impl Iterator<Item = StripeId>) {
+        self.state().hastened.extend(stripes.map(|stripe| (Instant::now(), stripe)));
+    }
+
+    /// Records the latency of a read, which shows how busy the drives are.
+    pub fn note_latency(&self, latency: Duration) {
+        self.state().throttle.took(latency.as_micros() as u64);
+    }
+
+    pub(super) fn keep_shards(&self, led: &[ShardId]) {
+        self.state().left.retain(|shard, _| led.contains(shard));
+    }
+
+    /// Records what the stripes' records show to be due. They do not show what is sparse or held.
+    pub(super) fn set_counted(&self, shard: ShardId, mut due: Left) {
+        let mut state = self.state();
+        let known = state.left.entry(shard).or_default();
+        (due.bytes[Reason::Sparse as usize], due.held_bytes) = (known.bytes[Reason::Sparse as usize], known.held_bytes);
+        *known = due;
+    }
+
+    pub(super) fn set_left(&self, shard: ShardId, left: Left) {
+        self.state().left.insert(shard, left);
+    }
+
+    pub(super) fn note_moved(&self, shard: ShardId, batch: &Batch) {
+        let mut state = self.state();
+        state.left.entry(shard).or_default().subtract(batch.reason, batch.bytes());
+        state.recent_bytes();
+        state.recent.push_back((Instant::now(), batch.bytes()));
+        state.failing_since = None;
+    }
+
+    /// Returns whether this is the first failure since a success.
+    pub(super) fn note_failure(&self) -> bool {
+        let mut state = self.state();
+        let is_first = state.failing_since.is_none();
+        state.failing_since.get_or_insert_with(Instant::now);
+        is_first
+    }
+
+    /// The bytes that are on the drives twice, because their old stripes are not erased yet.
+    pub(super) fn unerased_bytes(&self) -> u64 {
+        self.state().recent_bytes()
+    }
+
+    /// The next writable group, if those still have this code.
+    pub(super) fn next_group(&self, map: &ClusterMap, geometry: Geometry) -> Option<PgId> {
+        let writable: Vec<_> = map.groups.iter().filter(|group| group.writable && group.geometry == geometry).collect();
+        let mut state = self.state();
+        state.turn += 1;
+        state.turn.checked_rem(writable.len()).map(|at| writable[at].id)
+    }
+}
+
+impl Member {
+    /// Waits until the rate limit allows rewriting `bytes`.
+    pub(crate) async fn wait_for_pack_rate(&self, bytes: u64) {
+        let wait_ms = {
+            let throttle = &mut self.rewrites.state().throttle;
+            throttle.set_budget(self.map.get().settings.pack_bytes_per_sec);
+            throttle.take(self.clock.millis(), bytes)
+        };
+        // This sleep is the rate limit, so there is no event to wait for.
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+    }
+}

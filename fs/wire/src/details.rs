@@ -1,0 +1,86 @@
+//! What the cluster group knows besides the map, whose encoding cannot grow.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_types::{HostId, PgId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::chunk::DriveStats;
+use crate::map::ClusterMap;
+
+/// The rack of each host that has one. Any other host counts as a rack of its own.
+pub type Racks = BTreeMap<HostId, String>;
+
+/// Background work that an administrator can pause.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackgroundWork {
+    /// Starting to move slots, to even out drives or to spread over racks.
+    Balance,
+    /// Rewriting stripes, and defragmentation.
+    Rewrite,
+    /// Scrubs.
+    Scrub,
+}
+
+impl std::fmt::Display for BackgroundWork {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Balance => "balance",
+            Self::Rewrite => "rewrite",
+            Self::Scrub => "scrub",
+        })
+    }
+}
+
+impl std::str::FromStr for BackgroundWork {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let named = |work: &Self| work.to_string().eq_ignore_ascii_case(text.trim());
+        let found = [Self::Balance, Self::Rewrite, Self::Scrub].into_iter().find(named);
+        found.ok_or_else(|| "write balance, rewrite or scrub; a rebuild can only be slowed, with --rebuild-rate".into())
+    }
+}
+
+/// The reply to [`ClusterRequest::Details`](crate::cluster::ClusterRequest::Details).
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct ClusterDetails {
+    /// The hosts' racks.
+    pub racks: Racks,
+    /// The work that is paused.
+    pub paused: BTreeSet<BackgroundWork>,
+    /// The groups of earlier layouts whose slots are too large to find room on another drive.
+    pub oversized_groups: BTreeSet<PgId>,
+    /// Whether a client of release 0.3.0 or earlier may have a session.
+    pub has_older_clients: bool,
+}
+
+/// The space of the drives that are up, without parity and spare space.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DriveSpace {
+    /// Its size.
+    pub total_bytes: u64,
+    /// The free part.
+    pub free_bytes: u64,
+}
+
+impl DriveSpace {
+    /// Adds up the drives' reports. A new leader of the cluster group receives those one by one, so the drives that have
+    /// reported stand for all. Returns `None` until half of them have.
+    #[must_use]
+    pub fn of<'a>(map: &ClusterMap, reports: impl IntoIterator<Item = &'a DriveStats>) -> Option<Self> {
+        let up = map.drives.iter().filter(|drive| map.drive_is_up(drive.id)).count() as u64;
+        let (mut known, mut total, mut free) = (0, 0, 0);
+        for stats in reports.into_iter().filter(|stats| map.drive_is_up(stats.drive)) {
+            let spare = map.settings.spare_bytes(stats.capacity_bytes);
+            known += 1;
+            total += stats.capacity_bytes.saturating_sub(spare);
+            free += stats.free_bytes.saturating_sub(spare);
+        }
+        let (width, data) = (map.geometry.width() as u64, u64::from(map.geometry.data));
+        let usable = |bytes: u64| bytes / known.max(1) * up / width * data;
+        (known * 2 >= up).then(|| Self { total_bytes: usable(total), free_bytes: usable(free) })
+    }
+}

@@ -1,0 +1,85 @@
+//! Purging goes on through failovers, and no wrong clock hastens it.
+
+use std::time::Duration;
+
+use forebay_client::Filesystem;
+use forebay_purge::requests;
+use forebay_testbed::directories::{directory_of, leader, make, names, read};
+use forebay_testbed::files::pattern;
+use forebay_testbed::{Plan, Testbed};
+use forebay_types::{Cred, ShardId};
+use forebay_wire::meta::XattrWhen;
+use forebay_wire::purge::{PurgePolicy, Selection, XATTR};
+use tokio::time::{Instant, sleep};
+
+use crate::growth::{assert_sound, wait_for};
+
+const ROOT: Cred = Cred::ROOT;
+const YEAR_S: i64 = 365 * 86_400;
+
+async fn set_policy(fs: &Filesystem, after_s: u64) {
+    let (exempt_paths, exempt_uids, exempt_gids) = Default::default();
+    let (paths, notice_s, grace_s) = (vec!["/".to_owned()], 20, 600);
+    let policy =
+        PurgePolicy { paths, after_s, notice_s, grace_s, sends_mail: false, exempt_paths, exempt_uids, exempt_gids };
+    let value = serde_json::to_vec(&policy).unwrap();
+    fs.setxattr(&ROOT, fs.root(), XATTR.as_bytes(), &value, XattrWhen::Always).await.unwrap();
+}
+
+async fn purged(fs: &Filesystem) -> u64 {
+    requests::purged(fs, &ROOT, &Selection::default()).await.unwrap().total.files
+}
+
+#[test]
+fn clocks_that_jump_purge_and_remove_nothing_early() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan::THREE).await;
+        let (fs, began) = (bed.mount("writer").await, Instant::now());
+        let dir = directory_of(&fs, ShardId(1)).await;
+        make(&fs, dir, "f", pattern(100, 1)).await;
+        set_policy(&fs, 150).await;
+        for host in 0..3 {
+            // Time for a pass with each clock.
+            sleep(Duration::from_secs(30)).await;
+            bed.step_clock(host, YEAR_S);
+        }
+        wait_for("the purge", 300, async || purged(&fs).await == 1).await;
+        assert!(began.elapsed().as_secs() >= 150, "{:?}", began.elapsed());
+        (0..3).for_each(|host| bed.step_clock(host, 2 * YEAR_S));
+        // Nothing announces that the file has not been removed.
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(purged(&fs).await, 1);
+    });
+}
+
+#[test]
+fn failovers_during_a_pass_lose_no_file() {
+    crate::simulate(async || {
+        const FILES: u32 = 1200;
+        let mut bed = Testbed::start(Plan::THREE).await;
+        let fs = bed.mount("writer").await;
+        let dir = directory_of(&fs, ShardId(1)).await;
+        for n in 0..FILES {
+            make(&fs, dir, &n.to_string(), pattern(100, n)).await;
+        }
+        set_policy(&fs, 25).await;
+        for shard in [0, 1] {
+            let before = names(&fs, dir).await.len();
+            while before > 0 && fs.readdir(&ROOT, dir, 0, 4096, false).await.unwrap().0.len() >= before {
+                // Nothing announces a pass.
+                sleep(Duration::from_millis(100)).await;
+            }
+            let (host, _) = leader(&fs, ShardId(shard)).await;
+            bed.kill(host);
+            bed.restart(host).await;
+        }
+        wait_for("the purge", 300, async || names(&fs, dir).await.is_empty()).await;
+        set_policy(&fs, 86_400).await;
+        let done = requests::restore(&fs, &ROOT, &Selection::default()).await.unwrap();
+        assert_eq!((done.restored.files, done.errors), (FILES.into(), Vec::new()));
+        for n in 0..FILES {
+            assert!(read(&fs, dir, &n.to_string()).await == pattern(100, n));
+        }
+        assert_sound(&fs).await;
+    });
+}

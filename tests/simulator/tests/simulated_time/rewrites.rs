@@ -1,0 +1,261 @@
+//! The rewrite of stripes keeps all bytes and all sharing, and frees what it should.
+
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_client::Filesystem;
+use forebay_simulated_os::random::below;
+use forebay_testbed::directories::{directory_of, make, read};
+use forebay_testbed::files::pattern;
+use forebay_testbed::{FILESYSTEM, Plan, Testbed};
+use forebay_types::{ByteRange, Compression, Cred, Errno, FsId, InodeId, ShardId};
+use forebay_wire::access::{AccessChange, NewFilesystem};
+use forebay_wire::cluster::AdminRequest;
+use forebay_wire::details::BackgroundWork;
+use forebay_wire::map::Settings;
+use forebay_wire::meta::dedup::DedupMode;
+use forebay_wire::stats;
+use tokio::time::sleep;
+
+use crate::counted;
+use crate::growth::{assert_sound, change, mount_named, raw_bytes, set_code, wait_converted, wait_for};
+
+const ROOT: Cred = Cred::ROOT;
+
+/// Makes the files with these numbers, which share stripes.
+async fn make_all(fs: &Filesystem, dir: InodeId, numbers: impl Iterator<Item = u32>, content: impl Fn(u32) -> Bytes) {
+    for n in numbers {
+        make(fs, dir, &n.to_string(), content(n)).await;
+    }
+    fs.sync_all().await.unwrap();
+}
+
+async fn remove_all(fs: &Filesystem, dir: InodeId, numbers: impl Iterator<Item = u32>) {
+    for n in numbers {
+        fs.unlink(&ROOT, dir, n.to_string().as_bytes()).await.unwrap();
+    }
+    fs.sync_all().await.unwrap();
+}
+
+async fn pause(bed: &Testbed, is_paused: bool) {
+    change(bed, AdminRequest::SetPaused(vec![(BackgroundWork::Rewrite, is_paused)])).await;
+}
+
+/// A quarter of many small files, which a snapshot, a clone and a deduplicated copy on another shard share.
+struct Shared {
+    fs: Filesystem,
+    dirs: [InodeId; 2],
+    snapshot: FsId,
+}
+
+impl Shared {
+    const FILES: u32 = 400;
+    const BYTES: usize = 40_000;
+    /// With the parity of 2+1.
+    const IDEAL_BYTES: u64 = Self::FILES as u64 / 4 * Self::BYTES as u64 * 3 / 2;
+
+    fn content(n: u32) -> Bytes {
+        pattern(Self::BYTES, n)
+    }
+
+    fn kept() -> impl Iterator<Item = u32> {
+        (0..Self::FILES).step_by(4)
+    }
+
+    async fn make(bed: &Testbed, name: &str) -> Self {
+        pause(bed, true).await;
+        change(bed, AdminRequest::Access(AccessChange::SetDedup { fs: name.into(), mode: DedupMode::Filesystem }))
+            .await;
+        let fs = mount_named(bed, name).await;
+        let dirs = [directory_of(&fs, ShardId(1)).await, directory_of(&fs, ShardId(2)).await];
+        make_all(&fs, dirs[0], 0..Self::FILES, Self::content).await;
+        make_all(&fs, dirs[1], Self::kept(), Self::content).await;
+        remove_all(&fs, dirs[0], (0..Self::FILES).filter(|n| n % 4 > 0)).await;
+        let snapshot = fs.cluster().create_snapshot(fs.id(), "before").await.unwrap().id;
+        fs.cluster().clone_snapshot(snapshot, "clone").await.unwrap();
+        // Only the snapshot and the clone have this one.
+        remove_all(&fs, dirs[0], 0..1).await;
+        Self { fs, dirs, snapshot }
+    }
+
+    async fn check(&self, bed: &Testbed, reader: &forebay_client::SnapshotReader) {
+        let clone = mount_named(bed, "clone").await;
+        for (dir, n) in self.dirs.into_iter().flat_map(|dir| Self::kept().map(move |n| (dir, n))) {
+            let ino = reader.lookup(&ROOT, dir, n.to_string().as_bytes()).await.unwrap().ino;
+            assert!(reader.read(ino, 0, 1 << 20).await.unwrap().concat() == Self::content(n), "snapshot's {n}");
+            assert!(read(&clone, dir, &n.to_string()).await == Self::content(n), "clone's {n}");
+            assert!(n == 0 || read(&self.fs, dir, &n.to_string()).await == Self::content(n), "file {n}");
+        }
+        assert_sound(&clone).await;
+        clone.unmount().await.unwrap();
+    }
+}
+
+async fn shared_files_are_compacted(bed: &mut Testbed, name: &str) {
+    let shared = Shared::make(bed, name).await;
+    let reader = shared.fs.snapshot(shared.snapshot);
+    shared.check(bed, &reader).await;
+    // Nothing announces that a paused rewrite has not begun.
+    sleep(Duration::from_secs(25)).await;
+    assert!(raw_bytes(bed).await > 4 * Shared::IDEAL_BYTES && counted(bed, stats::REWRITE_SPARSE_BYTES).await > 0);
+    pause(bed, false).await;
+    wait_for("compaction", 120, async || raw_bytes(bed).await < Shared::IDEAL_BYTES * 13 / 10).await;
+    assert!(counted(bed, stats::MOVED_BYTES).await <= Shared::IDEAL_BYTES * 2 / 3, "shared data is copied once");
+    assert_sound(&shared.fs).await;
+    bed.kill(0);
+    shared.check(bed, &reader).await;
+}
+
+#[test]
+fn compaction_keeps_the_sharing_of_snapshots_clones_and_deduplication() {
+    crate::simulate(async || shared_files_are_compacted(&mut Testbed::start(Plan::THREE).await, FILESYSTEM).await);
+}
+
+#[test]
+fn compaction_keeps_that_sharing_with_encryption() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan::THREE).await;
+        for file in (0..3).map(|n| bed.store(n).with_file_name("master.key")) {
+            std::fs::write(&file, "5a".repeat(32)).unwrap();
+            std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        let (name, organization, group, compression, capacity_bytes) = ("secret".into(), None, None, None, None);
+        let new = NewFilesystem { name, organization, group, compression, capacity_bytes, encrypt: true, key: None };
+        change(&bed, AdminRequest::CreateOwnedFs(Box::new(new))).await;
+        shared_files_are_compacted(&mut bed, "secret").await;
+    });
+}
+
+#[test]
+fn failovers_during_a_rewrite_lose_and_leak_nothing() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan { hosts: 5, ..Plan::THREE }).await;
+        let shared = Shared::make(&bed, FILESYSTEM).await;
+        bed.configure(Settings { pack_bytes_per_sec: 2 << 20, ..Settings::default() }).await;
+        pause(&bed, false).await;
+        let mut extra = None;
+        for round in 0..12 {
+            if round % 4 == 0 {
+                set_code(&bed, ["2+1", "3+1", "3+2"][round / 4]).await;
+            }
+            // Strike while a batch is in flight, if one is due soon.
+            let (before, host) = (counted(&bed, stats::CHUNK_WRITTEN_BYTES).await, below(5));
+            for _ in 0..1500 {
+                if counted(&bed, stats::CHUNK_WRITTEN_BYTES).await > before {
+                    break;
+                }
+                sleep(Duration::from_millis(15)).await;
+            }
+            let (leader, _) = forebay_testbed::directories::leader(&shared.fs, ShardId(1 + round as u16 % 2)).await;
+            let victim = if round % 3 == 2 { host } else { leader };
+            bed.kill(victim);
+            bed.restart(victim).await;
+            match extra.take() {
+                Some(id) => shared.fs.cluster().delete_snapshot(id, false).await.unwrap(),
+                None => extra = Some(shared.fs.cluster().create_snapshot(shared.fs.id(), "extra").await.unwrap().id),
+            }
+            bed.wait_redundant(Duration::from_secs(120)).await;
+        }
+        wait_converted(&bed, 300).await;
+        shared.check(&bed, &shared.fs.snapshot(shared.snapshot)).await;
+        assert_sound(&shared.fs).await;
+        let clone = mount_named(&bed, "clone").await;
+        shared.fs.cluster().delete_snapshot(shared.snapshot, false).await.unwrap();
+        for (fs, dir) in [&shared.fs, &clone].into_iter().flat_map(|fs| shared.dirs.map(|dir| (fs, dir))) {
+            let names = forebay_testbed::directories::names(fs, dir).await;
+            remove_all(fs, dir, names.iter().filter_map(|name| name.parse().ok())).await;
+        }
+        wait_for("empty drives", 180, async || raw_bytes(&bed).await == 0).await;
+    });
+}
+
+#[test]
+fn compressed_frames_move_whole() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan { hosts: 4, ..Plan::THREE }).await;
+        change(&bed, AdminRequest::UpdateFs { name: FILESYSTEM.into(), compression: Compression::Lz4 }).await;
+        let fs = bed.mount("writer").await;
+        let mut content: Vec<u8> = pattern(100_000, 1).iter().flat_map(|byte| [*byte; 10]).collect();
+        let ino = make(&fs, fs.root(), "f", content.clone().into()).await;
+        fs.sync_all().await.unwrap();
+        content[70_000..200_000].copy_from_slice(&pattern(130_000, 2));
+        fs.open(&ROOT, ino, true, true).await.unwrap();
+        fs.write(ino, 70_000, pattern(130_000, 2)).await.unwrap();
+        fs.fsync(ino).await.unwrap();
+        let before = fs.getattr(ino).await.unwrap();
+        assert!(before.saved_bytes > 0);
+        set_code(&bed, "3+1").await;
+        wait_converted(&bed, 120).await;
+        assert!(fs.read(ino, 0, 1 << 20).await.unwrap() == content);
+        let after = fs.getattr(ino).await.unwrap();
+        assert_eq!((after.saved_bytes, after.mtime, after.ctime), (before.saved_bytes, before.mtime, before.ctime));
+        assert_sound(&fs).await;
+    });
+}
+
+#[test]
+fn compaction_moves_no_data_into_the_metadata() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan::THREE).await;
+        let fs = bed.mount_delegating("writer").await;
+        let (dir, content) = (fs.mkdir(&ROOT, fs.root(), b"d", 0o755).await.unwrap().ino, |n| pattern(15_000, n));
+        // Files this small share stripes only if they are closed together.
+        let mut files = Vec::new();
+        for n in 0..500 {
+            let ino = fs.create_open(&ROOT, dir, n.to_string().as_bytes(), 0o644.into(), true).await.unwrap().attr.ino;
+            fs.write(ino, 0, content(n)).await.unwrap();
+            files.push(ino);
+        }
+        futures::future::try_join_all(files.iter().map(|ino| fs.close(*ino))).await.unwrap();
+        futures::future::try_join_all(files.iter().map(|ino| fs.release(*ino))).await.unwrap();
+        fs.sync_all().await.unwrap();
+        wait_for("a report", 5, async || raw_bytes(&bed).await >= 500 * 15_000 * 3 / 2).await;
+        remove_all(&fs, dir, (0..500).filter(|n| n % 5 > 1)).await;
+        wait_for("compaction", 120, async || (1..200 * 15_000 * 17 / 10).contains(&raw_bytes(&bed).await)).await;
+        for n in (0..500).filter(|n| n % 5 < 2) {
+            let ino = fs.lookup(&ROOT, dir, n.to_string().as_bytes()).await.unwrap().ino;
+            let (_, extents) = fs.mover().extents_of(ino, ByteRange::new(0, 15_000)).await.unwrap();
+            assert!(extents.iter().all(|extent| extent.location.stripe().is_some()), "{n}: {extents:?}");
+            assert!(read(&fs, dir, &n.to_string()).await == content(n));
+        }
+    });
+}
+
+#[test]
+fn deleting_small_files_makes_room_on_full_drives() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan { drive_bytes: 64 << 20, ..Plan::THREE }).await;
+        let (fs, filler) =
+            (bed.mount_delegating("writer").await, bed.mount_within("filler", Duration::from_secs(8)).await);
+        let dir = directory_of(&fs, ShardId(1)).await;
+        make_all(&fs, dir, 0..1400, |n| pattern(32_000, n)).await;
+        let append = async |name: String, len: usize| {
+            let ino = filler.create_open(&ROOT, fs.root(), name.as_bytes(), 0o644.into(), true).await?.attr.ino;
+            let written = async { filler.write(ino, 0, pattern(len, 0)).await.and(filler.fsync(ino).await) }.await;
+            let _ = filler.release(ino).await;
+            if written.is_err() {
+                filler.unlink(&ROOT, fs.root(), name.as_bytes()).await?;
+            }
+            written
+        };
+        for len in [4 << 20, 128 << 10] {
+            let mut n = 0;
+            let refusal = loop {
+                n += 1;
+                if let Err(error) = append(format!("{len}.{n}"), len).await {
+                    break error;
+                }
+            };
+            assert_eq!(refusal.errno(), Errno::NoSpace);
+        }
+        remove_all(&fs, dir, (0..1400).filter(|n| [1, 3, 7, 9].contains(&(n % 10)))).await;
+        let began = tokio::time::Instant::now();
+        while append("new".into(), 12 << 20).await.is_err() {
+            assert!(began.elapsed().as_secs() < 100, "{} bytes have moved", counted(&bed, stats::MOVED_BYTES).await);
+            // Nothing announces free space.
+            sleep(Duration::from_secs(5)).await;
+        }
+        assert!(read(&fs, dir, "2").await == pattern(32_000, 2));
+    });
+}
