@@ -77,6 +77,7 @@ fn body_of(method: &str, path: &str) -> Value {
         ("post", "restore") | ("delete", "{fs}") => json!({ "yes": true }),
         ("post", "import" | "export") => json!({ "url": url, "path": "/x" }),
         ("post", "recall" | "evict") => json!({ "path": "/" }),
+        ("put", "purge") => json!({ "path": ["/"], "after": "60d" }),
         ("put", "quotas") => json!({ "user": "7", "hard_limit": "1GiB" }),
         ("delete", "quotas") => json!({ "user": 7 }),
         ("put", "{schedule}") => json!({ "every": "1h", "keep": "1" }),

@@ -136,8 +136,8 @@ impl Route {
     /// Returns the least role that may use the route.
     #[must_use]
     pub fn role(&self) -> Role {
-        const OF_CLUSTER_KEY: [&str; 6] =
-            ["org ", "fsck", "fs tier attach", "fs tier update", "fs tier detach", "fs tier policy"];
+        const OF_CLUSTER_KEY: [&str; 7] =
+            ["org ", "fsck", "fs tier attach", "fs tier update", "fs tier detach", "fs tier policy", "fs purge"];
         match self.action {
             _ if self.method == Method::Get => Role::ReadOnly,
             Action::Operation { words, .. } if OF_CLUSTER_KEY.iter().any(|start| words.starts_with(start)) => {
