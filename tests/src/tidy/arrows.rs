@@ -50,7 +50,20 @@ const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("spank-plugin", &["types", "wire", "site-config", "directive", "hook"]),
     (
         "stager",
-        &["types", "wire", "program", "env", "net", "storage", "tier", "client", "site-config", "directive", "hook"],
+        &[
+            "types",
+            "wire",
+            "program",
+            "env",
+            "net",
+            "storage",
+            "tier",
+            "client",
+            "purge",
+            "site-config",
+            "directive",
+            "hook",
+        ],
     ),
 ];
 /// The job-side crates that the CLI and the admin crate may use, for site files, directives and the stager's client.

@@ -79,7 +79,10 @@ fn a_file_that_a_paused_node_has_open_is_neither_purged_nor_removed() {
         &at,
         r#"
 noise $M/s/read 1K; noise $M/s/written 1K; noise $M/s/unused 1K; remount
-exec 3<$M/s/read 4>>$M/s/written
+# The shell must not have them: each of its children would wait for the paused client to close them.
+sh -c "exec 3<$M/s/read 4>>$M/s/written; touch $T/ready; exec sleep 300" >/dev/null 2>&1 &
+holder=$!
+within 20 test -e $T/ready
 has_no_sessions() { test $(field 'sum(it["client"] == "'$(hostname)'" for it in j["sessions"])' status) = 0; }
 pkill -STOP -x forebay-client
 within 90 has_no_sessions
@@ -95,6 +98,7 @@ within 60 test -e $M/s/unused
 exec 5>&-
 test "$(tail -c 5 $M/s/unused)" = more
 ls $M/s/{read,written}
+kill $holder
 "#,
     );
 }

@@ -164,7 +164,7 @@ fn any_of_three_racks_may_stop_and_neither_of_two() {
 }
 
 #[test]
-fn a_wider_code_lowers_raw_use_under_load_and_with_snapshots() {
+fn long_a_wider_code_lowers_raw_use_under_load_and_with_snapshots() {
     crate::simulate(async || {
         let bed = Testbed::start(Plan { hosts: 10, shards: 4, ..Plan::SIX }).await;
         let fs = bed.mount("writer").await;

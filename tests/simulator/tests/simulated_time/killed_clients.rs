@@ -219,19 +219,32 @@ async fn kill_and_continue(world: &mut Testbed, (steps, delay_us): (usize, u64),
     other.unmount().await.unwrap();
 }
 
+/// Covers every third step from `first` on. All in one test would come near the limit of real time on a busy machine.
+async fn continue_after_steps(first: usize) {
+    let mut world = Testbed::start(ONE_SHARD).await;
+    for steps in (first..STEPS.len()).step_by(3) {
+        for delay_us in (0..=8000).step_by(800) {
+            kill_and_continue(&mut world, (steps, delay_us), false).await;
+        }
+        if steps % 2 == 0 {
+            kill_and_continue(&mut world, (steps, 2500), true).await;
+        }
+    }
+}
+
 #[test]
 fn a_successor_continues_after_or_within_any_step_and_runs_each_once() {
-    crate::simulate(async || {
-        let mut world = Testbed::start(ONE_SHARD).await;
-        for steps in 1..STEPS.len() {
-            for delay_us in (0..=8000).step_by(800) {
-                kill_and_continue(&mut world, (steps, delay_us), false).await;
-            }
-            if steps % 2 == 0 {
-                kill_and_continue(&mut world, (steps, 2500), true).await;
-            }
-        }
-    });
+    crate::simulate(async || continue_after_steps(1).await);
+}
+
+#[test]
+fn a_successor_continues_likewise_from_the_second_step_on() {
+    crate::simulate(async || continue_after_steps(2).await);
+}
+
+#[test]
+fn a_successor_continues_likewise_from_the_third_step_on() {
+    crate::simulate(async || continue_after_steps(3).await);
 }
 
 #[test]

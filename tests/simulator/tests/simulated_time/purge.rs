@@ -53,7 +53,7 @@ fn clocks_that_jump_purge_and_remove_nothing_early() {
 }
 
 #[test]
-fn failovers_during_a_pass_lose_no_file() {
+fn long_failovers_during_a_pass_lose_no_file() {
     crate::simulate(async || {
         const FILES: u32 = 1200;
         let mut bed = Testbed::start(Plan::THREE).await;

@@ -14,6 +14,7 @@ use forebay_wire::access::{AccessChange, NewFilesystem};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::details::BackgroundWork;
 use forebay_wire::map::Settings;
+use forebay_wire::meta::SetAttr;
 use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::stats;
 use tokio::time::sleep;
@@ -128,7 +129,7 @@ fn compaction_keeps_that_sharing_with_encryption() {
 }
 
 #[test]
-fn failovers_during_a_rewrite_lose_and_leak_nothing() {
+fn long_failovers_during_a_rewrite_lose_and_leak_nothing() {
     crate::simulate(async || {
         let mut bed = Testbed::start(Plan { hosts: 5, ..Plan::THREE }).await;
         let shared = Shared::make(&bed, FILESYSTEM).await;
@@ -199,25 +200,20 @@ fn compaction_moves_no_data_into_the_metadata() {
     crate::simulate(async || {
         let bed = Testbed::start(Plan::THREE).await;
         let fs = bed.mount_delegating("writer").await;
-        let (dir, content) = (fs.mkdir(&ROOT, fs.root(), b"d", 0o755).await.unwrap().ino, |n| pattern(15_000, n));
-        // Files this small share stripes only if they are closed together.
-        let mut files = Vec::new();
-        for n in 0..500 {
-            let ino = fs.create_open(&ROOT, dir, n.to_string().as_bytes(), 0o644.into(), true).await.unwrap().attr.ino;
-            fs.write(ino, 0, content(n)).await.unwrap();
-            files.push(ino);
+        let (dir, content) = (directory_of(&fs, ShardId(1)).await, |n| pattern(40_000, n));
+        make_all(&fs, dir, 0..200, content).await;
+        for n in 0..200 {
+            let ino = fs.lookup(&ROOT, dir, n.to_string().as_bytes()).await.unwrap().ino;
+            fs.set(&ROOT, ino, SetAttr { size: Some(15_000), ..SetAttr::default() }).await.unwrap();
         }
-        futures::future::try_join_all(files.iter().map(|ino| fs.close(*ino))).await.unwrap();
-        futures::future::try_join_all(files.iter().map(|ino| fs.release(*ino))).await.unwrap();
         fs.sync_all().await.unwrap();
-        wait_for("a report", 5, async || raw_bytes(&bed).await >= 500 * 15_000 * 3 / 2).await;
-        remove_all(&fs, dir, (0..500).filter(|n| n % 5 > 1)).await;
-        wait_for("compaction", 120, async || (1..200 * 15_000 * 17 / 10).contains(&raw_bytes(&bed).await)).await;
-        for n in (0..500).filter(|n| n % 5 < 2) {
+        wait_for("a report", 5, async || raw_bytes(&bed).await >= 200 * 40_000 * 3 / 2).await;
+        wait_for("compaction", 120, async || (1..200 * 15_000 * 2).contains(&raw_bytes(&bed).await)).await;
+        for n in 0..200 {
             let ino = fs.lookup(&ROOT, dir, n.to_string().as_bytes()).await.unwrap().ino;
             let (_, extents) = fs.mover().extents_of(ino, ByteRange::new(0, 15_000)).await.unwrap();
             assert!(extents.iter().all(|extent| extent.location.stripe().is_some()), "{n}: {extents:?}");
-            assert!(read(&fs, dir, &n.to_string()).await == content(n));
+            assert!(read(&fs, dir, &n.to_string()).await == content(n)[..15_000]);
         }
     });
 }
