@@ -2,7 +2,7 @@
 //!
 //! Files carry the wall-clock times of their shards' leaders. The host that purges compares those clocks with each other
 //! and with its monotonic clock, and records the spans of wall-clock time that it has not seen pass. An outage of the
-//! cluster is such a *gap* too, because nobody can tell it from a jump.
+//! cluster is such a *gap* too, because it is indistinguishable from a jump.
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_wire::meta::{FsckRead, FsckReply};

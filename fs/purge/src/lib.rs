@@ -1,4 +1,4 @@
-//! Finds the files that nobody uses, and purges them.
+//! Finds unused files, and purges them.
 //!
 //! A file goes through three steps, each with a wait before the next: a [`pass`] lists it and its owner gets a mail; a
 //! later pass moves it into the [`store`], from where [`requests`] can restore it; and then it is removed. The filesystem

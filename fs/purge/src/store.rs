@@ -260,7 +260,7 @@ pub struct Record {
     pub stage: Stage,
     /// When its pass began.
     pub made_s: i64,
-    /// For how long they wait once the owner is told.
+    /// For how long they wait once the owner is notified.
     pub wait_s: u64,
     /// The policy's age and the filesystem's last restore. A list does not count if either has changed.
     pub terms: (u64, String),

@@ -76,7 +76,7 @@ async fn purge(member: &Member, stores: &Stores, id: FsId, policy: &PurgePolicy)
             let store = Store::open(&fs).await?;
             let reading = Reading::take(&fs).await?;
             let mut clock = store.clock().await?.unwrap_or_else(|| Clock::starting_at(reading));
-            // Nobody has watched the clocks since the stored reading.
+            // No host has read the clocks since the stored reading.
             clock.advance(reading, 0, policy.tolerance_s());
             store.set_clock(Some(&clock)).await?;
             let clock = watch::Sender::new(clock);
