@@ -80,8 +80,9 @@ pub(super) async fn copy(handle: &Handle, caller: Caller, mut request: OutReques
             Some(LoopReply::Copy(_, Some(copy)))
                 if !copy.needs_caller && (copy.is_over || (copy.is_cloned && !waits)) =>
             {
-                // A delay is no failure: that copy is still delivered.
-                let problem = copy.output.problem.clone().filter(|_| copy.is_over);
+                // A delay is no failure: that copy is still delivered. A caller who does not wait gets the same reply
+                // whether its copy is parked before this moment or after it.
+                let problem = copy.output.problem.clone().filter(|_| copy.is_over && (waits || !copy.is_parked));
                 return StagerReply::Output(OutputStatus { problem, ..copy.output });
             }
             Some(LoopReply::Copy(..)) => {}

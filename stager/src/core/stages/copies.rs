@@ -71,6 +71,8 @@ pub struct CopyStatus {
     pub is_cloned: bool,
     /// Whether it has been delivered or has failed.
     pub is_over: bool,
+    /// Whether it has failed, and its clone is kept for another try.
+    pub is_parked: bool,
     /// What users see of it.
     pub output: OutputStatus,
 }
@@ -347,6 +349,7 @@ impl Core {
             needs_caller: output.is_unconfirmed() && (output.has_clone() || copy.token.is_empty()),
             is_cloned: copy.clone != CloneState::Wanted && copy.confirmation == Confirmation::Stored,
             is_over: output.state != OutputState::Selected,
+            is_parked: output.has_undelivered_files(),
             output: status::output_status(record, &self.live, index),
         })
     }
