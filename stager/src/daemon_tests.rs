@@ -94,6 +94,9 @@ impl crate::fs::DatasetFs for RecordingFs {
     async fn space(&self) -> Result<crate::core::datasets::Space, FsError> {
         Ok(crate::core::datasets::Space { total_bytes: 1 << 40, free_bytes: 1 << 40 })
     }
+    async fn warm_space(&self) -> Result<crate::core::datasets::Space, FsError> {
+        Ok(Default::default())
+    }
     async fn scratch_bytes(&self, _: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError> {
         Ok(BTreeMap::new())
     }

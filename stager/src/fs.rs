@@ -128,6 +128,8 @@ pub struct Filter {
 pub trait DatasetFs: Send + Sync {
     /// Measures the hot tier.
     async fn space(&self) -> Result<Space, FsError>;
+    /// Returns that of the warm drives. None is free while the filesystem's capacity, which counts them too, is the limit.
+    async fn warm_space(&self) -> Result<Space, FsError>;
     /// Returns the bytes in scratch directories that have a capacity, given by job id and name, summed for each job.
     async fn scratch_bytes(&self, scratch: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError>;
     /// Returns the ids of the directories in [`DATASETS`].

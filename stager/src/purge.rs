@@ -164,7 +164,7 @@ fn notice(fs: &str, user: String, batches: &[Batch]) -> Notice {
         let (files, size) = (total.files, print_size(total.bytes.next_multiple_of(1 << 10)));
         summaries.push(format!("{files} unused files {what}"));
         body += &format!(
-            "{files} of your files on the filesystem {fs} ({size}) {what}, because nobody uses them.\n{advice}\n\n"
+            "{files} of your files on the filesystem {fs} ({size}) {what}, because they are not in use.\n{advice}\n\n"
         );
     }
     let (channel, job, summary) = (Channel::Mail, JobRef(String::new()), format!("Forebay: {}", summaries.join(", ")));

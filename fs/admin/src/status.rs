@@ -46,6 +46,8 @@ pub struct Status {
     pub drives: Vec<Drive>,
     /// The space of the hot tier; absent until half of the drives that are up have reported.
     pub capacity: Option<Capacity>,
+    /// The same for the warm drives; absent if none is up.
+    pub warm_capacity: Option<Capacity>,
     /// Lost redundancy and rebuild progress; absent if the cluster did not report its state.
     pub redundancy: Option<Redundancy>,
     /// The racks that hosts have been put into.
@@ -175,6 +177,8 @@ pub struct Drive {
     pub host: String,
     /// Its condition.
     pub state: DriveCondition,
+    /// The tier that it belongs to.
+    pub class: forebay_wire::map::DriveClass,
     /// Whether its data is being moved to other drives.
     pub draining: bool,
     /// Its size.
@@ -212,7 +216,7 @@ pub enum DriveCondition {
     Failed,
 }
 
-/// The space of the hot tier as `df` shows it: on the drives that are up, without parity and spare space.
+/// The space of a class of drives, as `df` shows it for the hot ones: on the drives that are up, without parity and spare space.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, JsonSchema)]
 pub struct Capacity {
     /// Its size.

@@ -4,7 +4,7 @@
  * @typedef {{ name: string, address: string, up: boolean, draining: boolean, slow: boolean, capacity_bytes: number,
  *   free_bytes: number, uptime_s: number | null, error: string | null }} Host
  * @typedef {{ id: number, host: string, state: "up" | "slow" | "damaging" | "down" | "failed", full: boolean,
- *   capacity_bytes: number, free_bytes: number | null, failure: string | null }} Drive
+ *   capacity_bytes: number, free_bytes: number | null, failure: string | null, class?: string }} Drive
  * @typedef {{ bytes_per_sec: number, full_in_s: number | null }} Trend
  * @typedef {{ total_bytes: number, used_bytes: number, trend: Trend | null }} Capacity
  * @typedef {{ done_bytes: number, total_bytes: number, bytes_per_sec: number, eta_s: number | null,
@@ -13,6 +13,7 @@
  *   rebuild: Rebuild | null }} Redundancy
  * @typedef {{ left_bytes: number, bytes_per_sec: number, eta_s: number | null }} Progress
  * @typedef {{ paused: string[], balance: Progress | null, rewrite: { progress: Progress } | null,
+ *   compaction?: Progress | null,
  *   scrub: Progress | null }} Background
  * @typedef {{ used_bytes: number, hot_bytes: number, cold_bytes: number, used_files: number,
  *   capacity_bytes?: number | null, dedup?: string, deduplicated_bytes?: number }} Usage
@@ -24,6 +25,7 @@
  *   queue: StagingJob[] }} Stager
  * @typedef {{ time_ms: number, health: "ok" | "warning" | "critical", cluster: string, geometry: string,
  *   error: { reason: string } | null, hosts: Host[], drives: Drive[], capacity: Capacity | null,
+ *   warm_capacity?: Capacity | null,
  *   redundancy: Redundancy | null, filesystems: Filesystem[], tiers: Tier[], stager: Stager | null,
  *   background?: Background, racks?: { may_fail: boolean }[], sessions: number }} Status
  *

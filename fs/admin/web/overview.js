@@ -60,6 +60,14 @@ function capacityTile(capacity) {
 }
 
 /** @param {Status} status */
+function warmTiles({ warm_capacity: capacity }) {
+  if (!capacity) return [];
+  const share = capacity.used_bytes / capacity.total_bytes;
+  const detail = `${bytes(capacity.used_bytes)} of ${bytes(capacity.total_bytes)}`;
+  return [tile("Warm tier", `${percent(share)} used`, detail, "", bar(detail, ["idle", share]))];
+}
+
+/** @param {Status} status */
 function protectionTile({ redundancy, geometry, racks = [] }) {
   const title = "Redundancy";
   if (!redundancy) return tile(title, UNKNOWN, "not reported");
@@ -85,6 +93,7 @@ function backgroundTiles({ background }) {
   const kinds = [
     { name: "balance", title: "Balancing", progress: background.balance },
     { name: "rewrite", title: "Rewrite", progress: background.rewrite?.progress },
+    { name: "compaction", title: "Pack compaction", progress: background.compaction },
     { name: "scrub", title: "Scrub", progress: background.scrub },
   ];
   return kinds.flatMap(({ name, title, progress }) => {
@@ -117,6 +126,7 @@ export function showSummary(status, latest) {
     ),
     protectionTile(status),
     capacityTile(status.capacity),
+    ...warmTiles(status),
     tile("Read", read === undefined ? UNKNOWN : byteRate(read), ops(load?.ops.read_per_sec), "read"),
     tile("Write", write === undefined ? UNKNOWN : byteRate(write), ops(load?.ops.write_per_sec), "write"),
     tile("Metadata", load ? `${count(load.ops.meta_per_sec)} ops/s` : UNKNOWN, plural(status.sessions, "client session")),

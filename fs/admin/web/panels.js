@@ -116,7 +116,7 @@ export function showStaging(stager) {
 function driveBar(drive) {
   const tone = drive.full && drive.state === "up" ? "warning" : DRIVE_TONES[drive.state];
   const free = drive.free_bytes === null ? "" : `, ${bytes(drive.free_bytes)} free of ${bytes(drive.capacity_bytes)}`;
-  const label = `drive-${drive.id}: ${drive.state}${free}${drive.failure ? `, ${drive.failure}` : ""}`;
+  const label = `drive-${drive.id}${drive.class === "warm" ? " (warm)" : ""}: ${drive.state}${free}${drive.failure ? `, ${drive.failure}` : ""}`;
   const used = drive.free_bytes === null || tone === "critical" ? 0 : 1 - drive.free_bytes / drive.capacity_bytes;
   const made = bar(label, [tone, used]);
   made.classList.add(tone);

@@ -53,7 +53,7 @@ pub enum Command {
     #[command(subcommand)]
     Quota(quota::Command),
     Usage(Usage),
-    /// Purge the files that nobody uses, and restore them.
+    /// Purge unused files, and restore them.
     #[command(subcommand)]
     Purge(purge::Command),
     Import(Import),

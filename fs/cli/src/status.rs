@@ -14,7 +14,7 @@ use forebay_client::Cluster;
 use forebay_types::{FsId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
 use forebay_wire::level::Level;
-use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
 use serde_json::{Value, json};
 
 use crate::output::{Output, bytes, table};
@@ -103,7 +103,7 @@ fn as_json(status: &ClusterStatus) -> Value {
             let stats = status.drives.iter().find(|stats| stats.drive == drive.id);
             json!({
                 "id": drive.id.0, "host": drive.host.0, "active": drive.state == DriveState::Active,
-                "health": health_word(drive.health), "capacity_bytes": drive.capacity_bytes,
+                "class": drive.class, "health": health_word(drive.health), "capacity_bytes": drive.capacity_bytes,
                 "live_bytes": stats.map(|s| s.live_bytes), "free_bytes": stats.map(|s| s.free_bytes),
                 "chunks": stats.map(|s| s.chunks), "corrupt_chunks": stats.map(|s| s.corrupt_chunks),
                 "written_bytes": stats.map(|s| s.written_bytes), "flushes": stats.map(|s| s.flushes),
@@ -247,13 +247,16 @@ fn as_text(
         map.hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
     let broken = map.drives.iter().filter(|drive| drive.state == DriveState::Failed).count();
     let corrupt: u64 = status.drives.iter().map(|stats| stats.corrupt_chunks).sum();
-    let (total, free): (u64, u64) =
-        status.drives.iter().fold((0, 0), |(t, f), s| (t + s.capacity_bytes, f + s.free_bytes));
+    let space = |class| {
+        let of_class = status.drives.iter().filter(|stats| map.drive_class(stats.drive) == class);
+        let (total, free): (u64, u64) = of_class.fold((0, 0), |(t, f), s| (t + s.capacity_bytes, f + s.free_bytes));
+        format!("{}, {} free of {} (parity included)", map.drives_of(class).count(), bytes(free), bytes(total))
+    };
     let (health, spare) = (judged.health, judged.redundancy.as_ref().map_or(0, |state| state.tolerated_failures));
     let mut lines = vec![
         format!("cluster {}  epoch {}  erasure code {}", map.name, map.epoch.0, map.geometry),
         format!("hosts   {} up of {}", map.hosts.len() - down.len(), map.hosts.len()),
-        format!("drives  {}, {} free of {} (parity included)", map.drives.len(), bytes(free), bytes(total)),
+        format!("drives  {}", space(DriveClass::Hot)),
         format!(
             "shards  {} with {} replicas each: any {spare}{} {} may fail",
             map.shards.len(),
@@ -262,6 +265,7 @@ fn as_text(
             if spare == 1 { "host" } else { "hosts" }
         ),
     ];
+    lines.extend(map.has_warm_drives().then(|| format!("warm    {}", space(DriveClass::Warm))));
     lines.extend(background::racks(judged));
     let leaderless = map.shards.iter().filter(|shard| leader(status, shard.id).is_none()).count();
     if leaderless > 0 {

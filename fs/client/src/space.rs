@@ -151,7 +151,7 @@ impl Filesystem {
         Ok((sum, reserved))
     }
 
-    /// The space of the drives. Waits until half of them have reported to a new leader of the cluster group.
+    /// The space of the hot drives. Waits until half of them have reported to a new leader of the cluster group.
     pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
         let (cluster, mut attempts) = (&self.shards.cluster, self.shards.cluster.retry_budget());
         loop {

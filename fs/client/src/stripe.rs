@@ -42,8 +42,9 @@ const READ_AHEAD_PATIENCE_NANOS: u64 = 50_000_000;
 pub(crate) struct Stripes {
     pub cluster: Cluster,
     codec: Arc<ReedSolomonCodec>,
-    hedge_policy: Arc<Mutex<HedgePolicy>>,
-    read_ahead_hedge_policy: Arc<Mutex<HedgePolicy>>,
+    /// One for each class of drives, so that a drive is compared with those like it.
+    hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>,
+    read_ahead_hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>,
     stragglers: Arc<Mutex<Stragglers>>,
     /// Limits the batches in flight of all files, so that many writers do not make the drives' replies time out.
     pub batch_slots: Arc<Semaphore>,
@@ -88,7 +89,8 @@ impl Stripes {
         let (codec, hedge_policy, stragglers) = (Arc::new(ReedSolomonCodec::new()), Arc::default(), Arc::default());
         let batches = (cluster.options().dirty_limit_bytes / DIRTY_BYTES_PER_BATCH).max(MIN_BATCHES);
         let batch_slots = Arc::new(Semaphore::new(batches as usize));
-        let read_ahead_hedge_policy = Arc::new(Mutex::new(HedgePolicy::with_patience(READ_AHEAD_PATIENCE_NANOS)));
+        let read_ahead_hedge_policy =
+            Arc::new([READ_AHEAD_PATIENCE_NANOS; 2].map(HedgePolicy::with_patience).map(Mutex::new));
         Self {
             cluster,
             codec,
@@ -179,7 +181,7 @@ impl Stripes {
         let blocks = match holder {
             Some(drive) => {
                 let sent = self.get_slot(map, group, stripe, piece.index, piece.blocks.clone());
-                self.read_hedged((drive, piece.blocks.len() as u32), sent, otherwise).await?
+                self.read_hedged((group.class(), drive, piece.blocks.len() as u32), sent, otherwise).await?
             }
             None => otherwise(String::from("its drive is down").into()).await?,
         };

@@ -10,7 +10,7 @@ use forebay_wire::cluster::{
 };
 use forebay_wire::details::{BackgroundWork, ClusterDetails, DriveSpace};
 use forebay_wire::level::Level;
-use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveHealth, DriveState, FsEntry, HostEntry, HostState};
 
 use crate::access::Access;
 use crate::answers::StoredReplies;
@@ -236,7 +236,8 @@ impl Cluster {
         }
         self.balance_at_ms = now_ms + BALANCE_EVERY_MS;
         let above_percent = self.map.settings.balance_above_percent;
-        above_percent > 0 && balance::rebalance(&mut self.map, &conditions, above_percent) > 0
+        let moved = |class| balance::rebalance(&mut self.map, &conditions, (class, above_percent));
+        above_percent > 0 && DriveClass::ALL.map(moved) != [0, 0]
     }
 
     /// Updates the writable groups, and returns whether the map has changed.
@@ -343,6 +344,11 @@ impl Cluster {
             )),
             ClusterRequest::Details => Ok(ClusterReply::Details(Box::new(self.details()))),
             ClusterRequest::Space => Ok(ClusterReply::Space(DriveSpace::of(&self.map, self.drives.values().flatten()))),
+            ClusterRequest::WarmSpace => Ok(ClusterReply::Space(DriveSpace::of_class(
+                &self.map,
+                DriveClass::Warm,
+                self.drives.values().flatten(),
+            ))),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
@@ -425,7 +431,8 @@ impl Cluster {
             AdminRequest::SetAddresses(hosts) => self.set_addresses(&hosts, stores),
             AdminRequest::DrainHost { name, drain } => self.drain_host(&name, drain, stores),
             AdminRequest::RemoveHost { name, force } => self.remove_host(&name, force, stores),
-            AdminRequest::AddDrives { host, drives } => self.add_drives(&host, drives, stores),
+            AdminRequest::AddDrives { host, drives } => self.add_drives(&host, (drives, DriveClass::Hot), stores),
+            AdminRequest::AddWarmDrives { host, drives } => self.add_drives(&host, (drives, DriveClass::Warm), stores),
             AdminRequest::DrainDrive { drive, drain } => self.drain_drive(drive, drain, stores),
             AdminRequest::RemoveDrive { drive, force } => self.remove_drive(drive, force, stores),
             AdminRequest::FinishUpgrade(level) => self.finish_upgrade(level, stores),

@@ -10,7 +10,7 @@ use forebay_env::Batch;
 use forebay_types::{DriveId, HostId, Uuid};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterError, ClusterReply};
-use forebay_wire::map::{DriveEntry, DriveHealth, DriveState, HostState, PlacementGroup};
+use forebay_wire::map::{DriveClass, DriveEntry, DriveHealth, DriveState, HostState, PlacementGroup};
 
 use crate::Cluster;
 use crate::placement::geometry_for;
@@ -29,15 +29,21 @@ impl Cluster {
     pub(crate) fn add_drives(
         &mut self,
         host: &str,
-        drives: Vec<(Uuid, u64)>,
+        (drives, class): (Vec<(Uuid, u64)>, DriveClass),
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
         let id = self.host_id(host)?;
+        if let Some(stager) = self.sessions.older_stager().filter(|_| class == DriveClass::Warm) {
+            let reason = format!(
+                "{stager} may be of release 0.3.0 or earlier, and would promise warm space to jobs: upgrade it"
+            );
+            return Err(ClusterError::Invalid { reason });
+        }
         let mut new = Vec::new();
         for (uuid, capacity_bytes) in drives {
             match self.map.drives.iter().find(|drive| drive.uuid == uuid) {
                 None => new.push((uuid, capacity_bytes)),
-                Some(known) if known.host == id => {}
+                Some(known) if (known.host, known.class) == (id, class) => {}
                 Some(known) => {
                     let reason = format!("drive {uuid} of host {host} is already in this cluster as {}", known.id);
                     return Err(ClusterError::Invalid { reason });
@@ -48,7 +54,16 @@ impl Cluster {
             for (uuid, capacity_bytes) in new {
                 let (drive, state, draining) = (self.ids.next_drive(), DriveState::Failed, false);
                 let health = DriveHealth::Well;
-                self.map.drives.push(DriveEntry { id: drive, host: id, uuid, capacity_bytes, state, draining, health });
+                self.map.drives.push(DriveEntry {
+                    id: drive,
+                    host: id,
+                    uuid,
+                    capacity_bytes,
+                    state,
+                    draining,
+                    health,
+                    class,
+                });
             }
             self.ids.store(stores);
             self.store_map(stores);
@@ -68,10 +83,11 @@ impl Cluster {
         drain: bool,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
-        self.drive_entry(id)?;
-        let others = self.map.drives.iter().filter(|drive| drive.id != id && self.map.drive_takes_new(drive.id));
+        let is_hot = self.drive_entry(id)?.class == DriveClass::Hot;
+        let others =
+            self.map.drives_of(DriveClass::Hot).filter(|drive| drive.id != id && self.map.drive_takes_new(drive.id));
         let hosts: BTreeSet<HostId> = others.map(|drive| drive.host).collect();
-        if drain && geometry_for(self.map.geometry, hosts.len()).is_none() {
+        if drain && is_hot && geometry_for(self.map.geometry, hosts.len()).is_none() {
             let reason = format!("only {} hosts would be left for writes, which is too few", hosts.len());
             return Err(ClusterError::InUse { name: id.to_string(), reason });
         }
@@ -153,16 +169,22 @@ impl Cluster {
             return self.lost_without(drives);
         }
         let (it, is) = if drives.len() == 1 { ("it", "the drive") } else { ("its drives", "one of its drives") };
-        let stuck =
-            self.groups_on(drives).filter(|group| group.drives.iter().any(|drive| drives.contains(drive))).count();
+        let stuck: Vec<_> =
+            self.groups_on(drives).filter(|group| group.drives.iter().any(|drive| drives.contains(drive))).collect();
         let what = match chunks {
             Some(chunks) => format!("{chunks} chunks are on {it}"),
             None => format!(
                 "the chunks on {it} are not known (the host is down, {is} has failed, or its report is pending)"
             ),
         };
-        let why = match stuck {
+        let why = match stuck.len() {
             0 => "they are being rebuilt on other drives: wait until 'forebay status' shows no REBUILD".into(),
+            _ if stuck.iter().all(|group| self.map.is_retiring(group)) => {
+                "they are being rewritten to other drives: wait until 'forebay status' shows no REWRITE".into()
+            }
+            _ if stuck.iter().all(|group| group.class() == DriveClass::Warm) => {
+                "no other warm drive can take them: add one, or drain all warm drives".into()
+            }
             n => format!("no other host can take them for {n} placement groups: add a host"),
         };
         Some(format!("{what}, and {why}. --force abandons them if all data can be read without them"))

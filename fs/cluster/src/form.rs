@@ -3,7 +3,9 @@
 use forebay_types::{DriveId, Epoch, Geometry, HostId, ShardId, limits};
 use forebay_wire::cluster::{ClusterError, Formation, FormingHost};
 use forebay_wire::details::Racks;
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, Settings, ShardEntry};
+use forebay_wire::map::{
+    ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, Settings, ShardEntry,
+};
 
 use crate::hosts::replicas::{self, MembershipState};
 use crate::placement;
@@ -27,6 +29,7 @@ pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
                 state: DriveState::Active,
                 draining: false,
                 health: DriveHealth::Well,
+                class: DriveClass::Hot,
             });
         }
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{DriveId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, FormingHost, ReplicaStatus, UnwantedReplica};
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState};
 
 use self::replicas::{MembershipState, missing_hosts, next_move};
 use crate::Cluster;
@@ -88,7 +88,17 @@ impl Cluster {
         for (uuid, capacity_bytes) in drives {
             let drive = self.ids.next_drive();
             let (state, draining, health) = (DriveState::Active, false, DriveHealth::Well);
-            self.map.drives.push(DriveEntry { id: drive, host: id, uuid, capacity_bytes, state, draining, health });
+            let class = DriveClass::Hot;
+            self.map.drives.push(DriveEntry {
+                id: drive,
+                host: id,
+                uuid,
+                capacity_bytes,
+                state,
+                draining,
+                health,
+                class,
+            });
         }
         self.ids.store(stores);
         self.store_map(stores);

@@ -6,6 +6,8 @@
 //!
 //! While hosts are down, new stripes go to narrower groups with the same parity, which costs space but not redundancy;
 //! see [`geometry_for`]. Draining hosts count as down. `rebuild` reassigns the slots of lost drives.
+//!
+//! Warm drives have layouts of their own, always with the full code; see [`groups_for_rewrites`].
 
 mod join;
 mod layout;
@@ -16,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_types::{DriveId, Geometry, HostId, PgId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::details::Racks;
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, HostState};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth, HostState, PlacementGroup};
 
 /// A map with this many groups gets no new layout for a new drive.
 const JOIN_FROM_GROUPS: usize = 1024;
@@ -58,19 +60,46 @@ pub fn regroup(map: &mut ClusterMap) -> bool {
 /// Only groups of one layout are writable, and only those whose drives are all available. Unhealthy drives are excluded
 /// as long as the others suffice for the same geometry.
 pub(crate) fn regroup_in(map: &mut ClusterMap, racks: &Racks) -> bool {
-    let all = drives_by_host(map, &|_| true);
-    let well = drives_by_host(map, &|drive| drive.health == DriveHealth::Well);
-    let will_do = geometry_for(map.geometry, well.len()) == geometry_for(map.geometry, all.len());
-    let hosts = if will_do { well } else { all };
+    let hosts = hosts_for_new_stripes(map, DriveClass::Hot);
     let drives: BTreeSet<DriveId> = hosts.values().flatten().copied().collect();
-    let chosen = geometry_for(map.geometry, hosts.len()).map(|geometry| choose_layout(map, racks, geometry, &hosts));
+    let chosen = geometry_for(map.geometry, hosts.len());
+    let chosen = chosen.map(|geometry| choose_layout(map, racks, (DriveClass::Hot, geometry), &hosts));
     let (layout, mut changed) = (chosen.map(|(layout, _)| layout), chosen.is_some_and(|(_, changed)| changed));
+    let warm = hosts_for_new_stripes(map, DriveClass::Warm);
+    if warm.len() >= map.geometry.width() {
+        changed |= choose_layout(map, racks, (DriveClass::Warm, map.geometry), &warm).1;
+    }
     for group in &mut map.groups {
         let writable = Some(group.layout) == layout && group.drives.iter().all(|drive| drives.contains(drive));
         changed |= group.writable != writable;
         group.writable = writable;
     }
     changed
+}
+
+/// The drives of a class that take new stripes, without the unhealthy ones if the others suffice for the same geometry.
+fn hosts_for_new_stripes(map: &ClusterMap, class: DriveClass) -> Members {
+    let all = drives_by_host(map, &|drive| drive.class == class);
+    let well = drives_by_host(map, &|drive| drive.class == class && drive.health == DriveHealth::Well);
+    if geometry_for(map.geometry, well.len()) == geometry_for(map.geometry, all.len()) { well } else { all }
+}
+
+/// The groups of a class in which a rewrite may allocate, all of one layout. For warm drives, those are the usable groups
+/// of the layout that reaches the most drives, and there are none while fewer than K+M hosts have one.
+#[must_use]
+pub fn groups_for_rewrites(map: &ClusterMap, class: DriveClass) -> Vec<&PlacementGroup> {
+    if class == DriveClass::Hot {
+        return map.groups.iter().filter(|group| group.writable).collect();
+    }
+    let drives: BTreeSet<DriveId> = hosts_for_new_stripes(map, class).into_values().flatten().collect();
+    let mut layouts: BTreeMap<u32, Vec<&PlacementGroup>> = BTreeMap::new();
+    for group in map.groups.iter().filter(|group| group.class() == class && group.geometry == map.geometry) {
+        if group.drives.iter().all(|drive| drives.contains(drive)) {
+            layouts.entry(group.layout).or_default().push(group);
+        }
+    }
+    let reach = |groups: &Vec<&PlacementGroup>| BTreeSet::from_iter(groups.iter().flat_map(|it| &it.drives)).len();
+    layouts.into_values().max_by_key(reach).unwrap_or_default()
 }
 
 /// What a layout offers to the available drives.
@@ -85,10 +114,15 @@ struct Coverage {
 
 /// Returns the layout for new stripes, and whether the map has changed for it. Among several that would do, it picks the
 /// one whose usable groups cover the most drives, and the newest on a tie.
-fn choose_layout(map: &mut ClusterMap, racks: &Racks, geometry: Geometry, hosts: &Members) -> (u32, bool) {
+fn choose_layout(
+    map: &mut ClusterMap,
+    racks: &Racks,
+    (class, geometry): (DriveClass, Geometry),
+    hosts: &Members,
+) -> (u32, bool) {
     let drives: BTreeSet<DriveId> = hosts.values().flatten().copied().collect();
     let mut usable: BTreeMap<u32, Coverage> = BTreeMap::new();
-    for group in map.groups.iter().filter(|group| group.geometry == geometry) {
+    for group in map.groups.iter().filter(|group| (group.class(), group.geometry) == (class, geometry)) {
         let coverage = usable.entry(group.layout).or_default();
         coverage.groups += 1;
         coverage.known.extend(&group.drives);
@@ -117,7 +151,7 @@ fn choose_layout(map: &mut ClusterMap, racks: &Racks, geometry: Geometry, hosts:
     // Each outage may need a layout of its own, which then gets little data.
     let count = if is_outage && usable.is_empty() { layout::least_group_count(geometry, hosts) } else { wanted_groups };
     let first = map.groups.iter().map(|group| group.id.0 + 1).max().unwrap_or(1);
-    let number = map.groups.iter().map(|group| group.layout + 1).max().unwrap_or(1);
+    let number = class.next_layout(map);
     let groups = layout::lay_out(map, racks, (geometry, count), hosts, (first, number));
     map.groups.extend(groups);
     (number, true)
@@ -132,16 +166,20 @@ fn drives_by_host(map: &ClusterMap, is_wanted: &dyn Fn(&DriveEntry) -> bool) -> 
     out
 }
 
-/// The sizes of the drives, in 16ths of the largest. Drives of about one size have the same weight.
+/// The sizes of the drives, in 16ths of the largest of their class. Drives of about one size have the same weight.
 pub(crate) struct Weights(BTreeMap<DriveId, u64>);
 
 impl Weights {
     const LARGEST: u64 = 16;
 
     pub fn of(map: &ClusterMap) -> Self {
-        let largest = u128::from(map.drives.iter().map(|drive| drive.capacity_bytes).max().unwrap_or(0).max(1));
-        let weight = |bytes: u64| ((u128::from(bytes) * u128::from(Self::LARGEST) + largest / 2) / largest).max(1);
-        Self(map.drives.iter().map(|drive| (drive.id, weight(drive.capacity_bytes) as u64)).collect())
+        let mut weights = BTreeMap::new();
+        for drives in DriveClass::ALL.map(|class| map.drives_of(class)) {
+            let largest = u128::from(drives.clone().map(|drive| drive.capacity_bytes).max().unwrap_or(0).max(1));
+            let weight = |bytes: u64| ((u128::from(bytes) * u128::from(Self::LARGEST) + largest / 2) / largest).max(1);
+            weights.extend(drives.map(|drive| (drive.id, weight(drive.capacity_bytes) as u64)));
+        }
+        Self(weights)
     }
 
     pub fn get(&self, drive: DriveId) -> u64 {
@@ -160,8 +198,9 @@ pub(crate) fn rank(slots: u32, weight: u64, largest: u64) -> u64 {
 pub(crate) fn oversized_groups<'a>(map: &ClusterMap, reports: impl Iterator<Item = &'a DriveStats>) -> BTreeSet<PgId> {
     let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();
     map.groups.iter().for_each(|group| *sizes.entry(group.layout).or_default() += 1);
-    let current = map.groups.iter().find(|group| group.writable).map_or(0, |group| sizes[&group.layout]);
-    let is_coarse = |pg: &PgId| map.group(*pg).is_some_and(|group| 2 * sizes[&group.layout] <= current);
+    let current =
+        DriveClass::ALL.map(|class| groups_for_rewrites(map, class).first().map_or(0, |it| sizes[&it.layout]));
+    let is_coarse = |pg: &PgId| map.group(*pg).is_some_and(|it| 2 * sizes[&it.layout] <= current[it.class() as usize]);
     let large = reports.flat_map(|stats| {
         stats.groups.iter().filter(|(_, bytes)| *bytes > stats.capacity_bytes / OVERSIZED_PART).map(|(pg, _)| *pg)
     });

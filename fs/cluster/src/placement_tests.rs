@@ -149,3 +149,32 @@ fn every_drive_is_used_on_hosts_with_many_drives() {
     wide.groups.iter().flat_map(|g| &g.drives).for_each(|d| *load.get_mut(d).unwrap() += 1);
     assert!(load.values().all(|groups| *groups == 8), "{load:?}");
 }
+
+#[test]
+fn warm_drives_have_their_own_groups_and_keep_their_slots_among_themselves() {
+    use crate::world::{GIB, World};
+    use forebay_wire::cluster::{AdminRequest, ClusterReply};
+    let mut world = World::new(7, &[GIB], "4+2");
+    for n in 1..=7 {
+        assert_eq!(groups_for_rewrites(world.map(), DriveClass::Warm).is_empty(), n <= 6);
+        let drives = vec![(forebay_types::Uuid([200 + n; 16]), 20 * GIB)];
+        world.ask(AdminRequest::AddWarmDrives { host: format!("h{n}"), drives }).unwrap();
+        world.settle();
+    }
+    let warm =
+        Vec::from_iter(groups_for_rewrites(world.map(), DriveClass::Warm).iter().map(|group| (group.id, GIB / 4)));
+    world.slot_bytes.extend(warm);
+    world.ask(AdminRequest::DrainDrive { drive: DriveId(1), drain: true }).unwrap();
+    world.ask(AdminRequest::DrainDrive { drive: DriveId(8), drain: true }).unwrap();
+    world.settle();
+    let (status, map) = (world.status(), world.map().clone());
+    for group in &map.groups {
+        assert!(group.drives.iter().all(|drive| map.drive_class(*drive) == group.class()), "{group:?}");
+        assert!(!group.is_held_by(DriveId(8)) && (!group.writable || group.class() == DriveClass::Hot), "{group:?}");
+    }
+    assert!(forebay_wire::details::DriveSpace::of(&map, &status.drives).unwrap().total_bytes < 7 * GIB);
+    assert!(world.ask(AdminRequest::SetGeometry("5+2".parse().unwrap())).is_err());
+    assert_eq!(crate::Cluster::load_map(&world.kv).unwrap().as_ref(), Some(&map));
+    let ClusterReply::Map(Some(older)) = ClusterReply::Map(Some(Box::new(map))).for_version(20) else { unreachable!() };
+    assert!(!older.has_warm_drives(), "release 0.3.0 could not decode them");
+}

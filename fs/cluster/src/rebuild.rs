@@ -46,12 +46,17 @@ pub(crate) fn others(members: &[(usize, HostId)], index: usize) -> Vec<HostId> {
     members.iter().filter(|(at, _)| *at != index).map(|(_, host)| *host).collect()
 }
 
+/// Whether a warm group has lost all its drives. They were removed once it was empty.
+fn is_retired(map: &ClusterMap, group: &PlacementGroup) -> bool {
+    map.is_retiring(group) && members(map, group).next().is_none()
+}
+
 /// Gives each slot of a lost drive to an eligible drive, if there is one, and returns the number reassigned.
 pub(crate) fn reassign(map: &mut ClusterMap, is_lost: &dyn Fn(DriveId) -> bool, conditions: &Conditions<'_>) -> usize {
     let (since, mut targets, mut given) = (map.epoch.next(), None, 0);
     for at in 0..map.groups.len() {
         for index in 0..map.groups[at].drives.len() {
-            if !is_lost(map.groups[at].drives[index]) {
+            if !is_lost(map.groups[at].drives[index]) || is_retired(map, &map.groups[at]) {
                 continue;
             }
             let targets = targets.get_or_insert_with(|| Targets::new(map, conditions));
@@ -260,7 +265,8 @@ impl Rebuilds {
     /// Returns the rebuild status for reporting.
     pub fn status(&self, now_ms: u64, map: &ClusterMap) -> RebuildStatus {
         let mut slots: BTreeMap<DriveId, u32> = BTreeMap::new();
-        map.groups.iter().flat_map(|group| &group.drives).for_each(|drive| *slots.entry(*drive).or_default() += 1);
+        let kept = map.groups.iter().filter(|group| !map.is_retiring(group));
+        kept.flat_map(|group| &group.drives).for_each(|drive| *slots.entry(*drive).or_default() += 1);
         let waiting = slots.into_iter().filter_map(|(drive, slots)| {
             let what = match self.left_ms(now_ms, map, drive)? {
                 0 => WaitsFor::Spare,

@@ -294,6 +294,12 @@ impl Sessions {
         self.active().any(|(_, session)| session.protocol.is_none_or(|known| known < version))
     }
 
+    /// The name of a stager's session that speaks a protocol without drive classes, or has not reached this leader yet.
+    pub fn older_stager(&self) -> Option<&str> {
+        let older = self.active().filter(|(_, it)| it.protocol.is_none_or(|known| known < forebay_wire::compat::V21));
+        older.map(|(_, session)| session.stored.client.as_str()).find(|client| client.starts_with("stagerd@"))
+    }
+
     /// Moves every record to its versioned key.
     pub fn migrate(&self, stores: &mut Batch) {
         self.live.iter().for_each(|(id, session)| SESSIONS.put_migrated(stores, &id.0.to_be_bytes(), &session.stored));

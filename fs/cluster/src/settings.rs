@@ -6,7 +6,7 @@ use forebay_env::Batch;
 use forebay_types::Geometry;
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::details::BackgroundWork;
-use forebay_wire::map::Settings;
+use forebay_wire::map::{DriveClass, DriveEntry, Settings};
 
 use crate::Cluster;
 use crate::form::replica_count;
@@ -87,7 +87,7 @@ impl Cluster {
         if code.data < old.data || code.parity < old.parity {
             return Err(format!("the cluster has {old}, and neither number can be lowered"));
         }
-        let drives: Vec<_> = map.drives.iter().filter(|drive| map.drive_takes_new(drive.id)).collect();
+        let drives: Vec<_> = map.drives_of(DriveClass::Hot).filter(|drive| map.drive_takes_new(drive.id)).collect();
         let hosts = BTreeSet::from_iter(drives.iter().map(|drive| drive.host)).len();
         let needed = code.width().max(replica_count(code));
         if hosts < needed {
@@ -105,6 +105,21 @@ impl Cluster {
                 code.width()
             ));
         }
+        self.check_room(code, &drives)?;
+        let warm: Vec<_> = map.drives_of(DriveClass::Warm).filter(|drive| map.drive_takes_new(drive.id)).collect();
+        let hosts = BTreeSet::from_iter(warm.iter().map(|drive| drive.host)).len();
+        if (1..code.width()).contains(&hosts) {
+            return Err(format!(
+                "it needs warm drives on {} hosts, and {hosts} have one: add more first",
+                code.width()
+            ));
+        }
+        self.check_room(code, &warm)
+    }
+
+    /// Checks that the data of some drives still fits on them with another code.
+    fn check_room(&self, code: Geometry, drives: &[&DriveEntry]) -> Result<(), String> {
+        let map = &self.map;
         let (mut now_bytes, mut then_bytes, mut usable_bytes) = (0, 0, 0);
         for drive in drives {
             let mut reports = self.drives.get(&drive.host).into_iter().flatten();

@@ -13,18 +13,19 @@ mod pack;
 mod policy;
 mod session;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use forebay_tier::evict::Part;
 use forebay_types::{Attr, ByteRange, Cred, Extent, FileKind, InodeId, TierId};
+use forebay_wire::map::{ClusterMap, DriveClass};
 use forebay_wire::tier::TierError;
 
 pub(crate) use self::collector::collect;
 pub(crate) use self::compact::compact;
 pub use self::objects::read_object;
 pub(crate) use self::objects::{read_cold, read_for_client, read_verified, write_verified};
-pub(crate) use self::policy::{apply_policy, note_recall};
+pub(crate) use self::policy::{apply_policy, demote_idle, note_recall};
 pub(crate) use self::session::OwnSession;
 use super::error::is_gone;
 use super::lock;
@@ -105,12 +106,14 @@ struct Evictor<'a> {
     queue: Mutex<pack::Queue<'a>>,
     /// Space that has been freed on the drives, before parity.
     freed_bytes: AtomicU64,
+    /// The class of drives whose space counts, if not all does.
+    short_class: Option<(DriveClass, Arc<ClusterMap>)>,
 }
 
 impl<'a> Evictor<'a> {
     fn new(work: &'a Work, tier: TierId, max_attempts: Option<u32>) -> Self {
         let (session, queue, freed_bytes) = Default::default();
-        Self { work, tier, max_attempts, session, queue, freed_bytes }
+        Self { work, tier, max_attempts, session, queue, freed_bytes, short_class: None }
     }
 
     /// Evicts a file. A small one may wait for others until [`Self::flush`].
@@ -138,7 +141,10 @@ impl<'a> Evictor<'a> {
     /// Counts the space of a part that has been evicted.
     fn freed(&self, part: &Part) {
         let stored = |extent: &Extent| extent.range.len - extent.location.saved_bytes(extent.range.len);
-        let on_drives = part.expect.iter().filter(|extent| extent.location.stripe().is_some());
+        let counts = |extent: &Extent| {
+            self.short_class.as_ref().is_none_or(|(class, map)| map.extent_class(extent) == Some(*class))
+        };
+        let on_drives = part.expect.iter().filter(|extent| extent.location.stripe().is_some() && counts(extent));
         self.freed_bytes.fetch_add(on_drives.map(stored).sum(), Ordering::Relaxed);
     }
 

@@ -48,6 +48,7 @@ mod transfer_limits;
 mod upload;
 pub mod uploads;
 mod walk;
+mod warm;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -59,8 +60,9 @@ use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
 use forebay_types::{FsId, TaskId, TierId, Uuid};
+use forebay_wire::map::DriveClass;
 use forebay_wire::tier::{
-    JobTask, Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest,
+    JobTask, Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest, WarmStep,
 };
 use futures::future::BoxFuture;
 use tokio::task::JoinSet;
@@ -188,6 +190,8 @@ impl Mover {
                     let found = same_directory::find_marker(&self.stores, tier, marker).await;
                     return found.map_or_else(TierReply::Error, |()| TierReply::Tried(Default::default()));
                 }
+                // The host answers that itself, from its shards.
+                TierRequest::MoveData(_) => return TierReply::DataMoved(None),
                 TierRequest::Fence { fs, tier, token, hold_ms } => {
                     return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
                 }
@@ -275,6 +279,17 @@ impl Mover {
         Ok(task.progress())
     }
 
+    /// The bytes that compactions of evicted packs have yet to copy, and their mean rate.
+    #[must_use]
+    pub fn compaction_progress(&self) -> (u64, u64) {
+        let mut all = lock(&self.stores.compactions);
+        all.retain(|(task, _)| matches!(task.progress().state, TaskState::Running | TaskState::Retrying(_)));
+        all.iter().fold((0, 0), |(left_bytes, rate), (task, begun)| {
+            let Progress { bytes, done_bytes, .. } = task.progress();
+            (left_bytes + bytes.saturating_sub(done_bytes), rate + done_bytes / (begun.elapsed().as_secs() + 1))
+        })
+    }
+
     /// Aborts every task and ends the sessions. The tasks can be restarted on any host.
     pub async fn shutdown(&self) {
         let mut running = std::mem::take(&mut *lock(&self.running));
@@ -296,6 +311,7 @@ pub fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::ApplyPolicy { fs, .. }
         | TaskSpec::Collect { fs, .. }
         | TaskSpec::CompactEvicted { fs, .. }
+        | TaskSpec::Warm { fs, .. }
         | TaskSpec::Upload { fs, .. }
         | TaskSpec::Download { fs, .. }
         | TaskSpec::ReleaseTier { fs, .. }
@@ -326,7 +342,12 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
             recall::run(work, root, range).await
         }
         TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
-        TaskSpec::ApplyPolicy { free_bytes, .. } => evict::apply_policy(work, free_bytes).await,
+        TaskSpec::ApplyPolicy { free_bytes, .. } => evict::apply_policy(work, DriveClass::Hot, free_bytes).await,
+        TaskSpec::Warm { step, .. } => match step {
+            WarmStep::Demote(root) => Box::pin(warm::demote(work, root)).await,
+            WarmStep::ApplyPolicy(free_bytes) => Box::pin(evict::demote_idle(work, free_bytes)).await,
+            WarmStep::Evict(free_bytes) => Box::pin(evict::apply_policy(work, DriveClass::Warm, free_bytes)).await,
+        },
         TaskSpec::CompactEvicted { dry_run, .. } => evict::compact(work, dry_run).await,
         TaskSpec::Collect { dry_run, legacy, .. } => evict::collect(work, dry_run, legacy).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {

@@ -2,10 +2,11 @@
 //!
 //! The task's host walks the tree and spreads the cold files over the hosts, a large file in [`pieces`]. Small files
 //! that are entirely cold are recalled a stripe at a time ([`batch`]). A file whose object is hot in another dataset
-//! shares that copy ([`share`]).
+//! shares that copy ([`share`]). Data on warm drives comes back first ([`promote`]).
 
 mod batch;
 mod pieces;
+mod promote;
 mod share;
 
 use std::collections::BTreeMap;
@@ -77,6 +78,7 @@ impl RecallItem<'_> {
 pub(crate) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) -> Result<(), TierError> {
     let attr = walk::root(work, root).await?;
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
+    promote::run(work, attr, range).boxed().await?;
     let (donors, large) = (&share::donors(work, &attr).await?, &LargeFiles::default());
     let produce = |queue: Queue<ColdRange>| async move {
         let queue = &queue;

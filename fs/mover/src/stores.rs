@@ -43,6 +43,8 @@ pub struct Stores {
     pub(crate) spread_uploads: Semaphore,
     /// For each filesystem, what its policy has evicted here and snapshots still hold.
     pub(crate) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
+    /// The compactions of evicted packs, and when each began.
+    pub(crate) compactions: std::sync::Mutex<Vec<(Arc<super::task::Task>, Instant)>>,
     /// The last evicted object that has failed its checksums.
     pub(crate) damage: std::sync::Mutex<Option<String>>,
     pub(crate) directory_checks: super::same_directory::Checks,
@@ -82,6 +84,7 @@ impl Stores {
             writes: Semaphore::new(limits.writes as usize),
             spread_uploads: Semaphore::new(limits.spread_uploads()),
             retained: std::sync::Mutex::default(),
+            compactions: std::sync::Mutex::default(),
             damage: std::sync::Mutex::default(),
             directory_checks: Default::default(),
             started: Instant::now(),

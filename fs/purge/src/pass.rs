@@ -211,7 +211,7 @@ impl<'a> Pass<'a> {
         Ok(pass)
     }
 
-    /// The files of some batches, each with the user who was told of it.
+    /// The files of some batches, each with the user who was notified of it.
     async fn inodes(&self, batches: &[Batch]) -> Result<HashSet<(InodeId, u32)>, ClientError> {
         let mut all = HashSet::new();
         for batch in batches {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! /.forebay/purge                      attributes: the clock, and the report of the last pass
-//!   <uid>/<batch>                      attributes: the batch's record, and whether its owner was told
+//!   <uid>/<batch>                      attributes: the batch's record, and whether its owner was notified
 //!     page-<n>                         some of its entries, as JSON
 //!     <n>/<name>                       its purged files, charged to their directory quota
 //! ```
@@ -212,13 +212,13 @@ impl Store {
         Ok((files, bytes))
     }
 
-    /// Marks a batch as complete, so that its owner can be told.
+    /// Marks a batch as complete, so that its owner can be notified.
     pub(crate) async fn complete(&self, batch: &mut Batch) -> Result<(), ClientError> {
         batch.record.is_complete = true;
         set(&self.fs, batch.dir, RECORD_XATTR, &batch.record).await
     }
 
-    /// Records that a batch's owner has been told. Its wait begins.
+    /// Records that a batch's owner has been notified. Its wait begins.
     pub async fn set_told(&self, batch: &Batch) -> Result<(), ClientError> {
         unless_gone(set(&self.fs, batch.dir, TOLD_XATTR, &true).await).map(drop)
     }
@@ -279,7 +279,7 @@ pub struct Batch {
     pub uid: u32,
     /// Its record.
     pub record: Record,
-    /// When the owner was told.
+    /// When the owner was notified.
     pub told_s: Option<i64>,
     pub(crate) dir: InodeId,
     /// Its directory's parent and name.
@@ -289,7 +289,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Seconds until its files take their next step; `None` while the owner has not been told.
+    /// Seconds until its files take their next step; `None` while the owner has not been notified.
     #[must_use]
     pub fn left_s(&self, clock: &Clock) -> Option<u64> {
         self.told_s.map(|told_s| self.record.wait_s.saturating_sub(clock.since(told_s)))

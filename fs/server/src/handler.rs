@@ -99,7 +99,7 @@ impl Inner {
             Ok(request) => self.answer_cluster(peer, request).await,
             Err(error) => ClusterReply::Error(ClusterError::Invalid { reason: self.unsupported(&error) }),
         };
-        (forebay_wire::encode(&reply), Bytes::new())
+        (forebay_wire::encode(&reply.for_version(peer.version)), Bytes::new())
     }
 
     async fn answer_credential(&self, peer: &PeerInfo, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {
@@ -289,6 +289,10 @@ impl Inner {
     async fn tier(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let invalid = |reason: String| TierReply::Error(TierError::Invalid { reason });
         let reply = match (forebay_wire::decode::<TierRequest>(body), self.member()) {
+            (Ok(TierRequest::MoveData(request)), Some(member)) if caller(peer) == Caller::Host => {
+                let rewriter = crate::rewrite::Rewriter::new(member, self.counters.clone(), &self.config.name);
+                Box::pin(rewriter.move_data(*request)).await.map_or_else(TierReply::Error, TierReply::DataMoved)
+            }
             (Ok(request), Some(member)) => {
                 member.answer_tier(peer, request).await.unwrap_or_else(TierReply::Error).for_version(peer.version)
             }

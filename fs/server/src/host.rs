@@ -160,6 +160,7 @@ pub(crate) struct Member {
     pub details: crate::cluster::details::KnownDetails,
     pub rebuilds: Rebuilds,
     pub rewrites: Rewrites,
+    pub failing_purges: crate::purge::Failing,
     pub links: crate::cluster::links::Links,
     pub scrubs: Scrubs,
     pub receipt_key: ReceiptKey,
@@ -294,6 +295,12 @@ impl Inner {
                 suspended,
             ]);
             let counts = counts.chain(member.rewrites.counts()).chain(member.scrubs.counts(&drives));
+            let (left_bytes, bytes_per_sec) = member.mover.compaction_progress();
+            let counts = counts.chain([
+                (forebay_wire::stats::REWRITE_EVICTED_BYTES, left_bytes),
+                (forebay_wire::stats::REWRITE_EVICTED_BYTES_PER_SEC, bytes_per_sec),
+                (forebay_wire::stats::FAILING_PURGES, member.failing_purges.count()),
+            ]);
             let counts = counts.chain(self.access.counts(&self.config.key));
             stats.counts.extend(counts.map(|(name, value)| (name.to_owned(), value)));
         }
@@ -426,6 +433,7 @@ impl Inner {
             details: Default::default(),
             rebuilds,
             rewrites: Rewrites::new(id, &map),
+            failing_purges: Default::default(),
             links: Default::default(),
             scrubs,
             receipt_key: receipt_key.clone(),

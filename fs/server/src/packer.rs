@@ -18,6 +18,7 @@ use forebay_meta::{FragmentedFile, Input};
 use forebay_mover::Stores;
 use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
 use forebay_wire::details::BackgroundWork;
+use forebay_wire::map::DriveClass;
 use futures::StreamExt;
 
 use crate::host::Member;
@@ -160,7 +161,10 @@ impl Packer {
                 return Ok(PassOutcome::Changed);
             }
             let mut now = attr.version;
-            let mut parts = futures::stream::iter(plan(&extents, stripe_bytes))
+            // Defragmenting idle data would bring it back to the hot drives.
+            let (map, mut parts) = (self.member.map.get(), plan(&extents, stripe_bytes));
+            parts.retain(|part| part.expect.iter().all(|it| map.extent_class(it) != Some(DriveClass::Warm)));
+            let mut parts = futures::stream::iter(parts)
                 .map(|part| self.pack(fs, ino, class, part))
                 .buffer_unordered(CONCURRENT_PARTS);
             while let Some(ended) = parts.next().await {

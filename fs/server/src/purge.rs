@@ -30,6 +30,23 @@ const RETRY: Duration = Duration::from_secs(10);
 /// A failure is reported when it has happened this often in a row.
 const FAILURES_REPORTED: u32 = 6;
 
+/// Counts the purges that keep failing. Each holds a clone meanwhile.
+#[derive(Clone, Default)]
+pub(crate) struct Failing(Arc<()>);
+
+impl Failing {
+    pub fn count(&self) -> u64 {
+        Arc::strong_count(&self.0) as u64 - 1
+    }
+}
+
+/// A purge's failures in a row.
+#[derive(Default)]
+struct Failures {
+    count: u32,
+    _reported: Option<Failing>,
+}
+
 /// Runs until the host stops.
 pub(crate) async fn run(member: Arc<Member>, host_name: String) {
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<FsId, (_, PurgePolicy, oneshot::Sender<()>)>::new());
@@ -69,7 +86,7 @@ pub(crate) async fn run(member: Arc<Member>, host_name: String) {
 
 /// Returns only when purging is off, and nothing is left to remove.
 async fn purge(member: &Member, stores: &Stores, id: FsId, policy: &PurgePolicy) {
-    let mut failures = 0;
+    let mut failures = Failures::default();
     loop {
         let attempt = async {
             let fs = stores.filesystem(id).await?;
@@ -87,15 +104,16 @@ async fn purge(member: &Member, stores: &Stores, id: FsId, policy: &PurgePolicy)
             store.set_clock(None).await
         };
         let Err::<(), ClientError>(error) = attempt.await else { return };
-        failures += 1;
-        if failures == FAILURES_REPORTED {
+        failures.count += 1;
+        if failures.count == FAILURES_REPORTED {
+            failures = Failures { _reported: Some(member.failing_purges.clone()), ..failures };
             let name = member.map.get().filesystems.iter().find(|fs| fs.id == id).map(|fs| fs.name.clone());
             report(member, EventSeverity::Warning, &name.unwrap_or_default(), format!("cannot go on: {error}")).await;
         }
         tracing::debug!(%id, %error, "cannot purge now");
         stores.close().await;
         // The cause is elsewhere, and a walk starts over.
-        sleep(RETRY * failures.min(360)).await;
+        sleep(RETRY * failures.count.min(360)).await;
     }
 }
 
@@ -131,13 +149,13 @@ async fn take_steps(
     (fs, store): (&Filesystem, &Store),
     policy: &PurgePolicy,
     clock: &watch::Sender<Clock>,
-    failures: &mut u32,
+    failures: &mut Failures,
 ) -> Result<(), ClientError> {
     let mut last_error = None;
     loop {
         let now = clock.borrow().clone();
         let Advanced { pass, removed, error, is_finished } = pass::advance(store, policy, &now).await?;
-        *failures = 0;
+        *failures = Failures::default();
         if is_finished {
             return Ok(());
         }

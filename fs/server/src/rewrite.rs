@@ -3,7 +3,10 @@
 //! That compacts sparse stripes, converts stripes to the cluster's erasure code, and empties oversized placement groups.
 //! A round makes a [`survey`] of each shard, derives a [`plan`], and [copies](copy) it batch by batch. Shared data is
 //! copied once, and files, clones and snapshots go on sharing it. Nothing is persisted: a new leader starts with a survey.
+//!
+//! Data stays on its class of drives, unless a mover asks for it to be moved ([`classes`]).
 
+mod classes;
 mod copy;
 mod plan;
 mod progress;
@@ -13,13 +16,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use forebay_cluster::placement::groups_for_rewrites;
 use forebay_mover::Stores;
 use forebay_types::ShardId;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::details::BackgroundWork;
-use forebay_wire::map::ClusterMap;
+use forebay_wire::details::{BackgroundWork, DriveSpace};
+use forebay_wire::map::{ClusterMap, DriveClass};
 
-use self::plan::{Batch, Goal, Reason};
+use self::plan::{Batch, Goal, Reason, WarmGroups};
 pub(crate) use self::progress::Rewrites;
 use self::survey::{Census, ShardState};
 use crate::host::Member;
@@ -95,10 +99,16 @@ impl Rewriter {
         let (details, map) = (self.member.details(DETAILS_AGE).await?, self.member.map.get());
         let is_short_of_space = self.member.drives.stats().await.iter().any(|drive| {
             drive.failure.is_empty()
+                && map.drive_class(drive.drive) == DriveClass::Hot
                 && drive.free_bytes < map.settings.spare_bytes(drive.capacity_bytes) + drive.capacity_bytes / SHORT_PART
         });
         let writable = map.groups.iter().find(|group| group.writable)?.geometry;
-        Some(Goal { code: map.geometry, writable, is_short_of_space, details })
+        let groups = map.groups.iter().filter(|group| group.class() == DriveClass::Warm);
+        let warm = WarmGroups {
+            is_retiring: groups.map(|group| (group.id, map.is_retiring(group))).collect(),
+            take_stripes: !groups_for_rewrites(&map, DriveClass::Warm).is_empty(),
+        };
+        Some(Goal { code: map.geometry, writable, is_short_of_space, details, warm })
     }
 
     /// Surveys a shard, and rewrites what is due.
@@ -151,7 +161,7 @@ impl Rewriter {
                 return false;
             };
             // A rebuild comes first, unless it may need the space.
-            let is_urgent = batch.reason == Reason::Sparse && now.is_short_of_space;
+            let is_urgent = batch.reason == Reason::Sparse && batch.to == DriveClass::Hot && now.is_short_of_space;
             if self.member.metadata.leads(shard).is_none()
                 || now.details.paused.contains(&BackgroundWork::Rewrite)
                 || (now.details.has_older_clients && batch.is_in_snapshot())
@@ -159,7 +169,7 @@ impl Rewriter {
             {
                 return false;
             }
-            if batch.reason == Reason::Sparse || self.has_room().await {
+            if batch.reason == Reason::Sparse || self.has_room(batch.to).await {
                 return true;
             }
             // Nothing announces that the old stripes have been erased.
@@ -168,19 +178,25 @@ impl Rewriter {
     }
 
     /// Whether the copies whose old stripes are not erased yet leave most of the free space to jobs.
-    async fn has_room(&self) -> bool {
+    async fn has_room(&self, class: DriveClass) -> bool {
         let (map, unerased_bytes) = (self.member.map.get(), self.member.rewrites.unerased_bytes());
         let leaders = map.hosts.len().min(map.shards.len()) as u64;
         unerased_bytes == 0
-            || matches!(
-                self.member.call_group(ClusterRequest::Space).await,
-                Ok(ClusterReply::Space(Some(space))) if 2 * leaders * unerased_bytes < space.free_bytes
-            )
+            || self.member.space(class).await.is_some_and(|it| 2 * leaders * unerased_bytes < it.free_bytes)
+    }
+}
+
+impl Member {
+    /// The space of all drives of a class, if the cluster group knows it.
+    pub(crate) async fn space(&self, class: DriveClass) -> Option<DriveSpace> {
+        let request = if class == DriveClass::Hot { ClusterRequest::Space } else { ClusterRequest::WarmSpace };
+        let Ok(ClusterReply::Space(space)) = self.call_group(request).await else { return None };
+        space
     }
 }
 
 /// Whether slots are moving away from a drive that is down or draining.
-fn is_rebuilding(map: &ClusterMap) -> bool {
+pub(crate) fn is_rebuilding(map: &ClusterMap) -> bool {
     let mut sources = map.groups.iter().flat_map(|group| &group.moves).map(|slot| slot.from.first());
     sources.any(|drive| drive.is_none_or(|drive| !map.drive_takes_new(*drive)))
 }

@@ -9,17 +9,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster};
+use forebay_cluster::placement::groups_for_rewrites;
 use forebay_meta::OpenTable;
 use forebay_mover::Stores;
 use forebay_tier::evict::policy::{Policy, Pressure, REPORT_XATTR, Report, XATTR};
 use forebay_types::{Cred, FsId, InodeId, SessionId, ShardId};
+use forebay_wire::details::{BackgroundWork, DriveSpace};
 use forebay_wire::level::Level;
+use forebay_wire::map::DriveClass;
 use forebay_wire::meta::{MetaReply, ReadOp, XattrWhen};
-use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest, WarmStep};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Member;
+use crate::rewrite::is_rebuilding;
 
 const SHARD: ShardId = ShardId(0);
 /// Interval between checks for due work.
@@ -63,21 +67,39 @@ fn policies(member: &Member) -> Vec<(FsId, Policy)> {
     usable.filter_map(|fs| Some((fs.id, root_xattr(member, fs.id, XATTR)?))).collect()
 }
 
-/// When a policy's next passes are due.
-struct Schedule {
-    policy: Policy,
+/// The passes of a policy, in their order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// From the hot drives to the warm ones.
+    Demote,
+    /// From any drives to the cold tier by age, and from the hot ones for space.
+    Evict,
+    /// From the warm drives to the cold tier, for space.
+    EvictWarm,
+}
+
+/// When a kind of pass is due again, and why the last one failed.
+#[derive(Clone)]
+struct Due {
     by_age: Instant,
     by_space: Instant,
+    error: Option<String>,
+}
+
+struct Schedule {
+    policy: Policy,
+    /// By [`Pass`].
+    passes: [Due; 3],
 }
 
 async fn apply_policies(member: &Member, stores: &Stores) {
-    let (mut led, mut pressure, mut schedules) = (None, Pressure::default(), BTreeMap::<FsId, Schedule>::new());
+    let (mut led, mut pressures, mut schedules) = (None, <[Pressure; 2]>::default(), BTreeMap::<FsId, Schedule>::new());
     loop {
         sleep(INTERVAL).await;
         let term = member.metadata.leads(SHARD).filter(|_| member.client.level() >= Level::TWO);
         let current = if term.is_some() { policies(member) } else { Vec::new() };
         if std::mem::replace(&mut led, term) != term && !current.is_empty() {
-            pressure.took_over(member.clock.millis());
+            pressures.iter_mut().for_each(|pressure| pressure.took_over(member.clock.millis()));
         }
         schedules.retain(|id, schedule| current.iter().any(|(fs, policy)| fs == id && *policy == schedule.policy));
         if current.is_empty() {
@@ -85,45 +107,99 @@ async fn apply_policies(member: &Member, stores: &Stores) {
         }
         for (fs, policy) in current {
             let now = Instant::now();
-            let schedule = schedules.entry(fs).or_insert(Schedule { policy, by_age: now, by_space: now });
-            if let Err(error) = apply_if_due(member, stores, fs, schedule, &mut pressure).await {
-                tracing::debug!(%fs, %error, "cannot apply the tiering policy now");
-                stores.close().await;
+            let passes = std::array::from_fn(|_| Due { by_age: now, by_space: now, error: None });
+            let schedule = schedules.entry(fs).or_insert(Schedule { policy, passes });
+            for pass in [Pass::Demote, Pass::Evict, Pass::EvictWarm] {
+                let pressure = &mut pressures[usize::from(pass == Pass::EvictWarm)];
+                if let Err(error) = apply_if_due(member, stores, (fs, pass), schedule, pressure).await {
+                    tracing::debug!(%fs, %error, "cannot apply the tiering policy now");
+                    stores.close().await;
+                }
             }
         }
+    }
+}
+
+/// Whether a policy has a kind of pass, and the cluster can make it now. Other alerts say why it cannot.
+async fn is_possible(member: &Member, policy: &Policy, pass: Pass) -> bool {
+    match pass {
+        Pass::Demote => {
+            policy.warm_after_s.is_some()
+                && !groups_for_rewrites(&member.map.get(), DriveClass::Warm).is_empty()
+                && !member.is_paused(BackgroundWork::Rewrite).await
+        }
+        Pass::Evict => policy.tier.is_some(),
+        Pass::EvictWarm => policy.tier.is_some() && member.map.get().has_warm_drives(),
     }
 }
 
 async fn apply_if_due(
     member: &Member,
     stores: &Stores,
-    fs: FsId,
-    schedule: &mut Schedule,
+    (fs, pass): (FsId, Pass),
+    Schedule { policy, passes }: &mut Schedule,
     pressure: &mut Pressure,
 ) -> Result<(), ClientError> {
-    let started = Instant::now();
-    let mut free_bytes = 0;
-    if let Some(marks) = schedule.policy.watermarks.filter(|_| started >= schedule.by_space) {
-        let space = stores.filesystem(fs).await?.statfs().await?;
-        let used_bytes = space.total_bytes.saturating_sub(space.free_bytes);
-        free_bytes = pressure.excess(member.clock.millis(), marks, (used_bytes, space.total_bytes));
-    }
-    let interval = schedule.policy.interval_ms().map(Duration::from_millis);
-    if free_bytes == 0 && (interval.is_none() || started < schedule.by_age) {
+    if !is_possible(member, policy, pass).await {
         return Ok(());
     }
-    let is_current = || root_xattr::<Policy>(member, fs, XATTR).as_ref() == Some(&schedule.policy);
-    let (progress, error) = run_task(member, TaskSpec::ApplyPolicy { fs, free_bytes }, is_current).await?;
-    let freed_bytes = progress.done_bytes.saturating_sub(progress.saved_bytes);
-    pressure.freed(member.clock.millis(), freed_bytes);
-    // A pause as long as the pass keeps the walk of a huge tree from running all the time.
-    let pause = started.elapsed().min(Duration::from_secs(3600));
-    schedule.by_age = Instant::now() + interval.unwrap_or_default().max(pause);
-    if error.is_some() || freed_bytes < free_bytes {
-        schedule.by_space = Instant::now() + FRUITLESS_PAUSE.max(if freed_bytes == 0 { pause } else { Duration::ZERO });
+    let started = Instant::now();
+    let can_demote = pass == Pass::Evict
+        && started >= passes[Pass::Demote as usize].by_space
+        && is_possible(member, policy, Pass::Demote).await;
+    let due = &mut passes[pass as usize];
+    let mut free_bytes = 0;
+    if let Some(marks) = policy.watermarks.filter(|_| started >= due.by_space) {
+        let space = match pass {
+            Pass::Demote => member.space(DriveClass::Hot).await,
+            Pass::EvictWarm => member.space(DriveClass::Warm).await,
+            // This includes the filesystem's capacity, which only an eviction relieves.
+            Pass::Evict => {
+                let space = stores.filesystem(fs).await?.statfs().await?;
+                Some(DriveSpace { total_bytes: space.total_bytes, free_bytes: space.free_bytes })
+            }
+        };
+        let mut excess =
+            |space: DriveSpace| pressure.excess(member.clock.millis(), marks, (space.used_bytes(), space.total_bytes));
+        free_bytes = space.map_or(0, &mut excess);
+        // The drives may have filled since the last demotion. The next one comes first.
+        if free_bytes > 0 && can_demote && member.space(DriveClass::Hot).await.map_or(0, excess) > 0 {
+            free_bytes = 0;
+        }
     }
-    let (time_s, error) = (member.metadata.now().secs, error.map(|error| error.to_string()));
-    record(member, stores, fs, Report { time_s, files: progress.done_files, bytes: progress.done_bytes, error }).await
+    let (interval, spec) = match pass {
+        // A rebuild comes first, unless writers need the space.
+        Pass::Demote if free_bytes == 0 && is_rebuilding(&member.map.get()) => return Ok(()),
+        Pass::Demote => (policy.warm_interval_ms(), TaskSpec::Warm { fs, step: WarmStep::ApplyPolicy(free_bytes) }),
+        Pass::Evict => (policy.interval_ms(), TaskSpec::ApplyPolicy { fs, free_bytes }),
+        Pass::EvictWarm => (None, TaskSpec::Warm { fs, step: WarmStep::Evict(free_bytes) }),
+    };
+    let interval = interval.map(Duration::from_millis);
+    let mut report = Report::default();
+    if free_bytes > 0 || (interval.is_some() && started >= due.by_age) {
+        let is_current = || root_xattr::<Policy>(member, fs, XATTR).as_ref() == Some(policy);
+        let (progress, error) = run_task(member, spec, is_current).await?;
+        let freed_bytes = if pass == Pass::Demote {
+            (report.warm_files, report.warm_bytes) = (progress.done_files, progress.moved_bytes);
+            progress.moved_bytes
+        } else {
+            (report.files, report.bytes) = (progress.done_files, progress.done_bytes);
+            progress.done_bytes.saturating_sub(progress.saved_bytes)
+        };
+        pressure.freed(member.clock.millis(), freed_bytes);
+        // A pause as long as the pass keeps the walk of a huge tree from running all the time.
+        let pause = started.elapsed().min(Duration::from_secs(3600));
+        due.by_age = Instant::now() + interval.unwrap_or_default().max(pause);
+        if error.is_some() || freed_bytes < free_bytes {
+            due.by_space = Instant::now() + FRUITLESS_PAUSE.max(if freed_bytes == 0 { pause } else { Duration::ZERO });
+        }
+        due.error = error.map(|error| error.to_string());
+    } else if interval.is_some() || started < due.by_space || due.error.take().is_none() {
+        // Otherwise the shortage that the error was about is over, and no later pass would clear it.
+        return Ok(());
+    }
+    (report.time_s, report.error) = (member.metadata.now().secs, passes.iter().find_map(|due| due.error.clone()));
+    record(member, stores, fs, report).await
 }
 
 /// Logs and stores the report of a pass, unless it has nothing new.
@@ -131,6 +207,9 @@ async fn record(member: &Member, stores: &Stores, fs: FsId, report: Report) -> R
     let is_same_error = root_xattr::<Report>(member, fs, REPORT_XATTR).unwrap_or_default().error == report.error;
     if report.files > 0 {
         tracing::info!(%fs, files = report.files, bytes = report.bytes, "the tiering policy evicted files");
+    } else if report.warm_bytes > 0 {
+        let (files, bytes) = (report.warm_files, report.warm_bytes);
+        tracing::info!(%fs, files, bytes, "the tiering policy moved files to the warm drives");
     } else if is_same_error {
         return Ok(());
     }

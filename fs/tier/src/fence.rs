@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use forebay_types::{FsId, TierId, Uuid};
 use forebay_wire::access::site_tier;
-use forebay_wire::tier::{TaskSpec, TierError};
+use forebay_wire::tier::{TaskSpec, TierError, WarmStep};
 
 /// Maximum time for which one request keeps a fence in place.
 const HOLD_MAX_MS: u32 = 120_000;
@@ -24,6 +24,7 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
         TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } | TaskSpec::CompactEvicted { fs, .. } => {
             *fs == of
         }
+        TaskSpec::Warm { fs, step } => *fs == of && matches!(step, WarmStep::Evict(_)),
         TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } | TaskSpec::ReleaseTier { .. } => {
             false
         }

@@ -245,8 +245,10 @@ pub enum ClusterRequest {
     },
     /// Get the racks, and what steers background work. Returns [`ClusterReply::Details`].
     Details,
-    /// Get the space of the drives. Returns [`ClusterReply::Space`].
+    /// Get the space of the hot drives. Returns [`ClusterReply::Space`].
     Space,
+    /// The same for the warm drives.
+    WarmSpace,
 }
 
 /// An administrative change to the cluster.
@@ -376,6 +378,13 @@ pub enum AdminRequest {
     SetGeometry(Geometry),
     /// Pause or resume background work.
     SetPaused(Vec<(BackgroundWork, bool)>),
+    /// [`Self::AddDrives`] for the warm tier.
+    AddWarmDrives {
+        /// The host's name.
+        host: String,
+        /// Each drive's identity and size.
+        drives: Vec<(Uuid, u64)>,
+    },
 }
 
 /// The latency reported for a host that has not replied to repeated requests for 3 s.

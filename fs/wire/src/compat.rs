@@ -85,7 +85,7 @@ impl Request for ClusterRequest {
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => V20,
             Self::ReportDeduplicated(_) | Self::Deduplicated(_) => V20,
             Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => V21,
-            Self::Relay { .. } | Self::Relayed { .. } | Self::Details | Self::Space => V21,
+            Self::Relay { .. } | Self::Relayed { .. } | Self::Details | Self::Space | Self::WarmSpace => V21,
         }
     }
 }
@@ -111,7 +111,7 @@ impl Request for AdminRequest {
             | Self::UpdateTier { .. } => V19,
             Self::DeleteFs { .. } | Self::Snapshot(_) => V19,
             Self::Access(_) | Self::CreateOwnedFs(_) => V20,
-            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) => V21,
+            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) | Self::AddWarmDrives { .. } => V21,
         }
     }
 }
@@ -299,7 +299,7 @@ impl Request for TierRequest {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
-            Self::Generations { .. } | Self::FindMarker { .. } => V21,
+            Self::Generations { .. } | Self::FindMarker { .. } | Self::MoveData(_) => V21,
             Self::Share { step: ShareStep::Start(spec), .. } if spec.kind == ShareKind::ExportParts => V21,
             Self::Identity { .. } | Self::ReadColdOf { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {
@@ -325,7 +325,7 @@ impl Request for TaskSpec {
             | Self::Download { .. }
             | Self::Collect { .. } => V19,
             Self::ReleaseTier { .. } => V20,
-            Self::Job(_) | Self::CompactEvicted { .. } => V21,
+            Self::Job(_) | Self::CompactEvicted { .. } | Self::Warm { .. } => V21,
         }
     }
 }

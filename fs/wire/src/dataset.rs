@@ -74,7 +74,7 @@ pub enum DatasetState {
     Hot,
     /// Being evicted or removed.
     Evicting,
-    /// Only the names are in the filesystem, and whatever jobs have read on demand.
+    /// Only the names are in the hot tier, and whatever jobs have read on demand.
     Cold,
     /// Stopped by a problem that its user must fix.
     Failed,

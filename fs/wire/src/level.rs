@@ -135,7 +135,7 @@ impl ClusterRequest {
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => Level::THREE,
-            Self::Details | Self::Space => Level::FOUR,
+            Self::Details | Self::Space | Self::WarmSpace => Level::FOUR,
             Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => {
                 Level::FOUR
             }
@@ -164,7 +164,9 @@ impl AdminRequest {
             Self::ReattachTier { .. } | Self::AttachStore { .. } | Self::UpdateTier { .. } => Level::TWO,
             Self::DeleteFs { .. } | Self::Snapshot(_) => Level::TWO,
             Self::Access(_) | Self::CreateOwnedFs(_) => Level::THREE,
-            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) => Level::FOUR,
+            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) | Self::AddWarmDrives { .. } => {
+                Level::FOUR
+            }
         }
     }
 }
@@ -276,7 +278,7 @@ impl TaskSpec {
             // Both rely on the leader of every shard, and the collector on every mover.
             Self::ApplyPolicy { .. } | Self::Collect { .. } => Level::TWO,
             Self::Upload { .. } | Self::Download { .. } => Level::TWO,
-            Self::Job(_) | Self::CompactEvicted { .. } => Level::FOUR,
+            Self::Job(_) | Self::CompactEvicted { .. } | Self::Warm { .. } => Level::FOUR,
         }
     }
 }

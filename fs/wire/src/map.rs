@@ -3,8 +3,12 @@
 //! The cluster group owns the map, all other processes cache it, and its epoch is its version. This module holds only
 //! the data; the rules that change it are in `forebay-cluster`.
 
+mod class;
+
 use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, PgId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
+
+pub use self::class::DriveClass;
 
 /// One version of the cluster map.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -116,6 +120,7 @@ pub enum HostState {
 
 /// A drive.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(from = "class::EncodedDrive", into = "class::EncodedDrive")]
 pub struct DriveEntry {
     /// Its id.
     pub id: DriveId,
@@ -131,6 +136,8 @@ pub struct DriveEntry {
     pub draining: bool,
     /// Its health, judged by latency and errors.
     pub health: DriveHealth,
+    /// The tier that it belongs to.
+    pub class: DriveClass,
 }
 
 /// A drive's health.
@@ -165,7 +172,8 @@ pub struct PlacementGroup {
     pub drives: Vec<DriveId>,
     /// Whether new stripes may be allocated in it.
     pub writable: bool,
-    /// The layout it belongs to. Groups of one layout were computed together and share load evenly.
+    /// The layout it belongs to. Groups of one layout were computed together and share load evenly. The highest bit is
+    /// the [class](Self::class).
     pub layout: u32,
     /// Slots that were reassigned to a drive that may not have all their chunks yet, ordered by index.
     pub moves: Vec<SlotMove>,

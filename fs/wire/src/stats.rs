@@ -39,12 +39,20 @@ pub const REWRITE_SPARSE_BYTES: &str = "rewrite_sparse_bytes";
 pub const REWRITE_CODE_BYTES: &str = "rewrite_code_bytes";
 /// Live bytes that it has yet to move out of oversized placement groups.
 pub const REWRITE_PLACEMENT_BYTES: &str = "rewrite_placement_bytes";
-/// The part of these that waits until no client of an older release has a session.
+/// Live bytes that it has been asked to move to or from warm drives, and has yet to.
+pub const REWRITE_CLASS_BYTES: &str = "rewrite_class_bytes";
+/// Live bytes that its running compactions of evicted packs have yet to copy.
+pub const REWRITE_EVICTED_BYTES: &str = "rewrite_evicted_bytes";
+/// The mean rate of those compactions.
+pub const REWRITE_EVICTED_BYTES_PER_SEC: &str = "rewrite_evicted_bytes_per_sec";
+/// The part of the stripes' bytes that waits until no client of an older release has a session.
 pub const REWRITE_HELD_BYTES: &str = "rewrite_held_bytes";
 /// The recent rate at which it rewrites them.
 pub const REWRITE_BYTES_PER_SEC: &str = "rewrite_bytes_per_sec";
 /// 1 if its rewrites have only failed for ten minutes.
 pub const REWRITE_STALLED: &str = "rewrite_stalled";
+/// The filesystems whose purge it runs, and keeps failing.
+pub const FAILING_PURGES: &str = "failing_purges";
 /// The bytes on its drives that its running scrub has yet to read.
 pub const SCRUB_LEFT_BYTES: &str = "scrub_left_bytes";
 /// The mean rate of that scrub.

@@ -6,6 +6,7 @@
 
 mod job;
 mod source;
+mod warm;
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, FsId, InodeId, ObjectRef, TaskId, TierId, Uuid};
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::job::{Generation, JobTask};
 pub use self::source::{LeftOut, LeftOutReason, LinkScope, Staging};
+pub use self::warm::{DataMove, DataMoved, STRIPES_PER_MOVE, WarmStep};
 
 /// A request to a host's movers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -137,6 +139,8 @@ pub enum TierRequest {
         /// The marker's random name.
         marker: TaskId,
     },
+    /// Move data of a shard that this host leads to the other class of drives. Returns [`TierReply::DataMoved`].
+    MoveData(Box<DataMove>),
 }
 
 /// When to write the object that identifies a tier.
@@ -237,7 +241,7 @@ pub enum TaskSpec {
         /// Skip names that match one of these globs.
         exclude: Vec<String>,
     },
-    /// Copy cold data to the hot tier.
+    /// Copy cold and warm data to the hot tier.
     Recall {
         /// The filesystem.
         fs: FsId,
@@ -343,6 +347,13 @@ pub enum TaskSpec {
         fs: FsId,
         /// Only count.
         dry_run: bool,
+    },
+    /// Move data to the warm drives, or evict it from there.
+    Warm {
+        /// The filesystem.
+        fs: FsId,
+        /// What to do.
+        step: WarmStep,
     },
 }
 
@@ -462,6 +473,8 @@ pub enum TierReply {
     Data(Bytes),
     /// Reply to [`TierRequest::Generations`], newest first.
     Generations(Vec<Generation>),
+    /// Reply to [`TierRequest::MoveData`]; `None` from a host that does not lead the shard.
+    DataMoved(Option<DataMoved>),
 }
 
 /// A task's progress.

@@ -28,6 +28,9 @@ pub struct TierModel {
     pub directories: BTreeMap<Uuid, InodeId>,
     /// The hot datasets, with their contents.
     pub hot: BTreeMap<Uuid, Uuid>,
+    /// The size of the warm drives, and their datasets.
+    pub warm_bytes: u64,
+    pub warm: BTreeSet<Uuid>,
     /// The tasks that have run, with their sources.
     pub tasks: Vec<(Step, String)>,
     journal: BTreeMap<Target, Entry>,
@@ -41,6 +44,8 @@ impl Default for TierModel {
         Self {
             total_bytes,
             other_bytes: 0,
+            warm_bytes: 0,
+            warm: BTreeSet::new(),
             scratch_bytes: BTreeMap::new(),
             quotas: BTreeMap::new(),
             reserved_bytes: 0,
@@ -115,7 +120,9 @@ impl World {
                 let within = |(owner, limit): (&Owner, &u64)| {
                     (*owner, Space { total_bytes: *limit, free_bytes: limit.saturating_sub(self.tier.used_bytes()) })
                 };
-                Ok(DatasetAnswer::Space(space, BTreeMap::new(), self.tier.quotas.iter().map(within).collect()))
+                let total_bytes = self.tier.warm_bytes;
+                let warm = Space { total_bytes, free_bytes: total_bytes - 1000 * self.tier.warm.len() as u64 };
+                Ok(DatasetAnswer::Space([space, warm], BTreeMap::new(), self.tier.quotas.iter().map(within).collect()))
             }
             DatasetAction::Inventory => Ok(DatasetAnswer::Inventory(self.tier.directories.keys().copied().collect())),
             DatasetAction::Probe(source) => self.probe(&source.uri, false).map(|answer| match answer {
@@ -144,6 +151,12 @@ impl World {
             tier.ensure(dataset.id);
         }
         let Some(dir) = tier.directories.get(&dataset.id).copied() else { return Ok(DatasetAnswer::Gone) };
+        if step == Step::Evict && dataset.demotes && 1000 * (tier.warm.len() as u64 + 1) <= tier.warm_bytes {
+            tier.hot.remove(&dataset.id);
+            tier.warm.insert(dataset.id);
+            return Ok(DatasetAnswer::Demoted);
+        }
+        tier.warm.remove(&dataset.id);
         tier.tasks.push((step, dataset.source.uri.clone()));
         let (before, mut done) = (tier.used_bytes(), finished(10, 1000));
         match step {

@@ -5,8 +5,9 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use forebay_client::{ClientError, wall_clock};
+use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_types::{Errno, InodeId, Owner, TierId, Uuid};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::dataset::{DONORS_XATTR, Donor};
 use forebay_wire::meta::{QuotaState, XattrWhen};
 use forebay_wire::xattr;
@@ -30,6 +31,26 @@ impl ForebayFs {
     }
 }
 
+async fn warm_space(fs: &Filesystem) -> Result<Space, ClientError> {
+    if !fs.cluster().map().await?.has_warm_drives() {
+        return Ok(Space::default());
+    }
+    let ask = async |request| match fs.cluster().ask(&request).await? {
+        ClusterReply::Space(space) => {
+            Ok(space.map(|it| Space { total_bytes: it.total_bytes, free_bytes: it.free_bytes }))
+        }
+        _ => Err(ClientError::UnexpectedReply { what: "Space" }),
+    };
+    let mut warm = ask(ClusterRequest::WarmSpace).await?.unwrap_or_default();
+    if let Some(capacity) = fs.quota().capacity().await? {
+        let used = fs.quota().usage(&[Owner::FILESYSTEM]).await?.first().map_or(0, |(used, _)| used.bytes);
+        if ask(ClusterRequest::Space).await?.is_some_and(|hot| capacity.saturating_sub(used) <= hot.free_bytes) {
+            warm.free_bytes = 0;
+        }
+    }
+    Ok(warm)
+}
+
 #[async_trait]
 impl DatasetFs for ForebayFs {
     async fn space(&self) -> Result<Space, FsError> {
@@ -37,6 +58,12 @@ impl DatasetFs for ForebayFs {
         let found = calls.fs.statfs().await;
         let found = self.said(calls.fs.session(), "/".into(), found).await?;
         Ok(Space { total_bytes: found.total_bytes, free_bytes: found.free_bytes })
+    }
+
+    async fn warm_space(&self) -> Result<Space, FsError> {
+        let calls = self.calls().await?;
+        let found = warm_space(&calls.fs).await;
+        self.said(calls.fs.session(), "/".into(), found).await
     }
 
     async fn scratch_bytes(&self, scratch: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError> {

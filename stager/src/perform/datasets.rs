@@ -1,9 +1,9 @@
 //! Performs the actions of datasets.
 
-use forebay_types::InodeId;
+use forebay_types::{InodeId, TaskId};
 use forebay_wire::dataset::Donor;
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{Progress, Staging, TaskSpec, TierError};
+use forebay_wire::tier::{Progress, Staging, TaskSpec, TierError, WarmStep};
 
 use super::{Performer, Stop, tier_user};
 use crate::core::datasets::{Dataset, DatasetAction, DatasetAnswer, Source, Step};
@@ -27,8 +27,9 @@ impl Performer {
                 // Scratch first: bytes written between the two calls then count twice, and never not at all.
                 let used = self.call(StagingDirection::In, self.fs.scratch_bytes(&scratch)).await?;
                 let space = self.call(StagingDirection::In, self.fs.space()).await?;
+                let warm = self.call(StagingDirection::In, self.fs.warm_space()).await?;
                 Ok(DatasetAnswer::Space(
-                    space,
+                    [space, warm],
                     used,
                     self.call(StagingDirection::In, self.fs.quota_space(&owners)).await?,
                 ))
@@ -44,12 +45,25 @@ impl Performer {
                 let Some((dir, spec)) = self.dataset_spec(step, &dataset, donors).await? else {
                     return Ok(DatasetAnswer::Gone);
                 };
+                if step == Step::Evict && dataset.demotes && self.demote(task, dir, stop.clone()).await? {
+                    return Ok(DatasetAnswer::Demoted);
+                }
                 let ended = self.follow_task(task, spec, StagingDirection::In, stop, report).await?;
                 ended
                     .map(|done| DatasetAnswer::Finished(dir, done))
                     .map_err(|error| problem_of(&error, StagingDirection::In))
             }
         }
+    }
+
+    /// Tries to move a directory's data to the warm drives. If that fails, an eviction frees the space instead.
+    async fn demote(&self, mut task: TaskId, root: InodeId, stop: Stop) -> Result<bool, Problem> {
+        task.0[0] = task.0[0].wrapping_add(1);
+        let spec = TaskSpec::Warm { fs: self.fs.fs_id(), step: WarmStep::Demote(root) };
+        let ended = self.follow_task(task, spec, StagingDirection::In, stop, |_| {}).await?;
+        Ok(ended
+            .inspect_err(|error| tracing::info!(%error, "a dataset is evicted, not moved to the warm drives"))
+            .is_ok())
     }
 
     /// Returns the dataset's directory and the specification of a task; `None` if the directory is gone.

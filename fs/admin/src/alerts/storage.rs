@@ -1,6 +1,7 @@
 //! The rules about hosts, drives, redundancy and space.
 
 use forebay_stager::core::{short_duration, short_size};
+use forebay_wire::map::DriveClass;
 use forebay_wire::report::{HostReport, MetadataDisk};
 use forebay_wire::scrub::DamageKind;
 
@@ -57,6 +58,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         racks(&status.racks, state.racks_suffice, found);
     }
     background(&status.background, found);
+    warm_drives(status, found);
     if let Some(space) = &status.capacity {
         capacity(space, &status.drives, found);
     }
@@ -106,6 +108,16 @@ fn host(host: &Host, found: &mut Findings) {
     } else if host.slow {
         let cause = format!("host {name} is much slower than the others");
         found.add(Warning, "host-slow", name, cause, "check its load, its network and its metadata disk");
+    }
+    if host.counters.as_ref().is_some_and(|all| all.get(forebay_wire::stats::FAILING_PURGES) > 0) {
+        let cause = format!("host {name} keeps failing to purge a filesystem");
+        found.add(
+            Warning,
+            "purge-failing",
+            name,
+            cause,
+            "fix the cause that 'forebay events' gives; it resumes by itself",
+        );
     }
     if host.draining {
         let remedy = "remove it once 'forebay status' shows it as drained";
@@ -164,7 +176,8 @@ fn drive(drive: &Drive, found: &mut Findings) {
         let what = format!("has {} to repair", count(drive.damaged_chunks as usize, "corrupt chunk"));
         warn("chunks-damaged", &what, "they are repaired from parity; if they stay, run 'forebay scrub'");
     }
-    if drive.full {
+    // No write needs a warm drive. The policy reports what it cannot move there.
+    if drive.full && drive.class == DriveClass::Hot {
         warn("drive-full", "has no room for new data", "remove or evict files, or add drives");
     }
 }
@@ -267,10 +280,31 @@ fn background(work: &Background, found: &mut Findings) {
     }
 }
 
+fn warm_drives(status: &Status, found: &mut Findings) {
+    let Ok(code) = status.geometry.parse::<forebay_types::Geometry>() else { return };
+    let warm = status.drives.iter().filter(|drive| drive.class == DriveClass::Warm && !drive.draining);
+    let hosts = std::collections::BTreeSet::from_iter(warm.map(|drive| &drive.host)).len();
+    if (1..code.width()).contains(&hosts) {
+        let cause = format!(
+            "the warm drives take no data: they are on {}, and {code} needs {}",
+            count(hosts, "host"),
+            code.width()
+        );
+        found.add(
+            Warning,
+            "warm-too-few",
+            "cluster",
+            cause,
+            "run 'forebay cluster drive add --class warm' for more hosts",
+        );
+    }
+}
+
 fn capacity(space: &Capacity, drives: &[Drive], found: &mut Findings) {
     let percent = space.used_percent();
-    let up = drives.iter().filter(|drive| !matches!(drive.state, DriveCondition::Down | DriveCondition::Failed));
-    let most_drives_full = drives.iter().filter(|drive| drive.full).count() * 2 > up.count();
+    let hot = drives.iter().filter(|drive| drive.class == DriveClass::Hot);
+    let up = hot.clone().filter(|drive| !matches!(drive.state, DriveCondition::Down | DriveCondition::Failed));
+    let most_drives_full = hot.filter(|drive| drive.full).count() * 2 > up.count();
     let forecast = space.trend.and_then(|trend| Some((trend.window_s, trend.full_in_s?)));
     let is_filling = forecast.is_some_and(|(_, full_in_s)| full_in_s <= FILLING_WITHIN_S);
     let (severity, code) = if percent >= FULL_PERCENT || most_drives_full {

@@ -57,7 +57,7 @@ pub const USAGE: &[Field] =
 pub const PURGE: &[Field] = &[
     required(list("path", "The directories below which files are purged")),
     required(text("after", "How long a file must have been unused, as in 60d")),
-    text("notice", "How long before that its owner is told"),
+    text("notice", "How long before that its owner is notified"),
     text("grace", "How long it can be restored"),
     list("exempt", "Files and directories to leave out"),
     list("exempt_user", "Users whose files are left out"),
@@ -67,10 +67,10 @@ pub const PURGE: &[Field] = &[
 ];
 pub const RACK: &[Field] = &[required(text("rack", "The rack's name, or none"))];
 pub const NEW_HOSTS: &[Field] = &[Field { kind: Kind::List, ..operand("addresses", "Each host's HOST:PORT") }];
-pub const NEW_DRIVE: &[Field] = &[Field {
-    is_required: false,
-    ..operand("path", "An empty block device on the host, or PATH:SIZE for a new file")
-}];
+pub const NEW_DRIVE: &[Field] = &[
+    Field { is_required: false, ..operand("path", "An empty block device on the host, or PATH:SIZE for a new file") },
+    text("class", "hot, or warm for a slower drive that takes only idle data"),
+];
 pub const FORCE: &[Field] = &[switch("force", "Proceed although it still holds data, as with --force")];
 pub const NEW_FS: &[Field] = &[operand("name", "The filesystem's name"), COMPRESSION];
 pub const OWNED_FS: &[Field] =
@@ -145,6 +145,7 @@ pub const STORE: &[Field] = &[
 ];
 pub const POLICY: &[Field] = &[
     text("move_after", "Evict files that have been unused for this long, as in 7d"),
+    text("warm_after", "Move files that have been unused for this long to the warm drives, as in 2d"),
     text("min_size", "Keep smaller files hot"),
     text("high", "Evict when the drives are fuller than this, as in 90%, or never"),
     text("low", "Stop when the drives are this full"),

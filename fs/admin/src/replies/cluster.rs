@@ -126,6 +126,8 @@ pub struct DriveDetails {
     pub path: Option<String>,
     /// Its state in words.
     pub state: String,
+    /// The tier that it belongs to.
+    pub class: forebay_wire::map::DriveClass,
     /// Whether it is being drained.
     pub draining: bool,
     /// Its size.

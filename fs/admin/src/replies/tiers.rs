@@ -90,10 +90,12 @@ pub struct TierUsage {
 /// A tiering policy.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Policy {
-    /// The tier that takes evictions; null if it is detached.
+    /// The tier that takes evictions; null if there is none, or it is detached.
     pub tier: Option<String>,
     /// How long a file may go unused.
     pub move_after_s: Option<u64>,
+    /// How long an unused file stays on the hot drives, before it moves to the warm ones.
+    pub warm_after_s: Option<u64>,
     /// Smaller files stay hot.
     pub min_size_bytes: u64,
     /// The fullness at which the coldest files are evicted.
@@ -115,6 +117,10 @@ pub struct PolicyPass {
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
+    /// Files moved to the warm drives.
+    pub warm_files: u64,
+    /// Their stored bytes.
+    pub warm_bytes: u64,
     /// Why it has left files hot.
     pub error: Option<String>,
 }

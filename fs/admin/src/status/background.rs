@@ -17,6 +17,8 @@ pub struct Background {
     pub balance: Option<Progress>,
     /// Stripes that are due for a rewrite.
     pub rewrite: Option<Rewrite>,
+    /// Running compactions of evicted packs.
+    pub compaction: Option<Progress>,
     /// Running scrubs.
     pub scrub: Option<Progress>,
 }
@@ -42,8 +44,10 @@ pub struct Rewrite {
     pub sparse_bytes: u64,
     /// Bytes to convert to the cluster's erasure code.
     pub code_bytes: u64,
-    /// Bytes to move out of oversized placement groups.
+    /// Bytes to move out of oversized placement groups, or off warm drives that are all draining.
     pub placement_bytes: u64,
+    /// Bytes that are on their way to or from the warm drives.
+    pub class_bytes: u64,
     /// The part that is in snapshots, and waits until no client of release 0.3.0 or earlier has a session.
     pub held_bytes: u64,
     /// The hosts whose rewrites have only failed for ten minutes.
@@ -73,20 +77,27 @@ impl Progress {
 impl Background {
     /// Adds what the hosts report.
     pub(super) fn add_hosts(&mut self, hosts: &[Host]) {
-        const LEFT: [&str; 3] =
-            [stats::REWRITE_SPARSE_BYTES, stats::REWRITE_CODE_BYTES, stats::REWRITE_PLACEMENT_BYTES];
+        const LEFT: [&str; 4] = [
+            stats::REWRITE_SPARSE_BYTES,
+            stats::REWRITE_CODE_BYTES,
+            stats::REWRITE_PLACEMENT_BYTES,
+            stats::REWRITE_CLASS_BYTES,
+        ];
         let count = |host: &Host, name: &str| host.counters.as_ref().map_or(0, |all| all.get(name));
         let sum = |name: &str| hosts.iter().map(|host| count(host, name)).sum::<u64>();
-        let [sparse_bytes, code_bytes, placement_bytes] = LEFT.map(sum);
+        let [sparse_bytes, code_bytes, placement_bytes, class_bytes] = LEFT.map(sum);
         let stalled = hosts.iter().filter(|host| count(host, stats::REWRITE_STALLED) > 0);
         self.rewrite = Progress::of_hosts(hosts, &LEFT, stats::REWRITE_BYTES_PER_SEC).map(|progress| Rewrite {
             progress,
             sparse_bytes,
             code_bytes,
             placement_bytes,
+            class_bytes,
             held_bytes: sum(stats::REWRITE_HELD_BYTES),
             stalled_hosts: stalled.map(|host| host.name.clone()).collect(),
         });
+        self.compaction =
+            Progress::of_hosts(hosts, &[stats::REWRITE_EVICTED_BYTES], stats::REWRITE_EVICTED_BYTES_PER_SEC);
         self.scrub = Progress::of_hosts(hosts, &[stats::SCRUB_LEFT_BYTES], stats::SCRUB_BYTES_PER_SEC);
         let rewrite = self.rewrite.as_mut().map(|rewrite| &mut rewrite.progress);
         for (work, progress) in [(BackgroundWork::Rewrite, rewrite), (BackgroundWork::Scrub, self.scrub.as_mut())] {

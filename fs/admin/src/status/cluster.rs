@@ -7,7 +7,9 @@ use forebay_types::{DriveId, HostId, ShardId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::details::{ClusterDetails, DriveSpace};
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
+use forebay_wire::map::{
+    ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup,
+};
 
 use super::{Capacity, Drive, DriveCondition, Filesystem, Host, Progress, Rebuild, Redundancy, Status, Tier, slots};
 use crate::alerts;
@@ -29,7 +31,7 @@ impl Status {
             filesystem.sessions = report.sessions.iter().filter(|(_, _, name, _)| *name == filesystem.name).count();
         }
         status.sessions = report.sessions.len();
-        status.capacity = capacity(report);
+        [status.capacity, status.warm_capacity] = DriveClass::ALL.map(|class| capacity(report, class));
         status.background.balance = Progress::of_balance(report);
         status.redundancy = Some(redundancy(report, report.map.shards.len().saturating_sub(leaders.len())));
         status.health = alerts::health(&alerts::evaluate(&status));
@@ -118,6 +120,7 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
         id: entry.id.0,
         host: map.host(entry.host).map_or_else(|| entry.host.to_string(), |host| host.name.clone()),
         state,
+        class: entry.class,
         draining: entry.draining,
         capacity_bytes: entry.capacity_bytes,
         live_bytes: stats.map(|stats| stats.live_bytes),
@@ -131,9 +134,9 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
 }
 
 /// Computes the space as `statfs` does.
-fn capacity(report: &ClusterStatus) -> Option<Capacity> {
+fn capacity(report: &ClusterStatus, class: DriveClass) -> Option<Capacity> {
     let DriveSpace { total_bytes, free_bytes } =
-        DriveSpace::of(&report.map, &report.drives).filter(|space| space.total_bytes > 0)?;
+        DriveSpace::of_class(&report.map, class, &report.drives).filter(|space| space.total_bytes > 0)?;
     Some(Capacity { total_bytes, used_bytes: total_bytes.saturating_sub(free_bytes), free_bytes, trend: None })
 }
 

@@ -107,7 +107,8 @@ fn data(report: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
         let shards = report.rebuild.unheard.len();
         reasons.push(format!("{shards} metadata shards have not reported their degraded stripes yet: try again"));
     }
-    let writable = without.drives.iter().filter(|drive| without.drive_takes_new(drive.id));
+    let writable =
+        without.drives_of(forebay_wire::map::DriveClass::Hot).filter(|drive| without.drive_takes_new(drive.id));
     let hosts: BTreeSet<HostId> = writable.map(|drive| drive.host).collect();
     if geometry_for(without.geometry, hosts.len()).is_none() {
         reasons.push("too few hosts would be left to write new data".into());

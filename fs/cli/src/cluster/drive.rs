@@ -5,6 +5,7 @@ use forebay_admin::operations::Connection;
 use forebay_admin::operations::cluster::drive::{Add, Drain, List, Remove};
 use forebay_admin::replies::cluster::DriveDetails;
 use forebay_types::DriveId;
+use forebay_wire::map::DriveClass;
 
 use crate::output::{Output, bytes, table};
 
@@ -21,7 +22,11 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::List(list) => output.show(connection.perform(&list).await?, |drives| as_text(drives)),
         Command::Add(add) => output.show(connection.perform(&add).await?, |added| {
             let names: Vec<String> = added.iter().map(|drive| DriveId(drive.id).to_string()).collect();
-            format!("added: {}. New data is written there once the host has opened them", names.join(", "))
+            let effect = match add.class {
+                DriveClass::Hot => "New data is written there once the host has opened them",
+                DriveClass::Warm => "Idle data moves there with 'forebay fs tier policy set --warm-after'",
+            };
+            format!("added: {}. {effect}", names.join(", "))
         }),
         Command::Drain(drain @ Drain { drive, cancel }) => {
             output.show(connection.perform(&drain).await?, |_| match cancel {
@@ -40,8 +45,9 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 }
 
 fn as_text(drives: &[DriveDetails]) -> String {
-    let heading =
-        ["DRIVE", "HOST", "STATE", "SIZE", "LIVE", "FREE", "CHUNKS", "CORRUPT", "WRITE", "READ", "UUID", "PATH"];
+    let heading = [
+        "DRIVE", "HOST", "STATE", "SIZE", "LIVE", "FREE", "CHUNKS", "CORRUPT", "WRITE", "READ", "UUID", "CLASS", "PATH",
+    ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     let mut failures = Vec::new();
     let known = |value: Option<String>| value.unwrap_or_else(|| "-".into());
@@ -60,6 +66,7 @@ fn as_text(drives: &[DriveDetails]) -> String {
             known(drive.write_us.map(milliseconds)),
             known(drive.read_us.map(milliseconds)),
             drive.uuid.clone(),
+            drive.class.to_string(),
             known(drive.path.clone()),
         ]);
         failures.extend(drive.failure.iter().filter(|text| !text.is_empty()).map(|text| format!("{id}: {text}")));

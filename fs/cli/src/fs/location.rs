@@ -20,14 +20,16 @@ pub struct Arguments {
 #[derive(Default)]
 struct Location {
     hot_bytes: u64,
+    warm_bytes: u64,
     cold_bytes: u64,
 }
 
 impl Location {
     fn name(&self) -> &'static str {
-        match (self.hot_bytes, self.cold_bytes) {
-            (_, 0) => "hot",
-            (0, _) => "cold",
+        match (self.hot_bytes, self.warm_bytes, self.cold_bytes) {
+            (_, 0, 0) => "hot",
+            (0, _, 0) => "warm",
+            (0, 0, _) => "cold",
             _ => "partial",
         }
     }
@@ -39,12 +41,17 @@ pub fn run(arguments: &Arguments, output: &Output) -> anyhow::Result<()> {
         all.push((path.to_string_lossy(), locate(path)?));
     }
     let value = all.iter().map(|(path, at)| {
-        json!({ "path": path, "location": at.name(), "hot_bytes": at.hot_bytes, "cold_bytes": at.cold_bytes })
+        json!({ "path": path, "location": at.name(), "hot_bytes": at.hot_bytes, "warm_bytes": at.warm_bytes,
+            "cold_bytes": at.cold_bytes })
     });
     output.print(&json!(value.collect::<Vec<_>>()), || {
         let mut rows = vec![["LOCATION", "HOT", "COLD", "PATH"].map(str::to_owned).to_vec()];
         for (path, at) in &all {
             rows.push(vec![at.name().to_owned(), bytes(at.hot_bytes), bytes(at.cold_bytes), path.to_string()]);
+        }
+        if all.iter().any(|(_, at)| at.warm_bytes > 0) {
+            let column = std::iter::once("WARM".to_owned()).chain(all.iter().map(|(_, at)| bytes(at.warm_bytes)));
+            rows.iter_mut().zip(column).for_each(|(row, cell)| row.insert(2, cell));
         }
         table(&rows)
     });
@@ -56,8 +63,15 @@ fn locate(root: &Path) -> anyhow::Result<Location> {
     let mut sum = Location::default();
     let mut todo = vec![(root.to_owned(), std::fs::metadata(root).map_err(|error| explain(root, error))?.is_dir())];
     while let Some((path, is_directory)) = todo.pop() {
-        sum.hot_bytes += count(&path, "system.forebay.hot_bytes")?;
+        let on_drives = count(&path, "system.forebay.hot_bytes")?;
         if !is_directory {
+            // A client of an earlier release does not support this attribute.
+            let warm_bytes = count(&path, "system.forebay.warm_bytes").or_else(|error| match error.downcast_ref() {
+                Some(ClientError::Tier(TierError::Invalid { .. })) => Ok(0),
+                _ => Err(error),
+            })?;
+            sum.hot_bytes += on_drives.saturating_sub(warm_bytes);
+            sum.warm_bytes += warm_bytes;
             sum.cold_bytes += count(&path, "system.forebay.cold_bytes")?;
             continue;
         }

@@ -22,7 +22,8 @@ pub fn lines(status: &Status) -> Vec<String> {
         let reasons = [
             (rewrite.sparse_bytes, "in sparse stripes".to_owned()),
             (rewrite.code_bytes, format!("to convert to {}", status.geometry)),
-            (rewrite.placement_bytes, "in oversized groups".to_owned()),
+            (rewrite.placement_bytes, "in oversized or draining groups".to_owned()),
+            (rewrite.class_bytes, "to or from warm drives".to_owned()),
         ];
         let reasons = reasons.iter().filter(|(left, _)| *left > 0).map(|(left, why)| format!("{} {why}", bytes(*left)));
         lines.push(format!("REWRITE {}{}", reasons.collect::<Vec<_>>().join(", "), pace(rewrite.progress)));
@@ -34,6 +35,7 @@ pub fn lines(status: &Status) -> Vec<String> {
     if let Some(code) = weakest.filter(|code| **code != status.geometry) {
         lines.push(format!("CODES   the weakest code that still holds data is {code}"));
     }
+    lines.extend(work.compaction.map(|it| format!("COMPACT {} in evicted packs{}", bytes(it.left_bytes), pace(it))));
     lines.extend(work.scrub.map(|scrub| format!("SCRUB   {} to read{}", bytes(scrub.left_bytes), pace(scrub))));
     if !work.paused.is_empty() {
         let paused: Vec<String> = work.paused.iter().map(ToString::to_string).collect();

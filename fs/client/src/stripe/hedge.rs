@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_cache::{HedgeDelay, HedgePolicy};
 use forebay_types::DriveId;
+use forebay_wire::map::DriveClass;
 use tokio::time::Instant;
 
 use super::{ChunkFailure, ReadError, Stripes};
@@ -26,25 +27,25 @@ impl Drop for Timing<'_> {
 }
 
 impl Stripes {
-    fn hedge_policy(&self) -> MutexGuard<'_, HedgePolicy> {
-        self.hedge_policy.lock().unwrap_or_else(PoisonError::into_inner)
+    fn hedge_policy(&self, class: DriveClass) -> MutexGuard<'_, HedgePolicy> {
+        self.hedge_policy[class as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Awaits the read `sent`. If it fails or is much slower than other drives, reconstructs the data with `otherwise`,
     /// and returns whichever succeeds first.
     pub(super) async fn read_hedged<R: Future<Output = Result<Bytes, ReadError>>>(
         &self,
-        (drive, blocks): (DriveId, u32),
+        (class, drive, blocks): (DriveClass, DriveId, u32),
         sent: impl Future<Output = Result<Bytes, ChunkFailure>>,
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
-        let hedge_delay = self.hedge_policy().begin(drive, blocks);
+        let hedge_delay = self.hedge_policy(class).begin(drive, blocks);
         if hedge_delay == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(String::from("its drive has been slow").into()).await
         {
             return Ok(rebuilt);
         }
-        let timing = Timing { hedge_policy: &self.hedge_policy, drive, blocks, since: Instant::now() };
+        let timing = Timing { hedge_policy: &self.hedge_policy[class as usize], drive, blocks, since: Instant::now() };
         tokio::pin!(sent);
         let waited = match hedge_delay {
             HedgeDelay::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),
@@ -53,7 +54,7 @@ impl Stripes {
         let failure = match waited {
             Some(Ok(blocks)) => return Ok(blocks),
             Some(Err(failure)) => failure,
-            None if !self.hedge_policy().may_hedge(drive, blocks) => match sent.await {
+            None if !self.hedge_policy(class).may_hedge(drive, blocks) => match sent.await {
                 Ok(blocks) => return Ok(blocks),
                 Err(failure) => failure,
             },

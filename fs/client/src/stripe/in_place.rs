@@ -65,8 +65,10 @@ impl Stripes {
                     }
                 };
                 // This drops `sent` before it returns, so a slow drive cannot overwrite what has been rebuilt.
-                self.read_hedged((drive, blocks), sent, |failure| self.rebuild(map, group, wants, index, failure))
-                    .await?
+                self.read_hedged((group.class(), drive, blocks), sent, |failure| {
+                    self.rebuild(map, group, wants, index, failure)
+                })
+                .await?
             }
             None => self.piece(map, stripe, layout, &piece).await?,
         };

@@ -94,6 +94,7 @@ impl Cluster {
             | A::SetGeometry(_)
             | A::SetPaused(_)
             | A::AddDrives { .. }
+            | A::AddWarmDrives { .. }
             | A::DrainDrive { .. }
             | A::RemoveDrive { .. }
             | A::FinishUpgrade(_)

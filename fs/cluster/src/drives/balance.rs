@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{DriveId, HostId, PgId};
 use forebay_wire::chunk::DriveStats;
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth};
 
 use crate::drives::is_full;
 use crate::placement::targets::Conditions;
@@ -55,19 +55,24 @@ struct Candidate {
     bytes: u64,
 }
 
-/// Moves slots to drives that are emptier by at least `above_percent` of their size, and returns the number moved.
+/// Moves slots of one class to drives that are emptier by at least `above_percent` of their size, and returns the number moved.
 /// The reports must cover all drives and be made under a map with the same slots. Does nothing while any slot is moving
 /// or is on an unavailable drive.
-pub(crate) fn rebalance(map: &mut ClusterMap, conditions: &Conditions<'_>, above_percent: u8) -> usize {
+pub(crate) fn rebalance(
+    map: &mut ClusterMap,
+    conditions: &Conditions<'_>,
+    (class, above_percent): (DriveClass, u8),
+) -> usize {
     let stats = &conditions.reports;
     let settled = map
         .groups
         .iter()
+        .filter(|group| group.class() == class && !map.is_retiring(group))
         .all(|group| group.moves.is_empty() && group.drives.iter().all(|drive| map.drive_takes_new(*drive)));
     if !settled {
         return 0;
     }
-    let Some(mut loads) = loads(map, stats) else { return 0 };
+    let Some(mut loads) = loads(map, class, stats) else { return 0 };
     let since = map.epoch.next();
     let mut limits = BTreeMap::new();
     for group in &map.groups {
@@ -89,7 +94,7 @@ pub(crate) fn rebalance(map: &mut ClusterMap, conditions: &Conditions<'_>, above
 
 /// Returns the load of every drive that takes new stripes, counting only the slots that the map assigns to it. Returns
 /// `None` if one of these drives has no usable stats.
-fn loads(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec<Load>> {
+fn loads(map: &ClusterMap, class: DriveClass, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec<Load>> {
     let mut held: BTreeMap<DriveId, BTreeSet<PgId>> = BTreeMap::new();
     for group in &map.groups {
         group.drives.iter().for_each(|drive| {
@@ -105,7 +110,7 @@ fn loads(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec
         let (size_bytes, used_bytes) = (stats.capacity_bytes, own.map(|(_, bytes)| bytes).sum());
         Some(Load { drive, takes, host, size_bytes, used_bytes, given_bytes: 0 })
     };
-    map.drives.iter().filter(|drive| map.drive_takes_new(drive.id)).map(load).collect()
+    map.drives_of(class).filter(|drive| map.drive_takes_new(drive.id)).map(load).collect()
 }
 
 /// Picks the fullest drive that has a movable slot, the emptiest drive that can take one, and the largest slot that

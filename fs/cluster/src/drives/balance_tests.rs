@@ -54,7 +54,11 @@ impl World {
 
     fn balance(&mut self, above_percent: u8) -> usize {
         let stats = self.stats();
-        rebalance(&mut self.map, &reported(stats.iter().map(|stats| (stats.drive, stats)).collect()), above_percent)
+        rebalance(
+            &mut self.map,
+            &reported(stats.iter().map(|stats| (stats.drive, stats)).collect()),
+            (DriveClass::Hot, above_percent),
+        )
     }
 
     /// Completes all slot moves.
@@ -106,7 +110,14 @@ fn drive_without_free_space_receives_no_slots() {
     world.join(GIB);
     let mut stats = world.stats();
     stats.last_mut().unwrap().free_bytes = 0;
-    assert_eq!(rebalance(&mut world.map, &reported(stats.iter().map(|stats| (stats.drive, stats)).collect()), 10), 0);
+    assert_eq!(
+        rebalance(
+            &mut world.map,
+            &reported(stats.iter().map(|stats| (stats.drive, stats)).collect()),
+            (DriveClass::Hot, 10)
+        ),
+        0
+    );
     assert!(world.balance(10) > 0);
 }
 
@@ -117,7 +128,7 @@ fn nothing_moves_while_a_drive_is_down_or_unreported() {
     world.join(GIB);
     let stats = world.stats();
     let all_but_one = stats.iter().skip(1).map(|stats| (stats.drive, stats)).collect();
-    assert_eq!(rebalance(&mut world.map, &reported(all_but_one), 10), 0);
+    assert_eq!(rebalance(&mut world.map, &reported(all_but_one), (DriveClass::Hot, 10)), 0);
     world.map.hosts[0].state = HostState::Down;
     assert_eq!(world.balance(10), 0);
     world.map.hosts[0].state = HostState::Up;

@@ -1,6 +1,6 @@
 //! Judges drive health from observed latency and errors, not from the drive's self-reported status.
 //!
-//! A drive is *slow* if its writes and flushes, or its reads, take much longer than those of most other drives, by the
+//! A drive is *slow* if its writes and flushes, or its reads, take much longer than those of most other drives of its class, by the
 //! same rule as for hosts (see `hosts::slow`). It is corrupting (`Damaging`) if at least [`DAMAGED`] of its chunks were found
 //! corrupt within an hour. New stripes avoid unhealthy drives as long as the others suffice for the full code (see
 //! `placement`). An avoided drive may yield no more measurements, so a slow drive is tried again after
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use forebay_types::{DeviceTimes, DriveId};
 use forebay_wire::chunk::DriveStats;
-use forebay_wire::map::{ClusterMap, DriveHealth};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveHealth};
 
 use crate::hosts::slow::{Verdict, seen, sorted};
 
@@ -111,11 +111,14 @@ impl Health {
         let up = self.drives.iter().filter(|(drive, _)| map.drive_is_up(**drive));
         let means: BTreeMap<DriveId, [Option<u64>; MEASURES]> =
             up.map(|(drive, known)| (*drive, known.means())).collect();
-        let all: [Vec<u64>; MEASURES] =
-            std::array::from_fn(|measure| sorted(means.values().filter_map(|means| means[measure].as_ref())));
+        let of_classes: [[Vec<u64>; MEASURES]; 2] = DriveClass::ALL.map(|class| {
+            let alike = || means.iter().filter(|(drive, _)| map.drive_class(**drive) == class);
+            std::array::from_fn(|measure| sorted(alike().filter_map(|(_, means)| means[measure].as_ref())))
+        });
         let mut changed = false;
         for (drive, means) in &means {
             let Some(known) = self.drives.get_mut(drive) else { continue };
+            let all = &of_classes[map.drive_class(*drive) as usize];
             for (measure, mean) in means.iter().enumerate() {
                 let opinion = &mut known.opinions[measure];
                 opinion.look(now_ms, mean.and_then(|mean| seen(mean, &all[measure], FLOOR_US)));

@@ -128,3 +128,14 @@ fn host_restart_resets_latency_samples() {
     world.for_ms(5_000, |_| 4_000);
     assert_eq!(world.health(3), DriveHealth::Well);
 }
+
+#[test]
+fn a_warm_drive_is_compared_with_warm_drives() {
+    let mut world = World::new(18);
+    world.map.drives[12..].iter_mut().for_each(|drive| drive.class = DriveClass::Warm);
+    let usual_us = |drive: DriveId| if drive.0 > 12 { 400_000 } else { 4_000 };
+    world.for_ms(60_000, usual_us);
+    assert!((1..=18).all(|drive| world.health(drive) == DriveHealth::Well));
+    world.for_ms(60_000, |drive| if drive.0 == 13 { 40_000_000 } else { usual_us(drive) });
+    assert_eq!((world.health(13), world.health(14)), (DriveHealth::Slow, DriveHealth::Well));
+}

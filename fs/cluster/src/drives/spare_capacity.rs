@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use forebay_types::{DriveId, HostId, PgId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::ClusterStatus;
+use forebay_wire::map::DriveClass;
 
 use crate::rebuild::members;
 
@@ -28,9 +29,14 @@ pub struct RebuildShortfall {
 /// span all hosts, no host can be rebuilt however much space is free, and it checks the fullest drive that has a neighbour.
 #[must_use]
 pub fn no_room(status: &ClusterStatus) -> Option<RebuildShortfall> {
+    DriveClass::ALL.into_iter().find_map(|class| shortfall(status, class))
+}
+
+fn shortfall(status: &ClusterStatus, class: DriveClass) -> Option<RebuildShortfall> {
     let map = &status.map;
     let mut hosts: BTreeMap<HostId, Vec<&DriveStats>> = BTreeMap::new();
-    for stats in status.drives.iter().filter(|stats| stats.failure.is_empty() && map.drive_takes_new(stats.drive)) {
+    let of_class = status.drives.iter().filter(|stats| map.drive_class(stats.drive) == class);
+    for stats in of_class.filter(|stats| stats.failure.is_empty() && map.drive_takes_new(stats.drive)) {
         hosts.entry(map.drive(stats.drive)?.host).or_default().push(stats);
     }
     let live_bytes = |drives: &[&DriveStats]| drives.iter().map(|stats| stats.live_bytes).sum::<u64>();

@@ -147,6 +147,7 @@ pub(crate) fn of_request(map: &ClusterMap, catalog: &Catalog, actor: String, req
         AdminRequest::DrainHost { name, drain } => (Host, format!("{} host {name}", draining(drain))),
         AdminRequest::RemoveHost { name, force } => (Host, format!("removed host {name}{}", forced(force))),
         AdminRequest::AddDrives { host, .. } => (Drive, format!("added drives to host {host}")),
+        AdminRequest::AddWarmDrives { host, .. } => (Drive, format!("added warm drives to host {host}")),
         AdminRequest::DrainDrive { drive, drain } => {
             (Drive, format!("{} {}", draining(drain), drive_name(map, *drive)))
         }

@@ -73,7 +73,7 @@ pub(super) fn lay_out(
         members.rotate_left(n / drives_per_host % geometry.width());
         let drives = members.iter().map(|&host| next_drive(&hosts[&names[host]], &weights, &mut drive_load)).collect();
         let id = PgId(first + n as u32);
-        groups.push(PlacementGroup { id, geometry, drives, writable: true, layout, moves: Vec::new() });
+        groups.push(PlacementGroup { id, geometry, drives, writable: false, layout, moves: Vec::new() });
     }
     groups
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_types::{DriveId, HostId, PgId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::details::Racks;
-use forebay_wire::map::{ClusterMap, DriveEntry};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry};
 
 use super::{Weights, rank};
 use crate::drives::is_full;
@@ -68,7 +68,7 @@ pub(crate) struct Target {
 pub(crate) struct Targets<'a> {
     conditions: &'a Conditions<'a>,
     weights: Weights,
-    host_weights: BTreeMap<HostId, u64>,
+    host_weights: BTreeMap<(DriveClass, HostId), u64>,
     layouts: BTreeMap<u32, (Loads, RackLimit)>,
     /// The size of each group's slots.
     slot_bytes: BTreeMap<PgId, u64>,
@@ -91,12 +91,12 @@ impl<'a> Targets<'a> {
         }
         let (weights, mut host_weights) = (Weights::of(map), BTreeMap::new());
         for drive in map.drives.iter().filter(|drive| map.drive_takes_new(drive.id)) {
-            *host_weights.entry(drive.host).or_default() += weights.get(drive.id);
+            *host_weights.entry((drive.class, drive.host)).or_default() += weights.get(drive.id);
         }
         Self { conditions, weights, host_weights, layouts: BTreeMap::new(), slot_bytes, incoming_bytes }
     }
 
-    /// The best other drive for a slot of the group at position `at`, on a host that has no other slot of that group.
+    /// The best other drive of its class for a slot of the group at position `at`, on a host that has no other slot of that group.
     pub fn best(
         &mut self,
         map: &ClusterMap,
@@ -109,7 +109,8 @@ impl<'a> Targets<'a> {
             .entry(group.layout)
             .or_insert_with(|| (Loads::of(map, group.layout), RackLimit::for_group(racks, map, group.geometry)));
         let beside = others(&members(map, group).collect::<Vec<_>>(), index);
-        let largest = self.host_weights.values().copied().max().unwrap_or(1);
+        let largest =
+            self.host_weights.iter().filter(|((of, _), _)| *of == group.class()).map(|(_, it)| *it).max().unwrap_or(1);
         let judge = |drive: &DriveEntry| {
             let more_bytes =
                 self.slot_bytes.get(&group.id).unwrap_or(&0) + self.incoming_bytes.get(&drive.id).unwrap_or(&0);
@@ -125,7 +126,7 @@ impl<'a> Targets<'a> {
             let own = loads.drives.get(&drive.id).copied().unwrap_or(0);
             let safety = (fits == Some(false), !is_in_other_rack, avoided.contains(&drive.id), fill_permille);
             let evenness = (
-                rank(of_host, self.host_weights[&drive.host], largest),
+                rank(of_host, self.host_weights[&(drive.class, drive.host)], largest),
                 loads.shared(drive.host, &beside),
                 rank(own, self.weights.get(drive.id), Weights::LARGEST),
             );
@@ -137,7 +138,11 @@ impl<'a> Targets<'a> {
                 && !is_lost(drive.id)
                 && !beside.contains(&drive.host)
         };
-        map.drives.iter().filter(is_candidate).map(judge).min_by_key(|(key, _)| *key).map(|(_, target)| target)
+        map.drives_of(group.class())
+            .filter(is_candidate)
+            .map(judge)
+            .min_by_key(|(key, _)| *key)
+            .map(|(_, target)| target)
     }
 
     /// Notes that the slot has been given to its new drive.

@@ -58,19 +58,24 @@ impl<K: Kv> Shard<K> {
         let (first, end) = self.keys().all(b'S');
         let start = after.map_or(first, |after| key::after(&self.keys().stripe(after)));
         let rows = self.kv().scan(&start, &end, limit)?;
-        let mut found = Vec::new();
-        for (row, value) in &rows {
-            let stripe = key::stripe_of(row);
-            // An unreadable record is left to fsck.
-            if let Ok(StripeRecord { state: StripeState::Live, geometry, chunk_bytes, live_bytes, loans, .. }) =
-                decode("stripe", value)
-                && stripe.shard() == self.id()
-            {
-                let shape = StripeShape { stripe, geometry, chunk_bytes };
-                found.push(StripeUse { shape, live_bytes, is_lent: loans > 0 });
-            }
-        }
+        let found = rows.iter().filter_map(|(row, value)| self.use_of(key::stripe_of(row), value)).collect();
         Ok((found, rows.last().filter(|_| rows.len() == limit).map(|(row, _)| key::stripe_of(row))))
+    }
+
+    /// One of this shard's stripes, if it is live.
+    pub fn stripe_use(&self, stripe: StripeId) -> Result<Option<StripeUse>, ShardError> {
+        Ok(self.kv().get(&self.keys().stripe(stripe))?.and_then(|value| self.use_of(stripe, &value)))
+    }
+
+    /// An unreadable record is left to fsck.
+    fn use_of(&self, stripe: StripeId, value: &[u8]) -> Option<StripeUse> {
+        let StripeRecord { state, geometry, chunk_bytes, live_bytes, loans, .. } = decode("stripe", value).ok()?;
+        let shape = StripeShape { stripe, geometry, chunk_bytes };
+        (matches!(state, StripeState::Live) && stripe.shard() == self.id()).then_some(StripeUse {
+            shape,
+            live_bytes,
+            is_lent: loans > 0,
+        })
     }
 
     /// The shards that have borrowed a stripe.
@@ -96,7 +101,8 @@ impl<K: Kv> Shard<K> {
             let Some(stored) = stored_run(&extent).filter(|run| is_wanted(run.stripe)) else { continue };
             let (Some(live), Ok(len)) = (versions::row_of(row), extent.len.try_into()) else { continue };
             let (fs, ino, offset) = (key::fs_of(&live), key::ino_of(&live), key::number(&live, 16));
-            found.push(Reference { fs, ino, offset, len, stored, is_in_snapshot: snapshot::is_seen(&tx, row, value)? });
+            let is_in_snapshot = snapshot::is_seen(&tx, row, value)?;
+            found.push(Reference { fs, ino, offset, len, stored, is_in_snapshot, is_live: live == *row });
         }
         Ok(ReferencePage { found, next })
     }

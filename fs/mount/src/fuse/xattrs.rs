@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
+use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId};
+use forebay_wire::map::DriveClass;
 use forebay_wire::xattr;
 
 use crate::fuse::convert::xattr_when;
@@ -13,6 +14,8 @@ const CAPABILITY: &[u8] = b"security.capability";
 const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 const HOT_BYTES: &[u8] = b"system.forebay.hot_bytes";
 const COLD_BYTES: &[u8] = b"system.forebay.cold_bytes";
+/// The part of the hot bytes that is on warm drives. It is computed from the extents.
+const WARM_BYTES: &[u8] = b"system.forebay.warm_bytes";
 
 /// Whether an xattr is computed from the inode's attributes.
 pub(crate) fn is_computed(name: &[u8]) -> bool {
@@ -46,7 +49,32 @@ fn check_writable(name: &[u8]) -> Outcome<()> {
 }
 
 impl Ops {
+    async fn warm_bytes(&self, ino: InodeId) -> Outcome<Bytes> {
+        const WINDOW_BYTES: u64 = 16 << 30;
+        let map = self.fs.cluster().map().await?;
+        if !map.has_warm_drives() {
+            return Err(Errno::NoData.into());
+        }
+        let attr = self.fs.getattr(ino).await?;
+        if attr.kind != FileKind::Regular {
+            return Err(Errno::NoData.into());
+        }
+        let (mut bytes, mut next) = (0, Some(0).filter(|_| attr.allocated_bytes > attr.cold_bytes));
+        while let Some(at) = next {
+            let window = ByteRange::between(at, attr.size.min(at.saturating_add(WINDOW_BYTES)));
+            let (_, extents) = self.fs.mover().extents_of(ino, window).await?;
+            let warm = extents.iter().filter(|extent| map.extent_class(extent) == Some(DriveClass::Warm));
+            bytes += warm.map(|extent| extent.range.len).sum::<u64>();
+            let rest = ByteRange::between(window.end(), attr.size);
+            next = if rest.len == 0 { None } else { self.fs.mover().first_data(ino, rest).await? };
+        }
+        Ok(bytes.to_string().into())
+    }
+
     pub(super) async fn get_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<Bytes> {
+        if name == WARM_BYTES {
+            return self.warm_bytes(ino).await;
+        }
         let lacks = name == CAPABILITY && self.negative_xattr_cache.lacks_capability(ino)
             || LISTS.contains(&name) && self.negative_xattr_cache.lacks_lists(ino);
         if lacks {

@@ -4,10 +4,12 @@
 //! deletes whichever object ends without one, and the task may stop anywhere.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use bytes::Bytes;
 use forebay_tier::evict::PACK_BYTES;
 use forebay_types::{ByteRange, ObjectRef, TierId};
+use forebay_wire::details::BackgroundWork;
 use forebay_wire::meta::rewrite::ObjectUse;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
@@ -15,19 +17,17 @@ use futures::stream::{self, StreamExt};
 
 use super::objects::{NewObject, read_object};
 use super::session::OwnSession;
-use crate::error;
 use crate::task::{FileProgress, Work};
+use crate::{error, lock};
 
 /// Runs with less than this between them are read with one request.
 const GAP_BYTES: u64 = 1 << 20;
 
 /// Compacts the objects that are less than half in use.
 pub(crate) async fn compact(work: &Work, dry_run: bool) -> Result<(), TierError> {
-    // Such a client does not fetch extents again when their object is gone.
-    if !dry_run && work.retry_on_fs("", |fs| async move { fs.cluster().details().await }).await?.has_older_clients {
-        let reason =
-            "older clients are connected: upgrade those that 'forebay cluster upgrade status' lists".to_owned();
-        return Err(TierError::Invalid { reason });
+    if !dry_run {
+        check_allowed(work).await?;
+        lock(&work.stores.compactions).push((work.task.clone(), Instant::now()));
     }
     let (session, mut next) = (OwnSession::default(), Some(0));
     while let Some(first) = next {
@@ -48,6 +48,7 @@ pub(crate) async fn compact(work: &Work, dry_run: bool) -> Result<(), TierError>
                     bytes += one.0.live_bytes();
                     batch.push(one);
                 }
+                check_allowed(work).await?;
                 let _turn = work.stores.up.acquire(tier, bytes).await;
                 copy(work, &session, tier, batch).boxed().await?;
             }
@@ -56,6 +57,19 @@ pub(crate) async fn compact(work: &Work, dry_run: bool) -> Result<(), TierError>
     }
     session.close().await;
     Ok(())
+}
+
+async fn check_allowed(work: &Work) -> Result<(), TierError> {
+    let details = work.retry_on_fs("", |fs| async move { fs.cluster().details().await }).await?;
+    let reason = if details.has_older_clients {
+        // Such a client does not fetch extents again when their object is gone.
+        "older clients are connected: upgrade those that 'forebay cluster upgrade status' lists"
+    } else if details.paused.contains(&BackgroundWork::Rewrite) {
+        "rewrites are paused: run 'forebay cluster set --resume rewrite', and then this command, which continues"
+    } else {
+        return Ok(());
+    };
+    Err(TierError::Invalid { reason: reason.to_owned() })
 }
 
 /// Writes one new object. An old one that cannot be read stays as it is.

@@ -1,31 +1,34 @@
 //! One pass of a filesystem's tiering policy: evicts the files that are old enough, then the coldest of the others.
 //!
-//! A file is checked again just before it is evicted, because a walk may take hours.
+//! [`demote`] chooses files for the warm drives in the same way.
 
 mod candidates;
+mod demote;
+mod recheck;
 mod snapshots;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
 use forebay_client::{Filesystem, wall_clock};
 use forebay_purge::walk::File;
 use forebay_tier::evict::policy::{Coldest, Policy, RECALLED_XATTR, XATTR};
 use forebay_tier::evict::{PACK_FILES, PACKED_MAX_BYTES};
 use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, limits};
+use forebay_wire::map::DriveClass;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
 use self::candidates::Candidates;
-use self::snapshots::Snapshots;
-use super::{Evictor, Item, check_no_hold_above};
-use crate::lock;
+pub(crate) use self::demote::demote_idle;
+use self::recheck::Recheck;
+use self::snapshots::{Snapshots, only_capacity_is_full};
+use super::{Evictor, Item};
 use crate::task::Work;
-use crate::walk::holder;
+use crate::transfer::Subject;
+use crate::warm::Placed;
 
 /// A file that keeps failing is left to the next pass, so that it cannot block the others.
 const ATTEMPTS: u32 = 3;
@@ -35,21 +38,27 @@ const BATCH_BYTES: u64 = 4 << 30;
 const COLDEST_FILES: usize = 100_000;
 /// Files evicted concurrently.
 const CONCURRENCY: usize = 16;
-/// How long the absence of holds above a directory is trusted.
-const HOLDS_TTL: Duration = Duration::from_secs(1);
 
-/// Makes one pass. Frees at least `free_bytes` on the drives, if the policy's files have that many.
-pub(crate) async fn apply_policy(work: &Work, free_bytes: u64) -> Result<(), TierError> {
-    let Some(policy) = stored(work).await? else { return Ok(()) };
-    work.tier(policy.tier).await?;
-    let stager = candidates::stager_directories(work).await?;
-    if work.stores.place_of(policy.tier).await?.0.fs != work.fs {
+/// Makes one pass. Frees at least `free_bytes` on the drives of `class`, if the policy's files have that many there.
+pub(crate) async fn apply_policy(work: &Work, class: DriveClass, free_bytes: u64) -> Result<(), TierError> {
+    let Some((tier, policy)) = stored(work).await?.and_then(|policy| Some((policy.tier?, policy))) else {
+        return Ok(());
+    };
+    work.tier(tier).await?;
+    let recheck = Recheck::new(work).await?;
+    if work.stores.place_of(tier).await?.0.fs != work.fs {
         let reason = "the policy was copied from another filesystem: set it again, or clear it".to_owned();
         return Err(TierError::Invalid { reason });
     }
-    let snapshots = Snapshots::of(work, policy.watermarks).await?;
-    let evictor = Evictor::new(work, policy.tier, Some(ATTEMPTS));
-    let pass = Pass { evictor, stager, snapshots, unheld: Mutex::default() };
+    let marks = policy.watermarks.filter(|_| class == DriveClass::Hot);
+    let snapshots = Snapshots::of(work, marks).await?;
+    let (mut evictor, map) = (Evictor::new(work, tier, Some(ATTEMPTS)), work.retry(|| work.stores.map()).await?);
+    if map.has_warm_drives() {
+        // A filesystem's capacity counts both classes.
+        let is_capacity = |fs| async move { only_capacity_is_full(&fs, marks).await };
+        evictor.short_class = (!work.retry_on_fs("", is_capacity).await?).then_some((class, map));
+    }
+    let pass = Pass { evictor, recheck, snapshots };
     let ended = pass.run(&policy, free_bytes).await;
     pass.evictor.session.close().await;
     ended
@@ -83,11 +92,8 @@ async fn stored(work: &Work) -> Result<Option<Policy>, TierError> {
 
 struct Pass<'a> {
     evictor: Evictor<'a>,
-    /// The directories that the stager manages.
-    stager: Vec<InodeId>,
+    recheck: Recheck<'a>,
     snapshots: Snapshots,
-    /// When directories were last found to be neither held nor the stager's.
-    unheld: Mutex<BTreeMap<InodeId, Instant>>,
 }
 
 impl Pass<'_> {
@@ -144,8 +150,7 @@ impl Pass<'_> {
                 }
             }
             let shared = self.shared_with_snapshots(&young).await?;
-            for file in young {
-                let bytes = file.hot_bytes().saturating_sub(file.attr.saved_bytes);
+            for (file, bytes) in self.with_freeable_bytes(young).await? {
                 if !shared.contains(&file.attr.ino) {
                     coldest.offer(file.last_use.idle_s, bytes, file);
                 } else if self.snapshots.will_release(&file.attr) {
@@ -161,6 +166,19 @@ impl Pass<'_> {
         }
         self.evict(old).await;
         Ok(is_held_up)
+    }
+
+    /// Returns the files that take space where it is short, each with its bytes there.
+    async fn with_freeable_bytes(&self, files: Vec<File>) -> Result<Vec<(File, u64)>, TierError> {
+        let Some((class, _)) = self.evictor.short_class else {
+            let stored = |file: &File| file.hot_bytes().saturating_sub(file.attr.saved_bytes);
+            return Ok(files
+                .into_iter()
+                .map(|file| (stored(&file), file))
+                .map(|(bytes, file)| (file, bytes))
+                .collect());
+        };
+        Ok(placed_on(self.evictor.work, class, files).await?.into_iter().map(|(file, it)| (file, it.bytes)).collect())
     }
 
     /// The files whose eviction frees nothing at once, because a snapshot keeps the hot copy.
@@ -184,11 +202,11 @@ impl Pass<'_> {
             stream::iter(group).for_each_concurrent(CONCURRENCY, evict).boxed().await;
             self.evictor.flush().await;
         }
-        lock(&self.unheld).clear();
+        self.recheck.forget();
     }
 
     async fn evict_if_unused(&self, file: File) {
-        match self.is_still_unused(&file).await {
+        match self.recheck.is_still_unused(&file).await {
             Ok(true) => {
                 let counted = self.evictor.work.found_stored(&Attr { size: file.hot_bytes(), ..file.attr });
                 let range = ByteRange::new(0, file.attr.size);
@@ -198,21 +216,18 @@ impl Pass<'_> {
             Err(error) => self.evictor.failed(error),
         }
     }
+}
 
-    async fn is_still_unused(&self, file: &File) -> Result<bool, TierError> {
-        let (work, ino) = (self.evictor.work, file.attr.ino);
-        let is_known = lock(&self.unheld).get(&file.dir).is_some_and(|checked| checked.elapsed() < HOLDS_TTL);
-        if !is_known {
-            if check_no_hold_above(work, file.dir).await?.iter().any(|dir| self.stager.contains(dir)) {
-                return Ok(false);
-            }
-            lock(&self.unheld).insert(file.dir, Instant::now());
-        }
-        let attr = work.retry_on_fs(&file.shown(), |fs| async move { fs.getattr(ino).await }).await?;
-        if attr.version != file.attr.version || (attr.xattrs && holder(work, &file.shown(), ino).await?.is_some()) {
-            return Ok(false);
-        }
-        let again = candidates::with_idle_times(work, vec![file.clone()]).await?;
-        Ok(again.first().is_some_and(|now| now.last_use.idle_s >= file.last_use.idle_s))
-    }
+/// Returns the files that have data on a class of drives, each with that data.
+async fn placed_on(work: &Work, class: DriveClass, files: Vec<File>) -> Result<Vec<(File, Placed)>, TierError> {
+    let look = |file: File| {
+        let placed = async move {
+            let subject = Subject { work, path: &file.shown(), ino: file.attr.ino };
+            let placed = Placed::of(subject, ByteRange::new(0, file.attr.size), class).await?;
+            Ok::<_, TierError>((placed.bytes > 0).then_some((file, placed)))
+        };
+        placed.boxed()
+    };
+    let found: Vec<_> = stream::iter(files).map(look).buffered(CONCURRENCY).collect().boxed().await;
+    found.into_iter().filter_map(Result::transpose).collect()
 }

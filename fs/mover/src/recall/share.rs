@@ -6,9 +6,10 @@
 use forebay_client::Filesystem;
 use forebay_tier::name;
 use forebay_tier::origin::{self, Origin};
-use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId, Location};
+use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, Location};
 use forebay_wire::dataset::{DONORS_XATTR, Donor};
 use forebay_wire::level::Level;
+use forebay_wire::map::DriveClass;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
 
@@ -85,8 +86,11 @@ async fn share(subject: Subject<'_>, donor: InodeId, origin: Origin) -> Result<b
     while at < origin.size {
         let range = window(ByteRange::new(0, origin.size), at);
         let extents = Subject { ino: donor, ..subject }.look(range).await?.1;
-        // The donor may have been evicted meanwhile.
-        if extents.is_empty() || extents.iter().any(|extent| matches!(extent.location, Location::Object(_))) {
+        // The donor may have been evicted meanwhile, or be on warm drives.
+        let map = subject.work.stores.map().await?;
+        let is_away =
+            |it: &Extent| matches!(it.location, Location::Object(_)) || map.extent_class(it) == Some(DriveClass::Warm);
+        if extents.is_empty() || extents.iter().any(is_away) {
             return Ok(false);
         }
         let map = |fs: Filesystem| async move { fs.share_hot_copy(&extents, range, subject.ino).await };

@@ -16,7 +16,7 @@ use forebay_wire::map::FsEntry;
 use forebay_wire::meta::dedup::{DedupOp, DedupRead};
 use forebay_wire::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, QuotaChange, ReadOp, SnapshotRead};
 use forebay_wire::snapshot::SnapshotNote;
-use forebay_wire::tier::{TaskSpec, TierRequest};
+use forebay_wire::tier::{TaskSpec, TierRequest, WarmStep};
 use forebay_wire::{dataset, xattr};
 
 /// A request of any service that credentials may use. They cannot use that of Raft.
@@ -209,7 +209,7 @@ impl<'a> Principal<'a> {
         match request {
             // The replies lose what belongs to other filesystems.
             C::Identify | C::GetMap { .. } | C::CurrentMap | C::Status | C::Level { .. } | C::HostLevel => Ok(()),
-            C::Details | C::Space => Ok(()),
+            C::Details | C::Space | C::WarmSpace => Ok(()),
             C::Snapshots { fs } => fs.map_or(Ok(()), |fs| self.readable(fs).map(drop)),
             // The reply says that its organization has no such filesystem.
             C::MountRule { .. } if self.is_admin() => Ok(()),
@@ -314,6 +314,7 @@ impl<'a> Principal<'a> {
             | A::SetGeometry(_)
             | A::SetPaused(_)
             | A::AddDrives { .. }
+            | A::AddWarmDrives { .. }
             | A::DrainDrive { .. }
             | A::RemoveDrive { .. }
             | A::FinishUpgrade(_)
@@ -540,6 +541,7 @@ impl<'a> Principal<'a> {
             T::Probe { tier, .. } | T::Survey { tier, .. } | T::Generations { tier, .. } => {
                 self.stager_of_tier(None, *tier)
             }
+            T::MoveData(_) => self.never("rewrite stripes"),
             T::ReadCold { .. } => self.never("read an object by its key"),
             T::Fence { .. } | T::Share { .. } | T::Store(_) | T::Identity { .. } | T::FindMarker { .. } => {
                 self.never("manage cold tiers")
@@ -570,7 +572,8 @@ impl<'a> Principal<'a> {
             S::Collect { fs, legacy: false, .. } | S::CompactEvicted { fs, .. } => {
                 self.admin_of(*fs, "manage cold tiers")
             }
-            S::ApplyPolicy { .. } | S::Collect { legacy: true, .. } | S::Download { .. } => {
+            S::Warm { fs, step: WarmStep::Demote(_) } => self.stager_of(*fs, "move data to the warm drives").map(drop),
+            S::Warm { .. } | S::ApplyPolicy { .. } | S::Collect { legacy: true, .. } | S::Download { .. } => {
                 self.never("manage cold tiers")
             }
         }

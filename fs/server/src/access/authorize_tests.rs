@@ -93,7 +93,7 @@ fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
 fn each_role_and_rule_allows_exactly_its_requests() {
     let mut expected = names(&[
         ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
-        ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss Details Space"),
+        ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss Details Space WarmSpace"),
         ("lease", "Poll Give Offer Withdraw"),
         ("tier", "Poll Cancel LeftOut"),
     ]);
@@ -148,7 +148,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("mutate", "Quota"),
         ("quota", "Set Unset Whole Assign"),
         ("tier", "Probe Survey Generations"),
-        ("task", "Import Stage Evict Export Deliver Remove Job"),
+        ("task", "Import Stage Evict Export Deliver Remove Job Warm"),
     ];
     check(&staging, CredentialRole::Stager, &[rule(false)]);
     let administering = [

@@ -35,6 +35,7 @@ impl Started {
     /// Stores a cluster map that assigns these drives to the host.
     fn join(&self, drives: &[&KnownDrive]) {
         let entry = |(n, known): (usize, &&KnownDrive)| DriveEntry {
+            class: Default::default(),
             id: DriveId(n as u32 + 1),
             host: HostId(1),
             uuid: known.uuid,

@@ -9,6 +9,7 @@ const SIZE: u64 = 17 << 20;
 /// A map in which the host has these drives.
 fn map_with(drives: &[Uuid]) -> ClusterMap {
     let entry = |uuid: &Uuid| DriveEntry {
+        class: Default::default(),
         id: DriveId(7),
         host: HostId(1),
         uuid: *uuid,

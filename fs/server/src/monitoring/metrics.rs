@@ -8,7 +8,7 @@ use forebay_mover::Stores;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_types::{FsId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
-use forebay_wire::map::HostState;
+use forebay_wire::map::{DriveClass, HostState};
 use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::metrics as names;
 use forebay_wire::stats::{self, Operation};
@@ -90,9 +90,14 @@ fn add_cluster(page: &mut Page, ClusterStatus { map, drives, rebuild, .. }: &Clu
             u8::from(map.drive_is_up(drive.id)),
         );
     }
-    let up = || drives.iter().filter(|drive| map.drive_is_up(drive.drive));
-    page.add(names::CLUSTER_CAPACITY_BYTES, &[], up().map(|drive| drive.capacity_bytes).sum::<u64>());
-    page.add(names::CLUSTER_FREE_BYTES, &[], up().map(|drive| drive.free_bytes).sum::<u64>());
+    for (class, capacity, free) in [
+        (DriveClass::Hot, names::CLUSTER_CAPACITY_BYTES, names::CLUSTER_FREE_BYTES),
+        (DriveClass::Warm, names::CLUSTER_WARM_CAPACITY_BYTES, names::CLUSTER_WARM_FREE_BYTES),
+    ] {
+        let up = || drives.iter().filter(|it| map.drive_is_up(it.drive) && map.drive_class(it.drive) == class);
+        page.add(capacity, &[], up().map(|drive| drive.capacity_bytes).sum::<u64>());
+        page.add(free, &[], up().map(|drive| drive.free_bytes).sum::<u64>());
+    }
     page.add(names::CLUSTER_DEGRADED_STRIPES, &[], rebuild.lacking.iter().map(|(_, stripes)| stripes).sum::<u64>());
     let left = rebuild.slots.iter().map(|slot| slot.total_bytes.saturating_sub(slot.done_bytes));
     page.add(names::CLUSTER_REBUILD_REMAINING_BYTES, &[], left.sum::<u64>());

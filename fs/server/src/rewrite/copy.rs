@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
 use forebay_types::{ByteRange, Errno, Extent, FsId, InodeId, Location, ShardId, StripeId, StripeRef};
+use forebay_wire::map::DriveClass;
 use forebay_wire::meta::dedup::StripeShape;
 use forebay_wire::meta::rewrite::{EXTENTS_PER_REPOINT, MovedRun, StoredRun};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -27,9 +28,10 @@ impl Rewriter {
     /// After an error, the caller must end the sessions.
     pub(super) async fn copy(&self, shard: ShardId, batch: &Batch) -> Result<(), ClientError> {
         let fs = self.stores.filesystem(batch.fs).await?;
-        // Only work that frees space may use the reserve.
-        let fs = if batch.reason == Reason::Sparse { fs.using_spare() } else { fs };
-        let reads: Vec<_> = batch.sources.iter().map(|source| self.read_runs(&fs, source)).collect();
+        // Only work that frees space may use the reserve. Grants are of hot space, so they must not limit a write to warm
+        // drives either; its caller has checked their room.
+        let fs = if batch.reason == Reason::Sparse || batch.to == DriveClass::Warm { fs.using_spare() } else { fs };
+        let reads: Vec<_> = batch.sources.iter().map(|source| self.read_runs(&fs, source, batch.is_awaited)).collect();
         let data: Vec<Vec<(StoredRun, Bytes)>> = stream::iter(reads).buffered(STRIPES_AT_ONCE).try_collect().await?;
         let data: BTreeMap<StoredRun, Bytes> = data.into_iter().flatten().collect();
         let writes: Vec<_> =
@@ -42,7 +44,7 @@ impl Rewriter {
         pins.insert(shard, copies.values().map(shape_of).collect());
         for source in &batch.sources {
             for reference in &source.references {
-                let run = source.runs[source.runs.partition_point(|run| run.offset <= reference.stored.offset) - 1];
+                let run = source.run_of(reference);
                 let extents = users.entry((reference.ino.shard(), reference.fs)).or_default();
                 extents.entry((reference.ino, reference.offset)).or_default().insert(run);
                 pins.entry(reference.ino.shard()).or_default().insert(shape_of(&copies[&run]));
@@ -69,16 +71,26 @@ impl Rewriter {
     }
 
     /// Reads a stripe's runs, decrypted and still compressed.
-    async fn read_runs(&self, fs: &Filesystem, source: &Source) -> Result<Vec<(StoredRun, Bytes)>, ClientError> {
+    async fn read_runs(
+        &self,
+        fs: &Filesystem,
+        source: &Source,
+        is_awaited: bool,
+    ) -> Result<Vec<(StoredRun, Bytes)>, ClientError> {
         let (StripeShape { stripe, geometry, chunk_bytes }, mut read) = (source.shape, Vec::new());
         for runs in source.runs.chunk_by(|run, next| next.offset - run.end() < GAP_BYTES) {
             let (offset, end) = (runs[0].offset, runs[runs.len() - 1].end());
             let location = Location::Stripe(StripeRef { stripe, geometry, chunk_bytes, offset });
             let extent = Extent { range: ByteRange::new(0, (end - offset).into()), location };
-            self.member.wait_for_pack_rate(extent.range.len).await;
+            if !is_awaited {
+                self.member.wait_for_pack_rate(extent.range.len).await;
+            }
             let begun = Instant::now();
             let data = fs.mover().read_extent(&extent).await?;
-            self.member.rewrites.note_latency(begun.elapsed());
+            // The throttle would take the latency of a warm drive for load.
+            if !is_awaited && self.member.map.get().stripe_class(stripe) == DriveClass::Hot {
+                self.member.rewrites.note_latency(begun.elapsed());
+            }
             if data.len() as u64 != extent.range.len {
                 return Err(Errno::Io.into());
             }
@@ -98,7 +110,9 @@ impl Rewriter {
     ) -> Result<Vec<MovedRun>, ClientError> {
         let mut failure = ClientError::Posix(Errno::Again);
         for _ in 0..GROUPS_TRIED {
-            let Some(group) = self.member.rewrites.next_group(&self.member.map.get(), batch.geometry) else { break };
+            let Some(group) = self.member.rewrites.next_group(&self.member.map.get(), batch.to, batch.geometry) else {
+                break;
+            };
             let pieces = runs.iter().map(|run| data[run].clone()).collect();
             match fs.mover().copy_runs((shard, batch.tag, batch.class), (group, batch.geometry), pieces).await {
                 Ok(starts) => {

@@ -5,15 +5,17 @@
 //! Compaction starts when it would free a set fraction of the space ([`WORTH`]), and continues until almost nothing is
 //! left to gain ([`ENOUGH`]). With a single threshold, gradual deletions could waste that fraction permanently.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use forebay_erasure::StripeLayout;
 use forebay_meta::StripeUse;
-use forebay_types::{FsId, Geometry, LifetimeClass, limits};
+use forebay_types::{FsId, Geometry, InodeId, LifetimeClass, PgId, StripeId, limits};
 use forebay_wire::details::ClusterDetails;
+use forebay_wire::map::DriveClass;
 use forebay_wire::meta::dedup::StripeShape;
 use forebay_wire::meta::rewrite::{Reference, StoredRun};
+use forebay_wire::tier::DataMove;
 
 /// A stripe is sparse if more than this fraction of it is dead.
 const SPARSE_PART: u64 = 3;
@@ -34,7 +36,7 @@ pub(super) enum Reason {
     Sparse,
     /// It has another erasure code than the cluster.
     Code,
-    /// Its placement group is oversized.
+    /// Its placement group is oversized, on warm drives that are all draining, or of the wrong class.
     Placement,
 }
 
@@ -70,9 +72,40 @@ pub(super) struct Goal {
     pub writable: Geometry,
     pub is_short_of_space: bool,
     pub details: Arc<ClusterDetails>,
+    pub warm: WarmGroups,
+}
+
+/// The placement groups on warm drives.
+#[derive(Default)]
+pub(super) struct WarmGroups {
+    /// Each group, and whether all its drives are draining.
+    pub is_retiring: BTreeMap<PgId, bool>,
+    /// Whether some can take new stripes.
+    pub take_stripes: bool,
 }
 
 impl Goal {
+    /// The class of drives on which a stripe's data stays or goes by itself, if that can take it now.
+    fn home(&self, stripe: StripeId) -> Option<DriveClass> {
+        match self.warm.is_retiring.get(&stripe.pg()) {
+            Some(_) if self.warm.take_stripes => Some(DriveClass::Warm),
+            Some(false) => None,
+            Some(true) | None => Some(DriveClass::Hot),
+        }
+    }
+
+    fn geometry(&self, class: DriveClass) -> Geometry {
+        if class == DriveClass::Hot { self.writable } else { self.code }
+    }
+
+    /// Whether a stripe's runs can be copied to a class of drives now.
+    fn allows(&self, source: &Source, to: DriveClass, is_in_service: &dyn Fn(FsId) -> bool) -> bool {
+        !(self.details.has_older_clients && source.is_in_snapshot())
+            && source.shape.geometry.parity <= self.geometry(to).parity
+            && source.runs.iter().all(|run| u64::from(run.len) <= capacity(self.geometry(to)))
+            && source.references.iter().all(|reference| is_in_service(reference.fs))
+    }
+
     /// Why a stripe is due, as far as its record shows.
     pub fn reason_by_record(&self, stripe: &StripeUse) -> Option<Reason> {
         let is_sparse = !stripe.is_lent && self.is_sparse(stripe.shape, stripe.live_bytes);
@@ -81,7 +114,8 @@ impl Goal {
 
     fn misplacement(&self, shape: StripeShape) -> Option<Reason> {
         let is_oversized = self.details.oversized_groups.contains(&shape.stripe.pg());
-        (shape.geometry != self.code).then_some(Reason::Code).or(is_oversized.then_some(Reason::Placement))
+        let is_misplaced = is_oversized || self.warm.is_retiring.get(&shape.stripe.pg()) == Some(&true);
+        (shape.geometry != self.code).then_some(Reason::Code).or(is_misplaced.then_some(Reason::Placement))
     }
 
     fn is_sparse(&self, shape: StripeShape, live_bytes: u64) -> bool {
@@ -122,6 +156,16 @@ impl Source {
         Self { shape, runs, references }
     }
 
+    /// The run that a reference lies in.
+    pub fn run_of(&self, reference: &Reference) -> StoredRun {
+        self.runs[self.runs.partition_point(|run| run.offset <= reference.stored.offset) - 1]
+    }
+
+    /// The runs that the chosen references lie in.
+    fn runs_with(&self, is_chosen: impl Fn(&Reference) -> bool) -> BTreeSet<StoredRun> {
+        self.references.iter().filter(|it| is_chosen(it)).map(|it| self.run_of(it)).collect()
+    }
+
     fn bytes(&self) -> u64 {
         self.runs.iter().map(|run| u64::from(run.len)).sum()
     }
@@ -131,7 +175,7 @@ impl Source {
     }
 }
 
-/// Stripes that are emptied together.
+/// Stripes whose runs are copied together.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub reason: Reason,
@@ -139,6 +183,9 @@ pub(super) struct Batch {
     pub fs: FsId,
     pub tag: FsId,
     pub class: LifetimeClass,
+    pub to: DriveClass,
+    /// Whether jobs wait for it, so that no rate limit applies.
+    pub is_awaited: bool,
     pub geometry: Geometry,
     pub sources: Vec<Source>,
     /// The runs of each new stripe.
@@ -190,35 +237,28 @@ pub(super) fn plan(
 ) -> Plan {
     let surveyed_bytes: u64 = stripes.iter().map(|stripe| data_bytes(stripe.shape)).sum();
     let (mut left, mut is_unsettled) = (Left::default(), false);
-    let mut kinds: BTreeMap<(Reason, FsId, FsId, LifetimeClass), Vec<Source>> = BTreeMap::new();
+    let mut kinds = Kinds::default();
     for stripe in stripes {
         let (shape, is_unchanged, source) = (stripe.shape, stripe.is_unchanged, Source::of(stripe));
-        let Some(fs) = source.references.iter().map(|reference| reference.fs).min() else { continue };
+        if source.references.is_empty() {
+            continue;
+        }
         let (misplacement, is_sparse) = (goal.misplacement(shape), goal.is_sparse(shape, source.bytes()));
         is_unsettled |= is_sparse && !is_unchanged;
         // While hosts are down, only compaction is worth a narrow stripe.
         let convertible = misplacement.filter(|_| goal.writable == goal.code);
         let reason = convertible.or((is_sparse && is_unchanged).then_some(Reason::Sparse));
         let is_held = goal.details.has_older_clients && source.is_in_snapshot();
-        let is_possible = !is_held
-            && shape.geometry.parity <= goal.writable.parity
-            && source.runs.iter().all(|run| u64::from(run.len) <= capacity(goal.writable))
-            && source.references.iter().all(|reference| is_in_service(reference.fs));
+        let to = goal.home(shape.stripe).filter(|to| goal.allows(&source, *to, is_in_service));
         if let Some(reason) = misplacement {
             left.add(reason, source.bytes());
             left.held_bytes += if is_held { source.bytes() } else { 0 };
         }
-        if let Some(reason) = reason.filter(|_| is_possible) {
-            kinds.entry((reason, fs, FsId(shape.stripe.tag()), shape.stripe.class())).or_default().push(source);
+        if let Some((reason, to)) = reason.zip(to) {
+            kinds.add(reason, to, source);
         }
     }
-    let mut batches = Vec::new();
-    for ((reason, fs, tag, class), sources) in kinds {
-        batches.extend(into_batches(sources, goal, reason).into_iter().map(|sources| {
-            let targets = fill(&sources, goal.writable);
-            Batch { reason, fs, tag, class, geometry: goal.writable, sources, targets }
-        }));
-    }
+    let mut batches = kinds.into_batches(goal);
     batches.retain(|batch| batch.reason != Reason::Sparse || batch.frees_space());
     let sparse = || batches.iter().filter(|batch| batch.reason == Reason::Sparse);
     let dead_bytes: u64 = sparse().flat_map(|batch| &batch.sources).map(|it| data_bytes(it.shape) - it.bytes()).sum();
@@ -232,6 +272,61 @@ pub(super) fn plan(
     Plan { batches, left, is_compacting, is_unsettled }
 }
 
+/// Plans a move to the other class of drives, run by run. Also returns the stripes in which data of the files stays.
+pub(super) fn plan_move(
+    stripes: Vec<Surveyed>,
+    goal: &Goal,
+    request: &DataMove,
+    is_in_service: &dyn Fn(FsId) -> bool,
+) -> (Vec<Batch>, Vec<StripeId>) {
+    let files: BTreeSet<InodeId> = request.files.iter().copied().collect();
+    let is_meant = |it: &Reference| it.is_live && it.fs == request.fs && files.contains(&it.ino);
+    let (mut kinds, mut kept) = (Kinds::default(), Vec::new());
+    for whole in stripes.into_iter().map(Source::of) {
+        let meant = whole.runs_with(is_meant);
+        let mut runs = meant.clone();
+        if request.to == DriveClass::Warm {
+            let in_use = whole.runs_with(|it| it.is_live && !is_meant(it));
+            runs.extend(whole.runs_with(|it| it.is_in_snapshot && !it.is_live && it.fs == request.fs));
+            runs.retain(|run| !in_use.contains(run));
+        }
+        let references = whole.references.iter().filter(|it| runs.contains(&whole.run_of(it))).copied().collect();
+        let source = Source { shape: whole.shape, runs: runs.iter().copied().collect(), references };
+        let is_possible = goal.allows(&source, request.to, is_in_service);
+        kept.extend((!is_possible || !meant.is_subset(&runs)).then_some(whole.shape.stripe));
+        if is_possible {
+            kinds.add(Reason::Placement, request.to, source);
+        }
+    }
+    let batches = kinds.into_batches(goal).into_iter().map(|batch| Batch { is_awaited: request.is_awaited, ..batch });
+    (batches.collect(), kept)
+}
+
+/// Sources, by what those of one batch have in common.
+#[derive(Default)]
+struct Kinds(BTreeMap<(Reason, DriveClass, FsId, FsId, LifetimeClass), Vec<Source>>);
+
+impl Kinds {
+    fn add(&mut self, reason: Reason, to: DriveClass, source: Source) {
+        let Some(fs) = source.references.iter().map(|reference| reference.fs).min() else { return };
+        let stripe = source.shape.stripe;
+        self.0.entry((reason, to, fs, FsId(stripe.tag()), stripe.class())).or_default().push(source);
+    }
+
+    fn into_batches(self, goal: &Goal) -> Vec<Batch> {
+        let mut batches = Vec::new();
+        for ((reason, to, fs, tag, class), sources) in self.0 {
+            let geometry = goal.geometry(to);
+            let is_urgent = goal.is_short_of_space && reason == Reason::Sparse;
+            batches.extend(divide(sources, geometry, is_urgent).into_iter().map(|sources| {
+                let targets = fill(&sources, geometry);
+                Batch { reason, fs, tag, class, to, is_awaited: false, geometry, sources, targets }
+            }));
+        }
+        batches
+    }
+}
+
 /// The most data that a stripe holds.
 fn capacity(geometry: Geometry) -> u64 {
     u64::from(geometry.data) * limits::CHUNK_MAX_BYTES as u64
@@ -239,12 +334,12 @@ fn capacity(geometry: Geometry) -> u64 {
 
 /// Divides stripes into batches. Neighbours in a file or directory stay together, because they are read and deleted
 /// together. Writers that are short of space get the emptiest stripes first instead.
-fn into_batches(mut sources: Vec<Source>, goal: &Goal, reason: Reason) -> Vec<Vec<Source>> {
-    let mut batch_bytes = STRIPES_PER_BATCH * capacity(goal.writable);
+fn divide(mut sources: Vec<Source>, geometry: Geometry, is_urgent: bool) -> Vec<Vec<Source>> {
+    let mut batch_bytes = STRIPES_PER_BATCH * capacity(geometry);
     sources.sort_by_cached_key(|source| source.references.iter().map(|it| (it.ino, it.offset)).min());
-    if goal.is_short_of_space && reason == Reason::Sparse {
+    if is_urgent {
         sources.sort_by_cached_key(|source| source.bytes() * 16 / data_bytes(source.shape));
-        batch_bytes = capacity(goal.writable) / 2;
+        batch_bytes = capacity(geometry) / 2;
     }
     let (mut batches, mut bytes): (Vec<Vec<Source>>, u64) = (Vec::new(), 0);
     for source in sources {

@@ -1,4 +1,4 @@
-use forebay_types::{InodeId, PgId, ShardId, StripeId};
+use forebay_types::ShardId;
 
 use super::*;
 
@@ -6,7 +6,7 @@ const KIB: u32 = 1 << 10;
 const CODE: Geometry = Geometry { data: 4, parity: 2 };
 
 fn goal() -> Goal {
-    Goal { code: CODE, writable: CODE, is_short_of_space: false, details: Arc::default() }
+    Goal { code: CODE, writable: CODE, is_short_of_space: false, details: Arc::default(), warm: WarmGroups::default() }
 }
 
 /// A stripe of 1 MiB whose extents need these ranges of it, in KiB.
@@ -19,6 +19,7 @@ fn stripe(number: u64, ranges: &[(u32, u32)]) -> Surveyed {
         len: len * KIB,
         stored: StoredRun { stripe, offset: offset * KIB, len: len * KIB },
         is_in_snapshot: true,
+        is_live: true,
     };
     let shape = StripeShape { stripe, geometry: CODE, chunk_bytes: 256 * KIB };
     Surveyed { shape, is_unchanged: true, references: ranges.iter().map(reference).collect() }
@@ -81,4 +82,36 @@ fn no_data_loses_parity_or_a_reader() {
         Arc::new(ClusterDetails { oversized_groups: [PgId(1)].into(), has_older_clients: true, ..Default::default() });
     let held = planned(&sparse, &Goal { details, ..goal() });
     assert_eq!((bytes(&held), held.left), (0, Left { bytes: [0, 0, 100 << 10], held_bytes: 100 << 10 }));
+}
+
+/// The ranges, in KiB, that a move of the files 1 and 2 copies, and whether data of theirs stays.
+fn moved(to: DriveClass, users: &[(u32, u64, bool)]) -> (Vec<u32>, bool) {
+    let mut shared = stripe(1, &Vec::from_iter(users.iter().map(|(offset, ..)| (*offset, 10))));
+    for (reference, &(_, ino, is_live)) in shared.references.iter_mut().zip(users) {
+        (reference.ino, reference.is_live) = (InodeId(ino), is_live);
+    }
+    let (stripes, files) = (vec![shared.shape.stripe], vec![InodeId(1), InodeId(2)]);
+    let request = DataMove { shard: ShardId(0), fs: FsId(1), to, is_awaited: false, stripes, files };
+    let (batches, kept) = plan_move(vec![shared], &goal(), &request, &|_| true);
+    (batches.iter().flat_map(|it| it.targets.concat()).map(|run| run.offset / KIB).collect(), !kept.is_empty())
+}
+
+#[test]
+fn data_goes_to_warm_drives_unless_another_live_file_has_it_and_comes_back_for_any() {
+    let users = [(0, 1, true), (0, 2, true), (20, 3, true), (40, 3, false), (60, 1, true), (60, 4, false)];
+    assert_eq!(moved(DriveClass::Warm, &users), (vec![0, 40, 60], false));
+    assert_eq!(moved(DriveClass::Hot, &users), (vec![0, 60], false));
+    let cloned = [(0, 1, true), (5, 3, true), (20, 2, true)];
+    assert_eq!(moved(DriveClass::Warm, &cloned), (vec![20], true));
+    assert_eq!(moved(DriveClass::Hot, &cloned), (vec![0, 20], false));
+}
+
+#[test]
+fn compaction_keeps_warm_data_warm_unless_all_its_drives_are_draining() {
+    let destination = |is_retiring, take_stripes| {
+        let warm = WarmGroups { is_retiring: [(PgId(1), is_retiring)].into(), take_stripes };
+        planned(&[stripe(1, &[(0, 100)])], &Goal { warm, ..goal() }).batches.first().map(|batch| batch.to)
+    };
+    assert_eq!([destination(false, true), destination(false, false)], [Some(DriveClass::Warm), None]);
+    assert_eq!([destination(true, true), destination(true, false)], [Some(DriveClass::Warm), Some(DriveClass::Hot)]);
 }

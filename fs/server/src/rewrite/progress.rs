@@ -5,9 +5,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_cluster::Throttle;
+use forebay_cluster::placement::groups_for_rewrites;
 use forebay_meta::ERASE_GRACE_SECS;
 use forebay_types::{Geometry, HostId, PgId, ShardId, StripeId};
-use forebay_wire::map::ClusterMap;
+use forebay_wire::map::{ClusterMap, DriveClass};
 use forebay_wire::stats;
 
 use super::plan::{Batch, Left, Reason};
@@ -22,6 +23,8 @@ pub(crate) struct Rewrites(Mutex<State>);
 
 struct State {
     left: BTreeMap<ShardId, Left>,
+    /// The bytes that running moves between the classes of drives have left.
+    moving_bytes: u64,
     /// When each recent batch ended, and its bytes.
     recent: VecDeque<(Instant, u64)>,
     /// The stripes that were emptied for writers, and when.
@@ -44,7 +47,7 @@ impl Rewrites {
     pub fn new(host: HostId, map: &ClusterMap) -> Self {
         let (throttle, turn) = (Throttle::new(map.settings.pack_bytes_per_sec), host.0 as usize * 7);
         let (left, recent, hastened) = Default::default();
-        Self(Mutex::new(State { left, recent, hastened, failing_since: None, throttle, turn }))
+        Self(Mutex::new(State { left, moving_bytes: 0, recent, hastened, failing_since: None, throttle, turn }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -52,7 +55,7 @@ impl Rewrites {
     }
 
     /// The host's counters.
-    pub fn counts(&self) -> [(&'static str, u64); 6] {
+    pub fn counts(&self) -> [(&'static str, u64); 7] {
         let mut state = self.state();
         let Left { bytes, held_bytes } = state.left.values().fold(Left::default(), |sum, left| sum.plus(*left));
         if bytes == [0; 3] {
@@ -64,6 +67,7 @@ impl Rewrites {
             (stats::REWRITE_SPARSE_BYTES, bytes[Reason::Sparse as usize]),
             (stats::REWRITE_CODE_BYTES, bytes[Reason::Code as usize]),
             (stats::REWRITE_PLACEMENT_BYTES, bytes[Reason::Placement as usize]),
+            (stats::REWRITE_CLASS_BYTES, state.moving_bytes),
             (stats::REWRITE_HELD_BYTES, held_bytes),
             (stats::REWRITE_BYTES_PER_SEC, recent_bytes / seconds),
             (stats::REWRITE_STALLED, state.failing_since.is_some_and(|since| since.elapsed() > STALLED_AFTER).into()),
@@ -110,6 +114,12 @@ impl Rewrites {
         state.failing_since = None;
     }
 
+    /// Shows the bytes of a move between the classes of drives as left, until the result is dropped.
+    pub(super) fn moving(&self, left_bytes: u64) -> Moving<'_> {
+        self.state().moving_bytes += left_bytes;
+        Moving { rewrites: self, left_bytes }
+    }
+
     /// Returns whether this is the first failure since a success.
     pub(super) fn note_failure(&self) -> bool {
         let mut state = self.state();
@@ -123,12 +133,34 @@ impl Rewrites {
         self.state().recent_bytes()
     }
 
-    /// The next writable group, if those still have this code.
-    pub(super) fn next_group(&self, map: &ClusterMap, geometry: Geometry) -> Option<PgId> {
-        let writable: Vec<_> = map.groups.iter().filter(|group| group.writable && group.geometry == geometry).collect();
+    /// The next group of a class that takes new stripes, if those still have this code.
+    pub(super) fn next_group(&self, map: &ClusterMap, class: DriveClass, geometry: Geometry) -> Option<PgId> {
+        let mut writable = groups_for_rewrites(map, class);
+        writable.retain(|group| group.geometry == geometry);
         let mut state = self.state();
         state.turn += 1;
         state.turn.checked_rem(writable.len()).map(|at| writable[at].id)
+    }
+}
+
+/// The share of one move in the host's progress.
+pub(super) struct Moving<'a> {
+    rewrites: &'a Rewrites,
+    left_bytes: u64,
+}
+
+impl Moving<'_> {
+    pub fn note_moved(&mut self, bytes: u64) {
+        let mut state = self.rewrites.state();
+        (self.left_bytes, state.moving_bytes) = (self.left_bytes - bytes, state.moving_bytes - bytes);
+        state.recent_bytes();
+        state.recent.push_back((Instant::now(), bytes));
+    }
+}
+
+impl Drop for Moving<'_> {
+    fn drop(&mut self) {
+        self.rewrites.state().moving_bytes -= self.left_bytes;
     }
 }
 

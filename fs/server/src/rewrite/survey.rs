@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_meta::{ShardError, StripeUse};
-use forebay_types::{Geometry, ShardId, StripeId};
+use forebay_types::{FsId, Geometry, ShardId, StripeId};
+use forebay_wire::map::DriveClass;
 use forebay_wire::meta::rewrite::{Reference, ReferencePage};
 use forebay_wire::meta::{MetaReply, StripeCall};
 
@@ -179,6 +180,31 @@ impl Rewriter {
         let surveyed =
             |(id, references)| Surveyed { shape: window[&id].0.shape, is_unchanged: window[&id].1, references };
         Some((found.stripes.into_iter().map(surveyed).collect(), due))
+    }
+
+    /// Returns some given stripes with their references, as far as they are live and all references can be found.
+    pub(super) async fn survey(&self, shard: ShardId, goal: &Goal, stripes: &[StripeId]) -> Option<Vec<Surveyed>> {
+        let mut window = BTreeMap::new();
+        for page in stripes.chunks(PAGE) {
+            let of_each = |shard: &AnyShard| page.iter().map(|id| shard.stripe_use(*id)).collect::<Result<Vec<_>, _>>();
+            window
+                .extend(self.read(shard, of_each).await?.into_iter().flatten().map(|it| (it.shape.stripe, (it, true))));
+        }
+        let census = Census { window, due: Left::default() };
+        Some(self.find_references(shard, (goal, census), &mut ShardState::default()).await?.0)
+    }
+
+    /// Returns some of the shard's hot stripes in which snapshots of a filesystem have data that its live files have left.
+    pub(super) async fn hot_stripes_of_snapshots(&self, shard: ShardId, fs: FsId) -> Option<Vec<StripeId>> {
+        let (map, mut found, mut from) = (self.member.map.get(), BTreeSet::new(), Some(Bytes::new()));
+        let is_wanted = |stripe: StripeId| stripe.shard() == shard && map.stripe_class(stripe) == DriveClass::Hot;
+        while let Some(at) = from.filter(|_| found.len() < WINDOW_STRIPES) {
+            let page = self.read(shard, |shard| shard.references(&is_wanted, &at, PAGE)).await?;
+            let left = page.found.iter().filter(|it| it.fs == fs && it.is_in_snapshot && !it.is_live);
+            found.extend(left.map(|reference| reference.stored.stripe));
+            from = page.next;
+        }
+        Some(found.into_iter().collect())
     }
 
     async fn ask_borrower(&self, borrower: ShardId, stripes: &BTreeSet<StripeId>, found: &mut Found) -> Option<()> {

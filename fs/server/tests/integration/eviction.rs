@@ -105,7 +105,14 @@ impl World {
     }
 
     async fn set_policy(&self, move_after_s: Option<u64>) {
-        let policy = Policy { tier: self.tier, move_after_s, min_size_bytes: 10, watermarks: None, paths: Vec::new() };
+        let policy = Policy {
+            tier: Some(self.tier),
+            warm_after_s: None,
+            move_after_s,
+            min_size_bytes: 10,
+            watermarks: None,
+            paths: Vec::new(),
+        };
         let value = serde_json::to_vec(&policy).unwrap();
         self.fs.setxattr(&ROOT, self.fs.root(), policy::XATTR.as_bytes(), &value, XattrWhen::Always).await.unwrap();
     }

@@ -19,11 +19,14 @@ const RELATIME_SECS: i64 = 24 * 60 * 60;
 /// Time after which the drives report an eviction: shards keep dead stripes for 30 s, and then erase them.
 const FREED_WITHIN_MS: u64 = 45_000;
 
-/// Which files are evicted automatically, and when.
+/// Which files leave the hot drives automatically, and when.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Policy {
-    /// The tier that receives data without a cold copy.
-    pub tier: TierId,
+    /// The tier that receives data without a cold copy. Without one, the policy only uses the warm drives.
+    pub tier: Option<TierId>,
+    /// Files unused for this long move to the warm drives. So do the coldest files above the watermarks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warm_after_s: Option<u64>,
     /// Files unused for this long are evicted.
     pub move_after_s: Option<u64>,
     /// Smaller files stay hot.
@@ -34,7 +37,7 @@ pub struct Policy {
     pub paths: Vec<String>,
 }
 
-/// Shares of the hot tier's capacity.
+/// Shares of the capacity of one class of drives.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Watermarks {
     /// Eviction begins above this.
@@ -43,7 +46,7 @@ pub struct Watermarks {
     pub low_percent: u8,
 }
 
-/// The last pass of the policy that evicted something or changed the error.
+/// The last pass of the policy that moved something or changed the error.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Report {
     /// When it ended, in seconds since 1970.
@@ -52,7 +55,13 @@ pub struct Report {
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Why it left files hot that it should have evicted.
+    /// Files moved to the warm drives.
+    #[serde(default)]
+    pub warm_files: u64,
+    /// Their stored bytes.
+    #[serde(default)]
+    pub warm_bytes: u64,
+    /// Why it left files in place that it should have moved.
     pub error: Option<String>,
 }
 
@@ -60,7 +69,13 @@ impl Policy {
     /// The pause between two passes that look for old files; `None` if age does not matter.
     #[must_use]
     pub fn interval_ms(&self) -> Option<u64> {
-        self.move_after_s.map(|seconds| seconds.saturating_mul(1000 / 4).clamp(1000, 3_600_000))
+        self.move_after_s.map(interval_ms)
+    }
+
+    /// The same for the passes that move files to the warm drives.
+    #[must_use]
+    pub fn warm_interval_ms(&self) -> Option<u64> {
+        self.warm_after_s.map(interval_ms)
     }
 
     /// Whether a file that has been unused for `idle_s` is old enough.
@@ -68,6 +83,10 @@ impl Policy {
     pub fn is_due(&self, idle_s: u64) -> bool {
         self.move_after_s.is_some_and(|after_s| idle_s >= after_s)
     }
+}
+
+fn interval_ms(age_s: u64) -> u64 {
+    age_s.saturating_mul(1000 / 4).clamp(1000, 3_600_000)
 }
 
 /// What is known of a closed file's use besides its attributes.

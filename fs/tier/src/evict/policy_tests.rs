@@ -88,7 +88,7 @@ fn stored_policy_stays_readable() {
     let stored = r#"{"tier":1,"move_after_s":604800,"min_size_bytes":4096,
         "watermarks":{"high_percent":90,"low_percent":80},"paths":["/projects"]}"#;
     let policy: Policy = serde_json::from_str(stored).unwrap();
-    assert_eq!((policy.tier, policy.min_size_bytes, policy.interval_ms()), (TierId(1), 4096, Some(3_600_000)));
+    assert_eq!((policy.tier, policy.min_size_bytes, policy.interval_ms()), (Some(TierId(1)), 4096, Some(3_600_000)));
     assert_eq!(policy.watermarks, Some(Watermarks { high_percent: 90, low_percent: 80 }));
     assert!(policy.is_due(604_800) && !policy.is_due(604_799) && policy.paths == ["/projects"]);
 }

@@ -2,7 +2,7 @@
 
 use forebay_types::Errno;
 
-use super::{V19, V20};
+use super::{V19, V20, V21};
 use crate::cluster::ClusterReply;
 use crate::tier::{Progress, TaskState, TierError, TierReply};
 
@@ -15,6 +15,14 @@ impl ClusterReply {
                 true => Self::EncryptedSession { session, timeout_ms },
                 false => Self::Session { session, timeout_ms },
             },
+            Self::Map(Some(mut map)) if version < V21 => {
+                map.hide_classes();
+                Self::Map(Some(map))
+            }
+            Self::Status(mut status) if version < V21 => {
+                status.map.hide_classes();
+                Self::Status(status)
+            }
             reply => reply,
         }
     }

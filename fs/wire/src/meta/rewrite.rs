@@ -137,6 +137,8 @@ pub struct Reference {
     pub stored: StoredRun,
     /// Whether a snapshot sees it.
     pub is_in_snapshot: bool,
+    /// Whether the live file has it.
+    pub is_live: bool,
 }
 
 /// The references among some rows of a shard's extent table.

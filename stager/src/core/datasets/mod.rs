@@ -15,6 +15,7 @@ mod schedule;
 mod space;
 mod tasks;
 mod upstream;
+mod warm;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,14 +90,17 @@ pub enum DatasetAction {
 /// The reply to a successful [`DatasetAction`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum DatasetAnswer {
-    /// The hot tier's space, the bytes in each job's measured scratch directories, and the space within each quota.
-    Space(Space, BTreeMap<u32, u64>, BTreeMap<Owner, Space>),
+    /// The space of the hot and the warm tier, the bytes in each job's measured scratch directories, and the space within
+    /// each quota.
+    Space([Space; 2], BTreeMap<u32, u64>, BTreeMap<Owner, Space>),
     /// The ids of the dataset directories.
     Inventory(Vec<Uuid>),
     /// The result of a probe.
     Probed(Probed),
     /// The task finished in this directory.
     Finished(InodeId, Progress),
+    /// The eviction has moved all data to the warm drives.
+    Demoted,
     /// The dataset's directory does not exist, or is another one than was imported.
     Gone,
 }

@@ -89,6 +89,12 @@ pub struct Dataset {
     pub hot_bytes: u64,
     /// Whether any of its data may be hot, for example because a job has read it on demand.
     pub has_data: bool,
+    /// Whether its data is on the warm drives.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_warm: bool,
+    /// Whether its eviction first tries to move the data there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub demotes: bool,
     /// Bytes read from the cold tier by finished recalls.
     pub fetched_bytes: u64,
     /// The task that has been requested and has not ended. A restarted stager joins it.
@@ -129,6 +135,8 @@ impl Dataset {
             imported: None,
             residency: Residency::Cold,
             hot_bytes: 0,
+            is_warm: false,
+            demotes: false,
             fetched_bytes: 0,
             running: None,
             round: 0,
@@ -168,6 +176,7 @@ impl Dataset {
     /// Forgets the directory, which no longer exists.
     pub(super) fn lose_directory(&mut self) {
         (self.inode, self.imported, self.residency, self.hot_bytes) = (None, None, Residency::Cold, 0);
+        self.is_warm = false;
     }
 }
 

@@ -162,7 +162,12 @@ impl Core {
     /// Returns the users and groups that have jobs or hot inputs.
     pub(super) fn owners(&self) -> Vec<Owner> {
         let jobs = self.scheduled().map(|record| (record.seen.uid, record.seen.gid));
-        let inputs = self.catalog.datasets.values().filter(|it| it.has_data).map(|it| (it.source.uid, it.source.gid));
+        let inputs = self
+            .catalog
+            .datasets
+            .values()
+            .filter(|it| it.has_data || it.is_warm)
+            .map(|it| (it.source.uid, it.source.gid));
         let owners = jobs.chain(inputs).flat_map(|(uid, gid)| [Owner::User(uid), Owner::Group(gid)]);
         owners.collect::<BTreeSet<_>>().into_iter().collect()
     }
@@ -193,7 +198,10 @@ impl Core {
                 }
             }
         }
-        let victims = self.catalog.victims(now, demands);
+        // A quota counts warm data too.
+        let warm = self.catalog.idle_warm(now, demands).into_iter().filter(|it| !it.has_data);
+        let mut victims: Vec<_> = warm.map(|it| (Worth::Unused, it.used_ms, it.id)).collect();
+        victims.extend(self.catalog.victims(now, demands));
         for (owner, (need, users)) in needs {
             let is_charged = |dataset: &&Dataset| is_charged_to(owner, dataset.source.uid, dataset.source.gid);
             let idle = victims.iter().filter(|(worth, ..)| *worth <= Worth::Donor);

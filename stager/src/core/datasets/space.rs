@@ -24,7 +24,7 @@ use crate::core::user::comment::short_size;
 /// Interval between measurements while jobs are active, and otherwise.
 const MEASURE_MS: (Millis, Millis) = (2_000, 10_000);
 /// Time after which the drives report an eviction: shards keep dead stripes for 30 s, and then erase them.
-const FREED_WITHIN_MS: Millis = 45_000;
+pub(super) const FREED_WITHIN_MS: Millis = 45_000;
 /// Each use, up to [`USES_MAX`], makes a dataset as valuable as one that was used this much later.
 const USE_BONUS_MS: Millis = 3_600_000;
 const USES_MAX: u32 = 8;
@@ -60,6 +60,7 @@ pub fn too_large(bytes: u64, space: Space, high_percent: u8) -> Option<Problem> 
 #[derive(Default)]
 pub(super) struct Ledger {
     pub space: Option<Space>,
+    pub warm: super::warm::WarmLedger,
     pub measure_at_ms: Millis,
     scratch_used: BTreeMap<u32, u64>,
     /// Bytes recalled since the last measurement, and in the interval before it: drives report with a delay.
@@ -75,8 +76,13 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub fn measured(&mut self, space: Space, scratch_used: BTreeMap<u32, u64>, quotas: BTreeMap<Owner, Space>) {
-        self.quotas = quotas;
+    pub fn measured(
+        &mut self,
+        [space, warm]: [Space; 2],
+        scratch_used: BTreeMap<u32, u64>,
+        quotas: BTreeMap<Owner, Space>,
+    ) {
+        (self.quotas, self.warm.space) = (quotas, warm);
         let mut fallen = self.space.map_or(0, Space::used_bytes).saturating_sub(space.used_bytes());
         for (_, bytes) in &mut self.freed {
             let seen = fallen.min(*bytes);
@@ -191,7 +197,7 @@ impl Catalog {
         let bytes = if is_shared { 0 } else { dataset.hot_bytes };
         let is_incomplete = dataset.probed.is_some() && dataset.inode.is_none();
         let residency = if remove || is_incomplete { Residency::Removing } else { Residency::Evicting };
-        self.edit(id, |dataset| (dataset.residency, dataset.hot_bytes) = (residency, bytes));
+        self.edit(id, |dataset| (dataset.residency, dataset.hot_bytes, dataset.demotes) = (residency, bytes, false));
         bytes
     }
 }
@@ -254,6 +260,7 @@ impl Core {
         }
         if let Some(space) = space {
             self.make_room(now, space, (committed, backlog), first_waiting, effects);
+            self.catalog.relieve_warm_drives(now, demands, self.policy.low_percent);
             let passing = self.catalog.leaving_bytes() + self.catalog.ledger.recalled.iter().sum::<u64>();
             if let excess @ 1.. = committed.saturating_sub(passing).saturating_sub(space.total_bytes) {
                 self.end_overtaken(now, excess, effects);
@@ -422,7 +429,12 @@ impl Core {
                 return;
             }
             if self.catalog.get(id).is_some_and(|dataset| !needed.contains(&dataset.content)) {
-                let freed = self.catalog.displace(id, false);
+                let freed = match worth {
+                    Worth::Unused | Worth::Prefetched | Worth::Queued => {
+                        self.catalog.demote(id, self.policy.high_percent)
+                    }
+                    Worth::Outdated | Worth::Donor => self.catalog.displace(id, false),
+                };
                 (level, spare_level) = (level.saturating_sub(freed), spare_level.saturating_sub(freed));
             }
         }

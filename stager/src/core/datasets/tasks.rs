@@ -166,11 +166,18 @@ impl Catalog {
                 (Step::Recall, _) if is_leaving => {}
                 (Step::Recall, DatasetAnswer::Finished(..)) if dataset.imported.is_some() => {
                     (dataset.residency, dataset.hot_bytes) = (Residency::Hot, dataset.bytes());
-                    dataset.verified_ms = Some(now);
+                    (dataset.verified_ms, dataset.is_warm) = (Some(now), false);
+                }
+                (Step::Evict, DatasetAnswer::Demoted) => {
+                    (dataset.hot_bytes, dataset.has_data, dataset.is_warm) = (0, false, true);
+                    // Its user may have asked for a real eviction meanwhile.
+                    if std::mem::take(&mut dataset.demotes) {
+                        dataset.residency = Residency::Cold;
+                    }
                 }
                 (Step::Evict, DatasetAnswer::Finished(..)) => {
                     (dataset.residency, dataset.hot_bytes, dataset.has_data) = (Residency::Cold, 0, false);
-                    dataset.evict_problem = None;
+                    (dataset.evict_problem, dataset.is_warm, dataset.demotes) = (None, false, false);
                 }
                 _ => dataset.lose_directory(),
             }
@@ -244,7 +251,7 @@ impl Core {
         let (done, moved) = progress.map_or((0, 0), |progress| (progress.done_bytes, progress.moved_bytes));
         catalog.edit(id, |dataset| {
             (dataset.running, dataset.hot_bytes) = (None, dataset.hot_bytes.max(done));
-            dataset.fetched_bytes += moved;
+            dataset.fetched_bytes += if dataset.is_warm { 0 } else { moved };
         });
         let (was_stopped, payer) = (catalog.stopping.remove(&id), catalog.payers.remove(&id));
         match answer {

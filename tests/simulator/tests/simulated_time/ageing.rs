@@ -11,11 +11,12 @@ use forebay_testbed::files::{check_file, content, pattern};
 use forebay_testbed::{FILESYSTEM, Plan, Testbed};
 use forebay_types::{Cred, DriveId};
 use forebay_wire::cluster::AdminRequest;
-use forebay_wire::map::Settings;
+use forebay_wire::map::{DriveClass, Settings};
 
 use crate::growth::{
     assert_sound, change, fill, label, mount_named, raw_bytes, set_code, wait_converted, wait_for, wait_racks_may_fail,
 };
+use crate::warm::{add_warm_drives, raw_bytes_on, set_policy, warm_after};
 
 const SMALL_FILES: u32 = 3000;
 const SMALL_BYTES: usize = 50_000;
@@ -36,7 +37,7 @@ async fn keep_writing(fs: Filesystem, stop: Arc<AtomicBool>) {
 }
 
 #[test]
-fn long_a_cluster_fills_churns_loses_a_rack_grows_and_widens_its_code() {
+fn long_a_cluster_fills_churns_loses_a_rack_grows_widens_its_code_and_gets_warm_drives() {
     crate::simulate(async || {
         let mut bed = Testbed::start(Plan { drives: 4, drive_bytes: 32 << 20, shards: 4, ..Plan::SIX }).await;
         bed.configure(Settings { rebuild_delay_ms: 20_000, ..Settings::default() }).await;
@@ -82,6 +83,9 @@ fn long_a_cluster_fills_churns_loses_a_rack_grows_and_widens_its_code() {
         bed.wait_status("twelve hosts", MINUTES, |status| status.drives.len() == 47).await;
         set_code(&bed, "8+2").await;
         wait_converted(&bed, 900).await;
+        add_warm_drives(&bed, 128 << 20).await;
+        set_policy(&fs, &warm_after(120)).await;
+        wait_for("idle data on warm drives", 900, async || raw_bytes_on(&bed, DriveClass::Hot).await < 32 << 20).await;
         wait_racks_may_fail(&bed, 600).await;
         stop.store(true, Ordering::Relaxed);
         writer.await.unwrap();

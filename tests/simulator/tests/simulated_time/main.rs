@@ -15,6 +15,7 @@ mod requests;
 mod rewrites;
 mod store;
 mod trees;
+mod warm;
 
 use std::process::Command;
 

@@ -129,9 +129,9 @@ fn compaction_keeps_that_sharing_with_encryption() {
 }
 
 #[test]
-fn long_failovers_during_a_rewrite_lose_and_leak_nothing() {
+fn long_failovers_and_cuts_during_a_rewrite_lose_and_leak_nothing() {
     crate::simulate(async || {
-        let mut bed = Testbed::start(Plan { hosts: 5, ..Plan::THREE }).await;
+        let mut bed = Testbed::start_wired(Plan { hosts: 5, ..Plan::THREE }).await;
         let shared = Shared::make(&bed, FILESYSTEM).await;
         bed.configure(Settings { pack_bytes_per_sec: 2 << 20, ..Settings::default() }).await;
         pause(&bed, false).await;
@@ -150,8 +150,15 @@ fn long_failovers_during_a_rewrite_lose_and_leak_nothing() {
             }
             let (leader, _) = forebay_testbed::directories::leader(&shared.fs, ShardId(1 + round as u16 % 2)).await;
             let victim = if round % 3 == 2 { host } else { leader };
-            bed.kill(victim);
-            bed.restart(victim).await;
+            if round % 3 == 1 {
+                bed.cut_off(&[victim]);
+                // Long enough for another host to take over its shards, while it goes on with its batch.
+                sleep(Duration::from_secs(8)).await;
+                bed.cut_off(&[]);
+            } else {
+                bed.kill(victim);
+                bed.restart(victim).await;
+            }
             match extra.take() {
                 Some(id) => shared.fs.cluster().delete_snapshot(id, false).await.unwrap(),
                 None => extra = Some(shared.fs.cluster().create_snapshot(shared.fs.id(), "extra").await.unwrap().id),

@@ -79,7 +79,7 @@ fn with_100_mib(slurm_conf: &str) -> Workflows {
 }
 
 #[test]
-fn idle_inputs_and_finished_scratch_give_way() {
+fn long_idle_inputs_and_finished_scratch_give_way() {
     let at = with_100_mib("");
     at.run("quota", QUOTA_IS_NOT_FILLED_BY_OLD_INPUTS);
     at.run("finished", FINISHED_SCRATCH_GIVES_WAY);
@@ -90,4 +90,27 @@ fn reservations_hold_and_are_shared() {
     let at = with_100_mib("");
     at.run("queued", QUEUED_JOBS_DO_NOT_RESERVE_EVERYTHING);
     at.run("reserved", RESERVATION_HOLDS_AGAINST_READS_AND_WRITES);
+}
+
+const INPUTS_REST_ON_WARM_DRIVES: &str = r#"
+refused 'needs warm drives' fb fs tier policy set demo --warm-after 2s
+fb cluster drive add s1 /run/lab/warm-s1:512MiB --class warm; within 20 says warm-too-few fb alerts
+for host in s2 s3; do fb cluster drive add $host /run/lab/warm-$host:512MiB --class Warm; done
+within 20 says '^warm +3,' fb status; says 'warm +/run/lab/warm-s2' fb cluster drive list
+noise $M/idle/f 3M; sum=$(md5sum <$M/idle/f); fb fs tier policy set demo --warm-after 2s --path /idle --high never
+read_set() { printf '#FOREBAY in %s as=s\nforebay fs tier location $FOREBAY_IN_S/; cmp $FOREBAY_IN_S/f %s/f\n' $U/$1/ $1 | submit alice; }
+noise a/f 40M; noise b/f 40M; completes $(read_set a); completes $(read_set b)
+says '^warm ' forebay fs tier location $M/.forebay/datasets/*/f
+# Nothing can be fetched again.
+fetched() { forebay --json dataset list | python3 -c 'import json, sys; print(sum(it["fetched_bytes"] for it in json.load(sys.stdin)["datasets"]))'; }
+j=$(read_set a); completes $j; says '^hot ' cat $j.log; same $(fetched) $((80 << 20))
+within 120 says '^warm ' forebay fs tier location $M/idle; same "$(md5sum <$M/idle/f)" "$sum"
+says 'moved 1 files' fb fs tier policy show demo; fb fs tier policy clear demo
+fb fs recall demo /idle; within 10 says '^hot ' forebay fs tier location $M/idle
+"#;
+
+#[test]
+fn long_inputs_rest_on_warm_drives_and_are_hot_when_their_job_starts() {
+    let site_toml = "[cache]\nhigh = 0.08\nlow = 0.07\n".into();
+    Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() }).run("warm", INPUTS_REST_ON_WARM_DRIVES);
 }

@@ -6,7 +6,7 @@ use forebay_client::Cluster;
 use forebay_drive::DriveSpec;
 use forebay_types::DriveId;
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, ClusterStatus};
-use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostState};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostState};
 
 use super::{ask, change, host_named};
 use crate::operations::{Connection, Operation, UsageError};
@@ -65,6 +65,7 @@ fn details(status: &ClusterStatus, drive: &DriveEntry, paths: &Paths) -> DriveDe
         uuid: drive.uuid.to_string(),
         path: paths.get(&drive.uuid).cloned(),
         state: state(&status.map, drive).into(),
+        class: drive.class,
         draining: drive.draining,
         capacity_bytes: drive.capacity_bytes,
         live_bytes: stats.map(|s| s.live_bytes),
@@ -87,19 +88,30 @@ pub struct Add {
     /// options of its forebayd are added.
     #[arg(value_name = "PATH[:SIZE]")]
     pub path: Option<DriveSpec>,
+    /// hot, or warm for a slower drive that takes only idle data. A drive keeps its class.
+    #[arg(long, default_value = "hot")]
+    pub class: DriveClass,
 }
 
 impl Operation for Add {
     type Reply = Vec<AddedDrive>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let added = add(&connection.cluster()?, &self.host, self.path.clone()).await?;
+        let added = add(&connection.cluster()?, &self.host, self.path.clone(), self.class).await?;
         Ok(added.iter().map(|drive| AddedDrive { id: drive.id.0, uuid: drive.uuid.to_string() }).collect())
     }
 }
 
 /// Adds a new drive at `path`, or else the host's drives that are not in the cluster yet. Returns their map entries.
-async fn add(cluster: &Cluster, name: &str, path: Option<DriveSpec>) -> anyhow::Result<Vec<DriveEntry>> {
+async fn add(
+    cluster: &Cluster,
+    name: &str,
+    path: Option<DriveSpec>,
+    class: DriveClass,
+) -> anyhow::Result<Vec<DriveEntry>> {
+    if class == DriveClass::Warm {
+        cluster.require_level(forebay_wire::level::Level::FOUR, "a warm drive").await?;
+    }
     let map = cluster.current_map().await?;
     let host = host_named(&map, name)?;
     let request = path.map_or(ClusterRequest::Identify, |DriveSpec { path, size_bytes }| {
@@ -115,7 +127,11 @@ async fn add(cluster: &Cluster, name: &str, path: Option<DriveSpec>) -> anyhow::
     if drives.is_empty() {
         return Err(UsageError::NoNewDrive { host: name.into() }.into());
     }
-    change(cluster, AdminRequest::AddDrives { host: name.into(), drives }, CHANGE).await?;
+    let request = match class {
+        DriveClass::Hot => AdminRequest::AddDrives { host: name.into(), drives },
+        DriveClass::Warm => AdminRequest::AddWarmDrives { host: name.into(), drives },
+    };
+    change(cluster, request, CHANGE).await?;
     let after = cluster.current_map().await?;
     Ok(after.drives.iter().filter(|drive| is_new(&map, drive)).cloned().collect())
 }

@@ -56,7 +56,7 @@ impl Operation for Usage {
     }
 }
 
-/// Purge the files that nobody has used for some time. It replaces the previous policy entirely.
+/// Purge the files that have not been used for some time. It replaces the previous policy entirely.
 #[derive(Args)]
 pub struct Set {
     /// The filesystem.
@@ -85,7 +85,7 @@ pub struct Set {
     /// Do not wait for the stager to mail the owners, as on a filesystem that has no stager.
     #[arg(long)]
     pub no_mail: bool,
-    /// Change nothing, and list the files whose owners would be told now.
+    /// Change nothing, and list the files whose owners would be notified now.
     #[arg(long)]
     pub dry_run: bool,
 }

@@ -26,6 +26,10 @@ pub struct Set {
     /// Evict files that have been neither read nor changed for this long, such as 7d [default: never].
     #[arg(long, value_name = "TIME", value_parser = age_s)]
     pub move_after: Option<u64>,
+    /// Move files that have been unused for this long to the warm drives, such as 2d. Above --high, the coldest files
+    /// then move there too [default: never].
+    #[arg(long, value_name = "TIME", value_parser = age_s)]
+    pub warm_after: Option<u64>,
     /// Keep smaller files hot.
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub min_size: Option<u64>,
@@ -126,7 +130,7 @@ fn high(text: &str) -> Result<u8, String> {
 fn watermarks(wanted: &Set) -> Result<Option<Watermarks>, String> {
     match (wanted.high, wanted.low) {
         (NEVER, Some(_)) => Err("--low has no effect with --high never: leave out one of them".to_owned()),
-        (NEVER, None) if wanted.move_after.is_none() => {
+        (NEVER, None) if wanted.move_after.or(wanted.warm_after).is_none() => {
             Err("this policy would never evict anything: give --move-after, or a percentage for --high".to_owned())
         }
         (NEVER, None) => Ok(None),
@@ -165,8 +169,16 @@ pub(super) async fn set_default(
     let found = policy.filesystem_named(name).filter(|fs| fs.tiers.len() == 1);
     let Some(seconds) = found.and_then(|fs| policy.group_of(fs)?.defaults.move_after_s) else { return Ok(()) };
     let (fs, move_after) = (connection.filesystem(name).await?, Some(seconds));
-    let wanted =
-        Set { fs: name.into(), move_after, min_size: None, high: NEVER, low: None, path: Vec::new(), tier: None };
+    let wanted = Set {
+        fs: name.into(),
+        move_after,
+        warm_after: None,
+        min_size: None,
+        high: NEVER,
+        low: None,
+        path: Vec::new(),
+        tier: None,
+    };
     let result = async { if get(&fs, XATTR).await?.is_none() { set(&fs, &wanted).await } else { Ok(()) } }.await;
     fs.unmount().await?;
     result
@@ -174,10 +186,28 @@ pub(super) async fn set_default(
 
 async fn set(fs: &Filesystem, wanted: &Set) -> anyhow::Result<()> {
     fs.cluster().require_level(forebay_wire::level::Level::TWO, "a tiering policy").await?;
+    let map = fs.cluster().current_map().await?;
+    if let Some(warm_after) = wanted.warm_after {
+        if !map.has_warm_drives() {
+            return Err(invalid(
+                "--warm-after needs warm drives: add them with 'forebay cluster drive add --class warm'".to_owned(),
+            ));
+        }
+        if wanted.move_after.is_some_and(|move_after| move_after <= warm_after) {
+            return Err(invalid(
+                "files would be evicted before they are warm: make --move-after longer than --warm-after".to_owned(),
+            ));
+        }
+    }
+    let is_warm_only = wanted.warm_after.is_some()
+        && wanted.move_after.is_none()
+        && wanted.tier.is_none()
+        && map.tiers.iter().all(|tier| tier.fs != fs.id());
     let policy = Policy {
         watermarks: watermarks(wanted).map_err(invalid)?,
         paths: normalize(&wanted.path).map_err(invalid)?,
-        tier: choose_tier(&*fs.cluster().current_map().await?, fs, wanted.tier.as_deref())?,
+        tier: (!is_warm_only).then(|| choose_tier(&map, fs, wanted.tier.as_deref())).transpose()?,
+        warm_after_s: wanted.warm_after,
         move_after_s: wanted.move_after,
         min_size_bytes: wanted.min_size.unwrap_or(0),
     };
@@ -225,18 +255,21 @@ async fn describe(fs: &Filesystem) -> anyhow::Result<Option<replies::Policy>> {
     let policy: Policy = serde_json::from_slice(&stored).context(unreadable)?;
     let report = get(fs, REPORT_XATTR).await?.and_then(|stored| serde_json::from_slice::<Report>(&stored).ok());
     let map = fs.cluster().current_map().await?;
-    let tier = map.tiers.iter().find(|tier| tier.id == policy.tier).map(|tier| tier.name.clone());
+    let tier = map.tiers.iter().find(|tier| Some(tier.id) == policy.tier).map(|tier| tier.name.clone());
     Ok(Some(replies::Policy {
         tier,
         move_after_s: policy.move_after_s,
+        warm_after_s: policy.warm_after_s,
         min_size_bytes: policy.min_size_bytes,
         high_percent: policy.watermarks.map(|marks| marks.high_percent),
         low_percent: policy.watermarks.map(|marks| marks.low_percent),
         paths: policy.paths,
-        last_pass: report.map(|Report { time_s, files, bytes, error }| replies::PolicyPass {
+        last_pass: report.map(|Report { time_s, files, bytes, warm_files, warm_bytes, error }| replies::PolicyPass {
             time_s,
             files,
             bytes,
+            warm_files,
+            warm_bytes,
             error,
         }),
     }))

@@ -13,7 +13,16 @@ fn paths_are_normalized_and_never_overlap() {
 #[test]
 fn watermarks_have_defaults_and_must_be_ordered() {
     let marks = |move_after, high, low| {
-        let wanted = Set { fs: String::new(), move_after, min_size: None, high, low, path: Vec::new(), tier: None };
+        let wanted = Set {
+            fs: String::new(),
+            move_after,
+            warm_after: None,
+            min_size: None,
+            high,
+            low,
+            path: Vec::new(),
+            tier: None,
+        };
         watermarks(&wanted).map(|marks| marks.map(|marks| (marks.high_percent, marks.low_percent)))
     };
     assert_eq!([marks(None, 90, None), marks(None, 5, None)], [Ok(Some((90, 80))), Ok(Some((5, 0)))]);

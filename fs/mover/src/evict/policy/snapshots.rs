@@ -31,7 +31,7 @@ impl Snapshots {
     pub async fn of(work: &Work, marks: Option<Watermarks>) -> Result<Self, TierError> {
         let list = || async { work.stores.cluster().snapshots(work.fs).await.map_err(|e| error::filesystem("", e)) };
         let catalog = work.retry(list).await?;
-        if let Some(marks) = marks.filter(|_| !catalog.snapshots.is_empty())
+        if !catalog.snapshots.is_empty()
             && work.retry_on_fs("", |fs| async move { only_capacity_is_full(&fs, marks).await }).await?
         {
             return Ok(Self::default());
@@ -69,8 +69,9 @@ impl Snapshots {
     }
 }
 
-/// Whether the filesystem has a capacity, and the drives are below the high watermark.
-async fn only_capacity_is_full(fs: &Filesystem, marks: Watermarks) -> Result<bool, ClientError> {
+/// Whether the filesystem has a capacity, and the hot drives are below the high watermark.
+pub(super) async fn only_capacity_is_full(fs: &Filesystem, marks: Option<Watermarks>) -> Result<bool, ClientError> {
+    let Some(marks) = marks else { return Ok(false) };
     if fs.quota().capacity().await?.is_none() {
         return Ok(false);
     }
