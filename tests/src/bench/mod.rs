@@ -16,6 +16,7 @@
 
 pub mod accounting;
 pub mod against;
+pub mod background;
 pub mod bypass;
 pub mod cost;
 pub mod cross_node;
@@ -57,9 +58,9 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS, IOR, JOBS,
-    JOURNAL, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT,
-    STAGING_RATES, TRAIN,
+    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS,
+    IOR, JOBS, JOURNAL, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS,
+    STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -185,6 +186,9 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, journal::measure(&ours)?);
         ours.end()?;
+    }
+    if options.wants(BACKGROUND) {
+        add(report, Ours::LABEL, background::measure()?);
     }
     if options.wants(SNAPSHOTS) {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;

@@ -6,7 +6,7 @@ use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 32] = [
+pub const GROUPS: [&str; 33] = [
     "seq",
     "rand",
     "sync",
@@ -31,6 +31,7 @@ pub const GROUPS: [&str; 32] = [
     JOBS,
     ACCOUNTING,
     JOURNAL,
+    BACKGROUND,
     SECURITY,
     DEDUP,
     GATEWAYS,
@@ -72,6 +73,8 @@ pub const JOBS: &str = "jobs";
 pub const ACCOUNTING: &str = "accounting";
 /// The cost of the client's journal. Runs only when selected by name.
 pub const JOURNAL: &str = "journal";
+/// The speed of a job beside each kind of background work.
+pub const BACKGROUND: &str = "background";
 /// The cost of TLS. Runs only when selected by name.
 pub const SECURITY: &str = "security";
 /// Writes of unique and of duplicate data with deduplication. Runs only when selected by name.
@@ -89,13 +92,14 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 14] = [
+pub const APART: [&str; 15] = [
     NODES,
     DIRECTORY,
     BYPASS,
     JOBS,
     ACCOUNTING,
     JOURNAL,
+    BACKGROUND,
     SECURITY,
     DEDUP,
     GATEWAYS,
