@@ -82,6 +82,7 @@ pub(crate) async fn until_replaceable(guard: u32) -> io::Result<()> {
     while waitid(Id::Pid(Pid::from_raw(guard.cast_signed())), flags)? == WaitStatus::StillAlive {
         exits.recv().await;
     }
+    // This limits the rate at which a guard that keeps dying is replaced.
     tokio::time::sleep(REPLACE_AFTER).await;
     Ok(())
 }

@@ -58,6 +58,7 @@ pub fn run(mountpoint: &Path, ready_file: &Path) -> io::Result<u8> {
     remove_ready_file();
     let stop = SignalFd::with_flags(&(Signal::SIGTERM | Signal::SIGINT), SfdFlags::SFD_NONBLOCK)?;
     while code == HANDED_OVER && !is_stopping && served_mount(mountpoint).is_some() {
+        // The successor is no child of this process, so its end sends no signal.
         std::thread::sleep(POLL_INTERVAL);
         is_stopping = stop.read_signal()?.is_some();
     }

@@ -31,6 +31,7 @@ impl Completed {
         let (record, all) = (notes::keep(|| Note::Completed(requests.clone())), self.0.clone());
         *lock(&all) = (requests.into_iter().collect(), record);
         tokio::spawn(async move {
+            // The kernel does not say when it has resent its last request.
             tokio::time::sleep(KEPT_FOR).await;
             *lock(&all) = Default::default();
         });

@@ -114,6 +114,7 @@ impl Service {
         tokio::spawn(async move {
             while let Err(error) = self.finish(&asked).await {
                 tracing::info!(job = asked.job, %error, "still not flushed");
+                // Nothing announces that the hosts take data again.
                 sleep(RETRY_INTERVAL).await;
             }
             self.jobs().flushing.remove(&asked.job);

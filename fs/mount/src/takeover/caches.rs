@@ -32,6 +32,7 @@ pub(super) async fn expire(device: &Device, journal: &File, open: impl Iterator<
             (device.clone(), move |node| Notification::InvalInode { node: NodeId(node), offset, length: 0 });
         spawn_blocking(move || nodes.into_iter().try_for_each(|node| device.notify(whole(node))))
     };
+    // The kernel's timeouts end without an event.
     sleep(Duration::from_nanos(until_ns.saturating_sub(monotonic_ns())) + MARGIN).await;
     invalidate(with_attributes, -1).await??;
     let mut blocked = 0;

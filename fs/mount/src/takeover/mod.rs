@@ -180,6 +180,7 @@ impl Plan {
             };
             let disconnected = async {
                 while device.is_connected() {
+                    // Waiting on the device would also wake for every request.
                     sleep(POLL_INTERVAL).await;
                 }
             };
@@ -202,6 +203,7 @@ pub(crate) fn wait_for_exit(daemon: u32) -> Result<(), Refusal> {
         if began.elapsed() >= EXIT_TIME.1 {
             return Err(Refusal::Running);
         }
+        // Nothing signals that a thread of another process has stopped.
         std::thread::sleep(POLL_INTERVAL / 10);
     }
     Ok(())
