@@ -160,7 +160,7 @@ fn short_lived_files_are_hardly_copied() {
 /// With random deletion no policy can predict lifetimes, so any victim choice copies 1.7 bytes per byte written
 /// (Desnoyers, "Analytic modeling of SSD write performance", 2012).
 #[test]
-fn random_deletion_costs_the_analytic_bound() {
+fn long_random_deletion_costs_the_analytic_bound() {
     let copied = ANY.copied();
     assert!((1.5..2.0).contains(&copied), "{copied}");
 }

@@ -49,7 +49,16 @@ const FAILOVER_MS: u64 = 3_000;
 
 #[test]
 fn operations_go_on_soon_where_only_daemons_are_killed() {
-    for seed in 1..=10 {
+    operations_go_on_soon(1..=3);
+}
+
+#[test]
+fn long_operations_go_on_soon_with_more_seeds() {
+    operations_go_on_soon(4..=10);
+}
+
+fn operations_go_on_soon(seeds: std::ops::RangeInclusive<u64>) {
+    for seed in seeds {
         let _replay = Replay(seed, "operations_go_on_soon_where_only_daemons_are_killed");
         let outcome = run_killed(seed);
         let longest_ms = outcome.longest_ms;

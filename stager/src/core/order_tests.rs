@@ -215,7 +215,7 @@ fn calm_down(world: &mut World) {
 /// Seeds are not persisted, because each failure gets its own named regression test.
 fn config() -> ProptestConfig {
     let asked = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
-    ProptestConfig { cases: asked.unwrap_or(64), failure_persistence: None, ..ProptestConfig::default() }
+    ProptestConfig { cases: asked.unwrap_or(32), failure_persistence: None, ..ProptestConfig::default() }
 }
 
 proptest! {

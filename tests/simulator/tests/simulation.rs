@@ -19,7 +19,12 @@ fn a_seed_gives_the_same_trace_twice() {
 
 #[test]
 fn fixed_seeds() {
-    assert_eq!(simulate("2 3 4 5 6 7 8 9 10 11").len(), 10);
+    assert_eq!(simulate("2 3 4 5").len(), 4);
+}
+
+#[test]
+fn long_more_fixed_seeds() {
+    assert_eq!(simulate("6 7 8 9 10 11").len(), 6);
 }
 
 #[test]

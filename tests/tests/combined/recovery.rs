@@ -87,7 +87,7 @@ refused holes fb fs export demo / file://$COLD/out/
 }
 
 #[test]
-fn writer_gets_the_space_that_another_node_has_freed() {
+fn long_writer_gets_the_space_that_another_node_has_freed() {
     let at = Mounted::start(1, &ClusterSettings { drive_mib: 128, ..small() }).unwrap();
     run(
         &at,

@@ -104,7 +104,7 @@ within 200 is_empty; fb fsck demo"#,
 }
 
 #[test]
-fn a_second_unpacking_is_not_sent_and_another_users_only_if_the_scope_allows() {
+fn long_a_second_unpacking_is_not_sent_and_another_users_only_if_the_scope_allows() {
     let at = start(&ClusterSettings::small(), "user");
     let unpack = r#"
 unpack() { install -d -o $1 $M/$2; setpriv --reuid $1 --regid $(id -g $1) --clear-groups tar -C $M/$2 -xf $T/tree.tar; }

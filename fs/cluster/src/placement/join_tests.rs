@@ -87,7 +87,7 @@ fn hosts_that_join_a_large_map_together_take_their_share() {
 }
 
 #[test]
-fn the_map_stays_small_through_growth_to_100_hosts_and_500_replacements() {
+fn long_the_map_stays_small_through_growth_to_100_hosts_and_500_replacements() {
     let mut map = formed(6, &[GIB; 8], "4+2");
     let add_drive = |map: &mut ClusterMap, host: HostId| {
         let last = map.drives[map.drives.len() - 1].clone();

@@ -30,7 +30,7 @@ fn fills(status: &ClusterStatus) -> BTreeMap<DriveId, u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undrained_hosts_receive_chunks_of_old_files() {
+async fn long_undrained_hosts_receive_chunks_of_old_files() {
     let mut world = Testbed::start(Plan { drive_bytes: 64 << 20, ..Plan::EIGHT }).await;
     let settings = Settings { balance_above_percent: 0, rebuild_bytes_per_sec: 1 << 30, ..Settings::default() };
     ask(&world, AdminRequest::Configure(settings)).await;

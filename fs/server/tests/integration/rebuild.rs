@@ -111,7 +111,7 @@ async fn a_drained_host_is_empty_and_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rebuild_without_a_spare_waits_for_the_host_to_return() {
+async fn long_rebuild_without_a_spare_waits_for_the_host_to_return() {
     let mut world = Testbed::start(Plan::SIX).await;
     world.restore(DELAY, FAST).await;
     let fs = world.mount("one").await;

@@ -345,7 +345,7 @@ fn the_data_of_a_small_directory_comes_with_its_opens() {
 }
 
 #[test]
-fn a_reader_of_a_large_directory_gets_the_data_with_each_batch_of_opens() {
+fn long_a_reader_of_a_large_directory_gets_the_data_with_each_batch_of_opens() {
     crate::simulate(async || {
         let world = Testbed::start(Plan::SIX).await;
         let writer = world.mount_delegating("writer").await;

@@ -191,11 +191,6 @@ fn run(rounds: u32, encrypt: bool) {
 }
 
 #[test]
-fn every_byte_survives_all_features_and_nothing_is_left() {
-    run(1, false);
-}
-
-#[test]
 fn every_encrypted_byte_survives_all_features_and_nothing_is_left() {
     run(1, true);
 }

@@ -59,12 +59,15 @@ team archive data $U/archive/; within 60 team delete data; appears archive/_FORE
 /// The site's `MailProg` is `$T/mailer`, which does not exist yet.
 pub const PURGE_WAITS_FOR_ITS_MAIL_AND_SPARES_WORKSPACES: &str = r#"
 own() { as_user $1 forebay fs "${@:2}"; }
-install -d -m 1777 $M/purged
+install -d -m 1777 $M/purged $M/undelivered
 for user in alice bob; do as_user $user sh -c "umask 077; mkdir $M/purged/$user; echo $user >$M/purged/$user/f"; done
 w=$(as_user bob forebay workspace create spared --size 1M); as_user bob sh -c "echo kept >$w/f"
 says '^alice +1 ' own alice usage demo --path $M/purged; if says bob own alice usage demo --path /purged; then false; fi
 refused denied own alice usage demo --path /purged/bob
-fb fs purge set demo --path /purged --path /workspace --after 6s --notice 3s --grace 1h
+# A path rule cannot export this directory, because its destination is taken.
+as_user bob sh -c "mkdir $M/undelivered/d; echo result >$M/undelivered/d/f; echo other >f"
+j=$(echo true | submit bob); within 100 says E-OUT-RULE forebay job status $j
+fb fs purge set demo --path /purged --path /undelivered --path /workspace --after 6s --notice 3s --grace 1h
 within 60 says 'its mails cannot be sent' fb events; says 'mails to 2 users' fb fs purge show demo
 says 'not mailed yet +/purged/alice/f' own alice purge due demo; says '^1 files' own alice purge due demo
 printf '#!/bin/sh\n{ echo "$2 to $3"; cat; } >>%s/mail\n' $T | install /dev/stdin $T/mailer
@@ -72,5 +75,5 @@ within 90 says '1 unused files were purged.* to alice' cat $T/mail; says 'will b
 within 60 says /purged/bob/f own bob purge list demo; fb fs purge clear demo
 refused 'no purged file' own alice purge restore demo /purged/bob; refused 'not permitted' own alice purge list demo --user bob
 own alice purge restore demo $M/purged/alice; same "$(as_user alice cat $M/purged/alice/f) $(<$w/f)" 'alice kept'
-test ! -e $M/purged/bob/f
+test ! -e $M/purged/bob/f -a -e $M/undelivered/d/f
 "#;
