@@ -32,6 +32,11 @@ Parameters:
     # Not "the latest": an update of the stack that found a newer image would replace all hosts, and lose their data.
     Type: AWS::EC2::Image::Id
     Description: An x86-64 image with systemd and the AWS CLI, such as Amazon Linux 2023.
+  RootDevice:
+    Type: String
+    Default: /dev/xvda
+    Description: The image's root device, which gets the size and the encryption for metadata. Ubuntu's is /dev/sda1.
+    AllowedValues: [/dev/xvda, /dev/sda1]
   Drives:
     Type: String
     Default: /dev/disk/by-id/nvme-Amazon_EC2_NVMe_Instance_Storage_*
@@ -151,7 +156,7 @@ Resources:
         MetadataOptions: {HttpTokens: required}
         # It holds the metadata.
         BlockDeviceMappings:
-          - {DeviceName: /dev/xvda, Ebs: {VolumeSize: 200, VolumeType: gp3, Encrypted: true}}
+          - {DeviceName: !Ref RootDevice, Ebs: {VolumeSize: 200, VolumeType: gp3, Encrypted: true}}
         UserData:
           Fn::Base64: !Sub |
             #!/bin/bash

@@ -13,6 +13,8 @@ use crate::command::install::change::Change;
 use crate::command::program;
 
 const OPTIONS_FILE: &str = "/etc/forebay/forebayd-main.env";
+/// Cloud images have a root disk of about half this size.
+const SMALL_METADATA_DISK_BYTES: u64 = 20 << 30;
 const UNITS: &str = "/etc/systemd/system";
 
 /// Whether systemd passes a word on as it is.
@@ -20,8 +22,24 @@ fn is_plain(word: &str) -> bool {
     word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+:".contains(it))
 }
 
-/// Returns the values of `--drive`: the block devices that a pattern matches, or one new file with its size.
+/// Whether a block device is a whole disk that has no partition, and that is neither mounted nor part of a volume.
+fn is_free_disk(device: &Path) -> bool {
+    use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+    let Ok(number) = device.metadata().map(|found| found.rdev()) else { return false };
+    let sysfs =
+        PathBuf::from(format!("/sys/dev/block/{}:{}", nix::sys::stat::major(number), nix::sys::stat::minor(number)));
+    let below = std::fs::read_dir(&sysfs).into_iter().flatten().flatten().map(|entry| entry.path());
+    let has_partition = below.chain([sysfs]).any(|dir| dir.join("partition").exists());
+    let claimed = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_EXCL).open(device);
+    !has_partition && !claimed.is_err_and(|error| error.kind() == std::io::ErrorKind::ResourceBusy)
+}
+
+/// Returns the values of `--drive`: the free disks that a pattern matches, or one new file with its size.
 pub fn find_drives(pattern: &Path) -> anyhow::Result<Vec<String>> {
+    drives_among(pattern, is_free_disk)
+}
+
+fn drives_among(pattern: &Path, is_free: fn(&Path) -> bool) -> anyhow::Result<Vec<String>> {
     let has_size =
         |text: &&str| text.rsplit_once(':').is_some_and(|(_, size)| forebay_directive::parse_size_bytes(size).is_ok());
     if let Some(file) = pattern.to_str().filter(has_size).filter(|text| text.starts_with('/') && is_plain(text)) {
@@ -35,6 +53,8 @@ pub fn find_drives(pattern: &Path) -> anyhow::Result<Vec<String>> {
     let mut paths: Vec<PathBuf> =
         program::run(&mut find).map_err(|error| anyhow!("--drives: {error}"))?.lines().map(Into::into).collect();
     paths.sort();
+    // The daemon has the drives of an earlier run in use.
+    let options = std::fs::read_to_string(OPTIONS_FILE).unwrap_or_default();
     // udev gives one device several names.
     let mut drives = BTreeMap::new();
     for path in paths {
@@ -45,9 +65,17 @@ pub fn find_drives(pattern: &Path) -> anyhow::Result<Vec<String>> {
             real.metadata()?.file_type().is_block_device(),
             "--drives: {shown} is no block device: narrow the pattern"
         );
-        drives.entry(real).or_insert(shown.to_string());
+        if is_free(&real)
+            || options.split_whitespace().any(|word| Path::new(word).canonicalize().is_ok_and(|it| it == real))
+        {
+            drives.entry(real).or_insert(shown.to_string());
+        }
     }
-    ensure!(!drives.is_empty(), "--drives {} matches nothing on this machine: correct the pattern", pattern.display());
+    ensure!(
+        !drives.is_empty(),
+        "--drives {} matches nothing on this machine but partitions and disks in use: correct the pattern",
+        pattern.display()
+    );
     Ok(drives.into_values().collect())
 }
 
@@ -86,6 +114,12 @@ impl Run<'_> {
         self.create(Path::new(OPTIONS_FILE), &format!("FOREBAYD_OPTIONS=--listen {listen}{drives}\n"))?;
         if std::fs::read_to_string(OPTIONS_FILE).is_ok_and(|options| !options.contains(&drives)) {
             warn_unapplied("--drives", format_args!("{OPTIONS_FILE} has others; see 'forebay cluster drive add'"));
+        }
+        let root = nix::sys::statvfs::statvfs("/var/lib").map(|found| found.blocks() * found.fragment_size());
+        if root.is_ok_and(|bytes| bytes < SMALL_METADATA_DISK_BYTES) {
+            forebay_program::console::message(format_args!(
+                "warning: the metadata goes to /var/lib, whose filesystem has less than 20 GiB: enlarge it, or check the template's RootDevice"
+            ));
         }
         self.start("forebayd@main.service")
     }

@@ -12,6 +12,10 @@ fn a_device_with_two_names_is_one_drive_and_a_file_is_none() {
         std::os::unix::fs::symlink(device.path(), dir.path().join(name)).unwrap();
     }
     std::fs::write(dir.path().join("notes"), "text").unwrap();
-    assert_eq!(find_drives(&dir.path().join("nvme-*")).unwrap(), [dir.path().join("nvme-A").to_str().unwrap()]);
-    assert!(find_drives(&dir.path().join("n*")).unwrap_err().to_string().contains("notes is no block device"));
+    let pattern = dir.path().join("nvme-*");
+    assert_eq!(drives_among(&pattern, |_| true).unwrap(), [dir.path().join("nvme-A").to_str().unwrap()]);
+    assert!(drives_among(&pattern, |_| false).unwrap_err().to_string().contains("but partitions and disks in use"));
+    assert!(
+        drives_among(&dir.path().join("n*"), |_| true).unwrap_err().to_string().contains("notes is no block device")
+    );
 }
