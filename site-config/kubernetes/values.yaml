@@ -1,5 +1,7 @@
 # An image built from site-config/packaging/Containerfile. Required.
 image: ""
+# The Secrets for its registry, as in [{name: registry}].
+imagePullSecrets: []
 # Each filesystem needs a driver of its own.
 driver: csi.forebay
 # `forebay-site gen helm-values` prints these three.

@@ -2,6 +2,7 @@
 
 mod copy;
 mod create;
+mod lock;
 mod trash;
 mod work;
 
@@ -26,7 +27,7 @@ use crate::status::{Result, Status, found, status};
 
 /// The attribute that makes a directory or an image a finished volume. Only root and the stager's role can write it.
 const XATTR: &[u8] = b"trusted.forebay-csi";
-/// The attribute that a volume gets before its content.
+/// The attribute that a volume gets before its content. Its value is `1`, and then the URL that it is filled from.
 const BEGUN_XATTR: &[u8] = b"trusted.forebay-csi-begun";
 const VERSION: u32 = 1;
 /// The numbers of the calls that it has, in the specification.
@@ -73,6 +74,7 @@ pub struct Controller {
     has_snapshots: bool,
     work: Work,
     has_trash: Notify,
+    failed_fills: create::FailedFills,
 }
 
 /// Returns whether a volume with these capabilities is an image.
@@ -116,8 +118,13 @@ impl Controller {
         let fs = Filesystem::mount(&cluster, &settings.filesystem, client).await;
         let fs = fs.with_context(|| format!("filesystem '{}'", settings.filesystem))?;
         fs.reopen_ended_sessions(client).await?;
-        let controller =
-            Arc::new(Self { fs, has_snapshots: settings.snapshots, work: Work::default(), has_trash: Notify::new() });
+        let controller = Arc::new(Self {
+            fs,
+            has_snapshots: settings.snapshots,
+            work: Work::default(),
+            has_trash: Notify::new(),
+            failed_fills: Default::default(),
+        });
         tokio::spawn(controller.clone().empty_trash());
         Ok(controller)
     }

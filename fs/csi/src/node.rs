@@ -25,6 +25,7 @@ use crate::status::{Result, Status, status};
 const GET_VOLUME_STATS: i32 = 2;
 const EXPAND_VOLUME: i32 = 3;
 const VOLUME_CONDITION: i32 = 4;
+const VOLUME_MOUNT_GROUP: i32 = 6;
 /// The read-only access modes.
 const READERS_ONLY: [i32; 2] = [2, 3];
 const UNIT_BYTES: i32 = 1;
@@ -123,11 +124,30 @@ impl Node {
             flags |= MsFlags::MS_RDONLY;
         }
         let _claim = self.claim(&target)?;
+        let group = capability.mount.map(|mount| mount.volume_mount_group).unwrap_or_default();
+        if !group.is_empty() && matches!(id, VolumeId::Created(_)) && !flags.contains(MsFlags::MS_RDONLY) {
+            self.give_to_group(Path::new(&id.path()), &group)?;
+        }
         match capability.block {
             Some(_) => self.publish_image(&id, &target, flags.contains(MsFlags::MS_RDONLY))?,
             None => self.publish_directory(Path::new(&id.path()), &target, flags)?,
         }
         Ok(proto::Empty {})
+    }
+
+    /// Gives a volume to a pod's `fsGroup`, if its class has named no group and it is still empty.
+    fn give_to_group(&self, path: &Path, group: &str) -> Result<()> {
+        use std::os::fd::AsRawFd;
+        use std::os::unix::fs::MetadataExt;
+        let gid = group.parse().ok().filter(|gid| *gid != u32::MAX);
+        let gid = gid.ok_or_else(|| status!(InvalidArgument, "the pod's fsGroup {group:?} is not a number"))?;
+        let volume = self.open(path, nix::fcntl::OFlag::O_DIRECTORY)?;
+        let dir = PathBuf::from(format!("/proc/self/fd/{}", volume.as_raw_fd()));
+        let give = || {
+            let is_unused = dir.metadata()?.gid() == 0 && dir.read_dir()?.next().is_none();
+            if is_unused { std::os::unix::fs::chown(&dir, None, Some(gid)) } else { Ok(()) }
+        };
+        give().map_err(failed(format!("give /{} to the pod's fsGroup", path.display())))
     }
 
     fn unpublish(&self, request: proto::Published) -> Result<proto::Empty> {
@@ -192,7 +212,9 @@ impl Plugin for Node {
     async fn call(self: Arc<Self>, method: &str, request: Bytes) -> Result<Vec<u8>> {
         match method {
             "NodeGetInfo" => encode(Ok(proto::NodeInfo { node_id: self.id.clone() })),
-            "NodeGetCapabilities" => encode(Ok(capabilities([GET_VOLUME_STATS, EXPAND_VOLUME, VOLUME_CONDITION]))),
+            "NodeGetCapabilities" => {
+                encode(Ok(capabilities([GET_VOLUME_STATS, EXPAND_VOLUME, VOLUME_CONDITION, VOLUME_MOUNT_GROUP])))
+            }
             "NodePublishVolume" => self.in_thread(|node| node.publish(decode(request)?)).await,
             "NodeUnpublishVolume" => self.in_thread(|node| node.unpublish(decode(request)?)).await,
             "NodeGetVolumeStats" => self.in_thread(|node| node.statistics(decode(request)?)).await,

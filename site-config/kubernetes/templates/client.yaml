@@ -14,6 +14,7 @@ spec:
       labels: {app: {{ $name }}}
     spec:
       automountServiceAccountToken: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       priorityClassName: system-node-critical
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}

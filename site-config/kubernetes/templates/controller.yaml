@@ -34,7 +34,7 @@ kind: Deployment
 metadata:
   name: {{ $name }}
 spec:
-  # Two controllers would each take the other's unfinished volume for abandoned.
+  # The sidecars elect no leader. If two run for a while, they take turns at each volume.
   replicas: 1
   strategy: {type: Recreate}
   selector:
@@ -44,6 +44,7 @@ spec:
       labels: {app: {{ $name }}}
     spec:
       serviceAccountName: {{ $name }}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       containers:
         - name: plugin
           image: {{ required "set image" .Values.image | quote }}
@@ -68,7 +69,7 @@ spec:
         - name: {{ $sidecar }}
           image: {{ index $.Values.sidecars $sidecar | quote }}
           # A claim on a dataset is bound at most this long after its data is hot.
-          args: [--csi-address=/csi/csi.sock, --retry-interval-max=15s]
+          args: [--csi-address=/csi/csi.sock, --retry-interval-max=15s{{ if eq $sidecar "provisioner" }}, --extra-create-metadata{{ end }}]
           volumeMounts:
             - {name: socket, mountPath: /csi}
         {{- end }}

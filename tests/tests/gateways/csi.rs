@@ -72,6 +72,12 @@ from() { create $1 $2 "parameters {key: 'source' value: '$3'}"; }
 refused 'no cold tier' from b 32 s3://other/set/; refused 'status: 5' from b 32 s3://store/none/; test ! -e $V/b
 kill -STOP $store; refused 'status: 10.*still being filled' from a 32 s3://store/set/; refused 'status: 10' delete a
 start_controller --key $T/csi.key; kill -CONT $store; within 120 from a 32 s3://store/set/
+# A claim names its dataset. One that is too small keeps what it has fetched, and fails again at once.
+own() { create $1 $2 'parameters {key: "source" value: "s3://store/${pvc.metadata.name}/"} parameters {key: "csi.storage.k8s.io/pvc/name" value: "set"}'; }
+refused 'unknown field' from b 32 's3://store/${pvc.metadata.name}/'
+within 60 says 'status: 8' own small 4; inode=$(stat -c %i $V/small/small); kill -STOP $store; refused 'status: 8' own small 4
+start_controller --key $T/csi.key; kill -CONT $store; within 120 own small 32; test $(stat -c %i $V/small/small) = $inode
+diff -r $COLD/store/set $V/small
 kill -KILL $store; diff -r $COLD/store/set $V/a; test $(stat -c %U $V/a/d/large) = alice"#,
     );
 }
@@ -86,6 +92,10 @@ echo new >$P/writer/file; sync $P/writer/file; test "$(cat $P/{reader,earlier}/f
 refused Read-only touch $P/reader/other; refused 'status: 6' publish a reader; says 'total: 33554432' statistics a writer
 for id in /volumes/a/link /volumes/a/link/ssl /volumes/../.. ../..; do refused 'status: 3' publish $id bad; done
 refused 'status: 5' publish none bad; refused 'status: 3' publish a bad '' '{mount {mount_flags: "suid"}}'
+# Only an empty volume without a group gets that of its first pod.
+OF_ALICE='parameters {key: "mode" value: "2770"}' create plain 8
+for group in 2001 2002; do publish plain pod$group '' "{mount {volume_mount_group: '$group'} access_mode {type: 5}}"; done
+as_user alice touch $P/pod2001/mine; refused denied as_user bob ls $P/pod2002; unpublish plain pod2001; unpublish plain pod2002
 # The kubelet binds a subPath like this.
 S=/run/pods/volume-subpaths; mkdir -p $S/0 $V/a/part; touch $S/1; echo part >$V/a/part/file
 mount --bind $P/writer/part $S/0; mount --bind $P/reader/file $S/1; sync -f $M

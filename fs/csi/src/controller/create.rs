@@ -1,7 +1,8 @@
-//! `CreateVolume`. The record is written last, so a volume that was begun and has none is made again.
+//! `CreateVolume`. The record is written last, so a volume that was begun and has none is made again. One that is
+//! filled from a URL is continued instead, because stores charge for each fetch.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
@@ -19,6 +20,43 @@ use crate::status::{Result, Status, found, status};
 pub const OF_KUBERNETES: &str = "csi.storage.k8s.io/";
 const QUOTA_PATIENCE: Duration = Duration::from_secs(60);
 const QUOTA_POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// The first and the longest pause before a fill that has failed is continued.
+const FILL_PAUSES: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(3600));
+
+/// The volumes whose fill has failed, each with the error, its time and the pause.
+#[derive(Default)]
+pub(super) struct FailedFills(Mutex<BTreeMap<String, (Status, Instant, Duration)>>);
+
+impl FailedFills {
+    /// Repeats the last error during its pause.
+    fn check(&self, name: &str) -> Result<()> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(name).filter(|(_, at, pause)| at.elapsed() < *pause).map_or(Ok(()), |(status, ..)| Err(status.clone()))
+    }
+
+    fn note(&self, name: &str, status: &Status) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, (_, at, _)| at.elapsed() < 2 * FILL_PAUSES.1);
+        let pause = all.get(name).map_or(FILL_PAUSES.0, |(.., pause)| FILL_PAUSES.1.min(2 * *pause));
+        all.insert(name.to_owned(), (status.clone(), Instant::now(), pause));
+    }
+}
+
+/// Replaces the claim's name and namespace in a class's source.
+fn for_claim(source: &str, parameters: &BTreeMap<String, String>) -> Result<String> {
+    let mut url = source.to_owned();
+    for field in ["name", "namespace"] {
+        if let Some(value) = parameters.get(&format!("{OF_KUBERNETES}pvc/{field}")) {
+            url = url.replace(&format!("${{pvc.metadata.{field}}}"), value);
+        }
+    }
+    if url.contains("${pvc.") {
+        let remedy = "use pvc.metadata.name and pvc.metadata.namespace, and the provisioner's --extra-create-metadata";
+        return Err(status!(InvalidArgument, "the class's source {url:?} has an unknown field: {remedy}"));
+    }
+    Ok(url)
+}
 
 /// The parameters of a StorageClass.
 struct Class {
@@ -39,7 +77,7 @@ impl Class {
                 "uid" => class.uid = id()?,
                 "gid" => class.gid = id()?,
                 "mode" => class.mode = mode().ok_or_else(|| wrong("an octal mode, as in 2770"))?,
-                "source" => class.source = Some(value.clone()),
+                "source" => class.source = Some(for_claim(value, parameters)?),
                 _ if key.starts_with(OF_KUBERNETES) => {}
                 _ => {
                     return Err(status!(
@@ -146,6 +184,10 @@ impl Controller {
     }
 
     pub(super) async fn create(self: Arc<Self>, request: proto::CreateVolume) -> Result<proto::CreatedVolume> {
+        self.locked(check_name(&request.name)?, Box::pin(self.create_locked(&request))).await
+    }
+
+    async fn create_locked(&self, request: &proto::CreateVolume) -> Result<proto::CreatedVolume> {
         let (name, class, root) = (check_name(&request.name)?, Class::of(&request.parameters)?, Cred::ROOT);
         let (is_image, size_bytes) =
             (is_block(&request.volume_capabilities)?, size_of(request.capacity_range.as_ref())?);
@@ -170,6 +212,7 @@ impl Controller {
             })
         };
         let volumes = self.fs.make_dir(&root, self.fs.root(), VOLUMES.as_bytes(), 0o755).await?.ino;
+        let (mark, mut begun) = (format!("1{}", class.source.as_deref().unwrap_or_default()), None);
         if let Some(present) = found(self.fs.lookup(&root, volumes, name.as_bytes()).await)? {
             let limit = request.capacity_range.as_ref().map_or(0, |range| range.limit_bytes.cast_unsigned());
             let fits = |bytes: u64| bytes >= size_bytes && (limit == 0 || bytes <= limit);
@@ -182,7 +225,13 @@ impl Controller {
                     return reply(record.size_bytes);
                 }
                 Some(_) => return Err(status!(AlreadyExists, "it exists with another size, source or volumeMode")),
-                None => self.discard(name).await?,
+                None if class.source.is_some()
+                    && found(self.fs.getxattr(&root, present.ino, BEGUN_XATTR).await)?.is_some_and(|it| it == mark) =>
+                {
+                    self.failed_fills.check(name)?;
+                    begun = Some(present);
+                }
+                None => self.discard(name, None).await?,
             }
         }
         let content = self.find_content(&class, &origin).await?;
@@ -194,12 +243,13 @@ impl Controller {
                 return Err(status!(OutOfRange, "its source has {} bytes: claim at least that", top.size));
             }
         }
-        let volume = match is_image {
-            true => self.fs.create(&root, volumes, name.as_bytes(), NewNode::File, 0o600, true).await?.attr,
-            false => self.fs.mkdir(&root, volumes, name.as_bytes(), 0o700).await?,
+        let volume = match (begun, is_image) {
+            (Some(volume), _) => volume,
+            (None, true) => self.fs.create(&root, volumes, name.as_bytes(), NewNode::File, 0o600, true).await?.attr,
+            (None, false) => self.fs.mkdir(&root, volumes, name.as_bytes(), 0o700).await?,
         };
         let finished = async {
-            self.fs.setxattr(&root, volume.ino, BEGUN_XATTR, b"1", XattrWhen::Always).await?;
+            self.fs.setxattr(&root, volume.ino, BEGUN_XATTR, mark.as_bytes(), XattrWhen::Always).await?;
             self.set_size(&volume, size_bytes).await?;
             self.fill(&volume, &class, content).await?;
             if !is_image {
@@ -208,8 +258,12 @@ impl Controller {
             self.set_record(&volume, &Record { version: VERSION, size_bytes, source }).await
         };
         if let Err::<(), Status>(status) = finished.await {
-            // Kubernetes deletes no volume whose creation has failed. The first error is the one to report.
-            let _ = self.discard(name).await;
+            if class.source.is_some() && !self.fs.list(&root, volume.ino).await.is_ok_and(|names| names.is_empty()) {
+                self.failed_fills.note(name, &status);
+            } else {
+                // Kubernetes deletes no volume whose creation has failed. The first error is the one to report.
+                let _ = self.discard(name, Some(volume.ino)).await;
+            }
             return Err(status);
         }
         reply(size_bytes)
