@@ -58,7 +58,7 @@ prepare_group() {
             install_pjdfstest
             with_micromamba training::long_ tests/training-programs ;;
         faults)
-            also_install bindfs
+            also_install bindfs samba samba-ad-provision samba-dsdb-modules samba-vfs-modules
             with_micromamba states::long_vault ;;
         stores) with_micromamba vault::long_ ;;
         slurm | slurm-*)

@@ -53,6 +53,8 @@ pub struct S3 {
     pub umask: String,
     /// Whether to log a line for each request.
     pub access_log: bool,
+    /// The longest lifetime of the keys that users create for themselves, as in `90d`; empty if they cannot.
+    pub user_keys: String,
     /// The port of its metrics, if `[metrics]` is enabled.
     pub metrics_port: NonZeroU16,
     /// The port at which HAProxy listens.
@@ -70,6 +72,7 @@ impl Default for S3 {
             new_buckets: String::new(),
             umask: "022".into(),
             access_log: false,
+            user_keys: String::new(),
             metrics_port: port(9443),
             balancer_port: port(443),
         }
@@ -96,6 +99,12 @@ impl S3 {
         u16::from_str_radix(&self.umask, 8).ok().filter(|bits| *bits <= 0o077)
     }
 
+    /// `user_keys` in seconds; `None` if users cannot create keys.
+    #[must_use]
+    pub fn user_key_lifetime_s(&self) -> Option<u64> {
+        forebay_directive::parse_duration_s(&self.user_keys).ok().filter(|seconds| *seconds > 0)
+    }
+
     /// The first key that cannot work, with the cause and the remedy.
     #[must_use]
     pub fn impossible(&self) -> Option<(&'static str, &'static str, &'static str)> {
@@ -108,6 +117,9 @@ impl S3 {
             }
             Some((fs, dir)) if fs.is_empty() || !is_plain_path(dir) => {
                 ("new_buckets", "this is not a filesystem and a directory", "write it as in \"scratch/buckets\"")
+            }
+            _ if !self.user_keys.is_empty() && self.user_key_lifetime_s().is_none() => {
+                ("user_keys", "this is not the longest lifetime of a key", "write it as in \"90d\"")
             }
             _ if self.umask_bits().is_none() => {
                 ("umask", "this is not an octal number from 000 to 077", "write it as in \"027\"")
@@ -179,6 +191,10 @@ pub struct Share {
     pub root_squash: bool,
     /// How NFS identifies users: `sys`, `krb5`, `krb5i` or `krb5p`.
     pub security: String,
+    /// The mode of files that SMB clients create, in octal; empty for Samba's default.
+    pub file_mode: String,
+    /// The same for directories.
+    pub directory_mode: String,
 }
 
 impl Default for Share {
@@ -191,6 +207,8 @@ impl Default for Share {
             read_only: false,
             root_squash: true,
             security: "sys".into(),
+            file_mode: String::new(),
+            directory_mode: String::new(),
         }
     }
 }
@@ -218,6 +236,15 @@ impl Share {
         let is_named = |name: &str| name.eq_ignore_ascii_case(&self.name);
         // Each has a meaning in /etc/exports or in smb.conf.
         let is_special = |it: char| it.is_control() || "\"\\%#;".contains(it);
+        for (key, mode) in [("file_mode", &self.file_mode), ("directory_mode", &self.directory_mode)] {
+            if mode.is_empty() {
+                continue;
+            } else if !has_only(mode, "") || !u16::from_str_radix(mode, 8).is_ok_and(|bits| bits <= 0o777) {
+                return Some((key, "this is not an octal mode up to 777", "write it as in \"660\""));
+            } else if !self.has_smb() {
+                return Some((key, "NFS clients choose their own modes", "give the directory a default ACL instead"));
+            }
+        }
         Some(match self.directory() {
             _ if !has_only(&self.name, "_-") || self.name.len() > 64 => {
                 ("name", "a share needs a plain name", "use up to 64 letters, digits, '-' and '_'")

@@ -138,7 +138,7 @@ impl StagerClient {
         let mut stream = match (self.connect(&request, wait_limit), &self.route) {
             (Err(local), Some(route)) => {
                 let both = |error| std::io::Error::other(format!("{local}; nor over the network: {error}"));
-                if let StagerRequest::SetKeys { keys: Some(keys), .. } = &mut request {
+                if let Some(keys) = request.secret_mut() {
                     keys.0 = route.munge().encrypt(&keys.0).map_err(both)?;
                 }
                 return route.exchange(line_of(request)?.as_bytes(), wait_limit, REPLY_MAX_BYTES).map_err(both);
@@ -230,6 +230,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         // Their commands format these themselves.
         StagerReply::Workspaces(_)
         | StagerReply::Purge(_)
+        | StagerReply::S3Keys { .. }
         | StagerReply::Tiers(_)
         | StagerReply::Quota(_)
         | StagerReply::Dataset(_)

@@ -27,6 +27,7 @@ pub mod perform;
 pub mod purge;
 pub mod reached;
 pub mod remote;
+pub mod s3_keys;
 pub mod server;
 pub mod settings;
 pub mod slurm;

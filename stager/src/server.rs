@@ -35,6 +35,7 @@ use crate::path_rules::Failures;
 use crate::perform::{Performer, tier_user};
 use crate::purge::Purging;
 use crate::remote::Munge;
+use crate::s3_keys::UserKeys;
 use crate::workspaces::Workspaces;
 
 /// Maximum number of concurrent callers. One user gets at most half, and root has as many again for itself.
@@ -80,6 +81,7 @@ struct Service {
     node_faults: Option<Arc<NodeFaults>>,
     workspaces: Option<Arc<Workspaces>>,
     purging: Option<Arc<Purging>>,
+    s3_keys: Option<Arc<UserKeys>>,
     path_rules: Failures,
     probes: Probes,
 }
@@ -110,10 +112,20 @@ impl Server {
         }
         let listener = UnixListener::bind(path).map_err(failed)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).map_err(failed)?;
-        let (inspector, node_faults, workspaces, purging, path_rules, probes) = Default::default();
+        let (inspector, node_faults, workspaces, purging, s3_keys, path_rules, probes) = Default::default();
         Ok(Self {
             listener,
-            service: Service { handle, performer, inspector, node_faults, workspaces, purging, path_rules, probes },
+            service: Service {
+                handle,
+                performer,
+                inspector,
+                node_faults,
+                workspaces,
+                purging,
+                s3_keys,
+                path_rules,
+                probes,
+            },
         })
     }
 
@@ -142,6 +154,13 @@ impl Server {
     #[must_use]
     pub fn with_purging(mut self, purging: Arc<Purging>) -> Self {
         self.service.purging = Some(purging);
+        self
+    }
+
+    /// Lets the server answer `forebay s3 key`.
+    #[must_use]
+    pub fn with_s3_keys(mut self, keys: Arc<UserKeys>) -> Self {
+        self.service.s3_keys = Some(keys);
         self
     }
 
@@ -302,6 +321,10 @@ impl Service {
             StagerRequest::Out(request) => return waits::copy(handle, caller, request).await,
             StagerRequest::Workspace(request) => return self.workspaces(uid, gid, request).await,
             StagerRequest::Purge(request) => return self.purge(uid, gid, request).await,
+            StagerRequest::S3Keys(request) => {
+                let Some(keys) = &self.s3_keys else { return to_reply(None, false) };
+                return keys.serve(uid, request).await.unwrap_or_else(|error| unreachable_fs(&error));
+            }
             StagerRequest::ListKeys => return self.own_keys(uid, None).await,
             StagerRequest::SetKeys { url, keys } => return self.own_keys(uid, Some((url, keys))).await,
             StagerRequest::Gate { job, until } => LoopRequest::Gate(job, until),

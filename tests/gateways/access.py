@@ -9,6 +9,7 @@ from boto3.s3.transfer import TransferConfig
 from harness import (
     ALICE,
     BOB,
+    CERTIFICATE,
     MOUNT,
     SHARED,
     Gateway,
@@ -35,6 +36,65 @@ alice, bob = gateway.client(alice_key), gateway.client(bob_key)
 
 def keys(s3, bucket, **more):
     return [found["Key"] for found in s3.list_objects_v2(Bucket=bucket, **more).get("Contents", [])]
+
+
+def check_a_key_for_a_prefix_reaches_nothing_else():
+    new_bucket("runs")
+    alice.put_object(Bucket="runs", Key="run8/f", Body=b"other")
+    key = fb("s3 key create --user alice --bucket runs/run7/")
+    narrow, inside, outside = gateway.client(key), {"Bucket": "runs", "Key": "run7/f"}, {"Bucket": "runs", "Key": "run8/f"}
+    narrow.head_bucket(Bucket="runs")
+    narrow.create_bucket(Bucket="runs")
+    narrow.put_object(**inside, Body=b"mine")
+    assert keys(narrow, "runs", Prefix="run7/") == ["run7/f"] and read(narrow, "runs", "run7/f") == b"mine"
+    for call in (narrow.get_object, narrow.put_object, narrow.delete_object, narrow.get_object_tagging, narrow.create_multipart_upload):
+        refused("AccessDenied", call, **outside)
+    for call in (narrow.list_objects, narrow.list_objects_v2, narrow.list_object_versions, narrow.list_multipart_uploads):
+        refused("AccessDenied", call, Bucket="runs")
+        refused("AccessDenied", call, Bucket="runs", Prefix="run")
+    refused("AccessDenied", narrow.copy_object, **inside, CopySource=outside)
+    refused("AccessDenied", narrow.copy_object, **outside, CopySource=inside)
+    upload = narrow.create_multipart_upload(**inside)["UploadId"]
+    refused("AccessDenied", narrow.upload_part_copy, **inside, UploadId=upload, PartNumber=1, CopySource=outside)
+    narrow.abort_multipart_upload(**inside, UploadId=upload)
+    refused("AccessDenied", narrow.delete_objects, Bucket="runs", Delete={"Objects": [{"Key": "run7/f"}, {"Key": "run8/f"}]})
+    assert code_of(narrow.get_object, Bucket="runs", Key="run7/../run8/f") != "ok"
+    assert keys(narrow, "runs", Prefix="run7/", StartAfter="a") == ["run7/f"]
+    assert keys(alice, "runs") == ["run7/f", "run8/f"]
+    fb_refuses("s3 key create --user alice --bucket runs/../x", "no key can have this prefix")
+    fb("s3 bucket remove runs")
+    fb("s3 bucket add runs demo/runs")
+    until("the key does not open the new bucket", lambda: code_of(narrow.get_object, **inside) == "AccessDenied")
+
+
+def check_a_team_shares_a_bucket_with_modes():
+    sh(f"install -d -g team -m 2770 {MOUNT}/teamwork")
+    fb_refuses("s3 bucket add teamwork demo/teamwork --directory-mode 2770", "chmod g+s")
+    fb("s3 bucket add teamwork demo/teamwork --file-mode 660 --directory-mode 770")
+    alice.put_object(Bucket="teamwork", Key="d/a", Body=b"a")
+    bob.upload_file(str(CERTIFICATE), "teamwork", "d/b", Config=PARTS)
+    assert sh(f"cd {MOUNT}/teamwork; stat -c %a:%G d d/a d/b | xargs") == "2770:team 660:team 660:team"
+    bob.delete_object(Bucket="teamwork", Key="d/a")
+    alice.delete_object(Bucket="teamwork", Key="d/b")
+    assert keys(alice, "teamwork") == []
+
+
+def check_a_renewed_certificate_is_served_without_a_restart():
+    chain, private = SHARED / "renewed.crt", SHARED / "renewed.key"
+    renew = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=new -keyout {private} -out {chain} -days"
+    sh(f"{renew} 3")
+    flags = f"--hosts $HOSTS --key {harness.CREDENTIAL} --listen 127.0.0.1:7499 --metrics 127.0.0.1:9499 --certificate {chain} --private-key {private}"
+    with subprocess.Popen(f"exec forebay-s3 {flags} 2>{SHARED}/renewed.txt", shell=True) as server:
+        try:
+            for days in (3, 20_000):
+                sh(f"{renew} {days}")
+                until("the new certificate", lambda: sh(f"curl -s --cacert {chain} --resolve new:7499:127.0.0.1 https://new:7499/-/ready -w %{{http_code}} -o /dev/null || true") == "200")
+                end = sh(f'date +%s -d "$(openssl x509 -enddate -noout -in {chain} | cut -d = -f 2)"')
+                assert f"forebay_s3_certificate_end_timestamp_seconds {end}" in sh("curl -s 127.0.0.1:9499/metrics")
+            chain.write_text("half written")
+            until("the warning", lambda: sh(f"curl -sk https://127.0.0.1:7499/-/ready >/dev/null; grep -c 'stays in use' {SHARED}/renewed.txt || true") == "1")
+        finally:
+            server.kill()
 
 
 def check_a_private_file_stays_private_after_its_owner_has_read_it():

@@ -95,6 +95,8 @@ fn failed_work_and_scarce_resources_of_daemons_raise_alerts() {
     only("policy-failing", Warning, |s| {
         s.filesystems = vec![crate::status::Filesystem { policy_error: error(), ..Default::default() }]
     });
+    only("certificate-expiring", Warning, |s| s.certificate_end_s = Some(s.time_ms as i64 / 1000 + 13 * 86_400));
+    only("certificate-expiring", Critical, |s| s.certificate_end_s = Some(s.time_ms as i64 / 1000 - 1));
     only("webhook-failing", Warning, |s| s.webhook_error = error());
 }
 

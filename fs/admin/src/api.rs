@@ -60,28 +60,28 @@ impl Daemon {
         make_state(&settings.state)?;
         let mut tasks = JoinSet::new();
         let (publisher, observed) = tokio::sync::watch::channel(monitor::Observed::default());
+        let mut own = monitor::OwnParts::default();
         if let Some(listener) = listener {
-            let acceptor = tls::acceptor(&settings.certificate, &settings.key)?;
+            let acceptor = own.certificate.insert(tls::load(&settings.certificate, &settings.key)?).acceptor();
             Tokens::at(&settings.tokens).list()?;
             target.directory.iter().try_for_each(Directory::check_files)?;
             listener.set_nonblocking(true)?;
             let router = handler::router(settings, target.clone(), observed);
             tasks.spawn(tls::serve(tokio::net::TcpListener::from_std(listener)?, acceptor, router));
         }
-        let mut webhook_failure = None;
         if !settings.webhook.is_empty() {
             let cursor_file = settings.state.join("webhook.json");
             let webhook = match settings.webhook_file() {
                 Some(file) => Webhook::from_file(file, cursor_file)?,
                 None => Webhook::new(&settings.webhook, cursor_file)?,
             };
-            webhook_failure = Some(webhook.failure());
+            own.webhook_failure = Some(webhook.failure());
             tasks.spawn(webhook.run(target.cluster.clone()));
         }
         tasks.spawn(monitor::run(
             target.cluster,
             target.stager.map(|(stager, _)| stager),
-            webhook_failure,
+            own,
             settings.state.clone(),
             publisher,
         ));

@@ -29,8 +29,14 @@ const SELF_REPORTED: [&str; 4] = ["host-panicked", "journal-disk-", "metadata-di
 /// Maximum number of alert events that wait for the cluster to respond.
 const BACKLOG: usize = 1_024;
 
-/// The result of [`crate::webhook::Webhook::failure`].
-type Failure = watch::Receiver<Option<String>>;
+/// The daemon's other parts, whose health only it knows.
+#[derive(Default)]
+pub struct OwnParts {
+    /// The result of [`crate::webhook::Webhook::failure`].
+    pub webhook_failure: Option<watch::Receiver<Option<String>>>,
+    /// The API's certificate.
+    pub certificate: Option<std::sync::Arc<forebay_net::https::Certificate>>,
+}
 
 /// Returns the time in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
@@ -110,14 +116,14 @@ fn event(severity: Severity, text: String) -> AlertEvent {
 pub async fn run(
     cluster: Cluster,
     stager: Option<StagerClient>,
-    webhook_failure: Option<Failure>,
+    own: OwnParts,
     state: PathBuf,
     observed: watch::Sender<Observed>,
 ) {
     let (events, backlog) = mpsc::channel(BACKLOG);
     let collector = Collector::new(cluster.clone(), stager);
     let file = state.join("monitor.json");
-    tokio::join!(sample(collector, webhook_failure, &file, &observed, events), record(&cluster, backlog));
+    tokio::join!(sample(collector, own, &file, &observed, events), record(&cluster, backlog));
 }
 
 fn load(file: &Path) -> Saved {
@@ -130,7 +136,7 @@ fn load(file: &Path) -> Saved {
 
 async fn sample(
     mut collector: Collector,
-    webhook_failure: Option<Failure>,
+    own: OwnParts,
     file: &Path,
     observed: &watch::Sender<Observed>,
     events: mpsc::Sender<AlertEvent>,
@@ -142,7 +148,8 @@ async fn sample(
     loop {
         ticks.tick().await;
         let mut status = collector.collect().await;
-        status.webhook_error = webhook_failure.as_ref().and_then(|failure| failure.borrow().clone());
+        status.certificate_end_s = own.certificate.as_ref().and_then(|certificate| certificate.end_s());
+        status.webhook_error = own.webhook_failure.as_ref().and_then(|failure| failure.borrow().clone());
         let active = alerts::evaluate(&status);
         status.health = alerts::health(&active);
         let due = saved.alerts.update(&active, status.error.is_none());

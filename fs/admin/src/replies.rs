@@ -4,6 +4,7 @@ pub mod access;
 pub mod cluster;
 pub mod filesystems;
 pub mod jobs;
+pub mod s3;
 pub mod tiers;
 
 use schemars::JsonSchema;

@@ -62,6 +62,8 @@ pub struct Status {
     pub stager: Option<Stager>,
     /// Why the admin daemon cannot deliver events to the webhook. Only that daemon's own status has it.
     pub webhook_error: Option<String>,
+    /// When the API's certificate expires, in seconds since 1970. Only that daemon's own status has it.
+    pub certificate_end_s: Option<i64>,
     /// Number of client sessions.
     pub sessions: usize,
 }

@@ -5,6 +5,7 @@ pub(crate) mod outage;
 pub(crate) mod policy;
 pub(crate) mod redirect;
 pub(crate) mod route;
+mod s3;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};

@@ -342,6 +342,7 @@ impl Cluster {
             ClusterRequest::S3Catalog { known, secrets } => Ok(ClusterReply::S3Catalog(
                 (known != self.map.epoch).then(|| Box::new(self.s3_catalog(caller, secrets))),
             )),
+            ClusterRequest::BucketModes => Ok(ClusterReply::BucketModes(self.bucket_modes(caller))),
             ClusterRequest::Details => Ok(ClusterReply::Details(Box::new(self.details()))),
             ClusterRequest::Space => Ok(ClusterReply::Space(DriveSpace::of(&self.map, self.drives.values().flatten()))),
             ClusterRequest::WarmSpace => Ok(ClusterReply::Space(DriveSpace::of_class(

@@ -240,6 +240,7 @@ fn golden_bytes() {
     check(&mut golden, &crate::access::USER_TIERS);
     check(&mut golden, &crate::events::AUDIENCES);
     check(&mut golden, &crate::access::s3::BUCKETS);
+    check(&mut golden, &crate::access::s3::BUCKET_MODES);
     check(&mut golden, &crate::access::s3::S3_KEYS);
     check(&mut golden, &crate::access::dedup::DEDUP_MODES);
     golden.finish();

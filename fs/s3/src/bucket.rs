@@ -8,7 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use forebay_client::{ClientError, SnapshotReader, SortedPage};
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId, NewMode};
-use forebay_wire::access::{self, NOBODY, S3Key};
+use forebay_wire::access::{self, BucketModes, NOBODY, S3Key};
 
 use crate::error::{Error, Result, refusal, unless};
 use crate::gateway::Gateway;
@@ -44,6 +44,7 @@ pub struct Bucket {
     pub root: Attr,
     pub account: Account,
     umask: u16,
+    modes: Option<BucketModes>,
     /// The path of its directory in the filesystem, and all buckets as of the request.
     place: (Arc<str>, Arc<access::S3Catalog>),
 }
@@ -59,7 +60,7 @@ impl Caller {
     }
 
     pub fn may_use(&self, bucket: &str) -> bool {
-        self.key.buckets.is_empty() || self.key.buckets.iter().any(|name| name == bucket)
+        self.key.reaches(bucket, None)
     }
 
     fn need_key_for(&self, bucket: &str, wanted: Use) -> Result<()> {
@@ -73,9 +74,17 @@ impl Caller {
         }
     }
 
-    /// Opens a bucket that an administrator has added, or else one that a user has created.
-    pub async fn open(&self, name: &str, wanted: Use) -> Result<Bucket> {
+    /// Opens a bucket that an administrator has added, or else one that a user has created. `keys` are the keys or the
+    /// prefix that the request is about.
+    pub async fn open(&self, name: &str, wanted: Use, keys: &[&str]) -> Result<Bucket> {
         self.need_key_for(name, wanted)?;
+        if !keys.iter().all(|key| self.key.reaches(name, Some(key))) {
+            return Err(refusal!(
+                AccessDenied,
+                "this key is only for {}: name that prefix",
+                self.key.buckets.join(", ")
+            ));
+        }
         let catalog = &self.gateway.catalog;
         if catalog.bucket(name)?.is_none() {
             if let Some(entry) = directory::entry(&self.gateway, name)
@@ -129,7 +138,16 @@ impl Bucket {
         let Some(root) = root else { return Ok(None) };
         let account = gateway.usage.account(&entry.fs, cred.uid);
         let place = (entry.path.as_str().into(), gateway.catalog.get()?);
-        let top = Self { fs, snapshot, cred, root, account, umask: gateway.umask, place };
+        let top = Self {
+            fs,
+            snapshot,
+            cred,
+            root,
+            account,
+            umask: gateway.umask,
+            modes: gateway.catalog.modes(&entry.name),
+            place,
+        };
         Ok(top.directory(&entry.path).await?.map(|root| Self { root, ..top }))
     }
 
@@ -154,8 +172,16 @@ impl Bucket {
         self.snapshot.is_some()
     }
 
-    pub fn new_mode(&self, mode: u16) -> NewMode {
-        NewMode { mode, umask: self.umask }
+    pub fn file_mode(&self) -> NewMode {
+        self.new_mode(self.modes.and_then(|modes| modes.file), 0o666)
+    }
+
+    pub fn directory_mode(&self) -> NewMode {
+        self.new_mode(self.modes.and_then(|modes| modes.directory), 0o777)
+    }
+
+    fn new_mode(&self, own: Option<u16>, usual: u16) -> NewMode {
+        own.map_or(NewMode { mode: usual, umask: self.umask }, |mode| NewMode { mode, umask: 0 })
     }
 
     pub async fn lookup(&self, dir: InodeId, name: &str) -> Result<Option<Attr>> {

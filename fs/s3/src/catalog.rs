@@ -1,10 +1,11 @@
 //! The gateway's copy of the buckets and keys.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_client::{ClientError, Cluster, wall_clock};
-use forebay_wire::access::{Bucket, S3Catalog, S3Key};
+use forebay_wire::access::{Bucket, BucketModes, S3Catalog, S3Key};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use tokio::time::{Instant, timeout};
 
@@ -25,22 +26,41 @@ pub struct Catalog {
     cluster: Cluster,
     /// The copy, and when the cluster group last confirmed it.
     known: Mutex<(Arc<S3Catalog>, Instant)>,
+    /// The buckets' modes, which are at least as new as the copy.
+    modes: Mutex<BTreeMap<String, BucketModes>>,
     /// When the latest fetch began. Locked during a fetch.
     fetched: tokio::sync::Mutex<Instant>,
-}
-
-async fn fetch(cluster: &Cluster, old: Arc<S3Catalog>) -> std::result::Result<Arc<S3Catalog>, ClientError> {
-    match cluster.ask(&ClusterRequest::S3Catalog { known: old.epoch, secrets: true }).await? {
-        ClusterReply::S3Catalog(new) => Ok(new.map_or(old, Arc::from)),
-        _ => Err(ClientError::UnexpectedReply { what: "S3Catalog" }),
-    }
 }
 
 impl Catalog {
     pub async fn load(cluster: Cluster) -> std::result::Result<Self, ClientError> {
         let began = Instant::now();
-        let known = Mutex::new((fetch(&cluster, Arc::default()).await?, began));
-        Ok(Self { cluster, known, fetched: began.into() })
+        let catalog = Self {
+            cluster,
+            known: Mutex::new((Arc::default(), began)),
+            modes: Mutex::default(),
+            fetched: began.into(),
+        };
+        catalog.fetch(began).await?;
+        Ok(catalog)
+    }
+
+    async fn fetch(&self, began: Instant) -> std::result::Result<(), ClientError> {
+        let old = self.known().0;
+        let request = ClusterRequest::S3Catalog { known: old.epoch, secrets: true };
+        let ClusterReply::S3Catalog(new) = self.cluster.ask(&request).await? else {
+            return Err(ClientError::UnexpectedReply { what: "S3Catalog" });
+        };
+        if new.is_some() {
+            let modes = self.cluster.bucket_modes().await?;
+            *self.modes.lock().unwrap_or_else(PoisonError::into_inner) = modes;
+        }
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = (new.map_or(old, Arc::from), began);
+        Ok(())
+    }
+
+    pub fn modes(&self, bucket: &str) -> Option<BucketModes> {
+        self.modes.lock().unwrap_or_else(PoisonError::into_inner).get(bucket).copied()
     }
 
     fn known(&self) -> (Arc<S3Catalog>, Instant) {
@@ -61,8 +81,8 @@ impl Catalog {
         // Requests with wrong keys must not keep the cluster group busy.
         tokio::time::sleep_until(*fetched + FETCH_AT_MOST_EVERY).await;
         *fetched = Instant::now();
-        match timeout(FETCH_TIMEOUT, fetch(&self.cluster, self.known().0)).await {
-            Ok(Ok(new)) => *self.known.lock().unwrap_or_else(PoisonError::into_inner) = (new, *fetched),
+        match timeout(FETCH_TIMEOUT, self.fetch(*fetched)).await {
+            Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "cannot fetch the buckets and keys"),
             Err(_) => tracing::warn!("cannot fetch the buckets and keys: the cluster group does not answer"),
         }

@@ -66,7 +66,7 @@ impl Server {
         Self {
             service: crate::service::build(gateway.clone(), settings.domain),
             gateway,
-            tls: settings.tls,
+            tls: settings.tls.map(|certificate| certificate.acceptor()),
             access_log: settings.access_log,
         }
     }

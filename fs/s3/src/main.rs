@@ -61,7 +61,14 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let gateway = Gateway::start(&settings).await?;
     if let Some(address) = settings.metrics {
         let (metrics, gateway) = (MetricsListener::bind(address).await.context("--metrics")?, gateway.clone());
-        tokio::spawn(metrics.serve(move || std::future::ready(gateway.usage.page(gateway.catalog.is_current()))));
+        let certificate = settings.tls.clone();
+        tokio::spawn(metrics.serve(move || {
+            let mut page = gateway.usage.page(gateway.catalog.is_current());
+            if let Some(end_s) = certificate.as_ref().and_then(|it| it.end_s()) {
+                page.add(forebay_wire::metrics::S3_CERTIFICATE_END, &[], end_s.max(0).cast_unsigned());
+            }
+            std::future::ready(page)
+        }));
     }
     tracing::info!(address = %listener.local_addr()?, "listening");
     forebay_program::service::notify_ready();

@@ -67,14 +67,25 @@ impl Service {
     }
 }
 
-async fn open(caller: impl Future<Output = Result<Caller>>, bucket: String, wanted: Use) -> Result<Bucket> {
-    caller.await?.open(&bucket, wanted).await
+async fn open(
+    caller: impl Future<Output = Result<Caller>>,
+    bucket: String,
+    wanted: Use,
+    keys: Vec<String>,
+) -> Result<Bucket> {
+    caller.await?.open(&bucket, wanted, &Vec::from_iter(keys.iter().map(String::as_str))).await
 }
 
-/// Opens the bucket of a request for its signer.
+/// Opens the bucket of a request for its signer. The request is about its `key`, unless the last word says otherwise.
 macro_rules! bucket {
     ($service:expr, $request:expr, $wanted:ident) => {
-        open($service.caller(&$request), $request.input.bucket.clone(), Use::$wanted).await?
+        bucket!($service, $request, $wanted, keys = vec![$request.input.key.clone()])
+    };
+    ($service:expr, $request:expr, $wanted:ident, prefix) => {
+        bucket!($service, $request, $wanted, keys = vec![$request.input.prefix.clone().unwrap_or_default()])
+    };
+    ($service:expr, $request:expr, $wanted:ident, keys = $keys:expr) => {
+        open($service.caller(&$request), $request.input.bucket.clone(), Use::$wanted, $keys).await?
     };
 }
 
@@ -118,7 +129,7 @@ impl S3 for Service {
     }
 
     async fn head_bucket(&self, request: S3Request<dto::HeadBucketInput>) -> Reply<dto::HeadBucketOutput> {
-        bucket!(self, request, Read);
+        bucket!(self, request, Read, keys = Vec::new());
         done()
     }
 
@@ -126,7 +137,7 @@ impl S3 for Service {
         &self,
         request: S3Request<dto::GetBucketLocationInput>,
     ) -> Reply<dto::GetBucketLocationOutput> {
-        bucket!(self, request, Read);
+        bucket!(self, request, Read, keys = Vec::new());
         done()
     }
 
@@ -135,23 +146,23 @@ impl S3 for Service {
         &self,
         request: S3Request<dto::GetBucketVersioningInput>,
     ) -> Reply<dto::GetBucketVersioningOutput> {
-        bucket!(self, request, Read);
+        bucket!(self, request, Read, keys = Vec::new());
         done()
     }
 
     async fn list_objects(&self, request: S3Request<dto::ListObjectsInput>) -> Reply<dto::ListObjectsOutput> {
-        with(reply::version_1(bucket!(self, request, Read), request.input).await)
+        with(reply::version_1(bucket!(self, request, Read, prefix), request.input).await)
     }
 
     async fn list_objects_v2(&self, request: S3Request<dto::ListObjectsV2Input>) -> Reply<dto::ListObjectsV2Output> {
-        with(reply::version_2(bucket!(self, request, Read), request.input).await)
+        with(reply::version_2(bucket!(self, request, Read, prefix), request.input).await)
     }
 
     async fn list_object_versions(
         &self,
         request: S3Request<dto::ListObjectVersionsInput>,
     ) -> Reply<dto::ListObjectVersionsOutput> {
-        with(reply::versions(bucket!(self, request, Read), request.input).await)
+        with(reply::versions(bucket!(self, request, Read, prefix), request.input).await)
     }
 
     async fn head_object(&self, request: S3Request<dto::HeadObjectInput>) -> Reply<dto::HeadObjectOutput> {
@@ -176,7 +187,8 @@ impl S3 for Service {
     }
 
     async fn delete_objects(&self, request: S3Request<dto::DeleteObjectsInput>) -> Reply<dto::DeleteObjectsOutput> {
-        with(delete::delete_all(bucket!(self, request, Write), request.input.delete).await)
+        let keys = request.input.delete.objects.iter().map(|object| object.key.clone()).collect();
+        with(delete::delete_all(bucket!(self, request, Write, keys = keys), request.input.delete).await)
     }
 
     async fn get_object_tagging(
@@ -241,6 +253,6 @@ impl S3 for Service {
         &self,
         request: S3Request<dto::ListMultipartUploadsInput>,
     ) -> Reply<dto::ListMultipartUploadsOutput> {
-        with(multipart::list::uploads(bucket!(self, request, Read), request.input).await)
+        with(multipart::list::uploads(bucket!(self, request, Read, prefix), request.input).await)
     }
 }

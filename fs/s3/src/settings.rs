@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use forebay_net::ClusterKey;
+use forebay_net::https::Certificate;
 use forebay_site_config::{Additions, S3, SiteConfig};
-use tokio_rustls::TlsAcceptor;
 
 /// Serve directories of Forebay filesystems as S3 buckets.
 ///
@@ -56,7 +57,7 @@ pub struct Arguments {
 pub struct Settings {
     pub listen: SocketAddr,
     /// `None` for plain HTTP.
-    pub tls: Option<TlsAcceptor>,
+    pub tls: Option<Arc<Certificate>>,
     pub domain: Option<String>,
     /// A filesystem, and a directory of it without a slash at either end.
     pub new_buckets: Option<(String, String)>,
@@ -88,7 +89,7 @@ impl Settings {
         let listen = s3.address().context("there is no address to listen on: give --listen, or set [s3] listen")?;
         let certificate = (s3.certificate.as_path(), "--certificate or [s3] certificate");
         let private_key = (s3.private_key.as_path(), "--private-key or [s3] private_key");
-        let tls = (!s3.plain_http).then(|| forebay_net::https::acceptor(certificate, private_key)).transpose()?;
+        let tls = (!s3.plain_http).then(|| Certificate::load(certificate, private_key)).transpose()?;
         let hosts = match &site {
             Some(site) if given.hosts.is_empty() => site.storage.hosts.iter().map(ToString::to_string).collect(),
             None if given.hosts.is_empty() => bail!("there is no {}: give --hosts or --site", path.display()),

@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 pub use self::keys::{DataKeys, WrappedKey};
 pub use self::network::Network;
 pub use self::organization::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
-pub use self::s3::{Bucket, S3Catalog, S3Change, S3Key, check_bucket_name};
+pub use self::s3::{
+    Bucket, BucketModes, OwnS3Keys, S3Catalog, S3Change, S3Key, check_bucket_name, check_scope, split_scope,
+};
 pub use self::user_tier::{UserKeys, UserTier, site_tier, user_tier_id};
 use crate::meta::dedup::DedupMode;
 

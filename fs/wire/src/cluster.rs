@@ -249,6 +249,8 @@ pub enum ClusterRequest {
     Space,
     /// The same for the warm drives.
     WarmSpace,
+    /// Get the modes of the buckets that have some. Returns [`ClusterReply::BucketModes`].
+    BucketModes,
 }
 
 /// An administrative change to the cluster.
@@ -528,6 +530,8 @@ pub enum ClusterReply {
     Details(Box<ClusterDetails>),
     /// Reply to [`ClusterRequest::Space`]; `None` until half of the drives have reported.
     Space(Option<DriveSpace>),
+    /// Reply to [`ClusterRequest::BucketModes`], by bucket.
+    BucketModes(std::collections::BTreeMap<String, crate::access::BucketModes>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

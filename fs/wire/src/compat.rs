@@ -85,7 +85,12 @@ impl Request for ClusterRequest {
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => V20,
             Self::ReportDeduplicated(_) | Self::Deduplicated(_) => V20,
             Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => V21,
-            Self::Relay { .. } | Self::Relayed { .. } | Self::Details | Self::Space | Self::WarmSpace => V21,
+            Self::Relay { .. }
+            | Self::Relayed { .. }
+            | Self::Details
+            | Self::Space
+            | Self::WarmSpace
+            | Self::BucketModes => V21,
         }
     }
 }

@@ -135,7 +135,7 @@ impl ClusterRequest {
             Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
             Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
             Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => Level::THREE,
-            Self::Details | Self::Space | Self::WarmSpace => Level::FOUR,
+            Self::Details | Self::Space | Self::WarmSpace | Self::BucketModes => Level::FOUR,
             Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => {
                 Level::FOUR
             }

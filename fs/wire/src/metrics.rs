@@ -100,6 +100,8 @@ metrics! {
         "Requests that an S3 gateway has answered."
     S3_IO_BYTES: Counter "forebay_s3_io_bytes_total"
         "Bytes of objects that an S3 gateway has sent and received."
+    S3_CERTIFICATE_END: Gauge "forebay_s3_certificate_end_timestamp_seconds"
+        "When the certificate that the S3 gateway serves expires."
     S3_READY: Gauge "forebay_s3_ready"
         "1 if the S3 gateway reaches the cluster group."
     BLOCK_IO_BYTES: Counter "forebay_block_io_bytes_total"

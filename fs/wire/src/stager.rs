@@ -141,6 +141,19 @@ pub enum StagerRequest {
     },
     /// A request about usage or purging.
     Purge(crate::purge::PurgeRequest),
+    /// A request about the caller's keys of the S3 gateway.
+    S3Keys(crate::access::OwnS3Keys),
+}
+
+impl StagerRequest {
+    /// The part that must be encrypted on the network.
+    pub fn secret_mut(&mut self) -> Option<&mut crate::store::Secret> {
+        match self {
+            Self::SetKeys { keys, .. } => keys.as_mut(),
+            Self::S3Keys(crate::access::OwnS3Keys::Create { secret, .. }) => Some(secret),
+            _ => None,
+        }
+    }
 }
 
 /// The arguments of `forebay job out`.
@@ -270,6 +283,13 @@ pub enum StagerReply {
     Generations(Vec<crate::tier::Generation>),
     /// Reply to [`StagerRequest::Purge`].
     Purge(Box<crate::purge::PurgeReply>),
+    /// Reply to [`StagerRequest::S3Keys`].
+    S3Keys {
+        /// The name of their organization.
+        organization: String,
+        /// The new or deleted key, or all, without secrets.
+        keys: Vec<crate::access::S3Key>,
+    },
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.

@@ -82,6 +82,14 @@ groups:
         annotations:
           summary: 'Outputs of {{ $value }} jobs could not be delivered.'
           remedy: 'See forebay job status, then run forebay job retry.'
+      - alert: ForebayCertificateExpiring
+        expr: forebay_s3_certificate_end_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The certificate of the S3 gateway {{ $labels.instance }} expires within 14 days, or has expired.'
+          remedy: 'Replace its files. The gateway reads them again by itself.'
       - alert: ForebayStagerDown
         expr: up{job="forebay-stager"} == 0
         for: 2m

@@ -101,6 +101,11 @@ pub fn smb_conf(config: &SiteConfig, shares: &[Share]) -> String {
             if share.root_squash { "    invalid users = root\n" } else { "" },
             config.node.mount.display(),
         );
+        for (kind, mode) in [("create", &share.file_mode), ("directory", &share.directory_mode)] {
+            if !mode.is_empty() {
+                text += &format!("    {kind} mask = {mode}\n    force {kind} mode = {mode}\n");
+            }
+        }
     }
     text
 }

@@ -133,6 +133,7 @@ async fn serve(
         .with_node_faults(node_faults)
         .with_workspaces(workspaces)
         .with_purging(purging)
+        .with_s3_keys(forebay_stager::s3_keys::UserKeys::new(&limits.s3, fs.clone()))
         .with_journal(&config.store.journal)
         .with_path_rules(failures);
     if config.remote.enabled {

@@ -32,7 +32,7 @@ fn is_change(request: &StagerRequest) -> bool {
         | R::Dataset(DatasetRequest::List { .. })
         | R::Workspace(WorkspaceRequest::List) => false,
         R::Retry { .. } | R::Cancel { .. } | R::Amend { .. } | R::Out(_) | R::SetKeys { .. } => true,
-        R::Dataset(_) | R::Workspace(_) => true,
+        R::Dataset(_) | R::Workspace(_) | R::S3Keys(_) => true,
         // A node's root could otherwise list every user's files.
         R::Purge(request) => *request != forebay_wire::purge::PurgeRequest::Status,
     }
@@ -57,7 +57,7 @@ impl Service {
                 "under 'cluster auth enforce', root can make this change only on the stager's host: run it there";
             return Err(Box::new(refused(2, "E-CALL-ROOT", text)));
         }
-        if let StagerRequest::SetKeys { keys: Some(Secret(keys)), .. } = request {
+        if let Some(Secret(keys)) = request.secret_mut() {
             if keys.len() > KEYS_MAX_BYTES {
                 return Err(Box::new(bad_keys("are too long")));
             }

@@ -17,6 +17,8 @@ name = "team"
 path = "/our team"
 protocols = ["smb"]
 clients = ["127.0.0.0/8"]
+file_mode = "660"
+directory_mode = "770"
 END
 mkdir -p /run/samba/state /etc/samba
 { echo [global]; printf '%s = /run/samba/state\n' {lock,state,cache,pid}\ directory private\ dir ncalrpc\ dir
@@ -37,6 +39,7 @@ fn samba_serves_the_files_of_other_nodes_and_their_snapshots() {
     let at = Mounted::start(1, &settings()).unwrap();
     let checks = r#"
 noise $T/data 5M; smb alice "put $T/data f"; cmp $T/data "$O/f"; test "$(stat -c %U:%G "$O/f")" = alice:team
+smb alice 'mkdir ours'; smb bob "put $T/data ours/f"; test "$(stat -c %a "$O"/ours{,/f} | xargs)" = '2770 660'
 fb fs snapshot create demo every-2h-20260102-150000
 echo changed >"$O/f"; smb bob "get f $T/new"; test "$(cat $T/new)" = changed
 within 20 smb bob "get @GMT-2026.01.02-15.00.00/f $T/old"; cmp $T/data $T/old

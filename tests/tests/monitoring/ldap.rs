@@ -106,3 +106,43 @@ fn only_the_right_password_of_a_mapped_user_gets_a_token() {
     assert!(events.contains("ldap:ann") && events.contains("refused a sign-in"), "{events}");
     assert!(!(events + &daemon.log_text()).contains("hush"));
 }
+
+/// Starts Samba as a domain controller. Ann is in `HPC` only through the group `staff`.
+const DOMAIN: &str = r#"
+cd /run/lab/shared; new='req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'
+openssl $new -keyout ca.key -out ca.pem -subj /CN=lab
+openssl $new -keyout ldap.key -out ldap.crt -subj /CN=dc -CA ca.pem -CAkey ca.key \
+    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
+mkdir -p /run/samba /run/dc; conf=/run/dc/etc/smb.conf; : >empty.conf
+samba-tool domain provision -s empty.conf --targetdir /run/dc --realm LAB.TEST --domain LAB --adminpass Hush-admin1 --host-name dc \
+    --dns-backend NONE --option 'server services = ldap' --option 'interfaces = 127.0.0.1' --option 'bind interfaces only = yes' \
+    --option "tls keyfile = $PWD/ldap.key" --option "tls certfile = $PWD/ldap.crt" --option "tls cafile = $PWD/ca.pem" \
+    --option 'log file = /run/dc/log' --option 'vfs objects = acl_xattr xattr_tdb' --option 'xattr_tdb:file = /run/dc/xattr.tdb' &>provision.txt ||
+    fail "$(tail provision.txt)"
+tool() { samba-tool "$@" -s $conf -H /run/dc/private/sam.ldb >/dev/null; }
+for user in reader Ann ben cy; do tool user create $user Hush-${user,,}-1; done
+tool group add HPC; tool group add staff; tool group addmembers HPC staff,cy; tool group addmembers staff Ann; tool user disable cy
+echo Hush-reader-1 | install -m 600 /dev/stdin password
+samba -D -s $conf </dev/null &>/dev/null; within 60 bash -c ': </dev/tcp/127.0.0.1/636'
+"#;
+
+#[test]
+fn long_the_recipe_for_active_directory_works_with_a_domain_controller() {
+    let at = Shared::start();
+    at.run(DOMAIN);
+    let manual = std::fs::read_to_string(paths::workspace().join("docs/reference/api.md")).unwrap();
+    let recipe = manual.split("```").find(|block| block.contains("sAMAccountName")).unwrap().trim_start_matches("toml");
+    let recipe = recipe.replace("dc1.example.org ldaps://dc2.example.org", "127.0.0.1:1 ldaps://127.0.0.1");
+    let recipe =
+        recipe.replace("dc=example,dc=org", "dc=lab,dc=test").replace("forebay@example.org", "reader@lab.test");
+    let recipe = recipe.replace("/etc/forebay/ad-", &format!("{}/", paths::SHARED));
+    at.0.lab.expect_logged(&["the directory ldap* cannot be asked"]);
+    let (_daemon, base) = at.serve("main", &recipe);
+    let login = |user: &str, password: &str| {
+        let body = json!({ "user": user, "password": password }).to_string();
+        call(at.0.client(0), "", "POST", &format!("{base}login"), &body)
+    };
+    let (status, reply) = login("ann", "Hush-ann-1");
+    assert_eq!((status, &reply["role"]), (200, &"admin".into()), "{reply}");
+    assert_eq!([login("ann", "wrong").0, login("ben", "Hush-ben-1").0, login("cy", "Hush-cy-1").0], [401, 403, 401]);
+}

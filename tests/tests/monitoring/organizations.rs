@@ -20,7 +20,7 @@ impl Shared {
         at.run(&format!(
             "umount $M; fb cluster auth enforce; fb org create ours --capacity 10GiB; fb org create theirs --capacity 10GiB
             mkdir -p {ADMIN}; cd {ADMIN}
-            openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -keyout admin.key -out admin.crt \
+            openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -keyout admin.key -out admin.crt \
                 -subj /CN=lab -addext subjectAltName=IP:127.0.0.1"
         ));
         at
@@ -59,8 +59,10 @@ fb credential create hidden-nodes --role node --fs hidden --file $T/hidden.key
 fb fs group access add hidden-group --credential hidden-nodes
 fb fs snapshot create hidden hidden-snapshot; fb fs snapshot schedule set hidden hidden-schedule --every 1d --keep 2
 fb fs tier attach hidden hidden-tier file://$COLD; fb fs quota set hidden --user 7 --hard-limit 1MiB
+fb s3 bucket add hidden-bucket hidden --file-mode 600; fb s3 key create --user 7 --bucket hidden-bucket
 "#;
-const STATE: &str = "fb credential list; fb fs group list; fb fs group access list hidden-group; fb fs access list hidden
+const STATE: &str = "fb s3 bucket list; fb s3 key list
+    fb credential list; fb fs group list; fb fs group access list hidden-group; fb fs access list hidden
     fb fs snapshot schedule list hidden; field '[s[\"name\"] for s in j]' fs snapshot list hidden; fb fs tier list hidden
     fb fs quota list hidden; fb fs tier policy show hidden; fb org list";
 
@@ -71,6 +73,8 @@ fn body_of(method: &str, path: &str) -> Value {
         ("post", "filesystems") => json!({ "name": "new", "group": "hidden-group", "capacity": "1MiB" }),
         ("post", "groups") => json!({ "name": "new", "org": "theirs" }),
         ("post", "credentials") => json!({ "name": "new", "role": "node", "fs": ["hidden"] }),
+        ("post", "buckets") => json!({ "name": "new", "place": "hidden" }),
+        ("post", "s3-keys") => json!({ "user": "7", "org": "theirs" }),
         ("post", "clones") => json!({ "source": "hidden@hidden-snapshot", "name": "new" }),
         ("post", "snapshots") => json!({ "name": "new" }),
         ("post", "rules") => json!({ "address": "192.0.2.0/24" }),
@@ -108,6 +112,14 @@ fn a_token_sees_and_changes_nothing_of_another_organization() {
     assert_eq!(api(&reader, "POST", &format!("filesystems/{own}/snapshots"), json!({ "name": "s" })).0, 403);
     assert_eq!(api(&ours, "POST", &format!("filesystems/{own}/snapshots"), json!({ "name": "s" })).0, 200);
     assert_eq!(api(&reader, "GET", "filesystems", Value::Null).1[0]["name"], own);
+
+    assert_eq!(
+        api(&ours, "POST", "buckets", json!({ "name": "mine", "place": own, "file_mode": "660" })).1["file_mode"],
+        "660"
+    );
+    let key = api(&ours, "POST", "s3-keys", json!({ "user": "7", "bucket": ["mine/run7/"] })).1;
+    assert_eq!(api(&reader, "GET", "s3-keys", Value::Null).1[0]["buckets"], json!(["mine/run7/"]), "{key}");
+    assert_eq!(api(&ours, "DELETE", &format!("s3-keys/{}", key["id"].as_str().unwrap()), Value::Null).0, 200);
 
     let (before, document) = (at.run(STATE), api("", "GET", "openapi.json", Value::Null).1);
     let names = [("fs", "hidden"), ("org", "theirs"), ("credential", "hidden-nodes"), ("rule", "1"), ("job", "1")];

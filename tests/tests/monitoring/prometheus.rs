@@ -30,7 +30,8 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     let site = format!(
         "schema = 1\n[cluster]\nname = 'lab'\n[storage]\nhosts = {:?}\nfilesystem = 'demo'\n\
          [store]\njournal = '{DIR}/journal'\n[slurm]\nsqueue = '{DIR}/squeue'\nscontrol = '/bin/false'\n\
-         [remote]\nenabled = false\nhost = '{here}'\n[metrics]\nenabled = true\n",
+         [remote]\nenabled = false\nhost = '{here}'\n[metrics]\nenabled = true\n[gateways]\nhosts = ['{here}']\n\
+         [s3]\nlisten = '127.0.0.1:7480'\ncertificate = '{DIR}/s3.crt'\nprivate_key = '{DIR}/s3.key'\n",
         at.cluster.addresses()
     );
     std::fs::write(node.disk().join("site.toml"), site).unwrap();
@@ -44,6 +45,11 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     shell("sed -i 's/scrape_interval: 15s/scrape_interval: 1s/' forebay-scrape.yml");
     let stager = |node: &Node| Ok(own_program(node, "forebay-stagerd")?.args(["--config", SITE]));
     let stager = Daemon::start(node, "forebay-stagerd", stager).unwrap();
+    shell(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s3 -keyout s3.key -out s3.crt",
+    );
+    let gateway = |node: &Node| Ok(own_program(node, "forebay-s3")?.args(["--site", SITE]));
+    let _gateway = Daemon::start(node, "forebay-s3", gateway).unwrap();
     let prometheus = |node: &Node| {
         Ok(node.command("/usr/bin/prometheus").args([
             format!("--config.file={DIR}/forebay-scrape.yml"),
@@ -76,7 +82,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     let names = metric_names(&files);
     assert!(names.len() > 10, "{names:?}");
     let values = [
-        "count(up{cluster='lab'} == 1) == 8",
+        "count(up{cluster='lab'} == 1) == 9",
         "sum(forebay_cluster_host_up) == 6",
         "sum(forebay_host_io_bytes_total{operation='write'}) >= 6 * 1048576",
         "forebay_client_latency_seconds_bucket{operation='write',le='+Inf'} >= 4",

@@ -16,6 +16,9 @@ const SKEW_MS: u64 = 2000;
 /// A daemon is close to its limit of open files from this percentage on.
 const OPEN_FILES_PERCENT: f64 = 80.0;
 
+/// A certificate that expires within this many days raises an alert.
+const CERTIFICATE_NOTICE_DAYS: i64 = 14;
+
 pub(super) fn check(status: &Status, found: &mut Findings) {
     for filesystem in &status.filesystems {
         if let Some(error) = &filesystem.error {
@@ -51,6 +54,17 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
             let remedy = "check the storage hosts, the stager's credential ([storage] key_file) and its export rule";
             found.add(Critical, "stager-disconnected", "stager", cause, remedy);
         }
+    }
+    let left_days =
+        status.certificate_end_s.map(|end_s| (end_s - (status.time_ms / 1000).cast_signed()).div_euclid(86_400));
+    if let Some(days @ ..CERTIFICATE_NOTICE_DAYS) = left_days {
+        let (severity, when) = if days < 0 {
+            (Critical, "has expired".to_owned())
+        } else {
+            (Warning, format!("expires within {}", count(days as usize + 1, "day")))
+        };
+        let remedy = "replace the files of [admin] certificate and key; the daemon reads them again by itself";
+        found.add(severity, "certificate-expiring", "admin", format!("the API's certificate {when}"), remedy);
     }
     if let Some(error) = &status.webhook_error {
         found.add(Warning, "webhook-failing", "admin", error.clone(), "events are kept, and are sent once it works");

@@ -89,6 +89,21 @@ pub const NEW_CREDENTIAL: &[Field] = &[
     ORG,
     list("fs", "Filesystems to which it gets full access"),
 ];
+pub const NEW_BUCKET: &[Field] = &[
+    operand("name", "The bucket's name"),
+    operand("place", "The filesystem and the directory, as in scratch/projects/a"),
+    text("snapshot", "Show the directory as it is in this snapshot"),
+    switch("ro", "Refuse changes"),
+    text("file_mode", "The mode of new files, as in 660"),
+    text("directory_mode", "The mode of new directories, as in 770"),
+];
+pub const NEW_S3_KEY: &[Field] = &[
+    required(text("user", "The user that it acts as, by name or uid")),
+    list("bucket", "The only buckets that it may use, each with an optional prefix, as in data/run7/"),
+    switch("ro", "Refuse changes"),
+    text("expires", "How long it works, as in 90d"),
+    ORG,
+];
 pub const REVOKED: &[Field] = &[switch("all", "Include revoked ones")];
 pub const RULE: &[Field] = &[
     text("credential", "The credential that the rule is for; give this, address or both"),

@@ -153,6 +153,7 @@ impl Route {
     pub fn scope(&self) -> Scope {
         match self.path.split('/').nth(1).unwrap_or_default() {
             "filesystems" | "clones" | "groups" | "credentials" | "organizations" | "events" => Scope::Organization,
+            "buckets" | "s3-keys" => Scope::Organization,
             "jobs" | "datasets" => Scope::Stager,
             _ => Scope::Cluster,
         }

@@ -8,7 +8,7 @@ use super::route::Method::{Delete, Get, Patch, Post, Put};
 use super::route::{Action, Field, Method, Route, View};
 use crate::operations::access::organization::{self, EXISTING, NEW};
 use crate::operations::access::rules::{self, FILESYSTEM, GROUP};
-use crate::operations::access::{credential, group};
+use crate::operations::access::{credential, group, s3};
 use crate::operations::cluster::{self, drive, host, key, scrub, stats, upgrade};
 use crate::operations::filesystem::{delete, fsck, purge, quota, settings, show};
 use crate::operations::snapshot::{self, clone, download, schedule, upload};
@@ -297,6 +297,13 @@ pub static ROUTES: &[Route] = &[
         &[f::NEW_CREDENTIAL],
     ),
     run::<credential::Revoke>(Delete, "/credentials/{credential}", "credential revoke", "Revoke a credential", &[]),
+    run::<s3::ListBuckets>(Get, "/buckets", "s3 bucket list", "List the S3 gateway's buckets", &[]),
+    run::<s3::AddBucket>(Post, "/buckets", "s3 bucket add", "Serve a directory as a bucket", &[f::NEW_BUCKET]),
+    run::<s3::RemoveBucket>(Delete, "/buckets/{bucket}", "s3 bucket remove", "Stop serving a bucket", &[]),
+    run::<s3::ListKeys>(Get, "/s3-keys", "s3 key list", "List S3 keys", &[]),
+    run::<s3::CreateKey>(Post, "/s3-keys", "s3 key create", "Create an S3 key", &[f::NEW_S3_KEY]),
+    run::<s3::RevokeKey>(Delete, "/s3-keys/{key}", "s3 key revoke", "Revoke an S3 key", &[]),
+    run::<s3::ReinstateKeys>(Post, "/s3-keys/{key}/reinstate", "s3 key reinstate", "Reinstate a suspended S3 key", &[]),
     run::<dataset::List>(Get, "/datasets", "dataset list", "List datasets", &[f::SOME_DATASET]),
     run::<dataset::Prefetch>(
         Post,

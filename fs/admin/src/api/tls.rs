@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use axum::Router;
-use forebay_net::https::{self, Connections};
+use forebay_net::https::{Certificate, Connections};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -18,8 +18,8 @@ use super::limits::{CONNECTIONS, CONNECTIONS_PER_ADDRESS, HEADER_BYTES, READ_TIM
 use super::tokens::write_private;
 
 /// Loads a certificate chain and its key from PEM files.
-pub fn acceptor(certificate: &Path, key: &Path) -> anyhow::Result<TlsAcceptor> {
-    Ok(https::acceptor((certificate, "[admin] certificate"), (key, "[admin] key"))?)
+pub fn load(certificate: &Path, key: &Path) -> anyhow::Result<std::sync::Arc<Certificate>> {
+    Ok(Certificate::load((certificate, "[admin] certificate"), (key, "[admin] key"))?)
 }
 
 /// Writes a self-signed certificate for the loopback address, and its key, unless both exist.

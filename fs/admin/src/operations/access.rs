@@ -4,6 +4,7 @@ pub mod credential;
 pub mod group;
 pub mod organization;
 pub mod rules;
+pub mod s3;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -39,7 +39,7 @@ fn object_of(request: &AdminRequest) -> String {
         C::SetCapacity { fs, .. } | C::SetDedup { fs, .. } => named("filesystem", fs),
         C::SetUserKeys { tier, .. } => tier.to_string(),
         C::S3(change) => match &**change {
-            S3Change::AddBucket(bucket) => named("filesystem", &bucket.fs),
+            S3Change::AddBucket(bucket) | S3Change::AddBucketWithModes(bucket, _) => named("filesystem", &bucket.fs),
             S3Change::RemoveBucket { name } => named("bucket", name),
             S3Change::CreateKey { .. } => "the organization of the new key".into(),
             S3Change::RevokeKey { id } | S3Change::ReinstateKey { id } => named("S3 key", id),

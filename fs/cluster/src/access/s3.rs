@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use forebay_env::{Batch, Kv, KvError};
 use forebay_types::FsId;
-use forebay_wire::access::{Bucket, ROOT, S3Catalog, S3Change, S3Key, check_bucket_name};
+use forebay_wire::access::{
+    Bucket, BucketModes, ROOT, S3Catalog, S3Change, S3Key, check_bucket_name, check_scope, split_scope,
+};
 use forebay_wire::cluster::ClusterError;
+use forebay_wire::level::Level;
 use forebay_wire::store::Secret;
 
 use super::invalid;
@@ -14,6 +17,8 @@ use crate::records::Table;
 
 /// Buckets with the ids of their filesystems, by name.
 pub(crate) const BUCKETS: Table<(FsId, Bucket)> = Table::new("bucket", b"c/s3-bucket/");
+/// The modes of the buckets that have some, by name.
+pub(crate) const BUCKET_MODES: Table<(String, BucketModes)> = Table::new("modes of a bucket", b"c/s3-modes/");
 /// Keys, by id.
 pub(crate) const S3_KEYS: Table<S3Key> = Table::new("S3 key", b"c/s3-key/");
 /// The most bytes of all buckets and keys, so that the catalog fits one message.
@@ -24,6 +29,7 @@ const ORGANIZATION_BYTES: usize = 128 << 10;
 /// In-memory copy of the records.
 pub(super) struct S3Records {
     buckets: BTreeMap<String, (FsId, Bucket)>,
+    modes: BTreeMap<String, BucketModes>,
     keys: BTreeMap<String, S3Key>,
 }
 
@@ -31,6 +37,7 @@ impl S3Records {
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         Ok(Self {
             buckets: BUCKETS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.1.name.clone(), it)).collect(),
+            modes: BUCKET_MODES.load(kv, |_| Some(()))?.into_iter().map(|((), it)| it).collect(),
             keys: S3_KEYS.load(kv, |_| Some(()))?.into_iter().map(|((), it)| (it.id.clone(), it)).collect(),
         })
     }
@@ -44,8 +51,12 @@ impl S3Records {
     /// Keys get a name that no later bucket can have. An empty list would open all buckets to them.
     fn forget_bucket(&mut self, name: &str, stores: &mut Batch) {
         BUCKETS.delete(stores, name.as_bytes());
-        for (id, key) in self.keys.iter_mut().filter(|(_, key)| key.buckets.iter().any(|it| it == name)) {
-            key.buckets.iter_mut().filter(|it| *it == name).for_each(|it| it.push_str(" (removed)"));
+        if self.modes.remove(name).is_some() {
+            BUCKET_MODES.delete(stores, name.as_bytes());
+        }
+        let names_it = |scope: &String| split_scope(scope).0 == name;
+        for (id, key) in self.keys.iter_mut().filter(|(_, key)| key.buckets.iter().any(names_it)) {
+            key.buckets.iter_mut().filter(|it| names_it(it)).for_each(|it| it.insert_str(name.len(), " (removed)"));
             S3_KEYS.put(stores, id.as_bytes(), key);
         }
     }
@@ -78,10 +89,11 @@ impl Cluster {
     /// The organization whose object a change is about; `None` if the object does not exist.
     pub(super) fn owner_of_s3_change(&self, change: &S3Change, own: u32) -> Option<u32> {
         match change {
-            S3Change::AddBucket(bucket) => self.owner_by_name(&bucket.fs),
+            S3Change::AddBucket(bucket) | S3Change::AddBucketWithModes(bucket, _) => self.owner_by_name(&bucket.fs),
             S3Change::RemoveBucket { name } => self.owner_of_bucket(name),
             S3Change::CreateKey { key, organization } => {
-                let of_bucket = key.buckets.first().and_then(|name| self.owner_of_bucket(name)).filter(|_| own == ROOT);
+                let of_bucket =
+                    key.buckets.first().and_then(|it| self.owner_of_bucket(split_scope(it).0)).filter(|_| own == ROOT);
                 self.access.organization_or(organization.as_deref(), of_bucket.unwrap_or(own)).ok()
             }
             S3Change::RevokeKey { id } | S3Change::ReinstateKey { id } => {
@@ -110,6 +122,13 @@ impl Cluster {
         catalog
     }
 
+    pub(crate) fn bucket_modes(&self, caller: Caller) -> BTreeMap<String, BucketModes> {
+        let is_visible = |name| {
+            !matches!(caller, Caller::Credential(_)) || self.owner_of_bucket(name) == Some(self.organization_of(caller))
+        };
+        self.access.s3.modes.iter().filter(|(name, _)| is_visible(name)).map(|(name, it)| (name.clone(), *it)).collect()
+    }
+
     fn need_room_in_catalog(&self, organization: u32, change: &S3Change) -> Result<(), ClusterError> {
         let bytes_with = |catalog: S3Catalog| forebay_wire::encode(&(catalog, change)).len();
         let full = |whose: &str, limit: &str| {
@@ -133,6 +152,15 @@ impl Cluster {
                 let record = (fs, Bucket { created_s: self.events.time_s, ..bucket.clone() });
                 BUCKETS.put(stores, bucket.name.as_bytes(), &record);
                 self.access.s3.buckets.insert(bucket.name.clone(), record);
+            }
+            S3Change::AddBucketWithModes(bucket, modes) => {
+                self.level().require(Level::FOUR, "a bucket with modes")?;
+                if modes.file.max(modes.directory) > Some(0o777) {
+                    return invalid("a bucket's modes have only permission bits: give at most 777".into());
+                }
+                self.change_s3(&S3Change::AddBucket(bucket.clone()), own, stores)?;
+                BUCKET_MODES.put(stores, bucket.name.as_bytes(), &(bucket.name.clone(), *modes));
+                self.access.s3.modes.insert(bucket.name.clone(), *modes);
             }
             S3Change::RemoveBucket { name } => {
                 self.access.s3.buckets.remove(name).ok_or_else(|| missing("bucket", name))?;
@@ -179,7 +207,10 @@ impl Cluster {
     }
 
     fn check_key(&self, key: &S3Key) -> Result<(), ClusterError> {
-        key.buckets.iter().try_for_each(|name| check_bucket_name(name)).or_else(invalid)?;
+        key.buckets.iter().try_for_each(|scope| check_scope(scope)).or_else(invalid)?;
+        if key.buckets.iter().any(|scope| scope.contains('/')) {
+            self.level().require(Level::FOUR, "a key for a prefix")?;
+        }
         if key.uid == 0 {
             return invalid("an S3 key cannot act as root: give the user who owns the files".into());
         }

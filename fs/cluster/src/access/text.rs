@@ -51,7 +51,7 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             )
         }
         C::S3(change) => match &**change {
-            S3Change::AddBucket(bucket) => {
+            S3Change::AddBucket(bucket) | S3Change::AddBucketWithModes(bucket, _) => {
                 let snapshot = bucket.snapshot.as_ref().map(|(_, name)| format!(" in snapshot '{name}'"));
                 let place = format!("{}/{}{}", bucket.fs, bucket.path, snapshot.unwrap_or_default());
                 format!(

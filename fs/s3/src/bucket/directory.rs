@@ -65,6 +65,9 @@ impl Caller {
         if self.gateway.catalog.bucket(name)?.is_some() {
             return Ok(());
         }
+        if !self.key.reaches(name, Some("")) {
+            return self.open(name, Use::Write, &[]).await.map(drop);
+        }
         let remedy = "an administrator can add one with 'forebay s3 bucket add'";
         let refused = || refusal!(AccessDenied, "users cannot create buckets on this gateway: {remedy}");
         let place = self.enter_place(name).await?.ok_or_else(refused)?;
@@ -80,7 +83,7 @@ impl Caller {
     }
 
     pub async fn delete_bucket(&self, name: &str) -> Result<()> {
-        let bucket = self.open(name, Use::Write).await?;
+        let bucket = self.open(name, Use::Write, &[""]).await?;
         if self.gateway.catalog.bucket(name)?.is_some() {
             let remedy = "an administrator can remove it with 'forebay s3 bucket remove'";
             return Err(refusal!(AccessDenied, "bucket '{name}' was not created through S3: {remedy}"));

@@ -36,7 +36,7 @@ impl Bucket {
         let found = match self.lookup(parent, name).await? {
             Some(found) => found,
             None => match unless(
-                self.fs.mkdir(&self.cred, parent, name.as_bytes(), self.new_mode(0o777)).await,
+                self.fs.mkdir(&self.cred, parent, name.as_bytes(), self.directory_mode()).await,
                 &[Errno::Exists],
             )? {
                 Some(made) => {
@@ -68,7 +68,8 @@ impl Bucket {
         let has_defaults = match self.record(dir).await?.and_then(|record| record.settings) {
             Some(settings) => self.settings_of(parent, dir).await? == settings,
             None => {
-                (dir.uid, dir.gid, dir.mode) == (self.cred.uid, self.cred.gid, 0o777 & !self.new_mode(0).umask)
+                let forebay_types::NewMode { mode, umask } = self.directory_mode();
+                (dir.uid, dir.gid, dir.mode) == (self.cred.uid, self.cred.gid, mode & !umask)
                     && self.fs.listxattr(&self.cred, dir.ino).await?.iter().all(|name| name == XATTR)
             }
         };

@@ -42,7 +42,7 @@ impl NewFile {
     pub async fn create(bucket: &Bucket, parent: &str) -> Result<Self> {
         for _ in 0..ATTEMPTS {
             let dir = bucket.lowest_directory(parent).await?;
-            let made = bucket.fs.tmpfile(&bucket.cred, dir.ino, bucket.new_mode(0o666), true).await;
+            let made = bucket.fs.tmpfile(&bucket.cred, dir.ino, bucket.file_mode(), true).await;
             // Otherwise the directory has just lost its last entry.
             if let Some(attr) = unless(made, &[Errno::NoEntry])? {
                 return Ok(Self::of(bucket, attr.ino));

@@ -87,7 +87,7 @@ pub async fn upload(
 }
 
 pub async fn copy(caller: Caller, input: dto::UploadPartCopyInput) -> Result<dto::UploadPartCopyOutput> {
-    let (name, bucket) = (name_of(input.part_number)?, caller.open(&input.bucket, Use::Write).await?);
+    let (name, bucket) = (name_of(input.part_number)?, caller.open(&input.bucket, Use::Write, &[&input.key]).await?);
     let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?;
     let source = open_source(&caller, &input.copy_source, &source_condition!(input)).await?;
     let size = source.object.size();

@@ -36,7 +36,7 @@ pub async fn open_source(caller: &Caller, source: &CopySource, condition: &ReadC
     if version_id.as_deref().is_some_and(|version| version != "null") {
         return Err(refusal!(NotImplemented, "the gateway does not support versions: add a bucket for a snapshot"));
     }
-    let source = Source::open(&caller.open(bucket, Use::Read).await?, Key::parse(key)?).await?;
+    let source = Source::open(&caller.open(bucket, Use::Read, &[key]).await?, Key::parse(key)?).await?;
     if condition.check(&source.object)? { Ok(source) } else { Err(failed()) }
 }
 
@@ -60,7 +60,7 @@ fn replaces(directive: Option<&str>) -> Result<bool> {
 pub async fn copy(caller: Caller, request: S3Request<dto::CopyObjectInput>) -> Result<dto::CopyObjectOutput> {
     let (given, condition) = (Record::of_request(&request.headers)?, write_condition(&request.headers)?);
     let input = request.input;
-    let (bucket, key) = (caller.open(&input.bucket, Use::Write).await?, Key::parse(&input.key)?);
+    let (bucket, key) = (caller.open(&input.bucket, Use::Write, &[&input.key]).await?, Key::parse(&input.key)?);
     let has_headers = replaces(input.metadata_directive.as_ref().map(|it| it.as_str()))?;
     let has_tags = replaces(input.tagging_directive.as_ref().map(|it| it.as_str()))?;
     let algorithm = input.checksum_algorithm.map(|it| Algorithm::named(it.as_str())).transpose()?;

@@ -236,7 +236,8 @@ impl<'a> Principal<'a> {
             C::TierCredentials { .. } | C::StoreSettings { .. } => self.never("read the secrets of a cold tier"),
             C::Admin { request, .. } | C::AdminAs { request, .. } => self.change(request),
             // The cluster group returns only the buckets and keys of its organization.
-            C::S3Catalog { secrets: false, .. } => self.admin("list buckets and S3 keys"),
+            C::BucketModes if self.credential.role == CredentialRole::Gateway => Ok(()),
+            C::S3Catalog { secrets: false, .. } | C::BucketModes => self.admin("list buckets and S3 keys"),
             C::S3Catalog { secrets: true, .. } if self.credential.role == CredentialRole::Gateway => Ok(()),
             C::S3Catalog { secrets: true, .. } => {
                 let (name, role) = (&self.credential.name, self.credential.role.word());

@@ -60,7 +60,7 @@ fn allowed_under(policy: &AccessPolicy) -> BTreeSet<String> {
     let all = [
         allowed_of("cluster", |request| match request {
             ClusterRequest::Admin { .. } | ClusterRequest::AdminAs { .. } => who.never("be listed twice"),
-            ClusterRequest::S3Catalog { .. } => who.never("skip its own test"),
+            ClusterRequest::S3Catalog { .. } | ClusterRequest::BucketModes => who.never("skip its own test"),
             request => authorize(&who, Request::Cluster(request)),
         }),
         allowed_of("chunk", |request| authorize(&who, Request::Chunk(request))),
@@ -173,6 +173,7 @@ fn only_a_gateway_gets_the_secrets_of_s3_keys_and_only_an_administrator_lists_th
         let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
         let may = |secrets| who.cluster(&ClusterRequest::S3Catalog { known: Epoch(0), secrets }).is_ok();
         assert_eq!((may(true), may(false)), (role == CredentialRole::Gateway, role == CredentialRole::OrgAdmin));
+        assert_eq!(who.cluster(&ClusterRequest::BucketModes).is_ok(), may(true) || may(false));
     }
 }
 

@@ -33,7 +33,8 @@ pub struct S3Key {
     pub organization: u32,
     /// The user; never 0. Gateways look up its groups.
     pub uid: u32,
-    /// The only buckets that it may use; empty for all.
+    /// The only buckets that it may use; empty for all. An entry `BUCKET/PREFIX` allows only the keys with that prefix.
+    /// A gateway of release 0.3.0 finds no bucket of such a name.
     pub buckets: Vec<String>,
     /// Whether changes are refused.
     pub read_only: bool,
@@ -43,7 +44,40 @@ pub struct S3Key {
     pub expires_s: Option<i64>,
 }
 
+/// The modes of the files and directories that are made through a bucket, in place of the gateway's umask.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct BucketModes {
+    /// That of files.
+    pub file: Option<u16>,
+    /// That of directories.
+    pub directory: Option<u16>,
+}
+
+/// Splits an entry of [`S3Key::buckets`] into its bucket and its prefix.
+#[must_use]
+pub fn split_scope(scope: &str) -> (&str, &str) {
+    scope.split_once('/').unwrap_or((scope, ""))
+}
+
+/// Checks an entry of [`S3Key::buckets`].
+pub fn check_scope(scope: &str) -> Result<(), String> {
+    let (bucket, prefix) = split_scope(scope);
+    check_bucket_name(bucket)?;
+    if prefix.len() > 1024 || prefix.split_terminator('/').any(|name| matches!(name, "" | "." | "..")) {
+        return Err("no key can have this prefix: use up to 1,024 bytes, without '//', '.' and '..'".into());
+    }
+    Ok(())
+}
+
 impl S3Key {
+    /// Whether it may use a key or a prefix of a bucket. `None` asks whether it may use any.
+    #[must_use]
+    pub fn reaches(&self, bucket: &str, key: Option<&str>) -> bool {
+        let mut scopes = self.buckets.iter().map(|scope| split_scope(scope));
+        self.buckets.is_empty()
+            || scopes.any(|(name, prefix)| name == bucket && key.is_none_or(|it| it.starts_with(prefix)))
+    }
+
     /// Whether a recovery has suspended it. Its expiry is then negated, or 0 for none, so gateways of any release refuse it.
     #[must_use]
     pub fn is_suspended(&self) -> bool {
@@ -95,6 +129,29 @@ pub enum S3Change {
         /// Its access key id.
         id: String,
     },
+    /// Add a bucket that has modes.
+    AddBucketWithModes(Bucket, BucketModes),
+}
+
+/// What a user asks of the stager about the user's own keys.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum OwnS3Keys {
+    /// Create one.
+    Create {
+        /// Its secret. The caller chooses it, because replies over the network are not encrypted.
+        secret: Secret,
+        /// As [`S3Key::buckets`].
+        buckets: Vec<String>,
+        /// Whether changes are refused.
+        read_only: bool,
+        /// How long it works; `None` for as long as the site allows.
+        lifetime_s: Option<u64>,
+    },
+    /// List them.
+    List,
+    /// Delete the one with this id.
+    Revoke(String),
 }
 
 /// Checks a bucket's name against the rules of S3, which clients apply too.

@@ -196,6 +196,15 @@ has_no_dataset() { ! says forebay-selftest forebay dataset list; }; within 60 ha
 same "$(ls -A place)" ''
 "#;
 
+const USERS_MANAGE_THEIR_OWN_S3_KEYS: &str = r#"
+id=$(as_user alice forebay s3 key create --bucket data/run7/ | sed -n s/AWS_ACCESS_KEY_ID=//p)
+says "$id +alice +root +data/run7/ +read-write +2" fb s3 key list; says $id as_user alice forebay s3 key list
+says 'no key yet' as_user bob forebay s3 key list; refused 'you have no S3 key' as_user bob forebay s3 key revoke $id
+refused 'at most 30d' as_user alice forebay s3 key create --expires 31d; refused key as_user bob forebay s3 key create --user alice
+as_user alice forebay s3 key revoke $id; says 'no key yet' fb s3 key list
+for _ in {1..8}; do as_user bob forebay s3 key create >/dev/null; done; refused 'you have 8 keys' as_user bob forebay s3 key create
+"#;
+
 #[test]
 fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
     let at = Workflows::start(&SiteSettings::default());
@@ -211,17 +220,22 @@ fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
 #[test]
 fn purge_mails_the_owners_who_can_restore_their_own_files() {
     let slurm_conf = format!("MailProg={}/mailer\n", forebay_tests::paths::SHARED);
-    let at = Workflows::start(&SiteSettings { slurm_conf, ..SiteSettings::default() });
-    at.lab.expect_logged(&["its mails cannot be sent"]);
+    let site_toml = format!(
+        "[[path_rule]]\npath = \"/undelivered/d\"\nexport = \"file://{}/purge/\"\n",
+        forebay_tests::paths::COLD
+    );
+    let at = Workflows::start(&SiteSettings { slurm_conf, site_toml, ..SiteSettings::default() });
+    at.lab.expect_logged(&["its mails cannot be sent", "path rule failed"]);
     at.run("purge", workspaces::PURGE_WAITS_FOR_ITS_MAIL_AND_SPARES_WORKSPACES);
 }
 
 #[test]
 fn jobs_use_inputs_scratch_and_workspaces_as_ordinary_directories() {
-    let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n".into();
+    let site_toml = "[workspace]\nper_user = 2\nremind = \"4s\"\ngrace = \"1h\"\n[s3]\nuser_keys = \"30d\"\n".into();
     let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
 
     at.run_all(&[
+        ("keys", USERS_MANAGE_THEIR_OWN_S3_KEYS),
         ("inputs", INPUTS_BEHAVE_LIKE_DIRECTORIES),
         ("cow", COW_INPUT_IS_PRIVATE_AND_WRITABLE),
         ("tmpdir", TMPDIR_AND_CHDIR),
