@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
-use forebay_simulated_os::random::below;
 use forebay_testbed::directories::{directory_of, make, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{FILESYSTEM, Plan, Testbed};
@@ -129,53 +128,64 @@ fn compaction_keeps_that_sharing_with_encryption() {
 }
 
 #[test]
-fn long_failovers_and_cuts_during_a_rewrite_lose_and_leak_nothing() {
+fn long_failovers_during_a_rewrite_lose_and_leak_nothing() {
     crate::simulate(async || {
-        let mut bed = Testbed::start_wired(Plan { hosts: 5, ..Plan::THREE }).await;
-        let shared = Shared::make(&bed, FILESYSTEM).await;
-        bed.configure(Settings { pack_bytes_per_sec: 2 << 20, ..Settings::default() }).await;
-        pause(&bed, false).await;
-        let mut extra = None;
-        for round in 0..12 {
-            if round % 4 == 0 {
-                set_code(&bed, ["2+1", "3+1", "3+2"][round / 4]).await;
-            }
-            // Strike while a batch is in flight, if one is due soon.
-            let (before, host) = (counted(&bed, stats::CHUNK_WRITTEN_BYTES).await, below(5));
-            for _ in 0..1500 {
-                if counted(&bed, stats::CHUNK_WRITTEN_BYTES).await > before {
-                    break;
-                }
-                sleep(Duration::from_millis(15)).await;
-            }
-            let (leader, _) = forebay_testbed::directories::leader(&shared.fs, ShardId(1 + round as u16 % 2)).await;
-            let victim = if round % 3 == 2 { host } else { leader };
-            if round % 3 == 1 {
-                bed.cut_off(&[victim]);
-                // Long enough for another host to take over its shards, while it goes on with its batch.
-                sleep(Duration::from_secs(8)).await;
-                bed.cut_off(&[]);
-            } else {
-                bed.kill(victim);
-                bed.restart(victim).await;
-            }
-            match extra.take() {
-                Some(id) => shared.fs.cluster().delete_snapshot(id, false).await.unwrap(),
-                None => extra = Some(shared.fs.cluster().create_snapshot(shared.fs.id(), "extra").await.unwrap().id),
-            }
-            bed.wait_redundant(Duration::from_secs(120)).await;
-        }
-        wait_converted(&bed, 300).await;
-        shared.check(&bed, &shared.fs.snapshot(shared.snapshot)).await;
-        assert_sound(&shared.fs).await;
-        let clone = mount_named(&bed, "clone").await;
-        shared.fs.cluster().delete_snapshot(shared.snapshot, false).await.unwrap();
-        for (fs, dir) in [&shared.fs, &clone].into_iter().flat_map(|fs| shared.dirs.map(|dir| (fs, dir))) {
-            let names = forebay_testbed::directories::names(fs, dir).await;
-            remove_all(fs, dir, names.iter().filter_map(|name| name.parse().ok())).await;
-        }
-        wait_for("empty drives", 180, async || raw_bytes(&bed).await == 0).await;
+        let restart = async |bed: &mut Testbed, victim| {
+            bed.kill(victim);
+            bed.restart(victim).await;
+        };
+        rewrite_under_faults(Testbed::start(Plan { hosts: 5, ..Plan::THREE }).await, restart).await;
     });
+}
+
+/// This runs in real time, because the testbed's forwarders need real sockets.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_cuts_during_a_rewrite_lose_and_leak_nothing() {
+    let cut = async |bed: &mut Testbed, victim| {
+        bed.cut_off(&[victim]);
+        // Long enough for another host to take over its shards, while it goes on with its batch.
+        sleep(Duration::from_secs(8)).await;
+        bed.cut_off(&[]);
+    };
+    rewrite_under_faults(Testbed::start_wired(Plan { hosts: 5, ..Plan::THREE }).await, cut).await;
+}
+
+async fn rewrite_under_faults(mut bed: Testbed, strike: impl AsyncFn(&mut Testbed, usize)) {
+    let shared = Shared::make(&bed, FILESYSTEM).await;
+    bed.configure(Settings { pack_bytes_per_sec: 2 << 20, ..Settings::default() }).await;
+    pause(&bed, false).await;
+    let mut extra = None;
+    for round in 0..12 {
+        if round % 4 == 0 {
+            set_code(&bed, ["2+1", "3+1", "3+2"][round / 4]).await;
+        }
+        // Strike while a batch is in flight, if one is due soon.
+        let before = counted(&bed, stats::CHUNK_WRITTEN_BYTES).await;
+        for _ in 0..1500 {
+            if counted(&bed, stats::CHUNK_WRITTEN_BYTES).await > before {
+                break;
+            }
+            sleep(Duration::from_millis(15)).await;
+        }
+        let (leader, _) = forebay_testbed::directories::leader(&shared.fs, ShardId(1 + round as u16 % 2)).await;
+        let victim = if round % 3 == 2 { round * 2 % 5 } else { leader };
+        strike(&mut bed, victim).await;
+        match extra.take() {
+            Some(id) => shared.fs.cluster().delete_snapshot(id, false).await.unwrap(),
+            None => extra = Some(shared.fs.cluster().create_snapshot(shared.fs.id(), "extra").await.unwrap().id),
+        }
+        bed.wait_redundant(Duration::from_secs(120)).await;
+    }
+    wait_converted(&bed, 300).await;
+    shared.check(&bed, &shared.fs.snapshot(shared.snapshot)).await;
+    assert_sound(&shared.fs).await;
+    let clone = mount_named(&bed, "clone").await;
+    shared.fs.cluster().delete_snapshot(shared.snapshot, false).await.unwrap();
+    for (fs, dir) in [&shared.fs, &clone].into_iter().flat_map(|fs| shared.dirs.map(|dir| (fs, dir))) {
+        let names = forebay_testbed::directories::names(fs, dir).await;
+        remove_all(fs, dir, names.iter().filter_map(|name| name.parse().ok())).await;
+    }
+    wait_for("empty drives", 180, async || raw_bytes(&bed).await == 0).await;
 }
 
 #[test]

@@ -98,12 +98,12 @@ fb cluster drive add s1 /run/lab/warm-s1:512MiB --class warm; within 20 says war
 for host in s2 s3; do fb cluster drive add $host /run/lab/warm-$host:512MiB --class Warm; done
 within 20 says '^warm +3,' fb status; says 'warm +/run/lab/warm-s2' fb cluster drive list
 noise $M/idle/f 3M; sum=$(md5sum <$M/idle/f); fb fs tier policy set demo --warm-after 2s --path /idle --high never
-read_set() { printf '#FOREBAY in %s as=s\nforebay fs tier location $FOREBAY_IN_S/; cmp $FOREBAY_IN_S/f %s/f\n' $U/$1/ $1 | submit alice; }
-noise a/f 40M; noise b/f 40M; completes $(read_set a); completes $(read_set b)
-says '^warm ' forebay fs tier location $M/.forebay/datasets/*/f
+read_set() { printf '#FOREBAY in %s as=s\ncmp $FOREBAY_IN_S/f %s/f\n' $U/$1/ $1 | submit alice; }
+noise a/f 40M; noise b/f 40M; completes $(read_set a); first=$(echo $M/.forebay/datasets/*/f); completes $(read_set b)
+within 10 says '^warm ' forebay fs tier location $first
 # Nothing can be fetched again.
 fetched() { forebay --json dataset list | python3 -c 'import json, sys; print(sum(it["fetched_bytes"] for it in json.load(sys.stdin)["datasets"]))'; }
-j=$(read_set a); completes $j; says '^hot ' cat $j.log; same $(fetched) $((80 << 20))
+completes $(read_set a); within 10 says '^hot ' forebay fs tier location $first; same $(fetched) $((80 << 20))
 within 120 says '^warm ' forebay fs tier location $M/idle; same "$(md5sum <$M/idle/f)" "$sum"
 says 'moved 1 files' fb fs tier policy show demo; fb fs tier policy clear demo
 fb fs recall demo /idle; within 10 says '^hot ' forebay fs tier location $M/idle
