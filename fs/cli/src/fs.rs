@@ -75,7 +75,7 @@ pub enum TierCommand {
     /// The same as 'forebay fs evict'.
     Release(Evict),
     Collect(Collect),
-    /// Show whether files on a mount are hot or cold. Needs no cluster key.
+    /// Show whether files on a mount are hot, warm or cold. Needs no cluster key.
     Location(location::Arguments),
 }
 

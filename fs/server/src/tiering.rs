@@ -140,6 +140,13 @@ async fn apply_if_due(
     Schedule { policy, passes }: &mut Schedule,
     pressure: &mut Pressure,
 ) -> Result<(), ClientError> {
+    if pass == Pass::Demote && policy.warm_after_s.is_some() && !member.map.get().has_warm_drives() {
+        let error = Some("the cluster has no warm drives: add some, or set the policy without --warm-after".to_owned());
+        passes[pass as usize].error.clone_from(&error);
+        let mut report = Report::default();
+        (report.time_s, report.error) = (member.metadata.now().secs, error);
+        return record(member, stores, fs, report).await;
+    }
     if !is_possible(member, policy, pass).await {
         return Ok(());
     }

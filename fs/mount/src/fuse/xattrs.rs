@@ -1,10 +1,10 @@
-//! Extended attributes. Requests go to the shard, except for xattrs that are known to be absent, and the two that
-//! tell any user where a file's data is. Those are computed from its attributes, and are not listed.
+//! Extended attributes. Requests go to the shard, except for xattrs that are known to be absent, and those that
+//! tell any user where a file's data is. The client computes those, and does not list them.
 
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;
-use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId};
-use forebay_wire::map::DriveClass;
+use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId};
+use forebay_wire::map::{ClusterMap, DriveClass};
 use forebay_wire::xattr;
 
 use crate::fuse::convert::xattr_when;
@@ -15,7 +15,7 @@ const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_defaul
 const HOT_BYTES: &[u8] = b"system.forebay.hot_bytes";
 const COLD_BYTES: &[u8] = b"system.forebay.cold_bytes";
 /// The part of the hot bytes that is on warm drives. It is computed from the extents.
-const WARM_BYTES: &[u8] = b"system.forebay.warm_bytes";
+pub(crate) const WARM_BYTES: &[u8] = b"system.forebay.warm_bytes";
 
 /// Whether an xattr is computed from the inode's attributes.
 pub(crate) fn is_computed(name: &[u8]) -> bool {
@@ -29,6 +29,12 @@ pub(crate) fn compute(name: &[u8], attr: &Attr) -> Outcome<Bytes> {
     }
     let hot_bytes = attr.allocated_bytes.saturating_sub(attr.cold_bytes);
     Ok(if name == HOT_BYTES { hot_bytes } else { attr.cold_bytes }.to_string().into())
+}
+
+/// The bytes of the extents that are on warm drives.
+pub(crate) fn warm_part(map: &ClusterMap, extents: &[Extent]) -> u64 {
+    let warm = extents.iter().filter(|extent| map.extent_class(extent) == Some(DriveClass::Warm));
+    warm.map(|extent| extent.range.len).sum()
 }
 
 /// The reply to `listxattr`: each name followed by a NUL. Forebay's own state is left out, so that root's copy tools
@@ -63,8 +69,7 @@ impl Ops {
         while let Some(at) = next {
             let window = ByteRange::between(at, attr.size.min(at.saturating_add(WINDOW_BYTES)));
             let (_, extents) = self.fs.mover().extents_of(ino, window).await?;
-            let warm = extents.iter().filter(|extent| map.extent_class(extent) == Some(DriveClass::Warm));
-            bytes += warm.map(|extent| extent.range.len).sum::<u64>();
+            bytes += warm_part(&map, &extents);
             let rest = ByteRange::between(window.end(), attr.size);
             next = if rest.len == 0 { None } else { self.fs.mover().first_data(ino, rest).await? };
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, SnapshotReader};
 use forebay_fuse::abi::{self, Caller, Entry, NodeId, Time};
-use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId};
+use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, FsId, InodeId};
 use forebay_wire::level::Level;
 use forebay_wire::snapshot::DIRECTORY;
 
@@ -214,6 +214,13 @@ impl Tree {
         let Node { reader, ino, has_xattrs } = self.node(node)?;
         if xattrs::is_computed(name) {
             xattrs::compute(name, &reader.getattr(ino).await?)
+        } else if name == xattrs::WARM_BYTES {
+            let (map, attr) = (self.fs.cluster().map().await?, reader.getattr(ino).await?);
+            if !map.has_warm_drives() || attr.kind != FileKind::Regular {
+                return Err(Errno::NoData.into());
+            }
+            let extents = reader.extents(ino, ByteRange::new(0, attr.size)).await?;
+            Ok(xattrs::warm_part(&map, &extents).to_string().into())
         } else if has_xattrs {
             reader.getxattr(&self.cred(caller), ino, name).await
         } else {

@@ -185,6 +185,9 @@ fn full_warm_drives_fail_no_write_and_can_be_given_up() {
             wait_for("the removal", 20, async || remove().await.is_ok()).await;
         }
         wait_for("health", 20, async || collect_hosts(fs.cluster()).await.health == Health::Ok).await;
+        set_policy(&fs, &warm_after(5)).await;
+        let has_none = |error: String| error.contains("has no warm drives");
+        wait_for("the policy's error", 60, async || policy_error(&fs).await.is_some_and(has_none)).await;
         write_file(&fs, 10).await;
         bed.check_files(11).await;
         for n in 0..20 {

@@ -106,6 +106,7 @@ fetched() { forebay --json dataset list | python3 -c 'import json, sys; print(su
 completes $(read_set a); within 10 says '^hot ' forebay fs tier location $first; same $(fetched) $((80 << 20))
 within 120 says '^warm ' forebay fs tier location $M/idle; same "$(md5sum <$M/idle/f)" "$sum"
 says 'moved 1 files' fb fs tier policy show demo; fb fs tier policy clear demo
+fb fs snapshot create demo kept; within 10 says '^warm ' forebay fs tier location $M/.snapshots/kept/idle
 fb fs recall demo /idle; within 10 says '^hot ' forebay fs tier location $M/idle
 "#;
 

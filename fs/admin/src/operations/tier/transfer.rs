@@ -167,7 +167,7 @@ impl Patterns {
     }
 }
 
-/// Copy data from the cold tier to the drives.
+/// Make data hot, from the cold tier or from warm drives.
 #[derive(Args)]
 pub struct Recall {
     /// The filesystem.
