@@ -12,7 +12,7 @@ use forebay_site_config::{Additions, Admin, SiteConfig};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::output::{Output, table};
+use crate::output::{Output, join_lines, table};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -21,6 +21,11 @@ pub enum Command {
         /// For the demo: serve on the listening socket that is standard input, with a self-signed certificate in DIR.
         #[arg(long, value_name = "DIR", hide = true)]
         trial: Option<PathBuf>,
+    },
+    /// Show each step by which [ldap] finds a user's role. It does not check the password.
+    CheckUser {
+        /// The name that the user signs in with.
+        name: String,
     },
     /// Create, list and revoke the API's tokens.
     Token(TokenArguments),
@@ -65,6 +70,7 @@ pub struct NotConfigured;
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     match command {
         Command::Serve { trial } => serve(connection, trial, output).await,
+        Command::CheckUser { name } => check_user(connection, &name, output).await,
         Command::Token(TokenArguments { tokens, command }) => {
             let path = match tokens {
                 Some(path) => path,
@@ -77,6 +83,26 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 
 fn settings(connection: &Connection) -> anyhow::Result<Admin> {
     Ok(connection.site()?.map(|site| site.admin).unwrap_or_default())
+}
+
+fn load_directory(connection: &Connection) -> anyhow::Result<Option<Directory>> {
+    let additions = Additions::load(connection.flags.site.clone().unwrap_or_else(SiteConfig::default_path))?;
+    Ok((!additions.ldap.url.is_empty()).then_some(Directory { settings: additions.ldap, roles: additions.ldap_role }))
+}
+
+async fn check_user(connection: &Connection, name: &str, output: &Output) -> anyhow::Result<()> {
+    let directory = load_directory(connection)?.context("site.toml names no directory: set [ldap] url")?;
+    let mut steps = Vec::new();
+    let found = directory.find_role(name, &mut steps).await;
+    if !output.is_json() {
+        output.print_text(&join_lines(&steps));
+    }
+    let found = found?;
+    let organization = Some(&found.organization).filter(|name| !name.is_empty());
+    output.print_line(&json!({ "role": found.role, "organization": organization, "steps": steps }), || {
+        format!("role: {}{}", found.role, organization.map(|name| format!(" of {name}")).unwrap_or_default())
+    });
+    Ok(())
 }
 
 /// Prints the address of a trial's dashboard. With `--json` it is added to the object `value`.
@@ -93,9 +119,7 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let (mut staged, mut directory) = (String::new(), None);
     if let Some(site) = connection.site()? {
-        let additions = Additions::load(connection.flags.site.clone().unwrap_or_else(SiteConfig::default_path))?;
-        directory = (!additions.ldap.url.is_empty())
-            .then_some(Directory { settings: additions.ldap, roles: additions.ldap_role });
+        directory = load_directory(connection)?;
         staged = site.storage.filesystem;
     }
     let (cluster, key, stager) =

@@ -4,7 +4,7 @@ use forebay_tests::{Daemon, Node, paths};
 use serde_json::json;
 
 use super::api::{SOON, call};
-use super::organizations::Shared;
+use super::organizations::{SITE, Shared};
 
 /// Writes the server's files. Searches need the account `reader`.
 const DIRECTORY: &str = r#"
@@ -83,6 +83,11 @@ fn only_the_right_password_of_a_mapped_user_gets_a_token() {
     assert_eq!(login(&base, "ann", "hush-ann").0, 200);
 
     let (daemon, base) = at.serve("main", &settings("ldaps://127.0.0.1", "ca.pem"));
+    at.run(&format!(
+        "check() {{ forebay --site {SITE} admin check-user $1; }}
+         says '^cn=absent,dc=lab does not exist' check Ann; says '^role: org-admin of ours' check ben
+         refused 'has no role' check cy; refused 'below dc=lab: 0' check 'a*'"
+    ));
     let status_of = |token: &str, method: &str, path: &str| call(node, token, method, &format!("{base}{path}"), "").0;
     let [ann, ben] = [" Ann", "ben"].map(|user| login(&base, user, &format!("hush-{}", user.trim().to_lowercase())).1);
     assert_eq!((&ann["role"], &ben["organization"]), (&"admin".into(), &"ours".into()), "{ann} {ben}");

@@ -105,10 +105,28 @@ impl Directory {
         if password.is_empty() {
             return Ok(Verdict::Wrong);
         }
+        self.ask_any(user, Some(password), &mut Vec::new()).await
+    }
+
+    /// Finds a user's role as a sign-in does, without the password. It adds a line to `steps` for each request.
+    pub async fn find_role(&self, user: &str, steps: &mut Vec<String>) -> anyhow::Result<&LdapRole> {
+        match self.ask_any(&user.trim().to_lowercase(), None, steps).await.context("the directory cannot be asked")? {
+            Verdict::Role(role) => Ok(role),
+            Verdict::NoRole => anyhow::bail!("{user:?} has no role: check [ldap] group_filter and each [[ldap_role]]"),
+            _ => anyhow::bail!("exactly one entry must match {user:?}: check [ldap] user_base and user_filter"),
+        }
+    }
+
+    async fn ask_any(
+        &self,
+        user: &str,
+        password: Option<&str>,
+        steps: &mut Vec<String>,
+    ) -> anyhow::Result<Verdict<'_>> {
         let (urls, mut causes) = (self.settings.url.split_whitespace().collect::<Vec<_>>(), Vec::new());
         for url in &urls {
             let limit = if causes.len() + 1 < urls.len() { FAILOVER_TIMEOUT } else { TIMEOUT };
-            causes.push(match tokio::time::timeout(limit, self.ask(url, user, password)).await {
+            causes.push(match tokio::time::timeout(limit, self.ask(url, user, password, steps)).await {
                 Ok(Ok(verdict)) => return Ok(verdict),
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(_) => format!("no reply within {} s", limit.as_secs()),
@@ -120,21 +138,30 @@ impl Directory {
         anyhow::bail!("{}", causes.join("; the next server: "))
     }
 
-    async fn ask(&self, url: &str, user: &str, password: &str) -> anyhow::Result<Verdict<'_>> {
+    async fn ask(
+        &self,
+        url: &str,
+        user: &str,
+        password: Option<&str>,
+        steps: &mut Vec<String>,
+    ) -> anyhow::Result<Verdict<'_>> {
         let Ldap { bind_dn, bind_password_file, user_base, user_filter, group_filter, .. } = &self.settings;
         let settings = self.connection_settings()?.set_starttls(url.starts_with("ldap://"));
         let (connection, mut ldap) = LdapConnAsync::with_settings(settings, url).await.map_err(explain)?;
+        steps.push(format!("connected to {url}"));
         let conversation = async {
             if !bind_dn.is_empty() {
                 let bound = ldap.simple_bind(bind_dn, &read_password(bind_password_file)?).await?.success();
                 bound.context("the bind as [ldap] bind_dn failed")?;
+                steps.push(format!("bound as {bind_dn}"));
             }
-            let found = ldap
-                .search(user_base, Scope::Subtree, &filter(user_filter, user, ""), name_attributes(user_filter))
-                .await?;
+            let is_user = filter(user_filter, user, "");
+            let found = ldap.search(user_base, Scope::Subtree, &is_user, name_attributes(user_filter)).await?;
             let (entries, _) = found.success().context("the search in [ldap] user_base failed")?;
+            steps.push(format!("entries that match {is_user} below {user_base}: {}", entries.len()));
             let Ok([entry]) = <[_; 1]>::try_from(entries) else { return Ok(Verdict::Wrong) };
             let (SearchEntry { dn, attrs, .. }, mut role) = (SearchEntry::construct(entry), None);
+            steps.push(format!("the entry is {dn}"));
             // The search has ignored the case of the name, and `memberUid` does not.
             let own = attrs.values().flatten().find(|name| *name != user && name.to_lowercase() == user);
             let mut is_member = filter(group_filter, user, &dn);
@@ -144,13 +171,20 @@ impl Directory {
             }
             for candidate in &self.roles {
                 let found = ldap.search(&candidate.group, Scope::Base, &is_member, NO_ATTRIBUTES).await?;
+                let group = &candidate.group;
                 if found.1.rc == NO_SUCH_OBJECT {
-                    tracing::warn!("the directory has no group '{}': correct that [[ldap_role]]", candidate.group);
-                } else if !found.success()?.0.is_empty() {
+                    tracing::warn!("the directory has no group '{group}': correct that [[ldap_role]]");
+                    steps.push(format!("{group} does not exist"));
+                } else if found.success()?.0.is_empty() {
+                    steps.push(format!("{group} does not match {is_member}"));
+                } else {
+                    steps.push(format!("{group} matches {is_member}"));
                     role = Some(candidate);
                     break;
                 }
             }
+            let verdict = role.map_or(Verdict::NoRole, Verdict::Role);
+            let Some(password) = password else { return Ok(verdict) };
             let bound = ldap.simple_bind(&dn, password).await?;
             if bound.rc == INVALID_CREDENTIALS {
                 return Ok(Verdict::Wrong);
@@ -159,7 +193,7 @@ impl Directory {
                 return Ok(Verdict::Refused(bound.rc));
             }
             bound.success().context("it did not check the password")?;
-            Ok(role.map_or(Verdict::NoRole, Verdict::Role))
+            Ok(verdict)
         };
         tokio::select! {
             biased;
