@@ -1,6 +1,6 @@
 //! `forebay-site`: checks `site.toml`, generates what Slurm and systemd need from it, and checks a live installation.
 //!
-//! Exit codes: 0 success, 1 a check of `doctor` or `check-removal` failed, 2 usage error or invalid `site.toml`.
+//! Exit codes: 0 success, 1 a check of `doctor`, `failover` or `check-removal` failed, 2 usage error or invalid `site.toml`.
 
 mod command;
 
@@ -14,7 +14,7 @@ use forebay_program::console;
 use forebay_site_config::generate::SitePolicy;
 use forebay_site_config::{Additions, SiteConfig, SiteError, differences, generate};
 
-use crate::command::{bootstrap, doctor, init, install, removal, slurm};
+use crate::command::{bootstrap, doctor, failover, init, install, removal, slurm};
 
 /// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
@@ -84,6 +84,13 @@ enum Task {
         /// Print one JSON object instead of text.
         #[arg(long)]
         json: bool,
+    },
+    /// Check this gateway, or start or stop the servers of its shares. keepalived runs this.
+    Failover {
+        /// What to do.
+        step: failover::Step,
+        #[command(flatten)]
+        source: Source,
     },
     /// List the Slurm settings on this host that still need the package forebay-slurm. Its removal runs this check.
     CheckRemoval {
@@ -163,6 +170,10 @@ fn main() -> ExitCode {
         Task::Check { source, json } => check(&source.path(), json),
         Task::Gen { what, source, dir, merge, json } => produce(what, &source.path(), dir.as_deref(), &merge, json),
         Task::CheckRemoval { source } => match removal::check(&source.path()) {
+            Ok(false) => return ExitCode::FAILURE,
+            outcome => outcome.map(drop),
+        },
+        Task::Failover { step, source } => match failover::run(step, &source.path()) {
             Ok(false) => return ExitCode::FAILURE,
             outcome => outcome.map(drop),
         },
@@ -267,7 +278,8 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::Prometheus => generate::prometheus_with_gateways(&config, &additions),
         Artifact::Haproxy => vec![("haproxy.cfg".to_owned(), generate::haproxy(&additions).map_err(missing)?)],
         Artifact::Keepalived => {
-            vec![("keepalived.conf".to_owned(), generate::keepalived(&config, &additions).map_err(missing)?)]
+            let text = generate::keepalived_with_site(&config, &additions, &std::path::absolute(path)?);
+            vec![("keepalived.conf".to_owned(), text.map_err(missing)?)]
         }
         Artifact::Exports | Artifact::NfsConf if !shares.iter().any(|share| share.has_nfs()) => {
             return Err(missing("no [[share]] has the protocol nfs"));

@@ -49,3 +49,30 @@ test "$(server)" = 0
 systemctl start mnt-forebay.mount
 within 60 smb 'put /etc/passwd again'
 systemctl stop mnt-forebay.mount
+
+# What keepalived runs. Only the gateway that has the address needs its servers.
+echo 'gateways = { hosts = ["127.0.0.1"], address = "10.2.0.100", interface = "lo" }' >>/etc/forebay/site.toml
+is_unfit() { ! forebay-site failover check 2>/run/cause && grep -q "$1" /run/cause; }
+is_unfit 'is not mounted'
+systemctl disable smbd
+systemctl start mnt-forebay.mount
+forebay-site failover check
+ip address add 10.2.0.100 dev lo
+is_unfit 'smbd is not running'
+forebay-site failover start
+within 60 smb 'get kept /run/copy'
+forebay-site failover check
+forebay-site failover stop
+within 60 is_unfit 'smbd is not running'
+
+# A gateway that has lost the storage hosts gives up its mount, and gets a new one when they answer.
+forebay-site failover start
+within 60 smb 'get kept /run/copy'
+pkill -STOP -x forebayd
+within 60 is_unfit 'does not answer'
+forebay-site failover stop
+within 20 is_unfit 'is not mounted'
+pkill -CONT -x forebayd
+within 120 is_unfit 'smbd is not running'
+cmp /etc/passwd $mount/team/kept
+systemctl stop mnt-forebay.mount

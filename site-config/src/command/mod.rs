@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod container_binds;
 pub mod doctor;
+pub mod failover;
 pub mod init;
 pub mod install;
 mod program;

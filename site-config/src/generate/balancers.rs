@@ -1,14 +1,9 @@
 //! Generates the settings of HAProxy and keepalived, which put several gateways behind one address.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
-use crate::{Additions, Share, SiteConfig};
-
-/// The servers of the shares, as systemd names them.
-pub(super) fn share_services(shares: &[Share]) -> Vec<&'static str> {
-    let all = [(shares.iter().any(Share::has_nfs), "nfs-server"), (shares.iter().any(Share::has_smb), "smbd")];
-    all.into_iter().filter_map(|(is_needed, name)| is_needed.then_some(name)).collect()
-}
+use crate::{Additions, SiteConfig};
 
 /// `haproxy.cfg` for the S3 gateways. The error names the setting that is missing.
 pub fn haproxy(site: &Additions) -> Result<String, &'static str> {
@@ -44,39 +39,46 @@ listen forebay-s3 from forebay
     ))
 }
 
-/// `keepalived.conf`, the same on every gateway. The error names the setting that is missing.
+/// [`keepalived_with_site`] for the default path of `site.toml`.
 pub fn keepalived(config: &SiteConfig, site: &Additions) -> Result<String, &'static str> {
+    keepalived_with_site(config, site, &SiteConfig::default_path())
+}
+
+/// `keepalived.conf`, the same on every gateway. `file` is the path of `site.toml` there. The error names the setting that
+/// is missing.
+pub fn keepalived_with_site(config: &SiteConfig, site: &Additions, file: &Path) -> Result<String, &'static str> {
     let (address, interface) = (&site.gateways.address, &site.gateways.interface);
-    let (services, s3) = (share_services(&site.share).join(" "), site.s3.address());
     if address.is_empty() || site.gateways.hosts.is_empty() {
         return Err("the gateways share no address: set [gateways] hosts, address and interface");
     }
-    if s3.is_none() && services.is_empty() {
-        return Err("the gateways serve nothing: set [s3] listen, or add a [[share]]");
-    }
-    let mut text = "# keepalived.conf, by `forebay-site gen keepalived`: moves the gateways' address to one that works.
-global_defs {
-    enable_script_security
-    script_user root
-}
-"
-    .to_owned();
-    let mut of_shares = String::new();
-    if !services.is_empty() {
-        let check = format!("{}/forebay local status", config.paths.bin.display());
-        text += &format!(
-            "\nvrrp_script forebay_mount {{\n    script \"{check}\"\n    interval 2\n    timeout 10\n    fall 3\n}}\n"
-        );
-        // The servers run only where the address is, so that NFS clients get a grace period to reclaim their locks.
-        of_shares = "    track_script {\n        forebay_mount\n    }\n".to_owned();
-        for (state, verb) in [("master", "restart"), ("backup", "stop"), ("fault", "stop"), ("stop", "stop")] {
-            of_shares += &format!("    notify_{state} \"/usr/bin/systemctl {verb} {services}\"\n");
+    match site.s3.address() {
+        None if site.share.is_empty() => return Err("the gateways serve nothing: set [s3] listen, or add a [[share]]"),
+        Some(listen) if !listen.ip().is_unspecified() => {
+            return Err("the S3 gateway would not answer at the shared address: set [s3] listen to 0.0.0.0 or [::]");
         }
+        _ => {}
     }
+    let is_plain = |file: &&str| file.chars().all(|it| it.is_alphanumeric() || "/._+-".contains(it));
+    let file = file.to_str().filter(is_plain).ok_or("keepalived would misread this path: use one without blanks")?;
+    let command = |step| format!("\"{}/forebay-site failover {step} --file {file}\"", config.paths.bin.display());
+    let (check, start, stop) = (command("check"), command("start"), command("stop"));
     // Two sites on one network need different ids.
     let id = address.bytes().fold(0, |id: u32, byte| (id * 31 + u32::from(byte)) % 255) + 1;
-    text += &format!(
-        "
+    Ok(format!(
+        "\
+# keepalived.conf, by `forebay-site gen keepalived`: moves the gateways' address to one that works.
+global_defs {{
+    enable_script_security
+    script_user root
+}}
+
+vrrp_script forebay_check {{
+    script {check}
+    interval 2
+    timeout 10
+    fall 3
+}}
+
 vrrp_instance forebay {{
     interface {interface}
     virtual_router_id {id}
@@ -85,27 +87,15 @@ vrrp_instance forebay {{
     virtual_ipaddress {{
         {address}
     }}
-{of_shares}}}
+    track_script {{
+        forebay_check
+    }}
+    # The shares' servers run only where the address is, so that NFS clients get a grace period to reclaim their locks.
+    notify_master {start}
+    notify_backup {stop}
+    notify_fault {stop}
+    notify_stop {stop}
+}}
 "
-    );
-    if let Some(port) = s3.map(|listen| listen.port()) {
-        let check = if site.s3.plain_http { "HTTP_GET" } else { "SSL_GET" };
-        let server = |host| {
-            let url = "url {\n                path /-/ready\n                status_code 200\n            }";
-            format!("    real_server {host} {port} {{\n        {check} {{\n            {url}\n        }}\n    }}\n")
-        };
-        text += &format!(
-            "
-# LVS with tunnelling: replies go straight to the clients. Each gateway needs {address} on tunl0.
-virtual_server {address} {port} {{
-    protocol TCP
-    lvs_sched lc
-    lvs_method TUN
-    delay_loop 2
-{}}}
-",
-            site.gateways.hosts.iter().map(server).collect::<String>()
-        );
-    }
-    Ok(text)
+    ))
 }

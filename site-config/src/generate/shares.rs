@@ -1,6 +1,6 @@
 //! Generates the settings of the kernel's NFS server and of Samba from the `[[share]]` entries.
 
-use crate::{Protocol, Share, SiteConfig};
+use crate::{Gateways, Protocol, Share, SiteConfig};
 
 /// Where nfsdcld records its clients, from the filesystem's root. The next gateway then lets them reclaim their locks.
 const NFS_STATE: &str = ".forebay-nfs";
@@ -51,6 +51,41 @@ storagedir={}/{NFS_STATE}
 ",
         if has_version_3 { "y" } else { "n" },
         config.node.mount.display()
+    )
+}
+
+/// What nfsdcld's drop-in adds, so that NFS clients can reclaim their locks after a restart or a failover.
+pub(super) fn nfsdcld_settings(config: &SiteConfig, gateways: &Gateways) -> String {
+    let directory = format!("{}/{NFS_STATE}", config.node.mount.display());
+    let server = if gateways.address.is_empty() { "%H" } else { &gateways.address };
+    format!(
+        "\
+# It reads its database once, and another gateway may have changed that since.
+PartOf=nfs-server.service
+
+[Service]
+Type=forking
+ExecStartPre=/bin/mkdir -p -m 700 \"{directory}\"
+# The last server's locks would refuse the reclaims, so this waits for one of them. Those in other shards end up to 3 s later.
+ExecStart=
+ExecStart=/usr/bin/flock \"{directory}/{server}.lock\" /bin/sh -c 'sleep 3; exec /usr/sbin/nfsdcld'
+"
+    )
+}
+
+/// What nfs-server's drop-in adds if gateways share an address.
+pub(super) fn nfs_server_settings(gateways: &Gateways) -> String {
+    if gateways.address.is_empty() {
+        return String::new();
+    }
+    format!(
+        "
+[Service]
+# Clients reclaim locks only from a server with the same scope, which nfsd takes from the host's name.
+ExecStart=
+ExecStart=/usr/bin/unshare --uts /bin/sh -c 'echo forebay-{} >/proc/sys/kernel/hostname && exec /usr/sbin/rpc.nfsd'
+",
+        gateways.address
     )
 }
 

@@ -4,9 +4,9 @@
 //! `forebay-local.service`, then the mount and the stager. `forebayd` does not name the mount in `Before=`: a mount
 //! without `nofail`, as in an older unit or in fstab, precedes `remote-fs.target`, and the order would be a cycle.
 
-use super::balancers::share_services;
-use crate::Additions;
+use super::shares::{nfs_server_settings, nfsdcld_settings};
 use crate::schema::SiteConfig;
+use crate::{Additions, Share};
 
 const REMOUNT: &str = "forebay-remount.service";
 
@@ -34,8 +34,7 @@ pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
 #[must_use]
 pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> Vec<Unit> {
     let mut units = Vec::from_iter(additions.s3.address().map(|_| s3(config, site)));
-    let mut services = share_services(&additions.share);
-    if services.is_empty() {
+    if additions.share.is_empty() {
         return units;
     }
     let mut exported = config.clone();
@@ -43,14 +42,23 @@ pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> 
     let mut mount = Unit { hosts: "gateways", ..mount(&exported) };
     mount.content = mount.content.replacen("\nWants=", &format!("\nWants={REMOUNT} "), 1);
     units.push(remount(config, &mount.name));
-    if services.contains(&"nfs-server") {
-        services.extend(["nfsdcld", "nfs-mountd"]);
+    let mut services = Vec::new();
+    if additions.share.iter().any(Share::has_nfs) {
+        services.push(("nfs-server", nfs_server_settings(&additions.gateways)));
+        services.push(("nfsdcld", nfsdcld_settings(config, &additions.gateways)));
+        services.push(("nfs-mountd", String::new()));
+    }
+    if additions.share.iter().any(Share::has_smb) {
+        // Debian's name, and that of other distributions.
+        services.extend(["smbd", "smb"].map(|name| (name, String::new())));
     }
     // With a dead mount they would return errors. While they are stopped, their clients wait. Those that are enabled
     // start with the mount, and a standby's are not.
-    let content = format!("[Unit]\nBindsTo={0}\nAfter={0}\n\n[Install]\nWantedBy={0}\n", mount.name);
-    let bind =
-        |name| Unit { name: format!("{name}.service.d/forebay.conf"), content: content.clone(), hosts: "gateways" };
+    let bind = |(name, more)| Unit {
+        name: format!("{name}.service.d/forebay.conf"),
+        content: format!("[Unit]\nBindsTo={0}\nAfter={0}\n{more}\n[Install]\nWantedBy={0}\n", mount.name),
+        hosts: "gateways",
+    };
     units.extend(services.into_iter().map(bind));
     units.push(mount);
     units

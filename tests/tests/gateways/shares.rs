@@ -82,11 +82,20 @@ wc -l $T/team $T/local; test $(wc -l <$T/team) -ge 30; diff $T/team $T/local"#;
 
 #[test]
 fn long_nfsd_in_a_guest_keeps_permissions_handles_and_acknowledged_changes() {
+    run_in_guest("nfs");
+}
+
+#[test]
+fn long_keepalived_in_a_guest_moves_a_share_with_its_locks() {
+    run_in_guest("failover");
+}
+
+fn run_in_guest(script: &str) {
     let (guest, programs) = (paths::workspace().join("tests/guest"), paths::built("forebayd").unwrap());
     let mut command = Command::new(guest.join("run"));
     let output = command
         .args(["--timeout", "1500", "--"])
-        .arg(guest.join("nfs"))
+        .arg(guest.join(script))
         .arg(programs.parent().unwrap())
         .output()
         .unwrap();
@@ -105,7 +114,7 @@ fn long_systemd_replaces_a_lost_mount_and_restarts_its_servers() {
 fn long_keepalived_accepts_its_generated_settings() {
     let lab = Lab::builder().storage_hosts(0).node("gateway").start().unwrap();
     let check = r#"
-mkdir -m 755 /etc/programs; install /bin/true /etc/programs/forebay; ip link add outside type veth
+mkdir -m 755 /etc/programs; install /bin/true /etc/programs/forebay-site; ip link add outside type veth
 cat >/etc/site.toml <<END
 schema = 1
 cluster.name = "lab"

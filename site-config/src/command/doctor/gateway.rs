@@ -1,6 +1,6 @@
 //! Checks of a gateway: the S3 and NBD servers, and the mount and the servers of the shares.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
@@ -65,17 +65,24 @@ pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
     }
 }
 
-fn check_s3(s3: &S3, report: &mut Report) {
-    let Some(mut address) = s3.address() else { return };
+/// Returns the address of this host's S3 gateway if that is ready, and `None` if the site has none.
+pub fn probe_s3(s3: &S3) -> Option<Result<SocketAddr, String>> {
+    let mut address = s3.address()?;
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
     }
     let url = format!("{}://{address}/-/ready", if s3.plain_http { "http" } else { "https" });
     // The certificate is for the name that clients use, and the request carries no secret.
     let flags = ["--silent", "--show-error", "--fail", "--insecure", "--noproxy", "*", "--max-time", "10"];
-    match program::run(Command::new("curl").args(flags).arg(&url)) {
-        Ok(_) => report.pass("s3", format!("the gateway at {address} is ready")),
-        Err(error) => report.fail("s3", format!("{url}: {error}"), "systemctl start forebay-s3, and see its log"),
+    let answer = program::run(Command::new("curl").args(flags).arg(&url));
+    Some(answer.map(|_| address).map_err(|error| format!("{url}: {error}")))
+}
+
+fn check_s3(s3: &S3, report: &mut Report) {
+    match probe_s3(s3) {
+        None => return,
+        Some(Ok(address)) => report.pass("s3", format!("the gateway at {address} is ready")),
+        Some(Err(error)) => report.fail("s3", error, "systemctl start forebay-s3, and see its log"),
     }
     if s3.plain_http {
         report.warn(

@@ -14,6 +14,8 @@ use std::path::Path;
 use forebay_site_config::SiteConfig;
 use serde::Serialize;
 
+pub use self::gateway::probe_s3;
+
 /// The release that all parts of an installation must have.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 

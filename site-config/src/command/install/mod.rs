@@ -183,7 +183,7 @@ impl Plan<'_> {
             if !read(self.root, Path::new("/etc/samba/smb.conf"))?.is_some_and(|text| text.contains(samba)) {
                 self.steps.push(format!("add `include = {samba}` at the end of /etc/samba/smb.conf"));
             }
-            let restart = "systemctl daemon-reload, then restart smbd".to_owned();
+            let restart = "systemctl daemon-reload, then restart smbd or smb".to_owned();
             self.put(Path::new(samba), generate::smb_conf(config, shares), Some(restart))?;
         }
         Ok(())
