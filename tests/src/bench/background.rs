@@ -22,7 +22,7 @@ cp $D/data $M/job/in; for n in {1..24}; do cp $D/data $M/old/$n; done; sync -f $
 
 /// Each work's name, what pauses it, the command that makes it due, and the line that `status` has while it runs.
 const WORKS: [(&str, &str, &str, &str); 3] = [
-    ("scrub", "scrub", "fb scrub --no-wait", "^SCRUB"),
+    ("scrub", "scrub", "fb cluster set --resume scrub; fb scrub --no-wait", "^SCRUB"),
     ("rewrite", "rewrite", "fb cluster set --ec 3+1", "^REWRITE"),
     (
         "warm",
@@ -59,7 +59,9 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
             let alone = time_job()?;
             let chunks = "field 'j[\"total\"][\"chunk_read_bytes\"]' stats -v";
             let resume = format!("before=$({chunks}); fb cluster set --resume {work}");
-            let runs = format!("runs() {{ (($({chunks}) > before)) && says '{line}' fb status; }}");
+            // A scrub's reads are not counted there, so it gets the time that a pause gets.
+            let has_begun = if work == "scrub" { "sleep 3".to_owned() } else { format!("(($({chunks}) > before))") };
+            let runs = format!("runs() {{ {has_begun} && says '{line}' fb status; }}");
             if run(&format!("{resume}; {runs}; within 40 runs")).is_err() {
                 break;
             }
