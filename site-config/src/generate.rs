@@ -13,7 +13,7 @@ mod systemd;
 use crate::schema::{SiteConfig, Socket};
 use crate::value::SlurmVersion;
 
-pub use balancers::{haproxy, keepalived, keepalived_with_site};
+pub use balancers::{haproxy, keepalived};
 pub use containers::{apptainer, enroot, helm_values};
 pub use lua::{burst_buffer, job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};

@@ -278,8 +278,7 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::Prometheus => generate::prometheus_with_gateways(&config, &additions),
         Artifact::Haproxy => vec![("haproxy.cfg".to_owned(), generate::haproxy(&additions).map_err(missing)?)],
         Artifact::Keepalived => {
-            let text = generate::keepalived_with_site(&config, &additions, &std::path::absolute(path)?);
-            vec![("keepalived.conf".to_owned(), text.map_err(missing)?)]
+            vec![("keepalived.conf".to_owned(), generate::keepalived(&config, &additions).map_err(missing)?)]
         }
         Artifact::Exports | Artifact::NfsConf if !shares.iter().any(|share| share.has_nfs()) => {
             return Err(missing("no [[share]] has the protocol nfs"));

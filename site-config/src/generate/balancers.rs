@@ -1,7 +1,6 @@
 //! Generates the settings of HAProxy and keepalived, which put several gateways behind one address.
 
 use std::net::SocketAddr;
-use std::path::Path;
 
 use crate::{Additions, SiteConfig};
 
@@ -39,28 +38,16 @@ listen forebay-s3 from forebay
     ))
 }
 
-/// [`keepalived_with_site`] for the default path of `site.toml`.
+/// `keepalived.conf`, the same on every gateway. The error names the setting that is missing.
 pub fn keepalived(config: &SiteConfig, site: &Additions) -> Result<String, &'static str> {
-    keepalived_with_site(config, site, &SiteConfig::default_path())
-}
-
-/// `keepalived.conf`, the same on every gateway. `file` is the path of `site.toml` there. The error names the setting that
-/// is missing.
-pub fn keepalived_with_site(config: &SiteConfig, site: &Additions, file: &Path) -> Result<String, &'static str> {
     let (address, interface) = (&site.gateways.address, &site.gateways.interface);
     if address.is_empty() || site.gateways.hosts.is_empty() {
         return Err("the gateways share no address: set [gateways] hosts, address and interface");
     }
-    match site.s3.address() {
-        None if site.share.is_empty() => return Err("the gateways serve nothing: set [s3] listen, or add a [[share]]"),
-        Some(listen) if !listen.ip().is_unspecified() => {
-            return Err("the S3 gateway would not answer at the shared address: set [s3] listen to 0.0.0.0 or [::]");
-        }
-        _ => {}
+    if site.s3.address().is_none() && site.share.is_empty() {
+        return Err("the gateways serve nothing: set [s3] listen, or add a [[share]]");
     }
-    let is_plain = |file: &&str| file.chars().all(|it| it.is_alphanumeric() || "/._+-".contains(it));
-    let file = file.to_str().filter(is_plain).ok_or("keepalived would misread this path: use one without blanks")?;
-    let command = |step| format!("\"{}/forebay-site failover {step} --file {file}\"", config.paths.bin.display());
+    let command = |step| format!("\"{}/forebay-site failover {step}\"", config.paths.bin.display());
     let (check, start, stop) = (command("check"), command("start"), command("stop"));
     // Two sites on one network need different ids.
     let id = address.bytes().fold(0, |id: u32, byte| (id * 31 + u32::from(byte)) % 255) + 1;

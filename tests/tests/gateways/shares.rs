@@ -124,7 +124,9 @@ s3.listen = "0.0.0.0:7480"
 share = [{ name = "all", path = "/", protocols = ["nfs", "smb"], clients = ["*"] }]
 gateways = { hosts = ["10.0.0.21", "10.0.0.22"], address = "10.0.0.100", interface = "outside" }
 END
-forebay-site gen keepalived --file /etc/site.toml >/etc/keepalived.conf; keepalived --config-test -f /etc/keepalived.conf"#;
+forebay-site gen keepalived --file /etc/site.toml >/etc/keepalived.conf; keepalived --config-test -f /etc/keepalived.conf
+# The file may be generated on another machine, so the path of its input must not matter.
+cp /etc/site.toml '/etc/our site.toml'; forebay-site gen keepalived --file '/etc/our site.toml' | cmp - /etc/keepalived.conf"#;
     let done = lab.node("gateway").command("/bin/bash").args(["-euc", check]).deadline(SOON).output().unwrap();
     assert!(done.status.success(), "{}{}", done.stdout, done.stderr);
 }
