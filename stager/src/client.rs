@@ -13,6 +13,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use forebay_program::console::table;
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::{
     CheckReport, InputStatus, JobPhase, JobStatus, OutputStatus, Problem, Refusal, StagerCall, StagerReply,
@@ -201,7 +202,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         StagerReply::Checked(report) => {
             Printed { exit_code: check_code(report), text: check_text(report), json: json(report) }
         }
-        StagerReply::Jobs(jobs) => Printed { exit_code: 0, text: table(jobs), json: json(jobs) },
+        StagerReply::Jobs(jobs) => Printed { exit_code: 0, text: jobs_text(jobs), json: json(jobs) },
         StagerReply::Job(job) => {
             Printed { exit_code: until.map_or(0, |until| wait_code(job, until)), text: one(job), json: json(job) }
         }
@@ -349,27 +350,19 @@ fn phase(phase: JobPhase) -> String {
     json(&phase).trim_matches('"').to_owned()
 }
 
-fn table(jobs: &[JobStatus]) -> String {
+fn jobs_text(jobs: &[JobStatus]) -> String {
     if let [job] = jobs {
         return one(job);
     }
     if jobs.is_empty() {
         return "no jobs\n".into();
     }
-    let mut out = format!("{:>10} {:<16} {:>3} {:<10} {:<12} {}\n", "JOB", "NAME", "ATT", "PHASE", "SLURM", "WHAT");
-    for job in jobs {
-        let phase = phase(job.phase);
-        let _ = writeln!(
-            out,
-            "{:>10} {:<16} {:>3} {phase:<10} {:<12} {}",
-            JobId::of(job).to_string(),
-            printable(&job.name),
-            job.restart + 1,
-            job.slurm_state,
-            job.comment
-        );
-    }
-    out
+    let row = |job: &JobStatus| {
+        let (id, attempt) = (JobId::of(job).to_string(), (job.restart + 1).to_string());
+        vec![id, job.name.clone(), attempt, phase(job.phase), job.slurm_state.to_string(), job.comment.clone()]
+    };
+    let heading = ["JOB", "NAME", "ATT", "PHASE", "SLURM", "WHAT"].map(str::to_owned).to_vec();
+    table(&Vec::from_iter([heading].into_iter().chain(jobs.iter().map(row)))) + "\n"
 }
 
 fn output_text(output: &OutputStatus, phase: JobPhase) -> String {

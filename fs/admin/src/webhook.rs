@@ -2,12 +2,13 @@
 //!
 //! The URL often contains a secret, so no message of this module includes it.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Cluster};
+use forebay_program::draft::Draft;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -220,11 +221,6 @@ fn read_cursor(path: &Path) -> io::Result<Option<Cursor>> {
     }
 }
 
-/// Replaces the file atomically. If a crash loses the rename, events are only delivered again.
 fn write_cursor(path: &Path, cursor: &Cursor) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::File::create(&temporary)?;
-    file.write_all(&serde_json::to_vec(cursor)?)?;
-    file.sync_all()?;
-    std::fs::rename(temporary, path)
+    Draft::new(path, &serde_json::to_vec(cursor)?)?.like(path, 0o644)?.commit()
 }

@@ -7,7 +7,7 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::cipher::{self, EncryptingKey, EncryptionContext, UnboundCipherKey};
 use aws_lc_rs::key_wrap::{self, AesKek, KeyWrapPadded};
-use forebay_types::StripeId;
+use forebay_types::{StripeId, to_hex};
 
 /// The size of a key.
 pub const KEY_BYTES: usize = 32;
@@ -142,12 +142,6 @@ pub fn unwrap(key: &[u8; KEY_BYTES], wrapped: &[u8]) -> Option<Vec<u8>> {
     let mut secret = vec![0; wrapped.len()];
     let key = AesKek::new(&key_wrap::AES_256, key).expect(KEY_SIZE_FITS);
     Some(key.unwrap_with_padding(wrapped, &mut secret).ok()?.to_vec())
-}
-
-/// Writes bytes as hexadecimal digits.
-#[must_use]
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Reads hexadecimal digits of either case.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_types::to_hex;
 use forebay_wire::access::PublicKey;
 use forebay_wire::keys::{KeyStatus, KeyUse, PEERS_PER_KEY};
 use tokio::sync::watch;
@@ -389,11 +390,7 @@ fn random_secret() -> Result<Secret, KeyError> {
 }
 
 fn fingerprint(secret: &Secret) -> String {
-    hex(&blake3::derive_key(FINGERPRINT_CONTEXT, secret)[..6])
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    to_hex(&blake3::derive_key(FINGERPRINT_CONTEXT, secret)[..6])
 }
 
 #[cfg(test)]

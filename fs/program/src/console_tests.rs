@@ -35,3 +35,9 @@ fn usage_error_keeps_only_its_own_line_breaks() {
     let arguments = ["--by=x,a\nb", "\n"].map(str::to_owned).into_iter();
     assert_eq!(escape_arguments("bad 'a\nb' and '\n'\n\nUsage", arguments), "bad 'a\\nb' and '\\n'\n\nUsage");
 }
+
+#[test]
+fn table_escapes_cells_and_aligns_by_characters() {
+    let rows = [["NAME", "N"], ["größe", "1"], ["a\nb", "2"]].map(|row| row.map(str::to_owned).to_vec());
+    assert_eq!(table(&rows), "NAME   N\ngröße  1\na\\nb   2");
+}

@@ -1,8 +1,9 @@
 //! What every program does at its start: it names its build, checks the processor, and writes its manuals on request.
-//! [`console`] prints for all programs, and [`input`] reads the files that users name.
+//! [`console`] prints for all programs, [`input`] reads the files that users name, and [`draft`] replaces files.
 #![forbid(unsafe_code)]
 
 pub mod console;
+pub mod draft;
 pub mod input;
 mod manuals;
 pub mod open_files;

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use crc_fast::CrcAlgorithm;
+use forebay_types::to_hex;
 use hyper::HeaderMap;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Md5, Sha1, Sha256};
 use serde::{Deserialize, Serialize};
@@ -142,17 +143,13 @@ impl State {
     }
 }
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The ETag of an object from those of its parts. `None` if one is not 32 hexadecimal digits.
 pub fn etag_of_parts<'a>(etags: impl ExactSizeIterator<Item = &'a str>) -> Option<String> {
     let (count, mut md5) = (etags.len(), Md5::new());
     for etag in etags {
         md5.update(&u128::from_str_radix(etag, 16).ok().filter(|_| etag.len() == 32)?.to_be_bytes());
     }
-    Some(format!("{}-{count}", hex(&md5.finalize())))
+    Some(format!("{}-{count}", to_hex(&md5.finalize())))
 }
 
 /// Computes the MD5 of data, and one further checksum.
@@ -179,7 +176,7 @@ impl Hasher {
 
     pub fn finish(self) -> Digests {
         let checksum = self.other.map(|(algorithm, state)| Checksum { algorithm, value: state.finish() });
-        Digests { md5: hex(&self.md5.finalize()), checksum }
+        Digests { md5: to_hex(&self.md5.finalize()), checksum }
     }
 }
 
@@ -195,7 +192,7 @@ pub struct Expected {
 impl Expected {
     pub fn of(headers: &HeaderMap) -> Result<Self> {
         let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        let decode = |given: String| BASE64.decode(given).ok().filter(|md5| md5.len() == 16).map(|md5| hex(&md5));
+        let decode = |given: String| BASE64.decode(given).ok().filter(|md5| md5.len() == 16).map(|md5| to_hex(&md5));
         let invalid = || refusal!(InvalidDigest, "Content-MD5 is not 16 bytes in Base64");
         let md5 = text("content-md5").map(|given| decode(given).ok_or_else(invalid)).transpose()?;
         let mut names: Vec<String> = headers.keys().map(ToString::to_string).chain(text("x-amz-trailer")).collect();

@@ -8,14 +8,14 @@ pub mod parts;
 pub mod sweep;
 
 use forebay_client::wall_clock;
-use forebay_types::{Attr, Cred, Errno, FileKind, LockMode};
+use forebay_types::{Attr, Cred, Errno, FileKind, LockMode, to_hex};
 use forebay_wire::meta::{SetAttr, XattrWhen};
 use s3s::S3Request;
 use s3s::dto;
 use serde::{Deserialize, Serialize};
 
 use crate::bucket::{ABSENT, Bucket};
-use crate::checksum::{Algorithm, hex};
+use crate::checksum::Algorithm;
 use crate::error::{Error, Result, refusal, unless};
 use crate::files::ATTEMPTS;
 use crate::files::lock::Lock;
@@ -186,7 +186,7 @@ pub async fn create(
     let (now, mut random) = (wall_clock(), [0; 16]);
     getrandom::fill(&mut random)
         .map_err(|error| refusal!(InternalError, "the gateway has no random numbers: {error}"))?;
-    let id = format!("{:08x}{:08x}{}", now.secs as u32, now.nanos, hex(&random));
+    let id = format!("{:08x}{:08x}{}", now.secs as u32, now.nanos, to_hex(&random));
     let terms = Terms { version: VERSION, key: input.key.clone(), algorithm, is_full, record };
     for _ in 0..ATTEMPTS {
         // Otherwise the last upload has just ended, and taken the directory of all with it.

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use forebay_types::{Attr, FileKind};
+use forebay_types::{Attr, FileKind, to_hex};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::checksum::{Checksum, hex};
+use crate::checksum::Checksum;
 use crate::error::{Result, refusal};
 
 pub const XATTR: &[u8] = b"user.forebay.s3";
@@ -152,7 +152,7 @@ impl Object {
 /// 32 hexadecimal digits that change with a file's identity, size and modification time.
 pub fn fingerprint(attr: &Attr) -> String {
     let facts = forebay_wire::encode(&(attr.ino, attr.generation, attr.size, attr.mtime));
-    hex(&blake3::hash(&facts).as_bytes()[..16])
+    to_hex(&blake3::hash(&facts).as_bytes()[..16])
 }
 
 /// A time within the years that S3 can write.

@@ -13,7 +13,8 @@ mod transit;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use forebay_crypto::{DataKey, KEY_BYTES, from_hex, to_hex};
+use forebay_crypto::{DataKey, KEY_BYTES, from_hex};
+use forebay_types::to_hex;
 use forebay_wire::access::WrappedKey;
 
 use self::transit::Transit;

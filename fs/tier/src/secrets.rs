@@ -1,7 +1,8 @@
 //! Wraps the secrets in the settings of an encrypted filesystem's tiers, each by itself. The cluster group can then
 //! still change the other settings, and a new master key changes nothing here.
 
-use forebay_crypto::{DataKey, from_hex, to_hex};
+use forebay_crypto::{DataKey, from_hex};
+use forebay_types::to_hex;
 use forebay_wire::store::{Encryption, StoreAuth, StoreSettings};
 
 /// Begins a wrapped secret. No real secret has a NUL.

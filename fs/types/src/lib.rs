@@ -13,6 +13,7 @@ mod errno;
 mod extent;
 pub mod frozen;
 pub mod glob;
+mod hex;
 mod ids;
 mod lease;
 pub mod limits;
@@ -28,6 +29,7 @@ pub use cred::Cred;
 pub use device::DeviceTimes;
 pub use errno::Errno;
 pub use extent::{ByteRange, Extent, FrameRef, FrameWindow, Location, ObjectRef, StripeRef};
+pub use hex::to_hex;
 pub use ids::{
     DriveId, Epoch, FsId, Geometry, HostId, InodeId, LifetimeClass, LogPosition, OpId, PgId, SessionId, ShardId,
     StripeId, TaskId, TierId, Uuid,

@@ -3,11 +3,12 @@
 //! Files are replaced atomically, by writing a temporary file and renaming it. The directory has mode 0700 and the
 //! files 0600. Symlinks are not followed, and a file that another user owns is rejected.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use forebay_program::draft::Draft;
 use forebay_wire::node::JobState;
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
@@ -72,13 +73,7 @@ impl StateDir {
         if bytes.len() as u64 > MAX_STATE_BYTES {
             return Err(garbled(format!("{} bytes, more than {MAX_STATE_BYTES}", bytes.len())));
         }
-        let beside = self.path.join(format!(".{job}.{}", std::process::id()));
-        let written = write_new(&beside, &bytes).and_then(|()| fs::rename(&beside, &target));
-        written.map_err(|source| {
-            // Best-effort cleanup: the error to report is the one from the write.
-            fs::remove_file(&beside).ok();
-            StateError::Io { path: target.clone(), source }
-        })
+        Draft::new(&target, &bytes).and_then(Draft::commit).map_err(|source| StateError::Io { path: target, source })
     }
 
     /// Reads a job's state; `None` if it has none.
@@ -142,21 +137,6 @@ impl StateDir {
         }
         Ok(())
     }
-}
-
-/// Creates and writes a new file. A leftover from a killed run with the same process id is removed first.
-fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let open = || -> io::Result<File> {
-        OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)
-    };
-    let mut file = match open() {
-        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
-            fs::remove_file(path)?;
-            open()?
-        }
-        other => other?,
-    };
-    file.write_all(bytes)
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_program::console::table;
 use forebay_wire::stager::{GOES_ON, OutRequest, Refusal, StagerReply, StagerRequest};
 use forebay_wire::tier::Generation;
 
 use super::{ClientError, StagerClient};
-use crate::core::{printable, short_size};
+use crate::core::short_size;
 
 /// How long the stager may be away. A takeover needs about 40 s.
 const AWAY_MAX: Duration = Duration::from_secs(300);
@@ -54,13 +55,12 @@ pub(super) fn generations_text(all: &[Generation]) -> String {
     if all.is_empty() {
         return "no generations\n".into();
     }
-    let mut out = format!("{:>10}  {:<20}  {:>7}  {:>6}  TAKEN BY\n", "GENERATION", "PUBLISHED", "FILES", "SIZE");
+    let mut rows = vec![["GENERATION", "PUBLISHED", "FILES", "SIZE", "TAKEN BY"].map(str::to_owned).to_vec()];
     for Generation { number, taken_by, time_s, files, bytes, damage, .. } in all {
         let time = chrono::DateTime::from_timestamp(*time_s, 0).unwrap_or_default().format("%F %R UTC");
         let damage = damage.as_ref().map(|cause| format!("  DAMAGED: {cause}")).unwrap_or_default();
-        out +=
-            &(printable(&format!("{number:>10}  {time}  {files:>7}  {:>6}  {taken_by}{damage}", short_size(*bytes)))
-                + "\n");
+        let taker = format!("{taken_by}{damage}");
+        rows.push(vec![number.to_string(), time.to_string(), files.to_string(), short_size(*bytes), taker]);
     }
-    out
+    table(&rows) + "\n"
 }

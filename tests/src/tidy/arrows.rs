@@ -43,7 +43,7 @@ const LIST: [&str; 31] = [
 /// The crates outside `fs/`, each with its allowed dependencies.
 const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("directive", &["types"]),
-    ("hook", &["types", "wire", "directive", "site-config"]),
+    ("hook", &["types", "wire", "program", "directive", "site-config"]),
     ("site-config", &["types", "wire", "program", "directive"]),
     ("prolog", &["types", "wire", "program", "site-config", "directive", "hook"]),
     ("epilog", &["types", "wire", "program", "site-config", "directive", "hook"]),

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 
 use forebay_wire::access::PublicKey;
 
-use super::{KeyError, Secret, file, hex, lock};
+use super::{KeyError, Secret, file, lock, to_hex};
 
 /// The most `host` lines.
 const MAX_HOST_KEYS: usize = 16;
@@ -53,7 +53,7 @@ pub(super) fn replaced(path: &Path) -> KeyError {
 }
 
 pub(super) fn host_line(key: &PublicKey) -> String {
-    format!("host {}", hex(key))
+    format!("host {}", to_hex(key))
 }
 
 /// Parses a file. Returns `None` if it is not a credential at all.
@@ -111,7 +111,7 @@ impl Credential {
 
     fn text_with(&self, host_keys: &[PublicKey]) -> String {
         let hosts: String = host_keys.iter().map(|key| host_line(key) + "\n").collect();
-        format!("credential {}\nprivate {}\n{hosts}", self.name, hex(&self.private_key))
+        format!("credential {}\nprivate {}\n{hosts}", self.name, to_hex(&self.private_key))
     }
 
     /// Replaces the host keys. Returns whether they have changed.

@@ -24,7 +24,7 @@ fn a_file_works_as_people_save_it_and_damage_names_its_line() {
         assert_eq!(load(variant), Ok((credential.public_key(), credential.host_keys())));
     }
     let error = load(text.replace("private ", "private 0")).unwrap_err();
-    assert!(error.contains("damaged in line 2") && !error.contains(&hex(&credential.private_key())), "{error}");
+    assert!(error.contains("damaged in line 2") && !error.contains(&to_hex(&credential.private_key())), "{error}");
     assert!(load(text[..text.find("host").unwrap()].into()).unwrap_err().contains("'host' lines"));
 }
 
@@ -44,6 +44,6 @@ fn a_running_program_keeps_its_identity_and_a_rotation_needs_the_cluster_key() {
 
 #[test]
 fn mutated_files_do_no_harm() {
-    let text = format!("credential nodes # note\nprivate {}\n{}\n", hex(&[1; 32]), host_line(&[2; 32]));
+    let text = format!("credential nodes # note\nprivate {}\n{}\n", to_hex(&[1; 32]), host_line(&[2; 32]));
     forebay_golden::check_mutations(&[text.as_bytes()], &|text| matches!(parse(Path::new("key"), text), Ok(Some(_))));
 }

@@ -8,7 +8,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::{KEY_BYTES, KeyError, MAX_KEYS, Secret, credential, fingerprint, hex, random_secret};
+use forebay_program::draft::{Draft, sync_folder};
+
+use super::{KEY_BYTES, KeyError, MAX_KEYS, Secret, credential, fingerprint, random_secret, to_hex};
 
 /// Permission bits that a key file must not have: any for others, and write for the group.
 const FOREIGN_BITS: u32 = 0o027;
@@ -88,20 +90,9 @@ impl KeyFile {
 pub(super) fn replace(path: &Path, text: &str, check: impl Fn() -> Result<(), KeyError>) -> Result<(), KeyError> {
     let io = |source| KeyError::Io { path: path.to_owned(), source };
     let target = path.canonicalize().map_err(io)?;
-    let mut draft = target.clone().into_os_string();
-    draft.push(format!(".{}.new", hex(&random_secret()?[..6])));
-    let draft = PathBuf::from(draft);
-    let replace = || {
-        create(&draft, text)?;
-        let old = target.metadata().map_err(io)?;
-        std::os::unix::fs::chown(&draft, Some(old.uid()), Some(old.gid())).map_err(io)?;
-        std::fs::set_permissions(&draft, old.permissions()).map_err(io)?;
-        File::open(&draft).and_then(|file| file.sync_all()).map_err(io)?;
-        check()?;
-        std::fs::rename(&draft, &target).and_then(|()| sync_folder(&target)).map_err(io)
-    };
-    // The draft may not exist, and the first error is the one to report.
-    replace().inspect_err(|_| drop(std::fs::remove_file(&draft)))
+    let draft = Draft::new(&target, text.as_bytes()).and_then(|draft| draft.like(&target, 0o600)).map_err(io)?;
+    check()?;
+    draft.commit().map_err(io)
 }
 
 /// Reads the cluster keys of a file. There is at least one.
@@ -131,7 +122,7 @@ pub(super) fn read_text(path: &Path) -> Result<Vec<u8>, KeyError> {
 }
 
 pub(super) fn text_of(keys: &[Secret]) -> String {
-    keys.iter().map(|key| hex(key) + "\n").collect()
+    keys.iter().map(|key| to_hex(key) + "\n").collect()
 }
 
 /// Writes a new file, readable by its owner only, and durable on return.
@@ -142,10 +133,6 @@ pub(super) fn create(path: &Path, text: &str) -> Result<(), KeyError> {
     };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(io)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| sync_folder(path)).map_err(io)
-}
-
-fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn parse(text: &[u8]) -> Option<Vec<Secret>> {

@@ -1,10 +1,9 @@
 //! Creates the directories above a key, and removes them with their last entry.
 
-use forebay_types::{Attr, Errno, FileKind, InodeId};
+use forebay_types::{Attr, Errno, FileKind, InodeId, to_hex};
 use forebay_wire::meta::XattrWhen;
 
 use crate::bucket::Bucket;
-use crate::checksum::hex;
 use crate::error::{Result, unless};
 use crate::key::names;
 use crate::record::{Record, XATTR};
@@ -28,7 +27,7 @@ impl Bucket {
         for name in names.iter().filter(|name| *name != XATTR) {
             hasher.update(&forebay_wire::encode(&(name, self.xattr(dir.ino, name).await?)));
         }
-        Ok(hex(&hasher.finalize().as_bytes()[..16]))
+        Ok(to_hex(&hasher.finalize().as_bytes()[..16]))
     }
 
     /// Returns a subdirectory, and creates it as an implicit one if it is missing.

@@ -5,14 +5,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use forebay_client::{Author, Writer};
-use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId, LockMode};
+use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId, LockMode, to_hex};
 use forebay_wire::meta::RenameHow;
 
 use super::lock::Lock;
 use super::source::Source;
 use super::{ATTEMPTS, Open, PIECE_BYTES, permissions};
 use crate::bucket::Bucket;
-use crate::checksum::{Hasher, hex};
+use crate::checksum::Hasher;
 use crate::error::{Result, unless};
 use crate::key::{HIDDEN, Key};
 use crate::object::conditions::WriteCondition;
@@ -29,7 +29,7 @@ pub struct NewFile {
 /// The name that a file has between its link and the rename that replaces `name`. It is used under the lock of `name`,
 /// so the next request with that lock removes what a dead gateway has left.
 pub fn transit_name(name: &str) -> String {
-    format!("{HIDDEN}-{}", hex(&blake3::hash(name.as_bytes()).as_bytes()[..16]))
+    format!("{HIDDEN}-{}", to_hex(&blake3::hash(name.as_bytes()).as_bytes()[..16]))
 }
 
 impl NewFile {

@@ -1,11 +1,11 @@
 //! A change to one file: how it is shown and how it is made.
 
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use forebay_program::draft::Draft;
 
 use crate::command::slurm::below;
 
@@ -77,20 +77,8 @@ impl Change {
     }
 
     fn replace(&self, target: &Path, content: &str) -> io::Result<()> {
-        let temporary = self.path.with_added_extension(format!("forebay-{}", std::process::id()));
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let mut finish = || {
-            let present = self.path.metadata().ok();
-            if let Some(present) = &present {
-                fchown(&file, Some(present.uid()), Some(present.gid()))?;
-            }
-            // Every user's `sbatch` reads Slurm's files, whatever root's umask is.
-            file.set_permissions(present.map_or(Permissions::from_mode(0o644), |present| present.permissions()))?;
-            file.write_all(content.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, target)
-        };
-        finish().inspect_err(|_| drop(fs::remove_file(&temporary)))
+        // Every user's `sbatch` reads Slurm's files, whatever root's umask is.
+        Draft::new(target, content.as_bytes())?.like(&self.path, 0o644)?.commit()
     }
 }
 
