@@ -27,6 +27,11 @@ fn file_locations_and_lengths_follow_the_rules() {
 }
 
 #[test]
+fn the_clients_filesystem_stays_a_front() {
+    assert_none(&tidy::client(&tree()));
+}
+
+#[test]
 fn names_avoid_vague_words() {
     assert_none(&tidy::names(&tree()));
 }

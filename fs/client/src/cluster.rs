@@ -406,6 +406,14 @@ impl Cluster {
         self.ask_leader(request, timeout).await
     }
 
+    /// Health of the cluster.
+    pub(crate) async fn status(&self) -> Result<forebay_wire::cluster::ClusterStatus, ClientError> {
+        match self.ask(&ClusterRequest::Status).await? {
+            ClusterReply::Status(status) => Ok(*status),
+            _ => Err(ClientError::UnexpectedReply { what: "Status" }),
+        }
+    }
+
     fn ask_leader<'a>(
         &'a self,
         request: &'a ClusterRequest,

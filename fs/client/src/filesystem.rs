@@ -1,27 +1,33 @@
-//! A filesystem, mounted by one session.
+//! A filesystem, mounted by one session. It is the front of parts that own their state and do not know it.
 
-use std::fs::File;
-use std::sync::{Arc, OnceLock};
+mod leases;
+mod names;
+mod reads;
+mod space;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_types::{Cred, FsId, InodeId, SessionId};
-use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::cluster::{ClusterError, ClusterRequest, ClusterStatus};
 use forebay_wire::meta::MutateOp;
-use forebay_wire::node::ReadCacheStatus;
 use futures::future::BoxFuture;
 
 use crate::background::Background;
 use crate::dedup::Deduplicator;
 use crate::file::Files;
 use crate::leases::Leases;
-use crate::namespace::busy_directories::BusyDirectories;
-use crate::prefetch::PrefetchState;
-use crate::read::ahead::{Blocks, ReadAhead};
+use crate::leases::keeper::LeaseKeeper;
+use crate::namespace::local::LocalView;
+use crate::namespace::reader::NamespaceReader;
+use crate::prefetch::Prefetcher;
+use crate::read::Reader;
 use crate::read::around::ReadAroundCache;
-use crate::read::node_cache::ReadCache;
+use crate::read::fetcher::Fetcher;
 use crate::session::Session;
 use crate::shard::Shards;
-use crate::space::CachedSpace;
+use crate::space::SpaceMeter;
+use crate::space::reserved::Unreserved;
 use crate::stripe::Stripes;
 use crate::write_back::WriteBack;
 use crate::{ClientError, Cluster};
@@ -38,14 +44,11 @@ pub struct Filesystem {
     pub(crate) write_back: Arc<WriteBack>,
     pub(crate) dedup: Arc<Deduplicator>,
     pub(crate) files: Arc<Files>,
-    pub(crate) prefetch: Arc<PrefetchState>,
-    pub(crate) busy: Arc<BusyDirectories>,
-    pub(crate) read_ahead: Arc<ReadAhead>,
-    pub(crate) blocks: Arc<Blocks>,
-    pub(crate) read_around: Arc<ReadAroundCache>,
-    pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
-    pub(crate) cached_space: Arc<CachedSpace>,
-    pub(crate) unreserved: Arc<crate::space::reserved::Unreserved>,
+    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) names: Arc<NamespaceReader>,
+    pub(crate) space: Arc<SpaceMeter>,
+    reader: Arc<Reader>,
+    pub(crate) keeper: Arc<LeaseKeeper>,
     pub(crate) export: Option<tokio::sync::watch::Sender<crate::ExportStatus>>,
     name: Arc<str>,
     background: Arc<Background>,
@@ -110,22 +113,51 @@ impl Filesystem {
             read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
             cached_space: Arc::default(),
         };
-        Self {
-            dedup: write_back.dedup.clone(),
+        let fetcher = Fetcher {
             shards,
             stripes,
             files,
-            prefetch: Arc::default(),
-            busy: Arc::default(),
             read_ahead: Arc::default(),
             blocks: Arc::default(),
             read_around: write_back.read_around.clone(),
             read_cache: Arc::default(),
-            cached_space: write_back.cached_space.clone(),
-            write_back: Arc::new(write_back),
-            unreserved: Arc::default(),
-            export,
-            name: name.into(),
+        };
+        Self { export, ..Self::of_parts(name.into(), write_back, fetcher, Arc::default()) }
+    }
+
+    /// Builds the parts above write-back and the fetcher. Each knows only those before it.
+    fn of_parts(name: Arc<str>, write_back: WriteBack, fetcher: Fetcher, unreserved: Arc<Unreserved>) -> Self {
+        let (write_back, fetcher) = (Arc::new(write_back), Arc::new(fetcher));
+        let (shards, files) = (|| write_back.shards.clone(), || write_back.files.clone());
+        let local = LocalView { shards: shards(), files: files() };
+        let prefetcher =
+            Prefetcher { shards: shards(), local: local.clone(), fetcher: fetcher.clone(), state: Arc::default() };
+        let names =
+            Arc::new(NamespaceReader { shards: shards(), files: files(), local, prefetcher, busy: Default::default() });
+        let cached_space = write_back.cached_space.clone();
+        let space =
+            Arc::new(SpaceMeter { shards: shards(), files: files(), names: names.clone(), cached_space, unreserved });
+        let reader = Reader {
+            shards: shards(),
+            files: files(),
+            fetcher: fetcher.clone(),
+            space: space.clone(),
+            write_back: write_back.clone(),
+        };
+        let keeper = LeaseKeeper { shards: shards(), files: files(), write_back: write_back.clone() };
+        Self {
+            shards: shards(),
+            stripes: write_back.stripes.clone(),
+            dedup: write_back.dedup.clone(),
+            files: files(),
+            write_back,
+            fetcher,
+            names,
+            space,
+            reader: Arc::new(reader),
+            keeper: Arc::new(keeper),
+            export: None,
+            name,
             background: Arc::default(),
         }
     }
@@ -133,16 +165,16 @@ impl Filesystem {
     pub(crate) fn start_background_tasks(&self) {
         self.spawn("write-back", |fs| WriteBack::clone(&fs.write_back).run_timer());
         self.spawn("space-grant", |fs| WriteBack::clone(&fs.write_back).run_grant_renewal());
-        self.spawn("lease-renewal", Self::run_lease_renewal);
-        self.spawn("lease-eviction", Self::run_lease_eviction);
+        self.spawn("lease-renewal", |fs| LeaseKeeper::clone(&fs.keeper).run_lease_renewal());
+        self.spawn("lease-eviction", |fs| LeaseKeeper::clone(&fs.keeper).run_lease_eviction());
         self.spawn("operation-log", |fs| async move { fs.shards.log().run().await });
         self.spawn("access-times", Self::run_access_sender);
         self.spawn("kept-access-times", Self::end_kept_accesses);
         self.spawn("expired-closes", Self::flush_expired_closes);
         self.spawn("close-batches", Self::flush_close_batches);
         self.spawn("silent-writers", Self::announce_silent_writers);
-        self.spawn("read-around", Self::trim_read_around);
-        self.spawn("read-ahead", Self::trim_read_ahead);
+        self.spawn("read-around", |fs| Fetcher::clone(&fs.fetcher).trim_read_around());
+        self.spawn("read-ahead", |fs| Fetcher::clone(&fs.fetcher).trim_read_ahead());
         self.spawn("export-rule", Self::follow_export_rule);
         self.spawn("deduplication", |fs| fs.dedup.sender());
     }
@@ -180,14 +212,9 @@ impl Filesystem {
         };
         let write_back =
             WriteBack { shards: shards.clone(), files: files.clone(), ..WriteBack::clone(&self.write_back) };
-        Self {
-            shards,
-            files,
-            write_back: Arc::new(write_back),
-            prefetch: Arc::default(),
-            busy: Arc::default(),
-            ..self.clone()
-        }
+        let fetcher = Fetcher { shards, files, ..Fetcher::clone(&self.fetcher) };
+        let parts = Self::of_parts(self.name.clone(), write_back, fetcher, self.space.unreserved.clone());
+        Self { export: self.export.clone(), background: self.background.clone(), ..parts }
     }
 
     /// Looks up a filesystem's id, fetching the current map if the cached one lacks it.
@@ -210,44 +237,6 @@ impl Filesystem {
                 let have = if have.is_empty() { "none".into() } else { have.join(", ") };
                 Err(ClusterError::NoFilesystem { name: name.into(), have }.into())
             }
-        }
-    }
-
-    /// Enables the read cache in the first `bytes` of `file`, at least [`forebay_cache::LEAST_BYTES`]. Nothing else may
-    /// use the file. Job scratch data is not cached. Only the first call has an effect.
-    pub fn cache_reads(&self, file: File, bytes: u64) -> std::io::Result<()> {
-        let cache = ReadCache::start(file, bytes)?;
-        // A second cache is dropped, which stops its thread.
-        let _ = self.read_cache.set(cache);
-        Ok(())
-    }
-
-    /// Lowers the memory for cached extent maps.
-    pub fn limit_cached_extents(&self, bytes: usize) {
-        self.files.extent_budget.limit(bytes);
-    }
-
-    /// Lowers the memory for cached names, listings and symlinks' targets.
-    pub fn limit_cached_names(&self, bytes: usize) {
-        self.shards.leases.lock().limit_names(bytes);
-    }
-
-    /// Limits the [copies of delegated directories](Self::mirror_bytes) and the memory of the operations that are not
-    /// sent yet, each over all shards. Further operations wait for the log.
-    pub fn limit_delegations(&self, mirror_bytes: usize, log_bytes: u64) {
-        self.shards.leases.delegations.limit_totals(mirror_bytes, log_bytes);
-    }
-
-    /// The read cache's occupancy and hit statistics, or `None` if it is disabled.
-    #[must_use]
-    pub fn read_cache_use(&self) -> Option<ReadCacheStatus> {
-        self.read_cache.get().map(ReadCache::usage)
-    }
-
-    /// Records the start of a job on this node. The read cache then first evicts data that is not used again.
-    pub fn begin_job(&self) {
-        if let Some(cache) = self.read_cache.get() {
-            cache.begin_job();
         }
     }
 
@@ -283,10 +272,7 @@ impl Filesystem {
 
     /// Health of the cluster.
     pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
-        match self.shards.cluster.ask(&ClusterRequest::Status).await? {
-            ClusterReply::Status(status) => Ok(*status),
-            _ => Err(ClientError::UnexpectedReply { what: "Status" }),
-        }
+        self.shards.cluster.status().await
     }
 
     /// Ends another client's session. Afterwards none of its requests in flight can apply, because every shard has been

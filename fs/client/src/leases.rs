@@ -1,12 +1,12 @@
-//! Lease renewal and revocation.
+//! The leases of a session, and what is cached under them. The [`keeper`] renews them and handles revocations.
 //!
-//! One task long-polls every host that leads a shard this session is registered with. The polls renew the leases and
-//! deliver revocations. A release goes in this order: stop serving from the cache, flush dirty data, invalidate the
+//! A release goes in this order: stop serving from the cache, flush dirty data, invalidate the
 //! cache above the client ([`InvalidationListener`]), then notify the leader.
 
 mod copies;
 mod eviction;
 mod inherited;
+pub(crate) mod keeper;
 mod releasing;
 
 pub(crate) use copies::LeaseCopy;
@@ -19,28 +19,24 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{EntrySource, Generations, LeaseCache, Listing, LookupHints, Target, Ticket};
-use forebay_net::call_lease;
-use forebay_types::{Attr, Cred, HostId, InodeId, LeaseMode, ShardId, limits};
-use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, leased_inode};
+use forebay_cache::{EntrySource, Generations, LeaseCache, Listing, LookupHints, Target, Ticket, merge_attrs};
+use forebay_types::{Attr, Cred, InodeId, LeaseMode, ShardId, limits};
+use forebay_wire::lease::leased_inode;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp};
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::cluster::ClientOptions;
-use crate::filesystem::Filesystem;
 use crate::journal::Recorder;
 use crate::log::delegation::Delegations;
 use crate::namespace::parts::PartitionMap;
 use crate::replay::Contacts;
+use crate::shard::Shards;
 
 /// The client uses only this part of a lease's duration, to allow for clock drift.
 const USABLE_LEASE: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);
-/// Longest time that a host holds a poll. Several polls fit into one lease period.
-const POLL_WAIT: Duration = Duration::from_millis(2_500);
 /// Long polls leave a lease 4 to 6.5 s, which limits the kernel's dentry timeouts. While such dentries are being handed
 /// out, the lease is renewed at this interval.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
@@ -323,6 +319,23 @@ impl Leases {
         self.lock().begin_change(dir, &name);
         Change { leases: self.clone(), dir, name, ended: None }
     }
+
+    /// [`Self::whole`] from the cache. `None` unless all partitions are cached.
+    pub fn cached_merged_attr(&self, ino: InodeId) -> Option<Attr> {
+        let leases = &self;
+        let first = leases.attr(ino)?;
+        if first.parts == 0 {
+            return Some(first);
+        }
+        let layout = leases.parts.layout(ino)?;
+        let others: Option<Vec<Attr>> = layout.parts[1..].iter().map(|part| leases.attr(*part)).collect();
+        Some(merge_attrs(first, others?.into_iter()))
+    }
+
+    /// Whether cached entries can be served without checking the caller's search permission on the shard.
+    pub fn may_skip_search_check(&self, cred: &Cred) -> bool {
+        cred.uid == 0 || self.others_check()
+    }
 }
 
 /// Guard for a directory entry that is being changed.
@@ -351,188 +364,10 @@ impl Drop for Change {
     }
 }
 
-/// A finished poll: the host, the registrations polled, the new lease expiry, and the results unless it failed.
-type Polled = (HostId, Vec<Registration>, u64, Option<Vec<LeaseStatus>>);
-
-/// Polls in flight, by host.
-#[derive(Default)]
-struct Polls {
-    tasks: JoinSet<Polled>,
-    in_flight: BTreeMap<HostId, (Vec<(ShardId, u64)>, tokio::task::AbortHandle)>,
-}
-
-impl Filesystem {
-    /// Sets the listener for invalidation callbacks. Only the first call has an effect.
-    pub fn set_invalidation_listener(&self, listener: Arc<dyn InvalidationListener>) {
-        self.shards.leases.set_invalidation_listener(listener);
-    }
-
-    /// How long the caller may cache these attributes. Zero unless they match the client's cached version.
-    #[must_use]
-    pub fn attr_ttl(&self, attr: &Attr) -> Duration {
-        let leases = &self.shards.leases;
-        if self.cached_merged_attr(attr.ino).is_none_or(|cached_attr| cached_attr.version != attr.version) {
-            return Duration::ZERO;
-        }
-        let all = leases.parts.others(attr.ino).into_iter().chain([attr.ino]);
-        let (core, now) = (leases.lock(), leases.now());
-        let valid_for = all.map(|ino| core.remaining_ttl(ino, now)).min().unwrap_or(0);
-        Duration::from_nanos(valid_for)
-    }
-
-    /// How long the caller may cache that a name refers to `target`. Zero unless the client caches the same.
-    #[must_use]
-    pub fn entry_ttl(&self, dir: InodeId, name: &[u8], target: Target) -> Duration {
-        let leases = &self.shards.leases;
-        let dir = leases.parts.place(dir, name);
-        let (core, now) = (leases.lock(), leases.now());
-        let same = core.name(dir, name, now) == Some(target);
-        if same { Duration::from_nanos(core.remaining_ttl(dir, now)) } else { Duration::ZERO }
-    }
-
-    /// How long the caller may cache a delegated entry: one that only this client changes, and whose inode others
-    /// cannot change without a revocation. `None` for any other entry, or if it does not refer to `target`.
-    #[must_use]
-    pub fn delegated_entry_ttl(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
-        let leases = &self.shards.leases;
-        // Changing a split directory requires releasing its partitions while the kernel holds on to its entries.
-        if leases.parts.layout(dir).is_some() {
-            return None;
-        }
-        let owned = leases.delegations.owns(dir, name, target);
-        let life = owned.then(|| Duration::from_nanos(leases.lock().valid_for(dir.shard(), leases.now())))?;
-        if life + RENEW_AFTER < USABLE_LEASE && leases.begin_renewal(dir.shard()) {
-            tokio::spawn(self.clone().renew(dir.shard()));
-        }
-        Some(life)
-    }
-
-    /// Renews a shard's leases for a full period with a poll that does not wait. Other results are left to the long
-    /// poll.
-    async fn renew(self, shard: ShardId) -> Option<()> {
-        let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
-        let (_, number, seen) = leases.lock().registrations().into_iter().find(|(of, ..)| *of == shard)?;
-        let peer = cluster.peer(&cluster.leader(&*cluster.known_map()?, shard)?.address);
-        let (shards, valid_until) = (vec![Registration { shard, number, seen }], leases.valid_until());
-        let request = LeaseRequest::Poll { session: self.session(), shards, wait_ms: 0 };
-        if let LeaseReply::Statuses(registrations) = call_lease(&peer, &request, POLL_SLACK).await.ok()?
-            && matches!(&registrations[..], [LeaseStatus::Valid { revokes, .. }] if revokes.is_empty())
-        {
-            leases.renewed(shard, number, seen, valid_until);
-        }
-        Some(())
-    }
-
-    /// Whether this client holds a lease on an inode, and so is notified before others change it.
-    #[must_use]
-    pub fn has_lease(&self, ino: InodeId) -> bool {
-        self.shards.leases.mode(ino).is_some()
-    }
-
-    /// Whether this client holds the exclusive lease, so that no other node reads or changes the inode without revoking
-    /// it.
-    #[must_use]
-    pub fn writes_behind(&self, ino: InodeId) -> bool {
-        self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive)
-    }
-
-    /// Whether a file is in a delegated directory and held exclusively by this client.
-    #[must_use]
-    pub fn is_delegated_file(&self, ino: InodeId) -> bool {
-        self.shards.leases.delegations.has_file(ino)
-    }
-
-    /// Whether a file has unreported writes or reads that will change its attributes on the shard.
-    #[must_use]
-    pub fn has_unreported_changes(&self, ino: InodeId) -> bool {
-        self.files.find(ino).is_some_and(|file| !file.lock().is_reported())
-    }
-
-    /// An inode's cached attributes as its shard has them, if they are valid.
-    #[must_use]
+impl Shards {
     pub fn cached_attr(&self, ino: InodeId) -> Option<Attr> {
-        let Some(file) = self.files.find(ino) else { return self.cached_merged_attr(ino) };
-        let attr = self.shards.leases.attr_through(ino, &file.lease)?;
-        if attr.parts == 0 { Some(attr) } else { self.cached_merged_attr(ino) }
-    }
-
-    /// Background task that renews leases and handles revocations.
-    pub(crate) async fn run_lease_renewal(self) {
-        let mut polls = Polls::default();
-        loop {
-            self.start_polls(&mut polls).await;
-            let leases = &self.shards.leases;
-            let end = leases.lock().next_end(leases.now());
-            let end = end.map(|end| leases.base + Duration::from_nanos(end));
-            tokio::select! {
-                polled = polls.tasks.join_next(), if !polls.tasks.is_empty() => {
-                    if let Some(Ok(polled)) = polled {
-                        polls.in_flight.remove(&polled.0);
-                        self.handle_poll_result(polled).await;
-                    }
-                }
-                () = leases.changed.notified() => {}
-                () = tokio::time::sleep_until(end.unwrap_or_else(Instant::now)), if end.is_some() => self.lapse().await,
-            }
-        }
-    }
-
-    /// Starts or restarts a poll on each host whose registered shards are not covered by a poll in flight.
-    async fn start_polls(&self, polls: &mut Polls) {
-        let Ok(map) = self.shards.cluster.map().await else { return };
-        let mut wanted: BTreeMap<HostId, Vec<Registration>> = BTreeMap::new();
-        for (shard, number, seen) in self.shards.leases.lock().registrations() {
-            if let Some(host) = self.shards.cluster.leader(&map, shard) {
-                wanted.entry(host.id).or_default().push(Registration { shard, number, seen });
-            }
-        }
-        for (host, mut known) in wanted {
-            known.sort_unstable_by_key(|known| known.shard);
-            let about: Vec<(ShardId, u64)> = known.iter().map(|known| (known.shard, known.number)).collect();
-            match polls.in_flight.get(&host) {
-                Some((same, _)) if *same == about => continue,
-                Some((_, old)) => old.abort(),
-                None => {}
-            }
-            let Some(peer) = self.shards.cluster.host(&map, host) else { continue };
-            let (session, valid_until) = (self.session(), self.shards.leases.valid_until());
-            let task = polls.tasks.spawn(async move {
-                let wait_ms = POLL_WAIT.as_millis() as u32;
-                let request = LeaseRequest::Poll { session, shards: known.clone(), wait_ms };
-                match call_lease(&peer, &request, POLL_WAIT + POLL_SLACK).await {
-                    Ok(LeaseReply::Statuses(registrations)) if registrations.len() == known.len() => {
-                        (host, known, valid_until, Some(registrations))
-                    }
-                    failed => {
-                        tracing::debug!(%host, ?failed, "lease poll failed");
-                        tokio::time::sleep(POLL_PAUSE).await;
-                        (host, known, valid_until, None)
-                    }
-                }
-            });
-            polls.in_flight.insert(host, (about, task));
-        }
-    }
-
-    async fn handle_poll_result(&self, (host, known, valid_until, registrations): Polled) {
-        let Some(registrations) = registrations else {
-            // Any request to these shards finds their current leaders.
-            if let Ok(map) = self.shards.cluster.map().await {
-                known.iter().for_each(|known| self.shards.cluster.not_leader(&map, known.shard, host, None));
-            }
-            known.iter().for_each(|known| self.shards.register_in_background(known.shard, known.number));
-            return;
-        };
-        for (known, standing) in known.iter().zip(registrations) {
-            match standing {
-                LeaseStatus::Valid { told, revokes } => {
-                    self.shards.leases.renewed(known.shard, known.number, told, valid_until);
-                    if !revokes.is_empty() {
-                        tokio::spawn(self.clone().return_lease(known.shard, known.number, revokes));
-                    }
-                }
-                LeaseStatus::Unknown => self.shards.register_in_background(known.shard, known.number),
-            }
-        }
+        let Some(file) = self.files.find(ino) else { return self.leases.cached_merged_attr(ino) };
+        let attr = self.leases.attr_through(ino, &file.lease)?;
+        if attr.parts == 0 { Some(attr) } else { self.leases.cached_merged_attr(ino) }
     }
 }

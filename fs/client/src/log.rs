@@ -16,7 +16,6 @@ use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, Ow
 use self::delegation::{Delegations, FreezeGuard, InFlight};
 use crate::ClientError;
 use crate::file::opens::heard;
-use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
 /// How often to try releasing a file at a point when it has no unsent operations, before freezing its mirror.
@@ -418,31 +417,5 @@ impl Shards {
             self.release_file(ino).await;
         }
         Ok(())
-    }
-}
-
-impl Filesystem {
-    /// Sends all operations logged in delegated directories before this call. Reports any lost operations, once.
-    pub async fn sync_names(&self) -> Result<(), ClientError> {
-        let sent = self.shards.log().send().await;
-        // A listener knows whose operations they were.
-        self.shards.leases.delegations.take_lost().filter(|_| !self.files.losses.has_listener()).map_or(sent, Err)
-    }
-
-    /// Places the next 256 subdirectories that this client makes in `dir` by hash, so that their trees use many shards.
-    pub fn spread_subdirectories(&self, dir: InodeId) {
-        self.shards.leases.delegations.spread_below(dir);
-    }
-
-    /// Memory used by the copies of delegated directories and the files created in them, in bytes.
-    #[must_use]
-    pub fn mirror_bytes(&self) -> usize {
-        self.shards.leases.delegations.look(forebay_cache::DelegationCache::bytes)
-    }
-
-    /// Number of local operations that no shard has acknowledged yet.
-    #[must_use]
-    pub fn operations_not_sent(&self) -> u64 {
-        self.shards.leases.delegations.look(forebay_cache::DelegationCache::pending)
     }
 }

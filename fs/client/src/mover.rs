@@ -22,7 +22,7 @@ use crate::cluster::RetryBudget;
 use crate::dedup::Claim;
 use crate::filesystem::Filesystem;
 use crate::namespace::{self, NewEntry};
-use crate::read::joined;
+use crate::read::fetcher::joined;
 use crate::stripe::ReadError;
 use crate::stripe::pool::UncommittedStripe;
 use crate::write_back::Written;
@@ -51,7 +51,7 @@ impl MoverOps<'_> {
         mode: u16,
         content: NewContent,
     ) -> Result<NewEntry, ClientError> {
-        self.fs.placed((parent, name), |parent| self.import_in(parent, name, mode, content.clone())).await
+        self.fs.names.placed((parent, name), |parent| self.import_in(parent, name, mode, content.clone())).await
     }
 
     async fn import_in(
@@ -67,14 +67,14 @@ impl MoverOps<'_> {
         let (node, mode) = (NewNode::File, mode.into());
         let op = MutateOp::Create { parent, name, node, mode, exclusive: false, open: false, content };
         let reply = self.fs.shards.mutate(parent.shard(), &Cred::ROOT, op).await?;
-        self.fs.entry(reply).await
+        self.fs.names.entry(reply).await
     }
 
     /// Reads one extent, whatever the file's map is by now. [`Errno::Again`] if its data was freed because nothing
     /// references it any more. An extent in a cold tier is an error.
     pub async fn read_extent(self, extent: &Extent) -> Result<Bytes, ClientError> {
         let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
-        self.fs.fetch_of(None, extent, &mut attempts).await.map(joined).map_err(|error| match error {
+        self.fs.fetcher.fetch_of(None, extent, &mut attempts).await.map(joined).map_err(|error| match error {
             ReadError::Gone => Errno::Again.into(),
             ReadError::Failed(error) => error,
         })
@@ -86,7 +86,7 @@ impl MoverOps<'_> {
         let mut first = None;
         let mut all = Vec::new();
         loop {
-            let known = self.fs.fetch_extents(ino, ByteRange::between(at, range.end())).await?;
+            let known = self.fs.fetcher.fetch_extents(ino, ByteRange::between(at, range.end())).await?;
             all.extend(known.extents.iter().cloned());
             let attr = *first.get_or_insert(known.attr);
             let next = known.range.end();
@@ -99,12 +99,12 @@ impl MoverOps<'_> {
 
     /// The first offset in `range` that is not in a hole.
     pub async fn first_data(self, ino: InodeId, range: ByteRange) -> Result<Option<u64>, ClientError> {
-        Ok(self.fs.fetch_extents(ino, range).await?.extents.first().map(|extent| extent.range.offset))
+        Ok(self.fs.fetcher.fetch_extents(ino, range).await?.extents.first().map(|extent| extent.range.offset))
     }
 
     /// The lifetime class of a file's stripes.
     pub async fn lifetime_class(self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
-        Ok(self.fs.fetch_extents(ino, ByteRange::new(0, 1)).await?.class)
+        Ok(self.fs.fetcher.fetch_extents(ino, ByteRange::new(0, 1)).await?.class)
     }
 
     /// Writes file data without committing it: a small amount inline, more into stripes of `class`. Pass the result to

@@ -13,7 +13,9 @@ use forebay_types::{Attr, InodeId, limits};
 use forebay_wire::meta::DirEntry;
 use tokio::sync::Notify;
 
-use crate::filesystem::Filesystem;
+use crate::namespace::local::LocalView;
+use crate::read::fetcher::Fetcher;
+use crate::shard::Shards;
 
 /// A predictor, shared between tasks.
 #[derive(Default)]
@@ -50,17 +52,13 @@ impl PrefetchState {
     }
 }
 
-/// Prefetches through a filesystem's session, into its caches.
-#[derive(Clone, Copy)]
-pub(crate) struct Prefetcher<'a> {
-    fs: &'a Filesystem,
-    state: &'a PrefetchState,
-}
-
-impl Filesystem {
-    pub(crate) fn prefetcher(&self) -> Prefetcher<'_> {
-        Prefetcher { fs: self, state: &self.prefetch }
-    }
+/// Prefetches through a session, into its caches.
+#[derive(Clone)]
+pub(crate) struct Prefetcher {
+    pub shards: Shards,
+    pub local: LocalView,
+    pub fetcher: Arc<Fetcher>,
+    pub state: Arc<PrefetchState>,
 }
 
 /// Whether one request opens all files of a directory.

@@ -6,10 +6,11 @@ use std::time::Duration;
 use forebay_net::{Handler, PeerInfo};
 use forebay_types::{Attr, LifetimeClass, ObjectRef, ShardId, TierId};
 use forebay_wire::frame::Service;
-use forebay_wire::meta::{MetaAnswer, MetaCall, MetaRequest};
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MetaRequest, ReadOp};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};
 
 use super::*;
+use crate::Filesystem;
 use crate::read::extent_cache::tests::attr;
 use crate::shard::tests::{cluster_answer, cluster_of};
 

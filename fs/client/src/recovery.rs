@@ -23,6 +23,7 @@ use futures::StreamExt;
 use tokio::time::{sleep, timeout};
 
 use crate::journal::{self, Entry, Notes, SessionEntry, Subject, WriteEntry};
+use crate::leases::keeper::LeaseKeeper;
 use crate::leases::{InheritedLeases, Leases};
 use crate::namespace::expect_attr;
 use crate::session::{SequenceGuard, Session};
@@ -262,7 +263,7 @@ impl Recovery {
         let leases = &self.fs.shards.leases;
         let no_release = leases.releases.write().await;
         let renew = async {
-            let _ = timeout(RENEWAL_TIME, self.fs.clone().run_lease_renewal()).await;
+            let _ = timeout(RENEWAL_TIME, LeaseKeeper::clone(&self.fs.keeper).run_lease_renewal()).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -274,7 +275,7 @@ impl Recovery {
             *inherited = InheritedLeases { expiry: inherited.expiry, ..InheritedLeases::default() };
         }
         drop(no_release);
-        self.fs.spawn("lease-renewal", Filesystem::run_lease_renewal);
+        self.fs.spawn("lease-renewal", |fs| LeaseKeeper::clone(&fs.keeper).run_lease_renewal());
         if self.has_pins || !self.sent.is_empty() || !self.patches.is_empty() {
             self.register();
         }

@@ -49,8 +49,8 @@ impl SnapshotReader {
         let request = |parent: InodeId| {
             self.fs.shards.read(parent.shard(), cred, ReadOp::Lookup { parent, name: Bytes::copy_from_slice(name) })
         };
-        match self.fs.placed((parent, name), request).await? {
-            MetaReply::Entry { attr: Some(attr), .. } => self.fs.whole(attr).await,
+        match self.fs.names.placed((parent, name), request).await? {
+            MetaReply::Entry { attr: Some(attr), .. } => self.fs.names.whole(attr).await,
             MetaReply::Entry { ino, .. } => self.getattr(ino).await,
             _ => Err(ClientError::UnexpectedReply { what: "a name" }),
         }
@@ -59,7 +59,7 @@ impl SnapshotReader {
     /// Attributes of an inode.
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, ClientError> {
         let reply = self.fs.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await?;
-        self.fs.whole(expect_attr(reply)?).await
+        self.fs.names.whole(expect_attr(reply)?).await
     }
 
     /// Returns the entries after a cookie (0 for the start), and whether the directory ends with them. Requested
@@ -72,7 +72,7 @@ impl SnapshotReader {
         limit: u32,
         with_attrs: bool,
     ) -> Result<(Vec<DirEntry>, bool), ClientError> {
-        self.fs.list_parts(cred, dir, after, limit, with_attrs).await
+        self.fs.names.list_parts(cred, dir, after, limit, with_attrs).await
     }
 
     /// [`Filesystem::list_sorted`] in the snapshot.

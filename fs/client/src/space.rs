@@ -1,11 +1,13 @@
 //! Free space and usage (`statfs`).
 
 pub(crate) mod freed;
+mod quotas;
 pub(crate) mod reserved;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs, limits};
+use forebay_types::{Cred, Owner, Space, Statfs, limits};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::DriveSpace;
 use forebay_wire::level::Level;
@@ -15,7 +17,8 @@ use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::filesystem::Filesystem;
+use crate::file::Files;
+use crate::namespace::reader::NamespaceReader;
 use crate::shard::Shards;
 
 /// How long free space is cached. Many programs call `statfs` on every open (MPI-IO does, to detect the filesystem
@@ -57,26 +60,18 @@ impl CachedSpace {
     }
 }
 
-impl Filesystem {
-    /// [`Self::statfs`] for an inode, restricted to the directory quota that it is charged to, if any.
-    pub async fn statfs_of(&self, ino: InodeId) -> Result<Statfs, ClientError> {
-        let op = ReadOp::QuotaDir { ino };
-        let dir = match self.shards.read(ino.shard(), &Cred::ROOT, op).await {
-            Ok(MetaReply::QuotaDir(dir)) => dir,
-            // An unlinked open file: the directory that it is charged to is no longer known.
-            Err(ClientError::Posix(Errno::NoEntry)) => None,
-            Ok(_) => return Err(ClientError::UnexpectedReply { what: "QuotaDir" }),
-            Err(error) => return Err(error),
-        };
-        let all = self.latest_space().await?;
-        match dir {
-            Some(dir) => self.quota().within_quota(dir, all).await,
-            None => Ok(all),
-        }
-    }
+/// Measures a filesystem's free space.
+pub(crate) struct SpaceMeter {
+    pub shards: Shards,
+    pub files: Arc<Files>,
+    pub names: Arc<NamespaceReader>,
+    pub cached_space: Arc<CachedSpace>,
+    pub unreserved: Arc<reserved::Unreserved>,
+}
 
+impl SpaceMeter {
     /// [`Self::statfs`], from the cache if a recent result exists.
-    pub(crate) async fn latest_space(&self) -> Result<Statfs, ClientError> {
+    pub async fn latest_space(&self) -> Result<Statfs, ClientError> {
         // Concurrent callers share one query.
         let mut known = self.cached_space.statfs.lock().await;
         if let Some((at, space)) = *known
@@ -89,12 +84,10 @@ impl Filesystem {
         Ok(space)
     }
 
-    /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead,
-    /// within the filesystem's capacity.
     pub async fn statfs(&self) -> Result<Statfs, ClientError> {
-        let ((mut space, usage), capacity) = futures::try_join!(self.unreserved_space(), self.quota().capacity())?;
+        let ((mut space, usage), capacity) = futures::try_join!(self.unreserved_space(), self.shards.capacity())?;
         if let Some(capacity) = capacity {
-            let used = self.quota().usage(&[Owner::FILESYSTEM]).await?.first().map_or(0, |(used, _)| used.bytes);
+            let used = self.shards.quota_usage(&[Owner::FILESYSTEM]).await?.first().map_or(0, |(used, _)| used.bytes);
             space.total_bytes = space.total_bytes.min(capacity);
             space.free_bytes = space.free_bytes.min(capacity.saturating_sub(used));
         }
@@ -102,14 +95,14 @@ impl Filesystem {
     }
 
     /// The space of the drives less what `fallocate` has reserved in any filesystem, and this filesystem's usage.
-    pub(crate) async fn unreserved_space(&self) -> Result<(Statfs, Space), ClientError> {
+    pub async fn unreserved_space(&self) -> Result<(Statfs, Space), ClientError> {
         let (space, (usage, reserved)) = futures::try_join!(self.space(), self.usage_and_reserved())?;
         Ok((Statfs { free_bytes: space.free_bytes.saturating_sub(reserved), ..space }, usage))
     }
 
     /// The unreserved bytes for a small reservation of `len` bytes. While there are plenty, they come from a recent
     /// result, from which `len` is then deducted.
-    pub(crate) async fn draw_unreserved(&self, len: u64) -> Result<u64, ClientError> {
+    pub async fn draw_unreserved(&self, len: u64) -> Result<u64, ClientError> {
         // Concurrent callers share one query.
         let mut known = self.cached_space.unreserved.lock().await;
         let (at, free) = match *known {
@@ -125,14 +118,13 @@ impl Filesystem {
 
     /// Makes the next `statfs` ask again after a reservation. Unless that was [drawn](Self::draw_unreserved), the next
     /// small reservation asks again too.
-    pub(crate) async fn forget_space(&self, was_drawn: bool) {
+    pub async fn forget_space(&self, was_drawn: bool) {
         *self.cached_space.statfs.lock().await = None;
         if !was_drawn {
             *self.cached_space.unreserved.lock().await = None;
         }
     }
 
-    /// The space and inodes used by files, and the bytes saved by compression.
     pub async fn usage(&self) -> Result<Space, ClientError> {
         Ok(self.usage_and_reserved().await?.0)
     }
@@ -152,7 +144,7 @@ impl Filesystem {
     }
 
     /// The space of the hot drives. Waits until half of them have reported to a new leader of the cluster group.
-    pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
+    pub async fn space(&self) -> Result<Statfs, ClientError> {
         let (cluster, mut attempts) = (&self.shards.cluster, self.shards.cluster.retry_budget());
         loop {
             let space = if cluster.level() >= Level::FOUR {
@@ -161,7 +153,7 @@ impl Filesystem {
                 };
                 space
             } else {
-                self.status().await.map(|status| DriveSpace::of(&status.map, &status.drives))?
+                cluster.status().await.map(|status| DriveSpace::of(&status.map, &status.drives))?
             };
             match space {
                 Some(DriveSpace { total_bytes, free_bytes }) => {

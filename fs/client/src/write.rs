@@ -155,7 +155,7 @@ impl Filesystem {
         let locks_lost = file.times_lock_lost();
         self.shards.check_handle_of(ino)?;
         self.shards.announce_writer(ino).await?;
-        self.admit_write(ino, data.len()).await?;
+        self.space.admit_write(ino, data.len()).await?;
         let admission = self.write_back.admit(&file, ByteRange::new(offset, data.len() as u64)).await?;
         file.until_merged().await;
         Ok(Write { file, locks_lost, writer, author, data, admission })

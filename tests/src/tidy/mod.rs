@@ -4,6 +4,7 @@
 //! in an in-memory tree.
 
 mod arrows;
+mod client;
 mod files;
 mod licences;
 mod links;
@@ -13,6 +14,7 @@ mod readme;
 mod tree;
 
 pub use arrows::check as arrows;
+pub use client::check as client;
 pub use files::{check as files, long as long_files};
 pub use licences::check as licences;
 pub use links::{check as links, error_codes};

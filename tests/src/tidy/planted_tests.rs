@@ -170,3 +170,13 @@ fn an_undocumented_error_code_is_found() {
     ]);
     assert_eq!(at(&error_codes(&tree)), [("stager/src/a.rs", 2)]);
 }
+
+#[test]
+fn a_part_that_knows_the_filesystem_and_more_internal_methods_are_found() {
+    let methods = |method: &str| format!("impl Filesystem {{\n{}}}\n", format!("    {method}() {{}}\n").repeat(200));
+    let part = ("fs/client/src/leases/keeper.rs", "use crate::Filesystem;\n");
+    let found = client(&Tree::of(&[part, ("fs/client/src/write.rs", &methods("pub async fn exported"))]));
+    assert_eq!(at(&found), [(part.0, 1)]);
+    let found = client(&Tree::of(&[("fs/client/src/write.rs", &methods("pub(crate) async fn internal"))]));
+    assert!(found.len() == 1 && found[0].message.contains("has 200 internal"), "{:?}", at(&found));
+}

@@ -78,7 +78,7 @@ impl Checker<'_> {
                 inodes = inodes.saturating_add(part.used_inodes);
             }
         }
-        let bytes = self.fs.space().await.map_or(0, |space| space.total_bytes.saturating_sub(space.free_bytes));
+        let bytes = self.fs.space.space().await.map_or(0, |space| space.total_bytes.saturating_sub(space.free_bytes));
         inodes.max(bytes >> 20)
     }
 

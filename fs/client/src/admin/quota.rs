@@ -43,32 +43,17 @@ impl Quotas<'_> {
 
     /// One shard's usage for each owner, in order. Takes at most [`limits::OWNERS_PER_MESSAGE`] owners.
     pub async fn usage_in_shard(self, shard: ShardId, owners: &[Owner]) -> Result<Vec<OwnerUsage>, ClientError> {
-        let op = ReadOp::OwnerUsage { owners: owners.to_vec() };
-        match self.fs.shards.read(shard, &Cred::ROOT, op).await? {
-            MetaReply::OwnerUsage(usage) if usage.len() == owners.len() => Ok(usage),
-            _ => Err(ClientError::UnexpectedReply { what: "OwnerUsage" }),
-        }
+        self.fs.shards.usage_in_shard(shard, owners).await
     }
 
     /// Each owner's usage over all shards, in order, and whether every shard enforces a limit for it.
     pub async fn usage(self, owners: &[Owner]) -> Result<Vec<(Space, bool)>, ClientError> {
-        let map = self.fs.shards.cluster.map().await?;
-        let mut all = vec![(Space::default(), true); owners.len()];
-        for (owners, all) in owners.chunks(limits::OWNERS_PER_MESSAGE).zip(all.chunks_mut(limits::OWNERS_PER_MESSAGE)) {
-            let asked = map.shards.iter().map(|shard| self.usage_in_shard(shard.id, owners));
-            for shard in futures::future::try_join_all(asked).await? {
-                for ((space, limited), usage) in all.iter_mut().zip(shard) {
-                    *space = space.plus(usage.used);
-                    *limited &= usage.budget.is_some();
-                }
-            }
-        }
-        Ok(all)
+        self.fs.shards.quota_usage(owners).await
     }
 
     /// The filesystem's capacity in bytes, if it has one.
     pub async fn capacity(self) -> Result<Option<u64>, ClientError> {
-        Ok(self.of_directory(InodeId::ROOT).await?.and_then(|quota| quota.hard.bytes))
+        self.fs.shards.capacity().await
     }
 
     /// Sets or removes the filesystem's capacity. It takes effect when the shards get their budgets.
@@ -86,13 +71,7 @@ impl Quotas<'_> {
 
     /// A directory's own quota, if it has one.
     pub async fn of_directory(self, dir: InodeId) -> Result<Option<Quota>, ClientError> {
-        let owner = Owner::Directory(dir);
-        let before = dir.0.checked_sub(1).map(|before| Owner::Directory(InodeId(before)));
-        let op = ReadOp::Quotas { after: before, limit: 1 };
-        let MetaReply::Quotas(found) = self.fs.shards.read(ShardId(0), &Cred::ROOT, op).await? else {
-            return Err(ClientError::UnexpectedReply { what: "Quotas" });
-        };
-        Ok(found.first().filter(|state| state.owner == owner).and_then(|state| state.quota))
+        self.fs.shards.directory_quota(dir).await
     }
 
     /// Restricts `all` to a directory's quota: its hard limits, or the soft ones where no hard limit is set.

@@ -9,7 +9,6 @@ use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 
 use crate::cluster::{CALL_TIMEOUT, RetryBudget};
-use crate::filesystem::Filesystem;
 use crate::{ClientError, Cluster};
 
 /// How long one poll waits for progress, in milliseconds.
@@ -183,7 +182,7 @@ impl Cluster {
     }
 }
 
-impl Filesystem {
+impl Cluster {
     /// Runs a recall that a reader waits for, for at most ten times the operation timeout. It moves to another host if
     /// its own cannot reach the tier. It stops, and returns the error, at one for which `gives_up` holds.
     pub(crate) async fn run_recall(
@@ -191,20 +190,20 @@ impl Filesystem {
         spec: TaskSpec,
         gives_up: impl Fn(&TierError) -> bool,
     ) -> Result<(), ClientError> {
-        let budget = RetryBudget::new(self.cluster().options().timeout.max(Duration::from_secs(1)) * 10);
+        let budget = RetryBudget::new(self.options().timeout.max(Duration::from_secs(1)) * 10);
         let recall = async {
             let mut patience = MOVE_AFTER;
             loop {
-                let (task, host) = self.cluster().choose_mover().await?;
-                let Some(error) = self.cluster().run_until_stuck(task, spec.clone(), patience, &gives_up).await? else {
+                let (task, host) = self.choose_mover().await?;
+                let Some(error) = self.run_until_stuck(task, spec.clone(), patience, &gives_up).await? else {
                     return Ok(());
                 };
                 // A task that goes on only makes later reads faster.
-                let _ = self.cluster().cancel_task(task).await;
+                let _ = self.cancel_task(task).await;
                 if gives_up(&error) {
                     return Err(error.into());
                 }
-                self.cluster().avoid_mover(host);
+                self.avoid_mover(host);
                 patience *= 2;
             }
         };

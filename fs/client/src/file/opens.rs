@@ -148,6 +148,25 @@ impl Shards {
             }
         }
     }
+
+    /// Whether a file's close may be deferred, so that read-only opens and closes need no RPC. The file must be cached
+    /// and have a link, so that removing it revokes this client's lease.
+    pub(crate) fn may_defer_close(&self, ino: InodeId) -> bool {
+        let leases = &self.leases;
+        let is_named = || leases.attr(ino).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0);
+        !leases.delegations.has_file(ino) && is_named()
+    }
+
+    /// After a close was deferred, wakes the background task that has to send it soon, if any.
+    pub(crate) fn note_deferred_close(&self) {
+        let opens = self.opens.lock();
+        if opens.is_over_limit() {
+            self.opens.crowded.notify_one();
+        }
+        if opens.has_batch() {
+            self.opens.batched.notify_one();
+        }
+    }
 }
 
 impl Filesystem {
@@ -167,16 +186,21 @@ impl Filesystem {
             let opens = opens.lock();
             !opens.is_open(ino) && !opens.is_close_deferred(ino)
         };
-        if read && !write && self.may_skip_search_check(cred) && is_closed() && self.may_defer_close(ino) {
-            Box::pin(self.prefetcher().before_open(cred, ino)).await;
+        if read
+            && !write
+            && self.shards.leases.may_skip_search_check(cred)
+            && is_closed()
+            && self.shards.may_defer_close(ino)
+        {
+            Box::pin(self.names.prefetcher.before_open(cred, ino)).await;
         }
         let _turn = opens.turn(ino).await;
         let is_known = opens.lock().open(ino, write);
-        if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {
+        if is_known && self.shards.leases.may_skip_search_check(cred) && self.shards.may_defer_close(ino) {
             self.opened(ino);
-            let sequel = self.prefetch.files.lock().used(ino);
+            let sequel = self.names.prefetcher.state.files.lock().used(ino);
             if let Some(sequel) = sequel {
-                self.prefetcher().open_next(sequel);
+                self.names.prefetcher.open_next(sequel);
             }
             return Ok(());
         }
@@ -193,15 +217,15 @@ impl Filesystem {
             }
         };
         self.opened(ino);
-        self.learn_extents(ino, 0, reply);
+        self.fetcher.learn_extents(ino, 0, reply);
         // Opening a delegated file needs no RPC, so it triggers no prefetch.
-        let next = if read && !write && self.may_defer_close(ino) {
-            self.prefetch.files.lock().opened(ino, cred)
+        let next = if read && !write && self.shards.may_defer_close(ino) {
+            self.names.prefetcher.state.files.lock().opened(ino, cred)
         } else {
             None
         };
         if let Some(next) = next {
-            self.prefetcher().open_next(next);
+            self.names.prefetcher.open_next(next);
         }
         Ok(())
     }
@@ -227,40 +251,21 @@ impl Filesystem {
             }
         }
         let _turn = self.shards.opens.turn(ino).await;
-        let rest_from = self.may_defer_close(ino).then(|| self.shards.leases.now());
+        let rest_from = self.shards.may_defer_close(ino).then(|| self.shards.leases.now());
         let closed = self.shards.opens.lock().close(ino, rest_from);
         if closed != CloseOutcome::StaysOpen {
-            self.end_read_ahead(ino);
+            self.fetcher.end_read_ahead(ino);
         }
         match closed {
             CloseOutcome::StaysOpen => flushed,
             CloseOutcome::Deferred => {
-                self.note_deferred_close();
+                self.shards.note_deferred_close();
                 flushed
             }
             CloseOutcome::Ends { told } => {
                 self.files.forget(ino);
                 flushed.and(self.shards.close(ino, told).await)
             }
-        }
-    }
-
-    /// Whether a file's close may be deferred, so that read-only opens and closes need no RPC. The file must be cached
-    /// and have a link, so that removing it revokes this client's lease.
-    pub(crate) fn may_defer_close(&self, ino: InodeId) -> bool {
-        let leases = &self.shards.leases;
-        let is_named = || leases.attr(ino).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0);
-        !leases.delegations.has_file(ino) && is_named()
-    }
-
-    /// After a close was deferred, wakes the background task that has to send it soon, if any.
-    pub(crate) fn note_deferred_close(&self) {
-        let opens = self.shards.opens.lock();
-        if opens.is_over_limit() {
-            self.shards.opens.crowded.notify_one();
-        }
-        if opens.has_batch() {
-            self.shards.opens.batched.notify_one();
         }
     }
 
@@ -279,9 +284,9 @@ impl Filesystem {
             let _ = tokio::time::timeout(DEFERRED_CLOSE_INTERVAL, self.shards.opens.crowded.notified()).await;
             let now = self.shards.leases.now();
             self.shards.flush_deferred_closes(|opens| opens.flush_expired_closes(now));
-            let unheard = self.prefetch.files.lock().unheard();
+            let unheard = self.names.prefetcher.state.files.lock().unheard();
             if let Some(unheard) = unheard {
-                self.prefetcher().open_next(unheard);
+                self.names.prefetcher.open_next(unheard);
             }
         }
     }

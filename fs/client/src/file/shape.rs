@@ -35,7 +35,7 @@ impl Filesystem {
         let Some(size) = set.size else { return self.setattr(cred, ino, set).await };
         let file = self.files.get(ino);
         file.until_merged().await;
-        let _one_at_a_time = self.lock_whole(&file).await;
+        let _one_at_a_time = self.write_back.lock_whole(&file).await;
         self.write_back.flush_locked(&file, size).await?;
         file.lock().cuts_begun += 1;
         let discards = !file.lock().journaled.is_empty();
@@ -85,9 +85,9 @@ impl Filesystem {
         let is_small = reserves && !zero && range.len <= limits::LOGGED_RESERVE_BYTES;
         let draws = is_small && self.shards.leases.delegations.may_grow(ino);
         let free_bytes = if draws {
-            self.draw_unreserved(range.len).await?
+            self.space.draw_unreserved(range.len).await?
         } else if reserves || !zero {
-            self.unreserved_space().await?.0.free_bytes
+            self.space.unreserved_space().await?.0.free_bytes
         } else {
             u64::MAX
         };
@@ -100,7 +100,7 @@ impl Filesystem {
         }
         let file = self.files.get(ino);
         file.until_merged().await;
-        let _one_at_a_time = self.lock_whole(&file).await;
+        let _one_at_a_time = self.write_back.lock_whole(&file).await;
         self.write_back.flush_locked(&file, TO_END).await?;
         let op = match reserves {
             true => MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes },
@@ -109,7 +109,7 @@ impl Filesystem {
         let result = self.shards.mutate(ino.shard(), &Cred::ROOT, op).await.and_then(expect_attr);
         file.lock().known.clear();
         if reserves {
-            self.forget_space(draws).await;
+            self.space.forget_space(draws).await;
         }
         result.map(drop)
     }
@@ -152,16 +152,16 @@ impl Filesystem {
         // Lock in inode order, so that two copies in opposite directions cannot deadlock.
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
         tokio::join!(first.until_merged(), second.until_merged());
-        let _first = self.lock_whole(&first).await;
+        let _first = self.write_back.lock_whole(&first).await;
         self.write_back.flush_locked(&first, TO_END).await?;
-        let _second = if from == to { None } else { Some(self.lock_whole(&second).await) };
+        let _second = if from == to { None } else { Some(self.write_back.lock_whole(&second).await) };
         if from != to {
             self.write_back.flush_locked(&second, TO_END).await?;
         }
         let op = if is_apart {
             // The source's shard can share only stripes that it knows of.
             self.shards.let_go(from).await?;
-            let known = self.fetch_extents(from, range).await?;
+            let known = self.fetcher.fetch_extents(from, range).await?;
             // Nothing would keep the collector from deleting the object before the other shard references it.
             if known.extents.iter().any(is_evicted) {
                 return Err(Errno::CrossDevice.into());
@@ -214,9 +214,9 @@ impl Filesystem {
             // The cached window serves many seeks from hole to hole. Past it, request the whole rest, which may be
             // terabytes of hole.
             let known = if at == offset {
-                self.extents(&file, ByteRange::new(at, 1)).await?
+                self.fetcher.extents(&file, ByteRange::new(at, 1)).await?
             } else {
-                self.fetch_extents(ino, rest).await?
+                self.fetcher.fetch_extents(ino, rest).await?
             };
             let size = known.attr.size;
             if offset >= size {

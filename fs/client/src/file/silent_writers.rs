@@ -61,8 +61,8 @@ impl Filesystem {
     pub(super) fn may_open_silently(&self, cred: &Cred, ino: InodeId) -> bool {
         let expects_no_change = self.shards.opens.lock().expects_no_change();
         expects_no_change
-            && self.may_skip_search_check(cred)
-            && self.may_defer_close(ino)
+            && self.shards.leases.may_skip_search_check(cred)
+            && self.shards.may_defer_close(ino)
             && self.shards.leases.attr(ino).is_some_and(|attr| !attr.sealed)
     }
 

@@ -128,16 +128,19 @@ async fn leased_file_is_read_while_the_node_wide_locks_are_held() {
     cluster.learn(map);
     let fs = Filesystem::mount(&cluster, "scratch", "c").await.unwrap();
     fs.set_read_ahead(1 << 20);
-    fs.read_around.keep(AROUND, 0, vec![CONTENT[2..4].into()]);
-    let _block = fs.add_block(AHEAD, CONTENT[4..].into());
+    fs.fetcher.read_around.keep(AROUND, 0, vec![CONTENT[2..4].into()]);
+    let _block = fs.fetcher.add_block(AHEAD, CONTENT[4..].into());
     fs.read(FILE, 0, WHOLE.len as u32).await.unwrap();
     // No other task runs from here on, so this copy stays current.
     let shards = &fs.shards;
     shards.leases.lock().renewed(FILE.shard(), 1, 0, u64::MAX);
     assert!(fs.attr_for_read(FILE).is_some());
     let _held = (shards.leases.lock(), shards.locks.held(), shards.accesses.hold());
-    let _held_for_data =
-        (fs.read_around.hold(), fs.read_ahead.hold_all_but(FILE), fs.blocks.hold_all_but(Source::Stripe(AHEAD)));
+    let _held_for_data = (
+        fs.fetcher.read_around.hold(),
+        fs.fetcher.read_ahead.hold_all_but(FILE),
+        fs.fetcher.blocks.hold_all_but(Source::Stripe(AHEAD)),
+    );
     let ((done, result), reader, runtime) = (mpsc::channel(), fs.clone(), tokio::runtime::Handle::current());
     let read = shards.leases.delegations.look(|_| {
         std::thread::spawn(move || {

@@ -14,8 +14,8 @@ use forebay_types::ShardId;
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use futures::future::join_all;
 
+use super::keeper::LeaseKeeper;
 use super::{Leases, POLL_PAUSE, POLL_SLACK};
-use crate::filesystem::Filesystem;
 
 /// Eviction scans all leases, so it takes 1/`PART` of them at a time.
 const PART: usize = 16;
@@ -51,6 +51,10 @@ impl AttrPrefetch {
 }
 
 impl Leases {
+    pub fn enforce_limit(&self) {
+        self.is_limit_enforced.store(true, Relaxed);
+    }
+
     /// Lets eviction catch up with a caller that is about to take another lease. This cannot wait until it has: the
     /// caller may hold a directory lock in the kernel that a release needs.
     pub async fn yield_to_eviction(&self) {
@@ -60,31 +64,19 @@ impl Leases {
             Box::pin(tokio::time::sleep(LOOKUP_DELAY)).await;
         }
     }
-}
-
-impl Filesystem {
-    /// Slows lookups down while the client has 50% more leases than
-    /// [`ClientOptions::most_leases`](crate::ClientOptions::most_leases). Otherwise applications can outrun eviction.
-    pub fn enforce_lease_limit(&self) {
-        self.shards.leases.is_limit_enforced.store(true, Relaxed);
-    }
 
     /// Whether the lease limit allows this prefetch.
-    pub(crate) fn has_lease_capacity(&self, ahead: AttrPrefetch) -> bool {
-        ahead.fits(self.leases(), self.shards.leases.most)
+    pub fn has_lease_capacity(&self, ahead: AttrPrefetch) -> bool {
+        ahead.fits(self.lock().len(), self.most)
     }
+}
 
-    /// Number of leased inodes.
-    #[must_use]
-    pub fn leases(&self) -> usize {
-        self.shards.leases.lock().len()
-    }
-
+impl LeaseKeeper {
     /// Background task that evicts leases whenever there are too many.
-    pub(crate) async fn run_lease_eviction(self) {
+    pub async fn run_lease_eviction(self) {
         let leases = &self.shards.leases;
         loop {
-            if self.leases() <= leases.most {
+            if leases.lock().len() <= leases.most {
                 leases.crowded.notified().await;
                 continue;
             }
@@ -113,7 +105,8 @@ impl Filesystem {
         let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
         let peer = cluster.peer(&cluster.leader(&*cluster.known_map()?, shard)?.address);
         let (number, inodes) = (leases.lock().number(shard), old.iter().map(|old| old.ino).collect());
-        let request = LeaseRequest::Offer { session: self.session(), shard, number, fs: self.id(), inodes };
+        let request =
+            LeaseRequest::Offer { session: self.shards.session.id(), shard, number, fs: self.shards.fs, inodes };
         // If this host is not the leader, the polls will find the new one.
         call_lease(&peer, &request, POLL_SLACK).await.ok().filter(|reply| *reply == LeaseReply::Done)?;
         let asked = async {

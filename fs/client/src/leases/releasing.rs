@@ -10,9 +10,9 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
+use super::keeper::LeaseKeeper;
 use super::{AT_ONCE, Leases, POLL_PAUSE, POLL_SLACK};
 use crate::ClientError;
-use crate::filesystem::Filesystem;
 
 /// Longest wait for a reply in flight that may grant the lease being revoked.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
@@ -51,7 +51,7 @@ impl Leases {
     }
 }
 
-impl Filesystem {
+impl LeaseKeeper {
     /// Handles revocations from a shard's leader.
     pub(super) async fn return_lease(self, shard: ShardId, number: u64, revokes: Vec<Revoke>) {
         drop(self.shards.leases.releases.read().await);
@@ -133,7 +133,7 @@ impl Filesystem {
         if self.shards.leases.delegations.has_file(ino) {
             self.settle_for_others(ino).await;
         }
-        if let Err(error) = self.cluster().for_others(self.shards.return_lease(ino)).await {
+        if let Err(error) = self.shards.cluster.for_others(self.shards.return_lease(ino)).await {
             tracing::warn!(%ino, %error, "released a lease before local operations were sent");
             self.shards.end_delegations(ino.shard(), self.shards.leases.unprotected_since_ms(ino.shard()));
         }
@@ -145,18 +145,18 @@ impl Filesystem {
             return self.settle_for_others(ino).await;
         }
         if let Some(file) = self.files.find(ino) {
-            self.flush_for_others(ino, Box::pin(self.flush_ranges(&file))).await;
+            self.flush_for_others(ino, Box::pin(self.write_back.flush_ranges(&file))).await;
         }
     }
 
     /// Flushes a file before other clients get access to it.
-    pub(crate) async fn settle_for_others(&self, ino: InodeId) {
+    pub async fn settle_for_others(&self, ino: InodeId) {
         self.flush_for_others(ino, Box::pin(self.write_back.settle(ino))).await;
     }
 
     /// If `flush` fails, the data is replayed later, so that it overwrites nothing that the others write meanwhile.
     async fn flush_for_others(&self, ino: InodeId, flush: BoxFuture<'_, Result<(), ClientError>>) {
-        if let Err(error) = self.cluster().for_others(flush).await {
+        if let Err(error) = self.shards.cluster.for_others(flush).await {
             tracing::warn!(%ino, %error, "released a lease before dirty data was written back");
             self.files.replay_dirty(ino, self.shards.leases.unprotected_since_ms(ino.shard()));
         }
@@ -165,7 +165,7 @@ impl Filesystem {
     /// Reports releases until the leader accepts them or the registration changes. The leader waits for them for as
     /// long as this session keeps polling.
     async fn report_released(&self, shard: ShardId, number: u64, leases: Vec<ReleasedLease>) {
-        let request = LeaseRequest::Give { session: self.session(), shard, number, leases };
+        let request = LeaseRequest::Give { session: self.shards.session.id(), shard, number, leases };
         let cluster = &self.shards.cluster;
         self.shards.leases.given.notify_waiters();
         while self.shards.session.check().is_ok() && self.shards.leases.lock().number(shard) == number {

@@ -207,7 +207,8 @@ impl Filesystem {
     /// Records that an application listed a directory or read a symlink.
     pub fn record_access(&self, ino: InodeId) {
         let (shards, at) = (&self.shards, wall_clock());
-        let counts = shards.leases.attr(ino).is_some_and(|attr| self.with_local_changes(attr).access_counts(at));
+        let counts =
+            shards.leases.attr(ino).is_some_and(|attr| self.names.local.with_local_changes(attr).access_counts(at));
         if counts && shards.mutate_at_once(&Cred::ROOT, &MutateOp::Accessed { ino, at }).is_none() {
             shards.accesses.add_listing_access(ino, at);
         }

@@ -1,7 +1,7 @@
 //! Attributes and extended attributes.
 
 use bytes::Bytes;
-use forebay_types::{Attr, Cred, Errno, InodeId};
+use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, SetAttr, XattrWhen};
 
 use crate::ClientError;
@@ -32,7 +32,7 @@ impl Filesystem {
         }
         let op = MutateOp::SetAttr { ino, set };
         let attr = self.shards.mutate(ino.shard(), cred, op).await.and_then(expect_attr);
-        self.parts_changed(ino);
+        self.names.parts_changed(ino);
         let attr = attr?;
         if let Some(file) = &file
             && stays.is_some()
@@ -48,7 +48,7 @@ impl Filesystem {
             state.known.clear();
             (state.owners, state.class) = (None, None);
         }
-        self.whole(self.with_local_changes(attr)).await
+        self.names.whole(self.names.local.with_local_changes(attr)).await
     }
 
     /// Changes attributes.
@@ -58,20 +58,6 @@ impl Filesystem {
         } else {
             self.setattr(cred, ino, set).await
         }
-    }
-
-    /// Whether an inode is known to have no extended attributes. ACLs are in the inode record and do not count.
-    fn lacks_xattrs(&self, ino: InodeId) -> bool {
-        self.shards.leases.attr(ino).is_some_and(|attr| !attr.xattrs)
-    }
-
-    /// Value of an extended attribute.
-    pub async fn getxattr(&self, cred: &Cred, ino: InodeId, name: &[u8]) -> Result<Bytes, ClientError> {
-        // `user.*` attributes need a permission check, which the shard must do.
-        if name.starts_with(b"security.") && self.lacks_xattrs(ino) {
-            return Err(Errno::NoData.into());
-        }
-        self.bytes(cred, ino, ReadOp::GetXattr { ino, name: Bytes::copy_from_slice(name) }).await
     }
 
     /// Names of extended attributes.
@@ -102,7 +88,7 @@ impl Filesystem {
         let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
         let op = MutateOp::SetXattr { ino, name, value, when };
         let set = self.shards.mutate(ino.shard(), cred, op).await.and_then(expect_done);
-        self.parts_changed(ino);
+        self.names.parts_changed(ino);
         set
     }
 
@@ -111,7 +97,7 @@ impl Filesystem {
         self.may_change_xattr(name)?;
         let op = MutateOp::RemoveXattr { ino, name: Bytes::copy_from_slice(name) };
         let removed = self.shards.mutate(ino.shard(), cred, op).await.and_then(expect_done);
-        self.parts_changed(ino);
+        self.names.parts_changed(ino);
         removed
     }
 }

@@ -1,7 +1,7 @@
 //! The contended directories in which this client is creating or removing files.
 //!
 //! Such a directory is not leased, and the kernel asks for its attributes three times for each create. With
-//! [lazy times](Filesystem::allow_lazy_directory_times), the client answers by itself during a *burst* of its own changes.
+//! [lazy times](crate::Filesystem::allow_lazy_directory_times), the client answers by itself during a *burst* of its own changes.
 //! The owner, mode, ACLs and link count are then exact, under a [permissions lease](permissions_of). The times are those
 //! of the client's last create or of its last fetch, at most [`LAG`] ago, and the size is that of its last fetch.
 
@@ -17,8 +17,8 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
-use crate::filesystem::Filesystem;
 use crate::namespace::expect_attr;
+use crate::namespace::reader::NamespaceReader;
 
 /// A burst ends when the client has begun no change for this long.
 const LAG: Duration = Duration::from_millis(100);
@@ -61,18 +61,16 @@ impl BusyDirectories {
     }
 }
 
-impl Filesystem {
-    /// Lets the times and the size of a directory lag while this client and others keep creating or removing files in it.
-    /// The times lag by at most 0.1 s, and the size until this client pauses for as long.
+impl NamespaceReader {
     pub fn allow_lazy_directory_times(&self) {
         self.busy.is_lazy.store(true, Relaxed);
     }
 
     /// Records that a change of a partition, which began at `began`, has succeeded. `created` is the new file. Returns
     /// whether the change continues a burst.
-    pub(crate) fn note_change(&self, part: InodeId, began: Instant, created: Option<&Attr>) -> bool {
+    pub fn note_change(&self, part: InodeId, began: Instant, created: Option<&Attr>) -> bool {
         let dir = self.shards.leases.parts.home(part);
-        if !self.cluster().options().leases || self.cached_merged_attr(dir).is_some() {
+        if !self.shards.cluster.options().leases || self.shards.leases.cached_merged_attr(dir).is_some() {
             return false;
         }
         let (mut bursts, now) = (self.busy.lock(), Instant::now());
@@ -91,7 +89,7 @@ impl Filesystem {
     }
 
     /// Records attributes that a caller is about to get, so that later answers are not older.
-    pub(crate) fn note_shown(&self, attr: &Attr) {
+    pub fn note_shown(&self, attr: &Attr) {
         if attr.kind == FileKind::Directory
             && self.busy.is_lazy.load(Relaxed)
             && let Some(burst) = self.busy.lock().get_mut(&attr.ino)
@@ -102,8 +100,8 @@ impl Filesystem {
     }
 
     /// The attributes of a directory or partition during a burst; `None` if there is none, or times must be exact.
-    pub(crate) async fn attr_in_burst(&self, part: InodeId) -> Option<Result<Attr, ClientError>> {
-        if !self.busy.is_lazy.load(Relaxed) || self.cluster().level() < Level::THREE {
+    pub async fn attr_in_burst(&self, part: InodeId) -> Option<Result<Attr, ClientError>> {
+        if !self.busy.is_lazy.load(Relaxed) || self.shards.cluster.level() < Level::THREE {
             return None;
         }
         let (dir, now) = (self.shards.leases.parts.home(part), Instant::now());

@@ -9,8 +9,8 @@ use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use crate::ClientError;
-use crate::filesystem::Filesystem;
 use crate::namespace::expect_attr;
+use crate::namespace::reader::NamespaceReader;
 
 /// The layouts of split directories, shared between tasks.
 #[derive(Default)]
@@ -55,7 +55,7 @@ struct Listing<'a> {
     with_attrs: bool,
 }
 
-impl Filesystem {
+impl NamespaceReader {
     /// Fetches and caches a directory's layout. `None` if it is unsplit.
     async fn learn_layout(&self, dir: InodeId) -> Result<Option<Arc<Layout>>, ClientError> {
         let MetaAnswer { reply, .. } =
@@ -70,13 +70,12 @@ impl Filesystem {
         }
     }
 
-    /// Whether a directory is split and all entries have moved to their partitions.
     pub async fn is_spread(&self, dir: InodeId) -> Result<bool, ClientError> {
         Ok(self.learn_layout(dir).await?.is_some_and(|layout| layout.until.is_none()))
     }
 
     /// Runs `act` on the partition that holds a name, and retries if the cached layout was outdated.
-    pub(crate) fn placed<T, F>(
+    pub fn placed<T, F>(
         &self,
         (dir, name): (InodeId, &[u8]),
         act: impl Fn(InodeId) -> F,
@@ -88,7 +87,7 @@ impl Filesystem {
     }
 
     /// [`Self::placed`] with two names.
-    pub(crate) async fn placed_both<T, F>(
+    pub async fn placed_both<T, F>(
         &self,
         names: [(InodeId, &[u8]); 2],
         act: impl Fn([InodeId; 2]) -> F,
@@ -113,7 +112,7 @@ impl Filesystem {
     }
 
     /// Merges a directory's attributes with those of its other partitions.
-    pub(crate) async fn whole(&self, first: Attr) -> Result<Attr, ClientError> {
+    pub async fn whole(&self, first: Attr) -> Result<Attr, ClientError> {
         self.note_shown(&first);
         // Boxed to keep this future small, because split directories are rare.
         if first.parts == 0 { Ok(first) } else { Box::pin(self.with_others(first)).await }
@@ -144,26 +143,14 @@ impl Filesystem {
         }
     }
 
-    /// [`Self::whole`] from the cache. `None` unless all partitions are cached.
-    pub(crate) fn cached_merged_attr(&self, ino: InodeId) -> Option<Attr> {
-        let leases = &self.shards.leases;
-        let first = leases.attr(ino)?;
-        if first.parts == 0 {
-            return Some(first);
-        }
-        let layout = leases.parts.layout(ino)?;
-        let others: Option<Vec<Attr>> = layout.parts[1..].iter().map(|part| leases.attr(*part)).collect();
-        Some(merge_attrs(first, others?.into_iter()))
-    }
-
     /// Invalidates a directory's other partitions after this client changed the directory.
-    pub(crate) fn parts_changed(&self, dir: InodeId) {
+    pub fn parts_changed(&self, dir: InodeId) {
         let leases = &self.shards.leases;
         leases.parts.others(dir).into_iter().for_each(|part| leases.lock().invalidate(part));
     }
 
     /// Entries of a directory that may be split; see [`Self::readdir`].
-    pub(crate) async fn list_parts(
+    pub async fn list_parts(
         &self,
         cred: &Cred,
         dir: InodeId,
@@ -207,7 +194,7 @@ impl Filesystem {
         let PartRead { part, after, below, limit } = read;
         let (ino, held) = (layout.parts[part], self.shards.opens.is_open(dir));
         let op = ReadOp::ReadPart { part: ino, after, below, limit, with_attrs, held };
-        match self.read_entries(cred, ino, op).await {
+        match self.local.read_entries(cred, ino, op).await {
             // The partition was removed with its directory.
             Err(ClientError::Posix(Errno::NoEntry)) if part > 0 => Ok((Vec::new(), true)),
             told => told.map(|(page, _)| page),
@@ -216,42 +203,9 @@ impl Filesystem {
 
     async fn read_whole(&self, listing: Listing<'_>, after: u64, limit: u32) -> Result<Page, ClientError> {
         let Listing { cred, dir, with_attrs } = listing;
-        self.read_entries(cred, dir, ReadOp::ReadDir { dir, after, limit, with_attrs }).await.map(|(page, _)| page)
-    }
-
-    /// The first entries of an unsplit directory, with attributes, and its version if the reply granted caching.
-    pub(crate) async fn read_listing_head(
-        &self,
-        cred: &Cred,
-        dir: InodeId,
-        limit: u32,
-    ) -> Result<(Page, Option<u64>), ClientError> {
-        self.read_entries(cred, dir, ReadOp::ReadDir { dir, after: 0, limit, with_attrs: true }).await
-    }
-
-    /// Reads entries from one shard. If the reply has a grant, caches them and returns the directory's version.
-    pub(crate) async fn read_entries(
-        &self,
-        cred: &Cred,
-        place: InodeId,
-        op: ReadOp,
-    ) -> Result<(Page, Option<u64>), ClientError> {
-        let is_from_start = matches!(op, ReadOp::ReadDir { after: 0, .. });
-        let MetaAnswer { reply, grants, .. } = self.shards.read_answer(place.shard(), cred, op).await?;
-        let version = grants.iter().find(|grant| grant.attr.ino == place).map(|grant| grant.attr.version);
-        match reply {
-            MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),
-            MetaReply::Entries { mut entries, end } => {
-                if let Some(version) = version {
-                    self.prefetcher().learn_entries(cred, (place, version), &entries, is_from_start && end);
-                }
-                for entry in &mut entries {
-                    // The attributes of a split directory are fetched separately.
-                    entry.attr = entry.attr.filter(|attr| attr.parts == 0).map(|attr| self.with_local_changes(attr));
-                }
-                Ok(((entries, end), version))
-            }
-            _ => Err(ClientError::UnexpectedReply { what: "a listing" }),
-        }
+        self.local
+            .read_entries(cred, dir, ReadOp::ReadDir { dir, after, limit, with_attrs })
+            .await
+            .map(|(page, _)| page)
     }
 }

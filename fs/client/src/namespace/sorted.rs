@@ -74,7 +74,7 @@ impl Filesystem {
         let describe = |SortedEntry { name, ino, kind, attr, xattr }| {
             // The attributes of a split directory are those of all its partitions.
             let attr = attr.filter(|attr: &Attr| attr.parts == 0);
-            NamedInode { name, ino, kind, details: attr.map(|attr| (self.with_local_changes(attr), xattr)) }
+            NamedInode { name, ino, kind, details: attr.map(|attr| (self.names.local.with_local_changes(attr), xattr)) }
         };
         Ok(SortedPage { entries: entries.into_iter().map(describe).collect(), is_last })
     }

@@ -19,17 +19,17 @@ const OPEN_WAIT: Duration = Duration::from_millis(250);
 const MAX_FILE_BYTES: u64 = 256 << 10;
 const MAX_DATA_BYTES: u64 = 4 << 20;
 
-impl Prefetcher<'_> {
+impl Prefetcher {
     /// Records a lookup result, because the application may open the file next.
-    pub(crate) fn note_found(self, dir: InodeId, name: &Bytes, (ino, kind): (InodeId, FileKind)) {
+    pub(crate) fn note_found(&self, dir: InodeId, name: &Bytes, (ino, kind): (InodeId, FileKind)) {
         if kind == FileKind::Regular {
             self.state.files.lock().found(dir, name, ino);
         }
     }
 
     /// Before a read-only open that needs an RPC, waits for a prefetch of the file's whole directory, if one is due.
-    pub(crate) async fn before_open(self, cred: &Cred, ino: InodeId) {
-        let (files, leases) = (&self.state.files, &self.fs.shards.leases);
+    pub(crate) async fn before_open(&self, cred: &Cred, ino: InodeId) {
+        let (files, leases) = (&self.state.files, &self.shards.leases);
         let dir = files.lock().directory_of(ino);
         let Some(dir) = dir.filter(|dir| {
             !leases.delegations.has_directory(*dir) && leases.attr(*dir).is_some_and(|attr| is_small(&attr))
@@ -52,28 +52,28 @@ impl Prefetcher<'_> {
     }
 
     /// Starts a prefetch in the background.
-    pub(crate) fn open_next(self, next: OpenPrefetchRequest) {
-        let fs = self.fs.clone();
+    pub(crate) fn open_next(&self, next: OpenPrefetchRequest) {
+        let this = self.clone();
         tokio::spawn(async move {
             let mut next = Some(next);
             while let Some(now) = next {
-                next = fs.prefetcher().send_open_prefetch(now).await;
-                fs.prefetch.files.ended.notify_waiters();
+                next = this.send_open_prefetch(now).await;
+                this.state.files.ended.notify_waiters();
             }
         });
     }
 
     /// Sends a prefetch request and returns the next one, if any.
-    async fn send_open_prefetch(self, next: OpenPrefetchRequest) -> Option<OpenPrefetchRequest> {
-        let (shard, opens, leases) = (next.dir.shard(), &self.fs.shards.opens, &self.fs.shards.leases);
+    async fn send_open_prefetch(&self, next: OpenPrefetchRequest) -> Option<OpenPrefetchRequest> {
+        let (shard, opens, leases) = (next.dir.shard(), &self.shards.opens, &self.shards.leases);
         let known = opens.registrations(shard);
         opens.lock().begin_prefetch();
         let turn = leases.next_attempt();
         let OpenPrefetchRequest { ref cred, dir, ref after, limit, heard } = next;
         let op = ReadOp::OpenNext { dir, after: after.clone(), limit, turn, heard };
-        let call = MetaCall::Read { fs: self.fs.id(), session: self.fs.session(), cred: cred.clone(), op };
+        let call = MetaCall::Read { fs: self.shards.fs, session: self.shards.session.id(), cred: cred.clone(), op };
         // No retries: with a repeated sequence number, the shard could not tell which reply the client received.
-        let answer = self.fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await;
+        let answer = self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await;
         let files = match answer {
             Ok(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
                 if let Some(grant) = grants.iter().find(|grant| grant.attr.ino == dir) {
@@ -98,27 +98,27 @@ impl Prefetcher<'_> {
         };
         let inodes = files.as_ref().map(|files| files.iter().map(|file| file.attr.ino).collect::<Vec<_>>());
         for OpenedFile { attr, extents, class, .. } in files.into_iter().flatten() {
-            self.fs.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
+            self.fetcher.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
         }
         self.defer_closes(inodes.iter().flatten().copied(), known).await;
         self.state.files.lock().ended(&next, turn, inodes.as_deref())
     }
 
     /// Starts fetching the data of the small ones among files that were opened together. They usually share a few stripes.
-    fn fetch_data(self, files: &[OpenedFile]) {
+    fn fetch_data(&self, files: &[OpenedFile]) {
         let mut bytes = 0;
         let small = files.iter().filter(|file| file.attr.size <= MAX_FILE_BYTES).take_while(|file| {
             bytes += file.attr.size;
             bytes <= MAX_DATA_BYTES
         });
-        self.fs.fetch_speculatively(small.flat_map(|file| &file.extents));
+        self.fetcher.fetch_speculatively(small.flat_map(|file| &file.extents));
     }
 
     /// Records prefetched files as deferred closes, or closes them on the shard. `known` is the shard's registration
     /// count from before the prefetch.
-    async fn defer_closes(self, files: impl Iterator<Item = InodeId>, known: u64) {
-        let (opens, leases) = (&self.fs.shards.opens, &self.fs.shards.leases);
-        let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.fs.may_defer_close(ino))).collect();
+    async fn defer_closes(&self, files: impl Iterator<Item = InodeId>, known: u64) {
+        let (opens, leases) = (&self.shards.opens, &self.shards.leases);
+        let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.shards.may_defer_close(ino))).collect();
         let (refused, turn) = {
             let mut core = opens.lock();
             // A registration since the prefetch began covers none of these opens. A later one will see them as deferred
@@ -129,8 +129,8 @@ impl Prefetcher<'_> {
             // Take the sequence number under the lock, so that it precedes any later open.
             (refused, leases.next_attempt())
         };
-        self.fs.note_deferred_close();
-        refused.iter().for_each(|ino| self.fs.files.forget(*ino));
-        self.fs.shards.clone().report_closed(refused, turn).await;
+        self.shards.note_deferred_close();
+        refused.iter().for_each(|ino| self.shards.files.forget(*ino));
+        self.shards.clone().report_closed(refused, turn).await;
     }
 }

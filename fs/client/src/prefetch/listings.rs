@@ -2,33 +2,31 @@
 
 use std::time::Duration;
 
-use forebay_cache::{EntrySource, Listing, ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
+use forebay_cache::{ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
 use forebay_meta::listing::Page;
 use forebay_types::{Cred, InodeId};
-use forebay_wire::meta::DirEntry;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Prefetcher, is_small};
 use crate::leases::AttrPrefetch;
-use crate::namespace::is_plain;
 
 /// Timeout of a prefetch. An application that lists the directory meanwhile waits for it too.
 const WAIT: Duration = Duration::from_secs(1);
 
-impl Prefetcher<'_> {
+impl Prefetcher {
     /// Returns all entries of a directory if it was prefetched, and starts prefetching the likely next directories.
-    pub(crate) async fn prefetched_listing(self, cred: &Cred, dir: InodeId) -> Option<Page> {
+    pub(crate) async fn prefetched_listing(&self, cred: &Cred, dir: InodeId) -> Option<Page> {
         let next = self.state.listings.lock().begins(dir);
         for dir in next {
-            if self.fs.cached_listing(cred, dir, true).is_some() {
+            if self.local.cached_listing(cred, dir, true).is_some() {
                 self.state.listings.lock().ended(dir, None);
                 self.state.listings.ended.notify_waiters();
                 continue;
             }
-            let (fs, cred) = (self.fs.clone(), cred.clone());
-            tokio::spawn(async move { fs.prefetcher().list_prefetch(cred, dir).await });
+            let (this, cred) = (self.clone(), cred.clone());
+            tokio::spawn(async move { this.list_prefetch(cred, dir).await });
         }
-        let (leases, until) = (&self.fs.shards.leases, Instant::now() + WAIT);
+        let (leases, until) = (&self.shards.leases, Instant::now() + WAIT);
         loop {
             // Subscribe before checking, so that no notification is missed.
             let ended = self.state.listings.ended.notified();
@@ -38,7 +36,7 @@ impl Prefetcher<'_> {
                 // The version of a delegated directory does not reflect local operations.
                 ListingState::Yes(_) if leases.delegations.has_directory(dir) => return None,
                 ListingState::Yes(mut entries) => {
-                    entries.iter_mut().for_each(|entry| entry.attr = self.fs.seen(entry.ino));
+                    entries.iter_mut().for_each(|entry| entry.attr = self.local.seen(entry.ino));
                     return Some((entries, true));
                 }
                 ListingState::InFlight if timeout_at(until, ended).await.is_ok() => {}
@@ -48,32 +46,20 @@ impl Prefetcher<'_> {
     }
 
     /// Lists a small directory for a program that reads many files, as an interpreter does that searches for modules.
-    pub(super) async fn list_for_lookups(self, cred: &Cred, dir: InodeId) {
-        let is_small = self.fs.shards.leases.attr(dir).is_some_and(|attr| is_small(&attr));
+    pub(super) async fn list_for_lookups(&self, cred: &Cred, dir: InodeId) {
+        let is_small = self.shards.leases.attr(dir).is_some_and(|attr| is_small(&attr));
         if is_small
-            && self.fs.has_lease_capacity(AttrPrefetch::Likely)
+            && self.shards.leases.has_lease_capacity(AttrPrefetch::Likely)
             && self.state.files.lock().lists_at_once(dir)
             && let Ok(Ok(((entries, _), _))) =
-                timeout(WAIT, self.fs.read_listing_head(cred, dir, MAX_PREFETCH_ENTRIES)).await
+                timeout(WAIT, self.local.read_listing_head(cred, dir, MAX_PREFETCH_ENTRIES)).await
         {
             self.state.listed(dir, &entries);
         }
     }
 
-    /// Caches entries that were read at a version of their directory, and the listing if they are `all`.
-    pub(crate) fn learn_entries(self, cred: &Cred, (dir, version): (InodeId, u64), entries: &[DirEntry], all: bool) {
-        let leases = &self.fs.shards.leases;
-        let named = entries.iter().filter(|entry| is_plain(&entry.name));
-        let names = named.map(|entry| (&entry.name, Some((entry.ino, entry.kind))));
-        leases.learn_names(dir, version, names, EntrySource::Ahead);
-        if all {
-            let listing = Listing::new(cred.clone(), version, entries);
-            leases.lock().learn_listing(dir, listing);
-        }
-    }
-
-    async fn list_prefetch(self, cred: Cred, dir: InodeId) {
-        let found = timeout(WAIT, self.fs.read_listing_head(&cred, dir, MAX_PREFETCH_ENTRIES)).await;
+    async fn list_prefetch(&self, cred: Cred, dir: InodeId) {
+        let found = timeout(WAIT, self.local.read_listing_head(&cred, dir, MAX_PREFETCH_ENTRIES)).await;
         let had = match found {
             Ok(Ok(((entries, end), Some(version)))) => Some(ListingHead { cred, version, entries, end }),
             Ok(Ok((_, None))) => None,

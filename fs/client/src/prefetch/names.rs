@@ -16,10 +16,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a lookup waits for a prefetch in flight before it sends its own RPC.
 const WAIT: Duration = Duration::from_millis(250);
 
-impl Prefetcher<'_> {
+impl Prefetcher {
     /// A cached directory entry. After a miss, it may first prefetch more of the directory's entries.
-    pub(crate) async fn cached_or_prefetched_name(self, cred: &Cred, dir: InodeId, name: &[u8]) -> Option<Target> {
-        let leases = &self.fs.shards.leases;
+    pub(crate) async fn cached_or_prefetched_name(&self, cred: &Cred, dir: InodeId, name: &[u8]) -> Option<Target> {
+        let leases = &self.shards.leases;
         let mut cached = leases.name(dir, name);
         // A contended directory has no lease, and a delegated one has all its entries here.
         if cached.is_none() && leases.mode(dir) == Some(LeaseMode::Shared) {
@@ -34,16 +34,17 @@ impl Prefetcher<'_> {
     }
 
     /// Starts a prefetch if one is due, and waits briefly for any in flight.
-    async fn prefetch_names(self, cred: &Cred, dir: InodeId) {
-        let Some(attr) = self.fs.shards.leases.attr(dir).filter(|_| self.fs.has_lease_capacity(AttrPrefetch::Likely))
+    async fn prefetch_names(&self, cred: &Cred, dir: InodeId) {
+        let Some(attr) =
+            self.shards.leases.attr(dir).filter(|_| self.shards.leases.has_lease_capacity(AttrPrefetch::Likely))
         else {
             return;
         };
         let page = self.state.names.lock().missed(dir, attr.version);
         if let Some(page) = page {
             // Other callers wait for this page too, so it must survive this caller's cancellation.
-            let (fs, cred) = (self.fs.clone(), cred.clone());
-            tokio::spawn(async move { fs.prefetcher().name_prefetch(cred, dir, page).await });
+            let (this, cred) = (self.clone(), cred.clone());
+            tokio::spawn(async move { this.name_prefetch(cred, dir, page).await });
         }
         let until = Instant::now() + WAIT;
         loop {
@@ -57,8 +58,8 @@ impl Prefetcher<'_> {
     }
 
     /// Lists a page with the caller's credentials, so the shard refuses it if the caller may not read the directory.
-    async fn name_prefetch(self, cred: Cred, dir: InodeId, page: ReadOp) {
-        match timeout(TIMEOUT, self.fs.read_entries(&cred, dir, page)).await {
+    async fn name_prefetch(&self, cred: Cred, dir: InodeId, page: ReadOp) {
+        match timeout(TIMEOUT, self.local.read_entries(&cred, dir, page)).await {
             Ok(Ok(((entries, end), Some(version)))) => {
                 self.state.stats.lock().listed(&entries);
                 self.state.names.lock().ended(dir, Some((version, &entries, end)));

@@ -14,10 +14,10 @@ use crate::leases::AttrPrefetch;
 /// Timeout of a prefetch. After it, a waiting caller fetches its inode alone.
 const WAIT: Duration = Duration::from_secs(1);
 
-impl Prefetcher<'_> {
+impl Prefetcher {
     /// Fetches an inode's attributes as part of a prefetch batch. `None` if the caller should fetch them alone.
-    pub(crate) async fn stat_in_batch(self, ino: InodeId) -> Option<Attr> {
-        if !self.fs.has_lease_capacity(AttrPrefetch::Likely) {
+    pub(crate) async fn stat_in_batch(&self, ino: InodeId) -> Option<Attr> {
+        if !self.shards.leases.has_lease_capacity(AttrPrefetch::Likely) {
             return None;
         }
         let until = Instant::now() + WAIT;
@@ -26,27 +26,27 @@ impl Prefetcher<'_> {
             let ended = self.state.stats.ended.notified();
             let missed = self.state.stats.lock().missed(ino);
             match missed {
-                MissAction::Alone => return self.fs.shards.leases.attr(ino),
+                MissAction::Alone => return self.shards.leases.attr(ino),
                 MissAction::InFlight => timeout_at(until, ended).await.ok()?,
                 // Other callers wait for this batch too, so it must survive this caller's cancellation.
                 MissAction::Ask(all) => {
-                    let fs = self.fs.clone();
-                    tokio::spawn(async move { fs.prefetcher().stat_prefetch(all).await });
+                    let this = self.clone();
+                    tokio::spawn(async move { this.stat_prefetch(all).await });
                 }
             }
         }
     }
 
-    async fn stat_prefetch(self, inodes: Vec<InodeId>) {
+    async fn stat_prefetch(&self, inodes: Vec<InodeId>) {
         let Some(shard) = inodes.first().map(|ino| ino.shard()) else { return };
-        let leases = &self.fs.shards.leases;
+        let leases = &self.shards.leases;
         // The shard may be out of date for inodes that are delegated to this client.
         let is_unknown = |ino: &InodeId| leases.attr(*ino).is_none() && !leases.delegations.is_gone(*ino);
         let unknown: Vec<InodeId> = inodes.iter().copied().filter(is_unknown).collect();
         let op = ReadOp::GetAttrs { inodes: unknown };
-        let call = MetaCall::Read { fs: self.fs.id(), session: self.fs.session(), cred: Cred::ROOT, op };
+        let call = MetaCall::Read { fs: self.shards.fs, session: self.shards.session.id(), cred: Cred::ROOT, op };
         // The attributes arrive in the reply's grants.
-        if let Err(error) = self.fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
+        if let Err(error) = self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
             tracing::debug!(%shard, %error, "attribute prefetch failed");
         }
         self.state.stats.lock().ended(&inodes);

@@ -14,17 +14,21 @@ use crate::cluster::RetryBudget;
 /// Timeout of a request. After it, the caller lists its directory alone.
 const WAIT: Duration = Duration::from_secs(1);
 
-impl Prefetcher<'_> {
+impl Prefetcher {
     /// Whether a directory that is part of a walk can be listed without an RPC. Fetches it first, with those that follow.
-    pub(crate) async fn has_in_subtree(self, cred: &Cred, dir: InodeId) -> bool {
-        let (fs, shards) = (self.fs, &self.fs.shards);
+    pub(crate) async fn has_in_subtree(&self, cred: &Cred, dir: InodeId) -> bool {
+        let shards = &self.shards;
         let (leases, delegations) = (&shards.leases, &shards.leases.delegations);
         let Some(walk) = self.state.subtrees.lock().begins(dir, leases.now()) else { return false };
-        if shards.cluster.level() < Level::FOUR || fs.id().is_snapshot() || !fs.may_skip_search_check(cred) {
+        if shards.cluster.level() < Level::FOUR
+            || self.shards.fs.is_snapshot()
+            || !self.shards.leases.may_skip_search_check(cred)
+        {
             return false;
         }
         let removes = walk == TreeWalk::Removal && delegations.wanted;
-        let is_here = |dir| delegations.has_directory(dir) || !removes && fs.cached_listing(cred, dir, true).is_some();
+        let is_here =
+            |dir| delegations.has_directory(dir) || !removes && self.local.cached_listing(cred, dir, true).is_some();
         let mut has = is_here(dir);
         if !has {
             drop(self.state.sequel.lock().await);
@@ -53,32 +57,32 @@ impl Prefetcher<'_> {
         has
     }
 
-    fn continue_walk(self, cred: &Cred, dir: InodeId) {
+    fn continue_walk(&self, cred: &Cred, dir: InodeId) {
         let mut dirs = self.state.subtrees.lock().take_sequel(dir);
-        dirs.retain(|dir| !self.fs.shards.leases.delegations.has_directory(*dir));
+        dirs.retain(|dir| !self.shards.leases.delegations.has_directory(*dir));
         if !dirs.is_empty()
             && let Ok(fetching) = self.state.sequel.clone().try_lock_owned()
         {
-            let (fs, cred) = (self.fs.clone(), cred.clone());
+            let (this, cred) = (self.clone(), cred.clone());
             tokio::spawn(async move {
-                fs.prefetcher().list_subtrees(&cred, dirs).await;
+                this.list_subtrees(&cred, dirs).await;
                 drop(fetching);
             });
         }
     }
 
-    async fn list_subtrees(self, cred: &Cred, dirs: Vec<InodeId>) {
+    async fn list_subtrees(&self, cred: &Cred, dirs: Vec<InodeId>) {
         let Some(shard) = dirs.first().map(|dir| dir.shard()) else { return };
-        let (fs, op) = (self.fs, ReadOp::ListSubtrees { dirs: dirs.clone() });
-        let call = MetaCall::Read { fs: fs.id(), session: fs.session(), cred: cred.clone(), op };
-        let (listings, grants) = match fs.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
+        let op = ReadOp::ListSubtrees { dirs: dirs.clone() };
+        let call = MetaCall::Read { fs: self.shards.fs, session: self.shards.session.id(), cred: cred.clone(), op };
+        let (listings, grants) = match self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
             Ok(MetaAnswer { reply: MetaReply::Listings(listings), grants, .. }) => (listings, grants),
             other => return tracing::debug!(%shard, ?other, "subtree prefetch failed"),
         };
         let versions = FxHashMap::from_iter(grants.iter().map(|grant| (grant.attr.ino, grant.attr.version)));
         for (dir, entries) in &listings {
             if let Some(version) = versions.get(dir) {
-                self.learn_entries(cred, (*dir, *version), entries, true);
+                self.local.learn_entries(cred, (*dir, *version), entries, true);
             }
         }
         self.state.subtrees.lock().fetched(&dirs, &listings);

@@ -20,8 +20,8 @@ use self::blocks::Block;
 pub(crate) use self::blocks::{Blocks, Source};
 use self::readers::{Held, Readers};
 use crate::cluster::RetryBudget;
-use crate::filesystem::Filesystem;
 use crate::read::around::{spans, stored_range};
+use crate::read::fetcher::Fetcher;
 
 /// Smaller reads are not announced: the kernel merges those of a stream.
 const MIN_READ_BYTES: u64 = 32 << 10;
@@ -95,17 +95,14 @@ impl ReadAhead {
     }
 }
 
-impl Filesystem {
-    /// Sets how far the client reads ahead of the reads that are [announced](Self::read_ahead_of). The default is 0.
+impl Fetcher {
     pub fn set_read_ahead(&self, bytes: u64) {
         self.read_ahead.window_bytes.store(bytes, Relaxed);
     }
 
-    /// Announces a read, and fetches ahead of it if it continues earlier ones. Hold the result until the read has ended.
-    /// With `is_read_twice`, the read's own bytes stay in memory for a second read that follows at once.
     pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange, is_read_twice: bool) -> Prefetched {
         // Without a lease, the extents ahead would cost an RPC each time.
-        let Some(attr) = (read.len >= MIN_READ_BYTES).then(|| self.cached_attr(ino)).flatten() else {
+        let Some(attr) = (read.len >= MIN_READ_BYTES).then(|| self.shards.cached_attr(ino)).flatten() else {
             return Prefetched::default();
         };
         let extents = async |wanted| {
@@ -119,20 +116,20 @@ impl Filesystem {
     }
 
     /// [`Self::read_ahead_of`] for a file of `size` bytes, with a function that finds the clipped extents of a range.
-    pub(crate) async fn prefetch(
+    pub async fn prefetch(
         &self,
         (ino, size): (InodeId, u64),
         read: ByteRange,
         keep: Keep,
         extents: impl AsyncFnOnce(ByteRange) -> Option<Vec<Extent>>,
     ) -> Prefetched {
-        let (window, file) = (self.read_ahead.window_bytes.load(Relaxed), (self.id(), ino));
+        let (window, file) = (self.read_ahead.window_bytes.load(Relaxed), (self.shards.fs, ino));
         let is_whole_file = read.offset == 0 && read.end() >= size && keep == Keep::UntilRead;
         if window == 0 || read.len < MIN_READ_BYTES || is_whole_file {
             return Prefetched::default();
         }
         let (id, wanted) = {
-            let budget = (self.cluster().options().dirty_limit_bytes / 2).max(2 * window);
+            let budget = (self.shards.cluster.options().dirty_limit_bytes / 2).max(2 * window);
             if self.blocks.bytes() >= budget {
                 self.read_ahead.make_room();
             }
@@ -157,7 +154,7 @@ impl Filesystem {
 
     /// Adds a block that has been fetched.
     #[cfg(test)]
-    pub(crate) fn add_block(&self, stripe: forebay_types::StripeId, data: bytes::Bytes) -> Prefetched {
+    pub fn add_block(&self, stripe: forebay_types::StripeId, data: bytes::Bytes) -> Prefetched {
         let block = self.blocks.add(Source::Stripe(stripe), 0..data.len() as u64);
         block.data.set(Some(vec![data])).unwrap();
         Prefetched(vec![block])
@@ -209,20 +206,20 @@ impl Filesystem {
     }
 
     /// Starts fetching the hot data of these extents, with one request for all that share a stripe.
-    pub(crate) fn prefetch_stripes<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
+    pub fn prefetch_stripes<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
         let blocks = spans(extents).into_iter().flat_map(|(at, len)| self.stripe_blocks(at, len)).collect();
         self.while_active(blocks)
     }
 
     /// Drops what was read ahead in a file that is no longer open.
-    pub(crate) fn end_read_ahead(&self, ino: InodeId) {
+    pub fn end_read_ahead(&self, ino: InodeId) {
         if self.read_ahead.window_bytes.load(Relaxed) > 0 {
-            self.read_ahead.readers.lock(ino).forget((self.id(), ino));
+            self.read_ahead.readers.lock(ino).forget((self.shards.fs, ino));
         }
     }
 
     /// Background task that frees the blocks of idle readers.
-    pub(crate) async fn trim_read_ahead(self) {
+    pub async fn trim_read_ahead(self) {
         loop {
             self.read_ahead.is_active.notified().await;
             let mut is_active = true;

@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::filesystem::Filesystem;
-use crate::read::PARTS_AT_ONCE;
 use crate::read::ahead::Source;
+use crate::read::fetcher::Fetcher;
+use crate::read::fetcher::PARTS_AT_ONCE;
 use crate::stripe::{ReadError, Stripes};
 
 /// Unused read-around data is evicted after one to two times this interval.
@@ -137,9 +137,9 @@ pub(crate) fn spans<'a>(extents: impl Iterator<Item = &'a Extent>) -> Vec<(Strip
     by_stripe.into_values().flat_map(merge).collect()
 }
 
-impl Filesystem {
+impl Fetcher {
     /// Reads `len` bytes of a stripe, as consecutive pieces.
-    pub(crate) async fn fetch_stored(
+    pub async fn fetch_stored(
         &self,
         ino: Option<InodeId>,
         at: StripeRef,
@@ -185,7 +185,7 @@ impl Filesystem {
     }
 
     /// Makes one attempt to read stripe data ahead of a reader.
-    pub(crate) async fn fetch_ahead(&self, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
+    pub async fn fetch_ahead(&self, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
         let cached = self.read_around.data.find(at.stripe, &(at.offset..at.offset + len));
         if cached.is_some() {
             return cached;
@@ -199,7 +199,6 @@ impl Filesystem {
         }
     }
 
-    /// Records a read through `handle`, and starts prefetches if the reads are strided.
     pub fn reads(&self, handle: u64, ino: InodeId, wanted: ByteRange) {
         if self.shards.cluster.options().read_around_bytes == 0 {
             return;
@@ -220,8 +219,6 @@ impl Filesystem {
         }
     }
 
-    /// Bytes of read-around and prefetched data in memory.
-    #[must_use]
     pub fn read_around_usage(&self) -> u64 {
         self.read_around.lock().bytes()
     }
@@ -239,7 +236,7 @@ impl Filesystem {
     }
 
     /// Starts fetching the hot data of extents that will probably be read, as far as the cache's credit reaches.
-    pub(crate) fn fetch_speculatively<'a>(&self, extents: impl Iterator<Item = &'a Extent>) {
+    pub fn fetch_speculatively<'a>(&self, extents: impl Iterator<Item = &'a Extent>) {
         // The node may have the data already.
         if self.read_cache.get().is_some() {
             return;
@@ -283,7 +280,7 @@ impl Filesystem {
     }
 
     /// Background task that frees unused read-around data.
-    pub(crate) async fn trim_read_around(self) {
+    pub async fn trim_read_around(self) {
         loop {
             self.read_around.some.notified().await;
             while self.read_around.lock().bytes() > 0 {

@@ -44,7 +44,7 @@ impl FrozenReader {
         let request = |parent: InodeId| {
             self.fs.shards.read(parent.shard(), &root, ReadOp::FrozenLookup { parent, name: name.clone() })
         };
-        match self.fs.placed((dir, name), request).await? {
+        match self.fs.names.placed((dir, name), request).await? {
             MetaReply::Entry { ino, .. } => self.inode(ino).await,
             reply => expect_frozen(reply)?.pop().ok_or_else(|| Errno::NoEntry.into()),
         }
@@ -58,7 +58,8 @@ impl FrozenReader {
     /// Up to [`INODES_PER_REQUEST`] entries of a directory after a cookie, without attributes, and whether the
     /// directory ends with them.
     pub async fn names(&self, dir: InodeId, after: u64) -> Result<(Vec<DirEntry>, bool), ClientError> {
-        let (entries, end) = self.fs.list_parts(&Cred::ROOT, dir, after, INODES_PER_REQUEST as u32, false).await?;
+        let (entries, end) =
+            self.fs.names.list_parts(&Cred::ROOT, dir, after, INODES_PER_REQUEST as u32, false).await?;
         let end = end || entries.is_empty();
         Ok((entries, end))
     }
@@ -87,7 +88,7 @@ impl FrozenReader {
     /// the data has been moved, evicted or deleted.
     pub async fn read_mapped(&self, extents: &[Extent], range: ByteRange) -> Result<Option<Vec<Bytes>>, ClientError> {
         let parts = extents.iter().filter_map(|extent| extent.clip(range)).collect();
-        match self.fs.fetch_all(None, parts, range).await {
+        match self.fs.fetcher.fetch_all(None, parts, range).await {
             Ok(pieces) => Ok(Some(pieces)),
             Err(ReadError::Gone) => Ok(None),
             Err(ReadError::Failed(error)) => Err(error),
@@ -104,13 +105,13 @@ impl FrozenReader {
     ) -> Prefetched {
         let Some(extents) = extents else { return self.fs.read_ahead_of(ino, read, is_read_twice).await };
         let parts = async |wanted| Some(extents.iter().filter_map(|extent| extent.clip(wanted)).collect());
-        self.fs.prefetch((ino, size), read, Keep::of(is_read_twice), parts).await
+        self.fs.fetcher.prefetch((ino, size), read, Keep::of(is_read_twice), parts).await
     }
 
     /// Starts fetching the hot data of several files' extents, with one request for all that share a stripe. Reads find
     /// the data while the result exists.
     pub fn prefetch<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
-        self.fs.prefetch_stripes(extents)
+        self.fs.fetcher.prefetch_stripes(extents)
     }
 
     /// Reads a file whose map is long or has cold extents, which are recalled. Call [`Self::release`] afterwards.

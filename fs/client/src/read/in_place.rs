@@ -5,13 +5,11 @@ use forebay_types::limits::BLOCK_BYTES;
 use forebay_types::{ByteRange, Extent, InodeId, Location};
 use futures::future::{BoxFuture, join_all};
 
-use super::{PARTS_AT_ONCE, View};
+use super::fetcher::PARTS_AT_ONCE;
+use super::{Reader, View};
 use crate::ClientError;
-use crate::filesystem::Filesystem;
 
-impl Filesystem {
-    /// Reads up to `len` bytes to `to`, and returns their number. After `None` the caller must use [`Self::read_pieces`].
-    /// Any of the `len` bytes may have changed by then, but none does once this future has ended or is dropped.
+impl Reader {
     pub fn read_in_place(
         &self,
         ino: InodeId,
@@ -21,11 +19,11 @@ impl Filesystem {
     ) -> BoxFuture<'_, Result<Option<u32>, ClientError>> {
         Box::pin(async move {
             // The node's read cache is filled from private memory only.
-            let needs_private_copy = self.is_encrypted() || self.read_cache.get().is_some();
+            let needs_private_copy = self.fetcher.stripes.is_encrypted() || self.fetcher.read_cache.get().is_some();
             let is_aligned = offset.is_multiple_of(BLOCK_BYTES as u64) && to.at.is_multiple_of(8);
             let file = self.files.get(ino);
             let is_clean = || file.lock().is_clean();
-            if needs_private_copy || !is_aligned || !self.cluster().is_plain_tcp() || !is_clean() {
+            if needs_private_copy || !is_aligned || !self.shards.cluster.is_plain_tcp() || !is_clean() {
                 return Ok(None);
             }
             let range = ByteRange::new(offset, len.into());
@@ -39,7 +37,7 @@ impl Filesystem {
             for part in parts {
                 match part.location {
                     Location::Stripe(at) if part.range.offset == offset + done => {
-                        reads.push(self.stripes.read_into(at, part.range.len as u32, to.after(done as usize)));
+                        reads.push(self.fetcher.stripes.read_into(at, part.range.len as u32, to.after(done as usize)));
                     }
                     _ => return Ok(None),
                 }

@@ -1,17 +1,14 @@
 //! The RPCs that read a snapshot: its metadata from the shards, and its cold data through a mover.
 
-use bytes::Bytes;
 use forebay_net::call_meta;
-use forebay_types::{Cred, Epoch, Errno, InodeId, ObjectRef, SessionId, ShardId, limits};
+use forebay_types::{Cred, Epoch, Errno, SessionId, ShardId};
 use forebay_wire::meta::{
     MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp, SnapshotRead, SnapshotReply,
 };
-use forebay_wire::tier::{TierReply, TierRequest};
 
 use crate::ClientError;
-use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
+use crate::cluster::SHARD_TIMEOUT;
 use crate::filesystem::Filesystem;
-use crate::read::ahead::Source;
 use crate::shard::Shards;
 
 impl Shards {
@@ -56,50 +53,5 @@ impl Filesystem {
             MetaReply::Snapshot(reply) => Ok(*reply),
             _ => Err(ClientError::UnexpectedReply { what: "a read about snapshots" }),
         }
-    }
-
-    /// Reads `len` bytes of an object without recalling them, as consecutive pieces. A credential must give their
-    /// `place`: the file and the offset in it.
-    pub(crate) async fn fetch_cold(
-        &self,
-        (object, place): (&ObjectRef, Option<(InodeId, u64)>),
-        len: u64,
-        attempts: &mut RetryBudget,
-    ) -> Result<Vec<Bytes>, ClientError> {
-        match self.blocks.find(&Source::of_object(object), object.offset..object.offset + len).await {
-            Some(pieces) => Ok(pieces),
-            None => self.fetch_from_tier((object, place), len, attempts).await,
-        }
-    }
-
-    /// [`Self::fetch_cold`] without a look at the data that was read ahead.
-    pub(crate) async fn fetch_from_tier(
-        &self,
-        (object, place): (&ObjectRef, Option<(InodeId, u64)>),
-        len: u64,
-        attempts: &mut RetryBudget,
-    ) -> Result<Vec<Bytes>, ClientError> {
-        let (mut pieces, mut done) = (Vec::new(), 0);
-        while done < len {
-            let wanted = (len - done).min(limits::COLD_READ_BYTES.into());
-            let object = ObjectRef { offset: object.offset + done, ..object.clone() };
-            let request = match place.filter(|_| self.cluster().has_credential()) {
-                Some((ino, offset)) => {
-                    TierRequest::ReadColdOf { fs: self.id(), ino, offset: offset + done, object, len: wanted as u32 }
-                }
-                None => TierRequest::ReadCold { object, len: wanted as u32 },
-            };
-            // A new id for each attempt spreads the reads over the hosts, and avoids one that cannot reach the store.
-            match self.cluster().ask_mover(crate::admin::task::random_id()?, &request).await? {
-                TierReply::Data(data) if data.len() as u64 == wanted => {
-                    pieces.push(data);
-                    done += wanted;
-                }
-                TierReply::Error(error) if error.is_transient() => attempts.pause(&error).await?,
-                TierReply::Error(error) => return Err(error.into()),
-                _ => return Err(ClientError::UnexpectedReply { what: "a read of cold data" }),
-            }
-        }
-        Ok(pieces)
     }
 }

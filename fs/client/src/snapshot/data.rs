@@ -13,7 +13,7 @@ use crate::cluster::RetryBudget;
 use crate::read::ahead::Keep;
 use crate::read::extent_budget::ExtentBudget;
 use crate::read::extent_cache::{ExtentCache, KnownExtents};
-use crate::read::{ahead, joined};
+use crate::read::fetcher::{ahead, joined};
 use crate::stripe::ReadError;
 
 /// Memory for one reader's cached extents.
@@ -77,7 +77,7 @@ impl SnapshotReader {
         let (mut pieces, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
         let extents = async |wanted| Some(self.window_at(ino, wanted).await.ok()?.parts(wanted).collect());
         let size = self.maps().files.get(&ino).and_then(ExtentCache::file).map_or(u64::MAX, |(attr, _)| attr.size);
-        let _prefetched = self.fs.prefetch((ino, size), rest, Keep::UntilRead, extents).await;
+        let _prefetched = self.fs.fetcher.prefetch((ino, size), rest, Keep::UntilRead, extents).await;
         let mut attempts = None;
         while !rest.is_empty() {
             let known = self.window_at(ino, rest).await?;
@@ -102,7 +102,7 @@ impl SnapshotReader {
     pub async fn extents(&self, ino: InodeId, range: ByteRange) -> Result<Vec<Extent>, ClientError> {
         let (mut all, mut rest) = (Vec::new(), range);
         while !rest.is_empty() {
-            let known = self.fs.fetch_extents(ino, rest).await?;
+            let known = self.fs.fetcher.fetch_extents(ino, rest).await?;
             let part = described(&known, rest)?;
             all.extend(known.parts(part).filter(is_data));
             rest = ByteRange::between(part.end(), rest.end().min(known.attr.size));
@@ -155,7 +155,7 @@ impl SnapshotReader {
             at = part.end();
             if at < size {
                 // The rest may be terabytes of hole, so it is not fetched window by window.
-                known = self.fs.fetch_extents(ino, ByteRange::between(at, size)).await?;
+                known = self.fs.fetcher.fetch_extents(ino, ByteRange::between(at, size)).await?;
             }
         }
         Err(Errno::NoDevice.into())
@@ -177,7 +177,7 @@ impl SnapshotReader {
             return Ok(known);
         }
         let planned = self.maps().plan(ino, range);
-        let known = self.fs.fetch_extents(ino, planned).await?;
+        let known = self.fs.fetcher.fetch_extents(ino, planned).await?;
         let found = {
             let mut maps = self.maps();
             maps.add(ino, known);
@@ -186,7 +186,7 @@ impl SnapshotReader {
         if let Some(known) = found {
             return Ok(known);
         }
-        let known = self.fs.fetch_extents(ino, ahead(range.offset, range)).await?;
+        let known = self.fs.fetcher.fetch_extents(ino, ahead(range.offset, range)).await?;
         self.maps().add(ino, known.clone());
         Ok(known)
     }
@@ -198,7 +198,7 @@ impl SnapshotReader {
         parts: Vec<Extent>,
         wanted: ByteRange,
     ) -> Result<Option<Vec<Bytes>>, ClientError> {
-        let result = match Box::pin(self.fs.fetch_all(ino, parts, wanted)).await {
+        let result = match Box::pin(self.fs.fetcher.fetch_all(ino, parts, wanted)).await {
             Ok(pieces) => return Ok(Some(pieces)),
             Err(ReadError::Gone) => Ok(None),
             Err(ReadError::Failed(error @ ClientError::Tier(_))) => Err(error),

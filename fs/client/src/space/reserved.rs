@@ -15,8 +15,8 @@ use forebay_wire::meta::{MetaReply, ReadOp};
 use forebay_wire::xattr;
 use tokio::time::Instant;
 
+use super::SpaceMeter;
 use crate::cluster::RetryBudget;
-use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 use crate::{ClientError, wall_clock};
 
@@ -116,22 +116,11 @@ impl Shards {
     }
 }
 
-impl Filesystem {
-    /// Keeps `bytes` of the drives promised to the files in jobs' scratch directories, until the next call or the end of the
-    /// session. It has no effect below cluster level 4.
-    pub fn keep_space_for_jobs(&self, bytes: u64) {
-        if self.write_back.has_grants() {
-            self.files.space_grant.keep_for_jobs(bytes);
-        }
-    }
-
-    /// From now on, a write fails with [`Errno::NoSpace`] if it needs space that is reserved for a job's scratch, and
-    /// its file is not in such a scratch.
+impl SpaceMeter {
     pub fn respect_reservations(&self) {
         self.unreserved.checks_writes.store(true, Ordering::Relaxed);
     }
 
-    /// Fails with [`Errno::NoSpace`] if `len` more bytes would need space that is reserved for a job's scratch.
     pub async fn need_unreserved(&self, len: u64) -> Result<(), ClientError> {
         let reserved = self.reserved_bytes().await?;
         if reserved > 0 && self.statfs().await?.free_bytes.saturating_sub(reserved) < len {
@@ -140,7 +129,7 @@ impl Filesystem {
         Ok(())
     }
 
-    pub(crate) async fn admit_write(&self, ino: InodeId, len: usize) -> Result<(), ClientError> {
+    pub async fn admit_write(&self, ino: InodeId, len: usize) -> Result<(), ClientError> {
         if !self.unreserved.checks_writes.load(Ordering::Relaxed) || self.unreserved.lock().draw(ino, len as u64) {
             return Ok(());
         }
@@ -196,7 +185,7 @@ impl Filesystem {
             return Ok((u64::MAX, false));
         }
         let (own, (drives, _)) = futures::try_join!(self.statfs(), self.unreserved_space())?;
-        let most = self.cluster().map().await?.drives.len() as u64 * MARGIN_BYTES_PER_DRIVE;
+        let most = self.shards.cluster.map().await?.drives.len() as u64 * MARGIN_BYTES_PER_DRIVE;
         let margin = (drives.total_bytes / 100 * MARGIN_PERCENT).min(most);
         let room = own.free_bytes.min(drives.free_bytes.saturating_sub(margin)).saturating_sub(reserved);
         let unreported = self.unreserved.lock().unreported_bytes().max(self.files.dirty_bytes());
@@ -205,8 +194,8 @@ impl Filesystem {
 
     async fn reserved_bytes(&self) -> Result<u64, ClientError> {
         let read = async {
-            let jobs = self.lookup(&Cred::ROOT, InodeId::ROOT, b"job").await?;
-            self.getxattr(&Cred::ROOT, jobs.ino, xattr::RESERVED_BYTES.as_bytes()).await
+            let jobs = self.names.lookup(&Cred::ROOT, InodeId::ROOT, b"job").await?;
+            self.names.getxattr(&Cred::ROOT, jobs.ino, xattr::RESERVED_BYTES.as_bytes()).await
         };
         match read.await {
             Err(ClientError::Posix(Errno::NoEntry | Errno::NoData)) => Ok(0),
@@ -215,7 +204,7 @@ impl Filesystem {
     }
 
     /// Whether a read may recall `len` bytes. Otherwise the hot tier is nearly full, and the read must bypass it.
-    pub(crate) async fn has_room_to_recall(&self, len: u64) -> Result<bool, ClientError> {
+    pub async fn has_room_to_recall(&self, len: u64) -> Result<bool, ClientError> {
         let (reserved, space) = futures::try_join!(self.reserved_bytes(), self.latest_space())?;
         let mut state = self.unreserved.lock();
         let taken = reserved.saturating_add(state.unreported_bytes()).saturating_add(len);

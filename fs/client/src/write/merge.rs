@@ -268,7 +268,7 @@ impl Filesystem {
                 self.write_back.buffer_data((file.ino, &mut state), offset, (None, run));
             }
         }
-        self.settle_for_others(file.ino).await;
+        self.keeper.settle_for_others(file.ino).await;
         Ok(())
     }
 

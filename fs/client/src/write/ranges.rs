@@ -15,6 +15,7 @@ use crate::ClientError;
 use crate::file::{File, FileState};
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
+use crate::write_back::WriteBack;
 
 /// A file's writes under range leases.
 #[derive(Default)]
@@ -82,7 +83,9 @@ impl Filesystem {
         let ahead = file.lock().ranges.patterns.ahead(writer);
         self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::WriteLease { ino, range, ahead }).await.map(drop)
     }
+}
 
+impl WriteBack {
     /// Commits what was buffered under range leases. Takes the flush lock only if there may be such data.
     pub(crate) async fn flush_ranges(&self, file: &Arc<File>) -> Result<(), ClientError> {
         // With this lock, a caller that found such data has its turn at the flush lock before `lock_whole` goes on.
@@ -92,7 +95,7 @@ impl Filesystem {
             (state.ranges.buffered, state.ranges.flushed)
         };
         if flushed < buffered {
-            Box::pin(self.write_back.flush_file(file)).await?;
+            Box::pin(self.flush_file(file)).await?;
             file.lock().ranges.flushed = buffered;
         }
         Ok(())

@@ -1,0 +1,56 @@
+//! The calls about free and reserved space.
+
+use forebay_types::{Cred, Errno, InodeId, Space, Statfs};
+use forebay_wire::meta::{MetaReply, ReadOp};
+
+use super::Filesystem;
+use crate::ClientError;
+
+impl Filesystem {
+    /// [`Self::statfs`] for an inode, restricted to the directory quota that it is charged to, if any.
+    pub async fn statfs_of(&self, ino: InodeId) -> Result<Statfs, ClientError> {
+        let op = ReadOp::QuotaDir { ino };
+        let dir = match self.shards.read(ino.shard(), &Cred::ROOT, op).await {
+            Ok(MetaReply::QuotaDir(dir)) => dir,
+            // An unlinked open file: the directory that it is charged to is no longer known.
+            Err(ClientError::Posix(Errno::NoEntry)) => None,
+            Ok(_) => return Err(ClientError::UnexpectedReply { what: "QuotaDir" }),
+            Err(error) => return Err(error),
+        };
+        let all = self.space.latest_space().await?;
+        match dir {
+            Some(dir) => self.quota().within_quota(dir, all).await,
+            None => Ok(all),
+        }
+    }
+
+    /// Keeps `bytes` of the drives promised to the files in jobs' scratch directories, until the next call or the end of the
+    /// session. It has no effect below cluster level 4.
+    pub fn keep_space_for_jobs(&self, bytes: u64) {
+        if self.write_back.has_grants() {
+            self.files.space_grant.keep_for_jobs(bytes);
+        }
+    }
+
+    /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead,
+    /// within the filesystem's capacity.
+    pub async fn statfs(&self) -> Result<Statfs, ClientError> {
+        self.space.statfs().await
+    }
+
+    /// The space and inodes used by files, and the bytes saved by compression.
+    pub async fn usage(&self) -> Result<Space, ClientError> {
+        self.space.usage().await
+    }
+
+    /// From now on, a write fails with [`Errno::NoSpace`] if it needs space that is reserved for a job's scratch, and
+    /// its file is not in such a scratch.
+    pub fn respect_reservations(&self) {
+        self.space.respect_reservations();
+    }
+
+    /// Fails with [`Errno::NoSpace`] if `len` more bytes would need space that is reserved for a job's scratch.
+    pub async fn need_unreserved(&self, len: u64) -> Result<(), ClientError> {
+        self.space.need_unreserved(len).await
+    }
+}
