@@ -158,9 +158,9 @@ fn forget_inputs(mut record: Record) -> Option<Record> {
     }
     if matches!(record.stage, Stage::Staging | Stage::Ready) {
         // Its view may be gone too.
-        record.hold_wanted |=
+        record.hold.wanted |=
             record.stage == Stage::Ready && record.seen.state == SlurmState::Pending && !record.seen.held;
-        (record.stage, record.view, record.attach) = (Stage::Admitted, false, String::new());
+        (record.stage, record.view.exists, record.attach) = (Stage::Admitted, false, String::new());
     }
     (is_active || (has_datasets && record.active())).then_some(record)
 }

@@ -57,7 +57,8 @@ fn record_of_0_1_0_loads_and_can_be_retried() {
 #[test]
 fn a_restore_makes_a_ready_job_stage_again_once() {
     let journal = Journal::new(Arc::new(MemoryKv::new()));
-    let ready = Record { stage: Stage::Ready, view: true, ..some_record() };
+    let mut ready = Record { stage: Stage::Ready, ..some_record() };
+    ready.view.exists = true;
     journal.write(&[Effect::Journal(Box::new(ready.clone()))]).unwrap();
     let mut identity = Identity { cluster: "c".into(), fs: FsId(1), restore: None };
     assert!(!journal.follow(&identity).unwrap());
@@ -65,6 +66,6 @@ fn a_restore_makes_a_ready_job_stage_again_once() {
     identity.restore = Some("1".into());
     assert!(journal.follow(&identity).unwrap());
     let record = journal.load().unwrap().remove(0);
-    assert_eq!((record.stage, record.view, record.hold_wanted), (Stage::Admitted, false, true));
+    assert_eq!((record.stage, record.view.exists, record.hold.wanted), (Stage::Admitted, false, true));
     assert!(!journal.follow(&identity).unwrap());
 }

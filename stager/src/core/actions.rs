@@ -75,7 +75,7 @@ pub(crate) fn action_of(
             Action::Control { job, file, json: json.ok()? }
         }
         Slot::Release => Action::Release(reference),
-        Slot::Hold if record.hold_relabelled => Action::ReclaimHold(reference),
+        Slot::Hold if record.hold.relabelled => Action::ReclaimHold(reference),
         Slot::Hold => Action::Hold(reference),
         Slot::CancelJob => Action::CancelJob(reference),
         Slot::Requeue => Action::Requeue(reference),

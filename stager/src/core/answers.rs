@@ -52,8 +52,8 @@ impl Reconciler<'_> {
     fn answered(&mut self, id: &EffectId, answer: Result<Answer, Failure>) {
         // A Slurm hold that took effect must be released later, even if its generation is obsolete.
         if id.slot == Slot::Hold && answer.is_ok() {
-            self.record.held = true;
-            self.record.hold_wanted = false;
+            self.record.hold.held = true;
+            self.record.hold.wanted = false;
         }
         // This reply is newer than the last job list, whatever its generation. A job that is staged again from now on
         // needs a new hold.
@@ -69,13 +69,13 @@ impl Reconciler<'_> {
                 self.done(id.slot, answer);
             }
             // Jobs wait for the outcome of an eviction, so it is not retried at once.
-            Err(_) if id.slot == Slot::Evict => self.record.eviction = Eviction::Failed(self.now),
+            Err(_) if id.slot == Slot::Evict => self.record.stage_out.eviction = Eviction::Failed(self.now),
             Err(problem) => {
                 if id.slot == Slot::Comment {
                     self.record.comment.0.clear();
                     // The controller may have crashed, in which case it may also have lost the preceding release.
-                    if self.record.release == Release::Seen {
-                        self.record.release = Release::Unseen;
+                    if self.record.hold.release == Release::Seen {
+                        self.record.hold.release = Release::Unseen;
                     }
                 }
                 self.failed(id.slot, problem);
@@ -105,7 +105,7 @@ impl Reconciler<'_> {
                     }
                 }
             }
-            (Slot::View, _) => self.record.view = true,
+            (Slot::View, _) => self.record.view.exists = true,
             (Slot::Workspace(index), Answer::Workspace(path)) => {
                 if let Some(workspace) = self.record.options.workspaces.get_mut(index as usize) {
                     workspace.path = Some(path);
@@ -125,7 +125,7 @@ impl Reconciler<'_> {
                 self.record.saved(index as usize, &saved, warnings)
             }
             (Slot::RemoveClone(index), _) => self.set_clone(index, CloneState::Removed),
-            (Slot::Evict, _) => self.record.eviction = Eviction::Done,
+            (Slot::Evict, _) => self.record.stage_out.eviction = Eviction::Done,
             (Slot::UserComment, _) => self.record.seen.comment.clear(),
             (Slot::Export(index), Answer::Finished(progress)) => {
                 if let Some(output) = self.record.outputs.get_mut(index as usize) {
@@ -148,10 +148,10 @@ impl Reconciler<'_> {
                 // the documents differ and the file is written again.
                 self.record.attach = self.live.attach_asked.remove(&self.record.key).unwrap_or_default();
             }
-            (Slot::Release, _) => (self.record.held, self.record.release) = (false, Release::Unseen),
-            (Slot::Hold, _) => self.record.hold_relabelled = false,
-            (Slot::Requeue, _) => self.record.pushback = crate::core::stages::relief::Pushback::Requeued,
-            (Slot::CancelJob, _) => self.record.on_error = OnError::Hold,
+            (Slot::Release, _) => (self.record.hold.held, self.record.hold.release) = (false, Release::Unseen),
+            (Slot::Hold, _) => self.record.hold.relabelled = false,
+            (Slot::Requeue, _) => self.record.space.pushback = crate::core::stages::relief::Pushback::Requeued,
+            (Slot::CancelJob, _) => self.record.stage_in.on_error = OnError::Hold,
             (Slot::Nodes, Answer::Nodes(marks, paths)) => self.nodes_read(marks, paths),
             (Slot::DropHold(index), _) => {
                 if let Some(input) = self.record.inputs.get_mut(index as usize) {
@@ -159,14 +159,14 @@ impl Reconciler<'_> {
                 }
             }
             (Slot::Notice(channel), Answer::Notified(topic)) => self.record.user.told[channel as usize] = topic,
-            (Slot::Aside, _) => self.record.aside = true,
+            (Slot::Aside, _) => self.record.view.aside = true,
             (Slot::Remove, answer) => {
                 if let Answer::Finished(progress) = answer {
-                    self.record.removed = Some((progress.bytes, progress.saved_bytes));
+                    self.record.stage_out.removed = Some((progress.bytes, progress.saved_bytes));
                 }
-                self.record.view = false;
-                self.record.view_begun = false;
-                self.record.aside = false;
+                self.record.view.exists = false;
+                self.record.view.begun = false;
+                self.record.view.aside = false;
                 self.enter(crate::core::record::Stage::Closed);
             }
             _ => {}

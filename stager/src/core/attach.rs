@@ -120,7 +120,7 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
             false => set(name, format!("{view}/in/{}", input.name)),
         };
     }
-    if record.resumed {
+    if record.run.resumed {
         set("FOREBAY_RESUMED".into(), "1".into());
     }
     env
@@ -168,9 +168,9 @@ impl Reconciler<'_> {
     /// Rewrites the control files that have changed, unless the view is missing or is being moved or removed.
     pub(super) fn control_files(&mut self) {
         let leaving = matches!(self.record.stage, Stage::Cancelling | Stage::Closed);
-        let removing = self.record.remove_at_ms.is_some_and(|at| at <= self.now);
-        let moves = self.record.aside || self.live.runs(&self.record.key, Slot::Aside);
-        if !self.record.view || leaving || removing || moves {
+        let removing = self.record.stage_out.remove_at_ms.is_some_and(|at| at <= self.now);
+        let moves = self.record.view.aside || self.live.runs(&self.record.key, Slot::Aside);
+        if !self.record.view.exists || leaving || removing || moves {
             return;
         }
         let lasts_at = self.record.since_ms.saturating_add(PASSING_MS);

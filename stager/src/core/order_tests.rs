@@ -364,7 +364,7 @@ fn a_held_job_that_has_yielded_does_not_get_its_hot_data_back_at_once() {
     world.list();
     let answer = Perform { pick: 4_555_055_978_254_860_368, then: AfterEffect::Answered };
     [Round, Pass(23_484), Round, Round, Hold(6, true), answer].into_iter().for_each(|event| apply(&mut world, event));
-    assert!(world.core.find(6).unwrap().yielded);
+    assert!(world.core.find(6).unwrap().space.yielded);
     calm_down(&mut world);
     assert!(world.jobs.values().all(|job| job.state.ending().is_some()));
 }

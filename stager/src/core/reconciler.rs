@@ -56,7 +56,7 @@ impl Reconciler<'_> {
             }
         }
         self.follow_datasets();
-        if self.record.hold_wanted {
+        if self.record.hold.wanted {
             self.want(Slot::Hold);
         }
         self.control_files();

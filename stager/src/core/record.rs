@@ -3,22 +3,23 @@
 //! Invariant: the record alone determines what must be done for a job. Effects that were in flight at a crash are
 //! requested again, so the record stores nothing about running effects.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod parts;
 
-use forebay_directive::{Conflict, Gate, OnError, When};
+use forebay_directive::{Conflict, When};
 use forebay_types::{FsId, InodeId, Uuid};
-use forebay_wire::node::PathReport;
 use forebay_wire::stager::{InputSnapshot, JobPhase, Problem};
 use forebay_wire::tier::LeftOut;
 use serde::{Deserialize, Serialize};
 
+pub use self::parts::{
+    HoldRecord, NodeRecord, Release, RunRecord, SpaceRecord, StageInRecord, StageOutRecord, UpstreamRecord, ViewRecord,
+};
 use crate::core::effect::{InputLink, Probed, ScratchDir, Slot, ViewSpec};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::options::JobOptions;
-use crate::core::slurm::slurm_job::{Ending, SlurmJob};
+use crate::core::slurm::slurm_job::SlurmJob;
 use crate::core::stages::checkpoints::CheckpointRecord;
 use crate::core::stages::copies::CopyRecord;
-use crate::core::stages::relief::{Eviction, Pushback};
 
 /// Version of the record's format in the journal.
 pub const RECORD_VERSION: u8 = 1;
@@ -200,20 +201,6 @@ pub struct Retry {
     pub problem: Problem,
 }
 
-/// What Slurm's job lists have shown since the stager last released the job.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
-pub enum Release {
-    /// The job has not been released.
-    #[default]
-    Never,
-    /// No job list has arrived since the release.
-    Unseen,
-    /// One list showed the job held, but that list may predate the release.
-    Doubted,
-    /// A list showed the job released.
-    Seen,
-}
-
 /// The journaled staging state of one job.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Record {
@@ -237,102 +224,35 @@ pub struct Record {
     pub seen: SlurmJob,
     /// When the job was first found missing from Slurm's list.
     pub missing_since_ms: Option<Millis>,
-    /// The job's `gate=` option, with `auto` resolved.
-    pub gate: Gate,
-    /// What happens when inputs cannot be staged.
-    pub on_error: OnError,
-    /// Stage-in timeout, in milliseconds.
-    pub wait_ms: Millis,
-    /// When the stage-in timeout started: when the job was first seen, retried or staged again.
-    pub wait_since_ms: Millis,
+    /// How the job waits for its inputs.
+    #[serde(flatten)]
+    pub stage_in: StageInRecord,
     /// Whether progress is reported in the admin comment.
     pub comments: bool,
     /// Scratch directories.
     pub scratch: Vec<ScratchDir>,
-    /// Seconds for which the scratch is kept after the job ends.
-    pub keep_s: u64,
-    /// Whether the job set `keep=`, so that the scratch is kept even if every output is committed.
-    pub keep_claimed: bool,
+    /// What becomes of the outputs and the scratch.
+    #[serde(flatten)]
+    pub stage_out: StageOutRecord,
     /// Inputs.
     pub inputs: Vec<InputRecord>,
     /// Outputs.
     pub outputs: Vec<OutputRecord>,
-    /// The jobs and arrays that Slurm has shown this job to depend on.
-    #[serde(default)]
-    pub parents: BTreeSet<u32>,
-    /// Whether the job has depended on a single task of an array, so that its sources may differ from its siblings'.
-    #[serde(default)]
-    pub follows_task: bool,
-    /// The parents whose success it depends on, and so the delivery of all their outputs.
-    #[serde(default)]
-    pub ok_parents: BTreeSet<u32>,
-    /// The ids of the other components of a heterogeneous job.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub components: BTreeSet<u32>,
-    /// Whether its user has chosen not to wait for other jobs' outputs.
-    #[serde(default)]
-    pub ignores_upstream: bool,
-    /// Whether its user has accepted that a parent did not deliver, until it has resolved its inputs again.
-    #[serde(default)]
-    pub accepts_upstream: bool,
-    /// Whether the jobs before it have delivered their outputs, so that it may resolve its inputs.
-    #[serde(default)]
-    pub upstream_done: bool,
-    /// Whether the space for its inputs and scratch has been granted.
-    #[serde(default)]
-    pub reserved: bool,
-    /// Whether it has given up its space and its dataset holds, in favour of a job that starts sooner.
-    #[serde(default)]
-    pub yielded: bool,
-    /// Whether its space includes what is reserved for jobs that Slurm may preempt for it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub overtook: bool,
-    /// Whether the view exists, with all its links.
-    pub view: bool,
-    /// Whether any part of the view may exist.
-    pub view_begun: bool,
-    /// Whether the view was renamed to free its path for a newer job with the same id.
-    #[serde(default)]
-    pub aside: bool,
-    /// Whether the inputs must be staged again: their holds are dropped, then they are probed again.
-    pub restage: bool,
-    /// Whether `$FOREBAY_OUT` was found empty after the attempt ended.
-    #[serde(default)]
-    pub drop_box_checked: bool,
-    /// Whether the job has a Slurm hold that the stager must release.
-    pub held: bool,
-    /// Whether the job must be held before Slurm starts it again.
-    pub hold_wanted: bool,
-    /// Whether the last release is confirmed.
-    #[serde(default)]
-    pub release: Release,
-    /// How often Slurm has lost this job's release or start without counting a new attempt.
-    #[serde(default)]
-    pub again: u32,
-    /// Whether the user has cancelled staging. The dataset holds are dropped until a retry.
-    pub withdrawn: bool,
-    /// Whether Slurm has allocated nodes to this attempt.
-    pub started: bool,
-    /// Whether an earlier attempt has used the scratch.
-    pub resumed: bool,
-    /// Nodes that attached this attempt.
-    pub nodes: Vec<NodeRecord>,
-    /// The nodes' traffic by path, summed for each start of the job and keyed by [`Self::marks`].
-    #[serde(default)]
-    pub paths: BTreeMap<String, PathReport>,
-    /// When the nodes' marks were last read after the attempt ended.
-    pub nodes_read_ms: Option<Millis>,
-    /// When the stager learned how the attempt ended.
-    pub ended_ms: Option<Millis>,
-    /// How the attempt ended.
-    pub ending: Option<Ending>,
-    /// When view and scratch may be removed.
-    pub remove_at_ms: Option<Millis>,
-    /// Total bytes in the view and bytes saved by compression, once the view has been removed.
-    #[serde(default)]
-    pub removed: Option<(u64, u64)>,
-    /// When the outputs were parked.
-    pub parked_ms: Option<Millis>,
+    /// The jobs whose outputs it may need.
+    #[serde(flatten)]
+    pub upstream: UpstreamRecord,
+    /// The job's share of the hot tier.
+    #[serde(flatten)]
+    pub space: SpaceRecord,
+    /// The state of the job's view.
+    #[serde(flatten)]
+    pub view: ViewRecord,
+    /// The job's hold in Slurm.
+    #[serde(flatten)]
+    pub hold: HoldRecord,
+    /// The current attempt on its nodes.
+    #[serde(flatten)]
+    pub run: RunRecord,
     /// A problem that only the user can fix.
     pub blocked: Option<Problem>,
     /// Failed effects that are retried automatically.
@@ -350,30 +270,6 @@ pub struct Record {
     /// What the user should know although the job goes on.
     #[serde(default)]
     pub warnings: Vec<Problem>,
-    /// How many copies have been taken while the job ran.
-    #[serde(default)]
-    pub copies: u32,
-    /// Whether a dependency failed while the stager held it. Slurm then calls that hold an administrator's.
-    #[serde(default)]
-    pub hold_relabelled: bool,
-    /// Whether it was ready, and had to give its space to another job.
-    #[serde(default)]
-    pub pushback: Pushback,
-    /// Whether a limit of Slurm kept it from starting then. Its hold hides that reason.
-    #[serde(default)]
-    pub was_limited: bool,
-    /// Whether its kept scratch has been moved to a cold tier.
-    #[serde(default)]
-    pub eviction: Eviction,
-}
-
-/// A node that attached an attempt.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct NodeRecord {
-    /// The node's name.
-    pub node: String,
-    /// Whether its data is flushed.
-    pub detached: bool,
 }
 
 impl Record {
@@ -388,7 +284,7 @@ impl Record {
                 return JobPhase::WaitInfra;
             }
         }
-        if self.stage == Stage::Outgoing && self.parked_ms.is_some() {
+        if self.stage == Stage::Outgoing && self.stage_out.parked_ms.is_some() {
             return JobPhase::Parked;
         }
         match self.stage {
@@ -411,7 +307,7 @@ impl Record {
     /// Returns the subdirectory of `.forebay/nodes` in which this attempt's nodes create their marks.
     #[must_use]
     pub fn marks(&self) -> String {
-        if self.again == 0 { self.attempt.to_string() } else { format!("{}.{}", self.attempt, self.again) }
+        if self.hold.again == 0 { self.attempt.to_string() } else { format!("{}.{}", self.attempt, self.hold.again) }
     }
 
     /// Whether nodes may attach this attempt.
@@ -434,7 +330,7 @@ impl Record {
 
     /// Whether the stager has released the job and no job list has shown that yet.
     pub(crate) fn release_is_unconfirmed(&self) -> bool {
-        matches!(self.release, Release::Unseen | Release::Doubted)
+        matches!(self.hold.release, Release::Unseen | Release::Doubted)
     }
 
     /// Returns the specification of the job's view.

@@ -298,7 +298,7 @@ impl World {
     pub fn reuse(&mut self, job: u32) {
         let last = self.jobs[&job].submit_s;
         if let (Some(record), Some(owed)) = (self.core.find(job), self.owed.get_mut(&job.to_string()))
-            && record.ending.is_none()
+            && record.run.ending.is_none()
         {
             let due = record.outputs.iter().filter(|output| {
                 output.copy.is_none() && output.checkpoint.is_none() && selects(output.when, Ending::Unknown)

@@ -36,8 +36,9 @@ fn is_limited(record: &Record) -> bool {
 impl Core {
     /// Makes the job that needs its data last give up its holds and its space, in favour of the job `first`.
     pub(super) fn yield_one(&mut self, now: Millis, first: &JobKey, effects: &mut Vec<Effect>) {
-        let is_yielding =
-            |record: &Record| (record.yielded && record.holds_datasets()) || record.pushback == Pushback::Holding;
+        let is_yielding = |record: &Record| {
+            (record.space.yielded && record.holds_datasets()) || record.space.pushback == Pushback::Holding
+        };
         let Some(first) = self.records.get(first).filter(|_| !self.scheduled().any(is_yielding)) else { return };
         let mut with_space = BTreeMap::<u32, usize>::new();
         for record in self.scheduled().filter(|record| record.has_space()) {
@@ -46,9 +47,9 @@ impl Core {
         let count = |record: &Record| with_space.get(&record.seen.uid).copied().unwrap_or(0);
         let urgency = |record: &Record| self.policy.priorities.urgency(&record.seen);
         let can_push_back = |record: &Record| {
-            let is_released = record.seen.state == SlurmState::Pending && record.release == Release::Seen;
+            let is_released = record.seen.state == SlurmState::Pending && record.hold.release == Release::Seen;
             let is_sibling = record.seen.array_job.is_some() && record.seen.array_job == first.seen.array_job;
-            let is_idle = is_limited(record) && !is_sibling && first.pushback == Pushback::Never;
+            let is_idle = is_limited(record) && !is_sibling && first.space.pushback == Pushback::Never;
             // Slurm's burst buffer plugin would not wait for a second stage-in.
             is_released
                 && !record.seen.held
@@ -61,10 +62,10 @@ impl Core {
                 Stage::Staging if !record.has_space() => true,
                 Stage::Staging => self.rank(record, now).deferred,
                 Stage::Ready => self.cannot_start(record, now) || can_push_back(record),
-                _ => record.parked_ms.is_some(),
+                _ => record.stage_out.parked_ms.is_some(),
             };
             let scratch = record.has_space() && record.scratch_capacity() > 0;
-            idle && !record.yielded
+            idle && !record.space.yielded
                 && record.key != first.key
                 && (scratch || record.used_inputs().any(|(_, id)| has_data(id)))
         };
@@ -101,7 +102,7 @@ impl Core {
         let priorities = &self.policy.priorities;
         let urgent: Vec<&Record> = self
             .scheduled()
-            .filter(|it| it.overtook && it.stage == Stage::Running && self.unwritten_bytes(it) > 0)
+            .filter(|it| it.space.overtook && it.stage == Stage::Running && self.unwritten_bytes(it) > 0)
             .collect();
         let is_victim = |it: &&Record| {
             let has_refused = it.retries.iter().any(|retry| retry.slot == Slot::Requeue);
@@ -117,11 +118,11 @@ impl Core {
         });
         let mut due = Vec::new();
         for victim in victims {
-            let is_leaving = matches!(victim.pushback, Pushback::Requeued | Pushback::Holding)
+            let is_leaving = matches!(victim.space.pushback, Pushback::Requeued | Pushback::Holding)
                 || self.live.runs(&victim.key, Slot::Requeue);
             let can_hold = victim.stage == Stage::Ready
                 && !victim.seen.held
-                && victim.release == Release::Seen
+                && victim.hold.release == Release::Seen
                 && !victim.options.burst_buffer;
             if excess > 0 && !is_leaving && (can_hold || victim.stage == Stage::Running) {
                 due.push((victim.key.clone(), can_hold));
@@ -147,14 +148,16 @@ impl Core {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let finished = || self.records.values().filter(|record| record.keeps_scratch(now) && chosen(record));
-        if finished().any(|record| record.eviction == Eviction::Wanted) {
+        if finished().any(|record| record.stage_out.eviction == Eviction::Wanted) {
             return true;
         }
-        let mut oldest: Vec<_> =
-            finished().filter(|record| record.can_evict_scratch(now)).map(|it| (it.ended_ms, it.key.clone())).collect();
+        let mut oldest: Vec<_> = finished()
+            .filter(|record| record.can_evict_scratch(now))
+            .map(|it| (it.run.ended_ms, it.key.clone()))
+            .collect();
         oldest.sort_unstable();
         for (_, key) in oldest.iter().take(SCRATCH_AT_ONCE) {
-            self.touch(now, key, effects, |reconciler| reconciler.record.eviction = Eviction::Wanted);
+            self.touch(now, key, effects, |reconciler| reconciler.record.stage_out.eviction = Eviction::Wanted);
         }
         !oldest.is_empty()
     }
@@ -189,7 +192,8 @@ impl Core {
         for record in self.scheduled().filter(|record| record.is_staging() || record.has_space()) {
             let datasets = record.used_inputs().filter_map(|(_, id)| self.catalog.get(id));
             let missing = datasets.map(|dataset| dataset.bytes().saturating_sub(dataset.hot_bytes));
-            let need = missing.fold(if record.started { 0 } else { record.scratch_capacity() }, u64::saturating_add);
+            let need =
+                missing.fold(if record.run.started { 0 } else { record.scratch_capacity() }, u64::saturating_add);
             for owner in [Owner::User(record.seen.uid), Owner::Group(record.seen.gid)] {
                 if self.catalog.ledger.quotas.contains_key(&owner) {
                     let (most, users) = needs.entry(owner).or_default();

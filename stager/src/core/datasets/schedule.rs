@@ -69,8 +69,8 @@ impl Record {
 
     /// Whether the job has been granted its space and may still use it.
     pub(super) fn has_space(&self) -> bool {
-        let granted = self.stage == Stage::Staging && self.reserved && self.blocked.is_none();
-        (granted || (Stage::Ready..=Stage::Running).contains(&self.stage)) && !self.yielded
+        let granted = self.stage == Stage::Staging && self.space.reserved && self.blocked.is_none();
+        (granted || (Stage::Ready..=Stage::Running).contains(&self.stage)) && !self.space.yielded
     }
 
     /// Whether the job is staging and nothing stops it.
@@ -191,7 +191,7 @@ impl Core {
     pub(super) fn rank(&self, record: &Record, now: Millis) -> Rank {
         let job = &record.seen;
         let start_ms = self.live.expected_start_s.get(&record.key).map_or(now, |at| at.saturating_mul(1000).max(now));
-        let is_ours = record.held || record.hold_wanted || record.release_is_unconfirmed();
+        let is_ours = record.hold.held || record.hold.wanted || record.release_is_unconfirmed();
         let held_by_others = job.held_by_admin() || job.held_by_user() || (job.held && !is_ours);
         let is_late = start_ms > now.saturating_add(self.policy.pin_horizon_ms);
         let deferred = job.state == SlurmState::Pending && (held_by_others || is_late);

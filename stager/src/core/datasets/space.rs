@@ -220,7 +220,7 @@ impl Core {
             let stays_back =
                 first_waiting.as_ref().is_some_and(|(first, _): &(Claim, u64)| first.displaces == Worth::Queued)
                     && claim.job.as_ref().is_some_and(|(rank, key)| {
-                        rank.deferred && self.records.get(key).is_some_and(|job| job.yielded)
+                        rank.deferred && self.records.get(key).is_some_and(|job| job.space.yielded)
                     });
             let need = if stays_back && need == 0 { total } else { need };
             if let Some((_, key)) = claim.job.as_ref().filter(|_| over_quota.contains(&claim.uid)) {
@@ -354,7 +354,9 @@ impl Core {
             // Otherwise two jobs could take the space from each other for ever.
             let record = claim.job.as_ref().and_then(|(_, key)| self.records.get(key));
             let urgency = Reverse(record.map(|record| self.policy.priorities.urgency(&record.seen)));
-            if record.is_some_and(|record| record.pushback == Pushback::Done && (*turn > 1 || record.was_limited)) {
+            if record.is_some_and(|record| {
+                record.space.pushback == Pushback::Done && (*turn > 1 || record.space.was_limited)
+            }) {
                 claim.displaces = Worth::Unused;
             }
             claims.push(((if claim.displaces == Worth::Queued { 0 } else { 3 }, urgency, *turn), claim));
@@ -378,7 +380,7 @@ impl Core {
         if let Some((_, key)) = &claim.job {
             self.live.delays.remove(key);
             self.touch(now, key, effects, |reconciler| {
-                (reconciler.record.reserved, reconciler.record.overtook) = (reconciler.resume(), overtakes)
+                (reconciler.record.space.reserved, reconciler.record.space.overtook) = (reconciler.resume(), overtakes)
             });
             if !self.records.get(key).is_some_and(Record::has_space) {
                 return;
@@ -448,7 +450,9 @@ impl Core {
     /// Gives the holds back to ready jobs that had yielded and can now start. Their data streams in behind them.
     fn resume_jobs(&mut self, now: Millis, effects: &mut Vec<Effect>) {
         let is_due = |record: &&Record| {
-            record.yielded && (Stage::Ready..=Stage::Running).contains(&record.stage) && !self.cannot_start(record, now)
+            record.space.yielded
+                && (Stage::Ready..=Stage::Running).contains(&record.stage)
+                && !self.cannot_start(record, now)
         };
         for key in self.scheduled().filter(is_due).map(|record| record.key.clone()).collect::<Vec<_>>() {
             self.touch(now, &key, effects, |reconciler| {
@@ -470,7 +474,7 @@ impl Core {
             return self.catalog.wake_at(due);
         }
         let mut scratch = Vec::new();
-        for record in self.scheduled().filter(|record| is_tight && record.has_space() && record.started) {
+        for record in self.scheduled().filter(|record| is_tight && record.has_space() && record.run.started) {
             let limited = record.scratch.iter().filter(|dir| dir.capacity_bytes.is_some());
             scratch.extend(limited.map(|dir| (record.key.job, dir.name.clone())));
         }

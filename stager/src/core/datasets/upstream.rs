@@ -69,7 +69,7 @@ impl<'a> Undelivered<'a> {
                 for id in [Some(record.key.job), record.seen.array_job.filter(|id| *id != record.key.job)] {
                     id.into_iter().for_each(|id| all.jobs.entry(id).or_default().push(record));
                 }
-                record.components.iter().for_each(|id| all.jobs.entry(*id).or_default().push(record));
+                record.upstream.components.iter().for_each(|id| all.jobs.entry(*id).or_default().push(record));
             }
         }
         all
@@ -86,8 +86,9 @@ impl<'a> Undelivered<'a> {
     }
 
     fn parents_of(&self, child: &Record) -> impl Iterator<Item = &'a Record> {
-        let is_meant = |parent: &&Record| !child.follows_task || parent.seen.array_task == child.seen.array_task;
-        child.parents.iter().filter_map(|id| self.jobs.get(id)).flatten().copied().filter(is_meant)
+        let is_meant =
+            |parent: &&Record| !child.upstream.follows_task || parent.seen.array_task == child.seen.array_task;
+        child.upstream.parents.iter().filter_map(|id| self.jobs.get(id)).flatten().copied().filter(is_meant)
     }
 }
 
@@ -95,7 +96,7 @@ impl Record {
     /// Whether only other jobs' outputs can keep this job from resolving its inputs.
     pub(crate) fn waits_for_delivery(&self) -> bool {
         self.stage == Stage::Resolving
-            && !self.upstream_done
+            && !self.upstream.done
             && self.blocked.is_none()
             && !self.seen.awaits_dependency()
     }
@@ -117,7 +118,7 @@ impl Record {
     fn is_among(&self, ids: &std::collections::BTreeSet<u32>) -> bool {
         ids.contains(&self.key.job)
             || self.seen.array_job.is_some_and(|id| ids.contains(&id))
-            || !self.components.is_disjoint(ids)
+            || !self.upstream.components.is_disjoint(ids)
     }
 
     fn reads(&self, uri: &str) -> Option<usize> {
@@ -132,10 +133,10 @@ impl Record {
     /// Returns why this job must wait for a parent.
     fn waits_for_parent(&self, parent: &Self) -> Option<String> {
         let job = parent.key.job;
-        match parent.parked_ms {
+        match parent.stage_out.parked_ms {
             _ if !parent.is_delivering() => None,
             None => Some(format!("waiting for the outputs of job {job}")),
-            Some(_) => parent.is_among(&self.ok_parents).then(|| parked(job)),
+            Some(_) => parent.is_among(&self.upstream.ok_parents).then(|| parked(job)),
         }
     }
 }
@@ -160,11 +161,11 @@ impl Core {
         });
         let mut verdicts = Vec::new();
         let mut places = BTreeMap::new();
-        let has_turn = |it: &&Record| it.upstream_done && it.blocked.is_none() && it.stage <= Stage::Outgoing;
+        let has_turn = |it: &&Record| it.upstream.done && it.blocked.is_none() && it.stage <= Stage::Outgoing;
         self.scheduled()
             .filter(has_turn)
             .for_each(|record| places.extend(record.checkpoint_places().map(|uri| (uri, record))));
-        for record in self.scheduled().filter(|record| record.stage == Stage::Resolving && !record.upstream_done) {
+        for record in self.scheduled().filter(|record| record.stage == Stage::Resolving && !record.upstream.done) {
             let is_pending = record.seen.state == SlurmState::Pending;
             let follows_unread = || unread.get(&record.seen.uid).is_some_and(|first| *first < record.submitted().1);
             let verdict = if is_pending && record.seen.awaits_dependency() {
@@ -177,14 +178,14 @@ impl Core {
                 };
                 Err(format!("waiting for {who}, which has the same checkpoint"))
             } else if record.inputs.is_empty()
-                && record.parents.is_empty()
+                && record.upstream.parents.is_empty()
                 && record.checkpoint_places().next().is_none()
             {
                 Ok((Vec::new(), None))
             } else if is_pending && follows_unread() {
                 continue;
             } else {
-                let can_wait = is_pending && !record.ignores_upstream;
+                let can_wait = is_pending && !record.upstream.ignored;
                 self.warnings_of(record, can_wait, &undelivered, now).map(|found| (found, lost(record, &undelivered)))
             };
             places.extend(
@@ -212,10 +213,10 @@ impl Core {
             self.live.delays.remove(&key);
             self.touch(now, &key, effects, |reconciler| {
                 let record = &mut *reconciler.record;
-                (record.upstream_done, record.ignores_upstream, record.wait_since_ms) = (true, false, now);
+                (record.upstream.done, record.upstream.ignored, record.stage_in.wait_since_ms) = (true, false, now);
                 record.warnings.retain(|warning| warning.code != STALE);
                 record.warnings.extend(warnings);
-                if !std::mem::take(&mut record.accepts_upstream)
+                if !std::mem::take(&mut record.upstream.accepted)
                     && let Some((slot, text)) = lost
                 {
                     let remedy = "deliver that output, or accept the source as it is";
@@ -266,11 +267,11 @@ impl Core {
     ) -> Option<Obstacle> {
         let is_sibling = writer.seen.array_job.is_some() && writer.seen.array_job == reader.seen.array_job;
         let is_later = writer.submitted() > reader.submitted() && output.state == OutputState::Waiting;
-        if writer.key == reader.key || is_sibling || is_later || reader.is_among(&writer.parents) {
+        if writer.key == reader.key || is_sibling || is_later || reader.is_among(&writer.upstream.parents) {
             return None;
         }
         let (job, is_own) = (writer.key.job, writer.seen.uid == reader.seen.uid);
-        let is_parent = writer.is_among(&reader.parents);
+        let is_parent = writer.is_among(&reader.upstream.parents);
         let who = if is_own || is_parent { format!("job {job}") } else { "another user's job".to_owned() };
         let warn = |state: &str| Some(Obstacle::Warn(format!("{who} {state}")));
         let wait = || Some(Obstacle::Wait(format!("waiting for the outputs of {who}")));
@@ -308,7 +309,9 @@ impl Core {
 
     fn was_delivered_since(&self, writer: &Record, uri: &str) -> bool {
         let delivers = |output: &OutputRecord| output.state == OutputState::Committed && output.uri == uri;
-        self.records.values().any(|other| other.ended_ms >= writer.ended_ms && other.outputs.iter().any(delivers))
+        self.records
+            .values()
+            .any(|other| other.run.ended_ms >= writer.run.ended_ms && other.outputs.iter().any(delivers))
     }
 }
 
@@ -321,7 +324,7 @@ fn lost(record: &Record, undelivered: &Undelivered<'_>) -> Option<(Slot, String)
             // A job that reads the new place was written for the redirection.
             let named = output.redirected_from.as_ref().filter(|_| record.reads(&output.uri).is_none());
             let uri = named.or(is_lost.then_some(&output.uri))?;
-            let is_needed = output.required && parent.is_among(&record.ok_parents);
+            let is_needed = output.required && parent.is_among(&record.upstream.ok_parents);
             let slot = record.reads(uri).map(|index| Slot::Probe(index as u32)).or(is_needed.then_some(Slot::View))?;
             Some((slot, format!("job {} did not deliver {uri}", parent.key.job)))
         })

@@ -29,9 +29,9 @@ impl Record {
     /// repeat it.
     pub(in crate::core) fn note_release(&mut self, job: &SlurmJob) {
         let is_held = job.state == SlurmState::Pending && job.held && !job.held_by_user();
-        match self.release {
-            Release::Unseen | Release::Doubted if !is_held => self.release = Release::Seen,
-            Release::Unseen => self.release = Release::Doubted,
+        match self.hold.release {
+            Release::Unseen | Release::Doubted if !is_held => self.hold.release = Release::Seen,
+            Release::Unseen => self.hold.release = Release::Doubted,
             Release::Doubted => self.repeat_release(true),
             Release::Never | Release::Seen => {}
         }
@@ -39,9 +39,9 @@ impl Record {
 
     /// Arranges to repeat the release and the comment. The job may have run, so its nodes get a new marks directory.
     fn repeat_release(&mut self, held: bool) {
-        self.held |= held;
-        self.release = Release::Never;
-        self.again += 1;
+        self.hold.held |= held;
+        self.hold.release = Release::Never;
+        self.hold.again += 1;
         self.comment.0.clear();
     }
 }
@@ -53,7 +53,7 @@ impl Reconciler<'_> {
         self.record.stage == Stage::Ready
             && !self.record.seen.held_by_admin()
             && !self.record.seen.held_by_user()
-            && (self.record.held || matches!(self.record.release, Release::Unseen | Release::Doubted))
+            && (self.record.hold.held || matches!(self.record.hold.release, Release::Unseen | Release::Doubted))
     }
 
     /// Checks that Slurm shows the comment that the stager set last, and sets it again if not.
@@ -77,7 +77,7 @@ impl Reconciler<'_> {
         }
         self.record.comment.0.clear();
         let is_held = self.record.seen.state == SlurmState::Pending && self.record.seen.held;
-        if self.record.stage == Stage::Ready && is_ready && is_held && self.record.release == Release::Seen {
+        if self.record.stage == Stage::Ready && is_ready && is_held && self.record.hold.release == Release::Seen {
             self.record.repeat_release(true);
         }
     }

@@ -66,19 +66,19 @@ impl Record {
     pub(in crate::core) fn note_hold(&mut self, job: &SlurmJob) {
         // An administrator who lifts their own hold also lifts the stager's.
         if !job.held && (self.seen.held_by_admin() || !job.comment.is_empty()) {
-            self.held = false;
+            self.hold.held = false;
         }
-        self.hold_relabelled = match job.has_failed_dependency() {
-            true => job.held && (self.hold_relabelled || !self.seen.held_by_admin()),
-            false => job.held && self.hold_relabelled && job.reason != "JobHeldUser",
+        self.hold.relabelled = match job.has_failed_dependency() {
+            true => job.held && (self.hold.relabelled || !self.seen.held_by_admin()),
+            false => job.held && self.hold.relabelled && job.reason != "JobHeldUser",
         };
         if job.state != SlurmState::Pending {
             return;
         }
         if job.held {
-            self.held |= job.released_by_user() && !self.release_is_unconfirmed();
+            self.hold.held |= job.released_by_user() && !self.release_is_unconfirmed();
         } else if self.before_ready() && !self.options.burst_buffer {
-            self.hold_wanted = true;
+            self.hold.wanted = true;
         }
     }
 }
@@ -87,7 +87,11 @@ impl Reconciler<'_> {
     /// Lifts the stager's hold, unless the user or an administrator wants the job held.
     pub(in crate::core) fn want_release(&mut self) {
         let (seen, holding) = (&self.record.seen, self.live.runs(&self.record.key, Slot::Hold));
-        if self.record.held && !holding && !self.record.hold_relabelled && !seen.held_by_admin() && !seen.held_by_user()
+        if self.record.hold.held
+            && !holding
+            && !self.record.hold.relabelled
+            && !seen.held_by_admin()
+            && !seen.held_by_user()
         {
             self.want(Slot::Release);
         }
@@ -95,7 +99,7 @@ impl Reconciler<'_> {
 
     /// Makes a relabelled hold the stager's again, once the job's user has replaced the failed dependency.
     pub(in crate::core) fn reclaim_hold(&mut self) {
-        if self.record.hold_relabelled && !self.record.seen.has_failed_dependency() {
+        if self.record.hold.relabelled && !self.record.seen.has_failed_dependency() {
             self.want(Slot::Hold);
         }
     }
@@ -103,7 +107,7 @@ impl Reconciler<'_> {
     /// Hands a job with `gate=bb` to Slurm once nothing but its transfers remains. Slurm limits the jobs that stage in
     /// at once, so one that may wait for days stays held.
     pub(in crate::core) fn release_to_burst_buffer(&mut self) {
-        if self.record.options.burst_buffer && self.record.reserved && self.record.blocked.is_none() {
+        if self.record.options.burst_buffer && self.record.space.reserved && self.record.blocked.is_none() {
             self.settle_hold();
             self.want_release();
         }
@@ -112,7 +116,7 @@ impl Reconciler<'_> {
     /// Gives the user's comment back as it was, once the job is no longer held.
     pub(in crate::core) fn remove_note(&mut self) {
         let seen = &self.record.seen;
-        let is_released = !seen.held && !self.record.before_ready() && self.record.release != Release::Doubted;
+        let is_released = !seen.held && !self.record.before_ready() && self.record.hold.release != Release::Doubted;
         if !seen.comment.is_empty() && is_released && !seen.leaves_its_nodes() {
             self.want(Slot::UserComment);
         }
@@ -132,10 +136,10 @@ impl Core {
         match (until, record.stage) {
             (WaitFor::Ready, Stage::Ready) => record.attach == attach::document(record, &self.policy),
             (WaitFor::Ready, stage) => stage > Stage::Ready,
-            (WaitFor::Out, Stage::Ready) => record.resumed,
+            (WaitFor::Out, Stage::Ready) => record.run.resumed,
             (WaitFor::Out, Stage::Bound | Stage::Running | Stage::Sealed) => false,
-            (WaitFor::Out, Stage::Flushing) => record.ending.is_none() && now >= record.since_ms + ENDING_WAIT_MS,
-            (WaitFor::Out, Stage::Outgoing) => record.parked_ms.is_some(),
+            (WaitFor::Out, Stage::Flushing) => record.run.ending.is_none() && now >= record.since_ms + ENDING_WAIT_MS,
+            (WaitFor::Out, Stage::Outgoing) => record.stage_out.parked_ms.is_some(),
             (WaitFor::Out, _) => true,
         }
     }

@@ -28,9 +28,9 @@ impl Core {
                     self.live.expected_start_s.extend(job.start_s.take().map(|at| (key.clone(), at)));
                     if !self.waits_unchanged(&key, &job) {
                         self.touch(now, &key, effects, |reconciler| {
-                            let parents = reconciler.record.parents.len();
+                            let parents = reconciler.record.upstream.parents.len();
                             reconciler.record.observe(&job);
-                            if reconciler.record.parents.len() > parents {
+                            if reconciler.record.upstream.parents.len() > parents {
                                 reconciler.await_new_parent();
                             }
                             reconciler.note_comment();
@@ -59,8 +59,8 @@ impl Core {
         }
         for job in unknown {
             let leader = job.het_leader.and_then(|leader| self.find(leader));
-            if let Some(key) = leader.filter(|it| !it.components.contains(&job.job)).map(|it| it.key.clone()) {
-                self.touch(now, &key, effects, |reconciler| reconciler.record.components.extend([job.job]));
+            if let Some(key) = leader.filter(|it| !it.upstream.components.contains(&job.job)).map(|it| it.key.clone()) {
+                self.touch(now, &key, effects, |reconciler| reconciler.record.upstream.components.extend([job.job]));
             }
             if job.array_pending.is_empty() {
                 self.consider(now, job, effects);

@@ -14,13 +14,13 @@ use crate::core::record::Record;
 impl Record {
     /// Whether any part of this job's view may exist at `/job/<id>`.
     pub(in crate::core) fn owns_job_id_view(&self) -> bool {
-        self.view_begun && !self.aside
+        self.view.begun && !self.view.aside
     }
 
     /// Name of the view below `/job`.
     #[must_use]
     pub fn view_name(&self) -> String {
-        if self.aside { self.name_aside() } else { self.key.job.to_string() }
+        if self.view.aside { self.name_aside() } else { self.key.job.to_string() }
     }
 
     /// Returns the name that the view gets when a newer job reuses the id.

@@ -113,7 +113,7 @@ impl Record {
     /// Whether the scratch of a job that has succeeded has the only copy of its final state.
     pub(super) fn lacks_last_generation(&self) -> bool {
         let has_failed = |it: &OutputRecord| it.checkpoint.is_some() && it.state == OutputState::Dropped;
-        self.ending == Some(Ending::Success) && self.outputs.iter().any(has_failed)
+        self.run.ending == Some(Ending::Success) && self.outputs.iter().any(has_failed)
     }
 
     pub(super) fn forget_restores(&mut self) {
@@ -177,7 +177,8 @@ impl Core {
                     .all(|it| it.copy.is_none() || !it.has_place_of(output) || it.serial() <= output.serial())
             };
             let follows = |other: &Record| {
-                let is_later = other.upstream_done && other.ended_ms.is_none_or(|at| Some(at) > record.ended_ms);
+                let is_later =
+                    other.upstream.done && other.run.ended_ms.is_none_or(|at| Some(at) > record.run.ended_ms);
                 is_later && other.key != record.key && other.checkpoints().any(|(line, _)| line.has_place_of(output))
             };
             output.checkpoint.is_some()
@@ -186,7 +187,7 @@ impl Core {
                 && !self.records().any(follows)
         };
         let has_succeeded =
-            record.stage == Stage::Done && record.ending == Some(Ending::Success) && self.has_scratch(record);
+            record.stage == Stage::Done && record.run.ending == Some(Ending::Success) && self.has_scratch(record);
         (0..record.outputs.len()).filter(|_| has_succeeded).filter(is_retriable).collect()
     }
 }
@@ -199,7 +200,7 @@ impl Reconciler<'_> {
                 && self.record.outputs[*at].checkpoint.as_ref().is_some_and(|it| it.restored.is_none())
         };
         let lacking: Vec<usize> = (0..self.record.outputs.len()).filter(lacks).collect();
-        if self.record.reserved && self.record.blocked.is_none() {
+        if self.record.space.reserved && self.record.blocked.is_none() {
             lacking.iter().for_each(|line| self.want(Slot::Restore(*line as u32)));
         }
         lacking.is_empty()
@@ -208,11 +209,11 @@ impl Reconciler<'_> {
     /// Takes the last generations of an attempt. Only a marker can show that a job which did not succeed has finished its save.
     pub(super) fn take_last_generations(&mut self, ending: Ending) {
         let record = &mut *self.record;
-        let has_lost = record.paths.get(&record.marks()).is_some_and(|report| report.loss.is_some());
-        let is_stored = !has_lost && record.nodes.iter().all(|node| node.detached);
+        let has_lost = record.run.paths.get(&record.marks()).is_some_and(|report| report.loss.is_some());
+        let is_stored = !has_lost && record.run.nodes.iter().all(|node| node.detached);
         let is_due = |it: &CheckpointRecord| {
-            record.view
-                && record.started
+            record.view.exists
+                && record.run.started
                 && it.restored.is_some()
                 && (ending == Ending::Success || (it.marker.is_some() && is_stored))
         };
@@ -240,7 +241,7 @@ impl Reconciler<'_> {
         };
         if !taken.is_periodic {
             return problem.code == NO_PATH
-                || (problem.code == NOT_AT_REST && self.record.ending != Some(Ending::Success));
+                || (problem.code == NOT_AT_REST && self.record.run.ending != Some(Ending::Success));
         }
         let every_ms = taken.line.and_then(|line| self.record.outputs[line as usize].every_ms).unwrap_or(0);
         let Some(line) = self.record.line_of(index) else { return false };

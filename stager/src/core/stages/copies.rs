@@ -246,11 +246,11 @@ impl Record {
         now: Millis,
     ) {
         self.resume_parked_copies(&output);
-        self.copies += 1;
+        self.stage_out.copies += 1;
         let line = self.outputs.iter().position(|line| line.copy.is_none() && line.has_place_of(&output));
         let line = line.map(|line| line as u32);
         output.copy = Some(CopyRecord {
-            serial: self.copies,
+            serial: self.stage_out.copies,
             line,
             is_periodic,
             at_ms: now,
@@ -310,7 +310,7 @@ impl Core {
         if let Some(index) = record.copy_with(&request.token) {
             return Ok(record.outputs[index].serial());
         }
-        if !(Stage::Ready..=Stage::Running).contains(&record.stage) || !record.view {
+        if !(Stage::Ready..=Stage::Running).contains(&record.stage) || !record.view.exists {
             let text = format!("job {job} is not running with a scratch; after its end, use: forebay job redirect");
             return Err(refusal("E-JOB-IDLE", text));
         }
@@ -319,7 +319,7 @@ impl Core {
             let text = format!("job {job} has {COPIES_MAX} undelivered copies; see: forebay job status {job}");
             return Err(Refusal { exit_code: 6, ..refusal("E-OUT-BUSY", text) });
         }
-        Ok(record.copies + 1)
+        Ok(record.stage_out.copies + 1)
     }
 
     pub(in crate::core) fn copy(&mut self, now: Millis, key: &JobKey, request: &OutRequest, effects: &mut Vec<Effect>) {
@@ -374,7 +374,7 @@ impl Reconciler<'_> {
     /// Takes the periodic copies that are due, and advances all copies.
     pub(in crate::core) fn copies(&mut self) {
         let is_moving = self.is_replaced() && self.record.owns_job_id_view();
-        if !self.record.view || self.record.stage > Stage::Outgoing || is_moving {
+        if !self.record.view.exists || self.record.stage > Stage::Outgoing || is_moving {
             return;
         }
         for index in 0..self.record.outputs.len() {

@@ -15,7 +15,7 @@ use crate::core::user::status::totals;
 impl Record {
     /// Returns the key under which the tasks of an array share the probe of an input. A retry probes the source again.
     fn shared_probe_key(&self, index: usize) -> Option<(ArrayKey, String)> {
-        let array = self.seen.array_key().filter(|_| self.round == 0 && !self.follows_task)?;
+        let array = self.seen.array_key().filter(|_| self.round == 0 && !self.upstream.follows_task)?;
         let input = self.inputs.get(index)?;
         Some((array, format!("{:?}", (&input.uri, &input.include, &input.exclude))))
     }
@@ -112,7 +112,7 @@ impl Reconciler<'_> {
         let Some(problem) = refusal else {
             let input = &self.record.inputs[index];
             let needs_clone = input.cow && !input.cloned;
-            if needs_clone && is_staged && is_held && self.record.reserved {
+            if needs_clone && is_staged && is_held && self.record.space.reserved {
                 self.want(Slot::CloneInput(slot));
             }
             return is_staged && is_held && !needs_clone;
@@ -124,14 +124,14 @@ impl Reconciler<'_> {
     /// Keeps the job's holds in step with whether it has yielded, and shows its datasets' progress as its own.
     pub(in crate::core) fn follow_datasets(&mut self) {
         let is_active = (Stage::Staging..=Stage::Running).contains(&self.record.stage);
-        if self.record.yielded {
+        if self.record.space.yielded {
             // A snapshot stays held: dropping it would free no space, and it could not be staged again.
             for index in 0..self.record.inputs.len() {
                 if self.record.inputs[index].snapshot.is_none() {
                     self.want_drop(index as u32);
                 }
             }
-        } else if is_active && self.record.blocked.is_none() && self.record.view {
+        } else if is_active && self.record.blocked.is_none() && self.record.view.exists {
             self.want_holds();
         }
         let (catalog, key) = (self.catalog, self.record.key.clone());
@@ -160,7 +160,7 @@ impl Reconciler<'_> {
 
     /// Gives up the job's space and holds. A ready job stays ready: its names remain, and reads recall what is missing.
     pub(in crate::core) fn give_way(&mut self) {
-        (self.record.yielded, self.record.reserved) = (true, false);
+        (self.record.space.yielded, self.record.space.reserved) = (true, false);
         if self.record.stage <= Stage::Ready {
             self.record.inputs.iter_mut().filter(|input| input.snapshot.is_none()).for_each(|input| input.hot = false);
         }
@@ -168,13 +168,13 @@ impl Reconciler<'_> {
 
     /// Takes the holds again after [`Self::give_way`]. Returns false while one is still being dropped.
     pub(in crate::core) fn resume(&mut self) -> bool {
-        if !self.record.yielded {
+        if !self.record.space.yielded {
             return true;
         }
         if self.live.running(&self.record.key).iter().any(|(slot, _)| matches!(slot, Slot::DropHold(_))) {
             return false;
         }
-        self.record.yielded = false;
+        self.record.space.yielded = false;
         self.record.retries.retain(|retry| !matches!(retry.slot, Slot::DropHold(_)));
         for input in self.record.inputs.iter_mut().filter(|input| input.skipped.is_none() && input.snapshot.is_none()) {
             (input.dropped, input.inode) = (false, None);

@@ -10,7 +10,9 @@ use crate::core::effect::ScratchDir;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::options::JobOptions;
 use crate::core::policy::Policy;
-use crate::core::record::{InputRecord, OutputRecord, Record, Release, Stage};
+use crate::core::record::{
+    HoldRecord, InputRecord, OutputRecord, Record, Stage, StageInRecord, StageOutRecord, UpstreamRecord,
+};
 use crate::core::slurm::slurm_job::SlurmJob;
 use crate::core::stages::checkpoints::CheckpointRecord;
 
@@ -178,10 +180,14 @@ pub fn new_record(
         since_ms: now,
         history: Vec::new(),
         missing_since_ms: None,
-        gate,
-        on_error: directives.options.on_error,
-        wait_ms: directives.options.wait_s.map_or(policy.hold_max_ms, |s| s.saturating_mul(1000)),
-        wait_since_ms: now,
+        stage_in: StageInRecord {
+            gate,
+            on_error: directives.options.on_error,
+            wait_ms: directives.options.wait_s.map_or(policy.hold_max_ms, |s| s.saturating_mul(1000)),
+            wait_since_ms: now,
+            restage: false,
+            withdrawn: false,
+        },
         comments: policy.comments && directives.options.notify == Notify::Comment,
         scratch: directives
             .scratch
@@ -191,40 +197,18 @@ pub fn new_record(
                 capacity_bytes: scratch.capacity_bytes,
             })
             .collect(),
-        keep_s: kept.unwrap_or(Scratch::DEFAULT_KEEP_S),
-        keep_claimed: kept.is_some(),
         inputs,
         outputs,
-        parents: ok_parents.clone(),
-        components: BTreeSet::new(),
-        ok_parents,
-        ignores_upstream: false,
-        accepts_upstream: false,
-        follows_task: false,
-        upstream_done: false,
-        reserved: false,
-        yielded: false,
-        overtook: false,
-        view: false,
-        view_begun: false,
-        aside: false,
-        restage: false,
-        drop_box_checked: false,
-        held,
-        hold_wanted: false,
-        release: Release::Never,
-        again: 0,
-        withdrawn: false,
-        started: false,
-        resumed: false,
-        nodes: Vec::new(),
-        paths: Default::default(),
-        nodes_read_ms: None,
-        ended_ms: None,
-        ending: None,
-        remove_at_ms: None,
-        removed: None,
-        parked_ms: None,
+        upstream: UpstreamRecord { parents: ok_parents.clone(), ok_parents, ..Default::default() },
+        space: Default::default(),
+        view: Default::default(),
+        hold: HoldRecord { held, ..Default::default() },
+        run: Default::default(),
+        stage_out: StageOutRecord {
+            keep_s: kept.unwrap_or(Scratch::DEFAULT_KEEP_S),
+            keep_claimed: kept.is_some(),
+            ..Default::default()
+        },
         blocked,
         retries: Vec::new(),
         comment: (job.admin_comment.clone(), 0),
@@ -232,11 +216,6 @@ pub fn new_record(
         user: Default::default(),
         options,
         warnings,
-        copies: 0,
-        hold_relabelled: false,
-        pushback: Default::default(),
-        was_limited: false,
-        eviction: Default::default(),
         seen: job,
     };
     for index in 0..record.outputs.len() {

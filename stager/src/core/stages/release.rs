@@ -23,11 +23,11 @@ impl Reconciler<'_> {
         if !self.view_can_stay() {
             return;
         }
-        let remove_at = self.record.remove_at_ms.unwrap_or(self.now);
+        let remove_at = self.record.stage_out.remove_at_ms.unwrap_or(self.now);
         if self.now < remove_at {
             return self.wake_at(remove_at);
         }
-        if !self.record.view_begun {
+        if !self.record.view.begun {
             return self.enter(Stage::Closed);
         }
         // A release in flight could still start the job, which would then need its view.

@@ -43,12 +43,13 @@ pub enum Eviction {
 impl Record {
     /// Whether the job has ended, and its scratch only waits to expire or to be delivered by a retry.
     pub(in crate::core) fn keeps_scratch(&self, now: Millis) -> bool {
-        let is_kept = self.stage == Stage::Done && self.remove_at_ms.is_some_and(|at| at > now + REMOVED_SOON_MS);
-        self.view && self.next_attempt.is_none() && (is_kept || self.parked_ms.is_some())
+        let is_kept =
+            self.stage == Stage::Done && self.stage_out.remove_at_ms.is_some_and(|at| at > now + REMOVED_SOON_MS);
+        self.view.exists && self.next_attempt.is_none() && (is_kept || self.stage_out.parked_ms.is_some())
     }
 
     pub(in crate::core) fn can_evict_scratch(&self, now: Millis) -> bool {
-        let is_due = match self.eviction {
+        let is_due = match self.stage_out.eviction {
             Eviction::Never => true,
             Eviction::Failed(at) => now >= at + EVICT_AGAIN_MS,
             Eviction::Wanted | Eviction::Done => false,
@@ -60,27 +61,28 @@ impl Record {
 impl Reconciler<'_> {
     /// Starts to take a ready job back to staging.
     pub(in crate::core) fn push_back(&mut self, is_limited: bool) {
-        self.record.was_limited = is_limited;
-        (self.record.pushback, self.record.hold_wanted) = (Pushback::Holding, true);
+        self.record.space.was_limited = is_limited;
+        (self.record.space.pushback, self.record.hold.wanted) = (Pushback::Holding, true);
     }
 
     /// Completes [`Self::push_back`] once the job is held, and evicts a scratch that was chosen.
     pub(in crate::core) fn relieve(&mut self) {
-        if self.record.pushback == Pushback::Holding {
+        if self.record.space.pushback == Pushback::Holding {
             if self.record.stage != Stage::Ready {
-                (self.record.pushback, self.record.hold_wanted) = (Pushback::Never, false);
-            } else if self.record.seen.held && !self.record.hold_wanted {
+                (self.record.space.pushback, self.record.hold.wanted) = (Pushback::Never, false);
+            } else if self.record.seen.held && !self.record.hold.wanted {
                 self.give_way();
                 let record = &mut *self.record;
-                (record.pushback, record.release, record.wait_since_ms) = (Pushback::Done, Release::Never, self.now);
+                (record.space.pushback, record.hold.release, record.stage_in.wait_since_ms) =
+                    (Pushback::Done, Release::Never, self.now);
                 self.enter(Stage::Staging);
             }
         }
-        if self.record.eviction == Eviction::Wanted {
+        if self.record.stage_out.eviction == Eviction::Wanted {
             let is_moving = self.is_replaced() && self.record.owns_job_id_view();
             match self.record.keeps_scratch(self.now) && !is_moving {
                 true => self.want(Slot::Evict),
-                false => self.record.eviction = Eviction::Never,
+                false => self.record.stage_out.eviction = Eviction::Never,
             }
         }
     }

@@ -23,33 +23,33 @@ impl Record {
         if job.restart > self.next_attempt.unwrap_or(self.attempt) {
             self.next_attempt = Some(job.restart);
         }
-        self.parents.extend(job.parents());
-        self.ok_parents.extend(job.ok_parents());
-        self.follows_task |= job.dependency.contains("aftercorr");
+        self.upstream.parents.extend(job.parents());
+        self.upstream.ok_parents.extend(job.ok_parents());
+        self.upstream.follows_task |= job.dependency.contains("aftercorr");
         self.note_lost_start(&job);
         self.note_release(&job);
         self.note_hold(&job);
         if job.restart == self.attempt {
             let has_nodes = job.state.on_nodes() || (job.state.ending().is_some() && !job.nodes.is_empty());
-            self.started |= has_nodes;
+            self.run.started |= has_nodes;
         }
         self.seen = job;
     }
 
     /// Whether the stager still has to learn how this attempt ends.
     pub(in crate::core) fn awaits_ending(&self) -> bool {
-        self.stage <= Stage::Running || (self.stage == Stage::Flushing && self.ending.is_none())
+        self.stage <= Stage::Running || (self.stage == Stage::Flushing && self.run.ending.is_none())
     }
 
     /// Whether the output was skipped only because the job's ending is unknown.
     pub(in crate::core) fn skipped_for_unknown_ending(&self, output: &OutputRecord) -> bool {
         let exportable = output.probed.is_some() && output.when != When::Requeue && output.checkpoint.is_none();
-        self.ending == Some(Ending::Unknown) && output.state == OutputState::Skipped && exportable
+        self.run.ending == Some(Ending::Unknown) && output.state == OutputState::Skipped && exportable
     }
 
     /// Whether the job has asked for an output, and it was skipped because the job did not succeed.
     pub(in crate::core) fn skipped_for_ending(&self, output: &OutputRecord) -> bool {
-        let has_failed = self.ending.is_some_and(|ending| !matches!(ending, Ending::Success | Ending::Requeue));
+        let has_failed = self.run.ending.is_some_and(|ending| !matches!(ending, Ending::Success | Ending::Requeue));
         let is_result = output.when == When::Success && output.probed.is_some();
         (has_failed && is_result && output.state == OutputState::Skipped) || self.skipped_for_unknown_ending(output)
     }
@@ -77,7 +77,7 @@ impl Reconciler<'_> {
             (Stage::Ready, SlurmState::Configuring) => self.enter(Stage::Bound),
             (Stage::Ready | Stage::Bound, SlurmState::Running | SlurmState::Suspended) => self.enter(Stage::Running),
             (Stage::Ready | Stage::Bound | Stage::Running, SlurmState::Completing) => self.attempt_ended(None),
-            (Stage::Flushing, _) if self.record.ending.is_none() => {
+            (Stage::Flushing, _) if self.record.run.ending.is_none() => {
                 if let Some(ending) = state.ending() {
                     self.learn_ending(ending);
                 }
@@ -90,11 +90,11 @@ impl Reconciler<'_> {
     fn attempt_ended(&mut self, ending: Option<Ending>) {
         self.abandon();
         self.record.blocked = None;
-        self.record.held = false;
-        self.record.hold_wanted = false;
+        self.record.hold.held = false;
+        self.record.hold.wanted = false;
         // A job that was ready can have run, ended and been forgotten while the stager was stopped.
         let unobserved = self.record.stage == Stage::Ready && ending == Some(Ending::Unknown);
-        if !self.record.started && !self.record.resumed && !unobserved && self.record.copies == 0 {
+        if !self.record.run.started && !self.record.run.resumed && !unobserved && self.record.stage_out.copies == 0 {
             return self.enter(Stage::Cancelling);
         }
         self.enter(Stage::Flushing);
@@ -104,15 +104,15 @@ impl Reconciler<'_> {
     }
 
     fn learn_ending(&mut self, ending: Ending) {
-        self.record.ending = Some(ending);
-        self.record.ended_ms = Some(self.now);
-        self.record.nodes_read_ms = None;
+        self.record.run.ending = Some(ending);
+        self.record.run.ended_ms = Some(self.now);
+        self.record.run.nodes_read_ms = None;
     }
 
     /// Handles a job that is missing from Slurm's list. After a timeout its ending is unknown, never a success.
     fn follow_missing(&mut self) {
         let Some(since) = self.record.missing_since_ms else { return };
-        let touched = self.record.started || self.record.resumed || self.record.stage == Stage::Ready;
+        let touched = self.record.run.started || self.record.run.resumed || self.record.stage == Stage::Ready;
         if !self.record.awaits_ending() {
             return;
         }
@@ -140,10 +140,10 @@ impl Reconciler<'_> {
             Stage::New | Stage::Resolving | Stage::Admitted | Stage::Staging => {
                 self.record.next_attempt = None;
                 self.record.attempt = next;
-                self.record.started = false;
+                self.record.run.started = false;
                 // Create the view again for the new attempt number. Its contents are kept.
                 if self.record.stage == Stage::Staging {
-                    self.record.view = false;
+                    self.record.view.exists = false;
                     self.enter(Stage::Admitted);
                 }
             }
@@ -151,23 +151,23 @@ impl Reconciler<'_> {
             Stage::Ready if self.live.runs(&self.record.key, Slot::Release) => {}
             // Includes `Ready`, because an attempt may start and end between two polls.
             Stage::Ready | Stage::Bound | Stage::Running => {
-                self.record.started = true;
+                self.record.run.started = true;
                 if !self.record.wants_requeue_outputs() {
                     return self.begin_attempt(next);
                 }
-                self.record.hold_wanted = !self.record.seen.held_by_admin();
+                self.record.hold.wanted = !self.record.seen.held_by_admin();
                 self.enter(Stage::Flushing);
                 self.learn_ending(Ending::Requeue);
             }
-            Stage::Flushing if self.record.ending != Some(Ending::Requeue) => {
+            Stage::Flushing if self.record.run.ending != Some(Ending::Requeue) => {
                 if !self.record.wants_requeue_outputs() {
                     return self.begin_attempt(next);
                 }
-                self.record.hold_wanted = !self.record.seen.held_by_admin();
+                self.record.hold.wanted = !self.record.seen.held_by_admin();
                 self.learn_ending(Ending::Requeue);
             }
             Stage::Flushing | Stage::Sealed => {}
-            Stage::Outgoing => self.record.hold_wanted |= !self.record.held && !self.record.seen.held,
+            Stage::Outgoing => self.record.hold.wanted |= !self.record.hold.held && !self.record.seen.held,
             Stage::Done | Stage::Closed | Stage::Cancelling => self.stage_again(next),
         }
     }
@@ -177,7 +177,7 @@ impl Reconciler<'_> {
         self.abandon();
         self.reset_attempt(next);
         if self.record.has_checkpoint() {
-            self.record.wait_since_ms = self.now;
+            self.record.stage_in.wait_since_ms = self.now;
             return self.enter(Stage::Staging);
         }
         self.settle_hold();
@@ -186,23 +186,23 @@ impl Reconciler<'_> {
 
     fn reset_attempt(&mut self, next: u32) {
         let record = &mut *self.record;
-        record.resumed |= record.started;
+        record.run.resumed |= record.run.started;
         record.attempt = next;
         record.next_attempt = None;
-        record.started = record.seen.restart == next && record.seen.state.on_nodes();
-        record.nodes.clear();
-        record.was_limited = false;
-        if record.pushback == super::relief::Pushback::Requeued {
-            record.pushback = Default::default();
+        record.run.started = record.seen.restart == next && record.seen.state.on_nodes();
+        record.run.nodes.clear();
+        record.space.was_limited = false;
+        if record.space.pushback == super::relief::Pushback::Requeued {
+            record.space.pushback = Default::default();
         }
         record.forget_restores();
-        record.nodes_read_ms = None;
-        record.ended_ms = None;
-        record.ending = None;
-        record.parked_ms = None;
-        record.remove_at_ms = None;
+        record.run.nodes_read_ms = None;
+        record.run.ended_ms = None;
+        record.run.ending = None;
+        record.stage_out.parked_ms = None;
+        record.stage_out.remove_at_ms = None;
         record.outputs.retain(|output| !output.is_drop_box_check());
-        record.eviction = Default::default();
+        record.stage_out.eviction = Default::default();
         for output in record.outputs.iter_mut().filter(|output| output.copy.is_none()) {
             output.state = OutputState::Waiting;
             output.committed = None;
@@ -217,37 +217,37 @@ impl Reconciler<'_> {
             return;
         }
         self.abandon();
-        let scratch_left = self.record.stage == Stage::Done && self.record.view;
+        let scratch_left = self.record.stage == Stage::Done && self.record.view.exists;
         self.reset_attempt(next);
-        self.record.resumed &= scratch_left;
+        self.record.run.resumed &= scratch_left;
         self.record.outputs.retain(|output| output.copy.is_none());
         self.record.round += 1;
-        (self.record.restage, self.record.upstream_done) = (true, false);
-        self.record.withdrawn = false;
-        self.record.hold_wanted = self.record.seen.state == SlurmState::Pending && !self.record.seen.held;
-        self.record.wait_since_ms = self.now;
+        (self.record.stage_in.restage, self.record.upstream.done) = (true, false);
+        self.record.stage_in.withdrawn = false;
+        self.record.hold.wanted = self.record.seen.state == SlurmState::Pending && !self.record.seen.held;
+        self.record.stage_in.wait_since_ms = self.now;
         self.enter(Stage::Resolving);
     }
 
     /// Stages a pending job again that `scontrol update` has given a new parent, whose outputs may be its inputs.
     pub(in crate::core) fn await_new_parent(&mut self) {
         let record = &*self.record;
-        if record.upstream_done
+        if record.upstream.done
             && record.stage <= Stage::Ready
             && record.blocked.is_none()
             && record.seen.state == SlurmState::Pending
         {
             self.abandon();
             let record = &mut *self.record;
-            (record.round, record.restage, record.upstream_done) = (record.round + 1, true, false);
-            record.hold_wanted |= !record.seen.held;
+            (record.round, record.stage_in.restage, record.upstream.done) = (record.round + 1, true, false);
+            record.hold.wanted |= !record.seen.held;
             self.enter(Stage::Resolving);
         }
     }
 
     /// Clears the state of the inputs, so that they are probed and held again.
     pub(in crate::core) fn reset_inputs(&mut self) {
-        (self.record.view, self.record.reserved, self.record.yielded) = (false, false, false);
+        (self.record.view.exists, self.record.space.reserved, self.record.space.yielded) = (false, false, false);
         self.record.forget_restores();
         self.record.options.workspaces.iter_mut().for_each(|workspace| workspace.path = None);
         for input in &mut self.record.inputs {
@@ -263,14 +263,14 @@ impl Reconciler<'_> {
 
     /// Waits until every node that attached the attempt has flushed, or the flush budget has run out.
     pub(in crate::core) fn flushing(&mut self) {
-        let (Some(ended), Some(_)) = (self.record.ended_ms, self.record.ending) else { return };
+        let (Some(ended), Some(_)) = (self.record.run.ended_ms, self.record.run.ending) else { return };
         // A view moves aside only after its nodes have flushed, and none can attach it there.
-        if !self.record.view || self.record.aside {
+        if !self.record.view.exists || self.record.view.aside {
             return self.enter(Stage::Sealed);
         }
-        if let Some(read) = self.record.nodes_read_ms {
+        if let Some(read) = self.record.run.nodes_read_ms {
             let over_at = ended.saturating_add(self.policy.flush_budget_ms);
-            if self.record.nodes.iter().all(|node| node.detached) || self.now >= over_at {
+            if self.record.run.nodes.iter().all(|node| node.detached) || self.now >= over_at {
                 return self.flushed();
             }
             let again_at = read.saturating_add(self.policy.flush_poll_ms).min(over_at);
@@ -285,11 +285,11 @@ impl Reconciler<'_> {
 
     /// Moves on to the outputs, unless neither Slurm nor any node shows that the job has run.
     fn flushed(&mut self) {
-        self.record.started |= !self.record.nodes.is_empty();
-        if self.record.started || self.record.resumed || self.record.ending != Some(Ending::Unknown) {
+        self.record.run.started |= !self.record.run.nodes.is_empty();
+        if self.record.run.started || self.record.run.resumed || self.record.run.ending != Some(Ending::Unknown) {
             return self.enter(Stage::Sealed);
         }
-        if self.is_replaced() && self.record.copies == 0 {
+        if self.is_replaced() && self.record.stage_out.copies == 0 {
             return self.enter(Stage::Cancelling);
         }
         // Export nothing until the user retries, but keep the scratch as after any unknown ending.
@@ -301,9 +301,9 @@ impl Reconciler<'_> {
 
     /// Records which nodes are attached, and the traffic of those that have detached.
     pub(in crate::core) fn nodes_read(&mut self, marks: Vec<NodeMark>, paths: BTreeMap<String, PathReport>) {
-        self.record.paths.extend(paths);
-        self.record.nodes =
+        self.record.run.paths.extend(paths);
+        self.record.run.nodes =
             marks.into_iter().map(|mark| NodeRecord { node: mark.node, detached: mark.detached }).collect();
-        self.record.nodes_read_ms = Some(self.now);
+        self.record.run.nodes_read_ms = Some(self.now);
     }
 }

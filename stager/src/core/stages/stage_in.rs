@@ -15,29 +15,29 @@ impl Reconciler<'_> {
     /// Whether staging is paused, because it waits for the user, for other jobs or for old holds to be dropped. Also enforces the
     /// stage-in timeout.
     fn is_paused(&mut self) -> bool {
-        if self.record.withdrawn {
+        if self.record.stage_in.withdrawn {
             for index in 0..self.record.inputs.len() as u32 {
                 self.want_drop(index);
             }
         }
-        if self.record.restage && !self.drop_for_restage() {
+        if self.record.stage_in.restage && !self.drop_for_restage() {
             return true;
         }
         if self.record.blocked.is_some() {
-            if self.record.on_error == OnError::Cancel && !self.record.withdrawn {
+            if self.record.stage_in.on_error == OnError::Cancel && !self.record.stage_in.withdrawn {
                 self.want(Slot::CancelJob);
             }
             return true;
         }
-        if self.record.stage == Stage::Resolving && !self.record.upstream_done {
+        if self.record.stage == Stage::Resolving && !self.record.upstream.done {
             return true;
         }
-        let late_at = self.record.wait_since_ms.saturating_add(self.record.wait_ms);
+        let late_at = self.record.stage_in.wait_since_ms.saturating_add(self.record.stage_in.wait_ms);
         if self.now < late_at {
             self.wake_at(late_at);
             return false;
         }
-        let text = format!("data was not staged within {} s", self.record.wait_ms / 1000);
+        let text = format!("data was not staged within {} s", self.record.stage_in.wait_ms / 1000);
         let remedy = format!("forebay job retry {} restarts the wait", self.record.key.job);
         self.input_refused(Slot::View, user_problem("E-STAGE-LATE", text, remedy));
         self.record.blocked.is_some()
@@ -51,14 +51,14 @@ impl Reconciler<'_> {
         if self.record.inputs.iter().any(InputRecord::may_hold) {
             return false;
         }
-        self.record.restage = false;
+        self.record.stage_in.restage = false;
         self.reset_inputs();
         true
     }
 
     /// Handles a permanent stage-in failure. Blocks the job, unless its error policy lets it start without the input.
     pub fn input_refused(&mut self, slot: Slot, problem: Problem) {
-        if self.record.on_error != OnError::Start {
+        if self.record.stage_in.on_error != OnError::Start {
             self.record.blocked = Some(problem);
             return;
         }
@@ -74,7 +74,7 @@ impl Reconciler<'_> {
                     input.wait_hot = false;
                     input.skipped = input.imported.is_none().then(|| problem.clone());
                 }
-                self.record.wait_ms = u64::MAX;
+                self.record.stage_in.wait_ms = u64::MAX;
             }
             None => self.record.blocked = Some(problem),
         }
@@ -119,7 +119,7 @@ impl Reconciler<'_> {
                 let pin = staged.map(|probed| probed.pin.clone());
                 input.dataset = pin.map(|pin| dataset_id(uid, &input.uri, &input.include, &input.exclude, &pin));
             }
-            self.record.view_begun = true;
+            self.record.view.begun = true;
             self.enter(Stage::Admitted);
         }
     }
@@ -132,7 +132,7 @@ impl Reconciler<'_> {
         if !self.record.inputs.iter().all(|input| input.inode.is_some() || input.skipped.is_some()) {
             return;
         }
-        if !self.record.view {
+        if !self.record.view.exists {
             return self.want(Slot::View);
         }
         self.enter(Stage::Staging);
@@ -145,7 +145,7 @@ impl Reconciler<'_> {
         let staged = (0..self.record.inputs.len()).filter(|index| self.take_dataset_state(*index)).count();
         if self.restore_checkpoints()
             && staged == self.record.inputs.len()
-            && self.record.reserved
+            && self.record.space.reserved
             && self.record.blocked.is_none()
         {
             self.settle_hold();
@@ -156,14 +156,14 @@ impl Reconciler<'_> {
 
     /// Releases the job in Slurm, but only after `attach.json` allows nodes to attach.
     pub(in crate::core) fn ready(&mut self) {
-        if self.record.held && self.record.pushback != Pushback::Holding && self.attach_is_written() {
+        if self.record.hold.held && self.record.space.pushback != Pushback::Holding && self.attach_is_written() {
             self.want_release();
         }
     }
 
     /// Cancels a wanted hold. It may already have taken effect, so it is treated as a hold that must be released.
     pub(in crate::core) fn settle_hold(&mut self) {
-        self.record.held |= self.record.hold_wanted;
-        self.record.hold_wanted = false;
+        self.record.hold.held |= self.record.hold.wanted;
+        self.record.hold.wanted = false;
     }
 }

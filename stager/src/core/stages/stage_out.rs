@@ -68,18 +68,24 @@ impl OutputRecord {
 impl Reconciler<'_> {
     /// Selects outputs by how the attempt ended.
     pub(in crate::core) fn sealed(&mut self) {
-        let ending = self.record.ending.unwrap_or(Ending::Unknown);
-        let has_view = self.record.view;
-        self.record.drop_box_checked = false;
+        let ending = self.record.run.ending.unwrap_or(Ending::Unknown);
+        let has_view = self.record.view.exists;
+        self.record.stage_out.drop_box_checked = false;
         self.record.user.discarded = None;
-        let close_error = self.record.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
-        let unflushed = self.record.nodes.iter().find(|node| !node.detached);
+        let close_error =
+            self.record.run.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
+        let unflushed = self.record.run.nodes.iter().find(|node| !node.detached);
         let cause = close_error.map(|error| format!("a write or a close failed in the job: {error}")).or_else(|| {
             unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
         });
         // A later attempt builds on what an earlier one has lost. Parking at a requeue would keep it from starting.
-        let loss =
-            self.record.paths.values().find_map(|report| report.loss.as_ref()).filter(|_| ending != Ending::Requeue);
+        let loss = self
+            .record
+            .run
+            .paths
+            .values()
+            .find_map(|report| report.loss.as_ref())
+            .filter(|_| ending != Ending::Requeue);
         let loss = loss.map(|paths| format!("a node has lost the job's changes to {paths}"));
         let problem = |cause: String| {
             let text = format!("a file may be cut short, because {cause}");
@@ -125,11 +131,11 @@ impl Reconciler<'_> {
             }
         }
         if self.record.outputs.iter().any(|output| output.state == OutputState::Selected) {
-            self.record.parked_ms = None;
+            self.record.stage_out.parked_ms = None;
             return;
         }
         if self.record.outputs.iter().any(|output| output.state == OutputState::Parked) {
-            let since = *self.record.parked_ms.get_or_insert(self.now);
+            let since = *self.record.stage_out.parked_ms.get_or_insert(self.now);
             let over_at =
                 since.saturating_add(self.policy.keep_parked_ms).max(self.record.user.keep_until_ms.unwrap_or(0));
             if self.now < over_at {
@@ -139,7 +145,7 @@ impl Reconciler<'_> {
                 output.state = OutputState::Dropped;
             }
         }
-        self.record.parked_ms = None;
+        self.record.stage_out.parked_ms = None;
         match self.record.next_attempt {
             Some(next) => self.begin_attempt(next),
             None => self.finish(),
@@ -155,7 +161,7 @@ impl Reconciler<'_> {
         }
         let is_scratch = record.scratch.iter().any(|scratch| scratch.name == Output::DROP_BOX);
         let is_listed = record.outputs.iter().any(|output| output.scratch == Output::DROP_BOX && output.copy.is_none());
-        if record.view && !record.drop_box_checked && !is_scratch && !is_listed {
+        if record.view.exists && !record.stage_out.drop_box_checked && !is_scratch && !is_listed {
             record.outputs.push(OutputRecord::drop_box_check());
         }
     }
@@ -167,18 +173,18 @@ impl Reconciler<'_> {
         let committed =
             record.outputs.iter().all(|output| output.state == OutputState::Committed || is_obsolete(output));
         // A node that missed its flush budget may still write files that the exports do not contain.
-        let flushed = record.nodes.iter().all(|node| node.detached);
+        let flushed = record.run.nodes.iter().all(|node| node.detached);
         let all_out = record.outputs.iter().any(|output| output.copy.is_none()) && committed && flushed;
         let keep_ms = if record.is_discarded() {
             0
-        } else if record.ending == Some(Ending::Unknown) || record.lacks_last_generation() {
-            record.keep_s.saturating_mul(1000).max(self.policy.keep_parked_ms)
-        } else if all_out && !record.keep_claimed {
+        } else if record.run.ending == Some(Ending::Unknown) || record.lacks_last_generation() {
+            record.stage_out.keep_s.saturating_mul(1000).max(self.policy.keep_parked_ms)
+        } else if all_out && !record.stage_out.keep_claimed {
             0
         } else {
-            record.keep_s.saturating_mul(1000)
+            record.stage_out.keep_s.saturating_mul(1000)
         };
-        self.record.remove_at_ms = Some(self.now.saturating_add(keep_ms)).max(self.record.user.keep_until_ms);
+        self.record.stage_out.remove_at_ms = Some(self.now.saturating_add(keep_ms)).max(self.record.user.keep_until_ms);
         self.record.retries.clear();
         self.enter(Stage::Done);
     }
@@ -212,7 +218,7 @@ impl Reconciler<'_> {
         let Some(output) = self.record.outputs.get_mut(index as usize) else { return };
         if output.is_drop_box_check() {
             self.record.outputs.pop();
-            self.record.drop_box_checked = true;
+            self.record.stage_out.drop_box_checked = true;
             return;
         }
         let hint = if output.path.contains(['*', '?', '[']) { " (wildcards are not expanded)" } else { "" };

@@ -140,7 +140,7 @@ fn missing_path_in_0_1_0_record_is_a_failure() {
     world.now += world.policy.out_backoff_ms.1;
     world.settle();
     assert!(status(&world).comment.contains("OUT=FAILED E-OUT-NOPATH") && has_view(&world));
-    assert!(world.core.find(JOB).unwrap().drop_box_checked);
+    assert!(world.core.find(JOB).unwrap().stage_out.drop_box_checked);
 }
 
 #[test]

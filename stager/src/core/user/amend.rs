@@ -69,7 +69,7 @@ impl Core {
     pub(in crate::core) fn has_scratch(&self, record: &Record) -> bool {
         let failed_removal = record.retries.iter().any(|retry| retry.slot == Slot::Remove);
         let is_removing = failed_removal || self.live.runs(&record.key, Slot::Remove);
-        record.view && record.stage <= Stage::Done && !is_removing && !record.is_discarded()
+        record.view.exists && record.stage <= Stage::Done && !is_removing && !record.is_discarded()
     }
 
     /// Returns the bytes per second at which the known jobs' inputs were recalled, if any were.
@@ -166,20 +166,20 @@ impl Reconciler<'_> {
                 self.record.outputs[index].problem = Some(problem.clone());
             }
         }
-        self.record.drop_box_checked = true;
+        self.record.stage_out.drop_box_checked = true;
         self.record.user.discarded = Some(self.record.attempt);
         self.record.user.keep_until_ms = None;
         if self.record.stage == Stage::Done {
-            self.record.remove_at_ms = Some(self.now);
+            self.record.stage_out.remove_at_ms = Some(self.now);
         }
     }
 
     fn keep(&mut self, seconds: u64) {
-        let limit = self.record.ended_ms.unwrap_or(self.now).saturating_add(self.policy.max_keep_s * 1000);
+        let limit = self.record.run.ended_ms.unwrap_or(self.now).saturating_add(self.policy.max_keep_s * 1000);
         let until = Some(self.now.saturating_add(seconds * 1000).min(limit)).max(self.record.user.keep_until_ms);
         self.record.user.keep_until_ms = until;
         if self.record.stage == Stage::Done {
-            self.record.remove_at_ms = self.record.remove_at_ms.max(until);
+            self.record.stage_out.remove_at_ms = self.record.stage_out.remove_at_ms.max(until);
         }
     }
 }

@@ -108,8 +108,10 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         (Some(problem), ..) => format!("OUT=FAILED {} {}", problem.code, problem.text),
         (_, Some(problem), _) => format!("OUT=SKIPPED {} {}", problem.code, problem.text),
         (.., Some(problem)) => format!("IN=SKIPPED {} {}", problem.code, problem.text),
-        _ if record.entered(JobPhase::Cancelling).is_some() && record.ending.is_none() => "never started".to_owned(),
-        _ => match record.paths.values().find_map(|report| report.loss.as_ref()) {
+        _ if record.entered(JobPhase::Cancelling).is_some() && record.run.ending.is_none() => {
+            "never started".to_owned()
+        }
+        _ => match record.run.paths.values().find_map(|report| report.loss.as_ref()) {
             Some(paths) => format!("OUT=FAILED E-OUT-INCOMPLETE a node has lost the job's changes to {paths}"),
             None => record
                 .old_marker()
@@ -154,7 +156,7 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
             })
         }
         JobPhase::Ready if record.seen.held_by_admin() => "data ready, but an administrator holds the job".to_owned(),
-        JobPhase::Ready if record.pushback == Pushback::Holding => "giving its space to another job".to_owned(),
+        JobPhase::Ready if record.space.pushback == Pushback::Holding => "giving its space to another job".to_owned(),
         JobPhase::Ready if record.inputs.iter().any(|input| input.skipped.is_some()) => {
             format!("data ready, except for a skipped input; see: forebay job status {job}")
         }

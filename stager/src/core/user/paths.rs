@@ -20,7 +20,7 @@ pub fn add_report(sum: &mut PathReport, report: &PathReport) {
 /// The sum over all nodes and attempts.
 pub(in crate::core) fn total(record: &Record) -> JobPaths {
     let mut sum = PathReport::default();
-    for report in record.paths.values() {
+    for report in record.run.paths.values() {
         add_report(&mut sum, report);
     }
     JobPaths { bytes: sum.bytes, unused: sum.unused }

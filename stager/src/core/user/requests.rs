@@ -25,7 +25,8 @@ impl Core {
             return Err(refusal(2, "E-RETRY-SCRIPT", text));
         }
         let stuck_in = record.before_ready() && (record.blocked.is_some() || !record.retries.is_empty());
-        let stuck_out = record.stage == Stage::Outgoing && (record.parked_ms.is_some() || !record.retries.is_empty());
+        let stuck_out =
+            record.stage == Stage::Outgoing && (record.stage_out.parked_ms.is_some() || !record.retries.is_empty());
         let lost = record.stage == Stage::Done
             && self.has_scratch(record)
             && record.outputs.iter().any(|output| {
@@ -75,7 +76,7 @@ impl Core {
 
 impl Reconciler<'_> {
     fn try_again(&mut self) {
-        self.record.ignores_upstream |= self.record.waits_for_delivery();
+        self.record.upstream.ignored |= self.record.waits_for_delivery();
         self.try_again_with(None);
     }
 
@@ -88,11 +89,11 @@ impl Reconciler<'_> {
             let blocked = self.record.blocked.take();
             let accepts = blocked.is_some_and(|problem| problem.code == UPSTREAM);
             // A job with a checkpoint must wait for its turn again.
-            self.record.upstream_done &= accepts && self.record.checkpoints().next().is_none();
-            self.record.accepts_upstream = accepts && !self.record.upstream_done;
-            self.record.withdrawn = false;
-            self.record.wait_since_ms = self.now;
-            self.record.restage = true;
+            self.record.upstream.done &= accepts && self.record.checkpoints().next().is_none();
+            self.record.upstream.accepted = accepts && !self.record.upstream.done;
+            self.record.stage_in.withdrawn = false;
+            self.record.stage_in.wait_since_ms = self.now;
+            self.record.stage_in.restage = true;
             return self.enter(Stage::Resolving);
         }
         // Skipped outputs are selected only in `Done`, once all others are settled. Retrying a parked or missing log
@@ -118,8 +119,8 @@ impl Reconciler<'_> {
         if self.record.stage < Stage::Outgoing {
             return;
         }
-        self.record.parked_ms = None;
-        self.record.remove_at_ms = None;
+        self.record.stage_out.parked_ms = None;
+        self.record.stage_out.remove_at_ms = None;
         self.enter(Stage::Outgoing);
     }
 
@@ -129,7 +130,7 @@ impl Reconciler<'_> {
         let job = self.record.key.job;
         let remedy = format!("forebay job retry {job} resumes, scancel {job} ends the job");
         if self.record.before_ready() {
-            self.record.withdrawn = true;
+            self.record.stage_in.withdrawn = true;
             self.record.blocked.get_or_insert(user_problem("E-STAGE-CANCELLED", "staging was cancelled", remedy));
             return;
         }

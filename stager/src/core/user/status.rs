@@ -107,9 +107,9 @@ pub(in crate::core) fn delay(record: &Record, live: &VolatileState, index: usize
 
 /// Returns when the scratch is removed or parked outputs are given up, once that is decided.
 fn expiry(record: &Record, policy: &Policy) -> Option<Millis> {
-    let parked = record.parked_ms.map(|since| since.saturating_add(policy.keep_parked_ms));
+    let parked = record.stage_out.parked_ms.map(|since| since.saturating_add(policy.keep_parked_ms));
     let parked = parked.map(|until| until.max(record.user.keep_until_ms.unwrap_or(0)));
-    parked.or(record.remove_at_ms).filter(|_| record.view)
+    parked.or(record.stage_out.remove_at_ms).filter(|_| record.view.exists)
 }
 
 /// Returns why an output that the job asked for was skipped.
@@ -117,11 +117,11 @@ pub(in crate::core) fn not_copied(record: &Record, output: &OutputRecord) -> Opt
     if !record.skipped_for_ending(output) {
         return None;
     }
-    let remedy = match record.view {
+    let remedy = match record.view.exists {
         true => format!("check the results in the job's scratch; forebay job retry {} copies them", record.key.job),
         false => "the scratch has expired; run the job again".to_owned(),
     };
-    let (code, cause) = match record.ending {
+    let (code, cause) = match record.run.ending {
         Some(Ending::Unknown) => ("E-OUT-UNKNOWN", "Slurm no longer knows how the job ended"),
         Some(Ending::Cancelled) => ("E-OUT-SKIPPED", "the job was cancelled and the output has when=success"),
         Some(Ending::Timeout) => ("E-OUT-SKIPPED", "the job ran out of time and the output has when=success"),
@@ -165,7 +165,7 @@ pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy,
         problem: record.blocked.clone().or_else(waiting).or_else(lost).or_else(skipped),
         inputs: (0..record.inputs.len()).map(|index| input_status(record, live, index)).collect(),
         outputs,
-        view: if record.view { record.view_path(&policy.mount) } else { String::new() },
+        view: if record.view.exists { record.view_path(&policy.mount) } else { String::new() },
         eta_s: comment::eta_s(record, live, now),
         array_job: record.seen.array_job,
         array_task: record.seen.array_task,
@@ -190,7 +190,7 @@ pub(crate) fn report(record: &Record, live: &VolatileState, policy: &Policy, now
     let over = [Flushing, Sealed, Outgoing, Parked, Done, Closed, Cancelling];
     let any_run = [&[Ready, Bound, Running][..], &over].concat();
     let mut report = JobReport {
-        nodes: record.nodes.iter().map(|node| node.node.clone()).collect(),
+        nodes: record.run.nodes.iter().map(|node| node.node.clone()).collect(),
         stage_in_s: between(record, &first, &any_run, now),
         queue_s: between(record, &[Ready], &[&[Bound, Running][..], &over].concat(), now),
         run_s: between(record, &[Bound, Running], &over, now),
@@ -210,7 +210,7 @@ pub(crate) fn report(record: &Record, live: &VolatileState, policy: &Policy, now
 /// Returns the bytes that the job left behind, as far as known, and the bytes that compression saved on them.
 fn compressed(record: &Record) -> (u64, u64) {
     let copied = record.outputs.iter().filter_map(|output| Some((output.committed?.1, output.saved_bytes)));
-    record.removed.unwrap_or_else(|| copied.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1)))
+    record.stage_out.removed.unwrap_or_else(|| copied.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1)))
 }
 
 fn per_second(bytes: u64, seconds: f64) -> String {
@@ -282,7 +282,7 @@ fn text(record: &Record, report: &JobReport) -> String {
         let (bytes, saved) = compressed(record);
         lines.push(format!(" compression saved {} of {}", short_size(saved), short_size(bytes)));
     }
-    if !record.paths.is_empty() {
+    if !record.run.paths.is_empty() {
         lines.extend(paths::lines(&report.paths));
     }
     lines.push(format!(" timings  flush {:.1}s  out {:.1}s", report.flush_s, report.stage_out_s));
