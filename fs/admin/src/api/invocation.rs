@@ -37,8 +37,13 @@ pub fn start<O: Operation + 'static>(
     })
 }
 
+/// The parser of an operation's arguments.
+pub fn parser<O: Operation>() -> clap::Command {
+    O::augment_args(clap::Command::new("").no_binary_name(true))
+}
+
 fn parse<O: Operation>(arguments: Vec<String>) -> Result<O, Problem> {
-    let matches = O::augment_args(clap::Command::new("").no_binary_name(true)).try_get_matches_from(arguments);
+    let matches = parser::<O>().try_get_matches_from(arguments);
     matches.and_then(|matches| O::from_arg_matches(&matches)).map_err(|error| {
         let text = error.render().to_string();
         let cause = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");

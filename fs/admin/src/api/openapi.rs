@@ -69,7 +69,7 @@ fn operation(route: &Route, reply: &Value, problem: &Value) -> Value {
         "parameters": parameters,
         "responses": responses(reply, problem),
     });
-    if route.method.has_body() && !route.fields.is_empty() {
+    if route.method.has_body() && route.fields().next().is_some() {
         let properties: Map<_, _> = route.fields().map(|field| (field.name.to_owned(), schema(field))).collect();
         let required: Vec<_> = route.fields().filter(|field| field.is_required).map(|field| field.name).collect();
         let body =
@@ -86,6 +86,6 @@ fn schema(field: &Field) -> Value {
         Kind::List => json!({ "type": "array", "items": { "type": "string" } }),
         Kind::File => json!({ "type": "string", "writeOnly": true }),
     };
-    schema["description"] = field.about.into();
+    schema["description"] = field.about.as_str().into();
     schema
 }

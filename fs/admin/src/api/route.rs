@@ -59,7 +59,7 @@ pub enum Kind {
 }
 
 /// An input of a route.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Field {
     /// Its name in JSON. The command's flag has `-` in place of `_`.
     pub name: &'static str,
@@ -70,7 +70,7 @@ pub struct Field {
     /// Whether the command takes it as a positional argument, after those from the path.
     pub is_operand: bool,
     /// Its description.
-    pub about: &'static str,
+    pub about: String,
 }
 
 /// Data that the daemon serves itself.
@@ -99,6 +99,11 @@ pub enum Action {
     Operation {
         /// The equivalent command, with the flags that the route always gives.
         words: &'static str,
+        /// The names of its fields, separated by spaces. A name that is no flag stands for the next operand. One
+        /// that ends with `!` is required, although the command does not require it.
+        fields: &'static [&'static str],
+        /// Returns the parser of its arguments.
+        parser: fn() -> clap::Command,
         /// Runs it.
         start: Start,
         /// Returns the schema of its reply.
@@ -128,8 +133,6 @@ pub struct Route {
     pub action: Action,
     /// Its description.
     pub summary: &'static str,
-    /// Its inputs besides those in the path.
-    pub fields: &'static [&'static [Field]],
 }
 
 impl Route {
@@ -161,7 +164,7 @@ impl Route {
 
     /// Returns its inputs besides those in the path.
     pub fn fields(&self) -> impl Iterator<Item = &'static Field> + use<> {
-        self.fields.iter().copied().flatten()
+        super::fields::of(self).iter()
     }
 
     /// Returns the names of the parameters in its path.
