@@ -18,6 +18,9 @@ use crate::placement::geometry_for;
 /// A drive is full when less than 1/`FULL_PART` of it is free.
 const FULL_PART: u64 = 10;
 
+/// The reason why a removal is refused for a moment after each change of the map.
+pub const REPORT_PENDING: &str = "the host has not counted its chunks since the last change of the cluster: try again";
+
 /// Whether a drive would be full after storing `more_bytes`. Like an unhealthy drive, a full one receives slots only if
 /// no other drive can take them.
 pub(crate) fn is_full(stats: &DriveStats, more_bytes: u64) -> bool {
@@ -52,23 +55,18 @@ impl Cluster {
         }
         if !new.is_empty() {
             for (uuid, capacity_bytes) in new {
-                let (drive, state, draining) = (self.ids.next_drive(), DriveState::Failed, false);
-                let health = DriveHealth::Well;
-                self.map.drives.push(DriveEntry {
-                    id: drive,
-                    host: id,
-                    uuid,
-                    capacity_bytes,
-                    state,
-                    draining,
-                    health,
-                    class,
-                });
+                self.push_drive(id, (uuid, capacity_bytes), class, DriveState::Failed);
             }
             self.ids.store(stores);
             self.store_map(stores);
         }
         Ok(ClusterReply::Done { epoch: self.map.epoch })
+    }
+
+    /// Gives a new drive an id and an entry in the map. The caller stores both.
+    pub(crate) fn push_drive(&mut self, host: HostId, drive: (Uuid, u64), class: DriveClass, state: DriveState) {
+        let (id, (uuid, capacity_bytes), health) = (self.ids.next_drive(), drive, DriveHealth::Well);
+        self.map.drives.push(DriveEntry { id, host, uuid, capacity_bytes, state, draining: false, health, class });
     }
 
     fn drive_entry(&self, id: DriveId) -> Result<&DriveEntry, ClusterError> {
@@ -168,14 +166,18 @@ impl Cluster {
         if force {
             return self.lost_without(drives);
         }
+        let is_pending = |drive: &DriveEntry| {
+            self.map.drive_is_up(drive.id) && self.reported_epochs.get(&drive.host) != Some(&self.map.epoch)
+        };
+        if drives.iter().filter_map(|id| self.map.drive(*id)).all(is_pending) {
+            return Some(REPORT_PENDING.into());
+        }
         let (it, is) = if drives.len() == 1 { ("it", "the drive") } else { ("its drives", "one of its drives") };
         let stuck: Vec<_> =
             self.groups_on(drives).filter(|group| group.drives.iter().any(|drive| drives.contains(drive))).collect();
         let what = match chunks {
             Some(chunks) => format!("{chunks} chunks are on {it}"),
-            None => format!(
-                "the chunks on {it} are not known (the host is down, {is} has failed, or its report is pending)"
-            ),
+            None => format!("the chunks on {it} are not known (the host is down, or {is} has failed)"),
         };
         let why = match stuck.len() {
             0 => "they are being rebuilt on other drives: wait until 'forebay status' shows no REBUILD".into(),

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{DriveId, HostId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, FormingHost, ReplicaStatus, UnwantedReplica};
-use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveState, HostEntry, HostState};
 
 use self::replicas::{MembershipState, missing_hosts, next_move};
 use crate::Cluster;
@@ -85,20 +85,8 @@ impl Cluster {
         }
         let id = self.ids.next_host();
         self.map.hosts.push(HostEntry { id, name, address, state: HostState::Down, draining: false, slow: false });
-        for (uuid, capacity_bytes) in drives {
-            let drive = self.ids.next_drive();
-            let (state, draining, health) = (DriveState::Active, false, DriveHealth::Well);
-            let class = DriveClass::Hot;
-            self.map.drives.push(DriveEntry {
-                id: drive,
-                host: id,
-                uuid,
-                capacity_bytes,
-                state,
-                draining,
-                health,
-                class,
-            });
+        for drive in drives {
+            self.push_drive(id, drive, DriveClass::Hot, DriveState::Active);
         }
         self.ids.store(stores);
         self.store_map(stores);

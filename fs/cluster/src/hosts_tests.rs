@@ -118,7 +118,7 @@ impl World {
     }
 
     fn beat(&mut self, host: HostId) {
-        let drive = |entry: &DriveEntry| DriveStats {
+        let drive = |entry: &forebay_wire::map::DriveEntry| DriveStats {
             chunks: self.chunks.get(&host).copied().unwrap_or(0),
             ..DriveStats::empty(entry.id, 1)
         };

@@ -50,6 +50,7 @@ mod world;
 
 pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
+pub use drives::REPORT_PENDING;
 pub use drives::spare_capacity::{RebuildShortfall, no_room};
 pub use form::{check_name, form, replica_count};
 pub use grants::is_full;

@@ -19,6 +19,8 @@ use crate::operations::UsageError;
 
 /// Timeout for a request to one host, which allocates its drives while it joins.
 pub const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+/// How often a removal is repeated while it waits for a host's report, and the pause before each time.
+const REPORT_POLLS: (u32, std::time::Duration) = (20, std::time::Duration::from_millis(500));
 
 /// Sends a request to one host instead of the cluster group.
 pub async fn ask(cluster: &Cluster, address: &str, request: &ClusterRequest) -> anyhow::Result<ClusterReply> {
@@ -34,6 +36,19 @@ async fn change(cluster: &Cluster, request: AdminRequest, what: &str) -> anyhow:
         ClusterReply::Done { .. } => Ok(()),
         _ => bail!("unexpected reply from the cluster to {what}"),
     }
+}
+
+/// Sends the removal of a host or drive, and waits if the cluster group lacks only a current count of its chunks.
+async fn remove(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<()> {
+    let is_pending = |error: &anyhow::Error| format!("{error:#}").contains(forebay_cluster::REPORT_PENDING);
+    for _ in 0..REPORT_POLLS.0 {
+        match change(cluster, request.clone(), "a removal").await {
+            // The count comes with a heartbeat, which nothing announces.
+            Err(error) if is_pending(&error) => tokio::time::sleep(REPORT_POLLS.1).await,
+            other => return other,
+        }
+    }
+    change(cluster, request, "a removal").await
 }
 
 fn host_named<'a>(map: &'a ClusterMap, name: &str) -> Result<&'a HostEntry, UsageError> {

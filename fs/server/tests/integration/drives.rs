@@ -22,11 +22,19 @@ async fn offered(world: &Testbed, n: usize) -> Vec<(Uuid, u64)> {
     }
 }
 
+/// Asks again, as the command does, while a host's report is pending.
 async fn ask(world: &Testbed, request: AdminRequest) -> Result<(), String> {
-    match world.cluster("admin").administer(request).await {
-        Ok(ClusterReply::Done { .. }) => Ok(()),
-        Ok(other) => panic!("{other:?}"),
-        Err(error) => Err(error.to_string()),
+    let until = tokio::time::Instant::now() + SOON;
+    loop {
+        match world.cluster("admin").administer(request.clone()).await.map_err(|error| error.to_string()) {
+            Ok(ClusterReply::Done { .. }) => return Ok(()),
+            Ok(other) => panic!("{other:?}"),
+            Err(reason) if reason.contains(forebay_cluster::REPORT_PENDING) && tokio::time::Instant::now() < until => {
+                // The report comes with a heartbeat, which nothing announces.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            Err(reason) => return Err(reason),
+        }
     }
 }
 

@@ -108,6 +108,10 @@ within 120 says '^warm ' forebay fs tier location $M/idle; same "$(md5sum <$M/id
 says 'moved 1 files' fb fs tier policy show demo; fb fs tier policy clear demo
 fb fs snapshot create demo kept; within 10 says '^warm ' forebay fs tier location $M/.snapshots/kept/idle
 fb fs recall demo /idle; within 10 says '^hot ' forebay fs tier location $M/idle
+warm=$(fb cluster drive list | awk '/run.lab.warm-/ { print $1 }'); for drive in $warm; do fb cluster drive drain $drive; done
+within 180 fb cluster drive remove ${warm%%$'\n'*}
+is_empty() { ! says '^REWRITE' fb status; }; within 60 is_empty
+for drive in ${warm#*$'\n'}; do fb cluster drive remove $drive; done; same "$(md5sum <$M/idle/f)" "$sum"
 "#;
 
 #[test]

@@ -174,7 +174,7 @@ impl Operation for Remove {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let Self { drive, force } = *self;
-        change(&connection.cluster()?, AdminRequest::RemoveDrive { drive, force }, CHANGE).await?;
+        super::remove(&connection.cluster()?, AdminRequest::RemoveDrive { drive, force }).await?;
         Ok(ChangedDrive { drive: drive.0, draining: None })
     }
 }

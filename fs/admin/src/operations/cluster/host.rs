@@ -209,7 +209,7 @@ impl Operation for Remove {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let request = AdminRequest::RemoveHost { name: self.name.clone(), force: self.force };
-        change(&connection.cluster()?, request, "a host change").await?;
+        super::remove(&connection.cluster()?, request).await?;
         Ok(Named { name: self.name.clone() })
     }
 }
