@@ -264,11 +264,18 @@ impl Inner {
             (Ok(_), Some(member)) if member.is_lost(peer) => invalid(Member::lost_refusal(peer)),
             (Ok(request), Some(member)) => {
                 let (started, received) = (Instant::now(), payload.len());
+                let load = (peer.role == Role::Client).then(|| member.load_of(&request));
                 let (reply, payload) = match member.authorize(peer, Request::Chunk(&request)).await {
                     Ok(()) => member.drives.handle(request, payload, peer).await,
                     Err(refusal) => invalid(refusal.to_string()),
                 };
-                let served = |operation, bytes| self.counters.served(operation, bytes, started.elapsed());
+                let served = |operation, bytes| {
+                    let latency = started.elapsed();
+                    self.counters.served(operation, bytes, latency);
+                    if let Some(load) = load {
+                        load.add(latency);
+                    }
+                };
                 match &reply {
                     ChunkReply::Got { .. } => served(Operation::Read, payload.len()),
                     ChunkReply::Put(_) => served(Operation::Write, received),

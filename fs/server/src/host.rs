@@ -162,6 +162,8 @@ pub(crate) struct Member {
     pub rewrites: Rewrites,
     pub failing_purges: crate::purge::Failing,
     pub links: crate::cluster::links::Links,
+    /// By class of drives.
+    pub load: [crate::monitoring::load::ClientLoad; 2],
     pub scrubs: Scrubs,
     pub receipt_key: ReceiptKey,
     /// Whether a recovery has stopped the replicas. Locked during each of its steps.
@@ -294,7 +296,8 @@ impl Inner {
                 keyless,
                 suspended,
             ]);
-            let counts = counts.chain(member.rewrites.counts()).chain(member.scrubs.counts(&drives));
+            let scrub = member.scrubs.counts(&drives, member.map.get().settings.scrub_bytes_per_sec);
+            let counts = counts.chain(member.rewrites.counts()).chain(scrub);
             let (left_bytes, bytes_per_sec) = member.mover.compaction_progress();
             let counts = counts.chain([
                 (forebay_wire::stats::REWRITE_EVICTED_BYTES, left_bytes),
@@ -435,6 +438,7 @@ impl Inner {
             rewrites: Rewrites::new(id, &map),
             failing_purges: Default::default(),
             links: Default::default(),
+            load: Default::default(),
             scrubs,
             receipt_key: receipt_key.clone(),
             is_suspended: tokio::sync::Mutex::new(false),

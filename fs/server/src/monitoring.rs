@@ -2,5 +2,6 @@
 
 pub(crate) mod activity;
 pub(crate) mod counters;
+pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod report;

@@ -191,7 +191,7 @@ impl Packer {
     /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new version.
     async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<u64, ClientError> {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
-        self.member.wait_for_pack_rate(bytes).await;
+        self.member.wait_for_pack_rate(bytes, false).await;
         let begun = Instant::now();
         let attr = fs.mover().repack(ino, class, part).await?;
         // Reading a part takes one request per extent, so record the latency per extent.

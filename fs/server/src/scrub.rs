@@ -84,12 +84,12 @@ impl Scrubs {
         self.keyless_uploads.load(Ordering::Relaxed)
     }
 
-    /// The host's counters for the running scrub.
-    pub fn counts(&self, drives: &[DriveStats]) -> [(&'static str, u64); 2] {
+    /// The host's counters for the running scrub. Its rate is the average so far, unless the limit has been lowered.
+    pub fn counts(&self, drives: &[DriveStats], limit_per_sec: u64) -> [(&'static str, u64); 2] {
         let live_bytes: u64 = drives.iter().map(|drive| drive.live_bytes).sum();
         let progress = |it: &ScrubReport| (live_bytes.saturating_sub(it.bytes), it.bytes * 1000 / it.took_ms.max(1));
         let (left_bytes, bytes_per_sec) = self.status().current.as_ref().map(progress).unwrap_or_default();
-        [(stats::SCRUB_LEFT_BYTES, left_bytes), (stats::SCRUB_BYTES_PER_SEC, bytes_per_sec)]
+        [(stats::SCRUB_LEFT_BYTES, left_bytes), (stats::SCRUB_BYTES_PER_SEC, bytes_per_sec.min(limit_per_sec))]
     }
 
     /// The findings of the last scrub.
@@ -291,8 +291,9 @@ impl Scrubber {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         self.pace.set_budget(self.member.map.get().settings.scrub_bytes_per_sec);
+        let wait_ms = self.pace.take_beside(self.member.clock.millis(), bytes, self.member.client_load());
         // This sleep is the rate limit, so there is no event to wait for.
-        tokio::time::sleep(Duration::from_millis(self.pace.take(self.member.clock.millis(), bytes))).await;
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
     }
 
     fn show(&mut self) {

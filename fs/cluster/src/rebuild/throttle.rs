@@ -1,8 +1,11 @@
-//! Adaptive rate limit for rebuilds: a budget in bytes per second, reduced while drives are busy.
+//! Adaptive rate limit for background work: a budget in bytes per second, reduced while drives are busy.
 //!
 //! Background and foreground requests share a drive's queue, so the latency of background requests shows the foreground
 //! load. While latency is far above the idle latency, the rate is halved repeatedly, but never below 1/16 of the
 //! budget, so the work always progresses. Otherwise the rate grows back.
+//!
+//! Latency rises only when a queue has formed. So work that can wait also gives way to clients as soon as they use the
+//! drives ([`Throttle::take_beside`]).
 
 /// A request is slow if it takes this many times as long as the fastest recent one.
 const SLOW_FACTOR: u64 = 6;
@@ -67,10 +70,19 @@ impl Throttle {
 
     /// Charges `bytes` and returns how many milliseconds the caller must wait before transferring them.
     pub fn take(&mut self, now_ms: u64, bytes: u64) -> u64 {
+        self.take_beside(now_ms, bytes, 0.0)
+    }
+
+    /// Like [`Self::take`], while the drives serve clients for the share `load` of their time. At a load of 1, the rate is
+    /// the least one.
+    pub fn take_beside(&mut self, now_ms: u64, bytes: u64, load: f64) -> u64 {
+        let divisor_percent = 100 + (MIN_RATE_DIVISOR - 1) * (load.clamp(0.0, 1.0) * 100.0) as u64;
+        let left_per_sec = (u128::from(self.budget_per_sec) * 100 / u128::from(divisor_percent)) as u64;
+        let rate_per_sec = self.rate_per_sec.min(left_per_sec.max(1));
         let begin = self.paid_ms.max(now_ms.saturating_sub(BURST_MS));
         let cost = bytes.saturating_mul(1000).saturating_add(self.rest);
-        self.rest = cost % self.rate_per_sec;
-        self.paid_ms = begin.saturating_add(cost / self.rate_per_sec);
+        self.rest = cost % rate_per_sec;
+        self.paid_ms = begin.saturating_add(cost / rate_per_sec);
         begin.saturating_sub(now_ms)
     }
 

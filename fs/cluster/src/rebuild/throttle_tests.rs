@@ -62,3 +62,16 @@ fn waits_add_up_to_the_rate() {
     // The first transfer does not wait, and the preceding idle time allows a 250 ms burst.
     assert_eq!(now, 5_000 + 99 * 100 - BURST_MS);
 }
+
+#[test]
+fn clients_lower_the_rate_by_their_load_but_not_below_the_minimum() {
+    let wait_ms = |load: f64, is_slow: bool| {
+        let mut throttle = Throttle::new(16_000);
+        throttle.took(2_000);
+        (0..80).filter(|_| is_slow).for_each(|_| throttle.took(100_000));
+        throttle.take_beside(0, 16_000, load);
+        throttle.take(0, 0)
+    };
+    assert_eq!([0.0, 0.2, 1.0, 30.0].map(|load| wait_ms(load, false)), [1_000, 4_000, 16_000, 16_000]);
+    assert_eq!([0.0, 1.0].map(|load| wait_ms(load, true)), [16_000; 2]);
+}

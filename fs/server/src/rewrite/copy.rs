@@ -31,7 +31,7 @@ impl Rewriter {
         // Only work that frees space may use the reserve. Grants are of hot space, so they must not limit a write to warm
         // drives either; its caller has checked their room.
         let fs = if batch.reason == Reason::Sparse || batch.to == DriveClass::Warm { fs.using_spare() } else { fs };
-        let reads: Vec<_> = batch.sources.iter().map(|source| self.read_runs(&fs, source, batch.is_awaited)).collect();
+        let reads: Vec<_> = batch.sources.iter().map(|source| self.read_runs(&fs, source, batch)).collect();
         let data: Vec<Vec<(StoredRun, Bytes)>> = stream::iter(reads).buffered(STRIPES_AT_ONCE).try_collect().await?;
         let data: BTreeMap<StoredRun, Bytes> = data.into_iter().flatten().collect();
         let writes: Vec<_> =
@@ -75,20 +75,20 @@ impl Rewriter {
         &self,
         fs: &Filesystem,
         source: &Source,
-        is_awaited: bool,
+        batch: &Batch,
     ) -> Result<Vec<(StoredRun, Bytes)>, ClientError> {
         let (StripeShape { stripe, geometry, chunk_bytes }, mut read) = (source.shape, Vec::new());
         for runs in source.runs.chunk_by(|run, next| next.offset - run.end() < GAP_BYTES) {
             let (offset, end) = (runs[0].offset, runs[runs.len() - 1].end());
             let location = Location::Stripe(StripeRef { stripe, geometry, chunk_bytes, offset });
             let extent = Extent { range: ByteRange::new(0, (end - offset).into()), location };
-            if !is_awaited {
-                self.member.wait_for_pack_rate(extent.range.len).await;
+            if !batch.is_awaited {
+                self.member.wait_for_pack_rate(extent.range.len, batch.is_urgent).await;
             }
             let begun = Instant::now();
             let data = fs.mover().read_extent(&extent).await?;
             // The throttle would take the latency of a warm drive for load.
-            if !is_awaited && self.member.map.get().stripe_class(stripe) == DriveClass::Hot {
+            if !batch.is_awaited && self.member.map.get().stripe_class(stripe) == DriveClass::Hot {
                 self.member.rewrites.note_latency(begun.elapsed());
             }
             if data.len() as u64 != extent.range.len {

@@ -186,6 +186,8 @@ pub(super) struct Batch {
     pub to: DriveClass,
     /// Whether jobs wait for it, so that no rate limit applies.
     pub is_awaited: bool,
+    /// Whether it frees space that writers are short of.
+    pub is_urgent: bool,
     pub geometry: Geometry,
     pub sources: Vec<Source>,
     /// The runs of each new stripe.
@@ -320,7 +322,7 @@ impl Kinds {
             let is_urgent = goal.is_short_of_space && reason == Reason::Sparse;
             batches.extend(divide(sources, geometry, is_urgent).into_iter().map(|sources| {
                 let targets = fill(&sources, geometry);
-                Batch { reason, fs, tag, class, to, is_awaited: false, geometry, sources, targets }
+                Batch { reason, fs, tag, class, to, is_awaited: false, is_urgent, geometry, sources, targets }
             }));
         }
         batches

@@ -165,12 +165,13 @@ impl Drop for Moving<'_> {
 }
 
 impl Member {
-    /// Waits until the rate limit allows rewriting `bytes`.
-    pub(crate) async fn wait_for_pack_rate(&self, bytes: u64) {
+    /// Waits until the rate limit allows rewriting `bytes`. Urgent work does not give way to clients, who wait for it.
+    pub(crate) async fn wait_for_pack_rate(&self, bytes: u64, is_urgent: bool) {
+        let load = if is_urgent { 0.0 } else { self.client_load() };
         let wait_ms = {
             let throttle = &mut self.rewrites.state().throttle;
             throttle.set_budget(self.map.get().settings.pack_bytes_per_sec);
-            throttle.take(self.clock.millis(), bytes)
+            throttle.take_beside(self.clock.millis(), bytes, load)
         };
         // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
