@@ -139,3 +139,21 @@ fn doctor_names_a_remedy_for_every_missing_part() {
     assert_eq!(checks, ["controller", "hooks", "hooks", "key", "storage", "stager", "mount"]);
     assert!(findings.iter().all(|finding| finding["level"] == "failed" && finding["remedy"] != ""), "{report}");
 }
+
+#[test]
+fn a_gateway_that_does_not_listen_on_the_shared_address_is_not_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let said = |listen: &str| {
+        let file = without_slurm(dir.path());
+        let gateways = "gateways = { hosts = ['127.0.0.1', '127.0.0.2'], address = '127.0.0.100', interface = 'lo' }";
+        let text_of_site = format!("{}{gateways}\ns3.listen = '{listen}'\n", std::fs::read_to_string(&file).unwrap());
+        std::fs::write(&file, text_of_site).unwrap();
+        // Without programs, it neither asks this machine's systemd nor opens a connection.
+        let mut check = Command::new(env!("CARGO_BIN_EXE_forebay-site"));
+        let out = check.args(["failover", "check", "--file"]).arg(&file).env("PATH", dir.path()).output().unwrap();
+        assert_eq!(out.status.code(), Some(1), "{}", text(&out.stderr));
+        text(&out.stderr).to_owned()
+    };
+    assert!(said("127.0.0.1:7480").contains("not on the shared address 127.0.0.100: set the address"));
+    assert!(said("0.0.0.0:7480").contains("is not ready"));
+}

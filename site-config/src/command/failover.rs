@@ -57,12 +57,16 @@ fn servers(shares: &[Share]) -> Vec<&'static str> {
 }
 
 fn check(config: &SiteConfig, site: &Additions, servers: &[&str]) -> Result<(), String> {
-    if let Some(Err(error)) = doctor::probe_s3(&site.s3) {
-        return Err(format!("the S3 gateway is not ready: {error}"));
-    }
     let mut needed = Vec::new();
     if site.s3.address().is_some() && property("haproxy", "UnitFileState") == "enabled" {
         needed.push("haproxy");
+    }
+    // With shares, the address may be meant only for them.
+    if let Some(fault) = doctor::misses_shared_address(site).filter(|_| needed.is_empty() && servers.is_empty()) {
+        return Err(format!("{fault}: {}", doctor::LISTEN_ON_ALL));
+    }
+    if let Some(Err(error)) = doctor::probe_s3(&site.s3) {
+        return Err(format!("the S3 gateway is not ready: {error}"));
     }
     if !servers.is_empty() {
         check_mount(&config.node.mount)?;

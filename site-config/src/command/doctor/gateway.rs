@@ -1,6 +1,6 @@
 //! Checks of a gateway: the S3 and NBD servers, and the mount and the servers of the shares.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
@@ -10,6 +10,7 @@ use super::{Report, block, check_key, services};
 use crate::command::program;
 
 const INSTALL: &str = "forebay-site install --role gateway";
+pub const LISTEN_ON_ALL: &str = "set the address in [s3] listen to 0.0.0.0, or to [::] for IPv6";
 
 pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
     let images = block::instances();
@@ -27,6 +28,9 @@ pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
     };
     check_key(&config.storage.key_file, report);
     check_s3(&additions.s3, report);
+    if let Some(fault) = misses_shared_address(&additions) {
+        report.warn("s3", fault, format!("{LISTEN_ON_ALL}, unless clients use HAProxy's port"));
+    }
     block::check(config, &images, report);
     if additions.share.is_empty() {
         return;
@@ -76,6 +80,13 @@ pub fn probe_s3(s3: &S3) -> Option<Result<SocketAddr, String>> {
     let flags = ["--silent", "--show-error", "--fail", "--insecure", "--noproxy", "*", "--max-time", "10"];
     let answer = program::run(Command::new("curl").args(flags).arg(&url));
     Some(answer.map(|_| address).map_err(|error| format!("{url}: {error}")))
+}
+
+/// Returns the fault if the S3 gateway does not listen on the address that keepalived moves.
+pub fn misses_shared_address(site: &Additions) -> Option<String> {
+    let (own, shared) = (site.s3.address()?, site.gateways.address.parse::<IpAddr>().ok()?);
+    let is_covered = own.ip() == shared || (own.ip().is_unspecified() && (own.is_ipv6() || shared.is_ipv4()));
+    (!is_covered).then(|| format!("the S3 gateway listens on {own}, and so not on the shared address {shared}"))
 }
 
 fn check_s3(s3: &S3, report: &mut Report) {

@@ -14,7 +14,7 @@ use std::path::Path;
 use forebay_site_config::SiteConfig;
 use serde::Serialize;
 
-pub use self::gateway::probe_s3;
+pub use self::gateway::{LISTEN_ON_ALL, misses_shared_address, probe_s3};
 
 /// The release that all parts of an installation must have.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
