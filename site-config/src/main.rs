@@ -18,7 +18,7 @@ use crate::command::{bootstrap, doctor, failover, init, install, removal, slurm}
 
 /// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
-/// Exit codes: 0 success; 1 a check of doctor or check-removal failed; 2 invalid usage or an invalid site.toml.
+/// Exit codes: 0 success; 1 a check of doctor, failover or check-removal failed; 2 invalid usage or an invalid site.toml.
 #[derive(Parser)]
 #[command(name = "forebay-site", version = forebay_program::version(), max_term_width = 100)]
 struct Arguments {

@@ -114,7 +114,7 @@ enum Command {
     /// Create, extend, share and delete directories that outlive jobs.
     #[command(subcommand)]
     Workspace(workspace::Command),
-    /// Inspect or unmount this node's mount.
+    /// Inspect, flush, restart or unmount this node's mount.
     #[command(subcommand)]
     Local(local::Command),
     /// Use files as block devices, with one writer at a time.

@@ -28,7 +28,7 @@ struct Arguments {
     source: String,
     /// Where to mount it
     mountpoint: PathBuf,
-    /// Options, separated by commas: remount, ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
+    /// Options, separated by commas: remount, ro, rw, suid, dev, noexec, noatime, nodiratime, sync, hard, soft, timeo=SECONDS, key=FILE, log=FILE,
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, memory=SIZE, read_around=SIZE,
     /// read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, datasets=DIRECTORY|none,
     /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, delegate=on|off, journal=on|off,

@@ -53,8 +53,7 @@ impl Service {
         if let Some(inspector) = self.inspector.as_ref().filter(|_| uid == 0 && is_change(request))
             && inspector.is_enforced().await
         {
-            let text =
-                "under 'cluster auth enforce', root can make this change only on the stager's host: run it there";
+            let text = "under 'cluster auth enforce', root can do this only on the stager's host: run it there";
             return Err(Box::new(refused(2, "E-CALL-ROOT", text)));
         }
         if let Some(Secret(keys)) = request.secret_mut() {
