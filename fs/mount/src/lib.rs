@@ -38,6 +38,7 @@ mod options;
 mod passthrough;
 pub mod remount;
 pub mod restart;
+mod samba;
 mod snapshots;
 pub mod supervisor;
 mod takeover;

@@ -40,10 +40,12 @@ fn samba_serves_the_files_of_other_nodes_and_their_snapshots() {
     let checks = r#"
 noise $T/data 5M; smb alice "put $T/data f"; cmp $T/data "$O/f"; test "$(stat -c %U:%G "$O/f")" = alice:team
 smb alice 'mkdir ours'; smb bob "put $T/data ours/f"; test "$(stat -c %a "$O"/ours{,/f} | xargs)" = '2770 660'
+mkdir "$O/odd"; touch "$O"/odd/{a,$'caf\351',z{1..20}}
 fb fs snapshot create demo every-2h-20260102-150000
 echo changed >"$O/f"; smb bob "get f $T/new"; test "$(cat $T/new)" = changed
 within 20 smb bob "get @GMT-2026.01.02-15.00.00/f $T/old"; cmp $T/data $T/old
 noise "$O/out/12:30/a:*?<>|.log" 1K; mkdir $T/got; smb bob "lcd $T/got; recurse; prompt; mget out"; cmp "$O"/out/*/* $T/got/out/*/*
+for version in '' @GMT-2026.01.02-15.00.00/; do test $(smb bob "ls ${version}odd/*" | grep -c '^  [az]') = 21; done; test $(ls $M/our*/odd | wc -l) = 22
 from_macos=$'12\xef\x80\xa230'; noise "$O/$from_macos" 1K; smb bob "get $from_macos $T/new"; cmp "$O/$from_macos" $T/new
 setfacl -m u:bob:- "$O/f"; refused ACCESS_DENIED smb bob "get f $T/new"; refused ACCESS_DENIED smb root ls
 refused ACCESS_DENIED smbclient //$(getent hosts c1 | cut -d ' ' -f 1)/team -U alice%pw -c ls
@@ -72,6 +74,8 @@ fn long_samba_passes_the_same_torture_tests_as_on_a_local_filesystem() {
     let at = Mounted::start(1, &settings()).unwrap();
     let checks = r#"
 install -d -g team -m 2770 /run/lab/disk/local
+# The tests open their files for execution too, which the share's modes would refuse.
+sed -i '/ mask = \|force .* mode = /d' /etc/samba/forebay.conf
 sed 's/^.team./[local]/; s|path = .*|path = /run/lab/disk/local|; /shadow/d' /etc/samba/forebay.conf >>/etc/samba/smb.conf
 for share in team local; do
     { smbtorture //127.0.0.1/$share -U alice%pw smb2.{connect,read,rw,lock,rename,sharemode} 2>&1 || true; } | grep ^success: >$T/$share

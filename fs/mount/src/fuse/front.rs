@@ -508,7 +508,7 @@ impl forebay_fuse::Filesystem for Front {
             let (ino, kind) = (convert::node(entry.ino), convert::kind(entry.kind));
             listing.add(ino.0, entry.cookie, kind, &entry.name)
         };
-        self.ops.read_directory(handle.0, inode(node), after, add).await.map_err(refuse(at))?;
+        self.ops.read_directory((handle.0, at.caller().pid), inode(node), after, add).await.map_err(refuse(at))?;
         if after == 0 && !self.no_dir_atime {
             self.ops.fs.record_access(inode(node));
         }

@@ -74,12 +74,21 @@ impl Listings {
         self.lock().remove(&handle);
     }
 
-    async fn page(&self, handle: Handle, dir: &Node, after: u64) -> Result<Arc<Page>, ClientError> {
+    async fn page(&self, (handle, pid): (Handle, u32), dir: &Node, after: u64) -> Result<Arc<Page>, ClientError> {
         let OpenDirectory { cred, page, .. } = self.lock().get(&handle).cloned().ok_or(Errno::BadHandle)?;
         if let Some(page) = page.filter(|page| page.continues(after)) {
             return Ok(page);
         }
-        let (entries, is_last) = dir.reader.readdir(&cred, dir.ino, after, BATCH, true).await?;
+        let mut from = after;
+        let (entries, is_last) = loop {
+            let (mut entries, is_last) = dir.reader.readdir(&cred, dir.ino, from, BATCH, true).await?;
+            let last = entries.last().map(|entry| entry.cookie);
+            crate::samba::hide_names(pid, &mut entries);
+            match last {
+                Some(last) if entries.is_empty() && !is_last => from = last,
+                _ => break (entries, is_last),
+            }
+        };
         let page = Arc::new(Page { after, entries, is_last });
         if let Some(open) = self.lock().get_mut(&handle) {
             open.page = Some(page.clone());
@@ -92,6 +101,8 @@ impl Listings {
 pub(super) struct Output {
     pub listing: Listing,
     pub plus: bool,
+    /// The process that lists.
+    pub pid: u32,
 }
 
 impl Output {
@@ -113,7 +124,7 @@ impl Tree {
             return self.list_snapshots(after, out).await;
         }
         let dir = self.node(node)?;
-        let page = self.listings.page(handle, &dir, after).await?;
+        let page = self.listings.page((handle, out.pid), &dir, after).await?;
         for entry in page.entries.iter().filter(|entry| entry.cookie > after) {
             if !self.add_entry(&dir, entry, &mut out) {
                 break;
