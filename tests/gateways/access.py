@@ -74,6 +74,14 @@ def check_a_team_shares_a_bucket_with_modes():
     alice.put_object(Bucket="teamwork", Key="d/a", Body=b"a")
     bob.upload_file(str(CERTIFICATE), "teamwork", "d/b", Config=PARTS)
     assert sh(f"cd {MOUNT}/teamwork; stat -c %a:%G d d/a d/b | xargs") == "2770:team 660:team 660:team"
+    for mode, expected in (("644", "660"), ("600", "600")):
+        sh(f"chmod {mode} {MOUNT}/teamwork/d/a")
+        source, place = {"Bucket": "teamwork", "Key": "d/a"}, {"Bucket": "teamwork", "Key": "parts"}
+        alice.copy_object(Bucket="teamwork", Key="whole", CopySource=source)
+        place["UploadId"] = alice.create_multipart_upload(**place)["UploadId"]
+        etag = alice.upload_part_copy(**place, PartNumber=1, CopySource=source)["CopyPartResult"]["ETag"]
+        alice.complete_multipart_upload(**place, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        assert sh(f"cd {MOUNT}/teamwork; stat -c %a whole parts | xargs; rm whole parts") == f"{expected} {expected}"
     bob.delete_object(Bucket="teamwork", Key="d/a")
     alice.delete_object(Bucket="teamwork", Key="d/b")
     assert keys(alice, "teamwork") == []
@@ -86,8 +94,9 @@ def check_a_renewed_certificate_is_served_without_a_restart():
     flags = f"--hosts $HOSTS --key {harness.CREDENTIAL} --listen 127.0.0.1:7499 --metrics 127.0.0.1:9499 --certificate {chain} --private-key {private}"
     with subprocess.Popen(f"exec forebay-s3 {flags} 2>{SHARED}/renewed.txt", shell=True) as server:
         try:
-            for days in (3, 20_000):
-                sh(f"{renew} {days}")
+            for is_renewed in (False, True):
+                if is_renewed:
+                    sh(f"{renew} 20000")
                 until("the new certificate", lambda: sh(f"curl -s --cacert {chain} --resolve new:7499:127.0.0.1 https://new:7499/-/ready -w %{{http_code}} -o /dev/null || true") == "200")
                 end = sh(f'date +%s -d "$(openssl x509 -enddate -noout -in {chain} | cut -d = -f 2)"')
                 assert f"forebay_s3_certificate_end_timestamp_seconds {end}" in sh("curl -s 127.0.0.1:9499/metrics")

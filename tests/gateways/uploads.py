@@ -65,12 +65,30 @@ def check_four_fifths_of_a_quota_are_joined_without_a_copy():
     s3.delete_object(Bucket="quota", Key="a/b")
 
 
+def check_parts_that_are_larger_than_the_rest_of_a_quota_are_joined():
+    directory, bodies = new_bucket("tight"), [data(1, 2 * PART), data(2, PART)]
+    arguments = upload("tight", "k", bodies)
+    fb("fs quota set demo --path /tight --hard-limit 19MiB")
+    until("the quota holds", lambda: code_of(s3.put_object, Bucket="tight", Key="x", Body=bodies[0]) == "QuotaExceeded")
+    s3.delete_object(Bucket="tight", Key="x")
+    s3.complete_multipart_upload(**arguments)
+    assert tree(directory) == ["k"] and (directory / "k").read_bytes() == b"".join(bodies)
+
+
 def check_an_error_after_a_long_wait_keeps_its_code():
     directory, bodies = new_bucket("late"), [data(1, PART), data(2, 3 * PART)]
-    fb("fs quota set demo --path /late --hard-limit 30MiB")
     arguments = upload("late", "k", bodies)
+    fb("fs quota set demo --path /late --hard-limit 21000KiB")
+    until("the quota holds", lambda: code_of(s3.put_object, Bucket="late", Key="x", Body=bodies[0]) == "QuotaExceeded")
+    s3.delete_object(Bucket="late", Key="x")
     refused("QuotaExceeded", other.complete_multipart_upload, **arguments)
     fb("fs quota set demo --path /late --hard-limit 100MiB")
+    until("the new limit applies", lambda: code_of(s3.put_object, Bucket="late", Key="x", Body=bodies[0]) == "ok")
+    # What a gateway leaves that dies after it has moved the end of a part.
+    with (directory / f".forebay-s3-{arguments['UploadId']}").open("r+b") as joined:
+        joined.seek(MIB)
+        joined.write(bodies[0][MIB:])
+    os.truncate(directory / ".forebay-s3" / arguments["UploadId"] / "00001", MIB)
     other.complete_multipart_upload(**arguments)
     assert (directory / "k").read_bytes() == b"".join(bodies)
 

@@ -65,7 +65,7 @@ impl From<Error> for S3Error {
             (Errno::Quota, _) => custom(
                 "QuotaExceeded",
                 StatusCode::FORBIDDEN,
-                "a quota of this user, group or directory is used up: delete objects, or ask for a larger one",
+                "a quota of this user, group or directory is used up: delete objects, abort unfinished uploads, or ask for a larger one",
             ),
             (Errno::NoSpace, _) => custom(
                 "InsufficientStorage",

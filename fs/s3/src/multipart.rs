@@ -26,6 +26,8 @@ use crate::record::Record;
 
 /// The attribute of an upload's directory.
 const XATTR: &[u8] = b"user.forebay.s3-upload";
+/// It also gets an attribute with this prefix and the mode of each object that a part is copied from.
+const SOURCE_MODE_XATTR: &str = "user.forebay.s3-source-mode-";
 const VERSION: u32 = 1;
 /// An id has 16 hexadecimal digits of its time, so that ids sort by age, and 32 random ones.
 const ID_DIGITS: usize = 48;
@@ -97,6 +99,20 @@ impl Upload {
         let lock = unless(Lock::take(&self.bucket.fs, self.parts.root.ino, "", mode).await, &[Errno::NoEntry])?;
         Self::find(&self.bucket, &self.terms.key, &self.id).await?;
         lock.ok_or_else(no_such_upload)
+    }
+
+    async fn note_source(&self, mode: u16) -> Result<()> {
+        let (Bucket { fs, cred, root, .. }, name) = (&self.parts, format!("{SOURCE_MODE_XATTR}{:o}", mode & 0o044));
+        let noted = unless(fs.setxattr(cred, root.ino, name.as_bytes(), b"", XattrWhen::Always).await, &ABSENT)?;
+        noted.ok_or_else(no_such_upload)
+    }
+
+    /// The rights that all sources of its parts give.
+    async fn source_mode(&self) -> Result<u16> {
+        let names = self.parts.fs.listxattr(&self.parts.cred, self.parts.root.ino).await?;
+        let mode =
+            |name: &[u8]| u16::from_str_radix(str::from_utf8(name).ok()?.strip_prefix(SOURCE_MODE_XATTR)?, 8).ok();
+        Ok(names.iter().filter_map(|name| mode(name)).fold(0o777, |all, mode| all & mode))
     }
 
     /// The name of the file in which the parts are joined. It is in the lowest directory of the key that exists, so that

@@ -125,11 +125,12 @@ impl NewFile {
             .map(drop)?)
     }
 
-    /// Removes the rights of other users that `mode` lacks, as `cp` does. Clients move an object by copying it.
+    /// Takes all rights from the group, and from others, if `mode` does not let them read. Clients move an object by
+    /// copying it.
     pub async fn restrict_to(&self, mode: u16) -> Result<()> {
-        let own = self.bucket.getattr(self.ino).await?.mode;
-        if own & !mode & 0o077 != 0 {
-            let set = forebay_wire::meta::SetAttr { mode: Some(own & (mode | 0o700)), ..Default::default() };
+        let (own, allowed) = (self.bucket.getattr(self.ino).await?.mode, ((mode & 0o044) >> 2) * 0o7);
+        if own & !allowed & 0o077 != 0 {
+            let set = forebay_wire::meta::SetAttr { mode: Some(own & (allowed | 0o700)), ..Default::default() };
             self.bucket.fs.set(&self.bucket.cred, self.ino, set).await?;
         }
         Ok(())

@@ -1,11 +1,13 @@
 //! `CompleteMultipartUpload`: joins the parts by sharing their data.
 //!
 //! A quota counts shared data twice, so each part is deleted as soon as it is joined. A plan is stored first. With it, a
-//! repeated request goes on where a dead gateway has stopped: a part that is gone has been joined.
+//! repeated request goes on where a dead gateway has stopped: a part that is gone has been joined. If the quota has no room
+//! for a whole part, its end is moved first and cut off, so a part that is too short has been joined from there on.
 
 use std::time::{Duration, Instant};
 
 use forebay_types::{Errno, LockMode};
+use forebay_wire::meta::SetAttr;
 use s3s::{S3Error, dto};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +36,10 @@ const RUNS_MAX: usize = 100;
 const QUICK: Duration = Duration::from_secs(5);
 /// How long a busy cluster may take to credit a deleted part to its quota.
 const CREDIT_TIME: Duration = Duration::from_secs(10);
+/// How long an idle one takes.
+const USUAL_CREDIT_TIME: Duration = Duration::from_secs(2);
+/// The smallest piece in which a part is moved.
+const PIECE_MIN_BYTES: u64 = 512 << 10;
 
 /// It is stored as JSON.
 #[derive(Serialize, Deserialize)]
@@ -150,6 +156,7 @@ impl Upload {
         for _ in 0..ATTEMPTS {
             let file = NewFile::create(bucket, key.parent).await?;
             let named = async {
+                file.restrict_to(self.source_mode().await?).await?;
                 file.restrict_for(key).await?;
                 file.link(bucket.lowest_directory(key.parent).await?.ino, &name).await
             };
@@ -165,35 +172,60 @@ impl Upload {
 
     async fn join(&self, key: Key<'_>, plan: &Plan) -> Result<NewFile> {
         let (mut file, joined_bytes) = self.open_joined(key).await?;
-        let Bucket { fs, cred, root, .. } = &self.parts;
+        let mut piece_bytes = u64::MAX;
         for (number, size) in plan.parts.iter().copied() {
-            let name = name_of(number)?;
-            if self.parts.lookup(root.ino, &name).await?.is_none() {
-                file.end = file.end.checked_add(size).filter(|end| *end <= joined_bytes).ok_or_else(damaged)?;
+            let (name, start) = (name_of(number)?, file.end);
+            let end = start.checked_add(size).ok_or_else(damaged)?;
+            if self.parts.lookup(self.parts.root.ino, &name).await?.is_none() {
+                file.end = Some(end).filter(|end| *end <= joined_bytes).ok_or_else(damaged)?;
                 continue;
             }
             let part = Source::open(&self.parts, Key::parse(&name)?).await?;
-            if part.object.size() != size || part.object.record.etag.is_none() {
+            let is_whole = part.object.size() == size && part.object.record.etag.is_some();
+            if !(is_whole || (part.object.size() < size && end <= joined_bytes)) {
                 return Err(damaged());
             }
-            append_part(&mut file, &part).await?;
-            part.close().await;
-            fs.unlink(cred, root.ino, name.as_bytes()).await?;
+            self.move_part(&mut file, (part, &name), &mut piece_bytes).await?;
+            file.end = end;
         }
         if file.end < joined_bytes { Err(damaged()) } else { Ok(file) }
     }
-}
 
-/// Appends a part durably. Every part but the first may have to wait for the quota of those before it.
-async fn append_part(file: &mut NewFile, part: &Source) -> Result<()> {
-    let (start, began) = (file.end, Instant::now());
-    loop {
-        match file.copy(part, 0..part.object.size(), None).await {
-            Ok(()) => return file.sync().await,
-            Err(error) if error.is(Errno::Quota) && start > 0 && began.elapsed() < CREDIT_TIME => file.end = start,
-            Err(error) => return Err(error),
+    /// Appends a part durably, and deletes it. `piece_bytes` is the most that the quota is known to have room for.
+    async fn move_part(
+        &self,
+        file: &mut NewFile,
+        (mut part, name): (Source, &str),
+        piece_bytes: &mut u64,
+    ) -> Result<()> {
+        let (Bucket { fs, cred, root, .. }, start, mut began) = (&self.parts, file.end, Instant::now());
+        loop {
+            let (ino, size) = (part.object.attr.ino, part.object.size());
+            let from = size.saturating_sub(*piece_bytes);
+            file.end = start + from;
+            match file.copy(&part, from..size, None).await {
+                Ok(()) => {
+                    file.sync().await?;
+                    part.close().await;
+                    if from == 0 {
+                        return Ok(fs.unlink(cred, root.ino, name.as_bytes()).await?);
+                    }
+                    fs.truncate(cred, ino, SetAttr { size: Some(from), ..SetAttr::default() }).await?;
+                    (part, began) = (Source::open(&self.parts, Key::parse(name)?).await?, Instant::now());
+                }
+                Err(error) if error.is(Errno::Quota) || error.is(Errno::NoSpace) => {
+                    if began.elapsed() >= USUAL_CREDIT_TIME && size - from > PIECE_MIN_BYTES {
+                        *piece_bytes = ((size - from) / 4).next_multiple_of(PIECE_MIN_BYTES);
+                        began = Instant::now();
+                    } else if began.elapsed() >= CREDIT_TIME {
+                        return Err(error);
+                    }
+                    // Nothing announces that the shards have credited the last piece.
+                    tokio::time::sleep(CREDIT_TIME / 40).await;
+                }
+                Err(error) => return Err(error),
+            }
         }
-        tokio::time::sleep(CREDIT_TIME / 20).await;
     }
 }
 

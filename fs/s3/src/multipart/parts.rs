@@ -99,6 +99,7 @@ pub async fn copy(caller: Caller, input: dto::UploadPartCopyInput) -> Result<dto
         }
         Some(_) => return Err(refusal!(InvalidArgument, "give the source's range as bytes=FIRST-LAST")),
     };
+    upload.note_source(source.object.attr.mode).await?;
     // Only a checksum needs the data. Otherwise the part shares it, and its ETag is no MD5.
     let mut hasher = upload.terms.algorithm.map(|algorithm| Hasher::new(Some(algorithm)));
     let mut file = upload.new_part().await?;
