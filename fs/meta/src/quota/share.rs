@@ -4,7 +4,7 @@
 //! is therefore raised only from what is not allocated, and budget taken from a shard becomes available only once that
 //! shard has applied the cut, which is in the next round.
 //!
-//! Free quota is divided among all shards, mostly among those whose usage grew since the last round. One busy shard
+//! Free quota is divided among all shards, mostly among those whose usage grew since the last round or is waiting to. One busy shard
 //! thus gets near the limit in a few rounds, and the others can start without waiting. A shard with a refused request
 //! gets what that needs first. If it needs more than is left, it gets what is left, marked as the last.
 
@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use forebay_types::{Limits, ShardId, Space};
 use forebay_wire::meta::{Allowance, Budget, OwnerUsage};
 
-/// The weight of growing shards, all together, relative to the base share of one shard.
+/// The weight of growing shards, all together, relative to the base share of one shard. With more shards than this,
+/// it is their number.
 const GROWING_WEIGHT: u128 = 15;
 /// A budget changes only if the change exceeds the free quota per shard divided by this.
 const WORTH_CHANGING: u64 = 4;
@@ -92,10 +93,12 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
     let spare = free.saturating_sub(parts.iter().map(met).fold(0, u64::saturating_add));
     let share = {
         // In 128 bits: limits go up to 2^64 bytes.
-        let grown = u128::from(sum(|part| part.grown));
-        let even = grown.max(1);
-        let all = parts.len() as u128 * even + GROWING_WEIGHT * grown;
-        move |part: &Part| (u128::from(spare) * (even + GROWING_WEIGHT * u128::from(part.grown)) / all) as u64
+        // A waiting shard counts as growing. Otherwise the others would get back what they have just given up for it.
+        let growth = |part: &Part| u128::from(part.grown) + u128::from(part.need.min(free));
+        let (grown, shards) = (parts.iter().map(growth).sum::<u128>(), parts.len() as u128);
+        let (even, weight) = (grown.max(1), GROWING_WEIGHT.max(shards));
+        let all = shards * even + weight * grown;
+        move |part: &Part| (u128::from(spare).saturating_mul(even + weight * growth(part)) / all) as u64
     };
     // Allocated budget stays allocated until its shard has applied a smaller one.
     let given = parts.iter().map(|part| part.up_to().max(part.used)).fold(0, u64::saturating_add);

@@ -184,3 +184,16 @@ fn removed_quota_is_cleared_on_every_shard() {
     shards.usage.values_mut().for_each(|usage| usage.budget = None);
     assert_eq!(decide(None, &shards.usage, &shards.before), vec![]);
 }
+
+#[test]
+fn one_writer_fills_most_of_a_quota_in_a_few_rounds_among_many_shards() {
+    let mut shards = Shards::new();
+    shards.usage.extend((SHARDS..96).map(|n| (ShardId(n), OwnerUsage::default())));
+    let mut rounds = 0;
+    while shards.used() < 20 << 20 {
+        shards.round(24 << 20, false);
+        while shards.add(3, 1 << 20) == Answer::Done {}
+        rounds += 1;
+    }
+    assert!(rounds <= 8, "{rounds} rounds");
+}
