@@ -101,6 +101,7 @@ printf 'IMAGE="%s"\r\nLISTEN=127.0.0.1:10809\r\n' $I >/etc/forebay/block-db.env;
 printf 'TLS_PSK=%s\nOPTIONS="--metrics 127.0.0.1:9450"\n' $T/keys >>/etc/forebay/block-db.env
 refused 'systemctl start forebay-block@db' doctor
 serve() { . <(tr -d '\r' </etc/forebay/block-db.env); eval "exec $(sed -n 's|^ExecStart=.*/||p' /run/units/forebay-block@.service)"; }
+sed 's/$/\r/' $T/keys | install -m 600 /dev/stdin $T/crlf; refused dos2unix forebay block serve $I --listen 127.0.0.1:10809 --tls-psk $T/crlf
 # The server outlives the shell that has started it.
 (serve 2>$LOG/nbdkit.txt & echo $! >$T/pid; within 60 says 'is served at' doctor); server=$(cat $T/pid)
 forebay block create $I.2 1MiB; sed "s|$I|$I.2|" /etc/forebay/block-db.env >/etc/forebay/block-2.env; refused 'its own port' doctor

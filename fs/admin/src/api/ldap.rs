@@ -61,6 +61,9 @@ fn explain(error: LdapError) -> anyhow::Error {
         let remedy = "make it with 'openssl req -addext basicConstraints=CA:FALSE'";
         return anyhow::anyhow!("its certificate is marked as that of a CA, as a self-signed one often is: {remedy}");
     }
+    if error.to_string().contains("UnknownIssuer") {
+        return anyhow::anyhow!("no known CA has signed its certificate: put that of its CA into [ldap] ca_file");
+    }
     error.into()
 }
 

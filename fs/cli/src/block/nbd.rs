@@ -57,6 +57,18 @@ fn cipher_settings() -> anyhow::Result<Option<File>> {
     Ok(Some(file))
 }
 
+/// `nbdkit` would start with any file, and then refuse every client.
+fn check_keys(keys: &Path) -> anyhow::Result<()> {
+    ensure!(keys.metadata()?.mode() & 0o077 == 0, "other users can access the keys: chmod 600 {}", keys.display());
+    let text = String::from_utf8(forebay_program::input::read_limited(keys, 1)?)?;
+    ensure!(!text.contains(['\r', '\u{feff}']), "it has CRLF line ends or a byte order mark: convert it with dos2unix");
+    let is_hex =
+        |key: &str| !key.is_empty() && key.len().is_multiple_of(2) && key.chars().all(|c| c.is_ascii_hexdigit());
+    let has_key = text.lines().any(|line| line.split_once(':').is_some_and(|(_, key)| is_hex(key)));
+    ensure!(has_key, "it has no line USER:HEX: make one with psktool");
+    Ok(())
+}
+
 /// Runs `nbdkit`. The device, and so the lock, goes when that ends. It is a child, because Debian 12's build ends with its
 /// parent in any case, which would be the caller's shell.
 pub(super) fn serve(
@@ -65,8 +77,7 @@ pub(super) fn serve(
     keys: &Path,
     read_only: bool,
 ) -> anyhow::Result<()> {
-    let mode = keys.metadata().with_context(|| format!("--tls-psk {}", keys.display()))?.mode();
-    ensure!(mode & 0o077 == 0, "other users can access the keys: chmod 600 {}", keys.display());
+    check_keys(keys).with_context(|| format!("--tls-psk {}", keys.display()))?;
     // Opened first, so that no file that `nbdkit` inherits has the number of its socket.
     let (lifeline, _alive) = std::io::pipe()?;
     let (device, read_only) = attach(path, read_only)?;
