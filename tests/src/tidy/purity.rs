@@ -4,7 +4,7 @@
 use super::tree::{File, Finding, Tree};
 
 /// Folders of the pure crates.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
     "fs/types/",
     "fs/wire/",
     "fs/env/",
@@ -17,6 +17,7 @@ const PURE: [&str; 13] = [
     "fs/cache/",
     "fs/tier/",
     "stager/directive/",
+    "stager/src/core/",
     "fs/sim/",
 ];
 /// Paths that pure code may not use, each with the fix.
