@@ -141,3 +141,15 @@ fn each_fault_raises_its_own_alert() {
     assert!(cause.ends_with("level 2 on s2"), "{cause}");
     only("upgrade-unfinished", Warning, |s| levels(s, [2, 2, 2]));
 }
+
+#[test]
+fn a_drain_of_all_warm_drives_that_does_not_fit_says_so() {
+    let drain = |status: &mut Status, placement_bytes| {
+        status.drives.push(Drive { class: forebay_wire::map::DriveClass::Warm, draining: true, ..Drive::default() });
+        status.background.rewrite.get_or_insert_default().placement_bytes = placement_bytes;
+    };
+    assert!(only("warm-drain-no-room", Health::Warning, |status| drain(status, 51)).contains("only 50"));
+    let mut fitting = healthy();
+    drain(&mut fitting, 50);
+    assert_eq!(evaluate(&fitting), []);
+}

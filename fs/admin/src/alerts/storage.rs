@@ -59,6 +59,7 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     }
     background(&status.background, found);
     warm_drives(status, found);
+    warm_drain(status, found);
     if let Some(space) = &status.capacity {
         capacity(space, &status.drives, found);
     }
@@ -297,6 +298,18 @@ fn warm_drives(status: &Status, found: &mut Findings) {
             cause,
             "run 'forebay cluster drive add --class warm' for more hosts",
         );
+    }
+}
+
+fn warm_drain(status: &Status, found: &mut Findings) {
+    let mut warm = status.drives.iter().filter(|drive| drive.class == DriveClass::Warm).peekable();
+    let is_given_up = warm.peek().is_some() && warm.all(|drive| drive.draining);
+    let Some((rewrite, hot)) = status.background.rewrite.as_ref().zip(status.capacity.as_ref()) else { return };
+    if is_given_up && rewrite.placement_bytes > hot.free_bytes {
+        let [left, free] = [rewrite.placement_bytes, hot.free_bytes].map(short_size);
+        let cause = format!("the draining warm drives hold {left}, and the hot drives have only {free} free");
+        let remedy = "add hot drives, remove or evict files, or run 'forebay cluster drive drain --cancel'";
+        found.add(Warning, "warm-drain-no-room", "cluster", cause, remedy);
     }
 }
 
