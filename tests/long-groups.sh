@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # tests/run reads it
-LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds simulator model model-encrypted)
+LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds simulator model model-encrypted rustdoc)
 
 LONG='test(/(^|::)long_/)'
 GUESTS='test(/rdma::|in_a_guest/)'

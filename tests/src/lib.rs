@@ -5,7 +5,7 @@
 //!
 //! * [`cluster`] and [`site`] run Forebay, [`slurm::Slurm`] runs a real Slurm, and [`process::Daemon`] runs one daemon.
 //! * [`churn`] generates metadata load, [`logs`] checks the daemons' logs, and [`footprint`] finds leftovers.
-//! * [`demo`] and [`bench`] implement the demo and the benchmark, and [`tidy`] checks the source tree.
+//! * [`demo`] and [`mod@bench`] implement the demo and the benchmark, and [`tidy`] checks the source tree.
 //!
 //! Invariants: every wait has a timeout; a lab leaves nothing behind, however its owner exits; no `unsafe`. This crate
 //! runs Forebay's programs by name and links none of them.

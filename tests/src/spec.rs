@@ -65,7 +65,7 @@ pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), LabError> {
         .context(|| format!("write {}", path.display()))
 }
 
-/// Reads a file written by [`write`].
+/// Reads a file written by [`write()`].
 pub fn read<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, LabError> {
     let text = std::fs::read(path).context(|| format!("read {}", path.display()))?;
     serde_json::from_slice(&text).context(|| format!("parse {}", path.display()))

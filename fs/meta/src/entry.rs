@@ -78,7 +78,7 @@ pub enum Input {
         /// The stripe, chunk index and former drive of each chunk.
         chunks: Vec<(StripeId, u8, DriveId)>,
     },
-    /// A [fragmented](crate::Ragged) file has been defragmented as far as possible. It is not reported again until its
+    /// A fragmented file has been defragmented as far as possible. It is not reported again until its
     /// extent count doubles.
     Packed {
         /// The filesystem.

@@ -135,7 +135,7 @@ pub enum MutateOp {
         behind: bool,
     },
     /// Replace extents of a file with others that hold the same data, if the current extents are the expected ones.
-    /// Used by recall (cold to hot) and evict (hot to cold). Fails with [`Errno::Again`] if the extents have changed.
+    /// Used by recall (cold to hot) and evict (hot to cold). Fails with `Errno::Again` if the extents have changed.
     Exchange {
         /// The file.
         ino: InodeId,
@@ -208,7 +208,7 @@ pub enum MutateOp {
     },
     /// Replay a batch of the session's operation log: operations that it ran locally in delegated directories, in
     /// order. Each succeeds or fails independently, and [`MetaReply::Logged`] lists the failures. The whole batch fails
-    /// with [`Errno::Stale`] if the session no longer holds a directory or file that it refers to.
+    /// with `Errno::Stale` if the session no longer holds a directory or file that it refers to.
     Logged {
         /// At most [`forebay_types::limits::OPS_PER_LOG_MESSAGE`], and [`Self::Rewritable`].
         ops: Vec<LoggedOp>,
@@ -239,7 +239,7 @@ pub enum MutateOp {
         settled: bool,
     },
     /// [`MutateOp::CopyRange`] from a file in another shard, whose extents the caller supplies (superuser only).
-    /// Returns [`MetaReply::Copied`], which may cover only a prefix, or [`Errno::Stale`] if a stripe is no longer live.
+    /// Returns [`MetaReply::Copied`], which may cover only a prefix, or `Errno::Stale` if a stripe is no longer live.
     Share(SharedBytes),
     /// Atomic [`MutateOp::Exchange`] for files of one shard whose new extents share stripes. Returns
     /// [`MetaReply::Done`].
@@ -303,7 +303,7 @@ pub enum MutateOp {
     /// A step of deduplication.
     Dedup(super::dedup::DedupOp),
     /// [`Self::Logged`] after the session's leases have ended. An operation that conflicts with another session's change
-    /// fails with [`Errno::Stale`].
+    /// fails with `Errno::Stale`.
     Replay(super::Replay),
     /// Only as the last operation of [`Self::Logged`] or [`Self::Replay`]: the client still has the data of these stripes.
     /// If one has too few chunks on its drives, the whole batch fails with `NotDurable`, and the client writes it again.

@@ -113,7 +113,7 @@ pub enum ReadOp {
     },
     /// Request a delegation: an exclusive lease on a directory, with all its entries. The session then changes the
     /// directory locally and sends its operations with [`MutateOp::Logged`]. Returns [`MetaReply::Delegated`], or
-    /// [`Errno::Again`] if the directory is contended or too large for a client to hold.
+    /// `Errno::Again` if the directory is contended or too large for a client to hold.
     Delegate {
         /// The directory.
         dir: InodeId,
