@@ -45,6 +45,8 @@ struct Live {
     is_heard: bool,
     /// The protocol version of its client, once that has reached this leader.
     protocol: Option<u16>,
+    /// Whether this leader has opened it. Its client then does not have it before `protocol` is known.
+    is_opened_here: bool,
     /// Whether it is known to belong to a storage host.
     is_of_host: bool,
     persistence: Persistence,
@@ -60,6 +62,10 @@ enum Persistence {
 }
 
 impl Live {
+    fn may_be_older_than(&self, version: u16) -> bool {
+        self.protocol.map_or(!self.is_opened_here, |known| known < version)
+    }
+
     fn deadline_ms(&self) -> u64 {
         self.renewed_ms + if self.persistence == Persistence::Dormant { DORMANT_TIMEOUT_MS } else { SESSION_TIMEOUT_MS }
     }
@@ -111,6 +117,7 @@ impl Sessions {
                     renewed_ms: now_ms,
                     is_heard: false,
                     protocol: None,
+                    is_opened_here: false,
                     is_of_host,
                     persistence,
                     granted_bytes,
@@ -139,6 +146,7 @@ impl Sessions {
                 renewed_ms: now_ms,
                 is_heard: true,
                 protocol: None,
+                is_opened_here: true,
                 is_of_host: false,
                 persistence: Persistence::Plain,
                 granted_bytes: 0,
@@ -291,12 +299,12 @@ impl Sessions {
 
     /// Whether a session speaks an older protocol, or has not reached this leader yet.
     pub fn may_have_older_than(&self, version: u16) -> bool {
-        self.active().any(|(_, session)| session.protocol.is_none_or(|known| known < version))
+        self.active().any(|(_, session)| session.may_be_older_than(version))
     }
 
     /// The name of a stager's session that speaks a protocol without drive classes, or has not reached this leader yet.
     pub fn older_stager(&self) -> Option<&str> {
-        let older = self.active().filter(|(_, it)| it.protocol.is_none_or(|known| known < forebay_wire::compat::V21));
+        let older = self.active().filter(|(_, it)| it.may_be_older_than(forebay_wire::compat::V21));
         older.map(|(_, session)| session.stored.client.as_str()).find(|client| client.starts_with("stagerd@"))
     }
 
@@ -309,3 +317,7 @@ impl Sessions {
         self.live.values().map(|session| session.deadline_ms() + 1).min()
     }
 }
+
+#[cfg(test)]
+#[path = "sessions_tests.rs"]
+mod tests;
