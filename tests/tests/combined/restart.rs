@@ -145,7 +145,7 @@ fn long_an_outage_refuses_a_restart_or_is_waited_out() {
 #[test]
 fn long_a_late_successor_reports_what_was_lost_and_a_hung_one_fails_the_mount() {
     let at = start();
-    at.lab.expect_logged(&["request failed", "an application lost a file lock"]);
+    at.lab.expect_logged(&["request failed", "an application lost a file lock", "took over the mount"]);
     with_functions(
         &at,
         r#"mount_fs demo /mnt/b; exec 3>/mnt/b/taken 4>/mnt/b/kept; flock 3; flock 4; echo old >/mnt/b/cached; cat /mnt/b/cached
@@ -163,10 +163,13 @@ fn long_a_late_successor_reports_what_was_lost_and_a_hung_one_fails_the_mount() 
 
         wrapper hangs : 'exec sleep 1000'; wrapper dies : 'kill -KILL $$'
         for program in hangs dies; do
-            mount_fs demo /mnt/$program timeo=5; echo flushed >/mnt/$program/$program
+            mount_fs demo /mnt/$program timeo=5,restart=off; echo flushed >/mnt/$program/$program
             refused 'the client has ended' restart /mnt/$program --program $T/$program
             within 10 says 'not connected' stat -f /mnt/$program
             test $(<$M/$program) = flushed
-        done"#,
+        done
+        # By default the guard starts another client.
+        mount_fs demo /mnt/guarded timeo=5; restart /mnt/guarded --program $T/hangs || true
+        within 30 says flushed timeout 10 cat /mnt/guarded/hangs"#,
     );
 }
