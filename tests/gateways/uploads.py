@@ -88,7 +88,11 @@ def check_an_error_after_a_long_wait_keeps_its_code():
     with (directory / f".forebay-s3-{arguments['UploadId']}").open("r+b") as joined:
         joined.seek(MIB)
         joined.write(bodies[0][MIB:])
-    os.truncate(directory / ".forebay-s3" / arguments["UploadId"] / "00001", MIB)
+    part = directory / ".forebay-s3" / arguments["UploadId"] / "00001"
+    os.truncate(part, MIB)
+    part.rename(part.with_name("aside"))
+    refused("InvalidPart", other.complete_multipart_upload, **arguments)
+    part.with_name("aside").rename(part)
     other.complete_multipart_upload(**arguments)
     assert (directory / "k").read_bytes() == b"".join(bodies)
 

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use forebay_types::{Errno, LockMode};
-use forebay_wire::meta::SetAttr;
+use forebay_wire::meta::{SetAttr, XattrWhen};
 use s3s::{S3Error, dto};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,9 @@ use crate::record::{Object, Record};
 
 /// The file with the plan, in the upload's directory.
 pub(super) const PLAN: &str = "plan";
+/// The attribute of the upload's directory that names the part which is being moved in pieces. The joined file's size
+/// does not show that the start of this part is missing.
+const CUT_PART_XATTR: &[u8] = b"user.forebay.s3-cut-part";
 const PLAN_MAX_BYTES: u32 = 1 << 20;
 /// The smallest part but the last, as in S3.
 const PART_MIN_BYTES: u64 = 5 << 20;
@@ -172,12 +175,13 @@ impl Upload {
 
     async fn join(&self, key: Key<'_>, plan: &Plan) -> Result<NewFile> {
         let (mut file, joined_bytes) = self.open_joined(key).await?;
-        let mut piece_bytes = u64::MAX;
+        let (mut piece_bytes, cut) = (u64::MAX, self.parts.xattr(self.parts.root.ino, CUT_PART_XATTR).await?);
         for (number, size) in plan.parts.iter().copied() {
             let (name, start) = (name_of(number)?, file.end);
             let end = start.checked_add(size).ok_or_else(damaged)?;
             if self.parts.lookup(self.parts.root.ino, &name).await?.is_none() {
-                file.end = Some(end).filter(|end| *end <= joined_bytes).ok_or_else(damaged)?;
+                let is_cut = cut.as_deref() == Some(name.as_bytes());
+                file.end = Some(end).filter(|end| *end <= joined_bytes && !is_cut).ok_or_else(damaged)?;
                 continue;
             }
             let part = Source::open(&self.parts, Key::parse(&name)?).await?;
@@ -202,12 +206,16 @@ impl Upload {
         loop {
             let (ino, size) = (part.object.attr.ino, part.object.size());
             let from = size.saturating_sub(*piece_bytes);
+            if from > 0 {
+                fs.setxattr(cred, root.ino, CUT_PART_XATTR, name.as_bytes(), XattrWhen::Always).await?;
+            }
             file.end = start + from;
             match file.copy(&part, from..size, None).await {
                 Ok(()) => {
                     file.sync().await?;
                     part.close().await;
                     if from == 0 {
+                        unless(fs.removexattr(cred, root.ino, CUT_PART_XATTR).await, &[Errno::NoData])?;
                         return Ok(fs.unlink(cred, root.ino, name.as_bytes()).await?);
                     }
                     fs.truncate(cred, ino, SetAttr { size: Some(from), ..SetAttr::default() }).await?;
