@@ -2,7 +2,8 @@
 //!
 //! Each filesystem under test (a [`place`]) is measured in turn. The baseline filesystems ([`peers`]) start after
 //! Forebay has stopped, so they do not compete for memory or CPU. A metric ends when the daemons are [`quiet`], and
-//! includes its [`cost`]. The machine may have other load, so the [`report`] focuses on ratios.
+//! includes its [`cost`]. The machine may have other load, so the [`report`] focuses on ratios,
+//! and several [`runs`] give their range.
 //!
 //! * Workloads: [`fio`] (sequential and random I/O), [`files`] (create, stat, read, remove), [`small`] (a dataset of
 //!   small files), [`mounts`] (several clients), [`cross_node`] (a shared file, `rclone`), [`train`] (PyTorch),
@@ -43,6 +44,7 @@ pub mod queue;
 pub mod quiet;
 pub mod quorum;
 pub mod report;
+pub mod runs;
 pub mod security;
 pub mod shuffled;
 pub mod small;
@@ -55,6 +57,8 @@ pub mod workload;
 use std::io::Write;
 use std::path::Path;
 
+use serde::Serialize;
+
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
@@ -65,7 +69,7 @@ use self::options::{
 use self::ours::Ours;
 use self::peers::{Peer, Running};
 use self::place::{Local, Place};
-use self::report::{Figure, Kind, Measured, Report};
+use self::report::{Kind, Measured, Report};
 use self::usage::Usage;
 use crate::cluster::ClusterSettings;
 use crate::error::{Context, LabError};
@@ -87,6 +91,24 @@ pub fn run(options: &Options) -> Result<(), LabError> {
     // Install before any lab starts: nodes see this machine's programs, which must not change while they run.
     let mut peers = options.peers.clone();
     peers.retain(|peer| peer.install().map_err(|error| failed(peer.label(), error)).is_ok());
+    let mut figures = Vec::new();
+    for _ in 0..options.runs {
+        let report = run_once(options, &peers, &mut failed);
+        print!("{}", report.tables());
+        figures.extend(report.figures());
+    }
+    if options.runs == 1 {
+        save(options, &figures)?;
+    } else {
+        let summaries = runs::summarise(figures);
+        print!("\n{}", runs::table(&summaries));
+        save(options, &summaries)?;
+    }
+    if failures.is_empty() { Ok(()) } else { Err(LabError::Bench(failures.join("\n"))) }
+}
+
+/// Measures each filesystem in turn, on new servers.
+fn run_once(options: &Options, peers: &[Peer], failed: &mut impl FnMut(&str, LabError)) -> Report {
     let mut report = Report::default();
     if GROUPS.into_iter().any(|group| !APART.contains(&group) && options.wants(group)) {
         ours_and_local(options, &mut report).unwrap_or_else(|error| failed(Ours::LABEL, error));
@@ -95,12 +117,10 @@ pub fn run(options: &Options) -> Result<(), LabError> {
     if options.one_host {
         without_redundancy(options, &mut report).unwrap_or_else(|error| failed(Ours::ONE_HOST, error));
     }
-    for peer in peers {
+    for &peer in peers {
         peer_alone(peer, options, &mut report).unwrap_or_else(|error| failed(peer.label(), error));
     }
-    print!("{}", report.tables());
-    save(options, &report.figures())?;
-    if failures.is_empty() { Ok(()) } else { Err(LabError::Bench(failures.join("\n"))) }
+    report
 }
 
 /// The number of clients that the selected groups need.
@@ -291,11 +311,11 @@ fn add(report: &mut Report, label: &'static str, measured: Vec<Measured>) {
     report.add(label, measured);
 }
 
-fn save(options: &Options, figures: &[Figure]) -> Result<(), LabError> {
+fn save(options: &Options, figures: &[impl Serialize]) -> Result<(), LabError> {
     options.json.iter().try_for_each(|path| write(path, figures).context(|| format!("write {}", path.display())))
 }
 
-fn write(path: &Path, figures: &[Figure]) -> std::io::Result<()> {
+fn write(path: &Path, figures: &[impl Serialize]) -> std::io::Result<()> {
     let mut out = std::fs::File::create(path)?;
     for figure in figures {
         writeln!(out, "{}", serde_json::to_string(figure)?)?;

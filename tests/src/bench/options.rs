@@ -134,6 +134,8 @@ pub struct Options {
     pub entries: u32,
     /// Number of objects in the very large import.
     pub objects: u32,
+    /// How often the whole benchmark runs.
+    pub runs: u32,
     /// The folder of another build's programs, to compare this one with.
     pub against: Option<PathBuf>,
     /// The turns of each build in that comparison.
@@ -150,6 +152,7 @@ impl Default for Options {
             files: FILES,
             entries: ENTRIES,
             objects: OBJECTS,
+            runs: 1,
             against: None,
             pairs: None,
         }
@@ -172,6 +175,7 @@ impl Options {
                 "--files" => options.files = number("--files", &value("a number of files")?)?,
                 "--entries" => options.entries = number("--entries", &value("a number of files")?)?,
                 "--objects" => options.objects = number("--objects", &value("a number of objects")?)?,
+                "--runs" => options.runs = number("--runs", &value("a number of runs")?)?,
                 other => return Err(format!("unknown argument {other}")),
             }
         }

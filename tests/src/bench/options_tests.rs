@@ -29,6 +29,8 @@ fn invalid_arguments_are_reported() {
     assert_eq!(refused("--peers gluster,nfs"), "there is no peer \"nfs\"; there are: gluster, mfs, ceph");
     assert!(refused("--only md,fio").starts_with("there is no group fio; there are: seq, "));
     assert_eq!(refused("--entries 0"), "--entries needs a number above 0, not \"0\"");
+    assert_eq!(refused("--runs 0"), "--runs needs a number above 0, not \"0\"");
+    assert_eq!(refused("--against old --runs 3"), "--against takes only --pairs and --json");
     assert_eq!(refused("--json"), "--json needs a file");
     assert_eq!(refused("--against old --only md"), "--against takes only --pairs and --json");
     assert_eq!(refused("--pairs 30"), "--pairs needs --against, and at least 20");

@@ -168,7 +168,7 @@ fn put(text: &mut String, width: usize, word: &str) {
 }
 
 /// Formats a number, with more decimals if it is small.
-fn shown(value: f64) -> String {
+pub(super) fn shown(value: f64) -> String {
     if value.abs() >= 10.0 { format!("{value:.1}") } else { format!("{value:.3}") }
 }
 

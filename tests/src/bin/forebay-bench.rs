@@ -6,7 +6,7 @@ use forebay_tests::bench::staging::delay;
 use forebay_tests::bench::{self, Options, workload};
 
 const USAGE: &str = "usage: forebay-bench [--peers PEER,...] [--one-host] [--json FILE] [--only GROUP,...] \
-     [--files N] [--entries N] [--objects N]\n       forebay-bench --against BUILD [--pairs N] [--json FILE]";
+     [--runs N] [--files N] [--entries N] [--objects N]\n       forebay-bench --against BUILD [--pairs N] [--json FILE]";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

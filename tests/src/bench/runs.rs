@@ -1,0 +1,67 @@
+//! Summarises several runs of the benchmark as the median and the range of each figure.
+//!
+//! A ratio is computed within each run, because the machine's speed drifts between runs.
+
+use std::fmt::Write;
+
+use serde::Serialize;
+
+use super::report::{Figure, shown};
+
+/// One figure of several runs, and a line of the JSON output.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Summary {
+    /// The figure, with the median as its value.
+    #[serde(flatten)]
+    median: Figure,
+    /// The values in the order of the runs. A run that failed before this figure has none.
+    runs: Vec<f64>,
+}
+
+/// Combines the figures that have the same metric and label.
+pub fn summarise(figures: impl IntoIterator<Item = Figure>) -> Vec<Summary> {
+    let mut all: Vec<Summary> = Vec::new();
+    for figure in figures {
+        match all
+            .iter_mut()
+            .find(|Summary { median, .. }| median.metric == figure.metric && median.label == figure.label)
+        {
+            Some(summary) => summary.runs.push(figure.value),
+            None => all.push(Summary { runs: vec![figure.value], median: figure }),
+        }
+    }
+    for summary in &mut all {
+        let values = summary.sorted();
+        summary.median.value = values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]);
+    }
+    all
+}
+
+/// Formats one row for each figure.
+pub fn table(all: &[Summary]) -> String {
+    let width = all.iter().map(|summary| summary.median.metric.len()).max().unwrap_or_default();
+    let mut text = String::new();
+    let mut row = |[metric, label, median, low, high, runs, unit]: [&str; 7]| {
+        writeln!(text, "{metric:<width$} {label:<16} {median:>12} {low:>12} {high:>12} {runs:>5}  {unit}")
+            .expect("writing to a string");
+    };
+    row(["metric", "label", "median", "lowest", "highest", "runs", "unit"]);
+    for summary in all {
+        let (Figure { metric, unit, label, value }, values) = (&summary.median, summary.sorted());
+        let [median, low, high] = [*value, values[0], values[values.len() - 1]].map(shown);
+        row([metric, label, &median, &low, &high, &values.len().to_string(), unit]);
+    }
+    text
+}
+
+impl Summary {
+    fn sorted(&self) -> Vec<f64> {
+        let mut values = self.runs.clone();
+        values.sort_by(f64::total_cmp);
+        values
+    }
+}
+
+#[cfg(test)]
+#[path = "runs_tests.rs"]
+mod tests;

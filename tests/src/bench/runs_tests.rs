@@ -1,0 +1,36 @@
+use super::*;
+use crate::bench::report::{Measured, Report};
+
+/// Three runs. The baseline has failed in the second.
+fn summaries() -> Vec<Summary> {
+    let run = |(ours, theirs): (f64, Option<f64>)| {
+        let mut report = Report::default();
+        report.add("forebay", vec![Measured::rate("creation", "ops/s", ours)]);
+        report.add("mfs", Vec::from_iter(theirs.map(|rate| Measured::rate("creation", "ops/s", rate))));
+        report.figures()
+    };
+    summarise([(900.0, Some(300.0)), (100.0, None), (200.0, Some(100.0))].into_iter().flat_map(run))
+}
+
+#[test]
+fn a_ratio_is_the_median_of_the_ratios_within_the_runs() {
+    let table = table(&summaries());
+    let lines: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(
+        lines,
+        [
+            ["metric", "label", "median", "lowest", "highest", "runs", "unit"],
+            ["creation", "forebay", "200.0", "100.0", "900.0", "3", "ops/s"],
+            ["creation", "mfs", "200.0", "100.0", "300.0", "2", "ops/s"],
+            ["creation", "ratio_best_peer", "2.500", "2.000", "3.000", "2", "x"],
+        ]
+    );
+}
+
+#[test]
+fn a_line_of_json_has_the_keys_of_one_run_and_all_values() {
+    assert_eq!(
+        serde_json::to_string(&summaries()[0]).expect("plain data"),
+        r#"{"metric":"creation","unit":"ops/s","label":"forebay","value":200.0,"runs":[900.0,100.0,200.0]}"#
+    );
+}
