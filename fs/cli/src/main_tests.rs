@@ -136,12 +136,16 @@ fn site_examples_parse() {
 
 /// Collects the subcommands and flags below `command` that have no row in the reference.
 fn undocumented(command: &clap::Command, name: &str, reference: &str, missing: &mut Vec<String>) {
-    let rows: String = match command.has_subcommands() {
+    let mut rows: String = match command.has_subcommands() {
         true => reference.to_owned(),
         false => reference.lines().filter(|line| line.starts_with(&format!("| `{name}"))).collect(),
     };
     if rows.is_empty() {
         missing.push(name.to_owned());
+    }
+    // Several commands share these flags, which the page lists once.
+    if rows.contains("SETTINGS") {
+        rows.extend(reference.lines().filter(|line| line.starts_with("SETTINGS are ")));
     }
     let flags = command.get_arguments().filter(|argument| !argument.is_hide_set()).filter_map(clap::Arg::get_long);
     missing.extend(flags.filter(|flag| !rows.contains(&format!("--{flag}"))).map(|flag| format!("{name} --{flag}")));
