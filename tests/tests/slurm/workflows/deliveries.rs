@@ -135,11 +135,13 @@ forebay job redirect $j $U/old/; delivers $j; same "$(cat freed/[ab] taken/a old
 "#;
 
 const A_STEP_STARTS_WHERE_THE_SCRIPT_IS: &str = r#"
-j=$(submit alice --export=NONE <<END
+# With this option Slurm runs su, which fails with the libraries of some releases that a lab lays over its nodes.
+options=(--export=NONE); su - alice -c true 2>/dev/null || options=()
+j=$(submit alice "${options[@]}" <<END
 #FOREBAY opt chdir=yes
 #FOREBAY scratch
 #FOREBAY out work:run/ $U/out/
-mkdir run; cd run; $(command -v srun) /bin/sh -c 'echo 42 >result'
+mkdir run; cd run; $(command -v srun) --export=NONE /bin/sh -c 'echo 42 >result'
 END
 )
 delivers $j; same "$(<out/result)" 42
