@@ -13,6 +13,7 @@ import pwd
 import stat
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +23,9 @@ from cluster import COLD, MOUNTS, PANIC, Cluster, CommandError, forebay, run
 
 # The attributes that a copy of a file does not keep.
 NOT_COPIED = ("ino", "ctime_ns")
+# Where every user can load the library that sets the clock.
+CLOCK = Path("/run/clock.so")
+DAY = 24 * 3600
 
 Tree = dict[str, dict[str, Any]]
 
@@ -149,9 +153,23 @@ def check_no_panic() -> None:
         assert not panic, f"{log.name}: {panic}{rest[:1000]}"
 
 
+def restart_at(wall_clock: float) -> None:
+    """Runs this script again. It and all its programs then see a wall clock that starts at that time."""
+    source = Path(__file__).with_name("clock.c")
+    run("cc", "-shared", "-fPIC", f"-DCLOCK_OFFSET_S={int(wall_clock - time.time())}", "-o", str(CLOCK), str(source))
+    os.execve(sys.executable, sys.orig_argv, {**os.environ, "LD_PRELOAD": str(CLOCK)})
+
+
 def main(check: Callable[[dict[str, Any]], None]) -> None:
-    """Unpacks the archive that the first argument names, and calls `check` with its manifest."""
-    unpack(sys.argv[1])
+    """Unpacks the archive that the first argument names, and calls `check` with its manifest.
+
+    Records of ended jobs, idle uploads and other state expire, so the clock is set to the day after the archive's.
+    """
+    if os.environ.get("LD_PRELOAD") != str(CLOCK):
+        unpack(sys.argv[1])
+        restart_at(Path("manifest.json").stat().st_mtime + DAY)
+    age = time.time() - Path("manifest.json").stat().st_mtime
+    assert abs(age - DAY) < DAY / 24, f"{CLOCK} has not set the clock: the archive is {age:.0f} s old"
     manifest = json.loads(Path("manifest.json").read_text())
     restore_cold_tier(manifest["cold"])
     try:

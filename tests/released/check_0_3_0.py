@@ -1,6 +1,6 @@
 """check_0_3_0.py ARCHIVE: opens the state of release 0.3.0 with the programs in PATH, and builds on it.
 
-The cluster is at level 3 and under `enforce`. Its workspace and one S3 key expire in December 2036.
+The cluster is at level 3 and under `enforce`.
 """
 
 import contextlib
@@ -162,8 +162,6 @@ def check_block_image(checksum: str) -> None:
 
 
 def check_s3(cluster: Cluster, released: dict[str, Any]) -> None:
-    # The gateway aborts an upload after 7 idle days.
-    run("find", f"{COPIES}/bucket/.forebay-s3", "-type", "d", "-exec", "touch", "{}", "+")
     cluster.start("s3", "forebay-s3", "--key=gateway.key", f"--listen=127.0.0.1:{GATEWAY_PORT}", "--plain-http")
     cluster.wait("the gateway listens", lambda: listens(GATEWAY_PORT))
     clients = {name: Client(key["id"], key["secret"]) for name, key in released["keys"].items()}

@@ -56,7 +56,8 @@ class Client:
     secret: str
 
     def call(self, method: str, target: str, body: bytes = b"", more: Mapping[str, str] | None = None) -> Reply:
-        host, now = f"127.0.0.1:{GATEWAY_PORT}", time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        # Without an argument, gmtime would miss the clock that check.py has set.
+        host, now = f"127.0.0.1:{GATEWAY_PORT}", time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time()))
         headers = {"host": host, "x-amz-date": now, "x-amz-content-sha256": hashlib.sha256(body).hexdigest()}
         headers.update(more or {})
         request = Request(method, target, headers, self.key_id, f"{now[:8]}/test-1/s3/aws4_request")

@@ -14,7 +14,7 @@ fn check(script: &str, archives: &[&str]) {
     let lab = Lab::builder().node("a").start().unwrap();
     let node = lab.node("a");
     // Copy the files in, because the node may not see the checkout's directory.
-    for file in ["check.py", "cluster.py", "s3.py", script].iter().chain(archives).copied() {
+    for file in ["check.py", "clock.c", "cluster.py", "s3.py", script].iter().chain(archives).copied() {
         let bytes = std::fs::read(paths::workspace().join("tests/released").join(file)).unwrap();
         node.command("cp").args(["/dev/stdin", file]).current_dir(paths::DISK).input(bytes).run().unwrap();
     }
