@@ -172,7 +172,8 @@ impl ClusterGroup {
             if since_ms >= STALL_MS {
                 tracing::warn!(
                     since_ms,
-                    "this host stalled (suspended or starved of CPU): the stall does not count toward host or session timeouts"
+                    "this host stalled (suspended, starved of CPU or waiting for its metadata disk): \
+                     the stall does not count toward host or session timeouts"
                 );
                 core.record_stall(since_ms);
             }
