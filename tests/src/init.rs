@@ -183,7 +183,8 @@ fn etc(node: &NodeSpec, dir: &Path) -> Result<(), LabError> {
     write_etc("hosts", &hosts)?;
     write_etc("fuse.conf", "user_allow_other\n")?;
     let users = [User::alice(), User::bob()];
-    add_accounts("passwd", &users, |u| format!("{0}:x:{1}:{2}::{3}:/bin/bash\n", u.name, u.uid, u.gid, u.home))?;
+    // With `x` for the password, PAM would want an entry in /etc/shadow, and `su` would fail.
+    add_accounts("passwd", &users, |u| format!("{0}:*:{1}:{2}::{3}:/bin/bash\n", u.name, u.uid, u.gid, u.home))?;
     add_accounts("group", &users, |u| format!("{}:x:{}:\n", u.name, u.gid))?;
     bind(&node.state.join("slurm"), Path::new(crate::paths::SLURM))
 }

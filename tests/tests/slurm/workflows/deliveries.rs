@@ -135,9 +135,7 @@ forebay job redirect $j $U/old/; delivers $j; same "$(cat freed/[ab] taken/a old
 "#;
 
 const A_STEP_STARTS_WHERE_THE_SCRIPT_IS: &str = r#"
-# With this option Slurm runs su, which fails with the libraries of some releases that a lab lays over its nodes.
-options=(--export=NONE); su - alice -c true 2>/dev/null || options=()
-j=$(submit alice "${options[@]}" <<END
+j=$(submit alice --export=NONE <<END
 #FOREBAY opt chdir=yes
 #FOREBAY scratch
 #FOREBAY out work:run/ $U/out/
