@@ -32,7 +32,7 @@ within 60 alice delete run-1 --purge; alice create third --size 1M; test ! -e $w
 
 pub const EXPIRES_AND_IS_RESTORED: &str = r#"
 bob() { as_user bob forebay workspace "$@"; }
-w=$(bob create short --size 1G); as_user bob sh -c "echo kept >$w/f"
+w=$(bob create short --size 1G); as_user bob sh -c "echo kept >$w/f" || { namei -l $w >&2; false; }
 bob delete short; within 10 test ! -e $w; refused E-WS-EXPIRED bob create short --size 1G
 bob restore short --lifetime 10s
 within 60 says 'short of bob has expired' fb events; says 'short of bob expires in' fb events
