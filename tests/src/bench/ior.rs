@@ -16,6 +16,8 @@ use crate::paths::DISK;
 const TOOLS: &str = "FOREBAY_BENCH_TOOLS";
 const RANKS: u32 = 2;
 const DEADLINE: Duration = Duration::from_secs(900);
+/// Without this option the programs write a pattern that Forebay compresses to half its size.
+const RANDOM_DATA: &str = "--dataPacketType=random";
 /// Each phase's name, its option, and its row in mdtest's summary.
 const MDTEST_PHASES: [(&str, &str, &str); 4] = [
     ("creation", "-C", "File creation"),
@@ -34,7 +36,7 @@ pub fn mdtest(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> 
     place.shell(&format!("mkdir {folder}"))?;
     for (phase, option, row) in MDTEST_PHASES {
         let metric = format!("mdtest_{phase}");
-        let line = format!("mdtest -F -t -w 3901 -e 3901 -n {files} {option} -d {folder}");
+        let line = format!("mdtest {RANDOM_DATA} -F -t -w 3901 -e 3901 -n {files} {option} -d {folder}");
         place.forget()?;
         let work = || Ok((run(place, &line, row)?, f64::from(files) * f64::from(RANKS)));
         let (rate, costs) = cost::with(place, &metric, WorkUnit::Operation, work)?;
@@ -53,7 +55,7 @@ pub fn ior(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
         // The write includes `fsync` and keeps the files. The read removes them.
         for (phase, flags) in [("write", "-w -e -k"), ("read", "-r")] {
             let metric = format!("ior_{pattern}_{phase}");
-            let line = format!("ior -a POSIX {options} {flags} -o {}/ior-{pattern}", place.folder());
+            let line = format!("ior {RANDOM_DATA} -a POSIX {options} {flags} -o {}/ior-{pattern}", place.folder());
             place.forget()?;
             let work = || Ok((run(place, &line, phase)?, f64::from(bytes) * f64::from(RANKS)));
             let (rate, costs) = cost::with(place, &metric, WorkUnit::Byte, work)?;
