@@ -3,6 +3,7 @@
 use super::ours::Ours;
 use super::place::Place;
 use super::report::Measured;
+use super::runs::median;
 use super::usage::Usage;
 use crate::error::LabError;
 
@@ -28,10 +29,7 @@ pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
                 seconds.push(client_seconds(ours, setting, script)?);
             }
         }
-        let [on, off] = [on, off].map(|mut seconds| {
-            seconds.sort_by(f64::total_cmp);
-            seconds[ROUNDS / 2]
-        });
+        let [on, off] = [on, off].map(median);
         found.push(Measured::cost(format!("accounting_{name}_on"), "s", on));
         found.push(Measured::cost(format!("accounting_{name}_off"), "s", off));
         found.push(Measured::cost(format!("accounting_{name}_added"), "%", (on / off - 1.0) * 100.0));

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::report::Measured;
+use super::runs::median;
 use crate::cluster::{Cluster, ClusterSettings};
 use crate::error::LabError;
 use crate::lab::Lab;
@@ -71,10 +72,10 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
             }
             ratios.push(alone / beside);
         }
-        ratios.sort_by(f64::total_cmp);
-        let median =
-            ratios.get(ratios.len() / 2).ok_or_else(|| LabError::Bench(format!("the {name} has ended too soon")))?;
-        found.push(Measured::rate(format!("job_beside_{name}"), "x", *median));
+        if ratios.is_empty() {
+            return Err(LabError::Bench(format!("the {name} has ended too soon")));
+        }
+        found.push(Measured::rate(format!("job_beside_{name}"), "x", median(ratios.iter().copied())));
         found.push(Measured::rate(format!("job_beside_{name}_pairs"), "pairs", ratios.len() as f64));
         run(&format!("is_over() {{ ! says '{line}' fb status; }}; within 1500 is_over"))?;
     }

@@ -14,6 +14,7 @@ use super::ours::Ours;
 use super::place::Place;
 use super::quiet;
 use super::report::Measured;
+use super::runs::median;
 use super::usage::Usage;
 use super::workload::{self, Outcome};
 use crate::cluster::MOUNT;
@@ -83,12 +84,8 @@ fn alternate<const N: usize>(runs: [&dyn Fn() -> Result<Sample, LabError>; N]) -
         }
     }
     Ok(samples.map(|samples| {
-        let median = |name: &String| {
-            let mut values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(name).copied()).collect();
-            values.sort_by(f64::total_cmp);
-            (name.clone(), values[values.len() / 2])
-        };
-        samples[0].keys().map(median).collect()
+        let of = |name: &String| median(samples.iter().filter_map(|sample| sample.get(name).copied()));
+        samples[0].keys().map(|name| (name.clone(), of(name))).collect()
     }))
 }
 

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::ours::Ours;
 use super::place::Place;
 use super::report::Measured;
+use super::runs::median;
 use crate::cluster::ClusterSettings;
 use crate::error::LabError;
 use crate::paths::SHARED;
@@ -35,10 +36,7 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
             ours.shell(&format!("rm -r {} {SHARED}/data; sync", folders.join(" ")))?;
         }
     }
-    let [off, unique, duplicate] = rates.map(|mut rates| {
-        rates.sort_by(f64::total_cmp);
-        rates[ROUNDS / 2]
-    });
+    let [off, unique, duplicate] = rates.map(median);
     let mut found = vec![Measured::rate("dedup_off_write", "MiB/s", off)];
     for (name, rate) in [("unique", unique), ("duplicate", duplicate)] {
         found.push(Measured::rate(format!("dedup_{name}_write"), "MiB/s", rate));

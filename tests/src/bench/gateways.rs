@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::report::Measured;
+use super::runs::median;
 use super::staging::store::{self, NEAR, Store};
 use super::usage::{look, machine_ticks, running};
 use crate::cluster::{Cluster, ClusterSettings};
@@ -96,12 +97,7 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
         run("within 60 umount $M 2>/dev/null; mount_fs demo $M")?;
         times[which][1].push(cpu_seconds(&ways[which].1[1])?);
     }
-    let medians = times.map(|both| {
-        both.map(|mut all| {
-            all.sort_by(f64::total_cmp);
-            all[ROUNDS / 2]
-        })
-    });
+    let medians = times.map(|both| both.map(median));
     let mut found = Vec::new();
     for ((name, _), own) in ways.iter().zip(medians) {
         for (side, word) in ["write", "read"].into_iter().enumerate() {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::report::Measured;
+use super::runs::median;
 use crate::cluster::{Cluster, ClusterSettings};
 use crate::demo::cold::ColdTier;
 use crate::demo::dataset::Recipe;
@@ -61,9 +62,4 @@ fn seconds_until_started(lab: &Lab, site: &Site, lines: &str, tasks: usize) -> R
     site.slurm.submit(&User::alice(), &script, &options)?;
     wait::until_true("all tasks have started", DEADLINE, || started() >= wanted)?;
     Ok(began.elapsed().as_secs_f64())
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }

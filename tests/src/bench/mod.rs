@@ -82,18 +82,35 @@ pub fn run(options: &Options) -> Result<(), LabError> {
     if let Some(other) = &options.against {
         return save(options, &against::run(other, options.pairs.unwrap_or(PAIRS))?);
     }
-    let mut failures = Vec::new();
-    let mut failed = |label: &str, error: LabError| {
-        eprintln!("\n{label} failed: {error}");
-        // The full error was just printed, so keep only its first line.
-        failures.push(format!("{label}: {}", error.to_string().lines().next().unwrap_or_default()));
-    };
+    let mut failures = Failures::default();
     // Install before any lab starts: nodes see this machine's programs, which must not change while they run.
     let mut peers = options.peers.clone();
-    peers.retain(|peer| peer.install().map_err(|error| failed(peer.label(), error)).is_ok());
+    peers.retain(|peer| peer.install().map_err(|error| failures.add(peer.label(), &error)).is_ok());
+    repeat(options, failures, |failures| run_once(options, &peers, failures))
+}
+
+/// The first line of each error so far.
+#[derive(Default)]
+struct Failures(Vec<String>);
+
+impl Failures {
+    fn add(&mut self, label: &str, error: &LabError) {
+        eprintln!("\n{label} failed: {error}");
+        // The first line of this error is a heading, and the cause follows it.
+        let cause = if let LabError::Bench(cause) = error { cause.clone() } else { error.to_string() };
+        self.0.push(format!("{label}: {}", cause.lines().next().unwrap_or_default()));
+    }
+}
+
+/// Does all runs, also after one has failed, and prints and saves what they have measured.
+fn repeat(
+    options: &Options,
+    mut failures: Failures,
+    mut run: impl FnMut(&mut Failures) -> Report,
+) -> Result<(), LabError> {
     let mut figures = Vec::new();
     for _ in 0..options.runs {
-        let report = run_once(options, &peers, &mut failed);
+        let report = run(&mut failures);
         print!("{}", report.tables());
         figures.extend(report.figures());
     }
@@ -104,21 +121,21 @@ pub fn run(options: &Options) -> Result<(), LabError> {
         print!("\n{}", runs::table(&summaries));
         save(options, &summaries)?;
     }
-    if failures.is_empty() { Ok(()) } else { Err(LabError::Bench(failures.join("\n"))) }
+    if failures.0.is_empty() { Ok(()) } else { Err(LabError::Bench(failures.0.join("\n"))) }
 }
 
 /// Measures each filesystem in turn, on new servers.
-fn run_once(options: &Options, peers: &[Peer], failed: &mut impl FnMut(&str, LabError)) -> Report {
+fn run_once(options: &Options, peers: &[Peer], failures: &mut Failures) -> Report {
     let mut report = Report::default();
     if GROUPS.into_iter().any(|group| !APART.contains(&group) && options.wants(group)) {
-        ours_and_local(options, &mut report).unwrap_or_else(|error| failed(Ours::LABEL, error));
+        ours_and_local(options, &mut report).unwrap_or_else(|error| failures.add(Ours::LABEL, &error));
     }
-    apart(options, &mut report).unwrap_or_else(|error| failed(Ours::LABEL, error));
+    apart(options, &mut report).unwrap_or_else(|error| failures.add(Ours::LABEL, &error));
     if options.one_host {
-        without_redundancy(options, &mut report).unwrap_or_else(|error| failed(Ours::ONE_HOST, error));
+        without_redundancy(options, &mut report).unwrap_or_else(|error| failures.add(Ours::ONE_HOST, &error));
     }
     for &peer in peers {
-        peer_alone(peer, options, &mut report).unwrap_or_else(|error| failed(peer.label(), error));
+        peer_alone(peer, options, &mut report).unwrap_or_else(|error| failures.add(peer.label(), &error));
     }
     report
 }

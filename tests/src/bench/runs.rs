@@ -31,8 +31,7 @@ pub fn summarise(figures: impl IntoIterator<Item = Figure>) -> Vec<Summary> {
         }
     }
     for summary in &mut all {
-        let values = summary.sorted();
-        summary.median.value = values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]);
+        summary.median.value = median(summary.runs.iter().copied());
     }
     all
 }
@@ -47,19 +46,23 @@ pub fn table(all: &[Summary]) -> String {
     };
     row(["metric", "label", "median", "lowest", "highest", "runs", "unit"]);
     for summary in all {
-        let (Figure { metric, unit, label, value }, values) = (&summary.median, summary.sorted());
+        let (Figure { metric, unit, label, value }, values) = (&summary.median, sorted(summary.runs.iter().copied()));
         let [median, low, high] = [*value, values[0], values[values.len() - 1]].map(shown);
         row([metric, label, &median, &low, &high, &values.len().to_string(), unit]);
     }
     text
 }
 
-impl Summary {
-    fn sorted(&self) -> Vec<f64> {
-        let mut values = self.runs.clone();
-        values.sort_by(f64::total_cmp);
-        values
-    }
+/// The median of one or more values.
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let values = sorted(values);
+    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
+}
+
+fn sorted(values: impl IntoIterator<Item = f64>) -> Vec<f64> {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    values
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 use super::*;
 use crate::bench::report::{Measured, Report};
+use crate::bench::{Failures, Options, repeat};
+use crate::error::LabError;
 
 /// Three runs. The baseline has failed in the second.
 fn summaries() -> Vec<Summary> {
@@ -32,5 +34,28 @@ fn a_line_of_json_has_the_keys_of_one_run_and_all_values() {
     assert_eq!(
         serde_json::to_string(&summaries()[0]).expect("plain data"),
         r#"{"metric":"creation","unit":"ops/s","label":"forebay","value":200.0,"runs":[900.0,100.0,200.0]}"#
+    );
+}
+
+#[test]
+fn a_failed_run_fails_the_benchmark_and_the_other_runs_are_saved() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("figures.jsonl");
+    let words = ["--runs", "3", "--json", file.to_str().expect("UTF-8")];
+    let options = Options::parse(words.into_iter().map(str::to_owned)).expect("valid options");
+    let mut rates = [Some(1.0), None, Some(3.0)].into_iter();
+    let outcome = repeat(&options, Failures::default(), |failures| {
+        let mut report = Report::default();
+        match rates.next().expect("three runs") {
+            Some(rate) => report.add("forebay", vec![Measured::rate("creation", "ops/s", rate)]),
+            None => failures.add("forebay", &LabError::Bench("the mount has ended\nits log".to_owned())),
+        }
+        report
+    });
+    let error = outcome.expect_err("the second run failed").to_string();
+    assert_eq!(error, "not everything was measured:\nforebay: the mount has ended");
+    assert_eq!(
+        std::fs::read_to_string(file).expect("the figures").trim_end(),
+        r#"{"metric":"creation","unit":"ops/s","label":"forebay","value":2.0,"runs":[1.0,3.0]}"#
     );
 }

@@ -4,6 +4,7 @@ use super::fio;
 use super::ours::Ours;
 use super::place::Place;
 use super::report::Measured;
+use super::runs::median;
 use crate::cluster::ClusterSettings;
 use crate::error::LabError;
 
@@ -26,11 +27,8 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
     }
     let mut found = Vec::new();
     for (metric, word) in METRICS {
-        let [without, tls, at_rest] = runs.each_ref().map(|runs| {
-            let mut rates: Vec<f64> = runs.iter().filter(|one| one.metric == metric).map(|one| one.value).collect();
-            rates.sort_by(f64::total_cmp);
-            rates[ROUNDS / 2]
-        });
+        let [without, tls, at_rest] =
+            runs.each_ref().map(|runs| median(runs.iter().filter(|one| one.metric == metric).map(|one| one.value)));
         found.push(Measured::rate(format!("plain_{word}"), "MiB/s", without));
         for (name, with) in [("tls", tls), ("encrypted", at_rest)] {
             found.push(Measured::rate(format!("{name}_{word}"), "MiB/s", with));

@@ -9,6 +9,7 @@ use super::{Figures, MIB, run, workload};
 use crate::bench::ours::Ours;
 use crate::bench::place::Place;
 use crate::bench::report::Measured;
+use crate::bench::runs::median;
 use crate::bench::usage::Usage;
 use crate::cluster::MOUNT;
 use crate::error::{Context, LabError};
@@ -27,12 +28,8 @@ const WARM_JOB: u32 = 2;
 fn alternate(one: impl Fn(bool) -> Result<Figures, LabError>) -> Result<[Figures; 2], LabError> {
     let rounds = (0..ROUNDS).map(|_| Ok([one(false)?, one(true)?])).collect::<Result<Vec<_>, LabError>>()?;
     Ok([0, 1].map(|way| {
-        let median = |name: &String| {
-            let mut values: Vec<f64> = rounds.iter().map(|round| round[way][name]).collect();
-            values.sort_by(f64::total_cmp);
-            (name.clone(), values[ROUNDS / 2])
-        };
-        rounds[0][way].keys().map(median).collect()
+        let of = |name: &String| median(rounds.iter().map(|round| round[way][name]));
+        rounds[0][way].keys().map(|name| (name.clone(), of(name))).collect()
     }))
 }
 
