@@ -22,12 +22,8 @@ struct Stage {
 
 impl Stage {
     fn start() -> Self {
-        Self::start_with(&ClusterSettings::default())
-    }
-
-    fn start_with(settings: &ClusterSettings) -> Self {
         let lab = Lab::builder().slurm_nodes(2).storage_hosts(6).start().unwrap();
-        let cluster = Cluster::start(&lab, settings).unwrap();
+        let cluster = Cluster::start(&lab, &ClusterSettings::default()).unwrap();
         let cold = ColdTier::start(&lab, false).unwrap();
         cold.attach(&cluster).unwrap();
         Self { site: Site::start(&lab, &cluster).unwrap(), cold, cluster, lab }
@@ -124,8 +120,7 @@ fn objects_are_fetched_once_and_pipelines_read_fresh_results() {
 
 #[test]
 fn long_jobs_with_more_data_than_the_hot_tier_all_run() {
-    // Filling larger drives can hold up the hosts' logs for seconds, because all share one disk here.
-    let (at, alice) = (Stage::start_with(&ClusterSettings { drive_mib: 512, ..Default::default() }), User::alice());
+    let (at, alice) = (Stage::start(), User::alice());
     at.cluster.ask(&["cluster", "set", "--spare", "50%"]).unwrap();
     let capacity = at.dataset(&alice, &["list"]).1["capacity_bytes"].as_u64().unwrap();
     at.put("s0", "f", capacity / 8);
