@@ -329,7 +329,8 @@ impl Scan<'_> {
         let recorded = self.exports.file(&object.key, &object.etag);
         let mode = recorded.map(|(mode, _)| mode).or_else(|| metadata::mode(&object.metadata));
         let mtime = recorded.map(|(_, mtime)| mtime).or_else(|| metadata::mtime(&object.metadata));
-        let ObjectMeta { key, etag, size_bytes, .. } = object;
+        let etag = object.source_etag();
+        let ObjectMeta { key, size_bytes, .. } = object;
         SourceFile { path, key, etag, size_bytes, mode, mtime: mtime.unwrap_or(object.mtime) }
     }
 

@@ -31,7 +31,8 @@ use forebay_wire::tier::{TierError, TierUser};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use self::version::{etag_of, has_same_size, is_copy};
+use self::version::{ctime_ns, etag_of, has_same_size, is_copy};
+pub(crate) use self::version::{has_ctime, with_ctime};
 pub use self::version::{is_same_file, released_etag, with_owner};
 pub use self::walk::{Entry, First};
 use crate::{ObjectMeta, name};
@@ -236,7 +237,8 @@ impl FileTier {
 fn object(key: String, meta: &std::fs::Metadata, dir: &OwnedFd) -> io::Result<ObjectMeta> {
     let mtime = Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 };
     let metadata = [("mode".to_owned(), format!("{:o}", meta.mode()))].into();
-    Ok(ObjectMeta { key, size_bytes: meta.len(), etag: etag_of(meta, dir)?, mtime, metadata, archived: false })
+    let (etag, ctime_ns) = (etag_of(meta, dir)?, Some(ctime_ns(meta)));
+    Ok(ObjectMeta { key, size_bytes: meta.len(), etag, mtime, ctime_ns, metadata, archived: false })
 }
 
 #[cfg(test)]

@@ -49,6 +49,8 @@ pub struct ObjectMeta {
     pub etag: String,
     /// When it was last written.
     pub mtime: Timestamp,
+    /// A file's change time, in nanoseconds. Object stores have none.
+    pub ctime_ns: Option<i128>,
     /// Its user-defined metadata. Listings of an object store have none.
     pub metadata: UserMetadata,
     /// Whether it is in an archive storage class, and must be restored before it can be read.
@@ -60,6 +62,20 @@ impl ObjectMeta {
     #[must_use]
     pub fn is_directory(&self) -> bool {
         self.key.ends_with('/')
+    }
+
+    /// The ETag that an import records. That of a file also has its change time, because a program can overwrite a file
+    /// and restore its modification time.
+    #[must_use]
+    pub fn source_etag(&self) -> String {
+        self.ctime_ns.map_or_else(|| self.etag.clone(), |ctime_ns| file::with_ctime(&self.etag, ctime_ns))
+    }
+
+    /// Whether it certainly has the contents that it had with the ETag `recorded`.
+    #[must_use]
+    pub fn is_unchanged(&self, recorded: &str) -> bool {
+        same_etag(recorded, &self.etag)
+            || (file::is_same_file(recorded, &self.etag) && file::has_ctime(recorded, self.ctime_ns))
     }
 }
 

@@ -106,8 +106,7 @@ async fn still_there(work: &Work, origin: Origin) -> Result<Option<(Origin, Tier
         Err(error) if error.is_transient() => return Err(error),
         Err(_) => return Ok(None),
     };
-    let is_same = forebay_object::same_etag(&origin.etag, &meta.etag)
-        || forebay_object::file::is_same_file(&origin.etag, &meta.etag);
+    let is_same = meta.is_unchanged(&origin.etag);
     // An archived object could not be recalled.
     Ok((is_same && meta.size_bytes == origin.size && !meta.archived).then_some((origin, tier)))
 }

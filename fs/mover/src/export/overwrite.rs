@@ -6,7 +6,6 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 
-use forebay_object::file::is_same_file;
 use forebay_object::{ObjectMeta, same_etag};
 use forebay_tier::manifest::Manifest;
 use forebay_types::{Attr, ByteRange};
@@ -119,7 +118,6 @@ impl Export<'_> {
         let (attr, extents) = subject.look(ByteRange::new(0, 1)).await?;
         let Some(origin) = OriginTracker::origin_of(&subject, &attr, &extents).await? else { return Ok(false) };
         let places = replaced::aliases(&*self.work.stores.map().await?, self.to.tier, &object.key);
-        let is_same = same_etag(&origin.etag, &object.etag) || is_same_file(&origin.etag, &object.etag);
-        Ok(is_same && places.contains(&(origin.tier, origin.key)))
+        Ok(object.is_unchanged(&origin.etag) && places.contains(&(origin.tier, origin.key)))
     }
 }

@@ -4,6 +4,8 @@
 //! restore from a backup change the inode number, so a read accepts a file with the same size, owner and modification
 //! time. A time of whole seconds was set by a program and says little about the contents, so such a file's ETag also
 //! has its birth time and its directory, and a copy of it is accepted only in a new directory.
+//!
+//! An import appends the change time as `-tTIME`. A read ignores it, because `chmod`, `ln` and `mv` set that time too.
 
 use std::fs::Metadata;
 use std::io;
@@ -13,6 +15,7 @@ use std::time::UNIX_EPOCH;
 
 use super::access::metadata;
 
+const CTIME: &str = "-t";
 const SECOND_NS: i128 = 1_000_000_000;
 /// The resolutions, in nanoseconds, to which archives and file servers cut times.
 const RESOLUTIONS_NS: [i128; 5] = [1, 100, 1_000, 1_000_000, SECOND_NS];
@@ -29,7 +32,7 @@ struct Version<'a> {
 
 impl<'a> Version<'a> {
     fn parse(etag: &'a str) -> Option<Self> {
-        let mut fields = etag.split('-');
+        let mut fields = etag.split_once(CTIME).map_or(etag, |(before, _)| before).split('-');
         Some(Self {
             mtime_ns: u128::from_str_radix(fields.next()?, 16).ok()? as i128,
             size: fields.next()?,
@@ -50,7 +53,7 @@ fn mtime_ns(meta: &Metadata) -> i128 {
     i128::from(meta.mtime()) * SECOND_NS + i128::from(meta.mtime_nsec())
 }
 
-fn ctime_ns(meta: &Metadata) -> i128 {
+pub(super) fn ctime_ns(meta: &Metadata) -> i128 {
     i128::from(meta.ctime()) * SECOND_NS + i128::from(meta.ctime_nsec())
 }
 
@@ -68,6 +71,15 @@ pub(super) fn etag_of(meta: &Metadata, dir: &OwnedFd) -> io::Result<String> {
     let born = born_ns(meta).map_or_else(|| format!("c{:x}", ctime_ns(meta)), |born| format!("b{born:x}"));
     let dir = metadata(dir)?;
     Ok(format!("{etag}-{born}-{:x}", dir.ino() ^ born_ns(&dir).unwrap_or(0) as u64))
+}
+
+pub(crate) fn with_ctime(etag: &str, ctime_ns: i128) -> String {
+    format!("{etag}{CTIME}{ctime_ns:x}")
+}
+
+/// Whether an ETag has this change time, or none.
+pub(crate) fn has_ctime(etag: &str, ctime_ns: Option<i128>) -> bool {
+    agree(etag.split_once(CTIME).map(|(_, time)| time), ctime_ns.map(|time| format!("{time:x}")).as_deref())
 }
 
 /// Shortens the ETag of a directory tier's file to the one that release 0.1.0 computes for it.

@@ -428,3 +428,40 @@ async fn cold_file_scan_spans_pages_and_includes_orphans() {
     found.sort_unstable();
     assert_eq!(found, [(world.tier, 1), (world.tier, 700), (world.tier, 700)]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_source_that_is_overwritten_with_its_old_time_is_a_new_version() {
+    let world = World::new().await;
+    let (old, new) = (pattern(50_000, 1), pattern(50_000, 2));
+    let overwrite = |key: &str, data: &[u8], nanos| {
+        world.put(key, data);
+        let time = std::time::UNIX_EPOCH + std::time::Duration::new(1_577_836_800, nanos);
+        std::fs::File::open(world.cold(key)).unwrap().set_modified(time).unwrap();
+    };
+    for (name, nanos) in [("whole", 0), ("exact", 123_456_789)] {
+        let (key, dir) = (format!("{name}/f"), world.directory(name).await);
+        let version = async || {
+            let probe = TierRequest::Probe { tier: world.tier, prefix: name.into(), as_user: None, write: false };
+            match world.fs.cluster().ask_mover(Cluster::new_task_id().unwrap(), &probe).await.unwrap() {
+                TierReply::Probed { pin, .. } => pin,
+                other => panic!("{other:?}"),
+            }
+        };
+        overwrite(&key, &old, nanos);
+        let first = version().await;
+        world.run(world.import(dir, name)).await.unwrap();
+        world.run(world.recall(dir)).await.unwrap();
+        assert_eq!(version().await, first);
+
+        overwrite(&key, &new, nanos);
+        assert_ne!(version().await, first);
+        // The hot file is now the only copy of the old contents.
+        assert_eq!(world.run(world.evict(dir)).await.unwrap().moved_bytes, 50_000);
+        assert!(world.read(&key).await == old, "{name}");
+
+        let later = world.directory(&format!("{name}-later")).await;
+        world.run(world.import(later, name)).await.unwrap();
+        std::fs::set_permissions(world.cold(&key), std::fs::Permissions::from_mode(0o444)).unwrap();
+        assert!(world.read(&format!("{name}-later/f")).await == new, "chmod leaves a cold file readable");
+    }
+}
