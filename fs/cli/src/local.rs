@@ -136,6 +136,9 @@ fn text(status: &NodeStatus) -> String {
         format!("jobs   {}", if jobs.is_empty() { "none".into() } else { jobs.join(", ") }),
         format!("dirty  {}, {} operations not sent", bytes(status.dirty_bytes), status.operations_not_sent),
     ];
+    if status.guard_missing {
+        lines.push("NO GUARD: a killed client would lose the mount and its unsynced work; see the client's log".into());
+    }
     if let Some(cache) = status.read_cache {
         let read = cache.hit_bytes + cache.miss_bytes;
         let share = (u128::from(cache.hit_bytes) * 100).checked_div(u128::from(read)).unwrap_or(0);

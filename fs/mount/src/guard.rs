@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use forebay_fuse::session::is_ending;
@@ -35,6 +35,9 @@ const REPLACE_AFTER: Duration = Duration::from_secs(5);
 
 /// Whether this program calls [`daemon_to_guard`] when it starts. `forebay dev` serves a mount too, but cannot be a guard.
 static CAN_GUARD: AtomicBool = AtomicBool::new(false);
+/// The pid of the last guard that this process has started: 0 before the first, and [`NOT_STARTED`] after a failure.
+static LATEST: AtomicU32 = AtomicU32::new(0);
+const NOT_STARTED: u32 = u32::MAX;
 
 /// Starts the guard for a mount served by this process, and returns its pid. Call from the main thread.
 pub(crate) fn start(mount: &Mount) -> Option<u32> {
@@ -62,7 +65,25 @@ pub(crate) fn start(mount: &Mount) -> Option<u32> {
         // The guard outlives this process, so it is never waited for.
         guard.spawn().map(|guard| guard.id())
     };
-    spawn().inspect_err(|error| tracing::warn!(%error, "no guard: a killed client will lose its unsynced work")).ok()
+    let guard = spawn()
+        .inspect_err(|error| tracing::warn!(%error, "no guard: a killed client will lose its unsynced work"))
+        .ok();
+    LATEST.store(guard.unwrap_or(NOT_STARTED), Ordering::Relaxed);
+    guard
+}
+
+/// Whether this process's guard could not be started, or has died.
+pub(crate) fn is_missing() -> bool {
+    match LATEST.load(Ordering::Relaxed) {
+        0 => false,
+        NOT_STARTED => true,
+        guard => is_alive(guard) != Ok(true),
+    }
+}
+
+fn is_alive(guard: u32) -> nix::Result<bool> {
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    Ok(waitid(Id::Pid(Pid::from_raw(guard.cast_signed())), flags)? == WaitStatus::StillAlive)
 }
 
 /// Ends the guard of this process's previous program, which knows only that program's journal.
@@ -78,8 +99,7 @@ pub(crate) fn dismiss(guard: u32) {
 /// Returns [`REPLACE_AFTER`] after a guard has died.
 pub(crate) async fn until_replaceable(guard: u32) -> io::Result<()> {
     let mut exits = signal(SignalKind::child())?;
-    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-    while waitid(Id::Pid(Pid::from_raw(guard.cast_signed())), flags)? == WaitStatus::StillAlive {
+    while is_alive(guard)? {
         exits.recv().await;
     }
     // This limits the rate at which a guard that keeps dying is replaced.

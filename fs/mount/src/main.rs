@@ -72,7 +72,8 @@ fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     if let Some(daemon) = guard::daemon_to_guard() {
         start_logging();
-        return ExitCode::from(u8::from(guard::run(daemon).is_err()));
+        let ended = guard::run(daemon).inspect_err(|error| tracing::error!(%error, "the client's guard cannot run"));
+        return ExitCode::from(u8::from(ended.is_err()));
     }
     if let Some(arguments) = umount::helper_arguments() {
         let (program, error) = (umount::PROGRAM, umount::run_helper(&arguments));

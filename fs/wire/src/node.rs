@@ -226,6 +226,9 @@ pub struct NodeStatus {
     /// Process id of the mount's first daemon. It differs from `pid` once another has taken over after a kill.
     #[serde(default)]
     pub first_pid: u32,
+    /// Whether its guard is not running, so that a kill would lose the mount and its unsynced work.
+    #[serde(default)]
+    pub guard_missing: bool,
     /// Where it is mounted.
     pub mountpoint: String,
     /// Name of the filesystem.

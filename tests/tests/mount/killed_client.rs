@@ -181,6 +181,12 @@ fn a_client_replaces_its_killed_guard() {
         within 30 test ! -e /proc/$first; within 10 pgrep -xP $client forebay-guard
         exec 3>/mnt/b/file; echo kept >&3; kill -KILL $client; within 60 says kept cat $M/file",
     );
+    run(
+        &at,
+        r#"lacks_guard() { says 'NO GUARD' forebay local status; }; has_guard() { ! lacks_guard; }
+        has_guard; kill -KILL $(pgrep -xP $(field "j['pid']" local status) forebay-guard)
+        within 4 lacks_guard; within 30 has_guard"#,
+    );
 }
 
 #[test]

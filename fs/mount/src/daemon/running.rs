@@ -343,7 +343,7 @@ impl Mount {
 
     /// Whether a guard will store the work that this process leaves, and end its session.
     fn has_guard(&self) -> bool {
-        self.guard.and(crate::journal::get()).is_some()
+        self.guard.and(crate::journal::get()).is_some() && !guard::is_missing()
     }
 
     async fn log_unmount(&self, lazy: bool) {

@@ -119,6 +119,7 @@ impl Service {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),
             first_pid: self.first_pid,
+            guard_missing: crate::guard::is_missing(),
             mountpoint: self.mountpoint.display().to_string(),
             filesystem: self.fs.name().into(),
             cluster: map.as_ref().map(|map| map.name.clone()).unwrap_or_default(),

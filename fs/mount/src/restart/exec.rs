@@ -96,6 +96,12 @@ fn stop_signals() -> SigSet {
     Signal::SIGTERM | Signal::SIGINT
 }
 
+/// Not `prctl::get_name` of nix 0.31, which lets the kernel write through a shared reference: an optimised build gets zeros.
+fn process_name() -> io::Result<CString> {
+    let line = std::fs::read("/proc/self/comm")?;
+    Ok(CString::new(line.strip_suffix(b"\n").unwrap_or(&line))?)
+}
+
 impl Handover {
     /// Returns what the previous program has passed on, if this one was started by a restart or a takeover.
     pub fn from_environment() -> Option<io::Result<Self>> {
@@ -141,10 +147,10 @@ impl Handover {
 
     /// All that a guard needs besides the state to [start](Self::spawn) a successor of this process.
     pub(crate) fn for_guard(program: &Path, descriptors: &Descriptors) -> io::Result<Self> {
-        // Not `prctl`, because a successor takes the name only once it has a guard.
+        // A successor takes the name only once it has a guard.
         let name = match Self::from_variable() {
             Some(earlier) => earlier.name,
-            None => nix::sys::prctl::get_name()?,
+            None => process_name()?,
         };
         Ok(Self {
             descriptors: descriptors.0.iter().map(AsRawFd::as_raw_fd).collect(),
