@@ -1,6 +1,6 @@
 //! `forebay job check`: validates a script's directives without submitting it.
 
-use forebay_directive::{Conflict, Directives, Input, Output, Ready, Substitutions, Uri};
+use forebay_directive::{Checkpoint, Conflict, Directives, Input, Output, Ready, Substitutions, Uri};
 use forebay_wire::stager::{CheckReport, InputStatus, OutputStatus, Problem};
 use forebay_wire::tier::{LeftOut, LeftOutReason, TierUser};
 
@@ -9,7 +9,7 @@ use crate::core::datasets::{Space, too_large};
 use crate::core::{Probed, WorkspaceRecord, read_directives, user_problem};
 use crate::fs::{StagingDirection, problem_of};
 use crate::inspect::{Inspect, Survey};
-use crate::perform::{Performer, tier_user};
+use crate::perform::{Performer, no_generation, tier_user};
 
 /// The check of one script.
 pub struct Checker<'a> {
@@ -57,6 +57,11 @@ fn is_fixed(uri: &Uri) -> bool {
     !uri.as_str().replace("%%", "").replace("%u", "").contains('%')
 }
 
+fn is_array(script: &str) -> bool {
+    let mut options = script.lines().filter_map(|line| line.strip_prefix("#SBATCH")).flat_map(str::split_whitespace);
+    options.any(|option| option.starts_with("-a") || option.starts_with("--ar"))
+}
+
 /// Returns the bytes of the inputs that have to be staged. Those in snapshots are read in place.
 pub(crate) fn staged_bytes(report: &CheckReport) -> u64 {
     let staged = report.inputs.iter().filter(|input| input.snapshot.is_none());
@@ -86,12 +91,23 @@ impl Checker<'_> {
         let directives = &request.directives;
         let capacities = directives.scratch.iter().filter_map(|scratch| scratch.capacity_bytes);
         report.scratch_bytes = capacities.fold(0, u64::saturating_add);
+        let paths =
+            directives.outputs.iter().flat_map(|output| [output.path.to_string(), output.destination.to_string()]);
+        let mut places = directives.inputs.iter().map(|input| input.source.to_string()).chain(paths);
+        if let Some(place) =
+            places.find(|place| place.replace("%%", "").contains("%a")).filter(|_| !is_array(self.script))
+        {
+            let text = format!("{place} has %a, and no #SBATCH line makes the job an array");
+            report
+                .warnings
+                .push(self.placed(&place, user_problem("W-DIR-ARRAY", text, "submit it with --array, or use %j")));
+        }
         let submitter = Submitter::find(uid, gid).await?;
         for input in &directives.inputs {
             self.input(input, &submitter, report).await;
         }
         for (index, output) in directives.outputs.iter().enumerate() {
-            self.output(output, request.checkpoint(index).is_some(), &submitter, report).await;
+            self.output(output, request.checkpoint(index), &submitter, report).await;
         }
         for used in WorkspaceRecord::all_of(&request) {
             let found = self.performer.find_workspace(&used, &submitter.user).await;
@@ -147,20 +163,36 @@ impl Checker<'_> {
         self.performer.probe(&submitter.resolve(uri)?, submitter.user.clone(), Default::default(), false).await
     }
 
-    async fn output(&self, output: &Output, is_checkpoint: bool, submitter: &Submitter, report: &mut CheckReport) {
+    async fn output(
+        &self,
+        output: &Output,
+        checkpoint: Option<&Checkpoint>,
+        submitter: &Submitter,
+        report: &mut CheckReport,
+    ) {
         let uri = output.destination.to_string();
         let patterns = (output.path.include().to_vec(), output.path.exclude().to_vec());
         if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), patterns).await {
             report.problems.push(self.placed(&uri, problem));
-        } else if is_checkpoint {
+        } else if let Some(checkpoint) = checkpoint {
             let listed =
                 async { self.performer.generations(&submitter.resolve(&output.destination)?, &submitter.user).await };
-            report.problems.extend(listed.await.err().map(|problem| self.placed(&uri, problem)));
+            let wanted = checkpoint.from.filter(|&from| from > 0 && is_fixed(&output.destination));
+            let problem = listed.await.map_or_else(Some, |all| {
+                wanted.filter(|&from| all.iter().all(|it| it.number != from)).map(|from| no_generation(&uri, from))
+            });
+            report.problems.extend(problem.map(|problem| self.placed(&uri, problem)));
         } else if let Some((problem, is_certain)) = self.taken(output, submitter).await {
             if is_certain { &mut report.problems } else { &mut report.warnings }.push(self.placed(&uri, problem));
         }
+        let path = output.path.to_string();
+        if path.contains(['*', '?']) {
+            let text = format!("{path} names one file or directory, because wildcards are not expanded");
+            let warning = user_problem("W-OUT-WILDCARD", text, "name the directory, and add include=");
+            report.warnings.push(self.placed(&path, warning));
+        }
         report.outputs.push(OutputStatus {
-            path: output.path.to_string(),
+            path,
             uri,
             files: 0,
             bytes: 0,
@@ -168,6 +200,7 @@ impl Checker<'_> {
             done_bytes: 0,
             committed: false,
             generation: None,
+            version_uri: None,
             problem: None,
             left_out: Vec::new(),
         });

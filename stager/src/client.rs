@@ -382,7 +382,7 @@ fn output_text(output: &OutputStatus, phase: JobPhase) -> String {
     let state = output.generation.map_or(state.to_owned(), |number| format!("{state} as generation {number}"));
     let (done, files) = (short_size(output.done_bytes), output.done_files);
     let mut out =
-        format!("out  {} {state}, {done} in {files} files  {}\n", printable(&output.path), printable(&output.uri));
+        format!("out  {} {state}, {done} in {files} files  {}\n", printable(&output.path), printable(output.place()));
     write_left_out(&mut out, &output.left_out);
     if let Some(problem) = &output.problem {
         let _ = writeln!(out, "     {}", problem_text(problem));

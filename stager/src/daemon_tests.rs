@@ -156,6 +156,9 @@ impl StagingFs for RecordingFs {
     async fn left_out(&self, _: TaskId) -> Result<Vec<forebay_wire::tier::LeftOut>, FsError> {
         Ok(Vec::new())
     }
+    async fn destination(&self, _: TaskId) -> Result<Option<String>, FsError> {
+        Ok(None)
+    }
     async fn ensure_dataset(&self, _: Uuid, _: u32, _: u32) -> Result<InodeId, FsError> {
         Ok(InodeId(5))
     }

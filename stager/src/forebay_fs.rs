@@ -393,6 +393,15 @@ impl StagingFs for ForebayFs {
         }
     }
 
+    async fn destination(&self, task: TaskId) -> Result<Option<String>, FsError> {
+        let reply = self.cluster.ask_mover(task, &TierRequest::Destination { task }).await;
+        match reply.map_err(failed(format!("task {task}")))? {
+            TierReply::Destination(url) => Ok(url),
+            TierReply::Error(error) => Err(error.into()),
+            _ => Err(FsError::Unreachable { reason: "unexpected reply about a finished task".into() }),
+        }
+    }
+
     async fn cancel_task(&self, task: TaskId) -> Result<(), FsError> {
         match self.cluster.cancel_task(task).await {
             Ok(_) | Err(ClientError::Tier(TierError::NoTask)) => Ok(()),

@@ -256,6 +256,8 @@ pub trait StagingFs: DatasetFs {
     async fn poll_task(&self, task: TaskId, version: u64, wait_ms: u32) -> Result<Progress, FsError>;
     /// Returns what a finished task has left out.
     async fn left_out(&self, task: TaskId) -> Result<Vec<LeftOut>, FsError>;
+    /// Returns the URL that a finished export has chosen; `None` from a host of an older release.
+    async fn destination(&self, task: TaskId) -> Result<Option<String>, FsError>;
     /// Cancels a task. Succeeds if the task does not exist.
     async fn cancel_task(&self, task: TaskId) -> Result<(), FsError>;
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use forebay_site_config::{AccessRule, SiteConfig};
 use forebay_wire::report::StagerHealth;
 
 use crate::inspect::Inspect;
@@ -61,6 +62,8 @@ pub(crate) struct Probes {
     pub journal: Option<PathBuf>,
     /// Why the network port is not open.
     pub network_error: Option<String>,
+    /// The site's file, and the access rules that it had when the stager started.
+    pub site: Option<(PathBuf, Vec<AccessRule>)>,
     filesystem: Arc<Outage>,
 }
 
@@ -84,7 +87,10 @@ impl Probes {
         let (journal_disk_bytes, journal_free_bytes) = bytes.unwrap_or_default();
         let (open_files, open_files_limit) = forebay_program::open_files::usage().unwrap_or_default();
         let network_error = self.network_error.clone();
+        // Every other command reports a file that cannot be loaded.
+        let has_changed = |(file, rules): &(PathBuf, _)| SiteConfig::load(file).is_ok_and(|now| now.access != *rules);
         StagerHealth {
+            access_rules_changed: self.site.as_ref().is_some_and(has_changed),
             release_error,
             filesystem_error: self.filesystem.error(Instant::now()),
             network_error,

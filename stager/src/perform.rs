@@ -20,6 +20,7 @@ use forebay_wire::stager::Problem;
 use forebay_wire::tier::{Progress, TierUser};
 use tokio::sync::{Semaphore, watch};
 
+pub(crate) use self::checkpoints::no_generation;
 use crate::access::Use;
 use crate::core::{Action, Answer, CloneSource, JobRef, Probed, Record, WorkspaceRecord, user_problem};
 use crate::fs::{Filter, Found, FsError, Located, StagingDirection, StagingFs, problem_of};

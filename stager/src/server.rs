@@ -178,6 +178,13 @@ impl Server {
         self
     }
 
+    /// Reports when the access rules in `file` are no longer those of `config`.
+    #[must_use]
+    pub fn with_site(mut self, file: &Path, config: &forebay_site_config::SiteConfig) -> Self {
+        self.service.probes.site = Some((file.into(), config.access.clone()));
+        self
+    }
+
     /// Returns a second server, which answers the same requests on a TCP port. This one reports a failure from then on.
     pub async fn on_network(&mut self, port: u16, munge: Munge) -> std::io::Result<NetworkServer> {
         let bound = NetworkServer::bind(port, munge, self.service.clone()).await;

@@ -134,6 +134,8 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
+    let slash = if source.kind() == FileKind::Directory { "/" } else { "" };
+    work.task.set_destination(format!("{}{slash}", tier.url(&keys.file("")).trim_end_matches('/')));
     let (outline, unchanged, outdated, open) = Default::default();
     let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, open, readers: 0o044.into() };
     let may_follow = matches!(to.series, Series::Copy) && to.conflict == Conflict::Fail;

@@ -172,6 +172,10 @@ impl Mover {
                 TierRequest::LeftOut { task } => {
                     return self.task(task).map_or_else(TierReply::Error, |task| TierReply::LeftOut(task.left_out()));
                 }
+                TierRequest::Destination { task } => {
+                    let found = self.task(task).map(|task| task.destination());
+                    return found.map_or_else(TierReply::Error, TierReply::Destination);
+                }
                 TierRequest::Share { share, step } => {
                     return self.share(share, step).await.unwrap_or_else(TierReply::Error);
                 }

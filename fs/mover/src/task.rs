@@ -24,6 +24,7 @@ pub(crate) struct Task {
     version: watch::Sender<u64>,
     stop: watch::Sender<bool>,
     left_out: Mutex<Vec<LeftOut>>,
+    destination: Mutex<Option<String>>,
 }
 
 impl Task {
@@ -31,7 +32,8 @@ impl Task {
     pub fn new(after: u64) -> Self {
         let account = Account::new(after);
         let version = watch::Sender::new(account.progress().version);
-        Self { account: Mutex::new(account), version, stop: watch::Sender::new(false), left_out: Mutex::default() }
+        let (left_out, destination) = Default::default();
+        Self { account: Mutex::new(account), version, stop: watch::Sender::new(false), left_out, destination }
     }
 
     pub fn progress(&self) -> Progress {
@@ -64,6 +66,15 @@ impl Task {
 
     pub fn set_left_out(&self, left_out: Vec<LeftOut>) {
         *lock(&self.left_out) = left_out;
+    }
+
+    /// The URL that an export has chosen.
+    pub fn destination(&self) -> Option<String> {
+        lock(&self.destination).clone()
+    }
+
+    pub fn set_destination(&self, url: String) {
+        *lock(&self.destination) = Some(url);
     }
 
     /// Removes the first error of a file.

@@ -490,6 +490,17 @@ pub struct OutputStatus {
     /// For a checkpoint: the generation that has its files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
+    /// With `conflict=version`: the place that has its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version_uri: Option<String>,
+}
+
+impl OutputStatus {
+    /// Where its files are, or will be.
+    #[must_use]
+    pub fn place(&self) -> &str {
+        self.version_uri.as_ref().unwrap_or(&self.uri)
+    }
 }
 
 /// The job's I/O report.

@@ -141,6 +141,11 @@ pub enum TierRequest {
     },
     /// Move data of a shard that this host leads to the other class of drives. Returns [`TierReply::DataMoved`].
     MoveData(Box<DataMove>),
+    /// Get the place that a finished export has chosen. Returns [`TierReply::Destination`].
+    Destination {
+        /// The task's id.
+        task: TaskId,
+    },
 }
 
 /// When to write the object that identifies a tier.
@@ -475,6 +480,8 @@ pub enum TierReply {
     Generations(Vec<Generation>),
     /// Reply to [`TierRequest::MoveData`]; `None` from a host that does not lead the shard.
     DataMoved(Option<DataMoved>),
+    /// Reply to [`TierRequest::Destination`]: the URL of the file, or of the directory with a slash at its end.
+    Destination(Option<String>),
 }
 
 /// A task's progress.

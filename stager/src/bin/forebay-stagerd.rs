@@ -77,7 +77,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let fs = connect(&config).await?;
     let active = async {
         fs.take_lease(&config.cluster.name, forebay_program::service::notify_ready).await;
-        serve(&config, limits, &socket, Journal::new(Arc::new(kv)), &fs).await
+        serve((&arguments.config, &config), limits, &socket, Journal::new(Arc::new(kv)), &fs).await
     };
     let ended = tokio::select! {
         ended = active => ended,
@@ -91,7 +91,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 /// Does the work of the active stager, until it fails.
 async fn serve(
-    config: &SiteConfig,
+    (file, config): (&Path, &SiteConfig),
     limits: forebay_site_config::Additions,
     socket: &Path,
     journal: Journal,
@@ -135,6 +135,7 @@ async fn serve(
         .with_purging(purging)
         .with_s3_keys(forebay_stager::s3_keys::UserKeys::new(&limits.s3, fs.clone()))
         .with_journal(&config.store.journal)
+        .with_site(file, config)
         .with_path_rules(failures);
     if config.remote.enabled {
         let port = config.remote.port;

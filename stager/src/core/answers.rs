@@ -136,9 +136,9 @@ impl Reconciler<'_> {
                 }
                 self.record.supersede_copies(index as usize);
             }
-            (Slot::Export(index), Answer::Delivered(progress, left_out)) => {
+            (Slot::Export(index), Answer::Delivered(progress, left_out, version)) => {
                 if let Some(output) = self.record.outputs.get_mut(index as usize) {
-                    output.left_out = left_out;
+                    (output.left_out, output.version_uri) = (left_out, version);
                 }
                 self.done(slot, Answer::Finished(progress));
             }

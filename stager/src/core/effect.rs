@@ -489,8 +489,8 @@ pub enum Answer {
     Dataset(InodeId),
     /// Reply to [`Action::Run`]: the task finished.
     Finished(Progress),
-    /// Reply to [`Action::Run`]: the export finished, and left this out.
-    Delivered(Progress, Vec<LeftOut>),
+    /// Reply to [`Action::Run`]: the export finished, left this out, and with `conflict=version` chose this URL.
+    Delivered(Progress, Vec<LeftOut>, Option<String>),
     /// Reply to [`Action::Run`]: there is nothing to export.
     NothingThere,
     /// Reply to [`Action::ReadNodes`]: the attempt's marks, and the sum of the path reports in each marks directory.

@@ -161,6 +161,9 @@ pub struct OutputRecord {
     /// What the export left out, once it is committed.
     #[serde(default)]
     pub left_out: Vec<LeftOut>,
+    /// Where an export with `conflict=version` has put it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version_uri: Option<String>,
     /// The result of probing the destination.
     pub probed: Option<Probed>,
     /// How far the export has come.

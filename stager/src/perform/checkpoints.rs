@@ -122,9 +122,7 @@ impl Performer {
                 last.text,
                 "repair it, or submit the job with another from= or from=none",
             )),
-            (None, Some(from @ 1..)) => {
-                Err(user_problem("E-CKPT-404", format!("{uri} has no generation {from}"), format!("see: {list}")))
-            }
+            (None, Some(from @ 1..)) => Err(no_generation(uri, *from)),
             (None, _) => {
                 self.fs.trees().await.map_err(reading)?.place(None, to).await.map_err(reading)?;
                 Ok(Answer::Generation(None, Vec::new()))
@@ -209,4 +207,13 @@ impl Performer {
         let _slot = self.fetch_slots.acquire().await;
         self.follow_task(random_task()?, spec, In, stop.clone(), |_| {}).await?.map(drop).map_err(reading)
     }
+}
+
+/// The error of a `from=` that names a missing generation.
+pub(crate) fn no_generation(uri: &str, number: u64) -> Problem {
+    user_problem(
+        "E-CKPT-404",
+        format!("{uri} has no generation {number}"),
+        format!("see: forebay job generations {uri}"),
+    )
 }

@@ -153,6 +153,7 @@ impl Performer {
         report: impl Fn(Progress) + Send,
     ) -> Result<Answer, Problem> {
         let (removing, doing) = (matches!(work, Work::RemoveView | Work::RemoveClone(_)), StagingDirection::Out);
+        let is_versioned = matches!(&work, Work::Export(export) if export.conflict == Conflict::Version);
         let Some(spec) = self.spec(view, owner, work).await? else { return Ok(Answer::NothingThere) };
         let ended = self.follow_task(task, spec, doing, stop, report).await?;
         match ended {
@@ -165,7 +166,10 @@ impl Performer {
             }
             Err(error) => Err(problem_of(&error, doing)),
             Ok(progress) if removing => Ok(Answer::Finished(progress)),
-            Ok(progress) => Ok(Answer::Delivered(progress, self.call(doing, self.fs.left_out(task)).await?)),
+            Ok(progress) => {
+                let version = if is_versioned { self.call(doing, self.fs.destination(task)).await? } else { None };
+                Ok(Answer::Delivered(progress, self.call(doing, self.fs.left_out(task)).await?, version))
+            }
         }
     }
 

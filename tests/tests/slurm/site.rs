@@ -141,6 +141,11 @@ fn the_doctor_finds_what_is_broken(at: &mut Stage) {
         assert!(failed.is_empty(), "{node}: {failed:?}");
         assert!(everywhere.iter().chain(own).all(|check| passed.iter().any(|one| one == check)), "{node}: {passed:?}");
     }
+    let (ctl, root) = (at.lab.node("ctl"), User::root());
+    let rule = r#"printf '\n[[access]]\ntier = "s3://cold"\n'"#;
+    ctl.shell(&root, &format!("cp {SITE_FILE} /tmp/site.toml; {rule} >>{SITE_FILE}")).unwrap();
+    assert_eq!(at.doctor("ctl").1, ["stager"], "it has not read the new rule");
+    ctl.shell(&root, &format!("cat /tmp/site.toml >{SITE_FILE}")).unwrap();
     at.install_submit_script(&SITE_SCRIPT.replace("forebay.job_submit(job_desc, part_list, submit_uid)", "0"));
     fs::write(at.lab.slurm_dir().join("plugstack.conf"), "# no plugins\n").unwrap();
     fs::remove_file(at.lab.slurm_dir().join("forebay/prolog")).unwrap();

@@ -231,6 +231,14 @@ fn jobs_share_a_destination(at: &Stage) {
     });
     for (job, tag) in [(first, String::new()), (second, format!(".job-{second}"))] {
         let (text, label) = (format!("{job}\n"), format!("lab/{job} attempt 0"));
+        let status = at.settled(job).1;
+        let outputs = status["outputs"].as_array().unwrap().iter();
+        let versions: Vec<&str> = outputs.filter_map(|output| output["version_uri"].as_str()).collect();
+        let (v, file) = (format!("v.attempt-0{tag}/"), format!("file/m.json.attempt-0{tag}"));
+        assert_eq!(
+            versions,
+            [format!("{}/results/{v}", at.s3.url), format!("{DIRECTORY_TIER}/{v}"), format!("{DIRECTORY_TIER}/{file}")]
+        );
         for path in [format!("{job}/m.json"), format!("v.attempt-0{tag}/result")] {
             assert_eq!(read(at.s3.objects.join("results").join(path)), text);
         }

@@ -169,6 +169,10 @@ fn stager_health(health: &StagerHealth, found: &mut Findings) {
             "free the port or change [remote] port, and restart the stager",
         );
     }
+    if health.access_rules_changed {
+        let cause = "the stager does not apply the [[access]] entries that its site.toml has now".to_owned();
+        found.add(Warning, "access-rules-not-applied", "stager", cause, "systemctl restart forebay-stagerd");
+    }
     if let Some((severity, percent)) = disk_fullness(health.journal_disk_bytes, health.journal_free_bytes) {
         let code = if severity == Critical { "journal-disk-full" } else { "journal-disk-nearly-full" };
         let free = short_size(health.journal_free_bytes);

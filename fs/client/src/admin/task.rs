@@ -212,6 +212,7 @@ impl Cluster {
 }
 
 /// Calls one mover. An old one does not count what its tasks leave out, so the list is empty if it knows the task.
+/// Nor does it tell an export's destination.
 async fn call_mover(peer: &Peer, request: &TierRequest) -> Result<TierReply, NetError> {
     match (request, call_tier(peer, request, CALL_TIMEOUT).await) {
         (&TierRequest::LeftOut { task }, Err(NetError::Unsupported { .. })) => {
@@ -220,6 +221,7 @@ async fn call_mover(peer: &Peer, request: &TierRequest) -> Result<TierReply, Net
                 reply => Ok(reply),
             }
         }
+        (TierRequest::Destination { .. }, Err(NetError::Unsupported { .. })) => Ok(TierReply::Destination(None)),
         (_, reply) => reply,
     }
 }

@@ -537,7 +537,7 @@ impl<'a> Principal<'a> {
         match request {
             T::Start { spec, .. } => self.task(spec),
             // The host looks only among the tasks of its filesystems.
-            T::Poll { .. } | T::Cancel { .. } | T::LeftOut { .. } => Ok(()),
+            T::Poll { .. } | T::Cancel { .. } | T::LeftOut { .. } | T::Destination { .. } => Ok(()),
             T::ReadColdOf { fs, .. } => self.readable(*fs).map(drop),
             T::Probe { tier, .. } | T::Survey { tier, .. } | T::Generations { tier, .. } => {
                 self.stager_of_tier(None, *tier)

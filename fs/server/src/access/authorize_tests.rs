@@ -95,7 +95,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
         ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss Details Space WarmSpace"),
         ("lease", "Poll Give Offer Withdraw"),
-        ("tier", "Poll Cancel LeftOut"),
+        ("tier", "Poll Cancel LeftOut Destination"),
     ]);
     let mut check = |more: &[(&str, &str)], role, rules: &[ExportRule]| {
         expected.extend(names(more));

@@ -23,7 +23,8 @@ fn with_id(mut request: TierRequest, export: Export<'_>) -> TierRequest {
     if let TierRequest::Start { task, .. }
     | TierRequest::Poll { task, .. }
     | TierRequest::Cancel { task }
-    | TierRequest::LeftOut { task } = &mut request
+    | TierRequest::LeftOut { task }
+    | TierRequest::Destination { task } = &mut request
     {
         *task = own_id(export, *task);
     }
@@ -74,7 +75,10 @@ impl Member {
                 let export = who.readable(forebay_mover::fs_of(spec)).map_err(Refusal::Denied)?;
                 Ok(self.mover.handle(with_id(request, export)).await)
             }
-            TierRequest::Poll { .. } | TierRequest::Cancel { .. } | TierRequest::LeftOut { .. } => {
+            TierRequest::Poll { .. }
+            | TierRequest::Cancel { .. }
+            | TierRequest::LeftOut { .. }
+            | TierRequest::Destination { .. } => {
                 for export in who.exports().collect::<Vec<_>>() {
                     match self.mover.handle(with_id(request.clone(), export)).await {
                         TierReply::Error(TierError::NoTask) => {}

@@ -126,6 +126,10 @@ pub fn check_stager(config: &SiteConfig, file: &Path, report: &mut Report) -> bo
             report.fail("stager", format!("the stager cannot use its filesystem: {error}"), remedy);
             return false;
         }
+        Ok(reply) if reply["pong"]["health"]["access_rules_changed"] == true => {
+            let cause = "the stager does not apply the [[access]] entries that its site.toml has now";
+            report.fail("stager", cause, "systemctl restart forebay-stagerd");
+        }
         Ok(reply) if reply["pong"]["version"] == RELEASE => {
             report.pass("stager", format!("release {RELEASE} responds"))
         }
@@ -190,6 +194,9 @@ pub fn check_mount(config: &SiteConfig, report: &mut Report) {
     } else if text(&status["filesystem"]) != filesystem || Path::new(text(&status["mountpoint"])) != mount {
         let text = format!("{found}, but site.toml says '{filesystem}' at {}", mount.display());
         report.fail("mount", text, "generate the mount unit again with `forebay-site gen systemd`, and restart it");
+    } else if status["guard_missing"] == true {
+        let text = format!("{found}, but the client has no guard, so a kill would lose its unsynced work");
+        report.fail("mount", text, "see the client's log for the cause; it starts another guard every 5 s");
     } else if !unreachable.is_empty() {
         let text = format!("{found}, but the client cannot reach {}", unreachable.join(", "));
         report.warn("mount", text, "check those hosts, and this node's network");

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_directive::{Gate, OnError};
 use forebay_wire::node::PathReport;
+use forebay_wire::stager::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::core::ids::Millis;
@@ -25,6 +26,9 @@ pub struct StageInRecord {
     pub restage: bool,
     /// Whether the user has cancelled staging. The dataset holds are dropped until a retry.
     pub withdrawn: bool,
+    /// The failure for which `on_error=cancel` has cancelled the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancelled_for: Option<Problem>,
 }
 
 /// The jobs whose outputs it may need.

@@ -187,6 +187,7 @@ pub fn new_record(
             wait_since_ms: now,
             restage: false,
             withdrawn: false,
+            cancelled_for: None,
         },
         comments: policy.comments && directives.options.notify == Notify::Comment,
         scratch: directives

@@ -23,8 +23,10 @@ impl Reconciler<'_> {
         if self.record.stage_in.restage && !self.drop_for_restage() {
             return true;
         }
-        if self.record.blocked.is_some() {
+        if let Some(problem) = &self.record.blocked {
             if self.record.stage_in.on_error == OnError::Cancel && !self.record.stage_in.withdrawn {
+                let remedy = "fix the cause, and submit the job again".to_owned();
+                self.record.stage_in.cancelled_for = Some(Problem { remedy, ..problem.clone() });
                 self.want(Slot::CancelJob);
             }
             return true;

@@ -52,6 +52,7 @@ impl OutputRecord {
             include: Vec::new(),
             exclude: Vec::new(),
             left_out: Vec::new(),
+            version_uri: None,
             probed: None,
             state: OutputState::Waiting,
             committed: None,
@@ -225,7 +226,9 @@ impl Reconciler<'_> {
         let has_patterns = !(output.include.is_empty() && output.exclude.is_empty());
         let or_empty = if has_patterns { ", or include= and exclude= select none of its files" } else { "" };
         let text = format!("{}:{} does not exist{hint}{or_empty}", output.scratch, output.path);
-        let remedy = format!("move the results to that path while the scratch is kept, then: forebay job retry {job}");
+        let step =
+            if has_patterns { "give the results names that are selected" } else { "move the results to that path" };
+        let remedy = format!("{step} while the scratch is kept, then: forebay job retry {job}");
         output.problem = Some(user_problem(NO_PATH, text, remedy));
         output.state = OutputState::Dropped;
     }

@@ -109,7 +109,8 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         (_, Some(problem), _) => format!("OUT=SKIPPED {} {}", problem.code, problem.text),
         (.., Some(problem)) => format!("IN=SKIPPED {} {}", problem.code, problem.text),
         _ if record.entered(JobPhase::Cancelling).is_some() && record.run.ending.is_none() => {
-            "never started".to_owned()
+            let cause = record.stage_in.cancelled_for.as_ref().map(|it| format!(", {} {}", it.code, it.text));
+            format!("never started{}", cause.unwrap_or_default())
         }
         _ => match record.run.paths.values().find_map(|report| report.loss.as_ref()) {
             Some(paths) => format!("OUT=FAILED E-OUT-INCOMPLETE a node has lost the job's changes to {paths}"),

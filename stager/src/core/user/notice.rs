@@ -77,6 +77,9 @@ fn trouble(record: &Record) -> Option<(&'static str, &str)> {
         JobPhase::Done if record.outputs.iter().any(|output| record.skipped_for_unknown_ending(output)) => {
             Some(("output not copied", "E-OUT-UNKNOWN"))
         }
+        JobPhase::Closed if let Some(problem) = &record.stage_in.cancelled_for => {
+            Some(("inputs not staged", problem.code.as_str()))
+        }
         JobPhase::Done | JobPhase::Closed => code_of(OutputState::Dropped).map(|code| ("output failed", code)),
         _ => None,
     };

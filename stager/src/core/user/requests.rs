@@ -92,6 +92,7 @@ impl Reconciler<'_> {
             self.record.upstream.done &= accepts && self.record.checkpoints().next().is_none();
             self.record.upstream.accepted = accepts && !self.record.upstream.done;
             self.record.stage_in.withdrawn = false;
+            self.record.stage_in.cancelled_for = None;
             self.record.stage_in.wait_since_ms = self.now;
             self.record.stage_in.restage = true;
             return self.enter(Stage::Resolving);

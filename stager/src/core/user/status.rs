@@ -83,6 +83,7 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
         committed: output.state == OutputState::Committed || output.keeps_generation(),
         left_out: output.left_out.clone(),
         generation: output.generation(),
+        version_uri: output.version_uri.clone().filter(|_| output.state == OutputState::Committed),
         problem: output
             .problem
             .clone()
@@ -162,7 +163,14 @@ pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy,
         phase: record.phase(),
         slurm_state: record.seen.state.word().to_owned(),
         comment: comment::of(record, live, policy, now),
-        problem: record.blocked.clone().or_else(waiting).or_else(lost).or_else(skipped),
+        problem: record
+            .blocked
+            .as_ref()
+            .or(record.stage_in.cancelled_for.as_ref())
+            .cloned()
+            .or_else(waiting)
+            .or_else(lost)
+            .or_else(skipped),
         inputs: (0..record.inputs.len()).map(|index| input_status(record, live, index)).collect(),
         outputs,
         view: if record.view.exists { record.view_path(&policy.mount) } else { String::new() },
@@ -234,6 +242,9 @@ fn text(record: &Record, report: &JobReport) -> String {
             report.stage_in_s, report.queue_s, report.run_s
         ),
     ];
+    lines.extend(
+        record.stage_in.cancelled_for.iter().map(|problem| format!(" CANCELLED {} {}", problem.code, problem.text)),
+    );
     for input in &status.inputs {
         lines.push(format!(
             " in   {} {} {} files hot {}/{}",
@@ -273,7 +284,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             output.path,
             short_size(output.bytes),
             output.files,
-            output.uri
+            output.place()
         ));
         lines.extend(output.left_out.iter().map(|entries| format!("      {entries}")));
     }

@@ -95,6 +95,19 @@ refused E-OUT-SKIPPED as_user alice forebay job wait $j --for out --timeout 200
 as_user alice forebay job retry $j; as_user alice forebay job wait $j --for out --timeout 3m; same "$(<out/f)" x
 "#;
 
+const CANCELLED_JOB_KEEPS_ITS_CAUSE: &str = r#"
+j=$(printf '#FOREBAY in %s as=m\n#FOREBAY opt on_error=cancel\ntrue\n' $U/none/ | submit alice)
+reaches $j CLOSED; same "$(state $j)" CANCELLED
+says 'never started, E-IN-404' forebay job status $j; says 'CANCELLED E-IN-404' forebay job report $j
+same "$(forebay job wait $j --for out &>/dev/null || echo $?)" 5
+"#;
+
+const CHECK_WARNS_OF_WHAT_FAILS_LATER: &str = r#"
+check() { printf '#!/bin/sh\n%s\n#FOREBAY scratch\n#FOREBAY out %s\n' "$@" >a.sh; as_user alice forebay job check a.sh; }
+says W-DIR-ARRAY check '' "work: $U/%a/"; says 'no problems' check '#SBATCH --array=1-2' "work: $U/%a/"
+says W-OUT-WILDCARD check '' "work:*.txt $U/%j/"
+"#;
+
 const FAILED_PATH_RULE_IS_TOLD: &str = r#"
 mkdir -m 1777 $M/ruled; as_user bob sh -c 'mkdir out; echo old >out/f'
 j=$(echo "cd $M/ruled; mkdir \$SLURM_JOB_ID; echo new >\$SLURM_JOB_ID/f" | submit bob); completes $j
@@ -126,6 +139,8 @@ fn jobs_see_each_others_results_and_slurm_behaves_as_without_forebay() {
         ("holds", HOLDS_AND_RELEASES_KEEP_THEIR_MEANING),
         ("input", SKIPPED_INPUT_IS_TOLD),
         ("output", SKIPPED_OUTPUT_IS_TOLD_AND_CAN_BE_DELIVERED),
+        ("cancel", CANCELLED_JOB_KEEPS_ITS_CAUSE),
+        ("check", CHECK_WARNS_OF_WHAT_FAILS_LATER),
         ("rule", FAILED_PATH_RULE_IS_TOLD),
     ]);
 }

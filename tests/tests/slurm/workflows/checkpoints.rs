@@ -23,6 +23,8 @@ j=$(job); delivers $j; says 'from 2 of 2' cat $j.log; says W-CKPT-DAMAGED cat $j
 says 'differs from its hash' as_user alice forebay job generations $P/
 j=$(job from=2); delivers $j; same "$(<$j.log)" 'from 2 of 2'
 j=$(job from=1); shows $j E-CKPT-404; scancel $j
+check() { printf '#!/bin/sh\n#FOREBAY checkpoint work:ckpt/ %s/ from=%s\n' $P $1 >check.sh; as_user alice forebay job check check.sh; }
+refused E-CKPT-404 check 1; says 'no problems' check $((10#$(ls $F | grep gen- | tail -1 | cut -d- -f2)))
 newest=$(ls $F); delivers $(printf '#FOREBAY checkpoint work:ckpt/ %s/\ntrue\n' $P | submit alice); same "$(ls $F)" "$newest"
 rm $F/*/_FOREBAY_SUCCESS; j=$(job); shows $j E-CKPT-DAMAGED; scancel $j
 "#;

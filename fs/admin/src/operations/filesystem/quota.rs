@@ -58,6 +58,12 @@ impl Operation for Set {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let hard = Limits { bytes: self.hard_limit, inodes: self.hard_files };
         let soft = Limits { bytes: self.soft_limit, inodes: self.soft_files };
+        if [(soft.bytes, hard.bytes), (soft.inodes, hard.inodes)]
+            .iter()
+            .any(|(soft, hard)| hard.is_some() && soft > hard)
+        {
+            tracing::warn!("a soft limit above the hard limit has no effect; are the two exchanged?");
+        }
         let quota = Quota { hard, soft, grace_secs: self.grace };
         connection.with_filesystem(&self.fs, async |fs| set(fs, &self.whose, quota).await).await
     }
