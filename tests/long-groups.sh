@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # tests/run reads it
-LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install seeds simulator model model-encrypted rustdoc)
+LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install optimised seeds simulator model model-encrypted rustdoc)
 
 LONG='test(/(^|::)long_/)'
 GUESTS='test(/rdma::|in_a_guest/)'
@@ -30,6 +30,8 @@ group_filter() {
         faults) echo "$LONG$(printf ' - (%s)' "${LONG_TESTS[@]}")" ;;
         # The soaks run on one release, and the other two kinds choose their own.
         slurm-*) echo 'binary(slurm) - test(/soak::|training::|^releases::|::long_slurm_24_11_/)' ;;
+        # Only the test build can have a panic injected.
+        optimised) echo "(binary(mount) | binary(combined) | binary(cluster) | binary(slurm)) - $LONG - test(/panic|^releases::/)" ;;
         seeds) echo "($LONG & (${LONG_TESTS[seeds]})) | (($SEEDED) - $LONG)" ;;
         *) echo "$LONG & (${LONG_TESTS[$1]})" ;;
     esac
@@ -43,6 +45,18 @@ with_micromamba() {
 install_apptainer() {
     local home=$CARGO_TARGET_DIR/debug/apptainer
     [ -e "$home/bin/apptainer" ] || micromamba create -q -y -p "$home" -c conda-forge apptainer=1.4.5 >&2
+}
+
+# Makes a folder like that of the test build, but with the programs that ship, and prints its path.
+optimised_programs() {
+    local release folder=$CARGO_TARGET_DIR/optimised
+    # The same text as in tests/fresh-install, so that neither compiles the programs again.
+    release=$(FOREBAY_COMMIT=fresh-install site-config/packaging/compile) || return
+    rm -rf "$folder"
+    mkdir "$folder"
+    find "$CARGO_TARGET_DIR/debug" -mindepth 1 -maxdepth 1 ! -name '.*' ! -name deps ! -name build ! -name incremental -exec cp -alt "$folder" {} +
+    cp -lft "$folder" "$release"/forebay{,d,-site,-client,-stagerd,-prolog,-epilog,-s3,-csi} "$release"/lib{forebay_verbs,forebay_bypass,spank_forebay}.so || return
+    echo "$folder"
 }
 
 # prepare_group GROUP: installs its tools.
@@ -84,6 +98,9 @@ prepare_group() {
                 leave_out "$GUESTS" x86-64 "RDMA and nfsd: the guest runs only there"
             fi ;;
         install) also_install rpm ;;
+        optimised)
+            install_pjdfstest
+            FOREBAY_LAB_PROGRAMS=$(optimised_programs) ;;
         seeds)
             also_install "${GATEWAY_PACKAGES[@]}"
             tests/python-tools s3-clients ;;

@@ -104,7 +104,8 @@ impl Builder {
         let hosts = self.names.iter().zip(0..).map(|(name, place)| (name.clone(), address(place))).collect();
         let mut binds = self.binds;
         if binds.iter().all(|(name, ..)| name != "bin") {
-            binds.push(("bin".to_owned(), paths::build_dir(), true));
+            let programs = std::env::var_os("FOREBAY_LAB_PROGRAMS").map_or_else(paths::build_dir, PathBuf::from);
+            binds.push(("bin".to_owned(), programs, true));
         }
         for name in ["shared", "cold", "log"] {
             binds.push((name.to_owned(), state.join(name), false));
