@@ -235,15 +235,18 @@ fn encrypted() -> ClusterSettings {
 
 fn add_dedup_and_credential(at: &Mounted) {
     run(at, "fb fs update demo --dedup user");
+    // A running client warns about a key file that has become a credential.
+    at.cluster.unmount(at.client(1)).unwrap();
     at.cluster.equip_with_credential(at.client(1), "rival", &[]).unwrap();
     run(at, "fb fs access add demo --credential rival");
+    at.cluster.mount(at.client(1)).unwrap();
 }
 
 #[test]
 fn long_restarts_keep_keys_credentials_and_shared_blocks_through_a_failover() {
     let at = Mounted::start(2, &encrypted()).unwrap();
     add_dedup_and_credential(&at);
-    (0..2).for_each(|place| at.remount(place).unwrap());
+    at.remount(0).unwrap();
     keeps_keys_credentials_and_shared_blocks_through_a_failover(at, |job, round| job.restart(round % 2));
 }
 
