@@ -3,7 +3,7 @@
 use super::ours::Ours;
 use super::place::Place;
 use super::report::Measured;
-use super::runs::median;
+use super::runs::of_rounds;
 use super::usage::Usage;
 use crate::error::LabError;
 
@@ -17,24 +17,24 @@ const WORKLOADS: [(&str, &str); 3] = [
     ("processes", "mkdir d; for n in $(seq 2000); do touch d/$n; done; rm -r d"),
 ];
 
-/// Measures the median processor time of each workload with both settings, and what accounting adds in percent.
+/// Measures the processor time of each workload with both settings, and what accounting adds in percent.
 pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
-    let mut found = Vec::new();
+    let mut rounds = Vec::new();
     for (name, script) in WORKLOADS {
-        let (mut on, mut off) = (Vec::new(), Vec::new());
         for round in 0..ROUNDS {
-            let mut turns = [("on", &mut on), ("off", &mut off)];
-            turns.rotate_left(round % 2);
-            for (setting, seconds) in turns {
-                seconds.push(client_seconds(ours, setting, script)?);
+            let mut seconds = [0.0; 2];
+            for turn in [round % 2, 1 - round % 2] {
+                seconds[turn] = client_seconds(ours, ["on", "off"][turn], script)?;
             }
+            let [on, off] = seconds;
+            rounds.push(vec![
+                Measured::cost(format!("accounting_{name}_on"), "s", on),
+                Measured::cost(format!("accounting_{name}_off"), "s", off),
+                Measured::cost(format!("accounting_{name}_added"), "%", (on / off - 1.0) * 100.0),
+            ]);
         }
-        let [on, off] = [on, off].map(median);
-        found.push(Measured::cost(format!("accounting_{name}_on"), "s", on));
-        found.push(Measured::cost(format!("accounting_{name}_off"), "s", off));
-        found.push(Measured::cost(format!("accounting_{name}_added"), "%", (on / off - 1.0) * 100.0));
     }
-    Ok(found)
+    Ok(of_rounds(rounds))
 }
 
 fn client_seconds(ours: &Ours, setting: &str, script: &str) -> Result<f64, LabError> {

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::report::Measured;
-use super::runs::median;
+use super::runs::of_rounds;
 use crate::cluster::{Cluster, ClusterSettings};
 use crate::error::LabError;
 use crate::lab::Lab;
@@ -34,7 +34,7 @@ const WORKS: [(&str, &str, &str, &str); 3] = [
     ),
 ];
 
-/// Measures the median ratio of a pair for each work.
+/// Measures the ratio of a pair for each work.
 pub fn measure() -> Result<Vec<Measured>, LabError> {
     let settings = ClusterSettings { hosts: 4, code: "2+1".into(), drive_mib: 4096, ..ClusterSettings::default() };
     let lab = Lab::builder().storage_hosts(settings.hosts).node("c1").start()?;
@@ -70,13 +70,13 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
             if run(&format!("says '{line}' fb status")).is_err() {
                 break;
             }
-            ratios.push(alone / beside);
+            ratios.push(Measured::rate(format!("job_beside_{name}"), "x", alone / beside));
         }
         if ratios.is_empty() {
             return Err(LabError::Bench(format!("the {name} has ended too soon")));
         }
-        found.push(Measured::rate(format!("job_beside_{name}"), "x", median(ratios.iter().copied())));
         found.push(Measured::rate(format!("job_beside_{name}_pairs"), "pairs", ratios.len() as f64));
+        found.extend(of_rounds([ratios]));
         run(&format!("is_over() {{ ! says '{line}' fb status; }}; within 1500 is_over"))?;
     }
     Ok(found)

@@ -1,6 +1,6 @@
 //! The kernel-bypass paths against the plain mount, in processor time.
 //!
-//! Each comparison runs its paths in turn, [`ROUNDS`] times, and reports medians. Time is that of the application, the
+//! Each comparison runs its paths in turn, [`ROUNDS`] times, and reports medians and ranges. Time is that of the application, the
 //! client daemon and, unless a comparison says otherwise, the storage hosts, less what the daemons use when idle. Every
 //! run checks its data against the source.
 
@@ -14,7 +14,7 @@ use super::ours::Ours;
 use super::place::Place;
 use super::quiet;
 use super::report::Measured;
-use super::runs::median;
+use super::runs::of_rounds;
 use super::usage::Usage;
 use super::workload::{self, Outcome};
 use crate::cluster::MOUNT;
@@ -75,18 +75,20 @@ fn input(mount: &str, name: &str) -> String {
     format!("{mount}/job/1/in/{name}")
 }
 
-/// Runs each path in turn, [`ROUNDS`] times, and returns the medians of each.
-fn alternate<const N: usize>(runs: [&dyn Fn() -> Result<Sample, LabError>; N]) -> Result<[Sample; N], LabError> {
-    let mut samples: [Vec<Sample>; N] = std::array::from_fn(|_| Vec::new());
+/// Runs each path in turn, [`ROUNDS`] times, and summarises the `figures` of the rounds.
+fn alternate<const N: usize>(
+    runs: [&dyn Fn() -> Result<Sample, LabError>; N],
+    figures: impl Fn([Sample; N]) -> Vec<Measured>,
+) -> Result<Vec<Measured>, LabError> {
+    let mut rounds = Vec::new();
     for _ in 0..ROUNDS {
-        for (run, samples) in runs.iter().zip(&mut samples) {
-            samples.push(run()?);
+        let mut samples = std::array::from_fn(|_| Sample::new());
+        for (run, sample) in runs.iter().zip(&mut samples) {
+            *sample = run()?;
         }
+        rounds.push(figures(samples));
     }
-    Ok(samples.map(|samples| {
-        let of = |name: &String| median(samples.iter().filter_map(|sample| sample.get(name).copied()));
-        samples[0].keys().map(|name| (name.clone(), of(name))).collect()
-    }))
+    Ok(of_rounds(rounds))
 }
 
 /// How many times less processor time `fast` takes than `slow`.
@@ -134,15 +136,16 @@ impl Bench<'_> {
             self.read(dir, 2, false)?;
         }
         let run = |place: usize| self.read(&dirs[place], CACHED_PASSES, false);
-        let [main, datasets, tmpfs] = alternate([&|| run(0), &|| run(1), &|| run(2)])?;
         let files = f64::from(self.files * CACHED_PASSES);
-        Ok(vec![
-            Measured::time("staged_cached_main_mount", "us/file", main[NODE_CPU] / files * 1e6),
-            Measured::time("staged_cached_dataset_mount", "us/file", datasets[NODE_CPU] / files * 1e6),
-            speedup("staged_cached_speedup", NODE_CPU, &main, &datasets),
-            speedup("staged_cached_of_tmpfs", NODE_CPU, &tmpfs, &datasets),
-            Measured::cost("staged_cached_fuse_requests", "requests/file", datasets[FUSE_REQUESTS] / files),
-        ])
+        alternate([&|| run(0), &|| run(1), &|| run(2)], |[main, datasets, tmpfs]| {
+            vec![
+                Measured::time("staged_cached_main_mount", "us/file", main[NODE_CPU] / files * 1e6),
+                Measured::time("staged_cached_dataset_mount", "us/file", datasets[NODE_CPU] / files * 1e6),
+                speedup("staged_cached_speedup", NODE_CPU, &main, &datasets),
+                speedup("staged_cached_of_tmpfs", NODE_CPU, &tmpfs, &datasets),
+                Measured::cost("staged_cached_fuse_requests", "requests/file", datasets[FUSE_REQUESTS] / files),
+            ]
+        })
     }
 
     /// A first pass in shuffled order on a client that was just mounted.
@@ -151,17 +154,22 @@ impl Bench<'_> {
             self.remount(",read_around=0")?;
             self.read(&dir, 1, false)
         };
-        let [main, datasets] = alternate([&|| run(input(MOUNT, "single")), &|| run(input(READ_ONLY_MOUNT, "packed"))])?;
         let files = f64::from(self.files);
-        let mut found = vec![speedup("staged_cold_speedup", ALL_CPU, &main, &datasets)];
-        for (path, used) in [("main_mount", main), ("dataset_mount", datasets)] {
-            found.push(Measured::time(format!("staged_cold_{path}"), "us/file", used[ALL_CPU] / files * 1e6));
-            for service in ["chunk", "meta"] {
-                let requests = used[&format!("client_requests_{service}")] / files;
-                found.push(Measured::cost(format!("staged_cold_{path}_{service}_requests"), "requests/file", requests));
+        alternate([&|| run(input(MOUNT, "single")), &|| run(input(READ_ONLY_MOUNT, "packed"))], |[main, datasets]| {
+            let mut found = vec![speedup("staged_cold_speedup", ALL_CPU, &main, &datasets)];
+            for (path, used) in [("main_mount", main), ("dataset_mount", datasets)] {
+                found.push(Measured::time(format!("staged_cold_{path}"), "us/file", used[ALL_CPU] / files * 1e6));
+                for service in ["chunk", "meta"] {
+                    let requests = used[&format!("client_requests_{service}")] / files;
+                    found.push(Measured::cost(
+                        format!("staged_cold_{path}_{service}_requests"),
+                        "requests/file",
+                        requests,
+                    ));
+                }
             }
-        }
-        Ok(found)
+            found
+        })
     }
 
     /// Reads that miss the page cache and hit the daemon's read cache, with and without the preload library.
@@ -174,14 +182,15 @@ impl Bench<'_> {
             self.workload(&["evict", &dir, LIST], false)?.run()?;
             self.read(&dir, 1, preload)
         };
-        let [plain, library] = alternate([&|| run(false), &|| run(true)])?;
         let (files, bytes) = (f64::from(self.files), (u64::from(self.files) * FILE_BYTES) as f64);
-        Ok(vec![
-            Measured::time("staged_daemon_cached_plain", "us/file", plain[NODE_CPU] / files * 1e6),
-            Measured::time("staged_daemon_cached_library", "us/file", library[NODE_CPU] / files * 1e6),
-            speedup("staged_daemon_cached_speedup", NODE_CPU, &plain, &library),
-            Measured::cost("staged_daemon_cached_fuse_share", "%", library["dataset_mount_bytes"] / bytes * 100.0),
-        ])
+        alternate([&|| run(false), &|| run(true)], |[plain, library]| {
+            vec![
+                Measured::time("staged_daemon_cached_plain", "us/file", plain[NODE_CPU] / files * 1e6),
+                Measured::time("staged_daemon_cached_library", "us/file", library[NODE_CPU] / files * 1e6),
+                speedup("staged_daemon_cached_speedup", NODE_CPU, &plain, &library),
+                Measured::cost("staged_daemon_cached_fuse_share", "%", library["dataset_mount_bytes"] / bytes * 100.0),
+            ]
+        })
     }
 
     /// A checkpoint in 16 MiB writes, with and without the preload library. The hosts' time is the same for both.
@@ -197,20 +206,25 @@ impl Bench<'_> {
             self.ours.shell(&format!("rm {path}"))?;
             Ok(used)
         };
-        let [plain, library] = alternate([&|| run(false), &|| run(true)])?;
         let bytes = f64::from(CHECKPOINT_WRITES) * workload::WRITE_BYTES as f64;
-        Ok(vec![
-            Measured::time("checkpoint_plain", "s/GiB", plain[NODE_CPU] / bytes * GIB),
-            Measured::time("checkpoint_library", "s/GiB", library[NODE_CPU] / bytes * GIB),
-            speedup("checkpoint_speedup", NODE_CPU, &plain, &library),
-            Measured::cost("checkpoint_fuse_share", "%", library["fuse_bytes"] / bytes * 100.0),
-            Measured::cost("checkpoint_chunk_requests", "requests/GiB", library["client_requests_chunk"] / bytes * GIB),
-            Measured::cost(
-                "checkpoint_host_copies",
-                "%",
-                library["payload_copied_bytes"] / library["request_bytes"] * 100.0,
-            ),
-        ])
+        alternate([&|| run(false), &|| run(true)], |[plain, library]| {
+            vec![
+                Measured::time("checkpoint_plain", "s/GiB", plain[NODE_CPU] / bytes * GIB),
+                Measured::time("checkpoint_library", "s/GiB", library[NODE_CPU] / bytes * GIB),
+                speedup("checkpoint_speedup", NODE_CPU, &plain, &library),
+                Measured::cost("checkpoint_fuse_share", "%", library["fuse_bytes"] / bytes * 100.0),
+                Measured::cost(
+                    "checkpoint_chunk_requests",
+                    "requests/GiB",
+                    library["client_requests_chunk"] / bytes * GIB,
+                ),
+                Measured::cost(
+                    "checkpoint_host_copies",
+                    "%",
+                    library["payload_copied_bytes"] / library["request_bytes"] * 100.0,
+                ),
+            ]
+        })
     }
 
     /// Random 4 KiB reads from the daemon's read-around cache: the C API at depth 32 against FUSE with `O_DIRECT`.
@@ -230,14 +244,15 @@ impl Bench<'_> {
             Ok(used)
         };
         run("direct")?;
-        let [direct, api] = alternate([&|| run("direct"), &|| run("api")])?;
         let reads = f64::from(RANDOM_READS);
-        Ok(vec![
-            Measured::time("read_4k_daemon_cached_direct", "us/read", direct[NODE_CPU] / reads * 1e6),
-            Measured::time("read_4k_daemon_cached_c_api", "us/read", api[NODE_CPU] / reads * 1e6),
-            speedup("read_4k_daemon_cached_speedup", NODE_CPU, &direct, &api),
-            Measured::cost("read_4k_daemon_cached_system_calls", "calls/read", api[SYSTEM_CALLS] / reads),
-        ])
+        alternate([&|| run("direct"), &|| run("api")], |[direct, api]| {
+            vec![
+                Measured::time("read_4k_daemon_cached_direct", "us/read", direct[NODE_CPU] / reads * 1e6),
+                Measured::time("read_4k_daemon_cached_c_api", "us/read", api[NODE_CPU] / reads * 1e6),
+                speedup("read_4k_daemon_cached_speedup", NODE_CPU, &direct, &api),
+                Measured::cost("read_4k_daemon_cached_system_calls", "calls/read", api[SYSTEM_CALLS] / reads),
+            ]
+        })
     }
 
     /// Reads the dataset below `dir` `passes` times, and checks it against the copy in memory.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::ours::Ours;
 use super::place::Place;
 use super::report::Measured;
-use super::runs::median;
+use super::runs::of_rounds;
 use crate::cluster::ClusterSettings;
 use crate::error::LabError;
 use crate::paths::SHARED;
@@ -15,34 +15,39 @@ const ROUNDS: usize = 3;
 /// More than a client's dirty limit.
 const MIB: u32 = 1024;
 
-/// Measures the median speeds, and their ratios.
+/// Measures the speeds, and their ratios.
 pub fn measure() -> Result<Vec<Measured>, LabError> {
     let (plain, sharing) =
         (Ours::start_as(2, ClusterSettings::default())?, Ours::start_as(2, ClusterSettings::default())?);
     sharing.at.cluster.ask(&["fs", "update", "demo", "--dedup", "user"])?;
     sharing.unmount(0).and_then(|()| sharing.mount(0))?;
-    let mut rates = [Vec::new(), Vec::new(), Vec::new()];
+    let mut rounds = Vec::new();
     for round in 0..ROUNDS {
+        let mut rates = [0.0; 3];
         for is_sharing in [round % 2 == 1, round % 2 == 0] {
             let ours = if is_sharing { &sharing } else { &plain };
             let folders = [ours.apart(&format!("copy{round}"), 0)?, ours.apart(&format!("copy{round}"), 1)?];
             ours.shell(&format!("head -c {MIB}M /dev/urandom >{SHARED}/data; sync {SHARED}/data"))?;
-            rates[usize::from(is_sharing)].push(write(ours, &folders[0])?);
+            rates[usize::from(is_sharing)] = write(ours, &folders[0])?;
             if is_sharing {
                 // The copy is written by a new mount, into another shard.
                 ours.unmount(0).and_then(|()| ours.mount(0))?;
-                rates[2].push(write(ours, &folders[1])?);
+                rates[2] = write(ours, &folders[1])?;
             }
             ours.shell(&format!("rm -r {} {SHARED}/data; sync", folders.join(" ")))?;
         }
+        rounds.push(figures(rates));
     }
-    let [off, unique, duplicate] = rates.map(median);
+    plain.end().and(sharing.end()).map(|()| of_rounds(rounds))
+}
+
+fn figures([off, unique, duplicate]: [f64; 3]) -> Vec<Measured> {
     let mut found = vec![Measured::rate("dedup_off_write", "MiB/s", off)];
     for (name, rate) in [("unique", unique), ("duplicate", duplicate)] {
         found.push(Measured::rate(format!("dedup_{name}_write"), "MiB/s", rate));
         found.push(Measured::rate(format!("dedup_{name}_write_ratio"), "x", rate / off));
     }
-    plain.end().and(sharing.end()).map(|()| found)
+    found
 }
 
 /// Returns MiB per second.

@@ -1,12 +1,12 @@
-//! Summarises several runs of the benchmark as the median and the range of each figure.
+//! Summarises several runs of the benchmark, or rounds of a group, as the median and the range of each figure.
 //!
-//! A ratio is computed within each run, because the machine's speed drifts between runs.
+//! A ratio is computed within each run or round, because the machine's speed drifts between them.
 
 use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::report::{Figure, shown};
+use super::report::{Figure, Measured, shown};
 
 /// One figure of several runs, and a line of the JSON output.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -34,6 +34,23 @@ pub fn summarise(figures: impl IntoIterator<Item = Figure>) -> Vec<Summary> {
         summary.median.value = median(summary.runs.iter().copied());
     }
     all
+}
+
+/// Returns each metric's median over the rounds, and its range as `METRIC_lowest` and `METRIC_highest`.
+pub fn of_rounds(rounds: impl IntoIterator<Item = Vec<Measured>>) -> Vec<Measured> {
+    let mut rest: Vec<Measured> = rounds.into_iter().flatten().collect();
+    let mut found = Vec::new();
+    while let Some(first) = rest.first().cloned() {
+        let values = sorted(rest.extract_if(.., |one| one.metric == first.metric).map(|one| one.value));
+        let all =
+            [("", median(values.iter().copied())), ("_lowest", values[0]), ("_highest", values[values.len() - 1])];
+        found.extend(all.map(|(suffix, value)| Measured {
+            metric: format!("{}{suffix}", first.metric),
+            value,
+            ..first
+        }));
+    }
+    found
 }
 
 /// Formats one row for each figure.

@@ -30,6 +30,16 @@ fn a_ratio_is_the_median_of_the_ratios_within_the_runs() {
 }
 
 #[test]
+fn rounds_give_each_metric_its_own_median_and_range() {
+    let both = |suffix: &str, rate, time| {
+        [Measured::rate(format!("write{suffix}"), "MiB/s", rate), Measured::cost(format!("cpu{suffix}"), "s", time)]
+    };
+    let found = of_rounds([(30.0, 2.0), (10.0, 9.0), (25.0, 1.0)].map(|(rate, time)| both("", rate, time).to_vec()));
+    let expected = [both("", 25.0, 2.0), both("_lowest", 10.0, 1.0), both("_highest", 30.0, 9.0)];
+    assert_eq!(found, [0, 1].map(|metric| expected.clone().map(|pair| pair[metric].clone())).concat());
+}
+
+#[test]
 fn a_line_of_json_has_the_keys_of_one_run_and_all_values() {
     assert_eq!(
         serde_json::to_string(&summaries()[0]).expect("plain data"),

@@ -1,7 +1,7 @@
 //! The training workloads with and without the preload library, and with and without `opt warm=yes`.
 //!
-//! Each run has a new mount. The two ways take turns, and the figures are medians. Processor time is that of the
-//! application and the client daemon.
+//! Each run has a new mount. The two ways take turns, and the figures are medians and ranges. Processor time is that of
+//! the application and the client daemon.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use super::{Figures, MIB, run, workload};
 use crate::bench::ours::Ours;
 use crate::bench::place::Place;
 use crate::bench::report::Measured;
-use crate::bench::runs::median;
+use crate::bench::runs::of_rounds;
 use crate::bench::usage::Usage;
 use crate::cluster::MOUNT;
 use crate::error::{Context, LabError};
@@ -24,13 +24,12 @@ const ROUNDS: usize = 3;
 /// The job whose inputs are warmed. Job 1 has the same inputs.
 const WARM_JOB: u32 = 2;
 
-/// Runs `one` without and with the feature in turn, and returns the medians of both.
-fn alternate(one: impl Fn(bool) -> Result<Figures, LabError>) -> Result<[Figures; 2], LabError> {
-    let rounds = (0..ROUNDS).map(|_| Ok([one(false)?, one(true)?])).collect::<Result<Vec<_>, LabError>>()?;
-    Ok([0, 1].map(|way| {
-        let of = |name: &String| median(rounds.iter().map(|round| round[way][name]));
-        rounds[0][way].keys().map(|name| (name.clone(), of(name))).collect()
-    }))
+/// Runs `one` without and with the feature in turn, and summarises what `compare` makes of each round.
+fn alternate(
+    one: impl Fn(bool) -> Result<Figures, LabError>,
+    compare: impl Fn(&Figures, &Figures) -> Vec<Measured>,
+) -> Result<Vec<Measured>, LabError> {
+    (0..ROUNDS).map(|_| Ok(compare(&one(false)?, &one(true)?))).collect::<Result<Vec<_>, _>>().map(of_rounds)
 }
 
 /// Stages the data, and runs all comparisons.
@@ -46,33 +45,41 @@ pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
     at.make_warm_view(WARM_JOB, &["samples"], &["samples"])?;
     run(workload(at.client(0), "save", &checkpoint)?.user(&User::alice()))?;
 
-    let [plain, library] = alternate(|preload| read(ours, "load", &checkpoint, preload))?;
-    let mut found = compare("train_torch_load", &plain, &library);
-    found.push(Measured::cost("train_torch_load_library_cpu", "x", library["node_cpu"] / plain["node_cpu"]));
-    let [plain, library] =
-        alternate(|preload| read(ours, "unet3d", &format!("{DATASET_MOUNT}/job/1/in/unet3d"), preload))?;
-    found.extend(compare("train_staged_unet3d", &plain, &library));
-    found.push(Measured::cost(
-        "train_staged_unet3d_library_client_cpu",
-        "x",
-        library["client_cpu"] / plain["client_cpu"],
-    ));
-    found.push(Measured::rate(
-        "train_staged_unet3d_second_epoch",
-        "x",
-        plain["second_seconds"] / library["second_seconds"],
-    ));
-    let [cold, warmed] = alternate(|warm| first_epoch(ours, if warm { WARM_JOB } else { 1 }))?;
-    found.push(Measured::rate("train_staged_small_files", "files/s", cold["files"] / cold["seconds"]));
-    found.push(Measured::rate("train_staged_small_files_warm", "files/s", warmed["files"] / warmed["seconds"]));
-    found.push(Measured::rate("train_staged_small_files_warm_speedup", "x", cold["seconds"] / warmed["seconds"]));
+    let unet3d = format!("{DATASET_MOUNT}/job/1/in/unet3d");
+    let mut found = alternate(|preload| read(ours, "load", &checkpoint, preload), compare_loads)?;
+    found.extend(alternate(|preload| read(ours, "unet3d", &unet3d, preload), compare_unet3d)?);
+    found.extend(alternate(|warm| first_epoch(ours, if warm { WARM_JOB } else { 1 }), compare_epochs)?);
     Ok(found)
+}
+
+fn compare_loads(plain: &Figures, library: &Figures) -> Vec<Measured> {
+    let mut found = compare("train_torch_load", plain, library);
+    found.push(Measured::cost("train_torch_load_library_cpu", "x", library["node_cpu"] / plain["node_cpu"]));
+    found
+}
+
+fn compare_unet3d(plain: &Figures, library: &Figures) -> Vec<Measured> {
+    let mut found = compare("train_staged_unet3d", plain, library);
+    found.extend([
+        Measured::cost("train_staged_unet3d_library_client_cpu", "x", library["client_cpu"] / plain["client_cpu"]),
+        Measured::rate("train_staged_unet3d_second_epoch", "x", plain["second_seconds"] / library["second_seconds"]),
+    ]);
+    found
+}
+
+fn compare_epochs(cold: &Figures, warmed: &Figures) -> Vec<Measured> {
+    vec![
+        Measured::rate("train_staged_small_files", "files/s", cold["files"] / cold["seconds"]),
+        Measured::rate("train_staged_small_files_warm", "files/s", warmed["files"] / warmed["seconds"]),
+        Measured::rate("train_staged_small_files_warm_speedup", "x", cold["seconds"] / warmed["seconds"]),
+    ]
 }
 
 fn compare(metric: &str, plain: &Figures, library: &Figures) -> Vec<Measured> {
     vec![
         Measured::rate(format!("{metric}_plain"), "MiB/s", plain["bytes"] / MIB / plain["seconds"]),
         Measured::rate(format!("{metric}_library"), "MiB/s", library["bytes"] / MIB / library["seconds"]),
+        Measured::rate(format!("{metric}_library_speedup"), "x", plain["seconds"] / library["seconds"]),
         Measured::rate(format!("{metric}_library_bypassed"), "%", library["bypassed"] * 100.0),
     ]
 }
