@@ -23,6 +23,7 @@ use futures::StreamExt;
 
 use crate::host::Member;
 use crate::monitoring::counters::Counters;
+use crate::rewrite::has_replica_down;
 
 /// Interval between checks of the shards.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -99,7 +100,9 @@ impl Packer {
                 // A time in the future is from before a clock step, and must not postpone the work.
                 let quiet_secs = now.abs_diff(file.changed.secs);
                 let is_unused = || quiet_secs >= MEDIUM_QUIET_SECS && !self.member.metadata.is_open(file.fs, file.ino);
-                quiet_secs >= QUIET_SECS && (file.mean_bytes < MEDIUM_BYTES || is_unused())
+                quiet_secs >= QUIET_SECS
+                    && !has_replica_down(&self.member.map.get(), shard)
+                    && (file.mean_bytes < MEDIUM_BYTES || is_unused())
                     || file.extents >= URGENT_EXTENTS
             };
             for file in files.iter().filter(due) {

@@ -21,7 +21,7 @@ use forebay_mover::Stores;
 use forebay_types::ShardId;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::{BackgroundWork, DriveSpace};
-use forebay_wire::map::{ClusterMap, DriveClass};
+use forebay_wire::map::{ClusterMap, DriveClass, HostState};
 
 use self::plan::{Batch, Goal, Reason, WarmGroups};
 pub(crate) use self::progress::Rewrites;
@@ -161,11 +161,13 @@ impl Rewriter {
                 return false;
             };
             // A rebuild comes first, unless it may need the space.
+            let map = self.member.map.get();
+            let should_wait = is_rebuilding(&map) || has_replica_down(&map, shard);
             let is_urgent = batch.reason == Reason::Sparse && batch.to == DriveClass::Hot && now.is_short_of_space;
             if self.member.metadata.leads(shard).is_none()
                 || now.details.paused.contains(&BackgroundWork::Rewrite)
                 || (now.details.has_older_clients && batch.is_in_snapshot())
-                || (is_rebuilding(&self.member.map.get()) && !is_urgent)
+                || (should_wait && !is_urgent)
             {
                 return false;
             }
@@ -199,6 +201,12 @@ impl Member {
 pub(crate) fn is_rebuilding(map: &ClusterMap) -> bool {
     let mut sources = map.groups.iter().flat_map(|group| &group.moves).map(|slot| slot.from.first());
     sources.any(|drive| drive.is_none_or(|drive| !map.drive_takes_new(*drive)))
+}
+
+/// Whether a host with a replica of the shard is down. That replica still names the old stripes, so if they were rewritten,
+/// a recovery from it would lose files that nobody has changed.
+pub(crate) fn has_replica_down(map: &ClusterMap, shard: ShardId) -> bool {
+    map.replicas(shard).any(|host| host.state != HostState::Up)
 }
 
 fn is_in_service(map: &ClusterMap, fs: forebay_types::FsId) -> bool {

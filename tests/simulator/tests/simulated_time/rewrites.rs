@@ -127,6 +127,33 @@ fn compaction_keeps_that_sharing_with_encryption() {
     });
 }
 
+/// A recovery from that replica needs the old stripes.
+#[test]
+fn compaction_and_defragmentation_wait_while_a_replica_of_the_shard_is_down() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan::THREE).await;
+        let shared = Shared::make(&bed, FILESYSTEM).await;
+        let ragged = make(&shared.fs, shared.dirs[0], "ragged", Bytes::new()).await;
+        for n in 0..300 {
+            shared.fs.write(ragged, u64::from(n) * 500, pattern(500, n)).await.unwrap();
+            shared.fs.sync_all().await.unwrap();
+        }
+        bed.kill(2);
+        // This returns once the other hosts can write without it.
+        make_all(&shared.fs, shared.dirs[0], 1000..1001, Shared::content).await;
+        pause(&bed, false).await;
+        // Nothing announces that a rewrite has not begun.
+        sleep(Duration::from_secs(60)).await;
+        pause(&bed, true).await;
+        bed.restart(2).await;
+        assert_eq!(counted(&bed, stats::MOVED_BYTES).await, 0);
+        assert_eq!(counted(&bed, stats::PACKED_BYTES).await, 0);
+        pause(&bed, false).await;
+        wait_for("defragmentation", 120, async || counted(&bed, stats::PACKED_BYTES).await > 0).await;
+        wait_for("compaction", 120, async || raw_bytes(&bed).await < Shared::IDEAL_BYTES * 13 / 10).await;
+    });
+}
+
 #[test]
 fn long_failovers_during_a_rewrite_lose_and_leak_nothing() {
     crate::simulate(async || {
