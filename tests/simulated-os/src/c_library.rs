@@ -235,7 +235,8 @@ impl Semaphore {
 }
 
 /// Keeps the real process on its `nth` processor, where threads hand over fastest. The process ends with its parent, and
-/// with `SIGALRM` after `limit_s` real seconds, because a thread that never waits would stop the simulated clock.
+/// with `SIGXCPU` after `limit_s` seconds of processor time, because a thread that never waits would stop the simulated
+/// clock. So would one that waits outside the simulation: `SIGALRM` comes after four times as many real seconds.
 pub fn confine(nth: usize, limit_s: u32) {
     // SAFETY: the calls get sets of the size that they are told, and change only this process.
     unsafe {
@@ -248,7 +249,8 @@ pub fn confine(nth: usize, limit_s: u32) {
         libc::sched_setscheduler(0, libc::SCHED_BATCH, &zeroed());
         libc::mallopt(libc::M_ARENA_MAX, 1);
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-        libc::alarm(limit_s);
+        libc::setrlimit(libc::RLIMIT_CPU, &libc::rlimit { rlim_cur: limit_s.into(), rlim_max: (limit_s + 1).into() });
+        libc::alarm(4 * limit_s);
     }
 }
 

@@ -31,8 +31,8 @@ use crate::faults::Fault;
 use crate::plan::Plan;
 use crate::site::Site;
 
-/// The real time after which a seed counts as hung.
-const REAL_LIMIT_S: u32 = 900;
+/// The processor time after which a seed counts as hung.
+const CPU_LIMIT_S: u32 = 900;
 /// The simulated time that any work may take once the faults have stopped.
 const PATIENCE: Duration = Duration::from_secs(400);
 
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let Some(dir) = &arguments.inside else { return survey::run(&arguments) };
     std::env::set_current_dir(dir).expect("the directory exists");
-    os::confine(arguments.processor, REAL_LIMIT_S);
+    os::confine(arguments.processor, CPU_LIMIT_S);
     forebay_direct::keep_freed_memory();
     // Its set-up reads this machine's limits, which must not move the simulated clock.
     let _ = forebay_direct::BufferPool::global();

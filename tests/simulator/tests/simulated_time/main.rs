@@ -27,7 +27,7 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 const INSIDE: &str = "FOREBAY_SIMULATED_TEST";
 /// The exit code of a test that has run to its end.
 const PASSED: i32 = 42;
-const REAL_LIMIT_S: u32 = 400;
+const CPU_LIMIT_S: u32 = 400;
 
 /// Runs the calling test again in a process of its own, because a simulation cannot be left.
 fn simulate(test: impl AsyncFnOnce() + Send + 'static) {
@@ -35,9 +35,10 @@ fn simulate(test: impl AsyncFnOnce() + Send + 'static) {
         let (dir, thread) = (tempfile::tempdir().unwrap(), std::thread::current());
         let mut again = Command::new(std::env::current_exe().unwrap());
         again.args(["--exact", thread.name().unwrap(), "--nocapture", "--test-threads=1"]);
-        return assert_eq!(again.env(INSIDE, "1").env("TMPDIR", dir.path()).status().unwrap().code(), Some(PASSED));
+        let status = again.env(INSIDE, "1").env("TMPDIR", dir.path()).status().unwrap();
+        return assert_eq!(status.code(), Some(PASSED), "{status}");
     }
-    os::confine(std::process::id() as usize, REAL_LIMIT_S);
+    os::confine(std::process::id() as usize, CPU_LIMIT_S);
     forebay_direct::keep_freed_memory();
     let _ = forebay_direct::BufferPool::global();
     std::panic::set_hook(Box::new(|panic| {
