@@ -1,5 +1,7 @@
 //! End-to-end tests of `forebay-site`: output, messages and exit codes.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -138,6 +140,29 @@ fn doctor_names_a_remedy_for_every_missing_part() {
     let checks: Vec<&str> = findings.iter().map(|finding| finding["check"].as_str().unwrap()).collect();
     assert_eq!(checks, ["controller", "hooks", "hooks", "key", "storage", "stager", "mount"]);
     assert!(findings.iter().all(|finding| finding["level"] == "failed" && finding["remedy"] != ""), "{report}");
+}
+
+#[test]
+fn doctor_fails_a_client_without_its_guard() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, client) = (without_slurm(dir.path()), UnixListener::bind(dir.path().join("node.sock")).unwrap());
+    std::thread::spawn(move || {
+        for guard_missing in [false, true] {
+            let (stream, _) = client.accept().unwrap();
+            BufReader::new(&stream).read_line(&mut String::new()).unwrap();
+            let reply = serde_json::json!({ "status": {
+                "version": env!("CARGO_PKG_VERSION"),
+                "filesystem": "f",
+                "mountpoint": "/mnt/forebay",
+                "guard_missing": guard_missing,
+            }});
+            writeln!(&stream, "{reply}").unwrap();
+        }
+    });
+    for expected in ["ok      mount", "but the client has no guard"] {
+        let out = site(&["doctor", "--role", "node"], Some(&file));
+        assert!(text(&out.stdout).contains(expected), "{out:?}");
+    }
 }
 
 #[test]

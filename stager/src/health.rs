@@ -87,8 +87,8 @@ impl Probes {
         let (journal_disk_bytes, journal_free_bytes) = bytes.unwrap_or_default();
         let (open_files, open_files_limit) = forebay_program::open_files::usage().unwrap_or_default();
         let network_error = self.network_error.clone();
-        // Every other command reports a file that cannot be loaded.
-        let has_changed = |(file, rules): &(PathBuf, _)| SiteConfig::load(file).is_ok_and(|now| now.access != *rules);
+        // A file that cannot be loaded counts too: it may have new rules, and the next start would fail.
+        let has_changed = |(file, rules): &(PathBuf, _)| !SiteConfig::load(file).is_ok_and(|now| now.access == *rules);
         StagerHealth {
             access_rules_changed: self.site.as_ref().is_some_and(has_changed),
             release_error,

@@ -22,3 +22,16 @@ fn the_report_has_the_journal_s_disk_and_the_open_files() {
     assert!(report.journal_disk_bytes > 0 && report.journal_free_bytes <= report.journal_disk_bytes, "{report:?}");
     assert!((3..report.open_files_limit).contains(&report.open_files), "{report:?}");
 }
+
+#[test]
+fn access_rules_count_as_applied_only_while_the_file_loads_and_has_them() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let probes = Probes { site: Some((file.path().into(), Vec::new())), ..Probes::default() };
+    let site = "schema = 1\n[cluster]\nname = \"hpc1\"\n[storage]\nhosts = [\"st1:7000\"]\nfilesystem = \"fs\"\n";
+    for (more, changed) in [("# a comment", false), ("[[access]]\ntier = \"s3://cold\"", true), ("[[access]", true)] {
+        std::fs::write(&file, format!("{site}{more}\n")).unwrap();
+        assert_eq!(probes.report(None).access_rules_changed, changed, "{more}");
+    }
+    file.close().unwrap();
+    assert!(probes.report(None).access_rules_changed, "the file is missing");
+}

@@ -145,6 +145,7 @@ fn request(command: Command) -> WorkspaceRequest {
 pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
     let (creates, purges) =
         (matches!(command, Command::Create { .. }), matches!(command, Command::Delete { purge: true, .. }));
+    let resizes = matches!(command, Command::Extend { size: Some(_), .. });
     let workspaces = match connection.stager()?.call(StagerRequest::Workspace(request(command)))? {
         StagerReply::Workspaces(workspaces) => workspaces,
         other => {
@@ -156,6 +157,13 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
             return Ok(printed.exit_code);
         }
     };
+    for full in workspaces.iter().filter(|workspace| resizes && workspace.used_bytes > workspace.size_bytes) {
+        let (name, used, size) = (printable(&full.name), bytes(full.used_bytes), bytes(full.size_bytes));
+        forebay_program::message!(
+            "forebay: warning: workspace {name} holds {used}, more than its size of {size}; \
+             writes fail until you remove files or give a larger --size"
+        );
+    }
     output.print(&serde_json::to_value(&workspaces)?, || match &workspaces[..] {
         [created] if creates => printable(&created.path),
         [] if purges => "the workspace is being removed".to_owned(),

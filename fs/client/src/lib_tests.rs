@@ -149,6 +149,8 @@ async fn old_hosts_run_released_tasks_and_are_named_for_others() {
 
     at.cluster.start_task(task, TaskSpec::Recall { fs: FsId(1), root: InodeId::ROOT, range: None }).await.unwrap();
     assert_eq!(at.cluster.ask_mover(task, &left_out).await.unwrap(), TierReply::LeftOut(Vec::new()));
+    let destination = at.cluster.ask_mover(task, &TierRequest::Destination { task }).await;
+    assert_eq!(destination.unwrap(), TierReply::Destination(None));
 }
 
 #[tokio::test]

@@ -120,10 +120,12 @@ fn user_directory_and_job_quotas_apply_on_every_node() {
     at.client(0)
         .shell(&User::root(), "for n in 1 2 3; do head -c 100000 /dev/zero >/mnt/forebay/projects/team/deep/$n; done")
         .unwrap();
-    let said = done(
-        &at,
-        &["set", fs, "--path", "/projects/team", "--hard-limit", "4MiB", "--soft-limit", "3MiB", "--grace", "1h"],
-    );
+    let set = |hard, soft| {
+        done(&at, &["set", fs, "--path", "/projects/team", "--hard-limit", hard, "--soft-limit", soft, "--grace", "1h"])
+    };
+    assert!(set("3MiB", "4MiB").contains("a soft limit above the hard limit has no effect"));
+    let said = set("4MiB", "3MiB");
+    assert!(!said.contains("has no effect"), "{said}");
     assert!(said.contains("/projects/team") && said.contains("5 files and directories"), "{said}");
     assert_eq!(row(&at, "/projects/team")["used_bytes"], 300_000);
     at.run(1, "mkdir tree; for n in $(seq 5); do head -c 10000 /dev/zero >tree/$n; done; ln tree/1 tree/linked")

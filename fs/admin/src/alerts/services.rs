@@ -170,8 +170,9 @@ fn stager_health(health: &StagerHealth, found: &mut Findings) {
         );
     }
     if health.access_rules_changed {
-        let cause = "the stager does not apply the [[access]] entries that its site.toml has now".to_owned();
-        found.add(Warning, "access-rules-not-applied", "stager", cause, "systemctl restart forebay-stagerd");
+        let cause = "the stager's site.toml has [[access]] entries that it does not apply, or cannot be loaded";
+        let remedy = "on its host: forebay-site check && systemctl restart forebay-stagerd";
+        found.add(Warning, "access-rules-not-applied", "stager", cause.to_owned(), remedy);
     }
     if let Some((severity, percent)) = disk_fullness(health.journal_disk_bytes, health.journal_free_bytes) {
         let code = if severity == Critical { "journal-disk-full" } else { "journal-disk-nearly-full" };

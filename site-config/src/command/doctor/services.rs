@@ -127,8 +127,8 @@ pub fn check_stager(config: &SiteConfig, file: &Path, report: &mut Report) -> bo
             return false;
         }
         Ok(reply) if reply["pong"]["health"]["access_rules_changed"] == true => {
-            let cause = "the stager does not apply the [[access]] entries that its site.toml has now";
-            report.fail("stager", cause, "systemctl restart forebay-stagerd");
+            let cause = "the stager's site.toml has [[access]] entries that it does not apply, or cannot be loaded";
+            report.fail("stager", cause, "on its host: forebay-site check && systemctl restart forebay-stagerd");
         }
         Ok(reply) if reply["pong"]["version"] == RELEASE => {
             report.pass("stager", format!("release {RELEASE} responds"))

@@ -52,6 +52,8 @@ j=$(printf '#FOREBAY use workspace=data group=alice\n#FOREBAY out data:set/ %s\n
 delivers $j; same "$(<out/g)" new
 refused denied setpriv --reuid alice --regid bob --clear-groups ls $w
 team share data --user bob; as_user bob cmp moved/sub/f $w/set/sub/f
+within 30 says 'warning: workspace data holds .* more than its size of 1.00 MiB' team extend data --size 1MiB
+same "$(team extend data --size 16MiB 2>&1 >/dev/null)" ''
 says ' bob:ro,@alice:rw ' team extend data --lifetime 2d; refused E-WS-LIMIT team extend data --lifetime 3d
 team archive data $U/archive/; within 60 team delete data; appears archive/_FOREBAY_SUCCESS; cmp moved/sub/f archive/set/sub/f
 "#;
