@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_admin::operations::Connection;
+use forebay_admin::status::margin::leader;
 use forebay_admin::status::{Health, Status, margin, storage_status};
 use forebay_admin::upgrade::{self, HostVersion};
 use forebay_client::Cluster;
-use forebay_types::{FsId, HostId, ShardId};
+use forebay_types::{FsId, HostId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveClass, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
@@ -89,7 +90,7 @@ fn versions(level: Option<Level>, hosts: &[HostVersion]) -> String {
 }
 
 fn as_json(status: &ClusterStatus) -> Value {
-    let map = &status.map;
+    let (map, leads) = (&status.map, margin::leads(status));
     json!({
         "cluster": map.name, "id": map.cluster.to_string(), "epoch": map.epoch.0, "geometry": map.geometry.to_string(),
         "hosts": map.hosts.iter().map(|host| json!({
@@ -97,7 +98,7 @@ fn as_json(status: &ClusterStatus) -> Value {
             "draining": host.draining, "drained": is_drained(status, host), "slow": host.slow,
             "chunks": chunks_on(status, host.id),
             "replicas": replicas(status, host.id).count(),
-            "leads": replicas(status, host.id).filter(|replica| replica.leads).count(),
+            "leads": leads.get(&host.id).unwrap_or(&0),
         })).collect::<Vec<_>>(),
         "drives": map.drives.iter().map(|drive| {
             let stats = status.drives.iter().find(|stats| stats.drive == drive.id);
@@ -154,12 +155,6 @@ fn drive_state_word(state: DriveState) -> &'static str {
 /// The replicas that a host last reported.
 fn replicas(status: &ClusterStatus, host: HostId) -> impl Iterator<Item = &ReplicaStatus> {
     status.replicas.iter().filter(move |(id, _)| *id == host).flat_map(|(_, replicas)| replicas)
-}
-
-/// Returns a shard's leader and its replica status. If several hosts claim to lead, the highest term wins.
-fn leader(status: &ClusterStatus, shard: ShardId) -> Option<(HostId, &ReplicaStatus)> {
-    let all = status.replicas.iter().flat_map(|(host, replicas)| replicas.iter().map(|replica| (*host, replica)));
-    all.filter(|(_, replica)| replica.shard == shard && replica.leads).max_by_key(|(_, replica)| replica.term)
 }
 
 /// Whether a draining host is done: it stores no replica, is in no Raft group, has no replica assigned in the map, and
@@ -272,7 +267,14 @@ fn as_text(
         lines.push(format!("ELECTING {leaderless} shards have no leader at present (see -v)"));
     }
     if !down.is_empty() {
-        lines.push(format!("DOWN    {}: their data is served from parity", down.join(", ")));
+        let effect = match judged.redundancy.as_ref().map_or(0, |state| state.unreadable_groups) {
+            0 => "their data is served from parity".to_owned(),
+            groups => format!("the data of {groups} placement groups is UNREADABLE"),
+        };
+        lines.push(format!("DOWN    {}: {effect}", down.join(", ")));
+        lines.extend(map.hosts.iter().filter(|host| host.is_lost()).map(|host| {
+            format!("        {}: locked out by a recovery; see 'forebay cluster recover --help'", host.name)
+        }));
         let writing = map.groups.iter().find(|group| group.writable).map(|group| group.geometry);
         lines.push(match writing {
             Some(geometry) => format!("        new data is written {geometry} until they return"),
@@ -343,9 +345,9 @@ fn details(status: &ClusterStatus) -> String {
     let map = &status.map;
     let row = |cells: &[&str]| cells.iter().map(|cell| (*cell).to_string()).collect::<Vec<_>>();
     let mut hosts = vec![row(&["HOST", "ADDRESS", "STATE", "REPLICAS", "LEADS"])];
+    let leads = margin::leads(status);
     for host in &map.hosts {
-        let count = replicas(status, host.id).count();
-        let leads = replicas(status, host.id).filter(|replica| replica.leads).count();
+        let (count, leads) = (replicas(status, host.id).count(), leads.get(&host.id).unwrap_or(&0));
         let state = state_of(status, host);
         hosts.push(vec![host.name.clone(), host.address.clone(), state, count.to_string(), leads.to_string()]);
     }

@@ -96,7 +96,7 @@ impl Reader {
                     } else {
                         // Pause before the recall, never between it and the next attempt, when the data could be
                         // evicted again.
-                        self.pause_reading(&mut retry_budget).await?;
+                        self.pause_reading(&mut retry_budget, "the file's data keeps being moved").await?;
                         range
                     };
                     reads_through = !Box::pin(self.recall_for_read(&file, range, fetched)).await?;
@@ -106,16 +106,17 @@ impl Reader {
                     file.lock().known.clear();
                     stale += 1;
                     if stale > STALE_RETRIES {
-                        self.pause_reading(&mut retry_budget).await?;
+                        let reason = "the drives do not have the file's data; run 'forebay fsck'";
+                        self.pause_reading(&mut retry_budget, reason).await?;
                     }
                 }
             }
         }
     }
 
-    async fn pause_reading(&self, retry_budget: &mut Option<RetryBudget>) -> Result<(), ClientError> {
+    async fn pause_reading(&self, retry_budget: &mut Option<RetryBudget>, reason: &str) -> Result<(), ClientError> {
         let retry_budget = retry_budget.get_or_insert_with(|| RetryBudget::new(self.shards.cluster.options().timeout));
-        retry_budget.pause("the file's data keeps being moved").await
+        retry_budget.pause(reason).await
     }
 
     async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {

@@ -83,6 +83,8 @@ pub struct Plan {
     pub missing_drives: Vec<DriveId>,
     /// The placement groups that lack more drives than they have parity.
     pub unreadable_groups: usize,
+    /// Whether an earlier recovery has run, wholly or in part. The replicas no longer show what that one has lost.
+    pub recovered_before: bool,
     term: u64,
 }
 
@@ -96,6 +98,19 @@ pub enum PlanError {
         name: String,
         /// Its address.
         address: String,
+    },
+    /// A host that has lost its metadata was started with a drive of another host.
+    #[error(
+        "host {name} at {address} has a drive of host {owner}: stop it, empty its directory, create 'recover' there, \
+         and start it with its own name and drives"
+    )]
+    ForeignDrive {
+        /// Its name.
+        name: String,
+        /// Its address.
+        address: String,
+        /// The host that had the drive.
+        owner: String,
     },
     /// Two processes claim to be the same host.
     #[error("both {0} and {1} are host {2}: stop one of them")]
@@ -120,8 +135,12 @@ pub enum PlanError {
 fn entry_of<'a>(map: &'a ClusterMap, host: &RunningHost) -> Result<&'a HostEntry, PlanError> {
     let Identity { name, cluster, host: id, drives, .. } = &host.identity;
     let entry = if *cluster == Uuid::NIL {
-        let drive = map.drives.iter().find(|drive| drives.iter().any(|(uuid, _)| *uuid == drive.uuid));
-        map.host_named(name).filter(|entry| drive.is_none_or(|drive| drive.host == entry.id))
+        let known = map.drives.iter().filter(|drive| drives.iter().any(|(uuid, _)| *uuid == drive.uuid));
+        if let Some(owner) = known.filter_map(|drive| map.host(drive.host)).find(|owner| owner.name != *name) {
+            let (name, address, owner) = (name.clone(), host.address.clone(), owner.name.clone());
+            return Err(PlanError::ForeignDrive { name, address, owner });
+        }
+        map.host_named(name)
     } else {
         map.host(*id).filter(|_| *cluster == map.cluster)
     };
@@ -190,9 +209,10 @@ pub fn plan(old: &ClusterMap, running: &[RunningHost]) -> Result<Plan, PlanError
     let lacking = |drives: &[DriveId]| drives.iter().filter(|drive| missing_drives.contains(drive)).count();
     let unreadable_groups =
         old.groups.iter().filter(|group| lacking(&group.drives) > usize::from(group.geometry.parity)).count();
-    let terms = running.iter().flat_map(|host| &host.replicas).map(|replica| replica.term);
-    let term = terms.max().unwrap_or(0) + SKIPPED_TERMS;
-    Ok(Plan { map, hosts: fates, shards, returned_drives, missing_drives, unreadable_groups, term })
+    let terms = running.iter().flat_map(|host| &host.replicas).map(|replica| replica.term.max(replica.last.term));
+    let highest = terms.max().unwrap_or(0);
+    let (recovered_before, term) = (highest >= SKIPPED_TERMS, highest + SKIPPED_TERMS);
+    Ok(Plan { map, hosts: fates, shards, returned_drives, missing_drives, unreadable_groups, recovered_before, term })
 }
 
 impl Plan {

@@ -62,6 +62,30 @@ fn strangers_duplicates_and_shards_without_a_replica_are_refused() {
 }
 
 #[test]
+fn a_host_with_a_drive_of_another_is_refused_with_the_owner() {
+    let mut renamed = wiped(2);
+    renamed.identity.name = "new".into();
+    let mut with_both = wiped(3);
+    with_both.identity.drives.extend(wiped(2).identity.drives);
+    let mut with_both_in_order = wiped(2);
+    with_both_in_order.identity.drives.extend(wiped(3).identity.drives);
+    for (host, expected) in [(renamed, "h2"), (with_both, "h2"), (with_both_in_order, "h3")] {
+        let refusal = plan(&map(), &[survivor(1, 6, 9), host]).unwrap_err();
+        assert!(matches!(&refusal, PlanError::ForeignDrive { owner, .. } if owner == expected), "{refusal}");
+    }
+}
+
+#[test]
+fn a_second_run_knows_of_an_interrupted_recovery_whose_loss_it_cannot_see() {
+    let first = plan(&map(), &[survivor(1, 6, 90), wiped(2), wiped(3)]).unwrap();
+    assert!(first.is_lossy() && !first.recovered_before);
+    let mut promoted = survivor(1, first.term, 91);
+    promoted.replicas[0].voters = vec![HostId(1)];
+    let second = plan(&map(), &[promoted, wiped(2), wiped(3)]).unwrap();
+    assert!(!second.is_lossy() && second.recovered_before);
+}
+
+#[test]
 fn a_lossy_recovery_ends_all_sessions_and_skips_their_ids() {
     let kv = MemoryKv::new();
     kv.write(Cluster::first_batch(&map()), Durability::Flushed).unwrap();

@@ -161,7 +161,10 @@ fn cluster_recovers_from_one_replica_and_takes_its_drives_back() {
     at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &[RECOVERY]].concat());
     run(&at, FILL);
     at.check_sound().unwrap();
-    run(&at, "says 'nothing to recover' fb cluster recover");
+    run(
+        &at,
+        "says 'nothing to recover' fb cluster recover; test $(field 'j[\"recovered_before\"]' cluster recover) = False",
+    );
     erase_metadata(&mut at, &["s1", "s3"]);
     at.cluster.restart(&["s1", "s3"]).unwrap();
     run(
@@ -171,6 +174,7 @@ says 'ARE LOST' fb cluster recover --dry-run
 test "$(field 'j["rejoining_hosts"], len(j["returned_drives"])' cluster recover --dry-run)" = "['s1', 's3'] 2"
 refused --yes fb cluster recover
 if says 'shows when the replicas are copied' fb cluster recover --yes; then fail 'the copies are slow'; fi
+says 'MAY HAVE LOST CHANGES' fb cluster recover; says 'changes may be lost' fb events --category cluster
 fb fsck demo --repair
 mount_fs demo $M
 diff -r $T/want $M/data
@@ -203,6 +207,9 @@ fn host_that_missed_the_recovery_is_locked_out() {
     at.cluster.wait_down(&["s3"], Duration::from_secs(60)).unwrap();
     run(&at, "sleep 5; mount_fs demo $M; diff -r $T/want $M/data; fb fsck demo");
     assert_eq!(at.cluster.down().unwrap(), ["s3"]);
+    run(&at, "says 's3: locked out by a recovery' fb status; says 'served from parity' fb status; umount $M");
+    at.cluster.kill(&["s2", "s3"]).unwrap();
+    run(&at, "fb cluster recover --yes; within 30 says 's2, s3: the data of .* is UNREADABLE' fb status");
 }
 
 /// The survivor of the cluster group has missed a revocation, a new filesystem and changes of snapshots. Other hosts know

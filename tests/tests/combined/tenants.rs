@@ -1,5 +1,7 @@
 //! Downloads, restores and new master keys neither open nor lose anything.
 
+use std::time::Duration;
+
 use forebay_tests::cluster::MASTER_KEY;
 use forebay_tests::logs::provoked;
 use forebay_tests::{ClusterSettings, Mounted};
@@ -58,7 +60,7 @@ for dir in removed newer; do refused 'quota exceeded' noise $M/$dir/more 8M; don
 
 #[test]
 fn after_a_rewrap_the_old_master_key_can_go() {
-    let at = Mounted::start(1, &ClusterSettings { encrypt: true, ..small() }).unwrap();
+    let mut at = Mounted::start(1, &ClusterSettings { encrypt: true, ..small() }).unwrap();
     let install = |host: usize, file: &str| {
         run_on(
             &at.cluster,
@@ -109,6 +111,10 @@ rm $first; refused 'every manifest is gone' fb scrub
 forebay snapshot delete $(<one); fb scrub
 "#,
     );
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
+    at.cluster.kill(&["s3"]).unwrap();
+    at.cluster.wait_down(&["s3"], Duration::from_secs(60)).unwrap();
+    run(&at, "refused 'down .s3. may need an earlier master key' fb fs keys --master-key $T/both");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_cluster::{missing_hosts, no_room, racks_suffice};
-use forebay_types::{DriveId, HostId, ShardId};
+use forebay_types::{DriveId, HostId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::details::{ClusterDetails, DriveSpace};
@@ -22,10 +22,10 @@ impl Status {
     #[must_use]
     pub fn of_cluster(report: &ClusterStatus) -> Self {
         let reports: Reports<'_> = report.drives.iter().map(|stats| (stats.drive, stats)).collect();
-        let leaders = leaders(report);
+        let leads = super::margin::leads(report);
         let mut status = Self::of_map(&report.map, &reports);
         for host in &mut status.hosts {
-            host.leads = leaders.values().filter(|(_, leader)| leader.0 == host.id).count();
+            host.leads = leads.get(&HostId(host.id)).copied().unwrap_or(0);
         }
         for filesystem in &mut status.filesystems {
             filesystem.sessions = report.sessions.iter().filter(|(_, _, name, _)| *name == filesystem.name).count();
@@ -33,7 +33,7 @@ impl Status {
         status.sessions = report.sessions.len();
         [status.capacity, status.warm_capacity] = DriveClass::ALL.map(|class| capacity(report, class));
         status.background.balance = Progress::of_balance(report);
-        status.redundancy = Some(redundancy(report, report.map.shards.len().saturating_sub(leaders.len())));
+        status.redundancy = Some(redundancy(report, report.map.shards.len() - leads.values().sum::<usize>()));
         status.health = alerts::health(&alerts::evaluate(&status));
         status
     }
@@ -76,18 +76,6 @@ impl Status {
             ..Self::default()
         }
     }
-}
-
-/// Returns the term and host of each shard's leader. If several hosts claim to lead, the highest term wins.
-fn leaders(report: &ClusterStatus) -> BTreeMap<ShardId, (u64, HostId)> {
-    let mut leaders = BTreeMap::new();
-    for (host, replicas) in &report.replicas {
-        for replica in replicas.iter().filter(|replica| replica.leads) {
-            let known = leaders.entry(replica.shard).or_insert((replica.term, *host));
-            *known = (*known).max((replica.term, *host));
-        }
-    }
-    leaders
 }
 
 fn host(map: &ClusterMap, entry: &HostEntry, reports: &Reports<'_>) -> Host {

@@ -2,7 +2,7 @@
 //!
 //! A replica counts only if its host has reported it, and the cluster group lists none that has stalled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_cluster::UNREACHED_HOSTS;
 use forebay_types::{DriveId, HostId, ShardId};
@@ -22,8 +22,21 @@ pub(crate) fn replicas(report: &ClusterStatus, shard: ShardId) -> impl Iterator<
     live.filter_map(move |(host, all)| Some((*host, all.iter().find(|replica| replica.shard == shard)?)))
 }
 
-pub(crate) fn leader(report: &ClusterStatus, shard: ShardId) -> Option<&ReplicaStatus> {
-    replicas(report, shard).map(|(_, replica)| replica).filter(|replica| replica.leads).max_by_key(|leader| leader.term)
+/// A shard's leader and its replica. The last report of a host that is down does not count. If several hosts claim to
+/// lead, the highest term wins.
+#[must_use]
+pub fn leader(report: &ClusterStatus, shard: ShardId) -> Option<(HostId, &ReplicaStatus)> {
+    replicas(report, shard).filter(|(_, replica)| replica.leads).max_by_key(|(_, leader)| leader.term)
+}
+
+/// How many shards each host leads.
+#[must_use]
+pub fn leads(report: &ClusterStatus) -> BTreeMap<HostId, usize> {
+    let mut leads = BTreeMap::new();
+    for (host, _) in report.map.shards.iter().filter_map(|shard| leader(report, shard.id)) {
+        *leads.entry(host).or_default() += 1;
+    }
+    leads
 }
 
 /// The groups that have data, or may get some at any moment.
@@ -42,7 +55,7 @@ pub(crate) fn spare_slots(map: &ClusterMap, group: &PlacementGroup) -> Option<us
 /// The number of a shard's voters, and those without a working replica.
 fn lacking_voters(report: &ClusterStatus, shard: ShardId) -> Option<(usize, Vec<HostId>)> {
     let (voters, working) =
-        (&leader(report, shard)?.voters, BTreeSet::from_iter(replicas(report, shard).map(|it| it.0)));
+        (&leader(report, shard)?.1.voters, BTreeSet::from_iter(replicas(report, shard).map(|it| it.0)));
     Some((voters.len(), voters.iter().copied().filter(|host| !working.contains(host)).collect()))
 }
 
@@ -79,7 +92,7 @@ pub(crate) fn racks(report: &ClusterStatus, racks: &Racks) -> Vec<Rack> {
         let hosts: BTreeSet<HostId> = racks.iter().filter(|(_, its)| *its == name).map(|(host, _)| *host).collect();
         let left = without(map, &hosts);
         let keeps_majority = |shard: &ShardEntry| {
-            let voters = leader(report, shard.id).map_or(&[][..], |leader| &leader.voters);
+            let voters = leader(report, shard.id).map_or(&[][..], |(_, leader)| &leader.voters);
             let staying = replicas(report, shard.id).filter(|(host, _)| voters.contains(host) && !hosts.contains(host));
             staying.count() > voters.len() / 2
         };

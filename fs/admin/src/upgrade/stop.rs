@@ -61,7 +61,7 @@ pub(super) fn judge(before: &ClusterStatus, after: &ClusterStatus, hosts: &BTree
 fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
     let (mut leaderless, mut weak, mut lacking) = (0, 0, BTreeSet::new());
     for shard in after.map.shards.iter().map(|shard| shard.id) {
-        let (Some(earlier), Some(now)) = (leader(before, shard), leader(after, shard)) else {
+        let (Some((_, earlier)), Some((_, now))) = (leader(before, shard), leader(after, shard)) else {
             leaderless += 1;
             continue;
         };

@@ -31,6 +31,8 @@ const NEXT_STEPS: &str =
 const OLD_ACCESS: &str = "access: the settings may be old, so ALL CREDENTIALS ARE SUSPENDED, and all S3 keys. Check \
     the export rules and 'forebay cluster auth status', and then run 'forebay credential reinstate NAME' and 'forebay \
     s3 key reinstate ID'. A filesystem whose record is lost stays unreadable, because it may be encrypted";
+const EARLIER: &str = "an earlier or interrupted recovery MAY HAVE LOST CHANGES and suspended all credentials: \
+    'forebay events --category cluster' says whether it has";
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -149,6 +151,7 @@ fn as_json(plan: &Plan, is_done: bool) -> Value {
         "rejoining_hosts": names(plan, HostFate::Rejoins), "lost_hosts": names(plan, HostFate::Lost),
         "shards_without_majority": lossy_shards(plan), "returned_drives": ids(&plan.returned_drives),
         "missing_drives": ids(&plan.missing_drives), "unreadable_groups": plan.unreadable_groups,
+        "recovered_before": plan.recovered_before,
     })
 }
 
@@ -160,11 +163,12 @@ fn as_text(plan: &Plan) -> String {
     lines.extend(list(HostFate::Rejoins).map(|hosts| format!("hosts that rejoin, with {drives} drives: {hosts}")));
     lines.extend(list(HostFate::Lost).map(|hosts| format!("hosts that do not respond, and are locked out: {hosts}")));
     lines.push(match lossy_shards(plan).len() {
+        0 if plan.recovered_before => format!("metadata: every shard has a majority now, but {EARLIER}"),
         0 => "metadata: every shard has a majority, so nothing is lost".to_owned(),
         lossy => format!(
             "metadata: {lossy} of {} shards have no majority. Changes that did not reach a surviving replica ARE LOST, even \
              synced ones: the last moments before the failure, or more if a survivor was down. A file that was \
-             overwritten or evicted in that time MAY BE UNREADABLE. All sessions end, with their unsynced data",
+             overwritten, evicted or moved to other drives in that time MAY BE UNREADABLE. All sessions end, with their unsynced data",
             plan.shards.len()
         ),
     });
@@ -244,7 +248,10 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
         value["needed"] = false.into();
         output.print(&value, || {
             let state = "nothing to recover: every shard has a majority, and no host waits to rejoin";
-            format!("{state}\nif you have interrupted a recovery, it has finished: {NEXT_STEPS}")
+            match plan.recovered_before {
+                true => format!("{state}\n{EARLIER}\nif you have interrupted one, it has finished: {NEXT_STEPS}"),
+                false => state.to_owned(),
+            }
         });
         return Ok(());
     }

@@ -14,7 +14,7 @@ use forebay_tier::upload::Locator;
 use forebay_types::FsId;
 use forebay_wire::access::WrappedKey;
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::map::TierEntry;
+use forebay_wire::map::{HostState, TierEntry};
 use forebay_wire::tier::TierError;
 use serde::Serialize;
 
@@ -123,6 +123,14 @@ pub async fn show(connection: &Connection, arguments: Arguments, output: &Output
     anyhow::ensure!(
         needs.iter().all(|need| need.problem.is_none()),
         "some needs are unknown: remove no master key yet; if tiers need different settings, check each with --tier"
+    );
+    // A recovery from such a host's replica would bring an earlier wrapping back.
+    let down = map.hosts.iter().filter(|host| host.state == HostState::Down && !host.is_lost());
+    let down: Vec<&str> = down.map(|host| host.name.as_str()).collect();
+    anyhow::ensure!(
+        needs.is_empty() || down.is_empty(),
+        "the metadata of hosts that are down ({}) may need an earlier master key: remove none until they are up or removed",
+        down.join(", ")
     );
     Ok(())
 }
