@@ -98,7 +98,13 @@ pub(crate) async fn run(member: Arc<Member>) {
             Ok((work, note)) => {
                 running.remove(&work);
                 // If this is not committed, the catalog still lists the work, or the deletion of the cut.
-                member.group.handle(ClusterRequest::SnapshotNote(note), Caller::Host).await;
+                let reply = member.group.handle(ClusterRequest::SnapshotNote(note.clone()), Caller::Host).await;
+                // A deposed coordinator's cut fails because its successor has taken the snapshot.
+                if let (Work::Cut { fs, .. }, SnapshotNote::Failed { id, reason }, ClusterReply::Done { .. }) =
+                    (work, note, reply)
+                {
+                    tracing::warn!(%fs, snapshot = id.snapshot_number(), reason, "gave up a snapshot");
+                }
             }
             Err(error) if error.is_cancelled() => {}
             Err(error) => {
@@ -235,10 +241,7 @@ async fn cut(member: &Member, fs: FsId, id: FsId) -> SnapshotNote {
             CutProgress::Next { after_ms: 0 } => {}
             CutProgress::Next { after_ms } => sleep(Duration::from_millis(after_ms)).await,
             CutProgress::Taken => return SnapshotNote::Taken { id },
-            CutProgress::Failed(reason) => {
-                tracing::warn!(%fs, snapshot = id.snapshot_number(), reason, "gave up a snapshot");
-                return SnapshotNote::Failed { id, reason };
-            }
+            CutProgress::Failed(reason) => return SnapshotNote::Failed { id, reason },
         }
     }
 }
