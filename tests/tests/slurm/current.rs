@@ -200,7 +200,8 @@ fn long_a_poll_of_50_000_queued_jobs_fits_in_300_mib() {
         let log = stagerd.log_text();
         log.lines().filter_map(|line| Some(line.split_once("polled Slurm jobs=50000 ")?.1.to_owned())).collect()
     };
-    wait::until_true("five polls have listed every job", SOON, || polls().len() >= 5).unwrap();
+    // The stager pauses for a multiple of each poll's duration, which is long beside the soaks.
+    wait::until_true("five polls have listed every job", 5 * SOON, || polls().len() >= 5).unwrap();
     let status = fs::read_to_string(format!("/proc/{}/status", stagerd.pid())).unwrap();
     assert!(status.contains("forebay-stagerd"), "{status}");
     let first_number = |line: &str| line.split_whitespace().find_map(|word| word.parse::<u64>().ok());
