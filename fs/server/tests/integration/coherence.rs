@@ -44,36 +44,6 @@ async fn writes_are_visible_to_another_client_at_once() {
     assert_eq!(one.read(ino, 0, 1 << 20).await.unwrap().len(), 10);
 }
 
-/// Without the short TTL, every path lookup through a contended directory would need RPCs for the directory and the
-/// entry.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contended_directory_is_cached_for_a_short_ttl() {
-    const LOOKS: u64 = 2000;
-    let world = Testbed::start(Plan::SIX).await;
-    let (one, other) = (world.mount("one").await, world.mount("other").await);
-    let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
-    for n in 0..6 {
-        for (fs, who) in [(&one, "one"), (&other, "other")] {
-            fs.getattr(dir).await.unwrap();
-            fs.mkdir(&ROOT, dir, format!("{who}{n}").as_bytes(), 0o755).await.unwrap();
-        }
-    }
-    let before = one.cluster().answers();
-    for _ in 0..LOOKS {
-        assert_eq!(one.getattr(dir).await.unwrap().nlink, 14);
-        one.lookup(&ROOT, dir, b"other3").await.unwrap();
-    }
-    let asked = one.cluster().answers() - before;
-    assert!(asked < LOOKS, "{asked} requests for {} checks", 2 * LOOKS);
-    // The cached state is never stale.
-    for n in 0..50 {
-        one.getattr(dir).await.unwrap();
-        let made = other.mkdir(&ROOT, dir, format!("late{n}").as_bytes(), 0o755).await.unwrap().ino;
-        assert_eq!(one.getattr(dir).await.unwrap().nlink, 15 + n);
-        assert_eq!(one.lookup(&ROOT, dir, format!("late{n}").as_bytes()).await.unwrap().ino, made);
-    }
-}
-
 /// The writer's lease is revoked twice: for a read and then, during the resulting flush, for a change. Both must wait
 /// for the flush, or the reader would see old data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -399,3 +399,37 @@ fn read_write_opens_that_only_read_are_prefetched_and_still_may_write() {
         assert_eq!(writers().await, []);
     });
 }
+
+/// Without the short TTL, every path lookup through a contended directory would need RPCs for the directory and the
+/// entry.
+#[test]
+fn contended_directory_is_cached_for_a_short_ttl() {
+    crate::simulate(async || {
+        const LOOKS: u64 = 2000;
+        let world = Testbed::start(Plan::SIX).await;
+        let (one, other) = (world.mount("one").await, world.mount("other").await);
+        let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
+        for n in 0..6 {
+            for (fs, who) in [(&one, "one"), (&other, "other")] {
+                fs.getattr(dir).await.unwrap();
+                fs.mkdir(&ROOT, dir, format!("{who}{n}").as_bytes(), 0o755).await.unwrap();
+            }
+        }
+        let before = one.cluster().answers();
+        for _ in 0..LOOKS {
+            assert_eq!(one.getattr(dir).await.unwrap().nlink, 14);
+            one.lookup(&ROOT, dir, b"other3").await.unwrap();
+            // Cached reads take no simulated time, so no TTL would expire.
+            sleep(Duration::from_micros(100)).await;
+        }
+        let asked = one.cluster().answers() - before;
+        assert!(asked < LOOKS, "{asked} requests for {} checks", 2 * LOOKS);
+        // The cached state is never stale.
+        for n in 0..50 {
+            one.getattr(dir).await.unwrap();
+            let made = other.mkdir(&ROOT, dir, format!("late{n}").as_bytes(), 0o755).await.unwrap().ino;
+            assert_eq!(one.getattr(dir).await.unwrap().nlink, 15 + n);
+            assert_eq!(one.lookup(&ROOT, dir, format!("late{n}").as_bytes()).await.unwrap().ino, made);
+        }
+    });
+}
