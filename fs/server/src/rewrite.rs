@@ -204,7 +204,7 @@ pub(crate) fn is_rebuilding(map: &ClusterMap) -> bool {
 }
 
 /// Whether a host with a replica of the shard is down. That replica still names the old stripes, so if they were rewritten,
-/// a recovery from it would lose files that nobody has changed.
+/// a recovery from it would lose unmodified files.
 pub(crate) fn has_replica_down(map: &ClusterMap, shard: ShardId) -> bool {
     map.replicas(shard).any(|host| host.state != HostState::Up)
 }
