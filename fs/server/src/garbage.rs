@@ -12,6 +12,7 @@ use forebay_wire::chunk::{ChunkReply, ChunkRequest};
 use forebay_wire::meta::MetaError;
 
 use crate::host::Member;
+use crate::rewrite::has_replica_down;
 
 /// Interval between checks of the shards' garbage lists.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,8 +40,9 @@ impl Member {
             forebay_program::panics::inject("garbage");
             let led = self.metadata.led();
             sweeps.retain(|shard, _| led.contains(shard));
+            let kept = self.kept_for_recovery().await;
             for shard in led {
-                let stripes = match self.erasable_stripes(shard, sweeps.entry(shard).or_default()).await {
+                let stripes = match self.erasable_stripes(shard, sweeps.entry(shard).or_default(), &kept).await {
                     Ok(stripes) => stripes,
                     Err(error) => {
                         tracing::error!(%shard, %error, "garbage cannot be listed");
@@ -55,12 +57,25 @@ impl Member {
         }
     }
 
+    /// The rewritten stripes that a replica may still name. Writers that need their space come first.
+    async fn kept_for_recovery(&self) -> BTreeSet<StripeId> {
+        let map = self.map.get();
+        let kept = self.rewrites.kept.needed(|shard| has_replica_down(&map, shard));
+        if kept.is_empty() || self.is_short_of_space().await { BTreeSet::new() } else { kept }
+    }
+
     /// Returns the next garbage stripes whose grace period has ended and that no commit can revive.
-    async fn erasable_stripes(&self, shard: ShardId, sweep: &mut GarbageSweep) -> Result<Vec<StripeId>, MetaError> {
+    async fn erasable_stripes(
+        &self,
+        shard: ShardId,
+        sweep: &mut GarbageSweep,
+        kept: &BTreeSet<StripeId>,
+    ) -> Result<Vec<StripeId>, MetaError> {
         let now = (self.clock.nanos(), self.clock.wall());
         sweep.hastened = self.rewrites.hastened(shard);
         let due = self.metadata.read_applied(shard, |state| sweep.next_page(state, now, STRIPES_PER_ROUND));
-        let due = due.transpose()?.unwrap_or_default();
+        let mut due = due.transpose()?.unwrap_or_default();
+        due.retain(|stripe| !kept.contains(stripe));
         let mut erasable = Vec::new();
         for stripes in due.chunks(STRIPES_PER_FENCE) {
             let plan = || self.metadata.read_applied(shard, |state| state.plan_erasure(stripes)).transpose();

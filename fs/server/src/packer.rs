@@ -196,7 +196,10 @@ impl Packer {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
         self.member.wait_for_pack_rate(bytes, false).await;
         let begun = Instant::now();
-        let attr = fs.mover().repack(ino, class, part).await?;
+        let stripes = part.expect.iter().filter_map(|extent| extent.location.stripe()).map(|at| at.stripe).collect();
+        let repacked = fs.mover().repack(ino, class, part).await;
+        self.member.rewrites.kept.note(stripes, [ino.shard()].into());
+        let attr = repacked?;
         // Reading a part takes one request per extent, so record the latency per extent.
         self.member.rewrites.note_latency(begun.elapsed() / extents.max(1) as u32);
         self.counters.packed(extents, bytes);

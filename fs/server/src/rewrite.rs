@@ -8,6 +8,7 @@
 
 mod classes;
 mod copy;
+mod kept;
 mod plan;
 mod progress;
 mod survey;
@@ -23,6 +24,7 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::{BackgroundWork, DriveSpace};
 use forebay_wire::map::{ClusterMap, DriveClass, HostState};
 
+pub(crate) use self::kept::KeptStripes;
 use self::plan::{Batch, Goal, Reason, WarmGroups};
 pub(crate) use self::progress::Rewrites;
 use self::survey::{Census, ShardState};
@@ -97,11 +99,7 @@ impl Rewriter {
     /// What stripes should be like now. `None` while the cluster cannot write, or is below level 4.
     async fn goal(&self) -> Option<Goal> {
         let (details, map) = (self.member.details(DETAILS_AGE).await?, self.member.map.get());
-        let is_short_of_space = self.member.drives.stats().await.iter().any(|drive| {
-            drive.failure.is_empty()
-                && map.drive_class(drive.drive) == DriveClass::Hot
-                && drive.free_bytes < map.settings.spare_bytes(drive.capacity_bytes) + drive.capacity_bytes / SHORT_PART
-        });
+        let is_short_of_space = self.member.is_short_of_space().await;
         let writable = map.groups.iter().find(|group| group.writable)?.geometry;
         let groups = map.groups.iter().filter(|group| group.class() == DriveClass::Warm);
         let warm = WarmGroups {
@@ -126,13 +124,16 @@ impl Rewriter {
             if failures == FAILURES_MAX || !self.may_go_on(shard, goal, batch).await {
                 break;
             }
-            match self.copy(shard, batch).await {
+            let copied = self.copy(shard, batch).await;
+            // A batch that fails may have moved some of its data.
+            rewrites.kept.note(batch.stripes().collect(), batch.shards());
+            match copied {
                 Ok(()) => {
                     (has_moved, failures) = (true, 0);
                     self.counters.moved(batch.bytes());
                     rewrites.note_moved(shard, batch);
-                    let emptied = batch.sources.iter().map(|source| source.shape.stripe);
-                    rewrites.hasten(emptied.filter(|stripe| goal.is_short_of_space && state.is_settled(*stripe)));
+                    rewrites
+                        .hasten(batch.stripes().filter(|stripe| goal.is_short_of_space && state.is_settled(*stripe)));
                 }
                 Err(error) => {
                     failures += 1;
@@ -162,7 +163,7 @@ impl Rewriter {
             };
             // A rebuild comes first, unless it may need the space.
             let map = self.member.map.get();
-            let should_wait = is_rebuilding(&map) || has_replica_down(&map, shard);
+            let should_wait = is_rebuilding(&map) || batch.shards().iter().any(|user| has_replica_down(&map, *user));
             let is_urgent = batch.reason == Reason::Sparse && batch.to == DriveClass::Hot && now.is_short_of_space;
             if self.member.metadata.leads(shard).is_none()
                 || now.details.paused.contains(&BackgroundWork::Rewrite)
@@ -189,6 +190,16 @@ impl Rewriter {
 }
 
 impl Member {
+    /// Whether one of this host's hot drives is nearly full.
+    pub(crate) async fn is_short_of_space(&self) -> bool {
+        let map = self.map.get();
+        self.drives.stats().await.iter().any(|drive| {
+            drive.failure.is_empty()
+                && map.drive_class(drive.drive) == DriveClass::Hot
+                && drive.free_bytes < map.settings.spare_bytes(drive.capacity_bytes) + drive.capacity_bytes / SHORT_PART
+        })
+    }
+
     /// The space of all drives of a class, if the cluster group knows it.
     pub(crate) async fn space(&self, class: DriveClass) -> Option<DriveSpace> {
         let request = if class == DriveClass::Hot { ClusterRequest::Space } else { ClusterRequest::WarmSpace };

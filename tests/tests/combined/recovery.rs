@@ -189,6 +189,32 @@ sync $M/data/after
     run(&at, "remount; diff -r $T/want $M/data");
 }
 
+/// The stripes are due for compaction while the only survivor is down.
+#[test]
+fn long_recovery_from_a_stale_replica_keeps_the_files_of_sparse_stripes() {
+    let mut at = start();
+    at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &[RECOVERY]].concat());
+    run(
+        &at,
+        r#"
+fb cluster set --pause rewrite
+for n in {100..399}; do noise $T/want/$n 30K; done
+cp -r $T/want $M/data
+sync -f $M/data; remount
+rm {$T/want,$M/data}/??[1-9]
+umount $M
+within 60 fb cluster host ok-to-stop s3
+"#,
+    );
+    at.cluster.kill(&["s3"]).unwrap();
+    // Longer than a survey and the grace period of garbage.
+    run(&at, "within 60 fb cluster set --resume rewrite; sleep 75");
+    erase_metadata(&mut at, &["s1", "s2"]);
+    at.cluster.restart(&["s1", "s2", "s3"]).unwrap();
+    run(&at, "fb cluster recover --yes; fb fsck demo --repair; mount_fs demo $M; diff -r $T/want $M/data");
+    at.check_sound().unwrap();
+}
+
 /// A host that comes back with its old replicas must not form a second cluster or undo the recovery.
 #[test]
 fn host_that_missed_the_recovery_is_locked_out() {

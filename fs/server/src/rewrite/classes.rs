@@ -55,7 +55,7 @@ impl Rewriter {
                     Err(_) => {}
                 }
             }
-            moved.unfinished.extend(batch.sources.iter().map(|source| source.shape.stripe));
+            moved.unfinished.extend(batch.stripes());
         }
         // A survey drops stripes when it has found too many references, so they get another turn after any progress.
         let missed = request.stripes.iter().filter(|stripe| !surveyed.contains(stripe));

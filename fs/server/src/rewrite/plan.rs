@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use forebay_erasure::StripeLayout;
 use forebay_meta::StripeUse;
-use forebay_types::{FsId, Geometry, InodeId, LifetimeClass, PgId, StripeId, limits};
+use forebay_types::{FsId, Geometry, InodeId, LifetimeClass, PgId, ShardId, StripeId, limits};
 use forebay_wire::details::ClusterDetails;
 use forebay_wire::map::DriveClass;
 use forebay_wire::meta::dedup::StripeShape;
@@ -198,6 +198,17 @@ impl Batch {
     /// The bytes to copy.
     pub fn bytes(&self) -> u64 {
         self.sources.iter().map(Source::bytes).sum()
+    }
+
+    /// The stripes to empty.
+    pub fn stripes(&self) -> impl Iterator<Item = StripeId> {
+        self.sources.iter().map(|source| source.shape.stripe)
+    }
+
+    /// The shards that own or reference those stripes.
+    pub fn shards(&self) -> BTreeSet<ShardId> {
+        let users = self.sources.iter().flat_map(|source| &source.references).map(|reference| reference.ino.shard());
+        users.chain(self.stripes().map(|stripe| stripe.shard())).collect()
     }
 
     pub fn is_in_snapshot(&self) -> bool {

@@ -11,15 +11,19 @@ use forebay_types::{Geometry, HostId, PgId, ShardId, StripeId};
 use forebay_wire::map::{ClusterMap, DriveClass};
 use forebay_wire::stats;
 
+use super::KeptStripes;
 use super::plan::{Batch, Left, Reason};
 use crate::host::Member;
 
 /// The time after which an emptied stripe is off the drives.
-const ERASED_AFTER: Duration = Duration::from_secs(ERASE_GRACE_SECS as u64 + 5);
+pub(super) const ERASED_AFTER: Duration = Duration::from_secs(ERASE_GRACE_SECS as u64 + 5);
 /// Rewrites count as stalled when they have only failed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(600);
 
-pub(crate) struct Rewrites(Mutex<State>);
+pub(crate) struct Rewrites {
+    state: Mutex<State>,
+    pub kept: KeptStripes,
+}
 
 struct State {
     left: BTreeMap<ShardId, Left>,
@@ -47,11 +51,12 @@ impl Rewrites {
     pub fn new(host: HostId, map: &ClusterMap) -> Self {
         let (throttle, turn) = (Throttle::new(map.settings.pack_bytes_per_sec), host.0 as usize * 7);
         let (left, recent, hastened) = Default::default();
-        Self(Mutex::new(State { left, moving_bytes: 0, recent, hastened, failing_since: None, throttle, turn }))
+        let state = State { left, moving_bytes: 0, recent, hastened, failing_since: None, throttle, turn };
+        Self { state: Mutex::new(state), kept: KeptStripes::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The host's counters.

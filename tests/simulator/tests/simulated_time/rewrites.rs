@@ -154,6 +154,82 @@ fn compaction_and_defragmentation_wait_while_a_replica_of_the_shard_is_down() {
     });
 }
 
+/// The index of a host that has a replica of `shard`, does not lead it, and has none of `other`.
+async fn follower(bed: &Testbed, shard: ShardId, other: Option<ShardId>) -> usize {
+    let map = bed.status().await.map;
+    let is_in_other = |id| other.is_some_and(|other| map.replicas(other).any(|host| host.id == id));
+    let host = map.replicas(shard).skip(1).find(|host| !is_in_other(host.id)).unwrap();
+    bed.addresses().iter().position(|address| *address == host.address).unwrap()
+}
+
+#[test]
+fn compaction_waits_while_a_replica_of_a_borrowing_shard_is_down() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan { hosts: 5, ..Plan::THREE }).await;
+        let shared = Shared::make(&bed, FILESYSTEM).await;
+        let host = follower(&bed, ShardId(2), Some(ShardId(1))).await;
+        bed.kill(host);
+        make_all(&shared.fs, shared.dirs[0], 1000..1001, Shared::content).await;
+        // Nothing announces that a rewrite has not begun.
+        sleep(Duration::from_secs(10)).await;
+        pause(&bed, false).await;
+        sleep(Duration::from_secs(40)).await;
+        pause(&bed, true).await;
+        bed.restart(host).await;
+        assert_eq!(counted(&bed, stats::MOVED_BYTES).await, 0);
+        pause(&bed, false).await;
+        wait_for("compaction", 120, async || counted(&bed, stats::MOVED_BYTES).await > 0).await;
+    });
+}
+
+/// Kills a follower of the file's shard as soon as the file's first extent has moved. The follower may have failed earlier,
+/// for all that the leader knows.
+async fn old_stripe_is_kept(bed: &mut Testbed, fs: &Filesystem, ino: InodeId) {
+    let first = async || fs.mover().extents_of(ino, ByteRange::new(0, 1)).await.unwrap().1.remove(0);
+    let old = first().await;
+    let data = fs.mover().read_extent(&old).await.unwrap();
+    let host = follower(bed, ino.shard(), None).await;
+    pause(bed, false).await;
+    wait_for("the rewrite", 120, async || first().await != old).await;
+    bed.kill(host);
+    // Nothing announces that an erasure has not begun.
+    sleep(Duration::from_secs(90)).await;
+    let reader = bed.mount_within("reader", Duration::from_secs(10)).await;
+    assert!(reader.mover().read_extent(&old).await.unwrap() == data);
+    let kept_bytes = raw_bytes(bed).await;
+    bed.restart(host).await;
+    wait_for("the erasure", 120, async || raw_bytes(bed).await < kept_bytes * 3 / 4).await;
+}
+
+#[test]
+fn compacted_stripes_stay_until_a_replica_that_failed_meanwhile_returns() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan::THREE).await;
+        pause(&bed, true).await;
+        let fs = bed.mount_delegating("writer").await;
+        let dir = directory_of(&fs, ShardId(1)).await;
+        make_all(&fs, dir, 0..Shared::FILES, Shared::content).await;
+        remove_all(&fs, dir, (0..Shared::FILES).filter(|n| n % 4 > 0)).await;
+        let ino = fs.lookup(&ROOT, dir, b"0").await.unwrap().ino;
+        old_stripe_is_kept(&mut bed, &fs, ino).await;
+    });
+}
+
+#[test]
+fn defragmented_stripes_stay_until_a_replica_that_failed_meanwhile_returns() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan::THREE).await;
+        pause(&bed, true).await;
+        let fs = bed.mount("writer").await;
+        let ino = make(&fs, directory_of(&fs, ShardId(1)).await, "ragged", Bytes::new()).await;
+        for n in 0..100 {
+            fs.write(ino, u64::from(n) * 24_000, pattern(24_000, n)).await.unwrap();
+            fs.sync_all().await.unwrap();
+        }
+        old_stripe_is_kept(&mut bed, &fs, ino).await;
+    });
+}
+
 #[test]
 fn long_failovers_during_a_rewrite_lose_and_leak_nothing() {
     crate::simulate(async || {
