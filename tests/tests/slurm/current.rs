@@ -176,11 +176,13 @@ fn long_a_poll_of_50_000_queued_jobs_fits_in_300_mib() {
     let at = start("MaxJobCount=60000\nMaxArraySize=1001\nSlurmctldDebug=error\nMessageTimeout=100\n");
     at.site.stagerd.kill().unwrap();
     // Updating an array's tasks gives each its own job record, far faster than 50,000 calls of sbatch.
-    // On a busy machine, scontrol can give up on one of the last updates before slurmctld has answered.
+    // scontrol gives up if slurmctld takes long to answer, as on a busy machine, so each update is small.
     let fill = "for _ in $(seq 50); do
         id=$(sbatch --parsable --hold --array=0-999 --job-name=train-resnet50-sweep --wrap true)
-        update() { scontrol update \"jobid=${id}_[0-998]\" comment=queued; }
-        update || update
+        for tasks in 0-249 250-499 500-749 750-998; do
+            update() { scontrol update \"jobid=${id}_[$tasks]\" comment=queued; }
+            update || update
+        done
     done";
     let controller = at.lab.node("ctl");
     controller.command("/bin/bash").args(["-euc", fill]).user(&User::alice()).deadline(10 * SOON).run().unwrap();
