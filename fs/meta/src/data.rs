@@ -3,6 +3,7 @@
 pub(crate) mod dedup;
 pub(crate) mod extents;
 pub(crate) mod loans;
+pub(crate) mod moved;
 pub(crate) mod pins;
 pub(crate) mod placement;
 pub(crate) mod ragged;

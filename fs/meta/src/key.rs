@@ -40,6 +40,7 @@
 //! | `d` | fs 4 | empty: the filesystem is deleted, or is being deleted |
 //! | `e` | fs 4 | the filesystem's deduplication totals |
 //! | `h` | fs 4, hash 32 | [hint](crate::data::dedup) that says where a block is stored |
+//! | `k` | stripe 16 | the shards whose data was [moved](crate::data::moved) out of the stripe |
 //! | `r` | fs 4, copy 4, snapshot 4 | empty: the shard has begun that clone or restore |
 //! | `s` | fs 4 | the filesystem's snapshots, its pause and its cursors |
 //! | `t` | | empty: the shard has allocated tagged stripes |
@@ -211,6 +212,9 @@ impl Keys {
     }
     pub fn stripe(self, stripe: StripeId) -> Key {
         self.table(b'S', &[&stripe.to_bytes()])
+    }
+    pub fn moved(self, stripe: StripeId) -> Key {
+        self.table(b'k', &[&stripe.to_bytes()])
     }
     pub fn loan(self, loan: &Loan) -> Key {
         let TxnId { source, number } = loan.txn;

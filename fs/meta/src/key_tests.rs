@@ -44,6 +44,7 @@ fn key_encoding_is_stable() {
         (keys.session(SessionId(10)), "6d01025a000000000000000a"),
         (keys.loan(&loan), "6d010262 00000006010200000000000000000007 000c 000000000000000d"),
         (keys.cluster(b"a"), "6d01026361"),
+        (keys.moved(stripe), "6d01026b 00000006010200000000000000000007"),
         (Keys(StatePrefix::N, ShardId(0x0102)).applied(), "6e010241"),
         (slot_in_use(ShardId(0x0102)), "6c0102"),
     ];

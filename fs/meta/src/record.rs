@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use forebay_types::{
-    Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, Space, Timestamp,
+    Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, ShardId, Space,
+    Timestamp,
 };
 use forebay_wire::meta::dedup::{DedupTotals, Hint};
 use forebay_wire::meta::{Loan, MetaReply, QuotaState, TxnId};
@@ -65,6 +66,7 @@ impl Record for ExtentRecord {}
 impl Record for Hint {}
 impl Record for Loan {}
 impl Record for MetaReply {}
+impl Record for MovedRecord {}
 impl Record for QuotaState {}
 impl Record for FragmentedRecord {}
 impl Record for ReplyRecord {}
@@ -246,6 +248,12 @@ pub(crate) struct StripeRecord {
     pub missing: u64,
     /// The number of [cross-shard references](crate::data::loans) to it recorded here.
     pub loans: u32,
+}
+
+/// The mark of a stripe that data was [moved](crate::data::moved) out of.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct MovedRecord {
+    pub shards: BTreeSet<ShardId>,
 }
 
 /// The current drive of a placement group slot that was reassigned.

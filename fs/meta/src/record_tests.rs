@@ -92,6 +92,7 @@ fn golden_bytes() {
     check::<Counters>(&mut golden, "counters");
     check::<StripeRecord>(&mut golden, "stripe");
     check::<Loan>(&mut golden, "loan");
+    check::<MovedRecord>(&mut golden, "moved stripe");
     check::<SlotRecord>(&mut golden, "slot");
     check::<Space>(&mut golden, "usage");
     check::<BudgetRecord>(&mut golden, "budget");

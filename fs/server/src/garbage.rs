@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_meta::GarbageSweep;
@@ -22,6 +22,8 @@ const STRIPES_PER_ROUND: usize = 8192;
 const STRIPES_PER_FENCE: usize = 1024;
 /// Maximum chunks per delete request.
 const CHUNKS_PER_REQUEST: usize = 1024;
+/// The time that a replica gets to catch up after its host has returned.
+const CATCH_UP: Duration = Duration::from_secs(35);
 /// Timeout of a delete request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -35,14 +37,15 @@ impl Member {
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut partly = ErasedChunks::new();
         let mut sweeps: BTreeMap<ShardId, GarbageSweep> = BTreeMap::new();
+        let mut last_down = BTreeMap::new();
         loop {
             timer.tick().await;
             forebay_program::panics::inject("garbage");
             let led = self.metadata.led();
             sweeps.retain(|shard, _| led.contains(shard));
-            let kept = self.kept_for_recovery().await;
+            let awaited = self.awaited_shards(&mut last_down).await;
             for shard in led {
-                let stripes = match self.erasable_stripes(shard, sweeps.entry(shard).or_default(), &kept).await {
+                let stripes = match self.erasable_stripes(shard, sweeps.entry(shard).or_default(), &awaited).await {
                     Ok(stripes) => stripes,
                     Err(error) => {
                         tracing::error!(%shard, %error, "garbage cannot be listed");
@@ -57,11 +60,17 @@ impl Member {
         }
     }
 
-    /// The rewritten stripes that a replica may still name. Writers that need their space come first.
-    async fn kept_for_recovery(&self) -> BTreeSet<StripeId> {
+    /// The shards with a replica that may still reference rewritten stripes. Writers that need their space come first.
+    /// `last_down` has the time at which each of these shards last had a replica down.
+    async fn awaited_shards(&self, last_down: &mut BTreeMap<ShardId, Instant>) -> BTreeSet<ShardId> {
         let map = self.map.get();
-        let kept = self.rewrites.kept.needed(|shard| has_replica_down(&map, shard));
-        if kept.is_empty() || self.is_short_of_space().await { BTreeSet::new() } else { kept }
+        let shards = (0..).take(map.shards.len()).map(ShardId);
+        last_down.extend(shards.filter(|shard| has_replica_down(&map, *shard)).map(|shard| (shard, Instant::now())));
+        last_down.retain(|_, at| at.elapsed() <= CATCH_UP);
+        if last_down.is_empty() || self.is_short_of_space().await {
+            return BTreeSet::new();
+        }
+        last_down.keys().copied().collect()
     }
 
     /// Returns the next garbage stripes whose grace period has ended and that no commit can revive.
@@ -69,13 +78,15 @@ impl Member {
         &self,
         shard: ShardId,
         sweep: &mut GarbageSweep,
-        kept: &BTreeSet<StripeId>,
+        awaited: &BTreeSet<ShardId>,
     ) -> Result<Vec<StripeId>, MetaError> {
         let now = (self.clock.nanos(), self.clock.wall());
         sweep.hastened = self.rewrites.hastened(shard);
-        let due = self.metadata.read_applied(shard, |state| sweep.next_page(state, now, STRIPES_PER_ROUND));
-        let mut due = due.transpose()?.unwrap_or_default();
-        due.retain(|stripe| !kept.contains(stripe));
+        let due = self.metadata.read_applied(shard, |state| {
+            let due = sweep.next_page(state, now, STRIPES_PER_ROUND)?;
+            if awaited.is_empty() { Ok(due) } else { state.without_moved(&due, awaited) }
+        });
+        let due = due.transpose()?.unwrap_or_default();
         let mut erasable = Vec::new();
         for stripes in due.chunks(STRIPES_PER_FENCE) {
             let plan = || self.metadata.read_applied(shard, |state| state.plan_erasure(stripes)).transpose();

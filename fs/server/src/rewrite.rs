@@ -2,13 +2,12 @@
 //!
 //! That compacts sparse stripes, converts stripes to the cluster's erasure code, and empties oversized placement groups.
 //! A round makes a [`survey`] of each shard, derives a [`plan`], and [copies](copy) it batch by batch. Shared data is
-//! copied once, and files, clones and snapshots go on sharing it. Nothing is persisted: a new leader starts with a survey.
+//! copied once, and files, clones and snapshots go on sharing it. No progress is stored: a new leader starts with a survey.
 //!
 //! Data stays on its class of drives, unless a mover asks for it to be moved ([`classes`]).
 
 mod classes;
 mod copy;
-mod kept;
 mod plan;
 mod progress;
 mod survey;
@@ -24,7 +23,6 @@ use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::{BackgroundWork, DriveSpace};
 use forebay_wire::map::{ClusterMap, DriveClass, HostState};
 
-pub(crate) use self::kept::KeptStripes;
 use self::plan::{Batch, Goal, Reason, WarmGroups};
 pub(crate) use self::progress::Rewrites;
 use self::survey::{Census, ShardState};
@@ -124,10 +122,7 @@ impl Rewriter {
             if failures == FAILURES_MAX || !self.may_go_on(shard, goal, batch).await {
                 break;
             }
-            let copied = self.copy(shard, batch).await;
-            // A batch that fails may have moved some of its data.
-            rewrites.kept.note(batch.stripes().collect(), batch.shards());
-            match copied {
+            match self.mark_and_copy(shard, batch).await {
                 Ok(()) => {
                     (has_moved, failures) = (true, 0);
                     self.counters.moved(batch.bytes());
@@ -194,9 +189,11 @@ impl Member {
     pub(crate) async fn is_short_of_space(&self) -> bool {
         let map = self.map.get();
         self.drives.stats().await.iter().any(|drive| {
+            let wanted_bytes = map.settings.spare_bytes(drive.capacity_bytes) + drive.capacity_bytes / SHORT_PART;
             drive.failure.is_empty()
                 && map.drive_class(drive.drive) == DriveClass::Hot
-                && drive.free_bytes < map.settings.spare_bytes(drive.capacity_bytes) + drive.capacity_bytes / SHORT_PART
+                // A very small drive refuses writers while it reports more free space than that.
+                && (drive.free_bytes < wanted_bytes || forebay_cluster::is_full(&map, drive))
         })
     }
 

@@ -1,6 +1,6 @@
 //! The calls with which a host rewrites stripes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_cache::{Run, build_stripe_pieces};
@@ -59,6 +59,15 @@ impl MoverOps<'_> {
             MetaReply::Dedup(DedupReply::Pinned(_)) => Err(Errno::Again.into()),
             _ => Err(unexpected()),
         }
+    }
+
+    /// Records that extents in `shards` are about to stop referencing `stripes`, though their files do not change.
+    pub async fn mark_moved(self, stripes: BTreeSet<StripeId>, shards: BTreeSet<ShardId>) -> Result<(), ClientError> {
+        for owner in BTreeSet::from_iter(stripes.iter().map(|stripe| stripe.shard())) {
+            let stripes = stripes.iter().filter(|stripe| stripe.shard() == owner).copied().collect();
+            self.send(owner, MutateOp::Rewrite(RewriteOp::MarkMoved { stripes, shards: shards.clone() })).await?;
+        }
+        Ok(())
     }
 
     /// Points extents of this filesystem in one shard, each given by its file and offset, at the copies of their data.

@@ -14,6 +14,7 @@ use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::MetaError;
 
 use crate::data::loans;
+use crate::data::moved;
 use crate::data::pins;
 use crate::data::slots;
 use crate::error::Fault;
@@ -232,6 +233,7 @@ pub(crate) fn erased(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault>
         if let Some(StripeRecord { state: StripeState::Garbage(at), .. }) = tx.stripe(*stripe)? {
             tx.delete(tx.keys.garbage(at, *stripe));
             tx.delete(tx.keys.stripe(*stripe));
+            moved::unmark(tx, *stripe)?;
         }
     }
     Ok(())

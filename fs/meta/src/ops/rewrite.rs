@@ -16,7 +16,7 @@ use forebay_wire::xattr;
 
 use super::allocate;
 use crate::data::references::stored_run;
-use crate::data::{pins, stripes};
+use crate::data::{moved, pins, stripes};
 use crate::error::Fault;
 use crate::record::{ExtentRecord, decode};
 use crate::snapshot::versions;
@@ -31,6 +31,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, op: &RewriteOp) -> Result<Met
         RewriteOp::Admit { shape, receipts } => admit(tx, m, shape, receipts)?,
         RewriteOp::Repoint { runs, extents } => repoint(tx, m.fs, runs, extents)?,
         RewriteOp::RepointEvicted { from, to, runs, extents } => repoint_evicted(tx, (from, to), runs, extents)?,
+        RewriteOp::MarkMoved { stripes, shards } => moved::mark(tx, stripes, shards)?,
     }
     Ok(MetaReply::Done)
 }

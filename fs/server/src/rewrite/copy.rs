@@ -25,6 +25,12 @@ const GROUPS_TRIED: usize = 4;
 type Extents = BTreeMap<(InodeId, u64), BTreeSet<StoredRun>>;
 
 impl Rewriter {
+    /// The same as [`Self::copy`], but the old stripes are kept for a replica that misses the move.
+    pub(super) async fn mark_and_copy(&self, shard: ShardId, batch: &Batch) -> Result<(), ClientError> {
+        self.stores.filesystem(batch.fs).await?.mover().mark_moved(batch.stripes().collect(), batch.shards()).await?;
+        self.copy(shard, batch).await
+    }
+
     /// After an error, the caller must end the sessions.
     pub(super) async fn copy(&self, shard: ShardId, batch: &Batch) -> Result<(), ClientError> {
         let fs = self.stores.filesystem(batch.fs).await?;

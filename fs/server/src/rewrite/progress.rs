@@ -11,18 +11,16 @@ use forebay_types::{Geometry, HostId, PgId, ShardId, StripeId};
 use forebay_wire::map::{ClusterMap, DriveClass};
 use forebay_wire::stats;
 
-use super::KeptStripes;
 use super::plan::{Batch, Left, Reason};
 use crate::host::Member;
 
 /// The time after which an emptied stripe is off the drives.
-pub(super) const ERASED_AFTER: Duration = Duration::from_secs(ERASE_GRACE_SECS as u64 + 5);
+const ERASED_AFTER: Duration = Duration::from_secs(ERASE_GRACE_SECS as u64 + 5);
 /// Rewrites count as stalled when they have only failed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(600);
 
 pub(crate) struct Rewrites {
     state: Mutex<State>,
-    pub kept: KeptStripes,
 }
 
 struct State {
@@ -52,7 +50,7 @@ impl Rewrites {
         let (throttle, turn) = (Throttle::new(map.settings.pack_bytes_per_sec), host.0 as usize * 7);
         let (left, recent, hastened) = Default::default();
         let state = State { left, moving_bytes: 0, recent, hastened, failing_since: None, throttle, turn };
-        Self { state: Mutex::new(state), kept: KeptStripes::default() }
+        Self { state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

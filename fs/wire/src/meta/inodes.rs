@@ -88,6 +88,7 @@ impl MutateOp {
             }
             Self::MakeRoot
             | Self::Rewrite(RewriteOp::Allocate { .. } | RewriteOp::Admit { .. } | RewriteOp::RepointEvicted { .. })
+            | Self::Rewrite(RewriteOp::MarkMoved { .. })
             | Self::AllocateStripes { .. }
             | Self::AllocateTaggedStripes { .. }
             | Self::GiveUpStripes { .. }

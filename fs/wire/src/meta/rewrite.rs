@@ -2,8 +2,10 @@
 //!
 //! `docs/internals/data-path.md` has the design.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use forebay_types::{ByteRange, FsId, Geometry, InodeId, LifetimeClass, ObjectRef, PgId, StripeId, StripeRef};
+use forebay_types::{ByteRange, FsId, Geometry, InodeId, LifetimeClass, ObjectRef, PgId, ShardId, StripeId, StripeRef};
 use serde::{Deserialize, Serialize};
 
 use super::dedup::StripeShape;
@@ -53,6 +55,14 @@ pub enum RewriteOp {
         runs: Vec<(ByteRange, u64)>,
         /// Each extent's filesystem, file and offset; at most [`EXTENTS_PER_REPOINT`].
         extents: Vec<(FsId, InodeId, u64)>,
+    },
+    /// Record that data is about to be moved out of stripes of this shard. As garbage, they then wait for the replicas
+    /// that may have missed the move.
+    MarkMoved {
+        /// The old stripes.
+        stripes: Vec<StripeId>,
+        /// The shards whose rows the move changes.
+        shards: BTreeSet<ShardId>,
     },
 }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
-use forebay_testbed::directories::{directory_of, make, read};
+use forebay_testbed::directories::{directory_of, leader, make, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{FILESYSTEM, Plan, Testbed};
-use forebay_types::{ByteRange, Compression, Cred, Errno, FsId, InodeId, ShardId};
+use forebay_types::{ByteRange, Compression, Cred, Errno, Extent, FsId, InodeId, ShardId};
 use forebay_wire::access::{AccessChange, NewFilesystem};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::details::BackgroundWork;
@@ -182,23 +182,55 @@ fn compaction_waits_while_a_replica_of_a_borrowing_shard_is_down() {
     });
 }
 
-/// Kills a follower of the file's shard as soon as the file's first extent has moved. The follower may have failed earlier,
-/// for all that the leader knows.
-async fn old_stripe_is_kept(bed: &mut Testbed, fs: &Filesystem, ino: InodeId) {
+/// Kills `host` as soon as the file's first extent has moved, and returns the old extent with its data. The host may have
+/// failed earlier, for all that the leader knows.
+async fn kill_during_the_move(bed: &mut Testbed, host: usize, fs: &Filesystem, ino: InodeId) -> (Extent, Bytes) {
     let first = async || fs.mover().extents_of(ino, ByteRange::new(0, 1)).await.unwrap().1.remove(0);
     let old = first().await;
     let data = fs.mover().read_extent(&old).await.unwrap();
-    let host = follower(bed, ino.shard(), None).await;
     pause(bed, false).await;
     wait_for("the rewrite", 120, async || first().await != old).await;
     bed.kill(host);
     // Nothing announces that an erasure has not begun.
     sleep(Duration::from_secs(90)).await;
+    (old, data)
+}
+
+async fn is_readable(bed: &Testbed, (extent, data): &(Extent, Bytes)) -> bool {
     let reader = bed.mount_within("reader", Duration::from_secs(10)).await;
-    assert!(reader.mover().read_extent(&old).await.unwrap() == data);
+    reader.mover().read_extent(extent).await.is_ok_and(|read| read == *data)
+}
+
+async fn old_stripe_is_kept(bed: &mut Testbed, host: usize, fs: &Filesystem, ino: InodeId) {
+    let old = kill_during_the_move(bed, host, fs, ino).await;
+    assert!(is_readable(bed, &old).await, "the first leader has erased the stripe");
+    for other in (0..bed.addresses().len()).filter(|other| *other != host) {
+        bed.kill(other);
+        bed.restart(other).await;
+    }
+    sleep(Duration::from_secs(90)).await;
+    assert!(is_readable(bed, &old).await, "a later leader has erased the stripe");
     let kept_bytes = raw_bytes(bed).await;
     bed.restart(host).await;
     wait_for("the erasure", 120, async || raw_bytes(bed).await < kept_bytes * 3 / 4).await;
+    assert!(!is_readable(bed, &old).await);
+}
+
+/// Returns a file in a sparse stripe of shard 1.
+async fn make_sparse(fs: &Filesystem) -> InodeId {
+    let dir = directory_of(fs, ShardId(1)).await;
+    make_all(fs, dir, 0..Shared::FILES, Shared::content).await;
+    remove_all(fs, dir, (0..Shared::FILES).filter(|n| n % 4 > 0)).await;
+    fs.lookup(&ROOT, dir, b"0").await.unwrap().ino
+}
+
+async fn make_fragmented(fs: &Filesystem, dir: InodeId) -> InodeId {
+    let ino = make(fs, dir, "ragged", Bytes::new()).await;
+    for n in 0..100 {
+        fs.write(ino, u64::from(n) * 24_000, pattern(24_000, n)).await.unwrap();
+        fs.sync_all().await.unwrap();
+    }
+    ino
 }
 
 #[test]
@@ -207,11 +239,8 @@ fn compacted_stripes_stay_until_a_replica_that_failed_meanwhile_returns() {
         let mut bed = Testbed::start(Plan::THREE).await;
         pause(&bed, true).await;
         let fs = bed.mount_delegating("writer").await;
-        let dir = directory_of(&fs, ShardId(1)).await;
-        make_all(&fs, dir, 0..Shared::FILES, Shared::content).await;
-        remove_all(&fs, dir, (0..Shared::FILES).filter(|n| n % 4 > 0)).await;
-        let ino = fs.lookup(&ROOT, dir, b"0").await.unwrap().ino;
-        old_stripe_is_kept(&mut bed, &fs, ino).await;
+        let (ino, host) = (make_sparse(&fs).await, follower(&bed, ShardId(1), None).await);
+        old_stripe_is_kept(&mut bed, host, &fs, ino).await;
     });
 }
 
@@ -221,12 +250,50 @@ fn defragmented_stripes_stay_until_a_replica_that_failed_meanwhile_returns() {
         let mut bed = Testbed::start(Plan::THREE).await;
         pause(&bed, true).await;
         let fs = bed.mount("writer").await;
-        let ino = make(&fs, directory_of(&fs, ShardId(1)).await, "ragged", Bytes::new()).await;
-        for n in 0..100 {
-            fs.write(ino, u64::from(n) * 24_000, pattern(24_000, n)).await.unwrap();
-            fs.sync_all().await.unwrap();
+        let ino = make_fragmented(&fs, directory_of(&fs, ShardId(1)).await).await;
+        let host = follower(&bed, ShardId(1), None).await;
+        old_stripe_is_kept(&mut bed, host, &fs, ino).await;
+    });
+}
+
+#[test]
+fn lender_keeps_defragmented_stripes_for_a_replica_of_the_borrower() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan { hosts: 5, ..Plan::THREE }).await;
+        pause(&bed, true).await;
+        let fs = bed.mount("writer").await;
+        let (lender, borrower) = (ShardId(1), ShardId(2));
+        let dir = directory_of(&fs, lender).await;
+        let source = make_fragmented(&fs, dir).await;
+        let copy = make(&fs, directory_of(&fs, borrower).await, "copy", Bytes::new()).await;
+        assert_eq!(fs.copy_range(source, ByteRange::new(0, 2_400_000), (copy, 0), false).await.unwrap(), 2_400_000);
+        fs.unlink(&ROOT, dir, b"ragged").await.unwrap();
+        fs.sync_all().await.unwrap();
+        let (_, extents) = fs.mover().extents_of(copy, ByteRange::new(0, 1)).await.unwrap();
+        assert_eq!(extents[0].location.stripe().unwrap().stripe.shard(), lender);
+        assert_ne!(leader(&fs, lender).await.0, leader(&fs, borrower).await.0);
+        let host = follower(&bed, borrower, Some(lender)).await;
+        old_stripe_is_kept(&mut bed, host, &fs, copy).await;
+    });
+}
+
+#[test]
+fn kept_stripes_are_erased_when_writers_need_their_space() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan { drive_bytes: 64 << 20, ..Plan::THREE }).await;
+        pause(&bed, true).await;
+        let fs = bed.mount_delegating("writer").await;
+        let (ino, host) = (make_sparse(&fs).await, follower(&bed, ShardId(1), None).await);
+        let old = kill_during_the_move(&mut bed, host, &fs, ino).await;
+        assert!(is_readable(&bed, &old).await);
+        // With one host down, each of the other two stores all of this. It fits only without the kept stripes.
+        let dir = directory_of(&fs, ShardId(2)).await;
+        for n in 0..40 {
+            make_all(&fs, dir, n..n + 1, |n| pattern(1 << 20, n)).await;
+            // The collector looks at the free space once a second.
+            sleep(Duration::from_secs(1)).await;
         }
-        old_stripe_is_kept(&mut bed, &fs, ino).await;
+        assert!(!is_readable(&bed, &old).await);
     });
 }
 

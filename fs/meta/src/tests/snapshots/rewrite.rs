@@ -1,12 +1,13 @@
 //! The steps of a rewrite, for live files and their snapshots.
 
 use bytes::Bytes;
-use forebay_types::{ByteRange, Cred, Errno, FsId, InodeId, LifetimeClass, StripeId, StripeRef};
+use forebay_types::{ByteRange, Cred, Errno, FsId, InodeId, LifetimeClass, ShardId, StripeId, StripeRef};
 use forebay_wire::meta::dedup::{DedupOp, StripeShape};
 use forebay_wire::meta::rewrite::{MovedRun, REWRITE_PIN, RewriteOp, StoredRun};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, ReadOp, XattrWhen};
 
 use super::{ROOT, S0, id, read, take, unlink, write};
+use crate::Input;
 use crate::record::StripeState;
 use crate::tests::bytes::{allocate, commit, extent, frame_at, receipts, stripe_at};
 use crate::tests::shared_stripes::references;
@@ -74,6 +75,25 @@ fn files_and_snapshots_move_together_and_free_the_old_stripe() {
     assert_eq!((references(&world, new).len(), is_garbage(&world, old)), (3, true));
     assert_eq!(world.attr(plain), forebay_types::Attr { version: before.version + 1, ..before });
     world.check();
+}
+
+#[test]
+fn marks_of_moves_add_up_and_end_with_their_stripe() {
+    let mut world = World::new(1, 1);
+    let [a, b] = ["a", "b"].map(|name| world.create(&ROOT, InodeId::ROOT, name, 0o644));
+    let (marked, other) = (write(&mut world, a, 0, 100), write(&mut world, b, 0, 100));
+    let mark =
+        |shard| MutateOp::Rewrite(RewriteOp::MarkMoved { stripes: vec![marked], shards: [ShardId(shard)].into() });
+    let without = |world: &World, shard| world.hosts[0].shard.without_moved(&[marked, other], &[ShardId(shard)].into());
+    assert_eq!(world.errno(&Cred { uid: 5, ..ROOT }, S0, mark(3)), Some(Errno::NotPermitted));
+    world.ok(&ROOT, S0, mark(1));
+    world.ok(&ROOT, S0, mark(2));
+    write(&mut world, a, 0, 100);
+    world.check();
+    assert_eq!([1, 2, 3].map(|shard| without(&world, shard).unwrap()), [vec![other], vec![other], vec![marked, other]]);
+    world.submit(S0, Input::Erased { stripes: vec![marked] });
+    world.ok(&ROOT, S0, mark(1));
+    assert_eq!(without(&world, 1).unwrap(), [marked, other]);
 }
 
 #[test]
