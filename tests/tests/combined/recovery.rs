@@ -234,6 +234,7 @@ fn host_that_missed_the_recovery_is_locked_out() {
     run(&at, "sleep 5; mount_fs demo $M; diff -r $T/want $M/data; fb fsck demo");
     assert_eq!(at.cluster.down().unwrap(), ["s3"]);
     run(&at, "says 's3: locked out by a recovery' fb status; says 'served from parity' fb status; umount $M");
+    run(&at, "refused 's3: locked out by a recovery' fb scrub --status");
     at.cluster.kill(&["s2", "s3"]).unwrap();
     run(&at, "fb cluster recover --yes; within 30 says 's2, s3: the data of .* is UNREADABLE' fb status");
 }

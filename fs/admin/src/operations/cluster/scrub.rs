@@ -6,6 +6,7 @@ use clap::Args;
 use forebay_client::Cluster;
 use forebay_net::{NetError, call_cluster};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::map::HostEntry;
 use forebay_wire::scrub::{ScrubFindings, ScrubReport, ScrubStatus};
 use futures::future::join_all;
 
@@ -62,9 +63,7 @@ impl Operation for Scrub {
         {
             anyhow::bail!("scrubs are paused: run 'forebay cluster set --resume scrub' first");
         }
-        let hosts =
-            join_all(map.hosts.iter().map(|host| one(cluster.clone(), host.name.clone(), host.address.clone(), *self)))
-                .await;
+        let hosts = join_all(map.hosts.iter().map(|host| one(cluster.clone(), host, *self))).await;
         let clean = self.no_wait || hosts.iter().all(is_clean);
         Ok(replies::Scrub { clean, hosts: hosts.iter().map(host_reply).collect() })
     }
@@ -108,7 +107,12 @@ impl Watch {
     }
 }
 
-async fn one(cluster: Cluster, name: String, address: String, wanted: Scrub) -> Host {
+async fn one(cluster: Cluster, host: &HostEntry, wanted: Scrub) -> Host {
+    let (name, address) = (host.name.clone(), host.address.clone());
+    if host.is_lost() {
+        let reply = Err("locked out by a recovery, so it was not scrubbed: see 'forebay alerts'".into());
+        return Host { name, address, reply, findings: ScrubFindings::default() };
+    }
     let mut watch = Watch::default();
     let mut reply = loop {
         let reply = ask(&cluster, &address, !wanted.status && watch.begins(), !wanted.no_cold_reads).await;
