@@ -267,6 +267,8 @@ pub struct Redundancy {
     pub leaderless_shards: usize,
     /// Hosts that are missing for a full set of metadata replicas.
     pub metadata_hosts_missing: usize,
+    /// Metadata shards with fewer replicas than their hosts should have, because the others are still being copied.
+    pub copying_shards: usize,
     /// Hosts that are up, and have a metadata replica that applies no entries.
     pub stalled_hosts: Vec<String>,
     /// How many more hosts can fail, whichever they are.

@@ -117,3 +117,16 @@ fn a_host_that_is_down_leads_no_shard() {
     let after = crate::status::Status::of_cluster(&report);
     assert_eq!((after.hosts[place].leads, after.redundancy.unwrap().leaderless_shards), (0, before.hosts[place].leads));
 }
+
+#[test]
+fn replicas_that_are_still_being_copied_raise_an_alert() {
+    let cause = |report: &ClusterStatus| {
+        let alerts = crate::alerts::evaluate(&crate::status::Status::of_cluster(report));
+        alerts.into_iter().find(|alert| alert.code == "metadata-degraded").map(|alert| alert.cause)
+    };
+    let mut report = healthy(3, 2, 1);
+    assert_eq!(cause(&report), None);
+    let leader = &mut report.replicas[0].1[0];
+    leader.learners = leader.voters.split_off(1);
+    assert_eq!(cause(&report).unwrap(), "the replicas of 1 metadata shard are still being copied");
+}

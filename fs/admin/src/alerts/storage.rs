@@ -235,6 +235,9 @@ fn redundancy(state: &Redundancy, found: &mut Findings) {
     if state.metadata_hosts_missing > 0 {
         let cause = format!("metadata lacks {} for its replicas", count(state.metadata_hosts_missing, "host"));
         warn("metadata-degraded", cause, "add a host, or bring one back");
+    } else if state.copying_shards > 0 {
+        let cause = format!("the replicas of {} are still being copied", count(state.copying_shards, "metadata shard"));
+        warn("metadata-degraded", cause, "stop no host until this ends; if it stays, see the hosts' logs");
     }
     if let Some(host) = &state.no_room_for_host {
         let cause = format!("if {host} failed, the other hosts would lack the space to rebuild its data");

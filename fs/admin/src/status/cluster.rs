@@ -169,6 +169,7 @@ fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
         writable: map.groups.iter().any(|group| group.writable),
         leaderless_shards,
         metadata_hosts_missing: missing_hosts(map),
+        copying_shards: super::margin::copying_shards(report),
         stalled_hosts: super::margin::stalled_hosts(report),
         tolerated_failures: super::margin::tolerated_failures(report),
         awaited_drives: waiting.len() - blocked_drives,

@@ -67,6 +67,14 @@ pub(crate) fn stalled_hosts(report: &ClusterStatus) -> Vec<String> {
     heard.filter_map(|(host, _)| Some(report.map.host(*host)?.name.clone())).collect()
 }
 
+/// The number of shards with fewer voters than the map gives them, as after a recovery. A move adds a voter first.
+pub(crate) fn copying_shards(report: &ClusterStatus) -> usize {
+    let is_short = |shard: &&ShardEntry| {
+        leader(report, shard.id).is_some_and(|(_, leader)| leader.voters.len() < shard.replicas.len())
+    };
+    report.map.shards.iter().filter(is_short).count()
+}
+
 /// How many more hosts can fail, whichever they are. That is not known of any while stripes await their repair, or a shard
 /// has not reported its own.
 #[must_use]
