@@ -1,5 +1,5 @@
 //! Measures the cluster group's core in large clusters: the time for heartbeats, ticks and a host failure, and the
-//! message sizes. Run `cargo bench -p forebay-cluster`; `docs/performance.md` has the results.
+//! message sizes. Run `cargo bench -p forebay-cluster`.
 
 use std::time::{Duration, Instant};
 

@@ -170,7 +170,7 @@ fn assert_endings_outlive_min_job_age(by_time_limit: bool) {
     }
 }
 
-/// Prints the cost of a poll, for docs/performance.md. Memory is checked; time depends on the machine.
+/// Prints the cost of a poll. Memory is checked; time depends on the machine.
 #[test]
 fn long_a_poll_of_50_000_queued_jobs_fits_in_300_mib() {
     let at = start("MaxJobCount=60000\nMaxArraySize=1001\nSlurmctldDebug=error\nMessageTimeout=100\n");
