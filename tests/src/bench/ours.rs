@@ -121,8 +121,14 @@ impl Place for Ours {
             |name: &str| stats["total"][name].as_f64().ok_or_else(|| LabError::Lab(format!("counts no {name}")));
         let each = |name, units, count| Counter { name, units, count, of: None };
         let put = total("store_put_bytes")?;
+        // A shard's own `applied` is null while it has no leader.
+        let furthest = |shard: &Value| {
+            let replicas = shard["applied_by"].as_array().into_iter().flatten();
+            replicas.filter_map(|replica| replica["applied"].as_f64()).fold(0.0, f64::max)
+        };
+        let log_entries = status["shards"].as_array().into_iter().flatten().map(furthest).sum();
         Ok(vec![
-            each("log_entries", ("entries/op", "entries/GiB"), sum(&status["shards"], "applied")),
+            each("log_entries", ("entries/op", "entries/GiB"), log_entries),
             each("client_requests", ("requests/op", "requests/GiB"), total("client_requests")?),
             each("host_requests", ("requests/op", "requests/GiB"), total("host_requests")?),
             each("log_flushes", ("flushes/op", "flushes/GiB"), total("store_log_flushes")?),
