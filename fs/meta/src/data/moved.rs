@@ -1,6 +1,6 @@
 //! Marks of the stripes that a rewrite or a defragmentation has moved data out of.
 //!
-//! A replica that has missed the move still references the old stripe for files that nobody has modified, and a recovery
+//! A replica that has missed the move still references the old stripe for files that no client has modified, and a recovery
 //! from that replica needs it. The shard that allocated the stripe stores the mark before the move, and deletes it with
 //! the stripe's record. A mark only delays the erasure, so a damaged one counts as absent.
 
