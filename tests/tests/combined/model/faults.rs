@@ -68,10 +68,12 @@ impl Run {
         let reserve =
             "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - $(uneven)))M $M/ballast; }";
         // A stripe needs room on each drive of its group, so what the others have beyond the fullest one is not certain.
-        let uneven = r#"uneven() { field '(lambda free: sum(free) - len(free) * min(free) >> 20)([it["free_bytes"] for it in j["drives"]])' status; }"#;
+        // New stripes also avoid a drive that seems slow, as one can on a busy machine.
+        let uneven = r#"uneven() { field '(lambda free, well: sum(free) - len(well) * min(well) >> 20)(
+            [it["free_bytes"] for it in j["drives"]], [it["free_bytes"] for it in j["drives"] if it["health"] == "well"])' status; }"#;
         println!(
             "{}",
-            self.shell(0, &format!("{uneven}; {reserve}; within 60 reserve; echo drives differ by $(uneven) MiB"))
+            self.shell(0, &format!("{uneven}; {reserve}; (within 60 reserve) || fail \"$(df -BM $M; fb status -v)\"; echo drives differ by $(uneven) MiB"))
         );
         self.shell(0, "mkdir $M/rest; setfattr -n trusted.forebay.hold.fill -v 1 $M/rest; fill $M/rest; rm $M/rest/[12]; sync $M/rest");
         self.write_until(&dir, ErrorKind::StorageFull);
