@@ -63,7 +63,7 @@ impl Operation for Scrub {
         {
             anyhow::bail!("scrubs are paused: run 'forebay cluster set --resume scrub' first");
         }
-        let hosts = join_all(map.hosts.iter().map(|host| one(cluster.clone(), host, *self))).await;
+        let hosts = join_all(map.hosts.iter().map(|host| one(connection, cluster.clone(), host, *self))).await;
         let clean = self.no_wait || hosts.iter().all(is_clean);
         Ok(replies::Scrub { clean, hosts: hosts.iter().map(host_reply).collect() })
     }
@@ -107,7 +107,7 @@ impl Watch {
     }
 }
 
-async fn one(cluster: Cluster, host: &HostEntry, wanted: Scrub) -> Host {
+async fn one(connection: &Connection, cluster: Cluster, host: &HostEntry, wanted: Scrub) -> Host {
     let (name, address) = (host.name.clone(), host.address.clone());
     if host.is_lost() {
         let reply = Err("locked out by a recovery, so it was not scrubbed: see 'forebay alerts'".into());
@@ -118,6 +118,9 @@ async fn one(cluster: Cluster, host: &HostEntry, wanted: Scrub) -> Host {
         let reply = ask(&cluster, &address, !wanted.status && watch.begins(), !wanted.no_cold_reads).await;
         if wanted.status || wanted.no_wait || watch.on_reply(&reply) {
             break reply;
+        }
+        if let (1, Err(error)) = (watch.misses, &reply) {
+            connection.frontend.notice(&format!("waiting up to 2 minutes for host {name}: {error}"));
         }
         // Hosts report the progress of a scrub only when asked.
         tokio::time::sleep(POLL).await;
