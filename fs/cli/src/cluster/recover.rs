@@ -167,8 +167,9 @@ fn as_text(plan: &Plan) -> String {
         0 => "metadata: every shard has a majority, so nothing is lost".to_owned(),
         lossy => format!(
             "metadata: {lossy} of {} shards have no majority. Changes that did not reach a surviving replica ARE LOST, even \
-             synced ones: the last moments before the failure, or more if a survivor was down. A file that was \
-             overwritten, evicted or moved to other drives in that time MAY BE UNREADABLE. All sessions end, with their unsynced data",
+             synced ones: the last moments before the failure, or more if a survivor was down. A file that was deleted, \
+             overwritten, evicted or moved to other drives in that time MAY BE UNREADABLE. So may ANY FILE if a survivor was \
+             down for longer than the rebuild delay. All sessions end, with their unsynced data",
             plan.shards.len()
         ),
     });
