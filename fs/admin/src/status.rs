@@ -74,7 +74,18 @@ impl Status {
     pub fn counters(&self) -> Vec<HostStats> {
         self.hosts.iter().filter_map(|host| host.counters.clone()).collect()
     }
+
+    /// The degraded stripes that no rebuild can repair, because too few of their chunks are left.
+    #[must_use]
+    pub fn lost_stripes(&self) -> u64 {
+        let counters = self.hosts.iter().filter_map(|host| host.counters.as_ref());
+        counters.map(|counters| counters.get(forebay_cluster::LOST_STRIPES)).sum()
+    }
 }
+
+/// What to do about [lost stripes](Status::lost_stripes). A file can still be read if its own chunks are left.
+pub const LOST_DATA_REMEDY: &str =
+    "'forebay fsck FS' lists the files: copy those that can still be read, then remove or replace them all";
 
 /// The verdict on an installation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, JsonSchema)]

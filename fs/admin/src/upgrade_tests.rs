@@ -26,7 +26,7 @@ fn healthy(hosts: u8, data: u8, parity: u8) -> ClusterStatus {
 }
 
 fn reasons(before: &ClusterStatus, after: &ClusterStatus, host: u32) -> String {
-    stop::judge(before, after, &[HostId(host)].into()).join("; ")
+    stop::judge(before, after, 0, &[HostId(host)].into()).join("; ")
 }
 
 #[test]
@@ -46,6 +46,16 @@ fn a_second_host_may_not_stop() {
         assert!(found.contains(expected), "{found}");
     }
     assert_eq!(reasons(&before, &after, down.0), "", "it is stopped already");
+}
+
+#[test]
+fn lost_stripes_do_not_count_as_awaiting_repair() {
+    let mut status = healthy(3, 2, 1);
+    status.rebuild.lacking.push((ShardId(0), 7));
+    let reasons = |lost| stop::judge(&status, &status, lost, &[HostId(1)].into());
+    let lost = |stripes| format!("{stripes} stripes cannot be repaired; {}", crate::status::LOST_DATA_REMEDY);
+    assert_eq!(reasons(5), [&lost(5), "2 stripes lack chunks, and could become unreadable: wait for their repair"]);
+    assert_eq!(reasons(9), [lost(7)]);
 }
 
 #[test]

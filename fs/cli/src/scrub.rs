@@ -63,7 +63,7 @@ fn as_text(hosts: &[HostScrub]) -> String {
     }
     if hosts.iter().flat_map(|host| host.last.iter().flatten()).any(|last| last.damaged + last.absent > 0) {
         notes.push(
-            "damaged and absent chunks are rebuilt from the rest of their stripes: see LACKING in 'forebay status'"
+            "damaged and absent chunks are rebuilt from the rest of their stripes: see LACKING and LOST in 'forebay status'"
                 .into(),
         );
     }

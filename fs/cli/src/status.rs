@@ -286,7 +286,7 @@ fn as_text(
         lines.push(format!("CAUTION {}: no answer, so counted as failed", silent.join(", ")));
     }
     lines.extend(margin::weaknesses(judged, &Default::default()).iter().map(|reason| format!("CAUTION {reason}")));
-    lines.extend(redundancy::lines(status));
+    lines.extend(redundancy::lines(status, judged.lost_stripes()));
     lines.extend(background::lines(judged));
     lines.extend(draining(status));
     let slow: Vec<&str> = map.hosts.iter().filter(|host| host.slow).map(|host| host.name.as_str()).collect();
@@ -311,8 +311,8 @@ fn as_text(
     }
     if corrupt > 0 {
         lines.push(format!(
-            "CORRUPT {corrupt} corrupt chunks found since the hosts started; they are repaired unless LACKING is \
-             shown (see -v)"
+            "CORRUPT {corrupt} corrupt chunks found since the hosts started; they are repaired unless LACKING or \
+             LOST is shown (see -v)"
         ));
     }
     for fs in &map.filesystems {

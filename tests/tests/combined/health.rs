@@ -74,6 +74,9 @@ noise $T/want 3M; cat $T/want >$M/thesis; chown alice $M/thesis; fb fs snapshot 
         r#"
 mount_fs demo $M timeo=3; refused . dd if=$M/thesis of=/dev/null bs=1M iflag=direct; remount
 within 60 says 'data-lost' fb alerts; says CRITICAL fb status --check
+within 60 says '^LOST .*forebay fsck' fb status
+within 60 says 'cannot be repaired' fb cluster host ok-to-stop s3
+promises_no_repair() { ! says 'LACKING [0-9]' fb status && ! says data-degraded fb alerts; }; within 60 promises_no_repair
 within 60 says '^/thesis: 3145728 of its 3145728 bytes.*user alice' fb fsck demo
 refused '/.snapshots/monday/thesis' fb fsck demo; refused 'have lost data' fb fs snapshot restore demo monday </dev/null
 cat $T/want >$M/new; mv $M/new $M/thesis; remount; cmp $T/want $M/thesis

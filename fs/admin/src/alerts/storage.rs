@@ -46,15 +46,14 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     for entry in &status.drives {
         drive(entry, found);
     }
-    let counters = status.hosts.iter().filter_map(|host| host.counters.as_ref());
-    let lost: u64 = counters.map(|counters| counters.get(forebay_cluster::LOST_STRIPES)).sum();
+    let lost = status.lost_stripes();
     if lost > 0 {
         let cause = format!("data is lost: too few chunks are left of {}", count(lost as usize, "stripe"));
-        found.add(Critical, "data-lost", "cluster", cause, "'forebay fsck FS' lists the files: remove or replace them");
+        found.add(Critical, "data-lost", "cluster", cause, crate::status::LOST_DATA_REMEDY);
     }
     if let Some(state) = &status.redundancy {
         availability(state, found);
-        redundancy(state, found);
+        redundancy(state, lost, found);
         racks(&status.racks, state.racks_suffice, found);
     }
     background(&status.background, found);
@@ -208,14 +207,15 @@ fn availability(state: &Redundancy, found: &mut Findings) {
     }
 }
 
-fn redundancy(state: &Redundancy, found: &mut Findings) {
+fn redundancy(state: &Redundancy, lost_stripes: u64, found: &mut Findings) {
     let mut warn = |code, cause, remedy| found.add(Warning, code, "cluster", cause, remedy);
     let mut parts = Vec::new();
     if state.awaited_drives + state.blocked_drives > 0 {
         parts.push(format!("{} down or leaving", count(state.awaited_drives + state.blocked_drives, "drive")));
     }
-    if state.degraded_stripes > 0 {
-        parts.push(format!("{} with missing chunks", count(state.degraded_stripes as usize, "stripe")));
+    let repairable = state.degraded_stripes.saturating_sub(lost_stripes);
+    if repairable > 0 {
+        parts.push(format!("{} with missing chunks", count(repairable as usize, "stripe")));
     }
     if let Some(rebuild) = &state.rebuild {
         let left = rebuild.eta_s.map_or_else(String::new, |left| format!(", about {} left", short_duration(left)));

@@ -74,6 +74,12 @@ pub fn lacking(status: &ClusterStatus) -> u64 {
     status.rebuild.lacking.iter().map(|(_, stripes)| stripes).sum()
 }
 
+/// Splits the [`lacking`] stripes. The hosts count the lost ones at another moment, so that number may be too high.
+pub fn repairable_and_lost(status: &ClusterStatus, lost_stripes: u64) -> (u64, u64) {
+    let lacking = lacking(status);
+    (lacking.saturating_sub(lost_stripes), lost_stripes.min(lacking))
+}
+
 /// Returns the bytes done, the total bytes, and the estimated seconds left if there is an estimate.
 pub fn progress<'a>(status: &ClusterStatus, slots: impl IntoIterator<Item = &'a Slot<'a>>) -> (u64, u64, Option<u64>) {
     let sum = |(done, total), slot: &Slot<'_>| (done + slot.done_bytes(), total + slot.total_bytes());

@@ -15,8 +15,9 @@ use forebay_wire::map::{ClusterMap, HostState};
 use futures::future::join_all;
 
 use super::{HOST_TIMEOUT, report};
-use crate::status::collect_hosts;
 use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups, weaknesses, without};
+use crate::status::slots::repairable_and_lost;
+use crate::status::{LOST_DATA_REMEDY, collect_hosts};
 
 /// Time between the two reports. Every live host sends at least two heartbeats in it.
 const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
@@ -25,7 +26,7 @@ const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
 pub async fn reasons_not_to_stop(cluster: &Cluster, hosts: &BTreeSet<HostId>) -> Result<Vec<String>, ClientError> {
     let before = report(cluster).await?;
     // Before the pause, so that the second report has what a finished check of a drive has found.
-    let weaknesses = weaknesses(&collect_hosts(cluster).await, hosts);
+    let status = collect_hosts(cluster).await;
     let mut silent = silent_hosts(cluster, &before.map).await;
     tokio::time::sleep(BETWEEN_REPORTS).await;
     let mut after = report(cluster).await?;
@@ -34,7 +35,7 @@ pub async fn reasons_not_to_stop(cluster: &Cluster, hosts: &BTreeSet<HostId>) ->
     for entry in after.map.hosts.iter_mut().filter(|entry| silent.contains(&entry.id)) {
         entry.state = HostState::Down;
     }
-    Ok([judge(&before, &after, hosts), weaknesses].concat())
+    Ok([judge(&before, &after, status.lost_stripes(), hosts), weaknesses(&status, hosts)].concat())
 }
 
 /// Returns the hosts that count as up, but do not reply.
@@ -51,10 +52,15 @@ async fn silent_hosts(cluster: &Cluster, map: &ClusterMap) -> BTreeSet<HostId> {
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-pub(super) fn judge(before: &ClusterStatus, after: &ClusterStatus, hosts: &BTreeSet<HostId>) -> Vec<String> {
+pub(super) fn judge(
+    before: &ClusterStatus,
+    after: &ClusterStatus,
+    lost_stripes: u64,
+    hosts: &BTreeSet<HostId>,
+) -> Vec<String> {
     let without = without(&after.map, hosts);
     let mut reasons = metadata(before, after, &without);
-    reasons.extend(data(after, &without));
+    reasons.extend(data(after, lost_stripes, &without));
     reasons
 }
 
@@ -90,7 +96,7 @@ fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap)
     reasons
 }
 
-fn data(report: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
+fn data(report: &ClusterStatus, lost_stripes: u64, without: &ClusterMap) -> Vec<String> {
     let mut reasons = Vec::new();
     let unreadable = used_groups(report).filter(|group| spare_slots(without, group).is_none()).count();
     if unreadable > 0 {
@@ -99,7 +105,10 @@ fn data(report: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
              up and rebuilt"
         ));
     }
-    let degraded = crate::status::slots::lacking(report);
+    let (degraded, lost) = repairable_and_lost(report, lost_stripes);
+    if lost > 0 {
+        reasons.push(format!("{lost} stripes cannot be repaired; {LOST_DATA_REMEDY}"));
+    }
     if degraded > 0 {
         reasons.push(format!("{degraded} stripes lack chunks, and could become unreadable: wait for their repair"));
     }

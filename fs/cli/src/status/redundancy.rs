@@ -1,6 +1,7 @@
 //! The redundancy part of `forebay status`: what is degraded, rebuild progress, and why a rebuild is blocked.
 
-use forebay_admin::status::slots::{lacking, progress, slots};
+use forebay_admin::status::LOST_DATA_REMEDY;
+use forebay_admin::status::slots::{lacking, progress, repairable_and_lost, slots};
 use forebay_cluster::{metadata_is_fully_replicated, missing_hosts, no_room, replica_count};
 use forebay_stager::core::short_duration;
 use forebay_types::DriveId;
@@ -53,7 +54,7 @@ pub fn as_json(status: &ClusterStatus) -> Value {
 }
 
 /// The redundancy status as lines of text; empty if everything is fully redundant and no slot is moving.
-pub fn lines(status: &ClusterStatus) -> Vec<String> {
+pub fn lines(status: &ClusterStatus, lost_stripes: u64) -> Vec<String> {
     let slots = slots(status);
     let mut lines = Vec::new();
     let (balanced, lost): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| slot.is_whole(&status.map));
@@ -101,9 +102,14 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
         0 => {}
         n => lines.push(format!("UNKNOWN the leaders of {n} shards have not yet reported their degraded stripes")),
     }
-    match lacking(status) {
-        0 => {}
-        n => lines.push(format!("LACKING {n} stripes are missing chunks; they are repaired when their drives are up")),
+    let (repairable, lost) = repairable_and_lost(status, lost_stripes);
+    if repairable > 0 {
+        lines.push(format!(
+            "LACKING {repairable} stripes are missing chunks; they are repaired when their drives are up"
+        ));
+    }
+    if lost > 0 {
+        lines.push(format!("LOST    {lost} stripes cannot be repaired; {LOST_DATA_REMEDY}"));
     }
     lines
 }

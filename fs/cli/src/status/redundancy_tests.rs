@@ -17,7 +17,7 @@ fn status() -> ClusterStatus {
 #[test]
 fn healthy_cluster_prints_nothing() {
     let status = status();
-    assert!(lines(&status).is_empty());
+    assert!(lines(&status, 0).is_empty());
     assert_eq!(as_json(&status)["whole"], true);
 }
 
@@ -39,7 +39,7 @@ fn shows_progress_rate_and_stall_reasons() {
     };
     status.rebuild.slots = vec![told(0, 1 << 20, ""), told(1, 1 << 19, "drive-7 is full")];
     status.rebuild.bytes_per_sec = 1 << 18;
-    let said = lines(&status).join("\n");
+    let said = lines(&status, 0).join("\n");
     assert!(
         said.contains("1.50 MiB of 2.00 MiB") && said.contains("(75 %)") && said.contains("about 2 s left"),
         "{said}"
@@ -62,7 +62,7 @@ fn shows_why_a_rebuild_is_waiting() {
         Waiting { drive: DriveId(99), slots: 1, what: WaitsFor::Spare },
     ];
     status.rebuild.lacking = vec![(ShardId(0), 4), (ShardId(1), 3)];
-    let said = lines(&status).join("\n");
+    let said = lines(&status, 0).join("\n");
     assert!(said.contains("drive-3 of s3 is down: its 24 slots") && said.contains("10 min"), "{said}");
     assert!(said.contains("drive-4 of s4 has 9 slots") && said.contains("Add a host"), "{said}");
     assert!(said.contains("drive-99 (removed)") && said.contains("LACKING 7 stripes"), "{said}");
@@ -75,7 +75,7 @@ fn warns_of_too_few_hosts_for_metadata() {
     status.map.hosts.iter_mut().take(3).for_each(|host| host.state = HostState::Down);
     assert_eq!(as_json(&status)["metadata_hosts_missing"], 0);
     status.map.hosts[3].draining = true;
-    let said = lines(&status).join("\n");
+    let said = lines(&status, 0).join("\n");
     assert!(said.contains("metadata has 4 of 5 replicas") && said.contains("Add a host"), "{said}");
     assert_eq!(as_json(&status)["metadata_hosts_missing"], 1);
 }
@@ -107,11 +107,11 @@ fn balancing_moves_are_fully_redundant() {
     let spare = (1..=8).map(DriveId).find(|drive| !group.drives.contains(drive)).unwrap();
     let from = std::mem::replace(&mut group.drives[2], spare);
     group.moves.push(SlotMove { index: 2, since: Epoch(5), from: vec![from] });
-    let said = lines(&status).join("\n");
+    let said = lines(&status, 0).join("\n");
     assert!(said.starts_with("BALANCE 1 slots") && !said.contains("REBUILD"), "{said}");
     assert_eq!(as_json(&status)["whole"], true);
     // The source's host now holds another slot of the group too, so its failure would lose two chunks.
     status.map.groups[0].drives[3] = from;
     assert_eq!(as_json(&status)["whole"], false);
-    assert!(lines(&status).join("\n").starts_with("REBUILD 1 slots"));
+    assert!(lines(&status, 0).join("\n").starts_with("REBUILD 1 slots"));
 }

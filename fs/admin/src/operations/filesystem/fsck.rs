@@ -50,7 +50,7 @@ impl Operation for Check {
             for file in fs.checker().lost_files().await? {
                 let owner = super::quota::account_name(forebay_types::Owner::User(file.attr.uid));
                 let what = format!(
-                    "{} of its {} bytes have too few chunks left; it belongs to {owner}",
+                    "{} of its {} bytes are in stripes with too few chunks left, and may be unreadable; it belongs to {owner}",
                     file.bytes, file.attr.size
                 );
                 reply.findings.push(FsckFinding {
