@@ -27,7 +27,7 @@ const SEGMENT_ENDS_BYTES: u64 = 34 << 20;
 #[derive(Default, Debug)]
 pub(crate) struct SpaceGrants {
     promises: BTreeMap<SessionId, u64>,
-    /// Stored bytes, with the time at which each session has told of them.
+    /// Stored bytes, by the time at which sessions have told of them.
     unreported: VecDeque<(u64, u64)>,
     /// The unwritten bytes that `fallocate` has reserved in each shard.
     pub reserved: BTreeMap<ShardId, u64>,
@@ -61,8 +61,11 @@ impl SpaceGrants {
 
     fn grant(&mut self, now_ms: u64, room_bytes: u64, request: SpaceRequest) -> SpaceGrant {
         let SpaceRequest { session, demand, stored_bytes } = request;
-        let before = self.promises.remove(&session);
-        self.unreported.push_back((now_ms, stored_bytes.min(before.unwrap_or(room_bytes))));
+        self.promises.remove(&session);
+        match self.unreported.back_mut() {
+            Some((at_ms, bytes)) if *at_ms == now_ms => *bytes = bytes.saturating_add(stored_bytes),
+            _ => self.unreported.push_back((now_ms, stored_bytes)),
+        }
         let promised_bytes = self.promises.values().copied().fold(demand.held_bytes, u64::saturating_add);
         let reserved = self.reserved.values().copied().fold(0, u64::saturating_add);
         let taken = self.unreported.iter().map(|(_, bytes)| *bytes).chain([promised_bytes, reserved]);
@@ -70,8 +73,8 @@ impl SpaceGrants {
         let bytes =
             if free < demand.need_bytes { 0 } else { (free / PART).min(demand.want_bytes).max(demand.need_bytes) };
         self.promises.insert(session, bytes.saturating_add(demand.held_bytes));
-        // A refusal without promises lets the client write through, and those bytes are not counted. So it is final only if
-        // the reports themselves leave no room.
+        // A refusal without promises lets the client write through, and it tells of those bytes only afterwards. So it is
+        // final only if the reports themselves leave no room.
         let is_incomplete =
             promised_bytes == 0 && reserved == 0 && free < demand.need_bytes && demand.need_bytes <= room_bytes;
         SpaceGrant { bytes, promised_bytes, has_reservations: reserved > 0, is_incomplete }

@@ -30,6 +30,17 @@ fn a_writer_waits_for_a_late_report_and_does_not_write_through() {
 }
 
 #[test]
+fn bytes_that_were_written_while_the_drives_seemed_full_are_not_granted() {
+    let mut grants = SpaceGrants::default();
+    for (session, stored_bytes) in [(1, 0), (1, ROOM / 2), (2, ROOM / 2 - 8 * MIB)] {
+        let request = SpaceRequest { session: SessionId(session), demand: WRITE, stored_bytes };
+        assert_eq!(grants.grant(0, 0, request), SpaceGrant::default());
+    }
+    report(&mut grants, 100, &HOSTS);
+    assert_eq!(ask(&mut grants, 100, 3, WRITE, 0).bytes, 2 * MIB);
+}
+
+#[test]
 fn a_thousand_sessions_get_no_more_than_there_is_and_idle_ones_hold_nothing() {
     let mut grants = SpaceGrants::default();
     let granted: u64 = (1..=1000).map(|session| ask(&mut grants, 0, session, WRITE, 0).bytes).sum();

@@ -24,7 +24,7 @@ pub struct SpaceRequest {
     pub session: SessionId,
     /// What it asks for.
     pub demand: Demand,
-    /// Granted bytes that it has stored since its last request. The drives' reports may still lack them.
+    /// Bytes that it has stored since its last request, with or without a grant. The drives' reports may still lack them.
     pub stored_bytes: u64,
 }
 

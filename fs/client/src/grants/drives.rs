@@ -24,6 +24,8 @@ const LEAST_BYTES: u64 = 32 << 20;
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 /// After this many renewals without a write, the grant is returned.
 const IDLE_RENEWALS: u32 = 5;
+/// Once this much was written without a grant, the client tells the cluster group at once.
+const UNGRANTED_REPORT_BYTES: u64 = 4 << 20;
 /// How long a writer waits for other sessions to use or return their grants.
 const PROMISES_WAIT: Duration = Duration::from_secs(15);
 /// How long it waits for the drives' reports, while only reservations are in its way.
@@ -38,6 +40,8 @@ struct State {
     drawn: u64,
     /// Bytes that were drawn and not stored at that request.
     held: u64,
+    /// Bytes sent to the drives without a grant since that request.
+    ungranted: u64,
     /// Bytes that the session keeps promised for jobs, and the number that the cluster group has last got.
     for_jobs: u64,
     reported_for_jobs: u64,
@@ -72,6 +76,16 @@ impl DriveGrant {
         true
     }
 
+    /// Counts `bytes` that go to the drives without a grant. They may take space that was just freed, which the drives'
+    /// next report then shows as free.
+    pub fn count_ungranted(&self, bytes: u64) {
+        let mut state = self.lock();
+        state.ungranted += bytes;
+        if state.ungranted >= UNGRANTED_REPORT_BYTES {
+            self.is_low.notify_one();
+        }
+    }
+
     /// Has the next renewal, which is due at once, keep `bytes` promised for jobs.
     pub fn keep_for_jobs(&self, bytes: u64) {
         if std::mem::replace(&mut self.lock().for_jobs, bytes) != bytes {
@@ -95,7 +109,8 @@ impl WriteBack {
             let has_any = {
                 let mut state = grant.lock();
                 state.idle_renewals = state.idle_renewals.saturating_add(1);
-                state.left + state.drawn + state.held + state.for_jobs.max(state.reported_for_jobs) > 0
+                let for_jobs = state.for_jobs.max(state.reported_for_jobs);
+                state.left + state.drawn + state.held + state.ungranted + for_jobs > 0
             };
             if has_any && let Err(error) = self.renew_space(0, Some(RENEW_EVERY)).await {
                 tracing::debug!(%error, "cannot renew the grant of space");
@@ -106,7 +121,7 @@ impl WriteBack {
     /// Replaces the grant. The caller holds the lock for requests.
     async fn renew_space(&self, need_bytes: u64, timeout: Option<Duration>) -> Result<SpaceGrant, ClientError> {
         let (grant, cluster) = (&self.files.space_grant, &self.shards.cluster);
-        let (request, drawn, for_jobs) = {
+        let (request, drawn, ungranted, for_jobs) = {
             let mut state = grant.lock();
             let is_idle = need_bytes == 0 && (state.idle_renewals > IDLE_RENEWALS || state.refusal.is_some());
             if is_idle {
@@ -118,9 +133,10 @@ impl WriteBack {
             let held_bytes = (state.held + state.drawn).min(self.files.dirty_bytes());
             let (demand, stored_bytes) = (
                 Demand { held_bytes: held_bytes + state.for_jobs, need_bytes, want_bytes },
-                state.held + state.drawn - held_bytes,
+                state.held + state.drawn - held_bytes + state.ungranted,
             );
-            (SpaceRequest { session: self.shards.session.id(), demand, stored_bytes }, state.drawn, state.for_jobs)
+            let request = SpaceRequest { session: self.shards.session.id(), demand, stored_bytes };
+            (request, state.drawn, state.ungranted, state.for_jobs)
         };
         let reply = match timeout {
             Some(timeout) => cluster.ask_within(&ClusterRequest::GrantSpace(request), timeout).await,
@@ -137,7 +153,7 @@ impl WriteBack {
         };
         let mut state = grant.lock();
         (state.drawn, state.held) = (state.drawn - drawn, request.demand.held_bytes - for_jobs);
-        state.reported_for_jobs = for_jobs;
+        (state.ungranted, state.reported_for_jobs) = (state.ungranted - ungranted, for_jobs);
         (state.left, state.low) = (reply.bytes.saturating_sub(state.drawn), reply.bytes / 2);
         if need_bytes > 0 {
             let (now, is_refused) = (Instant::now(), reply.bytes == 0);
@@ -188,12 +204,13 @@ impl WriteBack {
             loop {
                 let Err(refusal) = self.request_space(range.len).await? else { return Ok(true) };
                 let may_change = refusal.promised_bytes > 0 || refusal.is_incomplete;
-                if !may_change && !refusal.has_reservations {
-                    return Ok(false);
-                }
-                if let Some(ino) = ino
-                    && self.shards.is_reserved(ino, range).await?
-                {
+                let breaks_no_promise = match ino {
+                    _ if !may_change && !refusal.has_reservations => true,
+                    Some(ino) => self.shards.is_reserved(ino, range).await?,
+                    None => false,
+                };
+                if breaks_no_promise {
+                    grant.count_ungranted(range.len);
                     return Ok(false);
                 }
                 if grant.lock().held > 0 {

@@ -181,7 +181,7 @@ impl WriteBack {
             rest.push(async move {
                 let mut retries = retries;
                 if let Some(error) = error {
-                    self.before_retry(&mut retries, error).await?;
+                    self.before_retry(&mut retries, &runs, error).await?;
                 }
                 self.write_runs(ino, class, runs, retries).await
             });
@@ -215,16 +215,16 @@ impl WriteBack {
                     rest = later;
                 }
                 Err(failure) => {
-                    self.before_retry(&mut retries, stripe.refused(failure)).await?;
                     rest = now.into_iter().chain(later).collect();
+                    self.before_retry(&mut retries, &rest, stripe.refused(failure)).await?;
                 }
             }
         }
         Ok(done)
     }
 
-    /// Pauses and refreshes the map after a stripe failed with `error`; returns that error if no retry is left.
-    async fn before_retry(&self, retries: &mut Retries, error: ClientError) -> Result<(), ClientError> {
+    /// Pauses and refreshes the map after a stripe of `runs` failed with `error`; returns that error if no retry is left.
+    async fn before_retry(&self, retries: &mut Retries, runs: &[Run], error: ClientError) -> Result<(), ClientError> {
         retries.full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
         if retries.full >= FULL_STRIPES {
             let until =
@@ -235,6 +235,10 @@ impl WriteBack {
             // The erasure may end during the pause, so several more stripes are tried.
             retries.full = 0;
             tokio::time::sleep(FREEING_PAUSE).await;
+            if self.has_grants() {
+                // The cluster group has forgotten these bytes during a long wait.
+                self.files.space_grant.count_ungranted(runs.iter().map(Run::len).sum());
+            }
         }
         retries.attempts.pause(&error).await.map_err(|_| error)?;
         retries.attempts.refresh(&self.shards.cluster).await;

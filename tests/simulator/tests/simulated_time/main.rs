@@ -3,6 +3,7 @@
 
 mod ageing;
 mod copies;
+mod grants;
 mod growth;
 mod hosts;
 mod killed_clients;
