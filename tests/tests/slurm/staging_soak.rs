@@ -107,7 +107,8 @@ fn long_site_runs_unattended_with_three_times_its_hot_tier() {
         let expected: Vec<u8> = format!("{id}\n").bytes().cycle().take(100_000).collect();
         assert!(std::fs::read(dir.join("result")).unwrap() == expected, "the result of job {id} is wrong");
         // A second delivery would have added a manifest and a marker of its own.
-        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 3, "{}", dir.display());
+        let names = Vec::from_iter(std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()));
+        assert_eq!(names.len(), 3, "{} has {names:?}", dir.display());
     }
     site.assert_none_drained().unwrap();
 }
