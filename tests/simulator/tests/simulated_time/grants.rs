@@ -1,4 +1,6 @@
 //! Every write that a client has acknowledged finds space on the drives.
+//!
+//! The sleeps take simulated time. They place the writes among the hosts' reports and erasures, which nothing announces.
 
 use std::time::Duration;
 
@@ -41,6 +43,7 @@ fn space_that_writes_have_taken_without_a_grant_is_not_granted() {
             // The erasure comes at another point between two reports in each round.
             sleep(Duration::from_millis(2000 + 130 * round)).await;
             fs.unlink(&Cred::ROOT, fs.root(), name.as_bytes()).await.unwrap();
+            // The next round begins while the drives are still full.
             sleep(Duration::from_secs(5)).await;
         }
     });
@@ -56,6 +59,7 @@ fn space_that_waiting_writes_will_take_is_not_granted_to_another_node() {
         let mut names = vec![String::from("first")];
         write_mib(&two, &names[0], usize::MAX, Duration::ZERO).await;
         for round in 0..3 {
+            // The hosts report that their drives are full.
             sleep(Duration::from_secs(2)).await;
             for name in names {
                 two.unlink(&Cred::ROOT, two.root(), name.as_bytes()).await.unwrap();
