@@ -10,13 +10,14 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
+use forebay_object::file::Entry;
 use forebay_object::{PutMode, Tier};
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_tier::manifest::{FileEntry, Manifest};
 use forebay_tier::name;
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::tier::{Conflict, Delivery, Generation, Staging, TierError, TierUser};
-use futures::{FutureExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 
 use self::stored::{DAMAGED, LABEL, Step, Stored};
 use crate::evict::OwnSession;
@@ -174,11 +175,21 @@ async fn delete(work: &Work, tier: &Tier, to: &ExportTarget, old: &Stored) -> Re
         work.retry(|| tier.delete(keys.clone())).await?;
     }
     if let Some(files) = tier.directory() {
-        files
-            .remove_empty_directories(
-                directories.into_iter().rev().map(|path| name::trim(&key(path)).to_owned()).collect(),
-            )
-            .await?;
+        let mut keys: BTreeSet<String> =
+            directories.into_iter().map(|path| name::trim(&key(path)).to_owned()).collect();
+        if !old.is_published {
+            // A killed save leaves temporary files, also in directories that have no object yet.
+            let mut entries = files.clone().entries(name::trim(&old.prefix), None);
+            while let Some(Ok(entry)) = entries.next().await {
+                if let Entry::Directory { key, .. } = entry {
+                    keys.insert(key);
+                }
+            }
+            for key in &keys {
+                work.retry(|| files.clone().remove_partial_files(key)).await?;
+            }
+        }
+        files.remove_empty_directories(keys.into_iter().rev().collect()).await?;
     }
     session.close().await;
     Ok(())

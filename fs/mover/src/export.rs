@@ -67,6 +67,13 @@ impl ExportTarget {
         Author { label: self.label.clone(), id: self.id.clone() }
     }
 
+    /// The number in the names of the export's temporary files. It is the same when the export is repeated.
+    fn writer(&self) -> Option<u64> {
+        let (mut digest, uid) = (Digest::default(), self.as_user.as_ref().map(|user| user.uid));
+        digest.update(format!("{uid:?} {:?} {:?}", self.id, self.prefix).as_bytes());
+        u64::from_str_radix(&digest.text()[..16], 16).ok()
+    }
+
     /// Returns the path of a result below the destination.
     fn place(&self, path: &str) -> String {
         set_aside(path, [&self.manifest, &self.marker])
@@ -130,7 +137,7 @@ pub(crate) async fn open(
 
 /// `path` names the source in messages. Its last component is what a single file is called in a destination directory.
 pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget) -> Result<(), TierError> {
-    let tier = work.retry(|| work.tier(to.tier)).await?.as_user(to.as_user.as_ref());
+    let tier = work.retry(|| work.tier(to.tier)).await?.as_user(to.as_user.as_ref()).as_writer(to.writer());
     work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
@@ -161,22 +168,26 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
         export.prepare_update(source, earlier, &session).await?;
     }
     let before = Box::pin(export.announce(source, &destination, earlier.is_some())).await?;
+    let mut copied = Ok(());
     if !work.task.has_failures() {
         Box::pin(export.outdate_neighbours(&destination, &replaced)).await?;
-        let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites };
+        let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites, writer: to.writer() };
         let walk = |queue: Queue<UploadFile>| async move {
             let queue = &queue;
             source.each(&|path, item| Box::pin(export.visit(queue, path, item))).await
         };
-        spread::run(work, how, &|file: Uploaded| lock(&files).push(file), walk).await?;
+        copied = spread::run(work, how, &|file: Uploaded| lock(&files).push(file), walk).await;
     }
-    if work.task.has_failures() {
-        return Ok(());
+    let mut outline = std::mem::take(&mut *lock(&export.outline));
+    if let Some(directory) = tier.directory() {
+        Box::pin(outline.remove_partial_files(work, &directory, keys)).await?;
+    }
+    if copied.is_err() || work.task.has_failures() {
+        return copied;
     }
     let files = std::mem::take(&mut *lock(&files));
     let open = std::mem::take(&mut *lock(&export.open));
     let mut manifest = Manifest { id: to.id.clone(), files, open, ..Manifest::new(&to.label) };
-    let mut outline = std::mem::take(&mut *lock(&export.outline));
     outline.describe(&mut manifest);
     let has_excluded = outline.has_excluded_results;
     if has_excluded && manifest.files.is_empty() {

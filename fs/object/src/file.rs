@@ -13,6 +13,7 @@
 mod access;
 mod identity;
 mod link;
+mod partial;
 mod path;
 mod put;
 mod version;
@@ -48,6 +49,8 @@ pub struct FileTier {
     root: PathBuf,
     /// The user that operations run as; `None` for the operator.
     user: Option<TierUser>,
+    /// See [`crate::Tier::as_writer`].
+    writer: Option<u64>,
 }
 
 impl FileTier {
@@ -57,11 +60,15 @@ impl FileTier {
             let reason = format!("tier URL 'file://{path}' has no absolute directory: write file:///directory");
             return Err(TierError::Invalid { reason });
         }
-        Ok(Self { root: Path::new("/").join(path), user: None })
+        Ok(Self { root: Path::new("/").join(path), user: None, writer: None })
     }
 
     pub(crate) fn as_user(&self, user: Option<&TierUser>) -> Arc<Self> {
-        Arc::new(Self { root: self.root.clone(), user: user.cloned() })
+        Arc::new(Self { root: self.root.clone(), user: user.cloned(), writer: self.writer })
+    }
+
+    pub(crate) fn as_writer(&self, writer: Option<u64>) -> Arc<Self> {
+        Arc::new(Self { root: self.root.clone(), user: self.user.clone(), writer })
     }
 
     pub(crate) fn url(&self, key: &str) -> String {

@@ -217,6 +217,16 @@ impl Tier {
         }
     }
 
+    /// Returns a handle whose temporary files in a directory tier have `writer` in their names. After a host is killed,
+    /// any handle with that writer [removes them](FileTier::remove_partial_files) and leaves those of others alone.
+    #[must_use]
+    pub fn as_writer(&self, writer: Option<u64>) -> Self {
+        match &self.store {
+            Store::File(tier) => Self { store: Store::File(tier.as_writer(writer)) },
+            Store::Remote(_) => self.clone(),
+        }
+    }
+
     /// Returns the directory behind this handle, with the handle's user, or `None` for an object store.
     #[must_use]
     pub fn directory(&self) -> Option<Arc<FileTier>> {

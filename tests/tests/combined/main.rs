@@ -8,6 +8,7 @@ mod model;
 mod outages;
 mod own_state;
 mod panics;
+mod partial_files;
 mod purge;
 mod recovery;
 mod restart;

@@ -77,6 +77,21 @@ impl Outline {
         manifest.special_files = std::mem::take(&mut self.special_files);
     }
 
+    /// Removes the temporary files that killed hosts have left in the export's directories. No share may be running.
+    pub async fn remove_partial_files(&self, work: &Work, tier: &Arc<FileTier>, keys: &Keys) -> Result<(), TierError> {
+        let below = self.nodes.iter().filter(|node| matches!(node.kind, NodeKind::Directory { .. }));
+        let directories: Vec<String> =
+            below.map(|node| keys.file(&node.attributes.path)).chain([keys.beside("")]).collect();
+        for batch in directories.chunks(CONCURRENCY) {
+            let mut removing = Vec::new();
+            for key in batch {
+                removing.push(work.retry(move || tier.clone().remove_partial_files(key)).boxed());
+            }
+            join_all(removing).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
     /// Creates the directories and symlinks in a directory tier. Returns false if the tier cannot hold symlinks.
     pub async fn write(
         &self,

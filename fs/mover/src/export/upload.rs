@@ -29,6 +29,9 @@ pub(crate) struct Upload {
     pub tier: TierId,
     pub as_user: Option<TierUser>,
     pub overwrites: bool,
+    /// For [`Tier::as_writer`]. Earlier releases send none.
+    #[serde(default)]
+    pub writer: Option<u64>,
 }
 
 /// A file to copy.
@@ -62,7 +65,7 @@ pub(crate) type Uploaded = FileEntry;
 /// Copies a file, and counts it in the task.
 pub(crate) async fn upload(work: &Work, how: &Upload, file: &UploadFile) -> Result<Uploaded, TierError> {
     let counted = work.found_stored(&file.attr);
-    let tier = work.retry(|| work.tier(how.tier)).await?.as_user(how.as_user.as_ref());
+    let tier = work.retry(|| work.tier(how.tier)).await?.as_user(how.as_user.as_ref()).as_writer(how.writer);
     let subject = Subject { work, path: &file.shown, ino: file.attr.ino };
     let copy = Copying { tier: &tier, how, file, subject };
     copy.check_readable().await?;

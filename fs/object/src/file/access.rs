@@ -97,7 +97,8 @@ impl FileTier {
         loop {
             match self.open_dir(dir, Some(user)) {
                 Ok(fd) => {
-                    let tried = may(&fd, Some(user), WRITE | SEARCH).and_then(|()| try_create(&fd));
+                    let tried =
+                        may(&fd, Some(user), WRITE | SEARCH).and_then(|()| try_create(&fd, &self.temp_name("")?));
                     return tried.map_err(|e| self.explain(dir, &e));
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound && !dir.is_empty() => dir = name::split(dir).0,

@@ -15,12 +15,13 @@ use nix::errno::Errno;
 use nix::fcntl::{readlinkat, renameat};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
+use nix::unistd::symlinkat;
 
 use super::FileTier;
 use super::access::{SEARCH, may, may_replace};
+use super::partial::{explain_temp, remove};
 use super::path::{described, step};
-use super::put::{sync, temp_name, time_spec};
+use super::put::{sync, time_spec};
 use crate::{PutMode, name};
 
 /// Maximum number of symlinks followed in one path, as in Linux.
@@ -120,11 +121,11 @@ impl FileTier {
             Ok(()) => {}
             Err(Errno::EEXIST) if readlinkat(&dir, name).is_ok_and(|there| there == target) => {}
             Err(Errno::EEXIST) if mode == PutMode::Overwrite => {
-                let temp = temp_name()?;
+                let temp = self.temp_name(name)?;
                 symlinkat(target, &dir, temp.as_str())?;
                 if let Err(errno) = renameat(&dir, temp.as_str(), &dir, name) {
-                    unlinkat(&dir, temp.as_str(), UnlinkatFlags::NoRemoveDir)?;
-                    return Err(errno.into());
+                    remove(&dir, &temp)?;
+                    return Err(explain_temp(errno, &dir));
                 }
             }
             Err(Errno::EPERM | Errno::EOPNOTSUPP | Errno::ENOSYS) => return Ok(false),

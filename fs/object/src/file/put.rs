@@ -14,10 +14,11 @@ use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::libc::{ENOENT, ESTALE};
 use nix::sys::stat::{Mode, fchmod, fstat, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, linkat, unlinkat};
+use nix::unistd::{Gid, Uid, fchown, linkat};
 
 use super::access::{SEARCH, WRITE, may, may_replace};
 use super::identity::{assume, assume_root, can_assume};
+use super::partial::{explain_temp, remove};
 use super::path::{described, readable, step};
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{Modes, ObjectMeta, PutMode, name};
@@ -44,7 +45,7 @@ impl Drop for Part {
         if !self.placed {
             let _user = assume(self.user.as_ref());
             // A failure cannot be handled here. The leftover file has a recognisable name and is never listed.
-            let _ = unlinkat(&self.dir, self.temp.as_str(), UnlinkatFlags::NoRemoveDir);
+            let _ = remove(&self.dir, &self.temp);
         }
     }
 }
@@ -61,18 +62,18 @@ impl FileTier {
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
         let owned = key.to_owned();
-        let begin = move |tier: &Self| tier.begin(&owned, &modes).map_err(|e| tier.explain(&owned, &e));
+        let begin = move |tier: &Self| tier.begin(&owned, &modes).map_err(|e| tier.explain_write(&owned, &e));
         let mut part = self.clone().block(key, begin).await?;
         while let Some(bytes) = data.next().await {
             let (bytes, owned) = (bytes?, key.to_owned());
             let write = move |tier: &Self| {
-                part.file.write_all(&bytes).map_err(|e| tier.explain(&owned, &e))?;
+                part.file.write_all(&bytes).map_err(|e| tier.explain_write(&owned, &e))?;
                 Ok(part)
             };
             part = self.clone().block(key, write).await?;
         }
         let owned = key.to_owned();
-        let end = move |tier: &Self| end(part, &owned, mode).map_err(|e| tier.explain(&owned, &e));
+        let end = move |tier: &Self| end(part, &owned, mode).map_err(|e| tier.explain_write(&owned, &e));
         self.block(key, end).await
     }
 
@@ -84,7 +85,7 @@ impl FileTier {
                 io::copy(&mut tier.open_file(&from)?.0, &mut part.file)?;
                 end(part, &to, PutMode::Overwrite)
             });
-            copied.map_err(|e| tier.explain(&to, &e))
+            copied.map_err(|e| tier.explain_write(&to, &e))
         };
         self.block(key, copy).await
     }
@@ -109,7 +110,8 @@ impl FileTier {
         let (dir, name) = name::split(key);
         let (dir, excluded) = self.make_dirs(dir, &modes.directories)?;
         may_replace(&dir, name, self.user.as_ref())?;
-        let (temp, file) = create_temp(&dir)?;
+        let temp = self.temp_name(name)?;
+        let file = create_temp(&dir, &temp)?;
         let bits = (u32::from(modes.file) & 0o777 & !excluded) | 0o400;
         let (user, group, mtime) = (self.user.clone(), modes.group, modes.mtime);
         Ok(Part { dir, name: name.to_owned(), temp, file, placed: false, user, bits, group, mtime })
@@ -127,7 +129,9 @@ impl FileTier {
         for (at, part) in parts.iter().enumerate() {
             let mode = wanted(at + 1);
             fd = match step(&fd, part) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound => make_dir(&fd, part, user, mode.unwrap_or(0o755))?,
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    make_dir(&fd, part, &self.temp_name(part)?, user, mode.unwrap_or(0o755))?
+                }
                 other => other?,
             };
             may(&fd, user, SEARCH)?;
@@ -149,45 +153,36 @@ fn admitted_beyond(dir: &OwnedFd, mode: Option<u32>) -> io::Result<u32> {
 }
 
 /// Creates a hidden file that only its owner can read.
-fn create_temp(dir: &OwnedFd) -> io::Result<(String, File)> {
-    let temp = temp_name()?;
+fn create_temp(dir: &OwnedFd, temp: &str) -> io::Result<File> {
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    let opened = openat(dir, temp.as_str(), flags, Mode::from_bits_truncate(0o600));
-    Ok((temp, File::from(opened.map_err(|errno| described(errno, dir, ""))?)))
+    let opened = openat(dir, temp, flags, Mode::from_bits_truncate(0o600));
+    Ok(File::from(opened.map_err(|errno| described(errno, dir, ""))?))
 }
 
 /// Fails if creating a file in `dir` is forbidden. Other obstacles, such as a full disk, may be gone when it matters.
-pub(super) fn try_create(dir: &OwnedFd) -> io::Result<()> {
-    match create_temp(dir) {
-        Ok((temp, file)) => {
+pub(super) fn try_create(dir: &OwnedFd, temp: &str) -> io::Result<()> {
+    match create_temp(dir, temp) {
+        Ok(file) => {
             drop(file);
-            Ok(unlinkat(dir, temp.as_str(), UnlinkatFlags::NoRemoveDir)?)
+            remove(dir, temp)
         }
         Err(e) if matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => Err(e),
         Err(_) => Ok(()),
     }
 }
 
-/// Returns a random name that collides with no object and no other write in progress.
-pub(super) fn temp_name() -> io::Result<String> {
-    let mut random = [0; 8];
-    getrandom::fill(&mut random).map_err(|e| io::Error::other(e.to_string()))?;
-    Ok(format!("{TEMP_PREFIX}{:016x}", u64::from_le_bytes(random)))
-}
-
-fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>, mode: u32) -> io::Result<OwnedFd> {
+fn make_dir(parent: &OwnedFd, name: &str, temp: &str, user: Option<&TierUser>, mode: u32) -> io::Result<OwnedFd> {
     may(parent, user, WRITE | SEARCH)?;
     // Use a temporary name, so that a concurrent write cannot find it before it has its owner and mode.
-    let temp = temp_name()?;
-    mkdirat(parent, temp.as_str(), Mode::S_IRWXU).map_err(|errno| described(errno, parent, ""))?;
-    let placed = step(parent, &temp).and_then(|dir| {
+    mkdirat(parent, temp, Mode::S_IRWXU).map_err(|errno| described(errno, parent, ""))?;
+    let placed = step(parent, temp).and_then(|dir| {
         let dir = readable(&dir)?;
         chown_to_user(&dir, user)?;
         let inherited = fstat(&dir)?.st_mode & Mode::S_ISGID.bits();
         set_mode(&dir, (mode & 0o777) | 0o700 | inherited)?;
-        match renameat2(parent, temp.as_str(), parent, name, RenameFlags::RENAME_NOREPLACE) {
+        match renameat2(parent, temp, parent, name, RenameFlags::RENAME_NOREPLACE) {
             // Network filesystems lack this flag. A plain rename can replace only an empty directory.
-            Err(Errno::EINVAL | Errno::ENOSYS) => renameat(parent, temp.as_str(), parent, name)?,
+            Err(Errno::EINVAL | Errno::ENOSYS) => renameat(parent, temp, parent, name)?,
             other => other?,
         }
         Ok(dir)
@@ -195,10 +190,10 @@ fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>, mode: u32) ->
     let dir = match placed {
         Ok(dir) => dir,
         Err(error) => {
-            unlinkat(parent, temp.as_str(), UnlinkatFlags::RemoveDir)?;
+            remove(parent, temp)?;
             let other_was_first =
                 [io::ErrorKind::AlreadyExists, io::ErrorKind::DirectoryNotEmpty].contains(&error.kind());
-            return if other_was_first { step(parent, name) } else { Err(error) };
+            return if other_was_first { step(parent, name) } else { Err(explain_temp(error, parent)) };
         }
     };
     sync(parent)?;
@@ -247,13 +242,15 @@ fn end(mut part: Part, key: &str, mode: PutMode) -> io::Result<ObjectMeta> {
     part.file.sync_all()?;
     match mode {
         PutMode::Overwrite => {
-            renameat(&part.dir, part.temp.as_str(), &part.dir, part.name.as_str())?;
+            renameat(&part.dir, part.temp.as_str(), &part.dir, part.name.as_str())
+                .map_err(|errno| explain_temp(errno, &part.dir))?;
             part.placed = true;
         }
         // Unlike a rename, a link fails if the target exists. The temporary name is removed either way.
         PutMode::Create => {
-            linkat(&part.dir, part.temp.as_str(), &part.dir, part.name.as_str(), AtFlags::empty())?;
-            unlinkat(&part.dir, part.temp.as_str(), UnlinkatFlags::NoRemoveDir)?;
+            linkat(&part.dir, part.temp.as_str(), &part.dir, part.name.as_str(), AtFlags::empty())
+                .map_err(|errno| explain_temp(errno, &part.dir))?;
+            remove(&part.dir, &part.temp)?;
             part.placed = true;
         }
     }

@@ -43,6 +43,15 @@ appears half; scontrol requeue $j; hurry $j reqnodelist=n2; delivers $j
 same "$(tail -2 $j.log | xargs)" '2 2'; same "$(cat run/*/a | uniq | xargs)" '1 2'
 "#;
 
+const AN_UNFINISHED_GENERATION_IS_DELETED_WHOLE: &str = r#"
+# As a host leaves it that is killed during a save.
+as_user alice mkdir -p $D/run/gen-000001/sub
+as_user alice touch $D/run/gen-000001/{_forebay_manifest.json,sub/.forebay-part.0123456789abcdef}
+echo '{"label": "checkpoint of a job", "id": "killed"}' >run/gen-000001/_forebay_manifest.json
+delivers $(printf '#FOREBAY checkpoint work:c/ %s/run/\necho 1 >$FOREBAY_CHECKPOINT/a\n' $U | submit alice)
+same "$(ls -A run)" gen-000002
+"#;
+
 const AN_OPEN_FILE_IS_NOT_TAKEN: &str = r#"
 j=$(submit alice <<END
 #FOREBAY checkpoint work:ckpt/ $U/run/ every=2s
@@ -103,6 +112,7 @@ fn jobs_resume_from_the_newest_whole_generation() {
         ("s3", &format!("P=s3://org-out/run F=$COLD/org-out/run{RESUMES_PRUNES_AND_FALLS_BACK}")),
         ("markers", ONLY_A_NEW_AND_WHOLE_MARKER_COUNTS),
         ("killed", A_KILLED_SAVE_IS_NOT_RESUMED),
+        ("unfinished", AN_UNFINISHED_GENERATION_IS_DELETED_WHOLE),
         ("open", AN_OPEN_FILE_IS_NOT_TAKEN),
         ("dead", THE_FILE_OF_A_DEAD_PROCESS_IS_NOT_TAKEN),
         ("array", AN_ARRAY_WITH_ONE_PLACE_IS_WARNED),
