@@ -3,7 +3,7 @@
 use forebay_tests::logs::provoked;
 use forebay_tests::{Mounted, User};
 
-use crate::scenario::{run, start};
+use crate::scenario::{run, run_on, start};
 
 const HOSTS: [&str; 3] = ["s1", "s2", "s3"];
 
@@ -45,6 +45,21 @@ test $(partial) = 0
 diff -r -x '_*' $M/out $COLD/out
 test $(stat -c %Y $COLD/out/deep) = $(stat -c %Y $M/out/deep)
 "#,
+    );
+}
+
+#[test]
+fn a_repeated_export_needs_no_space_for_the_files_that_it_has_delivered() {
+    let at = start();
+    run(&at, "attach; mkdir $COLD/out $M/out");
+    for host in HOSTS {
+        run_on(&at.cluster, &at.lab.node(host), "mount -t tmpfs -o size=1M small $COLD/out");
+        let copy = "head -c 600K /dev/zero | tr '\\0' x >$COLD/out/a";
+        run_on(&at.cluster, &at.lab.node(host), copy);
+    }
+    run(
+        &at,
+        "head -c 600K /dev/zero | tr '\\0' x >$M/out/a; says '0 B moved' fb fs export demo /out file://$COLD/out/",
     );
 }
 

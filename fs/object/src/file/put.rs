@@ -12,7 +12,7 @@ use futures::stream::{Stream, StreamExt};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::libc::{ENOENT, ESTALE};
-use nix::sys::stat::{Mode, fchmod, fstat, futimens, mkdirat};
+use nix::sys::stat::{Mode, fchmod, fstat, fstatat, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchown, linkat};
 
@@ -62,7 +62,7 @@ impl FileTier {
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
         let owned = key.to_owned();
-        let begin = move |tier: &Self| tier.begin(&owned, &modes).map_err(|e| tier.explain_write(&owned, &e));
+        let begin = move |tier: &Self| tier.begin(&owned, mode, &modes).map_err(|e| tier.explain_write(&owned, &e));
         let mut part = self.clone().block(key, begin).await?;
         while let Some(bytes) = data.next().await {
             let (bytes, owned) = (bytes?, key.to_owned());
@@ -81,7 +81,7 @@ impl FileTier {
     pub(crate) async fn copy(self: Arc<Self>, from: &str, key: &str, modes: Modes) -> Result<ObjectMeta, TierError> {
         let (from, to) = (from.to_owned(), key.to_owned());
         let copy = move |tier: &Self| {
-            let copied = tier.begin(&to, &modes).and_then(|mut part| {
+            let copied = tier.begin(&to, PutMode::Overwrite, &modes).and_then(|mut part| {
                 io::copy(&mut tier.open_file(&from)?.0, &mut part.file)?;
                 end(part, &to, PutMode::Overwrite)
             });
@@ -90,7 +90,7 @@ impl FileTier {
         self.block(key, copy).await
     }
 
-    fn begin(&self, key: &str, modes: &Modes) -> io::Result<Part> {
+    fn begin(&self, key: &str, mode: PutMode, modes: &Modes) -> io::Result<Part> {
         let (_, name) = name::split(key);
         if name.is_empty() || name.starts_with(TEMP_PREFIX) {
             return Err(io::Error::new(io::ErrorKind::InvalidFilename, "this name is reserved"));
@@ -98,7 +98,7 @@ impl FileTier {
         let gone = |error: &io::Error| [Some(ENOENT), Some(ESTALE)].contains(&error.raw_os_error());
         let mut tries = 0;
         loop {
-            match self.begin_once(key, modes) {
+            match self.begin_once(key, mode, modes) {
                 // A concurrent write replaced our new, still empty directory with its own; see `make_dir`.
                 Err(error) if gone(&error) && tries < MAX_REPLACED_RETRIES => tries += 1,
                 begun => return begun,
@@ -106,10 +106,14 @@ impl FileTier {
         }
     }
 
-    fn begin_once(&self, key: &str, modes: &Modes) -> io::Result<Part> {
+    fn begin_once(&self, key: &str, mode: PutMode, modes: &Modes) -> io::Result<Part> {
         let (dir, name) = name::split(key);
         let (dir, excluded) = self.make_dirs(dir, &modes.directories)?;
         may_replace(&dir, name, self.user.as_ref())?;
+        // `end` decides. This check spares a repeated export the time and the space for a second copy.
+        if mode == PutMode::Create && fstatat(&dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok() {
+            return Err(Errno::EEXIST.into());
+        }
         let temp = self.temp_name(name)?;
         let file = create_temp(&dir, &temp)?;
         let bits = (u32::from(modes.file) & 0o777 & !excluded) | 0o400;
