@@ -16,6 +16,7 @@
 //! * Data is read through the extents that were listed, never from the file's current contents, so an exchange never
 //!   changes what the file contains.
 //! * An object that an extent may be pinned to is saved before it is replaced ([`replaced`]).
+//! * A task that could undo later changes stops once it has been started on another host ([`lease`]).
 //! * A host's in-flight work is bounded.
 //! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
 #![forbid(unsafe_code)]
@@ -29,6 +30,7 @@ mod evict;
 mod export;
 mod identity;
 mod import;
+mod lease;
 mod limiter;
 mod overlap;
 pub mod paths;
@@ -69,6 +71,7 @@ use tokio::task::JoinSet;
 
 pub use self::evict::read_object;
 use self::evict::read_verified;
+use self::lease::Lease;
 use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub use self::stores::Stores;
@@ -125,11 +128,18 @@ impl Ending {
 impl Drop for Ending {
     fn drop(&mut self) {
         let broke_off = || Outcome::Failed(TierError::Invalid { reason: "the mover aborted the task".to_owned() });
+        // Locked first, so that a requester who has seen the end does not join this run.
+        let mut table = lock(&self.table);
         let progress = self.task.end(self.outcome.take().unwrap_or_else(broke_off));
-        if let TaskState::Failed(error) = &progress.state {
-            tracing::info!(task = %self.id, %error, "task failed");
+        table.end(self.id, progress.state == TaskState::Done);
+        drop(table);
+        match &progress.state {
+            TaskState::Failed(TierError::NoTask) => {
+                tracing::info!(task = %self.id, "task stopped, because another host may have taken it over");
+            }
+            TaskState::Failed(error) => tracing::info!(task = %self.id, %error, "task failed"),
+            _ => {}
         }
-        lock(&self.table).end(self.id, progress.state == TaskState::Done);
     }
 }
 
@@ -153,9 +163,9 @@ impl Mover {
             let progress = match request {
                 TierRequest::Start { task, spec } => self.start(task, *spec),
                 TierRequest::Poll { task, wait_ms, version } => self.poll(task, wait_ms, version).await,
-                TierRequest::Cancel { task } => self.task(task).map(|task| {
+                TierRequest::Cancel { task } => self.task(task).and_then(|task| {
                     task.cancel();
-                    task.progress()
+                    task.report()
                 }),
                 TierRequest::Probe { tier, prefix, as_user, write } => {
                     return self.probe(Source::plain(tier, prefix, as_user, write)).await;
@@ -216,7 +226,9 @@ impl Mover {
             ShareStep::Start(spec) => {
                 let fences = lock(&self.fences);
                 spec.tier.map_or(Ok(()), |tier| fences.admit_probe(self.stores.now_ms(), tier))?;
-                self.shares.start(&self.stores, id, *spec)?;
+                if let Some(reply) = self.shares.start(&self.stores, id, *spec)? {
+                    return Ok(reply);
+                }
             }
             ShareStep::Poll => {}
             ShareStep::Stop => return self.shares.stop(id).await,
@@ -237,7 +249,14 @@ impl Mover {
     }
 
     fn start(&self, id: TaskId, spec: TaskSpec) -> Result<Progress, TierError> {
-        let make = |before: Option<&Arc<Task>>| Arc::new(Task::new(before.map_or(0, |task| task.progress().version)));
+        let random = if Lease::is_needed_by(&spec) { Some(spread::new_id()?.0) } else { None };
+        let make = |before: Option<&Arc<Task>>| {
+            let after = before.map_or(0, |task| task.progress().version);
+            Arc::new(match random {
+                Some([a, b, c, d, ..]) => Task::with_lease(after, u32::from_le_bytes([a, b, c, d])),
+                None => Task::new(after),
+            })
+        };
         let started = {
             let fences = lock(&self.fences);
             fences.admit(self.stores.now_ms(), &spec)?;
@@ -256,11 +275,11 @@ impl Mover {
             let outcome = tokio::select! {
                 biased;
                 () = work.task.cancelled() => Outcome::Cancelled,
-                result = contained(run(&work, spec)) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
+                result = contained(run_with_lease(&work, id, spec)) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
             };
             spread::stop_all(&work).await;
             let outcome = match (outcome, work.task.take_first_error()) {
-                (Outcome::Cancelled, _) => Outcome::Cancelled,
+                (stopped @ (Outcome::Cancelled | Outcome::Failed(TierError::NoTask)), _) => stopped,
                 (_, Some(error)) | (Outcome::Failed(error), None) => {
                     Outcome::Failed(tier_check::explain(&work.stores, |tier| tier.fs == work.fs, error).await)
                 }
@@ -277,10 +296,13 @@ impl Mover {
 
     async fn poll(&self, id: TaskId, wait_ms: u32, version: u64) -> Result<Progress, TierError> {
         let task = self.task(id)?;
+        if let Some(lease) = &task.lease {
+            lease.polled(&task, version);
+        }
         let wait = Duration::from_millis(wait_ms.into()).min(POLL_MAX);
         // On a timeout, reply with the unchanged progress.
         let _ = tokio::time::timeout(wait, task.wait_for_change(version)).await;
-        Ok(task.progress())
+        task.report()
     }
 
     /// The bytes that compactions of evicted packs have yet to copy, and their mean rate.
@@ -323,6 +345,15 @@ pub fn fs_of(spec: &TaskSpec) -> FsId {
         TaskSpec::Stage(staging) => staging.fs,
         TaskSpec::Job(task) => task.place().0,
         TaskSpec::Deliver(delivery) => delivery.fs,
+    }
+}
+
+async fn run_with_lease(work: &Work, id: TaskId, spec: TaskSpec) -> Result<(), TierError> {
+    let running = Box::pin(run(work, spec));
+    let Some(lease) = &work.task.lease else { return running.await };
+    tokio::select! {
+        ended = lease.allow(running) => ended,
+        () = Box::pin(lease.keep(&work.stores, id)) => Err(TierError::NoTask),
     }
 }
 

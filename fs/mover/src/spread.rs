@@ -152,7 +152,7 @@ async fn candidates(cluster: &Cluster, map: &ClusterMap) -> Vec<HostId> {
     futures::future::join_all(checks).await.into_iter().flatten().collect()
 }
 
-fn new_id() -> Result<TaskId, TierError> {
+pub(crate) fn new_id() -> Result<TaskId, TierError> {
     Cluster::new_task_id().map_err(|error| error::filesystem("", error))
 }
 

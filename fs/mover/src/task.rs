@@ -11,9 +11,10 @@ use forebay_object::Tier;
 use forebay_tier::backoff::Backoff;
 use forebay_tier::progress::{Account, Outcome};
 use forebay_types::{Attr, FsId, TaskId, TierId};
-use forebay_wire::tier::{LeftOut, Progress, TierError};
+use forebay_wire::tier::{LeftOut, Progress, TaskState, TierError};
 use tokio::sync::watch;
 
+use super::lease::Lease;
 use super::spread::RemoteShare;
 use super::stores::Stores;
 use super::{error, lock};
@@ -25,6 +26,7 @@ pub(crate) struct Task {
     stop: watch::Sender<bool>,
     left_out: Mutex<Vec<LeftOut>>,
     destination: Mutex<Option<String>>,
+    pub lease: Option<Lease>,
 }
 
 impl Task {
@@ -33,7 +35,25 @@ impl Task {
         let account = Account::new(after);
         let version = watch::Sender::new(account.progress().version);
         let (left_out, destination) = Default::default();
-        Self { account: Mutex::new(account), version, stop: watch::Sender::new(false), left_out, destination }
+        Self {
+            account: Mutex::new(account),
+            version,
+            stop: watch::Sender::new(false),
+            left_out,
+            destination,
+            lease: None,
+        }
+    }
+
+    /// Like [`Self::new`], for a task that needs a [`Lease`]. Its versions start `random` higher.
+    pub fn with_lease(after: u64, random: u32) -> Self {
+        let task = Self::new(after + u64::from(random));
+        Self { lease: Some(Lease::new(task.progress().version)), ..task }
+    }
+
+    /// The progress for a requester. A task that has lost its lease counts as unknown, so that it is started again.
+    pub fn report(&self) -> Result<Progress, TierError> {
+        Some(self.progress()).filter(|it| it.state != TaskState::Failed(TierError::NoTask)).ok_or(TierError::NoTask)
     }
 
     pub fn progress(&self) -> Progress {

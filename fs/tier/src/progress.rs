@@ -81,6 +81,11 @@ impl Account {
         }
     }
 
+    /// Raises the version, and changes nothing else.
+    pub fn raise_version(&mut self) {
+        self.change(|_| {});
+    }
+
     /// Counts a newly found file of size `bytes`.
     pub fn found(&mut self, bytes: u64) {
         self.change(|this| {

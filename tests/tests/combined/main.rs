@@ -13,6 +13,7 @@ mod purge;
 mod recovery;
 mod restart;
 mod scenario;
+mod stale_exports;
 mod states;
 mod tenants;
 mod users;

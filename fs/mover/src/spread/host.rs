@@ -1,15 +1,19 @@
 //! Runs the shares that other hosts' tasks give to this host.
 //!
 //! Each request renews a share's lease. A share whose lease expires is stopped and forgotten, so no work continues for
-//! long after its task's host has died.
+//! long after its task's host has died. Requests can wait in the socket of a paused host, so an expired lease is never
+//! renewed. For the same reason, a share of an import or export begins only at its first poll, which follows the
+//! reply to its start.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use forebay_tier::progress::Outcome;
 use forebay_types::{TaskId, TierId};
-use forebay_wire::tier::{ShareSpec, TierError, TierReply};
+use forebay_wire::tier::{ShareKind, ShareSpec, TierError, TierReply};
+use futures::future::poll_fn;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -30,6 +34,7 @@ struct Share {
     task: Arc<Task>,
     tier: Option<TierId>,
     renewed: Mutex<Instant>,
+    may_begin: watch::Sender<bool>,
     /// The encoded results, once the share has ended.
     results: watch::Sender<Option<String>>,
 }
@@ -37,6 +42,24 @@ struct Share {
 impl Share {
     fn is_running(&self) -> bool {
         self.results.borrow().is_none()
+    }
+
+    fn renew(&self) {
+        let mut renewed = lock(&self.renewed);
+        if renewed.elapsed() < LEASE {
+            *renewed = Instant::now();
+            self.may_begin.send_replace(true);
+        }
+    }
+
+    /// Does the share's work until the lease expires.
+    async fn work(&self, work: &Work, spec: ShareSpec) -> Result<String, TierError> {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.may_begin.subscribe().wait_for(|may| *may).await;
+        let mut job = Box::pin(crate::contained(jobs::run(work, spec)));
+        // The clock is read here, because after a pause the work may be woken before any timer.
+        let has_lease = || lock(&self.renewed).elapsed() < LEASE;
+        poll_fn(|context| if has_lease() { job.as_mut().poll(context) } else { Poll::Pending }).await
     }
 
     async fn expired(&self) {
@@ -60,7 +83,7 @@ impl Share {
             biased;
             () = self.task.cancelled() => (Outcome::Cancelled, nothing()),
             () = self.expired() => (Outcome::Cancelled, nothing()),
-            ran = crate::contained(jobs::run(&work, spec)) => match ran {
+            ran = self.work(&work, spec) => match ran {
                 Ok(results) => (Outcome::Finished, results),
                 Err(error) => (Outcome::Failed(error), nothing()),
             },
@@ -88,18 +111,20 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// Starts a share, unless it is known already.
-    pub fn start(&self, stores: &Arc<Stores>, id: TaskId, spec: ShareSpec) -> Result<(), TierError> {
-        let mut known = lock(&self.known);
-        if known.contains_key(&id) {
-            return Ok(());
+    /// Starts a share, unless it is known already. Returns the reply if the request must not count as a poll.
+    pub fn start(&self, stores: &Arc<Stores>, id: TaskId, spec: ShareSpec) -> Result<Option<TierReply>, TierError> {
+        let (mut known, waits) = (lock(&self.known), matches!(spec.kind, ShareKind::Export | ShareKind::Import));
+        if let Some(share) = known.get(&id) {
+            return Ok(waits.then(|| share.reply()));
         }
         if known.values().filter(|share| share.is_running()).count() >= RUNNING_MAX as usize {
             return Err(TierError::TooManyTasks { limit: RUNNING_MAX });
         }
         let (task, renewed) = (Arc::new(Task::new(0)), Mutex::new(Instant::now()));
         let work = Work::new(task.clone(), stores.clone(), spec.fs);
-        let share = Arc::new(Share { task, tier: spec.tier, renewed, results: watch::Sender::new(None) });
+        let (may_begin, results) = (watch::Sender::new(!waits), watch::Sender::new(None));
+        let share = Arc::new(Share { task, tier: spec.tier, renewed, may_begin, results });
+        let reply = waits.then(|| share.reply());
         known.insert(id, share.clone());
         let (mut running, known) = (lock(&self.running), self.known.clone());
         while running.try_join_next().is_some() {}
@@ -108,7 +133,7 @@ impl Shares {
             share.expired().await;
             lock(&known).remove(&id);
         });
-        Ok(())
+        Ok(reply)
     }
 
     fn share(&self, id: TaskId) -> Result<Arc<Share>, TierError> {
@@ -118,7 +143,7 @@ impl Shares {
     /// Renews a share's lease, and replies when it has ended or after [`POLL`].
     pub async fn poll(&self, id: TaskId) -> Result<TierReply, TierError> {
         let share = self.share(id)?;
-        *lock(&share.renewed) = Instant::now();
+        share.renew();
         // On a timeout, reply with the progress.
         let _ = tokio::time::timeout(POLL, share.ended()).await;
         Ok(share.reply())

@@ -221,6 +221,59 @@ async fn shares_stop_when_their_task_is_cancelled_or_its_host_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_that_nobody_polls_goes_on_unless_another_host_has_it() {
+    let world = World::new(FILES).await;
+    let dir = world.imported("data").await;
+    world.block(true);
+    let (alone, moved) = (world.start(1, world.export(dir, "alone")).await, world.export(dir, "moved"));
+    let task = world.start(1, moved.clone()).await;
+    world.ask(0, TierRequest::Start { task, spec: Box::new(moved) }).await;
+    // Version 0 renews no lease.
+    let look = |task| world.ask(1, TierRequest::Poll { task, wait_ms: 0, version: 0 });
+    let meanwhile = async {
+        until("host 1 drops it", 3 * TIMEOUT, async || look(task).await == TierReply::Error(TierError::NoTask)).await;
+        world.block(false);
+    };
+    assert_complete(&tokio::join!(world.wait(task, |_| false), meanwhile).0);
+    let is_done = async || matches!(look(alone).await, TierReply::Progress(it) if it.state == TaskState::Done);
+    until("the other export ends", 3 * TIMEOUT, is_done).await;
+    world.assert_exported("moved");
+    world.assert_exported("alone");
+}
+
+/// As on a paused host, which finds the requests in its socket after the requester has gone to another.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_start_of_a_finished_removal_or_import_changes_nothing() {
+    let world = World::new(2).await;
+    let (fs, tier, into) = (world.fs.id(), world.tier, directory(&world.fs, b"input").await);
+    let (prefix, include, exclude, sealed, as_user) = ("set/".into(), Vec::new(), Vec::new(), false, None);
+    let import =
+        TaskSpec::Import { fs, into, tier, prefix, uid: 0, gid: 0, mode: 0o644, sealed, as_user, include, exclude };
+    directory(&world.fs, b"scratch").await;
+    let mut finished = Vec::new();
+    for spec in [import, TaskSpec::Remove { fs, parent: InodeId::ROOT, name: "scratch".into() }] {
+        let task = world.start(0, spec.clone()).await;
+        let done = world.wait(task, |_| false).await;
+        assert_eq!(done.state, TaskState::Done);
+        finished.push((task, spec, done.version));
+    }
+    world.fs.unlink(&ROOT, into, name(0).as_bytes()).await.unwrap();
+    let newer = directory(&world.fs, b"scratch").await;
+
+    for (task, spec, version) in finished.clone() {
+        world.ask(1, TierRequest::Start { task, spec: Box::new(spec) }).await;
+        world.ask(1, TierRequest::Poll { task, wait_ms: 0, version }).await;
+    }
+    for (task, ..) in finished {
+        let look = || world.ask(1, TierRequest::Poll { task, wait_ms: 0, version: 0 });
+        until("host 1 drops it", 3 * TIMEOUT, async || look().await == TierReply::Error(TierError::NoTask)).await;
+    }
+    let reader = world.bed.mount("reader").await;
+    assert_eq!(reader.lookup(&ROOT, InodeId::ROOT, b"scratch").await.unwrap().ino, newer);
+    assert!(reader.lookup(&ROOT, into, name(0).as_bytes()).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_file_is_recalled_in_pieces_and_a_share_reports_its_error() {
     let world = World::new(2).await;
     let data = pattern(BYTES_MAX as usize + 1_000_001, 7);

@@ -307,7 +307,10 @@ fn locate<'a>(map: &'a ClusterMap, fs: &Filesystem, url: &str) -> anyhow::Result
 /// Runs a task to its end.
 async fn follow(connection: &Connection, fs: &Filesystem, spec: TaskSpec) -> anyhow::Result<Moved> {
     let (id, reports) = (Cluster::new_task_id()?, matches!(spec, TaskSpec::Import { .. } | TaskSpec::Deliver(_)));
-    let done = task::follow(fs.cluster(), id, spec, connection.frontend.progress_bar()).await?;
+    let is_export = matches!(spec, TaskSpec::Deliver(_));
+    let following = task::follow(fs.cluster(), id, spec, connection.frontend.progress_bar());
+    let done =
+        if is_export { connection.sessions.export(fs.cluster(), id, following).await? } else { following.await? };
     let left_out = if reports { Some(left_out(fs.cluster(), id).await?) } else { None };
     Ok(Moved { files: done.done_files, bytes: done.done_bytes, moved_bytes: done.moved_bytes, left_out })
 }

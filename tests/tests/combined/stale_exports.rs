@@ -1,0 +1,84 @@
+//! An export that its requester has left behind does not go on to replace later results.
+
+use forebay_tests::Mounted;
+use forebay_tests::logs::provoked;
+use nix::sys::signal::Signal;
+
+use crate::scenario::{run, start};
+
+/// `/old` and `/new` have the same names. An export of `/old` retries each file until `unblock`, because their objects
+/// are sockets.
+const BLOCKED_FILES: &str = r#"
+attach
+mkdir -p $M/new $COLD/source
+for n in $(seq $FILES); do echo old >$COLD/source/f$n; echo new >$M/new/f$n; done
+fb fs import demo file://$COLD/source/ /old
+mv $COLD/source $COLD/aside; mkdir $COLD/source
+(cd $COLD/source; python3 -c 'import os, socket; [socket.socket(socket.AF_UNIX).bind(it) for it in os.listdir("../aside")]')
+"#;
+
+const UNBLOCK: &str = "mv -T $COLD/source $COLD/sockets; mv -T $COLD/aside $COLD/source";
+
+/// The paused host is the first choice of a third of the tasks. With over 128 files, it also has shares of the others.
+fn a_paused_host_does_not_replace_later_results(files: u32, exports: u32) {
+    let mut at = start();
+    at.lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &["this host stalled"]].concat());
+    let script = |at: &Mounted, text: &str| run(at, &format!("FILES={files} PLACES=$(seq {exports})\n{text}"));
+    script(&at, BLOCKED_FILES);
+    script(
+        &at,
+        r#"
+for n in $PLACES; do
+    (fb fs export demo /old file://$COLD/out/$n/ --conflict overwrite; touch $T/done$n) &>$T/log$n &
+done
+for n in $PLACES; do within 60 grep -q retrying $T/log$n; done
+"#,
+    );
+    at.cluster.daemon("s3").signal(Signal::SIGSTOP).unwrap();
+    script(&at, UNBLOCK);
+    script(
+        &at,
+        r#"
+for n in $PLACES; do
+    within 120 test -e $T/done$n; grep -q old $COLD/out/$n/f1
+    fb fs export demo /new file://$COLD/out/$n/ --conflict overwrite
+done
+"#,
+    );
+    at.cluster.daemon("s3").signal(Signal::SIGCONT).unwrap();
+    script(
+        &at,
+        r#"
+# A tier can be detached only when no host has a task or a share on it.
+fb fs recall demo /old; within 120 fb fs tier detach demo cold
+for n in $PLACES; do diff -r -x '_*' $M/new $COLD/out/$n; grep -q demo:/new $COLD/out/$n/_FOREBAY_SUCCESS; done
+"#,
+    );
+}
+
+#[test]
+fn a_paused_host_drops_its_exports() {
+    a_paused_host_does_not_replace_later_results(3, 15);
+}
+
+#[test]
+fn a_paused_host_drops_its_shares() {
+    a_paused_host_does_not_replace_later_results(400, 2);
+}
+
+#[test]
+fn an_interrupted_export_stops() {
+    let at = start();
+    run(&at, &format!("FILES=3{BLOCKED_FILES}"));
+    run(
+        &at,
+        r#"
+forebay --hosts "$HOSTS" --key "$KEY" fs export demo /old file://$COLD/out/ &>$T/log & command=$!
+within 60 grep -q retrying $T/log
+kill $command; wait $command || test $? = 143
+! grep 'may go on' $T/log || fail "the export has not stopped"
+"#,
+    );
+    run(&at, UNBLOCK);
+    run(&at, "fb fs recall demo /old; within 120 fb fs tier detach demo cold; test -z \"$(find $COLD/out -type f)\"");
+}
