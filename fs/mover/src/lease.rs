@@ -7,7 +7,8 @@
 //! * A poll that quotes a progress version from after the lease last lapsed. A poll that has waited in the socket of a
 //!   paused host cannot, and neither can one that follows another host's run, because each run's versions start at a
 //!   random number.
-//! * The other hosts' word that they do not know the task. That keeps a task running while nobody polls it.
+//! * The other hosts' word that they do not know the task. That keeps a task running while nobody polls it. It does
+//!   not hold for `forebay fs export`: nobody would wait for the export of a killed command before starting the next.
 //!
 //! A new task has no lease, since its start may have waited in a socket too. One that stays without a lease ends with
 //! [`TierError::NoTask`], so a requester that is still there starts it again.
@@ -20,7 +21,7 @@ use std::time::Duration;
 use forebay_net::call_tier;
 use forebay_types::TaskId;
 use forebay_wire::map::HostState;
-use forebay_wire::tier::{TaskSpec, TierError, TierReply, TierRequest};
+use forebay_wire::tier::{Delivery, TaskSpec, TierError, TierReply, TierRequest};
 use futures::future::{join_all, poll_fn};
 use futures::task::AtomicWaker;
 use tokio::time::Instant;
@@ -74,6 +75,11 @@ impl Lease {
         }
     }
 
+    /// Whether a task goes on while nobody polls it.
+    pub fn outlives_requester(spec: &TaskSpec) -> bool {
+        !matches!(spec, TaskSpec::Deliver(delivery) if delivery.tag == Delivery::COMMAND_TAG)
+    }
+
     /// The lease of a run that begins with this progress version. It is not granted yet.
     pub fn new(version: u64) -> Self {
         let state = State { until: Instant::now(), least_version: version, has_lapsed: true };
@@ -120,8 +126,9 @@ impl Lease {
         .await
     }
 
-    /// Renews the lease of a task that nobody polls. Returns when the task has to end.
-    pub async fn keep(&self, stores: &Stores, id: TaskId) {
+    /// Renews the lease of a task that nobody polls, if it [`outlives_requester`](Self::outlives_requester). Returns
+    /// when the task has to end.
+    pub async fn keep(&self, stores: &Stores, id: TaskId, outlives_requester: bool) {
         loop {
             // Polls renew the lease without waking this loop.
             tokio::time::sleep(LOOK_EVERY).await;
@@ -129,7 +136,7 @@ impl Lease {
             if now >= until + WAIT_MAX {
                 return;
             }
-            if now + ASK_WITHIN >= until && is_only_here(stores, id, now >= until).await {
+            if outlives_requester && now + ASK_WITHIN >= until && is_only_here(stores, id, now >= until).await {
                 self.grant(now);
             }
         }

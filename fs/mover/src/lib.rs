@@ -135,7 +135,7 @@ impl Drop for Ending {
         drop(table);
         match &progress.state {
             TaskState::Failed(TierError::NoTask) => {
-                tracing::info!(task = %self.id, "task stopped, because another host may have taken it over");
+                tracing::info!(task = %self.id, "task stopped, because its requester has ended or may have gone to another host");
             }
             TaskState::Failed(error) => tracing::info!(task = %self.id, %error, "task failed"),
             _ => {}
@@ -349,11 +349,12 @@ pub fn fs_of(spec: &TaskSpec) -> FsId {
 }
 
 async fn run_with_lease(work: &Work, id: TaskId, spec: TaskSpec) -> Result<(), TierError> {
+    let outlives_requester = Lease::outlives_requester(&spec);
     let running = Box::pin(run(work, spec));
     let Some(lease) = &work.task.lease else { return running.await };
     tokio::select! {
         ended = lease.allow(running) => ended,
-        () = Box::pin(lease.keep(&work.stores, id)) => Err(TierError::NoTask),
+        () = Box::pin(lease.keep(&work.stores, id, outlives_requester)) => Err(TierError::NoTask),
     }
 }
 

@@ -399,6 +399,11 @@ pub struct Delivery {
     pub exclude: Vec<String>,
 }
 
+impl Delivery {
+    /// The [`Self::tag`] of `forebay fs export`. Its task runs only while it is polled, and so ends with the command.
+    pub const COMMAND_TAG: &str = "export";
+}
+
 /// The bytes of one file that are only in one cold tier.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ColdFile {

@@ -67,6 +67,24 @@ fn a_paused_host_drops_its_shares() {
 }
 
 #[test]
+fn the_export_of_a_killed_command_stops() {
+    let at = start();
+    run(&at, &format!("FILES=3{BLOCKED_FILES}"));
+    run(
+        &at,
+        r#"
+forebay --hosts "$HOSTS" --key "$KEY" fs export demo /old file://$COLD/out/ --conflict overwrite &>$T/log & command=$!
+within 60 grep -q retrying $T/log
+kill -KILL $command
+# The export may write for as long as the manual says.
+sleep 10
+"#,
+    );
+    run(&at, UNBLOCK);
+    run(&at, "fb fs recall demo /old; within 120 fb fs tier detach demo cold; test -z \"$(find $COLD/out -type f)\"");
+}
+
+#[test]
 fn an_interrupted_export_stops() {
     let at = start();
     run(&at, &format!("FILES=3{BLOCKED_FILES}"));

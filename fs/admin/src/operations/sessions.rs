@@ -65,7 +65,7 @@ impl Sessions {
             && !matches!(tokio::time::timeout(STOPPING, stop(&cluster, task)).await, Ok(Ok(())))
         {
             forebay_program::message!(
-                "forebay: the export may go on, because its host has not confirmed that it stopped"
+                "forebay: the export may go on for 10 s, because its host has not confirmed that it stopped"
             );
         }
         let end = async {

@@ -134,7 +134,7 @@ impl Export {
             manifest: MANIFEST.into(),
             marker: forebay_directive::Output::DEFAULT_MARKER.into(),
             id: String::new(),
-            tag: "export".into(),
+            tag: Delivery::COMMAND_TAG.into(),
             include,
             exclude,
         };
