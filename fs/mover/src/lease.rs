@@ -7,8 +7,8 @@
 //! * A poll that quotes a progress version from after the lease last lapsed. A poll that has waited in the socket of a
 //!   paused host cannot, and neither can one that follows another host's run, because each run's versions start at a
 //!   random number.
-//! * The other hosts' word that they do not know the task. That keeps a task running while nobody polls it. It does
-//!   not hold for `forebay fs export`: nobody would wait for the export of a killed command before starting the next.
+//! * Replies from the other hosts that they do not know the task. These keep a task running while no requester polls
+//!   it. They do not count for `forebay fs export`, because a killed command's export could overlap the next one.
 //!
 //! A new task has no lease, since its start may have waited in a socket too. One that stays without a lease ends with
 //! [`TierError::NoTask`], so a requester that is still there starts it again.
@@ -75,7 +75,7 @@ impl Lease {
         }
     }
 
-    /// Whether a task goes on while nobody polls it.
+    /// Whether a task continues while no requester polls it.
     pub fn outlives_requester(spec: &TaskSpec) -> bool {
         !matches!(spec, TaskSpec::Deliver(delivery) if delivery.tag == Delivery::COMMAND_TAG)
     }
@@ -126,11 +126,11 @@ impl Lease {
         .await
     }
 
-    /// Renews the lease of a task that nobody polls, if it [`outlives_requester`](Self::outlives_requester). Returns
+    /// Renews the lease of an unpolled task, if it [`outlives_requester`](Self::outlives_requester). Returns
     /// when the task has to end.
     pub async fn keep(&self, stores: &Stores, id: TaskId, outlives_requester: bool) {
         loop {
-            // Polls renew the lease without waking this loop.
+            // A timer is needed, because no event tells this loop that polls have stopped.
             tokio::time::sleep(LOOK_EVERY).await;
             let (now, until) = (Instant::now(), self.until());
             if now >= until + WAIT_MAX {
