@@ -1,8 +1,9 @@
 //! Export: files are copied to plain objects, each is verified, then the manifest is written, and last the marker.
 //!
 //! `source` finds what has to be copied, `upload` copies a file, `parts` spreads a large one over the hosts, `outline`
-//! handles directories and symlinks, and `commit` chooses the destination and writes manifest and marker. An export
-//! succeeds only if every selected file was copied, because the stager then removes the job's scratch.
+//! handles directories and symlinks, `turns` waits for other exports, and `commit` chooses the destination and writes
+//! manifest and marker. An export succeeds only if every selected file was copied, because the stager then removes the
+//! job's scratch.
 
 mod commit;
 mod nested;
@@ -11,6 +12,7 @@ mod outline;
 mod overwrite;
 pub(crate) mod parts;
 pub(crate) mod source;
+pub(crate) mod turns;
 mod unfinished;
 pub(crate) mod upload;
 
@@ -24,7 +26,7 @@ use forebay_tier::import::Selection;
 use forebay_tier::manifest::{Attributes, Author, FileEntry, Manifest, SymlinkEntry};
 use forebay_tier::name;
 use forebay_types::{Attr, ByteRange, Cred, FileKind, InodeId, TierId};
-use forebay_wire::tier::{Conflict, Delivery, LeftOutReason, TierError, TierUser};
+use forebay_wire::tier::{Conflict, Delivery, ExportClaim, LeftOutReason, TierError, TierUser};
 
 use self::commit::Destination;
 use self::outline::{Node, NodeKind, Outline};
@@ -142,7 +144,11 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
     let slash = if source.kind() == FileKind::Directory { "/" } else { "" };
-    work.task.set_destination(format!("{}{slash}", tier.url(&keys.file("")).trim_end_matches('/')));
+    let url = format!("{}{slash}", tier.url(&keys.file("")).trim_end_matches('/'));
+    work.task.set_destination(url.clone());
+    let overwrites = to.conflict == Conflict::Overwrite;
+    let claim = ExportClaim { url, overwrites, is_job_output: !to.id.is_empty() };
+    Box::pin(turns::wait(work, claim, to.tag == Delivery::COMMAND_TAG)).await?;
     let (outline, unchanged, outdated, open) = Default::default();
     let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, open, readers: 0o044.into() };
     let may_follow = matches!(to.series, Series::Copy) && to.conflict == Conflict::Fail;
@@ -153,7 +159,7 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     if !taken.is_empty() {
         source.each(&|path, item| Box::pin(export.check_free(&taken, path, item))).await?;
     }
-    let (files, overwrites) = (Mutex::new(Vec::new()), to.conflict == Conflict::Overwrite);
+    let files = Mutex::new(Vec::new());
     // Ends with the export.
     let session = OwnSession::default();
     let mut replaced: Vec<String> = own.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect();

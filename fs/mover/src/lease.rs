@@ -11,7 +11,9 @@
 //!   it. They do not count for `forebay fs export`, because a killed command's export could overlap the next one.
 //!
 //! A new task has no lease, since its start may have waited in a socket too. One that stays without a lease ends with
-//! [`TierError::NoTask`], so a requester that is still there starts it again.
+//! [`TierError::NoTask`], so a requester that is still there starts it again. An export also ends if its host has heard
+//! from neither the requester nor the other hosts for the length of a lease, because another export may have
+//! [taken its turn](crate::export::turns).
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -51,6 +53,20 @@ struct State {
     least_version: u64,
     /// Whether `least_version` has been raised since `until`.
     has_lapsed: bool,
+    /// Set by [`Lease::require_contact`]: the task ends at this time, unless a poll or the other hosts confirm it first.
+    contact_until: Option<Instant>,
+}
+
+impl State {
+    /// Takes note that the host was in contact at the time `from`. Returns false if that is too late.
+    fn note_contact(&mut self, from: Instant) -> bool {
+        match &mut self.contact_until {
+            Some(until) if from >= *until => return false,
+            Some(until) => *until = (from + LEASE).max(*until),
+            None => {}
+        }
+        true
+    }
 }
 
 impl Lease {
@@ -82,8 +98,14 @@ impl Lease {
 
     /// The lease of a run that begins with this progress version. It is not granted yet.
     pub fn new(version: u64) -> Self {
-        let state = State { until: Instant::now(), least_version: version, has_lapsed: true };
+        let state = State { until: Instant::now(), least_version: version, has_lapsed: true, contact_until: None };
         Self { state: Mutex::new(state), granted: AtomicWaker::new() }
+    }
+
+    /// From now on, the task ends if its host is paused or cut off for the length of a lease.
+    pub fn require_contact(&self) {
+        let mut state = lock(&self.state);
+        state.contact_until = Some(state.until);
     }
 
     /// Takes note of a poll that quotes `version`.
@@ -106,6 +128,9 @@ impl Lease {
     /// Grants the lease on evidence from the time `from`.
     fn grant(&self, from: Instant) {
         let mut state = lock(&self.state);
+        if !state.note_contact(from) {
+            return;
+        }
         state.until = state.until.max(from + LEASE);
         state.has_lapsed &= Instant::now() >= state.until;
         self.granted.wake();
@@ -132,12 +157,21 @@ impl Lease {
         loop {
             // A timer is needed, because no event tells this loop that polls have stopped.
             tokio::time::sleep(LOOK_EVERY).await;
-            let (now, until) = (Instant::now(), self.until());
-            if now >= until + WAIT_MAX {
+            let (now, until, contact_until) = (Instant::now(), self.until(), lock(&self.state).contact_until);
+            if now >= until + WAIT_MAX || contact_until.is_some_and(|it| now >= it) {
                 return;
             }
-            if outlives_requester && now + ASK_WITHIN >= until && is_only_here(stores, id, now >= until).await {
-                self.grant(now);
+            let needed_by = if outlives_requester { Some(until) } else { contact_until };
+            if let Some(by) = needed_by
+                && now + ASK_WITHIN >= by
+                && is_only_here(stores, id, now >= by).await
+            {
+                if outlives_requester {
+                    self.grant(now);
+                } else {
+                    // Its polls may only be slow, because the requester cannot reach its first choice of host.
+                    lock(&self.state).note_contact(now);
+                }
             }
         }
     }

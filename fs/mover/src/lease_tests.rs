@@ -27,3 +27,22 @@ async fn only_a_poll_that_has_seen_this_run_since_the_lapse_grants_the_lease() {
     lease.polled(&task, task.progress().version);
     assert!(runs(&lease));
 }
+
+#[tokio::test]
+async fn a_task_that_requires_contact_gets_a_lease_again_only_if_it_has_kept_contact() {
+    for has_kept_contact in [true, false] {
+        let task = Task::new(0);
+        let lease = Lease::new(task.progress().version);
+        lease.polled(&task, task.progress().version);
+        lease.require_contact();
+
+        lock(&lease.state).until = Instant::now();
+        if !has_kept_contact {
+            lock(&lease.state).contact_until = Some(Instant::now());
+        }
+        for _ in 0..2 {
+            lease.polled(&task, task.progress().version);
+        }
+        assert_eq!(runs(&lease), has_kept_contact);
+    }
+}

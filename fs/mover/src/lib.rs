@@ -186,6 +186,9 @@ impl Mover {
                     let found = self.task(task).map(|task| task.destination());
                     return found.map_or_else(TierReply::Error, TierReply::Destination);
                 }
+                TierRequest::FindExport(claim) => {
+                    return TierReply::ExportFound(self.stores.export_claims.collide_with(&claim));
+                }
                 TierRequest::Share { share, step } => {
                     return self.share(share, step).await.unwrap_or_else(TierReply::Error);
                 }

@@ -45,6 +45,7 @@ pub struct Stores {
     pub(crate) retained: std::sync::Mutex<HashMap<FsId, Retained>>,
     /// The compactions of evicted packs, and when each began.
     pub(crate) compactions: std::sync::Mutex<Vec<(Arc<super::task::Task>, Instant)>>,
+    pub(crate) export_claims: super::export::turns::Claims,
     /// The last evicted object that has failed its checksums.
     pub(crate) damage: std::sync::Mutex<Option<String>>,
     pub(crate) directory_checks: super::same_directory::Checks,
@@ -85,6 +86,7 @@ impl Stores {
             spread_uploads: Semaphore::new(limits.spread_uploads()),
             retained: std::sync::Mutex::default(),
             compactions: std::sync::Mutex::default(),
+            export_claims: Default::default(),
             damage: std::sync::Mutex::default(),
             directory_checks: Default::default(),
             started: Instant::now(),

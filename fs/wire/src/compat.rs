@@ -304,7 +304,11 @@ impl Request for TierRequest {
             Self::Start { spec, .. } => spec.min_version(),
             Self::Poll { .. } | Self::Cancel { .. } | Self::Probe { .. } => V18,
             Self::ReadCold { .. } => V19,
-            Self::Generations { .. } | Self::FindMarker { .. } | Self::MoveData(_) | Self::Destination { .. } => V21,
+            Self::Generations { .. }
+            | Self::FindMarker { .. }
+            | Self::MoveData(_)
+            | Self::Destination { .. }
+            | Self::FindExport(_) => V21,
             Self::Share { step: ShareStep::Start(spec), .. } if spec.kind == ShareKind::ExportParts => V21,
             Self::Identity { .. } | Self::ReadColdOf { .. } => V20,
             Self::Fence { .. } | Self::Survey { .. } | Self::Share { .. } | Self::LeftOut { .. } | Self::Store(_) => {

@@ -146,6 +146,19 @@ pub enum TierRequest {
         /// The task's id.
         task: TaskId,
     },
+    /// Look for an export on this host that one with this claim must wait for. Returns [`TierReply::ExportFound`].
+    FindExport(ExportClaim),
+}
+
+/// What a running export reserves.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ExportClaim {
+    /// The URL of the file or directory that it writes.
+    pub url: String,
+    /// Whether it replaces the objects of other exports.
+    pub overwrites: bool,
+    /// Whether it delivers a job's output. The stager puts those in order itself.
+    pub is_job_output: bool,
 }
 
 /// When to write the object that identifies a tier.
@@ -487,6 +500,8 @@ pub enum TierReply {
     DataMoved(Option<DataMoved>),
     /// Reply to [`TierRequest::Destination`]: the URL of the file, or of the directory with a slash at its end.
     Destination(Option<String>),
+    /// Reply to [`TierRequest::FindExport`].
+    ExportFound(bool),
 }
 
 /// A task's progress.

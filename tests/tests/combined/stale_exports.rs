@@ -1,4 +1,4 @@
-//! An export that its requester has left behind does not go on to replace later results.
+//! An earlier export does not replace later results, even if it is slow or its requester has left it behind.
 
 use forebay_tests::Mounted;
 use forebay_tests::logs::provoked;
@@ -64,6 +64,35 @@ fn a_paused_host_drops_its_exports() {
 #[test]
 fn a_paused_host_drops_its_shares() {
     a_paused_host_does_not_replace_later_results(400, 2);
+}
+
+/// Each place's two exports are on different hosts with a chance of two in three.
+#[test]
+fn exports_that_overwrite_one_place_take_turns() {
+    let at = start();
+    let script = |text: &str| run(&at, &format!("FILES=3 PLACES=$(seq 6)\n{text}"));
+    script(BLOCKED_FILES);
+    script(
+        r#"
+start() { (fb fs export demo /$1 file://$COLD/out/$n/$2 --conflict overwrite && touch $T/$1.done$n) &>$T/$1.log$n & }
+for n in $PLACES; do start old inner/; done
+for n in $PLACES; do within 60 grep -q retrying $T/old.log$n; done
+mkdir $M/outer; cp -r $M/new $M/outer/inner
+for n in 1 2 3; do start new inner/; done
+for n in 4 5 6; do start outer ''; done
+for log in $T/new.log{1,2,3} $T/outer.log{4,5,6}; do within 60 grep -q 'is held by another export' $log; done
+fb fs export demo /new file://$COLD/out/1/inner2/ --conflict overwrite
+"#,
+    );
+    script(UNBLOCK);
+    script(
+        r#"
+for done in $T/old.done{1..6} $T/new.done{1,2,3} $T/outer.done{4,5,6}; do within 120 test -e $done; done
+for n in $PLACES; do diff -r -x '_*' $M/new $COLD/out/$n/inner; done
+for n in 1 2 3; do grep -q demo:/new $COLD/out/$n/inner/_FOREBAY_SUCCESS; done
+for n in 4 5 6; do grep -q demo:/outer $COLD/out/$n/_FOREBAY_SUCCESS; test ! -e $COLD/out/$n/inner/_FOREBAY_SUCCESS; done
+"#,
+    );
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Chooses an export's destination, and writes its manifest and marker.
 //!
-//! Exports share no lock, so every name is taken with a write that fails if the name exists. An export that finds a
-//! name taken by another tries the next of [`suffixes`]; one that finds its own earlier write continues there.
+//! Several exports can share a directory, so every name is taken with a write that fails if the name exists. An export
+//! that finds a name taken by another tries the next of [`suffixes`]; one that finds its own earlier write continues
+//! there.
 
 use std::collections::HashSet;
 

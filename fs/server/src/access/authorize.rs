@@ -544,9 +544,12 @@ impl<'a> Principal<'a> {
             }
             T::MoveData(_) => self.never("rewrite stripes"),
             T::ReadCold { .. } => self.never("read an object by its key"),
-            T::Fence { .. } | T::Share { .. } | T::Store(_) | T::Identity { .. } | T::FindMarker { .. } => {
-                self.never("manage cold tiers")
-            }
+            T::Fence { .. }
+            | T::Share { .. }
+            | T::Store(_)
+            | T::Identity { .. }
+            | T::FindMarker { .. }
+            | T::FindExport(_) => self.never("manage cold tiers"),
         }
     }
 
