@@ -17,7 +17,14 @@ mv $COLD/source $COLD/aside; mkdir $COLD/source
 (cd $COLD/source; python3 -c 'import os, socket; [socket.socket(socket.AF_UNIX).bind(it) for it in os.listdir("../aside")]')
 "#;
 
-const UNBLOCK: &str = "mv -T $COLD/source $COLD/sockets; mv -T $COLD/aside $COLD/source";
+/// Swaps the directories in one step, because an export fails if it finds an object missing.
+const UNBLOCK: &str = r#"
+(cd $COLD; python3 -c '
+import ctypes
+AT_FDCWD, RENAME_EXCHANGE = -100, 2
+assert ctypes.CDLL(None).renameat2(AT_FDCWD, b"aside", AT_FDCWD, b"source", RENAME_EXCHANGE) == 0
+')
+"#;
 
 /// The paused host is the first choice of a third of the tasks. With over 128 files, it also has shares of the others.
 fn a_paused_host_does_not_replace_later_results(files: u32, exports: u32) {
