@@ -15,6 +15,7 @@ mod list;
 mod multipart;
 mod page;
 mod provider;
+mod replace;
 mod settings;
 mod transport;
 mod trial;

@@ -78,7 +78,7 @@ pub(super) async fn wait(work: &Work, claim: ExportClaim, reports_wait: bool) ->
             Ok(true) => return Ok(()),
             Ok(false) => {
                 // The other export's URL may name files that this user cannot see.
-                let holder = "another export, which has to end first".to_owned();
+                let holder = "another export there, above it or below it: waiting for that to end".to_owned();
                 reports_wait.then(|| TierError::Held { path: claim.url.clone(), holder })
             }
             Err(error) => Some(error),

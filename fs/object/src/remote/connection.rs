@@ -13,6 +13,7 @@ use super::backend::{self, Backend};
 use super::balance::Balancer;
 use super::fault::{Cause, Fault};
 use super::page::{self, Cursor};
+use super::replace::Naming;
 use super::settings::{self, Root};
 use super::upload::Conditions;
 use super::{RemoteTier, lock};
@@ -40,6 +41,8 @@ pub(super) struct Connection {
     pub settings: StoreSettings,
     pub backends: Vec<Arc<Backend>>,
     pub conditions: Mutex<Conditions>,
+    /// What the store has accepted in place of [`Naming::Quoted`], and when.
+    pub naming: Mutex<Option<(Naming, Instant)>>,
     balancer: Mutex<Balancer>,
     root: Root,
 }
@@ -63,7 +66,8 @@ impl Connection {
         let backends = backend::build(root, settings).map_err(|fault| invalid(fault.text))?;
         let weights = (0..backends.len()).map(|at| settings.endpoints.get(at).map_or(1, |endpoint| endpoint.weight));
         let balancer = Mutex::new(Balancer::new(weights));
-        Ok(Self { settings: settings.clone(), backends, conditions: Mutex::default(), balancer, root: root.clone() })
+        let (conditions, naming) = Default::default();
+        Ok(Self { settings: settings.clone(), backends, conditions, naming, balancer, root: root.clone() })
     }
 
     fn begin(&self) -> InFlight<'_> {

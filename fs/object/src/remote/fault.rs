@@ -72,6 +72,11 @@ impl Fault {
         matches!(self.cause, Cause::Unreachable | Cause::Busy)
     }
 
+    /// Whether a conditional write may have failed because the store does not implement the condition.
+    pub fn refuses_condition(&self) -> bool {
+        self.cause == Cause::Rejected && matches!(self.status, 400 | 501)
+    }
+
     /// Classifies an error response. `secrets` are removed from the store's message.
     pub fn of_response(status: u16, headers: &http::HeaderMap, body: &[u8], secrets: &[&str]) -> Self {
         let root = Element::parse(body).unwrap_or_default();

@@ -24,7 +24,7 @@ use crate::{ObjectMeta, PutMode, PutOptions, UserMetadata};
 /// Writes with a lookup, after which one more request to test the condition is worth its cost.
 const TEST_AFTER_WRITES: u32 = 32;
 /// How long the result of that test, or the store's refusal of the condition, is relied on.
-const TEST_LIFE: Duration = Duration::from_secs(60);
+pub(super) const TEST_LIFE: Duration = Duration::from_secs(60);
 
 /// How a store treats conditional writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,7 +103,7 @@ impl RemoteTier {
             let object = SmallObject { path, data: gathered.take(u64::MAX), metadata };
             let written = match options.mode {
                 PutMode::Create => self.create(&object).await,
-                PutMode::Overwrite => self.put_once(&object, false).await,
+                PutMode::Overwrite => self.replace(&object).await,
             };
             (written.map_err(|fault| self.explain(key, fault))?, size_bytes)
         };
@@ -139,7 +139,7 @@ impl RemoteTier {
         };
         if known != Some(Conditional::Refused) {
             match self.put_once(object, true).await {
-                Err(fault) if fault.cause == Cause::Rejected && matches!(fault.status, 400 | 501) => {}
+                Err(fault) if fault.refuses_condition() => {}
                 Ok(etag) if known.is_none() && lock(&connection.conditions).test_is_due() => {
                     return Ok(self.test_condition(object, etag).await);
                 }
@@ -157,7 +157,7 @@ impl RemoteTier {
     /// Repeats the conditional write of an object that was just created, which must fail, and notes whether it did.
     /// Returns the object's ETag afterwards.
     pub(super) async fn test_condition(&self, object: &SmallObject<'_>, etag: String) -> String {
-        let (seen, etag) = match self.send_put(object, true, &AtomicBool::new(false)).await {
+        let (seen, etag) = match self.send_put(object, &StoreMode::Create, &AtomicBool::new(false)).await {
             Ok(newer) => (Conditional::Ignored, newer),
             Err(fault) if fault.cause == Cause::Exists => (Conditional::Enforced, etag),
             Err(_) => return etag,
@@ -170,7 +170,8 @@ impl RemoteTier {
     /// next attempt, which is not a conflict.
     async fn put_once(&self, object: &SmallObject<'_>, conditional: bool) -> Result<String, Fault> {
         let in_doubt = AtomicBool::new(false);
-        match self.send_put(object, conditional, &in_doubt).await {
+        let mode = if conditional { StoreMode::Create } else { StoreMode::Overwrite };
+        match self.send_put(object, &mode, &in_doubt).await {
             Err(fault) if fault.cause == Cause::Exists && in_doubt.load(Ordering::Relaxed) => {
                 self.etag_if_equal(object).await?.ok_or(fault)
             }
@@ -178,16 +179,15 @@ impl RemoteTier {
         }
     }
 
-    async fn send_put(
+    pub(super) async fn send_put(
         &self,
         object: &SmallObject<'_>,
-        conditional: bool,
+        mode: &StoreMode,
         in_doubt: &AtomicBool,
     ) -> Result<String, Fault> {
         self.request(Retry::Brief, |backend| async move {
-            let mode = if conditional { StoreMode::Create } else { StoreMode::Overwrite };
-            let options =
-                object_store::PutOptions { mode, attributes: attributes(object.metadata), ..Default::default() };
+            let (mode, attributes) = (mode.clone(), attributes(object.metadata));
+            let options = object_store::PutOptions { mode, attributes, ..Default::default() };
             let written = backend.api.put_opts(object.path, object.data.clone(), options).await.map_err(Fault::from);
             in_doubt.fetch_or(written.as_ref().is_err_and(Fault::is_transient), Ordering::Relaxed);
             Ok(written?.e_tag.unwrap_or_default())

@@ -76,6 +76,7 @@ impl Bucket {
         let mut headers = headers.clone();
         headers.retain(|name, _| name.contains("-meta-") || name == "x-amz-storage-class");
         headers.insert("etag".into(), etag.clone());
+        headers.insert("x-goog-generation".into(), self.writes.to_string());
         self.objects.insert(key.into(), Object { data: data.to_vec(), headers });
         etag
     }
@@ -84,12 +85,17 @@ impl Bucket {
     pub fn answer(&mut self, request: &Request) -> Response {
         let key = request.key();
         let creates = request.header("if-none-match") == "*" || request.header("x-goog-if-generation-match") == "0";
+        let differs = |condition: &str, header: &str| {
+            let found = self.objects.get(key).map(|object| &object.headers[header]);
+            !creates && request.headers.get(condition).is_some_and(|wanted| found != Some(wanted))
+        };
+        let is_outdated = differs("if-match", "etag") || differs("x-goog-if-generation-match", "x-goog-generation");
         match request.method.as_str() {
             _ if request.is_listing() => self.list(&request.query),
             _ if request.query.contains_key("uploads") || request.query.contains_key("uploadId") => {
                 self.upload(request)
             }
-            "PUT" if creates && self.objects.contains_key(key) => error(412, "PreconditionFailed", ""),
+            "PUT" if is_outdated || creates && self.objects.contains_key(key) => error(412, "PreconditionFailed", ""),
             "PUT" => {
                 Response { headers: [("etag".into(), self.put(key, &request.body, &request.headers))].into(), ..ok("") }
             }

@@ -1,5 +1,7 @@
 //! Conditional writes, retries of parts, and abandoned uploads.
 
+use std::sync::{Arc, Mutex};
+
 use forebay_object::{PutOptions, UserMetadata};
 use forebay_wire::store::Encryption;
 use futures::stream::StreamExt;
@@ -63,6 +65,84 @@ async fn a_write_whose_response_is_lost_recognizes_its_object() {
         bucket.answer(&request)
     });
     assert!(matches!(create(&tier, "raced", 5).await, Err(TierError::Exists { .. })));
+}
+
+async fn overwrite(tier: &Tier, text: &'static str) {
+    tier.put("k", stream::iter([Ok(text.into())]), None, PutMode::Overwrite, None).await.unwrap();
+}
+
+/// Plays a store that matches an ETag only without its quotes.
+fn with_bare_etags(mut request: Request) -> Request {
+    request.headers.entry("if-match".into()).and_modify(|etag| *etag = format!("\"{etag}\""));
+    request
+}
+
+#[tokio::test]
+async fn a_write_that_a_stalled_gateway_carries_out_late_replaces_nothing() {
+    let unchanged: fn(Request) -> Request = |request| request;
+    for (url, translate) in [("s3://b", unchanged), ("s3://b", with_bare_etags), ("gs://b", unchanged)] {
+        for exists in [false, true] {
+            let (mock, stalled) = (Mock::start(1), Arc::new(Mutex::new(Vec::new())));
+            if exists {
+                mock.put("k", "oldest");
+            }
+            // Each write arrives twice: the first time it gets no response, and stays in the gateway.
+            let (queue, mut stalls) = (stalled.clone(), false);
+            mock.quirk(move |request, bucket| {
+                stalls ^= request.method == "PUT";
+                if stalls && request.method == "PUT" {
+                    queue.lock().unwrap().push(translate(request));
+                    return Response::default();
+                }
+                bucket.answer(&translate(request))
+            });
+            let tier = Tier::open_with(url, &StoreSettings { auth: StoreAuth::Anonymous, ..settings(&mock) }, None);
+            let tier = tier.unwrap();
+            overwrite(&tier, "older").await;
+            let late = std::mem::take(&mut *stalled.lock().unwrap());
+            overwrite(&tier, "newer").await;
+            assert!(!late.is_empty());
+            for request in late {
+                assert_eq!(mock.state().bucket.answer(&request).status, 412, "{url}");
+            }
+            assert_eq!(mock.data("k"), b"newer", "{url}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_overwrite_works_on_a_store_that_refuses_its_condition_or_its_lookup() {
+    for (method, status) in [("PUT", 400), ("PUT", 412), ("PUT", 501), ("HEAD", 403)] {
+        let mock = Mock::start(1);
+        mock.quirk(move |request, bucket| {
+            let is_conditional = ["if-match", "if-none-match"].iter().any(|name| request.headers.contains_key(*name));
+            match request.method == method && (is_conditional || method == "HEAD") {
+                true => error(status, "Refused", ""),
+                false => bucket.answer(&request),
+            }
+        });
+        let tier = open(&mock);
+        for text in ["first", "second", "third"] {
+            overwrite(&tier, text).await;
+            assert_eq!(mock.data("k"), text.as_bytes(), "{status}");
+        }
+        assert!(mock.count(|request| request.method == "PUT") <= 5, "the refusal is remembered");
+    }
+}
+
+#[tokio::test]
+async fn an_overwrite_replaces_an_object_that_was_written_after_its_lookup() {
+    let (mock, mut races) = (Mock::start(1), 2);
+    mock.quirk(move |request, bucket| {
+        if request.method == "PUT" && races > 0 {
+            races -= 1;
+            bucket.put("k", b"other", &request.headers);
+        }
+        bucket.answer(&request)
+    });
+    overwrite(&open(&mock), "mine").await;
+    assert_eq!(mock.data("k"), b"mine");
+    assert_eq!(mock.count(|request| request.headers.contains_key("if-match")), 2);
 }
 
 #[tokio::test]
