@@ -98,6 +98,8 @@ for done in $T/old.done{1..6} $T/new.done{1,2,3} $T/outer.done{4,5,6}; do within
 for n in $PLACES; do diff -r -x '_*' $M/new $COLD/out/$n/inner; done
 for n in 1 2 3; do grep -q demo:/new $COLD/out/$n/inner/_FOREBAY_SUCCESS; done
 for n in 4 5 6; do grep -q demo:/outer $COLD/out/$n/_FOREBAY_SUCCESS; test ! -e $COLD/out/$n/inner/_FOREBAY_SUCCESS; done
+fb fs export demo /old file://$COLD/out/1/inner/ 2>$T/refused || test $? = 6
+grep -- '--conflict overwrite.*exists already' $T/refused
 "#,
     );
 }

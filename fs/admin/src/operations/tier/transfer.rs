@@ -7,7 +7,7 @@ use forebay_stager::core::MANIFEST;
 use forebay_types::{ByteRange, Cred, FileKind, InodeId, LifetimeClass, TaskId};
 use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::meta::SetAttr;
-use forebay_wire::tier::{Conflict, Delivery, LeftOut, TaskSpec, TierReply, TierRequest, TierUser};
+use forebay_wire::tier::{Conflict, Delivery, LeftOut, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 
 use super::choose_tier;
 use crate::events::Category;
@@ -105,7 +105,13 @@ impl Operation for Export {
     type Reply = Moved;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        connection.with_filesystem(&self.fs, async |fs| follow(connection, fs, self.prepare(fs).await?).await).await
+        let export = async |fs: &Filesystem| follow(connection, fs, self.prepare(fs).await?).await;
+        connection.with_filesystem(&self.fs, export).await.map_err(|error| match error.downcast_ref() {
+            Some(ClientError::Tier(TierError::Exists { .. })) if self.options.conflict == OnConflict::Fail => {
+                error.context("the destination has other data (choose another, or give --conflict overwrite)")
+            }
+            _ => error,
+        })
     }
 
     fn event(&self) -> Option<Category> {
