@@ -368,3 +368,24 @@ fn a_held_job_that_has_yielded_does_not_get_its_hot_data_back_at_once() {
     calm_down(&mut world);
     assert!(world.jobs.values().all(|job| job.state.ending().is_some()));
 }
+
+#[test]
+fn a_cancelled_periodic_copy_does_not_park_its_job() {
+    use Event::{Cancel, End, Pass, Perform, Round, Start, Store};
+    let mut world = begin();
+    world.list();
+    let answer = |pick| Perform { pick, then: AfterEffect::Answered };
+    let ends = [Round, Round, Start(5), Pass(30_000), End(5, SlurmState::Failed), Store(true)];
+    let flushes = [answer(461_036_066_657_573_055), answer(5_684_959_639_593_437_063)];
+    ends.into_iter().chain(flushes).for_each(|event| apply(&mut world, event));
+    let record = world.core.find(5).unwrap();
+    assert_eq!(record.stage, Stage::Outgoing);
+    assert!(record.outputs.iter().any(|it| it.is_periodic_copy() && it.state == OutputState::Selected));
+
+    apply(&mut world, Cancel(5));
+    apply(&mut world, Store(false));
+    let key = world.core.find(5).unwrap().key.clone();
+    world.input(Input::Retry(key));
+    settle(&mut world);
+    assert_eq!(world.phase(5), JobPhase::Done);
+}
