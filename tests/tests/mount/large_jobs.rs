@@ -31,44 +31,26 @@ fn mount_many(at: &Mounted, options: &str) {
     .unwrap();
 }
 
-/// Each mount creates this many files in one directory, by their full paths. Prints the longest time in milliseconds for
-/// which the machine did not run this process, which uses no mount.
+/// Each mount creates this many files in one directory, by their full paths.
 const CREATE: &str = "
-import os, sys, time
+import os, sys
 tag, count = sys.argv[1], int(sys.argv[2])
 for mount in range(16):
     if os.fork() == 0:
         for n in range(count):
             os.close(os.open(f'/mnt/m{mount}/shared/{tag}.{mount}.{n}', os.O_CREAT | os.O_WRONLY))
         os._exit(0)
-running, pause, before = 16, 0, time.monotonic()
-while running:
-    time.sleep(0.005)
-    pid, status = os.waitpid(-1, os.WNOHANG)
-    assert status == 0
-    running, now = running - (pid != 0), time.monotonic()
-    pause, before = max(pause, now - before), now
-print(int(pause * 1000))
+assert all(os.wait()[1] == 0 for _ in range(16))
 ";
 
 fn create(at: &Mounted, tag: &str, count: u32) -> Result<String, forebay_tests::LabError> {
     root(at, &format!("python3 -c \"{CREATE}\" {tag} {count}"))
 }
 
-/// The count of the first round in which the machine has not paused, or else of the last round. A pause of 0.1 s ends
-/// the burst of every mount, and each then fetches the directory's attributes again.
-fn requests_per_create(at: &Mounted, tag: &str) -> f64 {
-    let mut each = f64::NAN;
-    for round in 0..4 {
-        let creates = || create(at, &format!("{tag}{round}"), 150);
-        let (pause, [requests]) = growth(|| at.host_counts(["client_requests_meta"]), creates).unwrap();
-        let pause_ms: u32 = pause.trim().parse().unwrap();
-        each = requests as f64 / f64::from(MOUNTS * 150);
-        println!("{tag}: {each:.2} requests per create, and the longest pause was {pause_ms} ms");
-        if pause_ms < 100 {
-            break;
-        }
-    }
+fn requests_per_create(at: &Mounted, tag: &str, count: u32) -> f64 {
+    let (_, [requests]) = growth(|| at.host_counts(["client_requests_meta"]), || create(at, tag, count)).unwrap();
+    let each = requests as f64 / f64::from(MOUNTS * count);
+    println!("{tag}: {each:.2} requests per create");
     each
 }
 
@@ -107,7 +89,7 @@ fn sixteen_nodes_create_in_one_directory_with_few_requests_and_exact_permissions
     mount_many(&at, "dir_times=lazy");
     root(&at, "mkdir /mnt/m0/shared").unwrap();
     create(&at, "warm-up", 40).unwrap();
-    let whole = requests_per_create(&at, "whole");
+    let whole = requests_per_create(&at, "whole", 150);
     assert!(whole <= 3.0, "{whole} requests per create");
     // In another directory, because a cool-down without permissions leases follows, and would reach into the next count.
     root(&at, &format!("mkdir /mnt/m0/unsplit; python3 -c \"{PERMISSIONS_STAY_EXACT}\" unsplit")).unwrap();
@@ -120,11 +102,19 @@ fn sixteen_nodes_create_in_one_directory_with_few_requests_and_exact_permissions
         shards.unwrap().lines().count() > 8
     })
     .unwrap();
-    create(&at, "warm-up-again", 40).unwrap();
-    let split = requests_per_create(&at, "split");
+    // The steps of the split revoke permissions leases, so a cool-down without them can follow. It lasts for seconds.
+    let mut cheap_rounds = 0;
+    wait::until_true("the cool-down after the split is over", DEADLINE, || {
+        let each = requests_per_create(&at, &format!("more{}", round.replace(round.get() + 1)), 40);
+        // A round this short costs up to 5, and about 20 in a cool-down.
+        cheap_rounds = if each <= 6.0 { cheap_rounds + 1 } else { 0 };
+        cheap_rounds == 3
+    })
+    .unwrap();
+    let split = requests_per_create(&at, "split", 150);
     assert!(split <= 4.0, "{split} requests per create");
     root(&at, &format!("python3 -c \"{PERMISSIONS_STAY_EXACT}\" shared")).unwrap();
-    assert_eq!(root(&at, "ls -f /mnt/m3/shared | grep -c '^\\(whole\\|split\\)0'").unwrap().trim(), "4800");
+    assert_eq!(root(&at, "ls -f /mnt/m3/shared | grep -c '^\\(whole\\|split\\)'").unwrap().trim(), "4800");
 }
 
 /// Takes 200 samples of 8 KiB from a mapped file.
