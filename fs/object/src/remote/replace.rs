@@ -13,7 +13,7 @@ use super::settings::Kind;
 use super::upload::{SmallObject, TEST_LIFE};
 use super::{RemoteTier, bare_etag, lock, quoted_etag};
 
-/// Writes that may fail their condition before the caller is told to try again later.
+/// Maximum number of write attempts. After that, the write fails with a transient error.
 const ATTEMPTS: usize = 6;
 
 /// How a write names the version that it replaces.
