@@ -12,9 +12,10 @@
 //! their first open.
 //!
 //! Call [`OpenPrefetcher::found`] for each file lookup, and [`OpenPrefetcher::opened`] for each read-only open that needed an
-//! RPC. If that returns a [`OpenPrefetchRequest`], send it once. Call [`OpenPrefetcher::plan_sequel`] with the reply, and
-//! in any case [`OpenPrefetcher::ended`], which may return another request. So may [`OpenPrefetcher::used`], which is for
-//! each open that needed no RPC. Call [`OpenPrefetcher::unheard`] periodically.
+//! RPC. If that returns a [`OpenPrefetchRequest`], send it once. Call [`OpenPrefetcher::received`] and
+//! [`OpenPrefetcher::plan_sequel`] with the reply, and in any case [`OpenPrefetcher::ended`], which may return another
+//! request. So may [`OpenPrefetcher::used`], which is for each open that needed no RPC. Call
+//! [`OpenPrefetcher::unheard`] periodically.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -213,6 +214,15 @@ impl OpenPrefetcher {
         Some(OpenPrefetchRequest { cred, dir, after, limit, heard: shard.heard })
     }
 
+    /// Records the files that the request with sequence number `turn` opened. Call this before applications can open
+    /// them without an RPC, because a reader can go through a whole batch before [`Self::ended`] is called.
+    pub fn received(&mut self, turn: u64, files: &[InodeId]) {
+        if self.unused.len() > MAX_UNUSED {
+            self.unused.clear();
+        }
+        self.unused.extend(files.iter().map(|file| (*file, turn)));
+    }
+
     /// Plans the sequel of the request with sequence number `turn`, which opened `files` files up to the name `last`.
     pub fn plan_sequel(&mut self, request: &OpenPrefetchRequest, turn: u64, files: usize, last: &Bytes) {
         if files >= self.sequel_files {
@@ -221,25 +231,15 @@ impl OpenPrefetcher {
         }
     }
 
-    /// Ends the request with sequence number `turn`, and returns the next one. `files` lists the files opened, or is
-    /// `None` if no reply arrived.
-    pub fn ended(
-        &mut self,
-        next: &OpenPrefetchRequest,
-        turn: u64,
-        files: Option<&[InodeId]>,
-    ) -> Option<OpenPrefetchRequest> {
+    /// Ends the request with sequence number `turn`, and returns the next one.
+    pub fn ended(&mut self, next: &OpenPrefetchRequest, turn: u64, has_reply: bool) -> Option<OpenPrefetchRequest> {
         let shard = self.shards.entry(next.dir.shard()).or_default();
         (shard.requested, shard.is_sequel) = (None, false);
-        let Some(files) = files else {
+        if !has_reply {
             shard.unheard = Some(next.dir);
             return None;
-        };
-        (shard.heard, shard.unheard) = (turn, None);
-        if self.unused.len() > MAX_UNUSED {
-            self.unused.clear();
         }
-        self.unused.extend(files.iter().map(|file| (*file, turn)));
+        (shard.heard, shard.unheard) = (turn, None);
         self.next(next.dir.shard())
     }
 

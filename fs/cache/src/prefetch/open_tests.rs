@@ -27,9 +27,9 @@ fn second_open_starts_one_prefetch_at_a_time() {
     for n in 3..5 {
         assert_eq!(read(&mut ahead, n), None, "the shard is being asked");
     }
-    let more = ahead.ended(&next, 7, Some(&[file(6)])).unwrap();
+    let more = ahead.ended(&next, 7, true).unwrap();
     assert_eq!((&more.after, more.heard), (&name(3), 7));
-    assert_eq!(ahead.ended(&more, 8, Some(&[])), None);
+    assert_eq!(ahead.ended(&more, 8, true), None);
 }
 
 #[test]
@@ -39,13 +39,15 @@ fn unused_prefetches_exhaust_the_credit() {
     for n in (0..reads).map(|n| n * 1000) {
         if let Some(next) = read(&mut ahead, n) {
             let files: Vec<InodeId> = (1..=u64::from(next.limit)).map(|more| file(n + more)).collect();
-            ahead.ended(&next, n, Some(&files));
+            ahead.received(n, &files);
+            ahead.ended(&next, n, true);
             opened += next.limit;
         }
     }
     assert!(opened <= CREDIT + reads as u32 * MISS_CREDIT, "{opened} for {reads} reads");
     let next = (0..).find_map(|n| read(&mut ahead, n)).unwrap();
-    ahead.ended(&next, u64::MAX, Some(&[file(1), file(2)]));
+    ahead.received(u64::MAX, &[file(1), file(2)]);
+    ahead.ended(&next, u64::MAX, true);
     let before = ahead.credit;
     ahead.used(file(1));
     ahead.used(file(1));
@@ -67,7 +69,8 @@ fn reader_of_a_whole_directory_misses_only_twice() {
         (opened_to, requests) = (FILES.min(after + u64::from(next.limit)), requests + 1);
         let files: Vec<InodeId> = (after + 1..=opened_to).map(file).collect();
         ahead.plan_sequel(&next, n, files.len(), &name(opened_to));
-        assert_eq!(ahead.ended(&next, n, Some(&files)), None);
+        ahead.received(n, &files);
+        assert_eq!(ahead.ended(&next, n, true), None);
     }
     assert_eq!((misses, requests), (2, (FILES - 2).div_ceil(limits::FILES_PER_OPENING as u64)));
 }
@@ -80,7 +83,8 @@ fn sequel_needs_a_large_batch_and_enough_hits() {
         let next = read(&mut ahead, 2).unwrap();
         let files: Vec<InodeId> = (3..).take(count).map(file).collect();
         ahead.plan_sequel(&next, 7, count, &name(2 + count as u64));
-        ahead.ended(&next, 7, Some(&files));
+        ahead.received(7, &files);
+        ahead.ended(&next, 7, true);
         // A repeated open is no further hit.
         for file in files[..hits].iter().chain(&files[..hits]) {
             assert_eq!(ahead.used(*file), None);
@@ -89,17 +93,32 @@ fn sequel_needs_a_large_batch_and_enough_hits() {
 }
 
 #[test]
+fn hits_before_the_request_has_ended_start_the_sequel() {
+    let mut ahead = OpenPrefetcher::default();
+    read(&mut ahead, 1);
+    let next = read(&mut ahead, 2).unwrap();
+    let files: Vec<InodeId> = (3..=100).map(file).collect();
+    ahead.plan_sequel(&next, 7, files.len(), &name(100));
+    ahead.received(7, &files);
+    for file in files {
+        assert_eq!(ahead.used(file), None, "the first request is still in flight");
+    }
+    let sequel = ahead.ended(&next, 7, true).unwrap();
+    assert_eq!((sequel.after, sequel.heard), (name(100), 7));
+}
+
+#[test]
 fn lost_reply_triggers_a_cleanup_request() {
     let mut ahead = OpenPrefetcher::default();
     read(&mut ahead, 1);
     let next = read(&mut ahead, 2).unwrap();
     assert_eq!(ahead.unheard(), None);
-    ahead.ended(&next, 7, None);
+    ahead.ended(&next, 7, false);
     let tidy = OpenPrefetchRequest { cred: Cred::ROOT, dir: DIR, after: Bytes::new(), limit: 0, heard: 0 };
     assert_eq!(ahead.unheard(), Some(tidy.clone()));
     assert_eq!(ahead.unheard(), None, "it is being asked");
-    ahead.ended(&tidy, 8, None);
+    ahead.ended(&tidy, 8, false);
     assert_eq!(ahead.unheard(), Some(tidy.clone()));
-    ahead.ended(&tidy, 9, Some(&[]));
+    ahead.ended(&tidy, 9, true);
     assert_eq!(ahead.unheard(), None);
 }

@@ -96,12 +96,14 @@ impl Prefetcher {
                 None
             }
         };
-        let inodes = files.as_ref().map(|files| files.iter().map(|file| file.attr.ino).collect::<Vec<_>>());
+        let has_reply = files.is_some();
+        let inodes: Vec<InodeId> = files.iter().flatten().map(|file| file.attr.ino).collect();
+        self.state.files.lock().received(turn, &inodes);
         for OpenedFile { attr, extents, class, .. } in files.into_iter().flatten() {
             self.fetcher.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
         }
-        self.defer_closes(inodes.iter().flatten().copied(), known).await;
-        self.state.files.lock().ended(&next, turn, inodes.as_deref())
+        self.defer_closes(inodes.into_iter(), known).await;
+        self.state.files.lock().ended(&next, turn, has_reply)
     }
 
     /// Starts fetching the data of the small ones among files that were opened together. They usually share a few stripes.

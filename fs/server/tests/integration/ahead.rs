@@ -215,7 +215,10 @@ async fn open_prefetch_stays_ahead_of_its_reader() {
     // A batch has 128 files. The reader never reaches the end of one before the next has arrived.
     for (read, prefetched) in [(0..2, 100), (2..100, 200), (100..200, 330)] {
         for n in read {
-            look(&reader, dir, n).await;
+            if look(&reader, dir, n).await {
+                // The client has a batch's leases before it has recorded its opens, and no event announces those.
+                tokio::time::sleep(PAUSE).await;
+            }
         }
         until("the next batch is prefetched", SOON, async || reader.has_lease(made[prefetched])).await;
     }

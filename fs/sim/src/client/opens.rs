@@ -113,7 +113,7 @@ impl Client {
         (turn, known): (u64, u64),
         step: &mut Step<'_>,
     ) {
-        let files = match self.task(requester).and_then(|task| task.got.take()) {
+        let files: Option<Vec<InodeId>> = match self.task(requester).and_then(|task| task.got.take()) {
             Some(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
                 let version = grants.iter().find(|grant| grant.attr.ino == next.dir).map(|grant| grant.attr.version);
                 for OpenedFile { name, attr, .. } in files.iter().filter(|_| version.is_some()) {
@@ -133,12 +133,13 @@ impl Client {
             Some(MetaAnswer { reply: MetaReply::Error(MetaError::Posix(_)), .. }) => Some(Vec::new()),
             _ => None,
         };
+        self.ahead.received(turn, files.as_deref().unwrap_or_default());
         let is_known = self.registered.get(&next.dir.shard()).copied().unwrap_or(0) == known;
         let may_rest = |ino: &InodeId| (*ino, is_known && self.named_here(*ino, step).is_some());
         let opened: Vec<(InodeId, bool)> = files.iter().flatten().map(may_rest).collect();
         let refused = self.opens.end_prefetch(opened, self.now(step));
         self.tell_closed(refused, step);
-        let next = self.ahead.ended(next, turn, files.as_deref());
+        let next = self.ahead.ended(next, turn, files.is_some());
         self.first(requester, next.map(TaskStep::OpenNext));
     }
 
