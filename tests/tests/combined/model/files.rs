@@ -6,6 +6,9 @@ use std::os::unix::fs::FileExt;
 
 use super::{Run, names, part};
 
+/// The most data that a round starts with.
+const MAX_LIVE_BYTES: usize = 96 << 20;
+
 impl Run {
     pub(super) fn file(&mut self) -> String {
         self.pick(names(&self.live)).unwrap_or_else(|| self.write_file("first/file".into()))
@@ -88,6 +91,16 @@ impl Run {
         let (node, path) = (self.below(2), self.file());
         self.shell(node, &format!("rm $M/data/{path}; sync $M/data"));
         self.live.remove(&path);
+    }
+
+    /// Removes directories until the tree is small enough. Copies and imports multiply its size in each round, and the
+    /// model keeps and compares one tree for each snapshot, clone and upload.
+    pub(super) fn trim(&mut self) {
+        while self.live.values().map(Vec::len).sum::<usize>() > MAX_LIVE_BYTES {
+            let (node, dir) = (self.below(2), self.directory());
+            self.shell(node, &format!("rm -r $M/data/{dir}; sync $M/data"));
+            self.live.retain(|path, _| !path.starts_with(&format!("{dir}/")));
+        }
     }
 
     /// Copies a directory with everything that root's tools can carry along.

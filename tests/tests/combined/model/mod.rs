@@ -95,6 +95,8 @@ impl Run {
         lab.expect_logged(&[provoked::HOST_OUTAGE, provoked::ENDED_SESSIONS, &["restored or replaced"]].concat());
         lab.expect_logged(&[provoked::CLIENT_PAUSE, faults::CONFLICT].concat());
         lab.expect_logged(&["the tiering policy left files hot*is being restored"]);
+        // While the drives are full, the policy tries to free space that a snapshot holds.
+        lab.expect_logged(&["the tiering policy left files hot*holds the data of the files that are left"]);
         let cluster = Cluster::start(&lab, &ClusterSettings { hosts: 4, drive_mib: 1024, encrypt, ..small() }).unwrap();
         cluster.ask(&["fs", "update", "demo", "--dedup", if encrypt { "user" } else { "filesystem" }]).unwrap();
         let site = Site::start(&lab, &cluster).unwrap();
@@ -183,6 +185,7 @@ fn run(rounds: u32, encrypt: bool) {
     let mut run = Run::start(seed, encrypt);
     run.import();
     for _ in 0..rounds {
+        run.trim();
         run.round();
         run.check_everything();
     }
