@@ -65,10 +65,8 @@ impl Run {
         let dir = self.directory();
         // A killed client looks like a paused one, so it keeps its grant until its session ends.
         self.shell(0, "if [ -e $T/killed ]; then forebay-expire $HOSTS $KEY $(<$T/killed); fi");
-        // Balancing gives some drives more slots than others, and those fill first. Each refusal takes about 3 s, so
-        // the size falls in time to what fits if one drive is in every group.
-        let reserve = "margin=98; reserve() { margin=$((margin + 32)); \
-             fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - margin - $(uneven)))M $M/ballast; }";
+        let reserve =
+            "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - $(uneven)))M $M/ballast; }";
         // A stripe needs room on each drive of its group, so what the others have beyond the fullest one is not certain.
         // New stripes also avoid a drive that seems slow, as one can on a busy machine.
         let uneven = r#"uneven() { field '(lambda free, well: sum(free) - len(well) * min(well) >> 20)(
