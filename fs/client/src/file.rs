@@ -37,8 +37,8 @@ pub(crate) struct FileState {
     pub journaled: JournaledWrites,
     /// Whether `flushing` is a write that has not returned. A limit may refuse it, so nothing may see its data or its size.
     pub is_writing_through: bool,
-    /// The number of such writes that have succeeded.
-    pub written_through: u64,
+    /// The number of flushes that have ended while the buffers had acknowledged data.
+    pub flushes: u64,
     /// Stripes that hold data of `dirty` and that the next flush may commit.
     pub prewritten: Option<Prewritten>,
     /// Memory of the data in `dirty` that is being prewritten or has been.
@@ -166,9 +166,6 @@ impl FileState {
     }
 
     /// The buffered data in a range, which the extent map may not reference yet.
-    ///
-    /// Call this before fetching the map. A flush may finish in between and remove the data from the buffers, while the
-    /// map in the reply is from before the commit.
     pub fn unstored(&self, range: ByteRange) -> WriteBuffer {
         let mut all = self.acknowledged_flush().map(|buffer| buffer.part(range)).unwrap_or_default();
         for (at, piece) in self.dirty.part(range).pieces() {

@@ -35,6 +35,8 @@ const STALE_RETRIES: u32 = 8;
 /// How often in a row a cold range is recalled [widened](RECALL_BYTES). If it keeps being evicted before the wide
 /// recall finishes, only the range itself is recalled.
 const WIDE_RECALLS: u32 = 2;
+/// How often in a row a read lets local writes and flushes outdate its extents, before it makes flushes wait.
+const UNLOCKED_VIEWS: u32 = 3;
 
 /// The result of one attempt to read a range.
 enum Stored {
@@ -49,8 +51,6 @@ enum Stored {
 /// The sources of a range's data, in order of precedence.
 struct View {
     /// Buffered data as of the arrival of the extents.
-    meanwhile: WriteBuffer,
-    /// Buffered data from before the extents were requested.
     unstored: WriteBuffer,
     known: KnownExtents,
     /// The file's size.
@@ -119,31 +119,34 @@ impl Reader {
         retry_budget.pause(reason).await
     }
 
+    /// Takes the extents and the buffers of one moment. Those of different moments can have a hole between them that the
+    /// file never had, so the extents are fetched again unless the buffers prove that nothing else has changed the file.
     async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {
-        let mut undisturbed = None;
+        let (mut undisturbed, mut attempts) = (None, 0);
         loop {
-            let (unstored, end, cuts, written_through) = {
+            let (had_data, flushes_and_losses, cuts) = {
                 let state = file.lock();
-                (state.unstored(range), state.local_size(0), state.cuts_over, state.written_through)
+                (state.local_size(0) > 0, state.flushes + file.times_lost(), state.cuts_over)
             };
             let known = self.fetcher.extents(file, range).await?;
-            {
-                // Read size and buffers together: data that extended the file may have left the buffers once the rest
-                // is fetched.
+            let is_cut = {
                 let state = file.lock();
-                // The extents may lack a write that no buffer had, and that came before the buffered ones.
-                if written_through != state.written_through && state.local_size(0) > 0 {
-                    continue;
+                let has_data = state.local_size(0) > 0;
+                let is_cut = undisturbed.is_none() && cuts != state.cuts_begun && (had_data || has_data);
+                let has_stayed = flushes_and_losses == state.flushes + file.times_lost();
+                // Data that stayed buffered has kept other nodes out. Data that came later may lie behind their appends.
+                if !is_cut && has_stayed && (had_data || !has_data) {
+                    let size = state.local_size(known.attr.size);
+                    return Ok(View { unstored: state.unstored(range), known, size });
                 }
-                if undisturbed.is_some() || cuts == state.cuts_begun || state.local_size(end) == 0 {
-                    let size = state.local_size(known.attr.size.max(end));
-                    return Ok(View { meanwhile: state.unstored(range), unstored, known, size });
-                }
+                is_cut
+            };
+            attempts += 1;
+            if undisturbed.is_none() && (is_cut || attempts >= UNLOCKED_VIEWS) {
+                undisturbed = Some(Box::pin(self.write_back.lock_whole(file)).await);
+                let mut state = file.lock();
+                state.cuts_over = state.cuts_begun;
             }
-            // Buffers from before a truncation and extents from after it would have a hole between them.
-            undisturbed = Some(Box::pin(self.write_back.lock_whole(file)).await);
-            let mut state = file.lock();
-            state.cuts_over = state.cuts_begun;
         }
     }
 
@@ -155,7 +158,7 @@ impl Reader {
         reads_through: bool,
     ) -> Result<Stored, ClientError> {
         let offset = range.offset;
-        let View { unstored, known, meanwhile, size } = self.view(file, range).await?;
+        let View { unstored, known, size } = self.view(file, range).await?;
         let all = ByteRange::between(offset, size.min(range.end()));
         // A fragmented file may have more extents in the range than fit into one reply.
         let told = known.range.end();
@@ -195,13 +198,12 @@ impl Reader {
                 Err(ReadError::Failed(error)) => return Err(error),
             },
         };
-        if unstored.is_empty() && meanwhile.is_empty() && file.lock().is_clean() {
+        if unstored.is_empty() && file.lock().is_clean() {
             return Ok(Stored::Read { pieces: found, next });
         }
         let mut whole = BytesMut::with_capacity(wanted.len as usize);
         found.iter().for_each(|piece| whole.extend_from_slice(piece));
         unstored.read(offset, &mut whole);
-        meanwhile.read(offset, &mut whole);
         file.lock().unstored(range).read(offset, &mut whole);
         Ok(Stored::Read { pieces: vec![whole.freeze()], next })
     }

@@ -27,8 +27,8 @@ impl Reader {
                 return Ok(None);
             }
             let range = ByteRange::new(offset, len.into());
-            let View { unstored, meanwhile, known, size } = self.view(&file, range).await?;
-            if offset >= size || !unstored.is_empty() || !meanwhile.is_empty() {
+            let View { unstored, known, size } = self.view(&file, range).await?;
+            if offset >= size || !unstored.is_empty() {
                 return Ok(None);
             }
             let wanted = ByteRange::between(offset, size.min(range.end()));

@@ -107,7 +107,7 @@ impl FlushBatch<'_> {
         if self.through.is_none() {
             state.journaled.end_flush();
         }
-        state.written_through += u64::from(self.through.is_some());
+        state.flushes += u64::from(state.local_size(0) > 0);
         (state.flushing, state.is_writing_through) = (None, false);
         state.flushing_touch = Touch::default();
         self.files.sub_dirty(self.buffer.bytes());

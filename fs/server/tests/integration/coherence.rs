@@ -1,6 +1,7 @@
 //! Cache coherence: each client of a cluster sees the changes of all others.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +43,88 @@ async fn writes_are_visible_to_another_client_at_once() {
     }
     other.set(&ROOT, ino, SetAttr { size: Some(10), ..SetAttr::default() }).await.unwrap();
     assert_eq!(one.read(ino, 0, 1 << 20).await.unwrap().len(), 10);
+}
+
+/// Runs a read until it first waits. It goes on only when the result is awaited.
+async fn begin_reading(fs: &Filesystem, ino: InodeId) -> impl Future<Output = Bytes> {
+    let mut read = Box::pin(futures::future::maybe_done(fs.read(ino, 0, 1000)));
+    let _ = futures::poll!(&mut read);
+    async move {
+        read.as_mut().await;
+        read.as_mut().take_output().unwrap().unwrap()
+    }
+}
+
+/// The reader's task gets its extents, and runs again only after both clients have appended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_read_sees_no_hole_before_a_later_local_append() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount("one").await, world.mount("other").await);
+    let ino = file(&one, b"log").await;
+    other.open(&ROOT, ino, true, true).await.unwrap();
+    let mut log = Vec::new();
+    for round in 0..10 {
+        other.append(ino, "first ".into()).await.unwrap();
+        other.flush(ino).await.unwrap();
+        let read = begin_reading(&one, ino).await;
+        // This is answered after the read's request.
+        one.getattr(ino).await.unwrap();
+        other.append(ino, "remote ".into()).await.unwrap();
+        one.append(ino, "local ".into()).await.unwrap();
+        log.extend(b"first remote local ");
+        let found = read.await;
+        assert!(log.starts_with(&found), "round {round}: {found:?}");
+    }
+}
+
+/// The reader's task sees buffered data, and asks for the extents only after another client has emptied the file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_read_sees_no_hole_after_a_remote_truncation() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount("one").await, world.mount("other").await);
+    let ino = file(&one, b"log").await;
+    one.append(ino, "stored ".into()).await.unwrap();
+    one.flush(ino).await.unwrap();
+    one.append(ino, "buffered".into()).await.unwrap();
+    // One task at a time fetches a window of extents, so the second read waits for the first.
+    let (first, second) = (begin_reading(&one, ino).await, begin_reading(&one, ino).await);
+    other.set(&ROOT, ino, SetAttr { size: Some(0), ..SetAttr::default() }).await.unwrap();
+    drop(first);
+    let found = second.await;
+    assert!(found.is_empty() || found == "stored buffered", "{found:?}");
+}
+
+/// Writes under range leases outdate every attempt of a read, so it must make them wait.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_end_and_see_no_holes_while_both_clients_keep_writing() {
+    let world = Testbed::start(Plan::SIX).await;
+    let clients = [world.mount("one").await, world.mount("other").await];
+    let ino = file(&clients[0], b"log").await;
+    clients[1].open(&ROOT, ino, true, true).await.unwrap();
+    clients[0].append(ino, "ab".into()).await.unwrap();
+    let (mut writers, mut readers, is_over) = (JoinSet::new(), JoinSet::new(), Arc::new(AtomicBool::new(false)));
+    for (number, fs) in (0..).zip(clients) {
+        let (writer, is_over) = (fs.clone(), is_over.clone());
+        writers.spawn(async move {
+            for round in (1..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                writer.write(ino, number, "x".into()).await.unwrap();
+                if round % 200 == 0 {
+                    writer.append(ino, "line".into()).await.unwrap();
+                }
+                tokio::task::yield_now().await;
+            }
+        });
+        readers.spawn(async move {
+            for _ in 0..200 {
+                let found = fs.read(ino, 0, 1 << 20).await.unwrap();
+                assert!(found.len() >= 2 && !found.contains(&0), "{found:?}");
+                tokio::task::yield_now().await;
+            }
+        });
+    }
+    readers.join_all().await;
+    is_over.store(true, Ordering::Relaxed);
+    writers.join_all().await;
 }
 
 /// The writer's lease is revoked twice: for a read and then, during the resulting flush, for a change. Both must wait
