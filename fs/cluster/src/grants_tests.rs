@@ -82,3 +82,20 @@ fn a_new_leader_keeps_the_grant_of_a_mount_until_it_is_returned() {
         assert_eq!(ask(&mut grants, 0, 99, WRITE, 0).bytes, left);
     }
 }
+
+/// Balancing evens out the stored bytes, and can leave the drives with different numbers of slots.
+#[test]
+fn only_what_every_group_can_take_is_room() {
+    let mut map = crate::world::formed(4, &[1024 * MIB], "2+1");
+    let drives: Vec<DriveStats> = map.drives.iter().map(|drive| DriveStats::empty(drive.id, 1024 * MIB)).collect();
+    let room_mib = |map: &ClusterMap| room_bytes(map, drives.iter()) / MIB;
+    let even_mib = room_mib(&map);
+    assert_eq!(even_mib, certain_bytes(&map, &drives[0]) * 4 / 3 * 2 / MIB);
+
+    let (from, to) = (drives[0].drive, drives[1].drive);
+    for group in map.groups.iter_mut().filter(|group| !group.drives.contains(&to)) {
+        *group.drives.iter_mut().find(|drive| **drive == from).unwrap() = to;
+    }
+    // Now every stripe has a chunk on that drive.
+    assert_eq!(room_mib(&map), even_mib * 3 / 4);
+}
