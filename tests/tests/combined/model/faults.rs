@@ -9,6 +9,18 @@ use super::Run;
 /// What a client logs about a conflict.
 pub(super) const CONFLICT: &[&str] = &["dropped writes that conflict", "request failed*until its lease expired"];
 
+/// `uneven` prints the free MiB that are not certain to take stripes. Each group has an equal part of its drives, and a
+/// stripe needs room in each part. Balancing makes the parts unequal. New stripes also avoid a drive that seems slow, as
+/// one can on a busy machine.
+const UNEVEN: &str = r#"uneven() { fb status --json | python3 -c '
+import json, sys
+drives, groups = json.load(sys.stdin)["drives"], json.loads(sys.argv[1])
+free, slots = {it["id"]: it["free_bytes"] for it in drives}, sum(groups, [])
+well = [it["free_bytes"] for it in drives if it["health"] == "well"]
+in_groups = sum(len(group) * min(free[it] // slots.count(it) for it in group) for group in groups)
+print(sum(free.values()) - min(in_groups, len(well) * min(well)) >> 20)
+' "$(forebay-groups $HOSTS $KEY)"; }"#;
+
 impl Run {
     /// Writes new files on both nodes, without a sync, until three writes have failed with `full`.
     fn write_until(&mut self, dir: &str, full: ErrorKind) {
@@ -67,14 +79,8 @@ impl Run {
         self.shell(0, "if [ -e $T/killed ]; then forebay-expire $HOSTS $KEY $(<$T/killed); fi");
         let reserve =
             "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - $(uneven)))M $M/ballast; }";
-        // A stripe needs room on each drive of its group, so what the others have beyond the fullest one is not certain.
-        // New stripes also avoid a drive that seems slow, as one can on a busy machine.
-        let uneven = r#"uneven() { field '(lambda free, well: sum(free) - len(well) * min(well) >> 20)(
-            [it["free_bytes"] for it in j["drives"]], [it["free_bytes"] for it in j["drives"] if it["health"] == "well"])' status; }"#;
-        println!(
-            "{}",
-            self.shell(0, &format!("{uneven}; {reserve}; (within 60 reserve) || fail \"$(df -BM $M; fb status -v)\"; echo drives differ by $(uneven) MiB"))
-        );
+        let fill = r#"(within 60 reserve) || fail "$(df -BM $M; forebay-groups $HOSTS $KEY; fb status -v)""#;
+        println!("{}", self.shell(0, &format!("{UNEVEN}; {reserve}; {fill}; echo drives differ by $(uneven) MiB")));
         self.shell(0, "mkdir $M/rest; setfattr -n trusted.forebay.hold.fill -v 1 $M/rest; fill $M/rest; rm $M/rest/[12]; sync $M/rest");
         self.write_until(&dir, ErrorKind::StorageFull);
         self.shell(0, "truncate -s 0 $M/ballast; rm -r $M/ballast $M/rest; sync $M; has_room() { noise $M/room 1M; }; within 60 has_room; rm $M/room; sync $M");
