@@ -94,6 +94,30 @@ test -z "$(ls -A $COLD)" || fail "left: $(find $COLD)"
     );
 }
 
+/// Each of the two older snapshots is uploaded after one that lacks the file, so each has a pack with its data.
+#[test]
+fn upload_can_go_while_a_downloaded_filesystem_needs_an_equal_pack_of_another() {
+    run(
+        &start(),
+        r#"
+attach
+noise $T/want 1M; cp $T/want $M/file; sync $M/file
+fb fs snapshot create demo first; fb fs snapshot create demo second
+rm $M/file; forebay local sync; fb fs snapshot create demo empty
+fb fs snapshot upload demo empty
+first=$(fb fs snapshot upload demo first); second=$(fb fs snapshot upload demo second)
+packs() { find $COLD -path '*/objects/*' -size +100k | wc -l; }
+test $(packs) = 2
+fb fs download burst $first
+fb snapshot delete $second
+test $(packs) = 1
+refused burst fb snapshot delete $first
+mount_fs burst /mnt/burst
+cmp $T/want /mnt/burst/file
+"#,
+    );
+}
+
 #[test]
 fn detach_leaves_nothing_in_the_tier() {
     run(

@@ -42,7 +42,7 @@ async fn ask_cluster(connection: &Connection, upload: &Repository) -> Result<Opt
     let is_source = |fs: forebay_types::FsId| locator.repository == format!("{}-{}", map.cluster, fs.0);
     let others =
         map.filesystems.iter().filter(|fs| is_attached(fs.id) && !is_source(fs.id) && fs.name == fs.given_name());
-    let names: Vec<String> = others.map(|fs| fs.name.clone()).collect();
+    let (mut unclaimed, names): (BTreeSet<u32>, Vec<String>) = others.map(|fs| (fs.id.0, fs.name.clone())).unzip();
     let Some(name) = names.first() else { return Ok(None) };
     let fs = Filesystem::mount(&cluster, name, "forebay-snapshot").await?;
     let digests = fs.checker().evicted_objects().await;
@@ -52,12 +52,25 @@ async fn ask_cluster(connection: &Connection, upload: &Repository) -> Result<Opt
     let mut used: BTreeSet<String> = upload.objects().await?.into_keys().collect();
     used.retain(|object| digests.binary_search(&key::digest(object)).is_ok());
     let is_used = !used.is_empty() && !used.is_disjoint(&needed_objects(upload).await?);
-    for other in upload.complete().await? {
-        if other != locator.number && !used.is_empty() {
-            used = &used - &needed_objects(&upload.with_number(other)).await?;
+    let (cluster, mut claimed_digests) = (map.cluster.to_string(), BTreeSet::new());
+    for number in upload.complete().await? {
+        if number == locator.number || used.is_empty() {
+            continue;
+        }
+        let other = upload.with_number(number);
+        let needed = needed_objects(&other).await?;
+        used = &used - &needed;
+        for claim in other.claims().await? {
+            if claim.cluster == cluster && unclaimed.remove(&claim.fs) {
+                claimed_digests.extend(needed.iter().map(|object| key::digest(object)));
+            }
         }
     }
-    Ok(Some(Local { cluster: map.cluster.to_string(), is_used, users: (!used.is_empty()).then_some(names) }))
+    // Equal packs of two uploads have one digest. A filesystem with a claim uses the pack of the upload that it claims.
+    if unclaimed.is_empty() {
+        used.retain(|object| !claimed_digests.contains(&key::digest(object)));
+    }
+    Ok(Some(Local { cluster, is_used, users: (!used.is_empty()).then_some(names) }))
 }
 
 /// Fails if a filesystem needs the upload. Otherwise removes the outdated claims.
