@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_cache::{EntrySource, MAX_PREFETCH_ENTRIES};
-use forebay_types::{Attr, Cred, Errno, InodeId};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{DirEntry, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use super::busy_directories::BusyDirectories;
@@ -110,21 +110,22 @@ impl NamespaceReader {
         if let Some(attr) = self.prefetcher.stat_in_batch(ino).await {
             return self.whole(self.local.with_local_changes(attr)).await;
         }
-        // If the file is closed meanwhile, its state may be dropped before the reply arrives, and the reply may predate
-        // its last flush.
-        let before = self.files.find(ino).map(|file| {
-            let end = file.lock().local_size(0);
-            (file, end)
-        });
-        let reply = self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await?;
-        let mut attr = self.local.with_local_changes(expect_attr(reply)?);
-        if let Some((file, end)) = before {
-            attr.size = attr.size.max(end);
-            if let Some(at) = file.lock().read_at.filter(|at| *at >= attr.ctime && attr.access_counts(*at)) {
+        loop {
+            // If the file is closed meanwhile, its state may be dropped before the reply arrives.
+            let file = self.files.find(ino);
+            let end = file.as_ref().map_or(0, |file| file.lock().local_size(0));
+            let reply = self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await?;
+            let mut attr = self.local.with_local_changes(expect_attr(reply)?);
+            if attr.kind == FileKind::Regular && attr.size < end {
+                // The reply predates a flush, or follows a truncation. Only the shard can tell which.
+                continue;
+            }
+            let read_at = file.and_then(|file| file.lock().read_at);
+            if let Some(at) = read_at.filter(|at| *at >= attr.ctime && attr.access_counts(*at)) {
                 attr.atime = at;
             }
+            return self.whole(attr).await;
         }
-        self.whole(attr).await
     }
 
     pub async fn readdir(
