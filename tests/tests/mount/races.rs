@@ -283,6 +283,55 @@ else:
     ));
 }
 
+/// The kernel adds an append to the size that it has, which can be from before the other node's append or truncation.
+///
+/// On each node, one rank changes files and reads them through the page cache. Both take turns under a lock outside the
+/// mount, so each read has one correct result. The other ranks keep calling `read` and `stat`, which makes the kernel
+/// discard replies.
+#[test]
+fn long_cached_reader_sees_the_size_after_appends_and_truncations_of_both_nodes() {
+    race(
+        r#"
+import contextlib, fcntl, threading
+failures, done = [], "/run/lab/shared/done-"
+@contextlib.contextmanager
+def turn(k):
+    with open(f"/run/lab/shared/model{k}", "a") as model:
+        fcntl.flock(model, fcntl.LOCK_EX)
+        yield model, os.fstat(model.fileno()).st_size
+def change(k):
+    with turn(k) as (model, size):
+        if size > 20000 if k % 2 else size > 500000 or random.random() < 0.2:
+            os.ftruncate(writers[k], size := random.randint(0, min(size, 10000) if k % 2 else size))
+        else: size += os.write(writers[k], b"x" * random.randint(1, 70000 if k % 2 else random.choice([100, 5000])))
+        model.truncate(size)
+def check(k):
+    with turn(k) as (_, size):
+        found = os.pread(readers[k], 1 << 20, 0)
+        if found != b"x" * size: failures.append((size, len(found), found.count(0)))
+def read(k): os.pread(readers[k], 1 << 20, random.choice([0, 20000]))
+def stat(k): os.fstat(readers[k])
+def repeat(work, k):
+    rounds = range(500) if rank % 2 else iter(lambda: os.path.exists(done + "1") and os.path.exists(done + "3"), True)
+    for _ in rounds:
+        try: work(k)
+        except OSError as error: failures.append(error)
+        # Without pauses, some reply would nearly always correct the kernel before the check.
+        time.sleep(random.random() * 0.01)
+# A descriptor that is opened before the appenders uses the page cache.
+readers = [os.open(f"file{k}", os.O_CREAT | os.O_RDONLY) for k in range(6)]
+together()
+writers = [os.open(f"file{k}", os.O_WRONLY | os.O_APPEND) for k in range(6)]
+works = [change, check] if rank % 2 else [read, read, stat]
+threads = [threading.Thread(target=repeat, args=(work, k)) for k in range(6) for work in works]
+for thread in threads: thread.start()
+for thread in threads: thread.join()
+write(f"{done}{rank}")
+assert not failures, (len(failures), failures[:5])
+"#,
+    );
+}
+
 /// A page can be dropped and read again after the kernel has modified it but before it sends the write. The writer must
 /// still read its own data.
 #[test]

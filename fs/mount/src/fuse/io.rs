@@ -153,7 +153,12 @@ impl Ops {
         // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
         let pending_invalidation = self.kernel.pages.pending_invalidation(ino);
         at.hold(pending_invalidation.clone());
-        if self.recorded(at, pin!(self.fs.append_by(by, ino, data))).await? != offset {
+        let end = offset + data.len() as u64;
+        let landed = self.recorded(at, pin!(self.fs.append_by(by, ino, data))).await?;
+        if landed < offset {
+            self.kernel.appended_after_truncation(ino, end);
+        }
+        if landed != offset {
             pages.confirms(pending_invalidation);
         }
         Ok(())

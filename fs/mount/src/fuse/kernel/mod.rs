@@ -42,6 +42,7 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
 use crate::export_rule::admits_every_caller;
+use crate::fuse::inflight_ranges::InflightRanges;
 use crate::fuse::{Outcome, convert};
 use crate::takeover::notes::timeout_sent;
 use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
@@ -85,6 +86,8 @@ pub(super) struct Kernel {
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
+    /// The files that the kernel is about to extend too far.
+    extending: InflightRanges,
     /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
     replies_in_flight: Arc<RwLock<()>>,
     /// Whether all timeouts are zero, before a [`handover`].
@@ -125,6 +128,7 @@ impl Kernel {
             quiet_dirs: Mutex::default(),
             locked: Locked::default(),
             sizes: Sizes::default(),
+            extending: InflightRanges::default(),
             replies_in_flight: Arc::default(),
             is_caching_stopped: AtomicBool::new(false),
             unknown_pages: handover::UnknownPages::default(),
@@ -404,6 +408,29 @@ impl Kernel {
         }
     }
 
+    /// Call before replying to an append that landed before the kernel's offset, because another node has truncated the
+    /// file. The kernel will extend the file to `end` when the writer runs again, and a read in progress would then take
+    /// the padding of the last page for data. So [`Self::shorten`] waits for that.
+    pub fn appended_after_truncation(self: &Arc<Self>, ino: InodeId, end: u64) {
+        self.sizes.unsteady(ino, INVALIDATION_TIMEOUT);
+        let (kernel, extending) = (self.clone(), self.extending.begin(ino, 0..1));
+        self.runtime.spawn(async move {
+            let _ = tokio::time::timeout(WAKING, kernel.until_extended(ino, end)).await;
+            drop(extending);
+        });
+    }
+
+    /// Waits until the kernel's size is at least `end`. Returns `None` if that size cannot be read.
+    async fn until_extended(&self, ino: InodeId, end: u64) -> Option<()> {
+        let generation = self.fs.getattr(ino).await.ok()?.generation;
+        let file = self.probe.get()?.open(convert::node(ino), generation).await.ok()?;
+        while file.size().ok()? < end {
+            // The kernel does not report that it has completed a write.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Some(())
+    }
+
     /// Makes the kernel fetch an inode's attributes again. This never waits for a request.
     pub async fn invalidate_attributes(&self, ino: InodeId) {
         if let Some(notifier) = self.notifier.get() {
@@ -437,6 +464,7 @@ impl Kernel {
         if self.sizes.is_short_enough(attr) {
             return true;
         }
+        self.extending.until_done(attr.ino, 0..1).await;
         let begun = Instant::now();
         match Box::pin(tokio::time::timeout(INVALIDATION_TIMEOUT, self.probe(attr))).await {
             Ok(Ok(()) | Err(NOT_SHORTER)) => self.sizes.shortened(attr, begun),

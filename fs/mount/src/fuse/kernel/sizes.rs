@@ -40,8 +40,9 @@ struct Newest {
 pub(in crate::fuse) struct Sizes {
     watched: Mutex<FxHashMap<InodeId, Newest>>,
     notices: InflightRanges,
-    /// The version whose size the kernel has. Within one version, only local applications change the size.
-    sure: Mutex<FxHashMap<InodeId, u64>>,
+    /// The version and the size that the kernel was last notified of. A local append changes only the size, and the
+    /// kernel gets that wrong if it had missed another node's change when the append began.
+    sure: Mutex<FxHashMap<InodeId, (u64, u64)>>,
     /// Lower bound on the kernel's size, for files that other nodes may have changed since it cached them.
     least: Mutex<FxHashMap<InodeId, u64>>,
     /// Thread and end offset of each file's last write, which the kernel may not have completed. A file has one write
@@ -108,7 +109,7 @@ impl Sizes {
 
     /// Whether the kernel already has the size in `attr`.
     pub fn is_sure(&self, attr: &Attr) -> bool {
-        lock(&self.sure).get(&attr.ino) == Some(&attr.version)
+        lock(&self.sure).get(&attr.ino) == Some(&(attr.version, attr.size))
     }
 
     /// Whether the kernel is known to have no size from before the last truncation counted in `attr`.
@@ -131,13 +132,16 @@ impl Sizes {
     /// Records a local size change, which the kernel applies only when the thread runs again. Probes started within
     /// `time` do not count.
     pub fn unsteady(&self, ino: InodeId, time: Duration) {
-        remember_in_part(&self.unsteady, ino, Instant::now() + time);
+        let earlier = self.unsteady.lock(ino).get(&ino).copied();
+        let until = Instant::now() + time;
+        remember_in_part(&self.unsteady, ino, earlier.map_or(until, |earlier| earlier.max(until)));
     }
 
-    /// Like `unsteady`, for a truncation. The shard does not count a truncation that removes only buffered writes.
+    /// Like `unsteady`, for a truncation, which ends the earlier changes. The shard does not count a truncation that
+    /// removes only buffered writes.
     pub fn cutting(&self, ino: InodeId, time: Duration) {
         remember_in_part(&self.shortened, ino, 0);
-        self.unsteady(ino, time);
+        remember_in_part(&self.unsteady, ino, Instant::now() + time);
     }
 
     /// Makes truncations wait for a size notification until the guard is dropped.
@@ -182,7 +186,7 @@ impl Watch<'_> {
             notification.await
         });
         sent.await.unwrap_or(Err(Errno::ENODEV))?;
-        remember(&mut lock(&sizes.sure), ino, version);
+        remember(&mut lock(&sizes.sure), ino, (version, size));
         sizes.forget_write(ino, |(_, end)| end <= size);
         let watched = lock(&sizes.watched);
         lock(&sizes.least).entry(ino).and_modify(|least| *least = size.min(watched[&ino].size));

@@ -18,6 +18,7 @@ async fn notification_has_newest_size_and_counts_only_if_delivered() {
         };
         assert_eq!(watch.tell(notification).await, outcome);
         assert_eq!((sizes.is_sure(&newer), sizes.is_sure(&attr())), (outcome.is_ok(), false));
+        assert!(!sizes.is_sure(&Attr { size: 8, ..newer }), "the kernel may have misplaced a local append");
     }
 }
 
@@ -47,6 +48,18 @@ fn size_is_probed_again_until_local_changes_settle() {
     sizes.shortened(&attr, Instant::now());
     assert!(!sizes.is_short_enough(&attr));
     sizes.shortened(&attr, Instant::now() + hour);
+    assert!(sizes.is_short_enough(&attr));
+}
+
+#[test]
+fn only_a_truncation_shortens_the_wait_for_local_changes() {
+    let (sizes, attr, hour) = (Sizes::default(), Attr { truncations: 1, ..attr() }, Duration::from_secs(3600));
+    sizes.unsteady(attr.ino, hour);
+    sizes.unsteady(attr.ino, Duration::ZERO);
+    sizes.shortened(&attr, Instant::now());
+    assert!(!sizes.is_short_enough(&attr));
+    sizes.cutting(attr.ino, Duration::ZERO);
+    sizes.shortened(&attr, Instant::now());
     assert!(sizes.is_short_enough(&attr));
 }
 
