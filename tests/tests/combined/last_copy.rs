@@ -1,6 +1,7 @@
 //! No command destroys an object that a file, snapshot, clone or downloaded filesystem needs, and a loss is noticed.
 
 use forebay_tests::User;
+use nix::sys::signal::Signal;
 
 use crate::scenario::{run, start};
 
@@ -90,6 +91,37 @@ fb fs tier detach second download
 fb snapshot delete $locator
 fb fs tier detach demo cold
 test -z "$(ls -A $COLD)" || fail "left: $(find $COLD)"
+"#,
+    );
+}
+
+/// A download with read-only credentials leaves no claim, so only the cluster knows that it needs the upload.
+#[test]
+fn upload_stays_while_a_running_cluster_cannot_be_asked() {
+    let mut at = start();
+    run(
+        &at,
+        r#"
+attach
+noise $M/file 200K
+fb fs snapshot create demo monday
+fb fs snapshot upload demo monday >$T/locator
+fb fs download burst $(<$T/locator)
+find $COLD -path '*/downloads/*' -type f -print -delete | grep .
+refused burst fb snapshot delete $(<$T/locator)
+refused 'not deleted.*typo.key' forebay --hosts $HOSTS --key $T/typo.key snapshot delete $(<$T/locator)
+umount $M
+"#,
+    );
+    let hosts = at.cluster.names();
+    hosts.iter().for_each(|host| at.cluster.daemon(host).signal(Signal::SIGSTOP).unwrap());
+    run(&at, "refused 'not deleted' fb snapshot delete $(<$T/locator)");
+    at.cluster.kill(&hosts.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+    run(
+        &at,
+        r#"
+fb snapshot delete $(<$T/locator) >$T/said 2>&1
+grep 'cluster was not asked' $T/said; grep 'deleted the upload' $T/said
 "#,
     );
 }

@@ -98,10 +98,9 @@ impl Connection {
     /// Asks the stager about the filesystem `fs` on behalf of a caller who has no cluster key. Returns `None` if the
     /// caller has the key or names one, or if `fs` is not the stager's filesystem.
     pub fn ask_without_key(&self, fs: &str, request: StagerRequest) -> anyhow::Result<Option<StagerReply>> {
-        let is_named = self.flags.key.is_some() || std::env::var_os("FOREBAY_KEY").is_some();
         let lacks_key =
             self.cluster_key().is_err_and(|error| matches!(error.downcast_ref(), Some(KeyError::Io { .. })));
-        if is_named || !lacks_key || self.site()?.is_none_or(|site| site.storage.filesystem != fs) {
+        if self.is_key_named() || !lacks_key || self.site()?.is_none_or(|site| site.storage.filesystem != fs) {
             return Ok(None);
         }
         match self.stager()?.call(request)? {
@@ -116,6 +115,11 @@ impl Connection {
             Ok(Some(site)) => site.open_tier_warning(url),
             _ => Some(forebay_site_config::open_tier_warning(url)),
         }
+    }
+
+    /// Whether the caller has named a key, by flag or variable.
+    pub fn is_key_named(&self) -> bool {
+        self.flags.key.is_some() || std::env::var_os("FOREBAY_KEY").is_some()
     }
 
     /// Returns the path of the cluster key.

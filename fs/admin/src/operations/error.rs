@@ -210,8 +210,9 @@ pub enum UsageError {
     },
     /// An upload is still needed.
     #[error(
-        "the upload is not deleted, because {users} would lose data: recall all files there and delete the snapshots from \
-         before that, or delete the filesystem; if it or its cluster no longer exists, give --force"
+        "the upload is not deleted, because {users} would lose data: recall all files there, delete the snapshots from \
+         before that and detach its tier 'download', or delete the filesystem; if it or its cluster no longer exists, \
+         give --force"
     )]
     UploadInUse {
         /// The filesystems that need it.

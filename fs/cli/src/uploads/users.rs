@@ -1,21 +1,24 @@
 //! Finds the downloaded filesystems that still need an upload.
 //!
-//! They leave claims in the store. The cluster that this machine belongs to is also asked, if it responds: its claim may
+//! They leave claims in the store. The cluster that this machine belongs to is also asked, if it exists: its claim may
 //! be outdated, and it has none if its store is read-only or its release is older.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use forebay_client::{ClientError, Filesystem};
+use anyhow::Context;
+use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_mover::uploads::Repository;
 use forebay_program::console::printable;
 use forebay_tier::evict::key;
 use forebay_wire::tier::TierError;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::UsageError;
 
-/// How long to wait for the cluster, which may no longer exist.
+/// How long to wait for a connection to the cluster, which may no longer exist.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a cluster's extents say about an upload.
@@ -34,9 +37,49 @@ async fn needed_objects(upload: &Repository) -> Result<BTreeSet<String>, TierErr
     }
 }
 
-async fn ask_cluster(connection: &Connection, upload: &Repository) -> Result<Option<Local>, ClientError> {
-    let Ok(cluster) = connection.cluster() else { return Ok(None) };
-    let Ok(Ok(map)) = tokio::time::timeout(CLUSTER_TIMEOUT, cluster.current_map()).await else { return Ok(None) };
+/// Whether a host accepts a connection, as one does even while it is paused or lacks a quorum.
+async fn is_any_listening(hosts: &[String]) -> bool {
+    let mut attempts: JoinSet<_> = hosts.iter().cloned().map(TcpStream::connect).collect();
+    let any = async {
+        while let Some(attempt) = attempts.join_next().await {
+            if matches!(attempt, Ok(Ok(_))) {
+                return true;
+            }
+        }
+        false
+    };
+    tokio::time::timeout(CLUSTER_TIMEOUT, any).await.unwrap_or(false)
+}
+
+/// Returns this machine's cluster, unless it has none, that seems to be gone, or the caller has no key to it.
+async fn local_cluster(connection: &Connection) -> anyhow::Result<Option<Cluster>> {
+    let not_asked = |reason: String| {
+        tracing::warn!(
+            "the cluster was not asked whether it needs the upload, so only the store's records count: {reason}"
+        );
+        Ok(None)
+    };
+    let hosts = match connection.known_seeds() {
+        Ok(hosts) if hosts.is_empty() => return Ok(None),
+        Ok(hosts) => hosts,
+        Err(error) => return not_asked(format!("{error:#}")),
+    };
+    if !is_any_listening(&hosts).await {
+        return not_asked(format!("no host of {} accepts a connection", hosts.join(",")));
+    }
+    match connection.cluster_at(hosts) {
+        Err(error) if !connection.is_key_named() => not_asked(format!("{error:#}")),
+        cluster => cluster.map(Some),
+    }
+}
+
+async fn ask_cluster(connection: &Connection, upload: &Repository) -> anyhow::Result<Option<Local>> {
+    let Some(cluster) = local_cluster(connection).await? else { return Ok(None) };
+    Ok(check_extents(&cluster, upload).await?)
+}
+
+async fn check_extents(cluster: &Cluster, upload: &Repository) -> Result<Option<Local>, ClientError> {
+    let map = cluster.current_map().await?;
     let locator = upload.locator();
     let is_attached = |fs| map.tiers.iter().any(|tier| tier.fs == fs && tier.url == locator.root);
     let is_source = |fs: forebay_types::FsId| locator.repository == format!("{}-{}", map.cluster, fs.0);
@@ -44,7 +87,7 @@ async fn ask_cluster(connection: &Connection, upload: &Repository) -> Result<Opt
         map.filesystems.iter().filter(|fs| is_attached(fs.id) && !is_source(fs.id) && fs.name == fs.given_name());
     let (mut unclaimed, names): (BTreeSet<u32>, Vec<String>) = others.map(|fs| (fs.id.0, fs.name.clone())).unzip();
     let Some(name) = names.first() else { return Ok(None) };
-    let fs = Filesystem::mount(&cluster, name, "forebay-snapshot").await?;
+    let fs = Filesystem::mount(cluster, name, "forebay-snapshot").await?;
     let digests = fs.checker().evicted_objects().await;
     fs.abandon().await;
     let digests = digests?;
@@ -75,7 +118,9 @@ async fn ask_cluster(connection: &Connection, upload: &Repository) -> Result<Opt
 
 /// Fails if a filesystem needs the upload. Otherwise removes the outdated claims.
 pub async fn need_none(connection: &Connection, upload: &Repository) -> anyhow::Result<()> {
-    let local = ask_cluster(connection, upload).await?;
+    let local = ask_cluster(connection, upload)
+        .await
+        .context("the upload is not deleted, because a downloaded filesystem may need it (--force skips this check)")?;
     let mut users = Vec::new();
     let claims = upload.claims().await.map_err(ClientError::Tier)?;
     for claim in &claims {
