@@ -110,6 +110,12 @@ fb fs download burst $(<$T/locator)
 find $COLD -path '*/downloads/*' -type f -print -delete | grep .
 refused burst fb snapshot delete $(<$T/locator)
 refused 'not deleted.*typo.key' forebay --hosts $HOSTS --key $T/typo.key snapshot delete $(<$T/locator)
+refused 'not deleted.*typo.toml' env -u FOREBAY_HOSTS forebay --site $T/typo.toml snapshot delete $(<$T/locator)
+refused 'not deleted.*typo.toml' env -u FOREBAY_HOSTS FOREBAY_SITE=$T/typo.toml forebay snapshot delete $(<$T/locator)
+fb fs snapshot create demo tuesday; unused=$(fb fs snapshot upload demo tuesday)
+fb credential init demo --dir $T
+forebay --hosts $HOSTS --key $T/stager.key snapshot delete $unused 2>$T/said
+grep 'a credential may not see every filesystem' $T/said
 umount $M
 "#,
     );
@@ -121,7 +127,7 @@ umount $M
         &at,
         r#"
 fb snapshot delete $(<$T/locator) >$T/said 2>&1
-grep 'cluster was not asked' $T/said; grep 'deleted the upload' $T/said
+grep 'no host .* accepts a connection' $T/said; grep 'deleted the upload' $T/said
 "#,
     );
 }

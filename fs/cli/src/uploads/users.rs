@@ -10,6 +10,7 @@ use anyhow::Context;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_mover::uploads::Repository;
 use forebay_program::console::printable;
+use forebay_site_config::SiteConfig;
 use forebay_tier::evict::key;
 use forebay_wire::tier::TierError;
 use tokio::net::TcpStream;
@@ -51,26 +52,33 @@ async fn is_any_listening(hosts: &[String]) -> bool {
     tokio::time::timeout(CLUSTER_TIMEOUT, any).await.unwrap_or(false)
 }
 
+fn warn_unchecked(reason: &str) {
+    tracing::warn!("a filesystem that left no record in the store may need the upload: {reason}");
+}
+
 /// Returns this machine's cluster, unless it has none, that seems to be gone, or the caller has no key to it.
 async fn local_cluster(connection: &Connection) -> anyhow::Result<Option<Cluster>> {
     let not_asked = |reason: String| {
-        tracing::warn!(
-            "the cluster was not asked whether it needs the upload, so only the store's records count: {reason}"
-        );
+        warn_unchecked(&reason);
         Ok(None)
     };
-    let hosts = match connection.known_seeds() {
-        Ok(hosts) if hosts.is_empty() => return Ok(None),
-        Ok(hosts) => hosts,
-        Err(error) => return not_asked(format!("{error:#}")),
-    };
+    let hosts = connection.known_seeds()?;
+    if hosts.is_empty() {
+        // A site file that the variable names must exist.
+        if std::env::var_os(SiteConfig::PATH_VARIABLE).is_some() {
+            SiteConfig::load(&SiteConfig::default_path())?;
+        }
+        return Ok(None);
+    }
     if !is_any_listening(&hosts).await {
         return not_asked(format!("no host of {} accepts a connection", hosts.join(",")));
     }
-    match connection.cluster_at(hosts) {
-        Err(error) if !connection.is_key_named() => not_asked(format!("{error:#}")),
-        cluster => cluster.map(Some),
+    match connection.cluster_key() {
+        Err(error) if !connection.is_key_named() => return not_asked(error.to_string()),
+        Ok(key) if key.is_credential() => warn_unchecked("a credential may not see every filesystem"),
+        _ => {}
     }
+    connection.cluster_at(hosts).map(Some)
 }
 
 async fn ask_cluster(connection: &Connection, upload: &Repository) -> anyhow::Result<Option<Local>> {
