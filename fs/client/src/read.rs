@@ -74,6 +74,7 @@ pub(crate) struct Reader {
 impl Reader {
     pub async fn read_pieces(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
         let file = self.files.get(ino);
+        self.write_back.settle_unleased(&file).await?;
         let written = file.lock().dirty.part(ByteRange::new(offset, len.into()));
         if written.bytes() == u64::from(len) {
             let mut whole = BytesMut::zeroed(len as usize);

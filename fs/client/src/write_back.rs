@@ -68,6 +68,23 @@ impl WriteBack {
         }
     }
 
+    /// Call before showing a file's buffered data or its size. If the data has outlived its lease, another node may have
+    /// overwritten or truncated it, and only the replay tells. Data that cannot be stored, as on full drives, stays visible.
+    pub(crate) async fn settle_unleased(&self, file: &Arc<File>) -> Result<(), ClientError> {
+        let (ino, has_data) = (file.ino, file.lock().local_size(0) > 0);
+        if has_data && !self.shards.leases.is_valid(ino.shard()) {
+            // If the leases have ended, any request registers again and finds out which ones are lost.
+            Box::pin(self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino })).await?;
+        }
+        if !has_data || file.lock().replays_since_ms().is_none() {
+            return Ok(());
+        }
+        match Box::pin(self.flush_file(file)).await {
+            Err(error @ ClientError::TimedOut { .. }) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Takes the flush lock, and writes back all dirty data of a file.
     pub(crate) async fn flush_file(&self, file: &Arc<File>) -> Result<(), ClientError> {
         let _one_at_a_time = file.flush_lock.lock().await;

@@ -65,6 +65,25 @@ for top in B, A:
 }
 
 #[test]
+fn a_returning_node_reads_what_another_has_written_over_its_buffers() {
+    let at = start();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    with_two_mounts(
+        &at,
+        r#"
+names = "part", "whole", "cut", "kept"
+part, whole, cut, kept = files = [create(A / name) for name in names]
+for f in files: os.write(f, b"aaaaaa")
+with paused():
+    patch(B / "part", 1, b"bb"), patch(B / "whole", 1, b"bb"), patch(B / "cut", 0, b"bbbbbbbb"), os.truncate(B / "cut", 2)
+found = os.pread(whole, 4, 0), os.pread(part, 99, 0), os.fstat(cut).st_size, os.pread(kept, 99, 0)
+assert found == (b"abba", b"abbaaa", 2, b"aaaaaa"), found
+fails(os.fsync, part), fails(os.fsync, whole), fails(os.fsync, cut), os.fsync(kept)
+"#,
+    );
+}
+
+#[test]
 fn a_conflict_drops_only_its_bytes_and_is_reported_everywhere() {
     let at = start();
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);

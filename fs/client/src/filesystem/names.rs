@@ -27,6 +27,9 @@ impl Filesystem {
 
     /// Attributes of an inode.
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, ClientError> {
+        if let Some(file) = self.files.find(ino) {
+            self.write_back.settle_unleased(&file).await?;
+        }
         self.names.getattr(ino).await
     }
 
