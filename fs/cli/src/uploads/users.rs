@@ -66,7 +66,7 @@ async fn local_cluster(connection: &Connection) -> anyhow::Result<Option<Cluster
     if hosts.is_empty() {
         // A site file that the variable names must exist.
         if std::env::var_os(SiteConfig::PATH_VARIABLE).is_some() {
-            SiteConfig::load(&SiteConfig::default_path())?;
+            SiteConfig::load(SiteConfig::default_path())?;
         }
         return Ok(None);
     }
