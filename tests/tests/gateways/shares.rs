@@ -77,10 +77,17 @@ install -d -g team -m 2770 /run/lab/disk/local
 # The tests open their files for execution too, which the share's modes would refuse.
 sed -i '/ mask = \|force .* mode = /d' /etc/samba/forebay.conf
 sed 's/^.team./[local]/; s|path = .*|path = /run/lab/disk/local|; /shadow/d' /etc/samba/forebay.conf >>/etc/samba/smb.conf
+# smbd misses a change in the second in which its files were last written. It answers the ping after the reload.
+smbcontrol smbd reload-config; smbcontrol smbd ping
+# Some tests leave a file open, and the next one cannot replace that file until Samba has closed it.
+all_closed() { says 'No locked files' smbstatus --locks; }
 for share in team local; do
-    { smbtorture //127.0.0.1/$share -U alice%pw smb2.{connect,read,rw,lock,rename,sharemode} 2>&1 || true; } | grep ^success: >$T/$share
+    for name in $(smbtorture --list | grep -E '^smb2\.(connect|read|rw|lock|rename|sharemode)\.'); do
+        smbtorture //127.0.0.1/$share -U alice%pw ${name%.*} &>>$T/$share.out || true; within 60 all_closed
+    done
+    grep ^success: $T/$share.out >$T/$share
 done
-wc -l $T/team $T/local; test $(wc -l <$T/team) -ge 30; diff $T/team $T/local"#;
+diff $T/team $T/local || fail "$(cat $T/team.out)"; wc -l $T/team; test $(wc -l <$T/team) -ge 30"#;
     print!("{}", run(&at, 0, &format!("{SAMBA}{checks}"), 3 * SOON));
 }
 
