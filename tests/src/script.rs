@@ -33,6 +33,8 @@ mount_fs() {
     mkdir -p "$2"
     mount -t forebay "$HOSTS/$1" "$2" -o "key=$KEY,log=$LOG/more-forebay-client.log,node_socket=none,name=${2##*/}${3:+,$3}"
 }
+# is_lost DIRECTORY: its mount must be lost. A call that arrives while the last process is still exiting gets ECONNABORTED.
+is_lost() { within 10 says 'not connected' stat -f "$1"; }
 remount() { umount "$M"; mount_fs demo "$M"; }
 attach() { fb fs tier attach "${1:-demo}" cold "file://$COLD" 2>/dev/null; }
 # hurry JOB [FIELD...]: skips the minute for which Slurm delays a requeued job. If the job returns to its node, no other

@@ -88,7 +88,7 @@ for place in write-back lease-renewal operation-log thread; do
     done
     inject $place; status=0; wait $client || status=$?; test $status = 32; wait
     grep -q "a bug ended the mount.*injected into $place" $LOG/c1-forebay-client.log
-    refused 'not connected' touch $M/new; refused . forebay local status
+    is_lost $M; refused 'not connected' touch $M/new; refused . forebay local status
 
     FOREBAY_TEST_PANIC_AT=/nowhere remount; last=$(($(<$T/small) - 1)) bytes=$(<$T/large)M
     cmp <(seq 0 $last) <(seq -f "$M/$place/small-%g" 0 $last | xargs cat)
@@ -109,7 +109,7 @@ fn a_client_that_panics_while_its_hosts_are_paused_holds_no_caller() {
     let script = r#"
 dd if=/dev/zero of=$M/file count=1 conv=fsync &>/dev/null & writer=$!
 sleep 1; inject thread; within 30 grep -q 'the mount is broken' $LOG/more-forebay-client.log
-within 10 says 'not connected' stat -f $M
+is_lost $M
 kill -KILL $writer || true; wait
 ((SECONDS < 50)) || fail 'the calls have waited for timeo'
 "#;

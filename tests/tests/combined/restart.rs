@@ -62,7 +62,7 @@ fn only_a_working_program_takes_over_and_the_mount_ends_as_before() {
             test -z "$(ls /run/forebay/node.sock 2>/dev/null)"; test $(ls /run/forebay/mount | wc -l) = 1
 
             restart; pkill -KILL -x forebay-client; within 10 is_gone forebay-guard
-            refused 'not connected' stat -f /mnt/b; refused 'the client has ended' restart"#,
+            is_lost /mnt/b; refused 'the client has ended' restart"#,
             paths::DISK
         ),
     );
@@ -165,7 +165,7 @@ fn long_a_late_successor_reports_what_was_lost_and_a_hung_one_fails_the_mount() 
         for program in hangs dies; do
             mount_fs demo /mnt/$program timeo=5,restart=off; echo flushed >/mnt/$program/$program
             refused 'the client has ended' restart /mnt/$program --program $T/$program
-            within 10 says 'not connected' stat -f /mnt/$program
+            is_lost /mnt/$program
             test $(<$M/$program) = flushed
         done
         # By default the guard starts another client.

@@ -30,7 +30,7 @@ fn closed_files_survive_a_kill_without_delegation() {
         &at,
         "mount_fs demo /mnt/b delegate=off,journal=off
         python3 $T/writer.py $(pgrep -nx forebay-client) $T /mnt/b
-        within 10 says 'not connected' stat -f /mnt/b
+        is_lost /mnt/b
         diff -r $T/tree $M/tree",
     );
 }
@@ -57,7 +57,7 @@ fn the_guard_stores_what_a_killed_client_has_acknowledged() {
         for first in true 'forebay local restart /mnt/b'; do
             mount_fs demo /mnt/b restart=off; $first; within 10 guards 2
             python3 $T/writer.py $(pgrep -nx forebay-client) $T /mnt/b
-            within 60 guards 1; refused 'not connected' stat -f /mnt/b
+            within 60 guards 1; is_lost /mnt/b
             diff -r $T/tree $M/tree; test $(stat -c %Y $M/tree/dated) = 1000
             says abandoned getfattr -d $M/tree/large; test -z \"$(getfattr -d $M/tree/below/1)\"
             umount -l /mnt/b; rm -r $T/tree $M/tree
