@@ -394,7 +394,9 @@ impl Inner {
         let copy = || {
             fs::create_dir_all(&target)?;
             for entry in fs::read_dir(self.state.join("log"))?.flatten() {
-                fs::copy(entry.path(), target.join(entry.file_name()))?;
+                if entry.file_type()?.is_file() {
+                    fs::copy(entry.path(), target.join(entry.file_name()))?;
+                }
             }
             std::io::Result::Ok(())
         };
