@@ -89,6 +89,28 @@ fn handles_outlive_the_mount_and_are_stale_when_the_file_is_gone() {
     assert_eq!(run(0, &["use", "f new"]), "Stale file handle\n");
 }
 
+const PATH_DESCRIPTOR: &str = r#"
+import os
+os.chdir("/mnt/forebay")
+with open("f", "w") as file: file.write("kept")
+path, held = os.open("f", os.O_PATH), os.open("f", os.O_RDONLY)
+os.unlink("f")
+with open(f"/proc/self/fd/{path}") as file: print(file.read())
+# Never opened, because the kernel reports a close some time after it has returned.
+os.mknod("g")
+path = os.open("g", os.O_PATH)
+os.unlink("g")
+try: print(open(f"/proc/self/fd/{path}").read())
+except OSError as error: print(os.strerror(error.errno))
+"#;
+
+#[test]
+fn a_path_descriptor_reopens_a_removed_file_only_while_that_is_open() {
+    let at = start();
+    let said = at.client(0).command("python3").args(["-c", PATH_DESCRIPTOR]).user(&User::root()).run().unwrap();
+    assert_eq!(said, "kept\nStale file handle\n");
+}
+
 #[test]
 fn working_directory_removed_by_another_node_gives_enoent() {
     let at = start();
