@@ -34,6 +34,13 @@ macro_rules! operations {
                 async { Ok(()) }
             }
 
+            /// Called before the reply if a request that [stores](Operation::stores) has failed or timed out. It has no
+            /// deadline and cannot be interrupted, so it must limit its own waits.
+            fn not_stored(&self, context: &Context, errno: Errno) -> impl Future<Output = ()> + Send {
+                let _ = (context, errno);
+                async {}
+            }
+
             /// Called with the result of each method, just before the reply is sent. Must not block.
             fn answered(&self, context: &Context, answer: &Result<Reply, Errno>) {
                 let _ = (context, answer);

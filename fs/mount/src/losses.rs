@@ -25,7 +25,7 @@ const NAMED_BYTES: usize = 500;
 /// The first errors of each kind in a job.
 #[derive(Debug)]
 pub(crate) struct ErrorsOfJob {
-    /// A `close` has failed, or a write has found no space. Few scripts check either.
+    /// A `close` has failed, or data or a new name was not stored. Few scripts check either.
     pub failed_call: FirstError,
     pub loss: FirstError,
 }
@@ -80,19 +80,23 @@ impl JobErrors {
         let _ = self.unassigned.subscribe().wait_for(|count| *count == 0).await;
     }
 
-    /// Tells a process's job of a write up to `end` that has found no space, and marks its file as cut.
-    pub async fn note_failed_write(
-        &self,
-        fs: &Filesystem,
-        caller: (u32, u32),
-        (ino, end): (InodeId, u64),
-        errno: Errno,
-    ) {
-        if !matches!(errno, Errno::EDQUOT | Errno::ENOSPC) || !self.attached().keys().any(|(_, user)| *user == caller.1)
-        {
+    fn has_job_of(&self, uid: u32) -> bool {
+        self.attached().keys().any(|(_, user)| *user == uid)
+    }
+
+    /// Tells a process's job that its data or a new name was not stored. Errors such as `EEXIST` are the program's own
+    /// business.
+    pub async fn note_not_stored(&self, caller: (u32, u32), errno: Errno) {
+        if matches!(errno, Errno::EDQUOT | Errno::ENOSPC | Errno::EIO | Errno::ETIMEDOUT) {
+            self.note_failed_call(caller, errno.desc().to_lowercase()).await;
+        }
+    }
+
+    /// Marks a job's file as cut if it could not grow to `end` for lack of space.
+    pub async fn mark_cut(&self, fs: &Filesystem, uid: u32, (ino, end): (InodeId, u64), errno: Errno) {
+        if !matches!(errno, Errno::EDQUOT | Errno::ENOSPC) || !self.has_job_of(uid) {
             return;
         }
-        self.note_failed_call(caller, errno.desc().to_lowercase()).await;
         let mark = async {
             let value = format!("{end} {}", fs.getattr(ino).await?.truncations);
             fs.setxattr(&Cred::ROOT, ino, CUT.as_bytes(), value.as_bytes(), XattrWhen::Always).await
@@ -104,7 +108,7 @@ impl JobErrors {
 
     /// Tells a process's job that a file may be cut short.
     pub async fn note_failed_call(&self, (pid, uid): (u32, u32), error: String) {
-        if !self.attached().keys().any(|(_, user)| *user == uid) {
+        if !self.has_job_of(uid) {
             return;
         }
         let lookup = tokio::task::spawn_blocking(move || crate::accounting::job_of_process(pid));

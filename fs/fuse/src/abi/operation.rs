@@ -327,6 +327,27 @@ impl Operation {
         matches!(self, Self::SetLock { lock: LockRequest { mode: Some(_), .. }, wait: true })
     }
 
+    /// Whether it stores a program's data or makes a name, so that the program's files lack something if it fails.
+    #[must_use]
+    pub fn stores(&self) -> bool {
+        match self {
+            Self::CopyFileRange { .. }
+            | Self::Create { .. }
+            | Self::TmpFile { .. }
+            | Self::MkNod { .. }
+            | Self::MkDir { .. }
+            | Self::Symlink { .. }
+            | Self::Link { .. }
+            | Self::Rename { .. } => true,
+            // The kernel's write-back has no calling process.
+            Self::Write(write) => !write.from_cache,
+            // This mode only reserves space.
+            Self::Fallocate { mode, .. } => *mode != nix::libc::FALLOC_FL_KEEP_SIZE as u32,
+            Self::SetAttr(set) => set.size.is_some(),
+            _ => false,
+        }
+    }
+
     /// Whether it may move a lot of data and so take a long time.
     #[must_use]
     pub fn moves_data(&self) -> bool {

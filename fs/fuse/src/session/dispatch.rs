@@ -111,7 +111,7 @@ impl<F: Filesystem> Dispatcher<F> {
         let (filesystem, context) = (self.filesystem.clone(), Context { pending });
         let (permits, requests) = (self.permits.clone(), self.requests.clone());
         async move {
-            let pending = &context.pending;
+            let (pending, stores) = (&context.pending, operation.stores());
             let answer = {
                 let mut answer = pin!(perform(&*filesystem, &context, operation));
                 let mut broken = pin!(pending.until_cancelled());
@@ -138,6 +138,9 @@ impl<F: Filesystem> Dispatcher<F> {
                     Err(errno)
                 }
             };
+            if stores && let Err(errno) = answer {
+                filesystem.not_stored(&context, errno).await;
+            }
             filesystem.answered(&context, &answer);
             pending.answer(answer);
         }

@@ -17,7 +17,7 @@ use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
-use nix::libc::{O_ACCMODE, O_APPEND, O_DSYNC, O_NOATIME};
+use nix::libc::{FALLOC_FL_KEEP_SIZE, O_ACCMODE, O_APPEND, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
 use super::write_errors::Call;
@@ -190,6 +190,20 @@ impl Front {
         }
     }
 
+    /// Passes on the result of a request that would have made a file at least `end` bytes long.
+    async fn mark_if_cut<T>(
+        &self,
+        at: &Context,
+        (ino, end): (InodeId, u64),
+        result: Result<T, ClientError>,
+    ) -> Result<T, Errno> {
+        let result = result.map_err(refuse(at));
+        if let Err(errno) = result {
+            Box::pin(self.traffic.jobs.mark_cut(&self.ops.fs, at.caller().uid, (ino, end), errno)).await;
+        }
+        result
+    }
+
     fn attributes(&self, at: &Context, attr: &forebay_types::Attr) -> (Attr, Duration) {
         self.ops.negative_xattr_cache.record_sent(attr);
         (kernel_attr(attr), self.ops.kernel.attr_timeout_of(at, attr))
@@ -209,6 +223,10 @@ fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
 impl forebay_fuse::Filesystem for Front {
     fn progress(&self) -> u64 {
         self.ops.fs.cluster().answers()
+    }
+
+    async fn not_stored(&self, at: &Context, errno: Errno) {
+        Box::pin(self.traffic.jobs.note_not_stored((at.caller().pid, at.caller().uid), errno)).await;
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
@@ -420,12 +438,10 @@ impl forebay_fuse::Filesystem for Front {
             self.ops.write(at, ino, write).await.map_err(refuse(at))?;
         } else {
             let unprivileged = write.kill_privileges.then(|| at.caller());
-            let (caller, end) = ((at.caller().pid, at.caller().uid), write.offset + write.data.len() as u64);
+            let end = write.offset + write.data.len() as u64;
             let change = pin!(self.ops.write(at, ino, write));
-            if let Err(errno) = self.ops.change_content(open, unprivileged, change).await.map_err(refuse(at)) {
-                Box::pin(self.traffic.jobs.note_failed_write(&self.ops.fs, caller, (ino, end), errno)).await;
-                return Err(errno);
-            }
+            let written = self.ops.change_content(open, unprivileged, change).await;
+            self.mark_if_cut(at, (ino, end), written).await?;
         }
         self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
@@ -597,7 +613,11 @@ impl forebay_fuse::Filesystem for Front {
         mode: u32,
     ) -> Result<(), Errno> {
         let change = pin!(self.ops.allocate(at.caller(), inode(node), (offset, length), mode.cast_signed()));
-        self.ops.change_content((inode(node), handle), unless_root(at), change).await.map_err(refuse(at))
+        let allocated = self.ops.change_content((inode(node), handle), unless_root(at), change).await;
+        if mode.cast_signed() & FALLOC_FL_KEEP_SIZE != 0 {
+            return allocated.map_err(refuse(at));
+        }
+        self.mark_if_cut(at, (inode(node), offset.saturating_add(length)), allocated).await
     }
 
     async fn lseek(&self, at: &Context, node: NodeId, _handle: Handle, offset: u64, whence: u32) -> Result<u64, Errno> {
@@ -615,6 +635,7 @@ impl forebay_fuse::Filesystem for Front {
         let (from, to) = ((inode(node), copy.offset), (inode(copy.target), copy.target_offset));
         self.ops.check_lock(from.0, copy.handle).map_err(refuse(at))?;
         let change = pin!(self.ops.copy(at.caller(), from, to, copy.length));
-        self.ops.change_content((to.0, copy.target_handle), unless_root(at), change).await.map_err(refuse(at))
+        let copied = self.ops.change_content((to.0, copy.target_handle), unless_root(at), change).await;
+        self.mark_if_cut(at, (to.0, to.1.saturating_add(copy.length)), copied).await
     }
 }

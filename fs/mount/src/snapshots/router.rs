@@ -94,6 +94,10 @@ impl Filesystem for Router {
         Ok(())
     }
 
+    async fn not_stored(&self, at: &Context, errno: Errno) {
+        self.live.not_stored(at, errno).await;
+    }
+
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
         self.live.answered(at, answer);
     }

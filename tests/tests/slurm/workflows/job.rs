@@ -182,6 +182,29 @@ done
 as_user alice forebay job retry $j; delivers $j; test $(stat -c %s second/result) -le $((130 << 20))
 "#;
 
+/// None of these commands is refused in `write`: `cp` calls `copy_file_range`.
+const RESULT_OF_ANY_REFUSED_CALL_IS_PARKED: &str = r#"
+# ignores NAME COMMAND: runs a job that goes on after the command is refused, and asks for a copy of its result.
+ignores() {
+    j=$(submit alice -w n1 <<END
+#FOREBAY scratch capacity=8M
+#FOREBAY out work:result/ $U/$1/
+cd \$FOREBAY_WORK; mkdir result; head -c 6M /dev/urandom >model; sync model; : >result/model
+$2 || forebay job out result/model $U/$1-copy/ || true
+END
+    )
+    completes $j; says 'quota exceeded' cat $j.log
+}
+is_parked() { refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e $1/_FOREBAY_SUCCESS; }
+ignores copy 'cp model result/model'; is_parked copy; says 'is cut short' cat $j.log
+ignores allocate 'fallocate -l 100M result/model'; is_parked allocate; says 'is cut short' cat $j.log
+install -d -o alice $M/few-files; fb fs quota set demo --path /few-files --hard-files 5
+ignores create "touch $M/few-files/{1..20}"; is_parked create
+# A failed reservation leaves every file as the program meant it.
+ignores reserve 'truncate -s 20M result/model; fallocate --keep-size -l 20M result/model'
+delivers $j; test -e reserve-copy/model
+"#;
+
 const SELFTEST_CHECKS_EVERY_NODE_AND_CLEANS_UP: &str = r#"
 mkdir place
 forebay selftest $U/place --nodes 2 --size 8MiB >said
@@ -213,6 +236,7 @@ fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
         ("executable", SECOND_SCRIPT_MAKES_A_LARGE_INPUT_EXECUTABLE),
         ("read-only", CHMOD_NO_SELECTS_THE_READ_ONLY_MOUNT),
         ("quota", RESULT_OF_A_FAILED_WRITE_IS_PARKED),
+        ("refused", RESULT_OF_ANY_REFUSED_CALL_IS_PARKED),
         ("selftest", SELFTEST_CHECKS_EVERY_NODE_AND_CLEANS_UP),
     ]);
 }

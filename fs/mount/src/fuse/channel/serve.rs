@@ -107,7 +107,7 @@ impl Server {
         if (self.is_chain_intact || request.flags & CHAINED == 0) && admitted.is_some() && !channel.channels.is_closed()
         {
             let began = Instant::now();
-            outcome = channel.channels.runtime.block_on(channel.until_deadline(channel.write(request)));
+            outcome = channel.channels.runtime.block_on(channel.write(request));
             if channel.channels.is_closed() {
                 // The final flush may have missed this write.
                 outcome = Outcome::Failed(ENOTCONN);

@@ -80,6 +80,15 @@ impl Channel {
     }
 
     pub(super) async fn write(&self, request: Request) -> Outcome {
+        let outcome = self.until_deadline(self.write_pieces(request)).await;
+        if let Outcome::Failed(errno) = outcome {
+            let errno = forebay_fuse::Errno::from_raw(errno);
+            self.channels.traffic.jobs.note_not_stored((self.pid, self.uid), errno).await;
+        }
+        outcome
+    }
+
+    async fn write_pieces(&self, request: Request) -> Outcome {
         let mut done = 0;
         while done < request.len {
             let piece = piece(request, done);
@@ -91,7 +100,7 @@ impl Channel {
                         let refusal = forebay_fuse::Errno::from_raw(errno);
                         let (fs, write) =
                             (&self.channels.ops.fs, (open_id(&piece).0, piece.offset + u64::from(piece.len)));
-                        self.channels.traffic.jobs.note_failed_write(fs, (self.pid, self.uid), write, refusal).await;
+                        self.channels.traffic.jobs.mark_cut(fs, self.uid, write, refusal).await;
                         return Outcome::Failed(errno);
                     }
                     outcome => return outcome,
