@@ -15,6 +15,11 @@ pub struct TierModel {
     pub other_bytes: u64,
     /// The part of them that is in views, which an eviction frees.
     pub scratch_bytes: BTreeMap<String, u64>,
+    /// If set, a recall that does not fit is refused, and these bytes are reported as free but take no data. Otherwise
+    /// such a recall fails the test.
+    pub unusable_bytes: Option<u64>,
+    /// The bytes that unfinished recalls have stored.
+    pub partly_hot: BTreeMap<Uuid, u64>,
     /// Limits on all used bytes.
     pub quotas: BTreeMap<Owner, u64>,
     /// What the clients were told to leave free.
@@ -44,6 +49,8 @@ impl Default for TierModel {
         Self {
             total_bytes,
             other_bytes: 0,
+            unusable_bytes: None,
+            partly_hot: BTreeMap::new(),
             warm_bytes: 0,
             warm: BTreeSet::new(),
             scratch_bytes: BTreeMap::new(),
@@ -99,7 +106,8 @@ impl TierModel {
     }
 
     pub fn used_bytes(&self) -> u64 {
-        self.other_bytes + 1000 * self.hot.values().collect::<BTreeSet<_>>().len() as u64
+        let whole = 1000 * self.hot.values().collect::<BTreeSet<_>>().len() as u64;
+        self.other_bytes + whole + self.partly_hot.values().sum::<u64>()
     }
 
     /// Returns the sources on which a task has run, in order.
@@ -156,6 +164,12 @@ impl World {
             tier.warm.insert(dataset.id);
             return Ok(DatasetAnswer::Demoted);
         }
+        let missing = 1000 - tier.partly_hot.get(&dataset.id).unwrap_or(&0);
+        let overfills = |unusable: u64| tier.used_bytes() + missing + unusable > tier.total_bytes;
+        if step == Step::Recall && tier.unusable_bytes.is_some_and(overfills) {
+            return Err(Failure { code: "E-INFRA-SPACE".into(), ..infra() });
+        }
+        tier.partly_hot.remove(&dataset.id);
         tier.warm.remove(&dataset.id);
         tier.tasks.push((step, dataset.source.uri.clone()));
         let (before, mut done) = (tier.used_bytes(), finished(10, 1000));

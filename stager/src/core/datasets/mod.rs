@@ -9,6 +9,7 @@
 
 mod prefetch;
 mod record;
+mod refused;
 mod relief;
 mod requests;
 mod schedule;

@@ -36,9 +36,7 @@ fn is_limited(record: &Record) -> bool {
 impl Core {
     /// Makes the job that needs its data last give up its holds and its space, in favour of the job `first`.
     pub(super) fn yield_one(&mut self, now: Millis, first: &JobKey, effects: &mut Vec<Effect>) {
-        let is_yielding = |record: &Record| {
-            (record.space.yielded && record.holds_datasets()) || record.space.pushback == Pushback::Holding
-        };
+        let is_yielding = |record: &Record| record.is_dropping_holds() || record.space.pushback == Pushback::Holding;
         let Some(first) = self.records.get(first).filter(|_| !self.scheduled().any(is_yielding)) else { return };
         let mut with_space = BTreeMap::<u32, usize>::new();
         for record in self.scheduled().filter(|record| record.has_space()) {

@@ -67,6 +67,11 @@ impl Record {
         self.inputs.iter().any(|input| input.dataset.is_some() && !input.dropped)
     }
 
+    /// Whether the job has yielded, and its datasets cannot be evicted yet.
+    pub(super) fn is_dropping_holds(&self) -> bool {
+        self.space.yielded && self.holds_datasets()
+    }
+
     /// Whether the job has been granted its space and may still use it.
     pub(super) fn has_space(&self) -> bool {
         let granted = self.stage == Stage::Staging && self.space.reserved && self.blocked.is_none();

@@ -53,7 +53,8 @@ impl Space {
 pub fn too_large(bytes: u64, space: Space, high_percent: u8) -> Option<Problem> {
     let limit = space.percent(high_percent);
     let text = format!("{} is requested, but the hot tier can hold only {}", short_size(bytes), short_size(limit));
-    (bytes > limit).then(|| user_problem("E-IN-SIZE", text, "ask for less with include=, capacity= or ready=none"))
+    let remedy = "submit a job that asks for less (include=, capacity=, ready=none), or have the operator add space";
+    (bytes > limit).then(|| user_problem("E-IN-SIZE", text, remedy))
 }
 
 /// The last measurement, and the changes that it cannot show yet.
@@ -61,6 +62,7 @@ pub fn too_large(bytes: u64, space: Space, high_percent: u8) -> Option<Problem> 
 pub(super) struct Ledger {
     pub space: Option<Space>,
     pub warm: super::warm::WarmLedger,
+    pub refused: super::refused::RefusedRecalls,
     pub measure_at_ms: Millis,
     scratch_used: BTreeMap<u32, u64>,
     /// Bytes recalled since the last measurement, and in the interval before it: drives report with a delay.
@@ -132,7 +134,7 @@ impl Catalog {
     }
 
     /// Returns the bytes that recalls have been promised and have not written.
-    fn unrecalled_bytes(&self) -> u64 {
+    pub(super) fn unrecalled_bytes(&self) -> u64 {
         let mut missing: BTreeMap<Uuid, u64> = BTreeMap::new();
         for dataset in self.datasets.values().filter(|d| matches!(d.residency, Residency::Filling | Residency::Hot)) {
             let bytes = dataset.bytes().saturating_sub(self.hot_bytes(dataset));
@@ -155,7 +157,7 @@ impl Catalog {
     }
 
     /// Returns the bytes that evictions are about to free.
-    fn leaving_bytes(&self) -> u64 {
+    pub(super) fn leaving_bytes(&self) -> u64 {
         let leaving = self.datasets.values().filter(|dataset| dataset.is_leaving()).map(|dataset| dataset.hot_bytes);
         leaving.chain(self.ledger.freed.iter().map(|(_, bytes)| *bytes)).sum()
     }
@@ -189,6 +191,14 @@ impl Catalog {
         victims
     }
 
+    /// Starts to move one of the [`Self::victims`] out of the hot tier. Returns the bytes that this frees.
+    pub(super) fn give_up(&mut self, worth: Worth, id: Uuid, high_percent: u8) -> u64 {
+        match worth {
+            Worth::Unused | Worth::Prefetched | Worth::Queued => self.demote(id, high_percent),
+            Worth::Outdated | Worth::Donor => self.displace(id, false),
+        }
+    }
+
     /// Starts to evict a dataset, or to remove it. Data that it shares with another user's dataset frees nothing.
     pub(super) fn displace(&mut self, id: Uuid, remove: bool) -> u64 {
         let Some(dataset) = self.get(id) else { return 0 };
@@ -207,21 +217,22 @@ impl Core {
     pub(super) fn allocate(&mut self, now: Millis, demands: &Demands, effects: &mut Vec<Effect>) {
         self.catalog.ledger.freed.retain(|(until, _)| now < *until);
         self.resume_jobs(now, effects);
+        let is_full = self.relieve_recalls(now, demands, effects);
         let mut committed = self.committed_bytes();
         let space = self.catalog.ledger.space;
         let high = space.map_or(0, |space| space.percent(self.policy.high_percent));
         let mut covered = self.catalog.covered();
-        let (mut first_waiting, mut is_blocked, mut granted) = (None, false, 0);
+        let (mut first_waiting, mut is_blocked, mut granted) = (None, is_full, 0);
         let (mut backlog, mut in_backlog) = (0u64, BTreeSet::new());
         let (over_quota, mut lacks_space) = (self.relieve_quotas(now, demands, effects), false);
         for claim in self.claims(now, demands) {
             let (total, need) = self.catalog.size_of(&claim, &covered);
             // Its data may still be hot. If it got that back for nothing, it would have to yield again at once.
-            let stays_back =
-                first_waiting.as_ref().is_some_and(|(first, _): &(Claim, u64)| first.displaces == Worth::Queued)
-                    && claim.job.as_ref().is_some_and(|(rank, key)| {
-                        rank.deferred && self.records.get(key).is_some_and(|job| job.space.yielded)
-                    });
+            let is_behind =
+                first_waiting.as_ref().is_some_and(|(first, _): &(Claim, u64)| first.displaces == Worth::Queued);
+            let stays_back = claim.job.as_ref().is_some_and(|(rank, key)| {
+                (is_full || (is_behind && rank.deferred)) && self.records.get(key).is_some_and(|job| job.space.yielded)
+            });
             let need = if stays_back && need == 0 { total } else { need };
             if let Some((_, key)) = claim.job.as_ref().filter(|_| over_quota.contains(&claim.uid)) {
                 self.show_delay(now, key, Some("making room within its user's quota".into()), effects);
@@ -431,12 +442,7 @@ impl Core {
                 return;
             }
             if self.catalog.get(id).is_some_and(|dataset| !needed.contains(&dataset.content)) {
-                let freed = match worth {
-                    Worth::Unused | Worth::Prefetched | Worth::Queued => {
-                        self.catalog.demote(id, self.policy.high_percent)
-                    }
-                    Worth::Outdated | Worth::Donor => self.catalog.displace(id, false),
-                };
+                let freed = self.catalog.give_up(worth, id, self.policy.high_percent);
                 (level, spare_level) = (level.saturating_sub(freed), spare_level.saturating_sub(freed));
             }
         }

@@ -81,6 +81,10 @@ impl Catalog {
                 }
                 (None, None) if dataset.residency == Residency::Filling => {
                     self.edit(id, |dataset| dataset.residency = Residency::Cold);
+                    // The pause after a refusal must not delay the eviction that makes room for the other recalls.
+                    if self.ledger.refused.remove(id) {
+                        self.edit(id, |dataset| (dataset.problem, dataset.tries, dataset.retry_at_ms) = (None, 0, 0));
+                    }
                 }
                 (None, None) if only_names && now < expires_at => self.wake_at(expires_at),
                 (None, None) if only_names => self.edit(id, |dataset| dataset.residency = Residency::Removing),
@@ -259,6 +263,9 @@ impl Core {
             Err(_) if was_stopped => {}
             Err(problem) => {
                 catalog.failed(now, id, problem.clone(), &self.policy);
+                if step == Step::Recall && problem.code == "E-INFRA-SPACE" {
+                    catalog.ledger.refused.add(now, id, catalog.datasets[&id].retry_at_ms);
+                }
                 if problem.class != FaultClass::User && matches!(step, Step::Import | Step::Recall) {
                     self.count_failure(now, id, step, &problem, effects);
                 }

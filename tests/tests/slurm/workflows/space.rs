@@ -1,6 +1,7 @@
 //! Jobs that compete for a small hot tier.
 
 use forebay_tests::SiteSettings;
+use nix::sys::signal::Signal;
 
 use super::Workflows;
 
@@ -90,6 +91,37 @@ fn reservations_hold_and_are_shared() {
     let at = with_100_mib("");
     at.run("queued", QUEUED_JOBS_DO_NOT_RESERVE_EVERYTHING);
     at.run("reserved", RESERVATION_HOLDS_AGAINST_READS_AND_WRITES);
+}
+
+const THREE_JOBS_WAIT_FOR_SPACE: &str = r#"
+reaches $(printf '#FOREBAY scratch capacity=80MiB\nsleep 300\n' | submit bob) RUNNING
+for set in a b c; do
+    noise $COLD/org-out/$set/f 28M
+    printf '#FOREBAY in s3://org-out/%s/ as=s\ncmp $FOREBAY_IN_S/f %s\n' $set $COLD/org-out/$set/f | submit alice
+done
+for j in $(tail -n 3 jobs); do shows $j 'free space'; done
+"#;
+
+/// The object store is paused, so that all three recalls go on at once, into room for one.
+const A_FILE_TAKES_THEIR_SPACE: &str = r#"
+has_space() { ! says 'free space' comment $1; }
+scancel $(head -n 1 jobs); for j in $(tail -n 3 jobs); do within 60 has_space $j; done
+within 60 noise $M/other 55M
+# A recall that has met the cancelled job's reservation is tried again after 1 or 2 s.
+sleep 4
+"#;
+
+#[test]
+fn long_jobs_start_in_turn_when_other_files_take_the_space_of_their_inputs() {
+    let at = with_100_mib("");
+    let store = at.attach_store();
+    at.run("taken", THREE_JOBS_WAIT_FOR_SPACE);
+    store.signal(Signal::SIGSTOP).unwrap();
+    at.run("taken", A_FILE_TAKES_THEIR_SPACE);
+    store.signal(Signal::SIGCONT).unwrap();
+    for number in 2..=4 {
+        at.run("taken", &format!("completes $(sed -n {number}p jobs)"));
+    }
 }
 
 const INPUTS_REST_ON_WARM_DRIVES: &str = r#"
