@@ -17,7 +17,7 @@ Exit codes:
   3  a source is missing, inaccessible or has changed
   4  out of space or quota
   5  stage-in failed: a job's inputs or a file could not be staged
-  6  stage-out failed: results could not be delivered
+  6  stage-out failed: results could not be delivered, or an object failed its verification
   7  --timeout expired while waiting
   8  the stager, the cluster, a cold tier or this node's client cannot be reached
   9  version mismatch: install the same release on both sides";
