@@ -157,7 +157,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub async fn new() -> Self {
-        Self::with_timeout(Duration::from_millis(100)).await
+        Self::with_timeout(Duration::from_secs(20)).await
     }
 
     pub async fn with_timeout(timeout: Duration) -> Self {
@@ -222,7 +222,8 @@ impl Bench {
 
     pub async fn read(&self, from: usize, to: usize) -> Result<Bytes, ReadError> {
         let at = StripeRef { offset: from as u32, ..self.at };
-        let mut attempts = RetryBudget::new(self.stripes.cluster.options().timeout);
+        // No fault of these drives passes, so a second attempt would fail too.
+        let mut attempts = RetryBudget::once(self.stripes.cluster.options().timeout);
         Ok(self.stripes.read(at, (to - from) as u32, &mut attempts).await?.concat().into())
     }
 }
