@@ -1,5 +1,7 @@
 //! Stages datasets and attaches jobs as the stager and Prolog do, for tests and benchmarks that run no Slurm.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::Mounted;
@@ -8,6 +10,8 @@ use crate::error::{Context, LabError};
 use crate::node::User;
 use crate::paths::COLD;
 
+/// Giving a dataset to alice takes two commits for each file, one after the other.
+const HAND_OVER_DEADLINE: Duration = Duration::from_secs(240);
 /// Where the dataset mount is on every node.
 pub const DATASET_MOUNT: &str = "/mnt/forebay-datasets";
 /// Its read-only part, which jobs get for inputs with many files.
@@ -36,7 +40,9 @@ impl Mounted {
         }
         let url = format!("file://{COLD}/{folder}/");
         self.cluster.ask(&["fs", "import", self.cluster.filesystem(), &url, &path, "--sealed"])?;
-        root(format!("cd {MOUNT}{path}; chown -R alice:alice .; chmod -R 550 .; chmod 500 .; sync -f .")).map(drop)
+        let script = format!("cd {MOUNT}{path}; chown -R alice:alice .; chmod -R 550 .; chmod 500 .; sync -f .");
+        let shell = self.client(0).command("/bin/bash").args(["-euc", &script]);
+        shell.user(&User::root()).deadline(HAND_OVER_DEADLINE).run().map(drop)
     }
 
     /// Brings a dataset's data to the hot tier.
