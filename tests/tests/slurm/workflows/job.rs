@@ -189,7 +189,10 @@ ignores() {
     j=$(submit alice -w n1 <<END
 #FOREBAY scratch capacity=8M
 #FOREBAY out work:result/ $U/$1/
-cd \$FOREBAY_WORK; mkdir result; head -c 6M /dev/urandom >model; sync model; : >result/model
+cd \$FOREBAY_WORK
+# A shard learns of a new quota within a second, and until then refuses nothing.
+while truncate -s 20M probe; fallocate --keep-size -l 20M probe 2>/dev/null; do : >probe; sleep 0.2; done
+mkdir result; head -c 6M /dev/urandom >model; sync model; : >result/model
 $2 || forebay job out result/model $U/$1-copy/ || true
 END
     )
@@ -199,7 +202,9 @@ is_parked() { refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e 
 ignores copy 'cp model result/model'; is_parked copy; says 'is cut short' cat $j.log
 ignores allocate 'fallocate -l 100M result/model'; is_parked allocate; says 'is cut short' cat $j.log
 install -d -o alice $M/few-files; fb fs quota set demo --path /few-files --hard-files 5
+within 30 says 'quota exceeded' as_user alice sh -c "mktemp -p $M/few-files"
 ignores create "touch $M/few-files/{1..20}"; is_parked create
+ignores directory "mkdir $M/few-files/d{1..20}"; is_parked directory
 # A failed reservation leaves every file as the program meant it.
 ignores reserve 'truncate -s 20M result/model; fallocate --keep-size -l 20M result/model'
 delivers $j; test -e reserve-copy/model
