@@ -52,6 +52,20 @@ fn partly_hot_inputs_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn a_restarted_stager_learns_again_that_recalls_are_refused() {
+    for rounds in [1, 5, 12] {
+        let mut world = with_recalls_under_way(600);
+        (world.tier.other_bytes, world.tier.unusable_bytes) = (0, Some(2_200));
+        for job in [2, 8, 4, 10, 6, 12] {
+            (0..rounds).for_each(|_| world.round());
+            world.restart();
+            world.settle();
+            world.complete(job);
+        }
+    }
+}
+
+#[test]
 fn no_more_data_is_evicted_than_the_first_jobs_need() {
     let mut world = with_recalls_under_way(600);
     (world.tier.other_bytes, world.tier.unusable_bytes) = (2_200, Some(0));
