@@ -299,6 +299,9 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
         ),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
         FsError::Tier(tier) if tier.is_transient() || forebay_tier::refusal::is_tier_fault(tier) => infra("STORE"),
+        FsError::Tier(tier) if forebay_tier::expected::is_damaged(tier) => {
+            user("DAMAGED", "restore it from a good copy, or leave it out with exclude=")
+        }
         FsError::Tier(tier) => match tier {
             TierError::Missing { .. } => user("404", "create it, or correct the directive"),
             TierError::Forbidden { .. } => user("403", "get access to it"),

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_object::Tier;
+use forebay_tier::expected::Expected;
 use forebay_tier::exports::Directory;
 use forebay_tier::import::{Existing, directory_mode, existing, extents, file_mode, restored_directory_mode};
 use forebay_tier::name;
@@ -26,7 +27,7 @@ use tokio::sync::OnceCell;
 
 use super::creates::Creates;
 use super::error::is_gone;
-use super::recall::recorded;
+use super::recall::{check, recorded};
 pub(crate) use super::scan::SourceFile as ImportEntry;
 use super::scan::{self, Contents, Filter, Request, SourceLink};
 use super::task::Work;
@@ -179,15 +180,34 @@ impl Target<'_> {
         };
         let extents = extents(tier, &file.key, etag, file.size_bytes);
         let content = NewContent { uid, gid, mtime: file.mtime, size: file.size_bytes, sealed, extents };
-        if batch.create(self.work, parent, name.as_bytes(), mode, content.clone()).await {
-            return Ok(());
+        if !batch.create(self.work, parent, name.as_bytes(), mode, content.clone()).await {
+            let made = self
+                .work
+                .on_fs(&file.path, |fs| async move { fs.mover().import(parent, name.as_bytes(), mode, content).await })
+                .await
+                .map_err(|error| self.forget_if_removed(error))?;
+            if !made.created {
+                self.compare(file, &made.attr).await?;
+            }
         }
-        let made = self
-            .work
-            .on_fs(&file.path, |fs| async move { fs.mover().import(parent, name.as_bytes(), mode, content).await })
-            .await
-            .map_err(|error| self.forget_if_removed(error))?;
-        if made.created { Ok(()) } else { self.compare(file, &made.attr).await }
+        let Some(blake3) = file.blake3.clone().filter(|_| file.size_bytes > 0) else { return Ok(()) };
+        let expected = Expected { etag: etag.to_owned(), blake3, damaged: false };
+        match self.record_hash(parent, &file.path, &expected).await {
+            Err(error) if is_gone(&error) => Ok(()),
+            recorded => recorded,
+        }
+    }
+
+    /// Gives a file its manifest's hash. One with hot data stays as it is, because a change would void its origin record.
+    async fn record_hash(self, parent: InodeId, path: &str, expected: &Expected) -> Result<(), TierError> {
+        let lookup =
+            |fs: Filesystem| async move { fs.lookup(&Cred::ROOT, parent, name::split(path).1.as_bytes()).await };
+        let attr = self.work.on_fs(path, lookup).await?;
+        let subject = Subject { work: self.work, path, ino: attr.ino };
+        if attr.cold_bytes == attr.size && check::expected(subject, &attr).await?.is_none() {
+            check::expect(subject, expected).await?;
+        }
+        Ok(())
     }
 
     /// Makes the removal of a cached directory a transient error, so that the retry looks it up again.

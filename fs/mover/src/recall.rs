@@ -2,9 +2,11 @@
 //!
 //! The task's host walks the tree and spreads the cold files over the hosts, a large file in [`pieces`]. Small files
 //! that are entirely cold are recalled a stripe at a time ([`batch`]). A file whose object is hot in another dataset
-//! shares that copy ([`share`]). Data on warm drives comes back first ([`promote`]).
+//! shares that copy ([`share`]). Data on warm drives comes back first ([`promote`]). A file is compared with the hash in
+//! its manifest ([`check`]).
 
 mod batch;
+pub(crate) mod check;
 mod pieces;
 mod promote;
 mod share;
@@ -14,6 +16,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_client::{Filesystem, Written};
+use forebay_tier::expected::Expected;
 use forebay_tier::origin::{self, Origin, Tracked};
 use forebay_tier::recall::{Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, limits};
@@ -23,6 +26,7 @@ use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
+use self::check::{Check, Checked, PieceHashes};
 use self::pieces::LargeFiles;
 pub(crate) use self::pieces::PieceDone;
 use super::error::is_gone;
@@ -56,6 +60,9 @@ pub(crate) struct ColdRange {
     is_whole: bool,
     /// For a piece of a large file: the file's number in the task.
     piece_of: Option<usize>,
+    /// For a piece: the range whose hash the task's host needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    hashed: Option<ByteRange>,
 }
 
 /// A range that this host has counted and is recalling.
@@ -64,6 +71,7 @@ struct RecallItem<'a> {
     ino: InodeId,
     range: ByteRange,
     piece_of: Option<usize>,
+    hashed: Option<ByteRange>,
     exchanges: AtomicU64,
     counted: FileProgress<'a>,
 }
@@ -86,7 +94,7 @@ pub(crate) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
         walk::each(work, attr, WalkOptions::ROOT, visit).await
     };
     let walked = spread::run(work, Recall { donors: donors.clone() }, &|piece| large.done(&piece), produce).await;
-    large.record_origins(work).await;
+    large.finish(work).await;
     walked
 }
 
@@ -108,7 +116,7 @@ async fn enqueue<'a>(
         return work.found(range.len).finish();
     }
     let is_whole = attr.cold_bytes == attr.size && range.len == attr.size;
-    let file = ColdRange { path, ino: attr.ino, range, is_whole, piece_of: None };
+    let file = ColdRange { path, ino: attr.ino, range, is_whole, piece_of: None, hashed: None };
     if range.len <= forebay_tier::share::BYTES_MAX {
         return queue.push(file).await;
     }
@@ -131,9 +139,9 @@ pub(crate) async fn ranges(work: &Work, recall: &Recall, ranges: Vec<ColdRange>)
         }
     };
     let mut sharing = Vec::new();
-    for ColdRange { path, ino, range, is_whole, piece_of } in ranges {
+    for ColdRange { path, ino, range, is_whole, piece_of, hashed } in ranges {
         let counted = if piece_of.is_some() { work.found_piece(range.len) } else { work.found(range.len) };
-        let file = RecallItem { path, ino, range, piece_of, exchanges: AtomicU64::new(0), counted };
+        let file = RecallItem { path, ino, range, piece_of, hashed, exchanges: AtomicU64::new(0), counted };
         let unless_shared = async move {
             if is_whole && share::from_donors(file.subject(work), range.len, &recall.donors).await {
                 file.counted.finish();
@@ -184,11 +192,16 @@ async fn recall_batch<'a>(work: &'a Work, files: Vec<RecallItem<'a>>) -> Option<
 
 /// Recalls a range into stripes of its own. A failure counts for the task, unless the file is gone.
 async fn recall_file<'a>(work: &'a Work, file: RecallItem<'a>) -> Option<PieceDone> {
-    match (work.retry(|| attempt(work, &file)).await, file.piece_of) {
-        (Ok(()), None) => file.counted.finish(),
-        (Ok(()), Some(number)) => {
+    let recall = || async {
+        attempt(work, &file).await?;
+        let Some(piece) = file.hashed else { return Ok(None) };
+        Ok(Some((piece.offset, check::hash_piece(file.subject(work), piece).await?)))
+    };
+    match (work.retry(recall).await, file.piece_of) {
+        (Ok(_), None) => file.counted.finish(),
+        (Ok(hash), Some(number)) => {
             file.counted.set(file.range.len);
-            return Some(PieceDone { file: number, exchanges: file.exchanges.load(Ordering::Relaxed) });
+            return Some(PieceDone { file: number, exchanges: file.exchanges.load(Ordering::Relaxed), hash });
         }
         (Err(error), _) if is_gone(&error) => {}
         (Err(error), _) => work.failed(error),
@@ -210,14 +223,29 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
         let to_do = left.among(&extents);
         let parts = plan(&to_do, part_bytes);
         counted.set(at - range.offset + (window.len - cold_bytes(&to_do).min(window.len)));
-        if !parts.is_empty() {
-            if known.is_none() {
-                known = Some(OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?));
+        if let Some((last, others)) = parts.split_last() {
+            let known = match &known {
+                Some(known) => known,
+                None => known.insert(OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?)),
+            };
+            // The task's host checks a file that is recalled in pieces.
+            let expected = if file.piece_of.is_none() { check::expected(subject, &attr).await? } else { None };
+            let expected = expected.filter(|it| it.describes(last));
+            if let Some(damaged) = expected.clone().filter(|it| it.damaged) {
+                Check::new(subject, damaged, last).object(known).await?;
+                (at, left) = (range.offset, RemainingRanges::all_of(range));
+                continue;
             }
-            let known = known.as_ref();
-            let overtaken =
-                each_part_up_to(CONCURRENT_PARTS, &parts, |part| Box::pin(fetch(subject, &fs, part, known, file)))
-                    .await?;
+            let is_due = |it: &Expected| it.describes_all(&attr, last) && check::is_due(&attr, window, &to_do);
+            let check = expected.filter(is_due).map(|expected| Check::new(subject, expected, last));
+            let unchecked = if check.is_some() { others } else { &parts };
+            let mut overtaken = each_part_up_to(CONCURRENT_PARTS, unchecked, |part| {
+                Box::pin(fetch(subject, &fs, part, known, file, None))
+            })
+            .await?;
+            if check.is_some() && fetch(subject, &fs, last, known, file, check.as_ref()).await? == Moved::LookAgain {
+                overtaken.push(last);
+            }
             left.tried(parts.len(), overtaken.iter().map(|part| part.range).collect());
             if left.idle_passes() >= MAX_ATTEMPTS {
                 return Err(subject.again());
@@ -238,30 +266,35 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
     }
 }
 
+/// Recalls a part. With a `check`, it does so only if the file then has its hash.
 async fn fetch(
     subject: Subject<'_>,
     fs: &Filesystem,
     part: &Part,
-    known: Option<&OriginTracker>,
+    known: &OriginTracker,
     file: &RecallItem<'_>,
+    check: Option<&Check<'_>>,
 ) -> Result<Moved, TierError> {
     let stores = &subject.work.stores;
     let (_memory, slot) = stores.down.acquire(part.object.tier, part.range.len).await;
     let data = read_cold(subject, part.range, &part.object).await?;
     drop(slot);
+    if let Some(check) = check
+        && check.file(Some((part.range, &data)), &PieceHashes::new(), known).boxed().await? == Checked::Discarded
+    {
+        return Err(subject.again());
+    }
     let _writing = stores.writes.acquire().await;
     let written = fs.mover().write_recalled(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
     let written = match written {
         Ok(written) => written,
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),
     };
-    let left = known.and_then(OriginTracker::next);
+    let left = known.next();
     let Some(attr) = subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await? else {
         return Ok(Moved::LookAgain);
     };
-    if let Some(known) = known {
-        known.exchanged(&attr, left.as_ref());
-    }
+    known.exchanged(&attr, left.as_ref());
     file.exchanges.fetch_add(1, Ordering::Relaxed);
     file.counted.add(part.range.len, part.range.len);
     Ok(Moved::Done)

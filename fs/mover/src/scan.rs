@@ -115,7 +115,7 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
     scan.staged.insert(key.clone(), String::new());
     scan.tree(&Tree { key, path: String::new() }).await?;
     while let Some(tree) = scan.waiting.pop_front() {
-        scan.exports = manifests::above(tier, &tree.key).await?;
+        scan.exports = manifests::above(request, &tree.key).await?;
         scan.tree(&tree).await?;
     }
     scan.contents.finish()
@@ -329,9 +329,9 @@ impl Scan<'_> {
         let recorded = self.exports.file(&object.key, &object.etag);
         let mode = recorded.map(|(mode, _)| mode).or_else(|| metadata::mode(&object.metadata));
         let mtime = recorded.map(|(_, mtime)| mtime).or_else(|| metadata::mtime(&object.metadata));
-        let etag = object.source_etag();
+        let (etag, blake3) = (object.source_etag(), self.exports.blake3(&object.key, &object.etag));
         let ObjectMeta { key, size_bytes, .. } = object;
-        SourceFile { path, key, etag, size_bytes, mode, mtime: mtime.unwrap_or(object.mtime) }
+        SourceFile { path, key, etag, size_bytes, mode, mtime: mtime.unwrap_or(object.mtime), blake3 }
     }
 
     /// Passes on the files that are known not to be directories too, now that the listing is at `path`.

@@ -1,4 +1,4 @@
-//! What the manifests in and above a source say about it: the modes and times of its files, its symlinks and its empty
+//! What the manifests in and above a source say about it: the modes, times and hashes of its files, its symlinks and its empty
 //! directories, and which objects are manifests and markers and not data.
 //!
 //! A manifest can be written by any user with access to its directory. It only adds names to that directory, and it
@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use forebay_types::Timestamp;
 
-use crate::manifest::{Attributes, Author, Manifest, Marker, Reader, Record, SymlinkEntry};
+use crate::manifest::{Attributes, Author, FileEntry, Manifest, Marker, Reader, Record, SymlinkEntry};
 use crate::{link, name};
 
 /// Name of an export's manifest, unless another export has taken it.
@@ -67,10 +67,17 @@ fn file_id(key: &str, etag: &str) -> FileId {
     (hash(key), hash(etag.trim_matches('"').split('-').take(3).collect::<Vec<_>>()))
 }
 
+/// The owner in the ETag of a directory tier's file.
+fn owner(etag: &str) -> Option<u32> {
+    u32::from_str_radix(etag.split('-').nth(3)?, 16).ok()
+}
+
 /// The contents of the manifests read so far, by key.
 #[derive(Debug, Default)]
 pub struct Exports {
     files: BTreeMap<FileId, Option<(u16, Timestamp)>>,
+    /// The hash of each file, and the owner that the file must have for it to apply.
+    hashes: BTreeMap<FileId, (Option<u32>, blake3::Hash)>,
     /// The directory and size of each marker that a manifest implies.
     markers: HashSet<(u64, u64)>,
     /// Hashes of the keys that only earlier deliveries had.
@@ -89,6 +96,7 @@ pub struct Loading {
     reader: Reader,
     totals: (u64, u64),
     files: Vec<(FileId, (u16, Timestamp))>,
+    hashes: Vec<(FileId, blake3::Hash)>,
     links: Vec<SymlinkEntry>,
     empty: Vec<(String, u16)>,
     attributes: Vec<Attributes>,
@@ -99,23 +107,30 @@ impl Loading {
     /// Begins to read the manifest `key`, for what it says about the key `source` and everything below it.
     #[must_use]
     pub fn new(key: &str, source: &str) -> Self {
-        let (files, links, empty, attributes, earlier) = Default::default();
+        let (reader, totals, files, hashes, links, empty, attributes, earlier) = Default::default();
         let (key, source) = (key.to_owned(), name::trim(source).to_owned());
-        Self { key, source, reader: Reader::default(), totals: (0, 0), files, links, empty, attributes, earlier }
+        Self { key, source, reader, totals, files, hashes, links, empty, attributes, earlier }
     }
 
     /// Reads the next piece. Returns false if the text is not a manifest, so that the rest need not be fetched.
     pub fn feed(&mut self, piece: &[u8]) -> bool {
-        let Self { key, source, reader, totals, files, links, empty, attributes, earlier } = self;
+        let Self { key, source, reader, totals, files, hashes, links, empty, attributes, earlier } = self;
         let key_of = |path: &str| Some(name::join(name::split(key).0, path)).filter(|key| name::within(source, key));
+        let hash_of = |file: &FileEntry| {
+            Some((file_id(&key_of(&file.path)?, &file.etag), blake3::Hash::from_hex(&file.blake3).ok()?))
+        };
         reader.feed(piece, |record| match record {
             Record::File(file) => {
                 *totals = (totals.0 + 1, totals.1.saturating_add(file.size));
                 let known = key_of(&file.path).filter(|_| is_valid(file.mtime));
                 files.extend(known.map(|key| (file_id(&key, &file.etag), (file.mode, file.mtime))));
+                hashes.extend(hash_of(&file));
             }
             Record::Directory(directory) => empty.extend(key_of(&directory.path).map(|key| (key, directory.mode))),
-            Record::Earlier(file) => earlier.extend(key_of(&file.path).map(hash)),
+            Record::Earlier(file) => {
+                earlier.extend(key_of(&file.path).map(hash));
+                hashes.extend(hash_of(&file));
+            }
             Record::Symlink(link) => links.push(link),
             Record::Attributes(entry) => {
                 let known = key_of(&entry.path).filter(|_| is_valid(entry.mtime));
@@ -146,6 +161,7 @@ impl Exports {
         let (directory, own_name) = name::split(&loaded.key);
         let (files, bytes) = loaded.totals;
         self.earlier.extend(loaded.earlier);
+        self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (None, hash))));
         let named = (own_name != MANIFEST).then(|| own_name.to_owned());
         let marker = Marker { files, bytes, manifest: named, ..manifest.marker() };
         self.markers.insert((hash(directory), marker.encode().len() as u64));
@@ -176,6 +192,26 @@ impl Exports {
             (directory.is_listed, directory.mode) = (true, Some(mode));
         }
         true
+    }
+
+    /// Adds only the hashes of a manifest in a directory tier, for the files that have the same owner. `etag` is the
+    /// manifest's own.
+    pub fn add_owned_hashes(&mut self, loaded: Loading, etag: &str) {
+        if Manifest::decode(loaded.reader.header()).is_some()
+            && let Some(owner) = owner(etag)
+        {
+            self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (Some(owner), hash))));
+        }
+    }
+
+    /// Returns the recorded BLAKE3 of this version of an object, in hexadecimal.
+    #[must_use]
+    pub fn blake3(&self, key: &str, etag: &str) -> Option<String> {
+        if self.hashes.is_empty() {
+            return None;
+        }
+        let (needed, hash) = self.hashes.get(&file_id(key, etag))?;
+        (needed.is_none() || *needed == owner(etag)).then(|| hash.to_hex().to_string())
     }
 
     /// Whether a manifest lists `key` as a file, which makes it data whatever its name is.

@@ -31,6 +31,21 @@ fn a_released_manifest_is_read_in_pieces_of_any_size() {
 }
 
 #[test]
+fn a_hash_applies_to_its_version_and_from_above_only_to_its_owners_files() {
+    let (key, hash) = ("env/sub/_FOREBAY_SUCCESS", "ab".repeat(32));
+    assert_eq!(load(RELEASED.as_bytes(), "env", 100, true).unwrap().blake3(key, "1-2-3"), None, "it is no hash");
+    let text = RELEASED.replace("\"00\"", &format!("{hash:?}"));
+    let inside = load(text.as_bytes(), "env", 100, true).unwrap();
+    assert_eq!([inside.blake3(key, "1-2-3-7"), inside.blake3(key, "9-2-3-7")], [Some(hash.clone()), None]);
+
+    let (mut above, mut loading) = (Exports::default(), Loading::new("env/_forebay_manifest.json", "env/sub"));
+    assert!(loading.feed(text.as_bytes()));
+    above.add_owned_hashes(loading, "4-5-6-7");
+    assert_eq!([above.blake3(key, "1-2-3-7"), above.blake3(key, "1-2-3-8")], [Some(hash), None]);
+    assert!(!above.lists(key));
+}
+
+#[test]
 fn only_entries_of_the_source_are_kept_and_newer_objects_win() {
     let mut exports = load(RELEASED.as_bytes(), "env/bin", 100, false).unwrap();
     assert!(exports.directories.is_empty() && !exports.lists("env/sub/_FOREBAY_SUCCESS"));

@@ -21,6 +21,7 @@ pub mod backoff;
 pub mod clash;
 pub mod concurrency;
 pub mod evict;
+pub mod expected;
 pub mod export;
 pub mod exports;
 pub mod fence;

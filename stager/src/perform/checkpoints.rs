@@ -17,6 +17,9 @@ use crate::core::{Answer, Export, OLD_MARKER, Restore, dangling_link, user_probl
 use crate::fs::StagingDirection::{In, Out};
 use crate::fs::{CLONED_VIEW, FsError, JOBS, Located, Placement, problem_of};
 
+/// The code of an object that differs from the hash in its manifest.
+const DAMAGED_OBJECT: &str = "E-IN-DAMAGED";
+
 fn reading(error: FsError) -> Problem {
     problem_of(&error, In)
 }
@@ -108,7 +111,9 @@ impl Performer {
             let damage = match generation.damage.clone() {
                 Some(damage) => damage,
                 None => match self.restore_generation(view, uri, &generation, to, stop).await {
-                    Err(problem) if problem.code == "E-IN-CHANGED" || problem.code == "E-IN-404" => problem.text,
+                    Err(problem) if ["E-IN-CHANGED", "E-IN-404", DAMAGED_OBJECT].contains(&problem.code.as_str()) => {
+                        problem.text
+                    }
                     restored => return restored.map(|()| Answer::Generation(Some(generation), warnings)),
                 },
             };
@@ -154,10 +159,14 @@ impl Performer {
         let (clones, fetched) =
             (trees.private_directory(Some(view)).await.map_err(reading)?, format!("fetching-{name}"));
         let into = trees.empty_directory(clones, &fetched, to.user).await.map_err(reading)?;
-        let staging = self
-            .fetch(Located { tier, prefix: Generation::prefix(&prefix, generation.number) }, None, into, to.user, stop)
-            .await?;
-        self.run_once(TaskSpec::Job(Box::new(JobTask::Verify(staging))), stop).await?;
+        let at = Located { tier, prefix: Generation::prefix(&prefix, generation.number) };
+        let staging = self.import(at, None, into, to.user, stop).await?;
+        let recalled = self.recall(into, stop).await;
+        // The verification also marks a damaged generation, so that later jobs do not fetch it.
+        if recalled.as_ref().err().is_none_or(|problem| problem.code == DAMAGED_OBJECT) {
+            self.run_once(TaskSpec::Job(Box::new(JobTask::Verify(staging))), stop).await?;
+        }
+        recalled?;
         trees.keep_hot(clones, &fetched, &name, generation).await.map_err(reading)?;
         trees.place(Some(into), to).await.map_err(reading)
     }
@@ -169,14 +178,14 @@ impl Performer {
         let (parent, name) = (trees.private_directory(None).await.map_err(reading)?, random_task()?.to_string());
         let copied = async {
             let into = trees.empty_directory(parent, &name, to.user).await.map_err(reading)?;
-            self.fetch(at, Some(self.filter(to.user, Default::default()).await?.links), into, to.user, stop).await?;
+            self.import(at, Some(self.filter(to.user, Default::default()).await?.links), into, to.user, stop).await?;
+            self.recall(into, stop).await?;
             trees.place(Some(into), to).await.map_err(reading)
         };
         copied.await.and(trees.remove_tree(parent, &name).await.map_err(reading))
     }
 
-    /// Imports a source and recalls its data.
-    async fn fetch(
+    async fn import(
         &self,
         Located { tier, prefix }: Located,
         links: Option<LinkScope>,
@@ -199,8 +208,11 @@ impl Performer {
             exclude,
             links,
         };
-        self.run_once(TaskSpec::Stage(Box::new(staging.clone())), stop).await?;
-        self.run_once(TaskSpec::Recall { fs, root: into, range: None }, stop).await.map(|()| staging)
+        self.run_once(TaskSpec::Stage(Box::new(staging.clone())), stop).await.map(|()| staging)
+    }
+
+    async fn recall(&self, root: InodeId, stop: &Stop) -> Result<(), Problem> {
+        self.run_once(TaskSpec::Recall { fs: self.fs.fs_id(), root, range: None }, stop).await
     }
 
     async fn run_once(&self, spec: TaskSpec, stop: &Stop) -> Result<(), Problem> {

@@ -15,7 +15,7 @@ use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
-use super::RecallItem;
+use super::{RecallItem, check};
 use crate::evict::read_cold;
 use crate::task::Work;
 use crate::transfer::Subject;
@@ -81,7 +81,7 @@ async fn fetch_all(work: &Work, files: &[RecallItem<'_>]) -> Vec<Option<SmallFil
 }
 
 /// Reads a file's object. Returns `None` unless `whole` is still all of the file, and one cold extent, or if `stop`
-/// is set first.
+/// is set first, or if the data may be damaged.
 async fn fetch(subject: Subject<'_>, whole: ByteRange, stop: &AtomicBool) -> Result<Option<SmallFile>, TierError> {
     let (attr, expect) = subject.look(whole).await?;
     let [Extent { range, location: Location::Object(object) }] = expect.as_slice() else { return Ok(None) };
@@ -95,6 +95,9 @@ async fn fetch(subject: Subject<'_>, whole: ByteRange, stop: &AtomicBool) -> Res
     }
     let data = read_cold(subject, whole, object).await?;
     drop(slot);
+    if check::expected(subject, &attr).await?.is_some_and(|it| it.damaged || it.blake3 != check::digest(&data)) {
+        return Ok(None);
+    }
     // A single exchange moves the whole file, so the record that it leaves is the final one.
     let record = Origin::of_cold(&attr, &expect).map(|origin| Tracked::new(origin).next());
     let xattr =

@@ -4,6 +4,7 @@
 //! This is only a fast path. After any failure the caller recalls whatever is still cold from the tier.
 
 use forebay_client::Filesystem;
+use forebay_tier::expected::Expected;
 use forebay_tier::name;
 use forebay_tier::origin::{self, Origin};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, Location};
@@ -13,7 +14,7 @@ use forebay_wire::map::DriveClass;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
 
-use super::recorded;
+use super::{check, recorded};
 use crate::error::is_gone;
 use crate::task::Work;
 use crate::transfer::{Subject, window};
@@ -47,8 +48,9 @@ async fn attempt(subject: Subject<'_>, size: u64, donors: &[Donor]) -> Result<bo
     let (attr, extents) = subject.look(ByteRange::new(0, size)).await?;
     // Nothing checks the file's version when the extents are replaced, so its data must be unable to change.
     let Some(wanted) = Origin::of_cold(&attr, &extents).filter(|_| attr.sealed) else { return Ok(false) };
+    let expected = check::expected(subject, &attr).await?;
     for donor in donors {
-        match hot_copy(subject, donor, &wanted).await {
+        match hot_copy(subject, donor, &wanted, expected.as_ref()).await {
             Ok(Some(ino)) => return share(subject, ino, wanted).await,
             Err(error) if !is_gone(&error) => return Err(error),
             _ => {}
@@ -57,24 +59,31 @@ async fn attempt(subject: Subject<'_>, size: u64, donors: &[Donor]) -> Result<bo
     Ok(false)
 }
 
-/// Finds the donor's file for an object, if that is immutable, entirely hot and of the same version.
-async fn hot_copy(subject: Subject<'_>, donor: &Donor, wanted: &Origin) -> Result<Option<InodeId>, TierError> {
+/// Finds the donor's file for an object, if that is immutable, entirely hot and of the same version. If a hash is
+/// `expected`, the donor must have been compared with it.
+async fn hot_copy(
+    subject: Subject<'_>,
+    donor: &Donor,
+    wanted: &Origin,
+    expected: Option<&Expected>,
+) -> Result<Option<InodeId>, TierError> {
     let is_single = wanted.key == donor.prefix;
     let path = if is_single { Some(name::split(&wanted.key).1) } else { name::below(&donor.prefix, &wanted.key) };
     let Some(path) = path else { return Ok(None) };
-    let (mut ino, mut usable) = (donor.root, false);
+    let (mut ino, mut usable) = (donor.root, None);
     for name in path.split('/') {
         let lookup = |fs: Filesystem| async move { fs.lookup(&Cred::ROOT, ino, name.as_bytes()).await };
         let attr = match subject.work.on_fs(path, lookup).await {
             Err(TierError::Filesystem { errno: Errno::NotDirectory, .. }) => return Ok(None),
             found => found?,
         };
-        (ino, usable) = (attr.ino, attr.sealed && attr.size == wanted.size && attr.cold_bytes == 0);
+        (ino, usable) = (attr.ino, Some(attr).filter(|it| it.sealed && it.size == wanted.size && it.cold_bytes == 0));
     }
-    if !usable {
+    let (Some(attr), copy) = (usable, Subject { ino, ..subject }) else { return Ok(None) };
+    if expected.is_some() && check::expected(copy, &attr).await?.as_ref() != expected {
         return Ok(None);
     }
-    let origin = recorded(&Subject { ino, ..subject }).await?;
+    let origin = recorded(&copy).await?;
     Ok(origin.filter(|origin| *origin == Origin { version: origin.version, ..wanted.clone() }).map(|_| ino))
 }
 

@@ -25,6 +25,9 @@ pub(crate) struct SourceFile {
     /// Its permission bits, if the source has them.
     pub mode: Option<u16>,
     pub mtime: Timestamp,
+    /// The hash that a manifest has for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blake3: Option<String>,
 }
 
 /// A symlink to create.

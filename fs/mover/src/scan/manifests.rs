@@ -8,7 +8,7 @@ use forebay_types::ByteRange;
 use forebay_wire::tier::{LeftOutReason, TierError};
 use futures::future::{FutureExt, join_all};
 
-use super::{Scan, Tree};
+use super::{Request, Scan, Tree};
 
 /// Bytes of a manifest that are fetched at once.
 const PIECE_BYTES: u64 = 4 << 20;
@@ -16,21 +16,28 @@ const PIECE_BYTES: u64 = 4 << 20;
 const CONCURRENCY: usize = 16;
 
 /// Reads the manifests of the exports that the key `source` may be a part of.
-pub(super) async fn above(tier: &Tier, source: &str) -> Result<Exports, TierError> {
+pub(super) async fn above(Request { tier, queue, .. }: Request<'_>, source: &str) -> Result<Exports, TierError> {
     let mut exports = Exports::default();
-    // On a directory tier, a user who can write above a source must not be able to add names to it.
-    if source.is_empty() || !tier.is_object_store() {
+    // On a directory tier, a user who can write above a source must not be able to add names to it, or to fail it. So
+    // such a manifest gives only the hashes of its owner's files, which only an import needs.
+    let only_hashes = !tier.is_object_store();
+    if source.is_empty() || (only_hashes && queue.is_none()) {
         return Ok(exports);
     }
     let mut reading = Vec::new();
     for directory in name::with_parents(source).skip(1).chain([""]) {
         let key = name::join(directory, MANIFEST);
-        reading.push(async move { read(tier, &tier.head(&key).await?, source).await }.boxed());
+        let load = async move {
+            let manifest = tier.head(&key).await?;
+            read(tier, &manifest, source).await.map(|loaded| (loaded, manifest.etag))
+        };
+        reading.push(load.boxed());
     }
     for loaded in join_all(reading).await.into_iter().rev() {
         match loaded {
-            Ok(loaded) => _ = exports.add(loaded, false),
-            Err(error) if error.is_transient() => return Err(error),
+            Ok((loaded, etag)) if only_hashes => exports.add_owned_hashes(loaded, &etag),
+            Ok((loaded, _)) => _ = exports.add(loaded, false),
+            Err(error) if error.is_transient() && !only_hashes => return Err(error),
             // There is none, or the credentials do not reach above the source.
             Err(_) => {}
         }

@@ -21,6 +21,7 @@ mod drives;
 mod eviction;
 mod fsck;
 mod full;
+mod hashes;
 mod large_directory;
 mod large_jobs;
 mod locks;

@@ -102,6 +102,20 @@ says 'never started, E-IN-404' forebay job status $j; says 'CANCELLED E-IN-404' 
 same "$(forebay job wait $j --for out &>/dev/null || echo $?)" 5
 "#;
 
+/// The damage leaves the object's size, time and inode, and so its ETag.
+const DAMAGED_RESULT_DOES_NOT_REACH_THE_NEXT_JOB: &str = r#"
+noise good 9M
+delivers $(printf '#FOREBAY scratch\n#FOREBAY out work: %s\ncp %s $FOREBAY_WORK/model\n' $U/result/ $D/good | submit alice)
+touch -r result/model time; printf XXXXXXXX | dd of=result/model bs=1 seek=5000 conv=notrunc status=none; touch -r time result/model
+whole=$(printf '#FOREBAY in %s as=m\ncmp $FOREBAY_IN_M/model %s\n' $U/result/ $D/good | submit alice)
+single=$(printf '#FOREBAY in %s as=m\ncmp $FOREBAY_IN_M %s\n' $U/result/model $D/good | submit alice)
+for j in $whole $single; do
+    shows $j E-IN-DAMAGED; says 'result/model.*hash in its manifest' forebay job status $j; same "$(state $j)" PENDING
+done
+dd if=good of=result/model conv=notrunc status=none; touch -r time result/model
+for j in $whole $single; do as_user alice forebay job retry $j; completes $j; done
+"#;
+
 const CHECK_WARNS_OF_WHAT_FAILS_LATER: &str = r#"
 check() { printf '#!/bin/sh\n%s\n#FOREBAY scratch\n#FOREBAY out %s\n' "$@" >a.sh; as_user alice forebay job check a.sh; }
 says W-DIR-ARRAY check '' "work: $U/%a/"; says 'no problems' check '#SBATCH --array=1-2' "work: $U/%a/"
@@ -140,6 +154,7 @@ fn jobs_see_each_others_results_and_slurm_behaves_as_without_forebay() {
         ("input", SKIPPED_INPUT_IS_TOLD),
         ("output", SKIPPED_OUTPUT_IS_TOLD_AND_CAN_BE_DELIVERED),
         ("cancel", CANCELLED_JOB_KEEPS_ITS_CAUSE),
+        ("damaged", DAMAGED_RESULT_DOES_NOT_REACH_THE_NEXT_JOB),
         ("check", CHECK_WARNS_OF_WHAT_FAILS_LATER),
         ("rule", FAILED_PATH_RULE_IS_TOLD),
     ]);

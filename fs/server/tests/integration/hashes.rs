@@ -1,0 +1,209 @@
+//! A recall compares each file with the hash in its manifest, so an object that is damaged behind its ETag is refused.
+
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_testbed::directories::directory;
+use forebay_testbed::files::pattern;
+use forebay_testbed::{Plan, Testbed};
+use forebay_tier::expected::is_damaged;
+use forebay_tier::exports::{MANIFEST, MARKER};
+use forebay_tier::origin::{self, Origin};
+use forebay_tier::share::BYTES_MAX;
+use forebay_types::{Attr, ByteRange, Cred, InodeId, TierId};
+use forebay_wire::dataset::{DONORS_XATTR, Donor};
+use forebay_wire::meta::XattrWhen;
+use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState};
+
+const ROOT: Cred = Cred::ROOT;
+const LARGE: usize = BYTES_MAX as usize + 9_000_001;
+
+fn name(size: usize) -> String {
+    format!("f{size}")
+}
+
+fn content(size: usize) -> Bytes {
+    pattern(size, size as u32)
+}
+
+/// A cluster whose tier has an export in `out/`, with a file of each size.
+struct World {
+    _bed: Testbed,
+    fs: Filesystem,
+    tier: TierId,
+    cold: PathBuf,
+}
+
+impl World {
+    async fn new(sizes: &[usize]) -> Self {
+        let bed = Testbed::start(Plan::THREE).await;
+        let ((tier, cold), fs) = (bed.attach_cold().await, bed.mount("tester").await);
+        std::fs::create_dir(cold.join("set")).unwrap();
+        sizes.iter().for_each(|size| std::fs::write(cold.join("set").join(name(*size)), content(*size)).unwrap());
+        let world = Self { _bed: bed, fs, tier, cold };
+        let (fs, root) = (world.fs.id(), world.import("source", "set/", false).await);
+        let (prefix, manifest, marker, label) = ("out".into(), MANIFEST.into(), MARKER.into(), "test".into());
+        let (as_user, conflict) = (None, Conflict::Fail);
+        let export = TaskSpec::Export { fs, root, tier, prefix, as_user, conflict, manifest, marker, label };
+        assert_eq!(world.run(export).await.state, TaskState::Done);
+        world
+    }
+
+    async fn run(&self, spec: TaskSpec) -> Progress {
+        let mut last = None;
+        let keep = |progress: &Progress| last = Some(progress.clone());
+        match self.fs.cluster().run_task(Cluster::new_task_id().unwrap(), spec, keep).await {
+            Err(ClientError::Tier(error)) => Progress { state: TaskState::Failed(error), ..last.unwrap() },
+            ended => ended.unwrap(),
+        }
+    }
+
+    async fn import(&self, name: &str, prefix: &str, sealed: bool) -> InodeId {
+        let (fs, tier, into) = (self.fs.id(), self.tier, directory(&self.fs, name.as_bytes()).await);
+        let (prefix, uid, gid, mode, as_user, include, exclude) = (prefix.into(), 0, 0, 0o644, None, vec![], vec![]);
+        let import = TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude };
+        assert_eq!(self.run(import).await.state, TaskState::Done);
+        into
+    }
+
+    async fn recall(&self, root: InodeId, range: Option<ByteRange>) -> Progress {
+        self.run(TaskSpec::Recall { fs: self.fs.id(), root, range }).await
+    }
+
+    async fn attr(&self, dir: InodeId, size: usize) -> Attr {
+        self.fs.lookup(&ROOT, dir, name(size).as_bytes()).await.unwrap()
+    }
+
+    /// Inverts one byte of an object and keeps its modification time. A second call repairs the object.
+    fn flip(&self, size: usize, at: usize) {
+        let path = self.cold.join("out").join(name(size));
+        let (file, mut byte) = (std::fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
+        let modified = file.metadata().unwrap().modified().unwrap();
+        file.read_exact_at(&mut byte, at as u64).unwrap();
+        file.write_all_at(&[!byte[0]], at as u64).unwrap();
+        file.set_modified(modified).unwrap();
+    }
+
+    async fn assert_hot_and_right(&self, dir: InodeId, size: usize) {
+        let attr = self.attr(dir, size).await;
+        assert_eq!(attr.cold_bytes, 0, "{size}");
+        self.fs.open(&ROOT, attr.ino, true, false).await.unwrap();
+        assert!(self.fs.read_all(attr.ino, 128 << 20).await.unwrap() == content(size), "{size}");
+    }
+}
+
+#[track_caller]
+fn assert_damaged(ended: &Progress) {
+    assert!(matches!(&ended.state, TaskState::Failed(error) if is_damaged(error)), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_objects_stay_cold_until_they_are_repaired() {
+    let (damaged, sound) = ([5000, 20_000, 300_000, 9_000_000, LARGE], [0, 5001, 5002, 20_001, 20_002, 9_000_001]);
+    let world = World::new(&[&damaged[..], &sound].concat()).await;
+    damaged.iter().for_each(|size| world.flip(*size, size / 3));
+    let dir = world.import("input", "out/", true).await;
+
+    // The second recall finds the files marked.
+    for _ in 0..2 {
+        let ended = world.recall(dir, None).await;
+        assert_damaged(&ended);
+        assert_eq!(ended.done_files, sound.len() as u64);
+        for size in damaged {
+            assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64);
+        }
+    }
+    assert_damaged(&world.recall(world.attr(dir, LARGE).await.ino, Some(ByteRange::new(0, 4096))).await);
+
+    damaged.iter().for_each(|size| world.flip(*size, size / 3));
+    let ended = world.recall(dir, None).await;
+    assert_eq!((ended.state, ended.done_files, ended.done_bytes), (TaskState::Done, ended.files, ended.bytes));
+    for size in damaged.into_iter().chain(sound) {
+        world.assert_hot_and_right(dir, size).await;
+    }
+
+    // The hash outlasts an eviction. The last part of a file is checked like the others.
+    let dir = world.import("again", "out/", true).await;
+    assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+    let large = world.attr(dir, LARGE).await;
+    let record = world.fs.getxattr(&ROOT, large.ino, origin::XATTR.as_bytes()).await.unwrap();
+    assert!(Origin::decode(&record).unwrap().holds_for(&large), "eviction would have to compare the data");
+    let evict = TaskSpec::Evict { fs: world.fs.id(), root: dir, range: None, tier: world.tier };
+    assert_eq!(world.run(evict).await.state, TaskState::Done);
+    for size in [9_000_000, LARGE] {
+        world.flip(size, size - 1);
+        assert_damaged(&world.recall(world.attr(dir, size).await.ino, None).await);
+        assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_does_not_reach_the_end_of_a_damaged_file() {
+    let sizes = [5000, 30_000_000];
+    let world = World::new(&sizes).await;
+    for size in sizes {
+        world.flip(size, 100);
+        // The manifest is above this source.
+        let dir = world.import(&name(size), &format!("out/{}", name(size)), false).await;
+        let ino = world.attr(dir, size).await.ino;
+        world.fs.open(&ROOT, ino, true, false).await.unwrap();
+        for _ in 0..2 {
+            let read = world.fs.read_all(ino, 128 << 20).await.map(|data| data.len());
+            assert!(matches!(&read, Err(ClientError::Tier(error)) if is_damaged(error)), "{read:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bytes_that_were_read_wrongly_once_are_fetched_again() {
+    let sizes = [9_000_000, LARGE];
+    let world = World::new(&sizes).await;
+    let dir = world.import("input", "out/", false).await;
+    for size in sizes {
+        let ino = world.attr(dir, size).await.ino;
+        world.flip(size, 100);
+        assert_eq!(world.recall(ino, Some(ByteRange::new(0, 1 << 20))).await.state, TaskState::Done);
+        world.flip(size, 100);
+        let ended = world.recall(ino, None).await;
+        assert_eq!((ended.state, ended.done_files, ended.done_bytes), (TaskState::Done, 1, size as u64));
+        world.assert_hot_and_right(dir, size).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_users_write_is_no_damage_and_survives_damage() {
+    let size = 9_000_000;
+    let world = World::new(&[size]).await;
+    let dir = world.import("input", "out/", false).await;
+    let ino = world.attr(dir, size).await.ino;
+    world.fs.open(&ROOT, ino, true, true).await.unwrap();
+    world.fs.write(ino, 1000, Bytes::from_static(b"mine")).await.unwrap();
+    world.fs.fsync(ino).await.unwrap();
+    let mut wanted = content(size).to_vec();
+    wanted[1000..1004].copy_from_slice(b"mine");
+
+    world.flip(size, 2000);
+    assert_damaged(&world.recall(dir, None).await);
+    world.flip(size, 2000);
+    assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+    assert!(world.fs.read_all(ino, 128 << 20).await.unwrap() == wanted);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hot_copy_that_was_not_checked_is_not_shared() {
+    let size = 300_000;
+    let world = World::new(&[size]).await;
+    world.flip(size, 100);
+    let (manifest, aside) = (world.cold.join("out").join(MANIFEST), world.cold.join("aside"));
+    std::fs::rename(&manifest, &aside).unwrap();
+    let root = world.import("unchecked", "out/", true).await;
+    assert_eq!(world.recall(root, None).await.state, TaskState::Done);
+    std::fs::rename(&aside, &manifest).unwrap();
+
+    let dir = world.import("checked", "out/", true).await;
+    let donors = serde_json::to_vec(&[Donor { root, prefix: "out".into() }]).unwrap();
+    world.fs.setxattr(&ROOT, dir, DONORS_XATTR.as_bytes(), &donors, XattrWhen::Always).await.unwrap();
+    assert_damaged(&world.recall(dir, None).await);
+}
