@@ -306,8 +306,13 @@ impl Record {
         let mixed = self.inputs.iter().filter_map(|input| {
             let count = LeftOut::count_of(&input.probed.as_ref()?.left_out, LeftOutReason::Earlier);
             let text = format!("{} also has {count} files of an earlier delivery, which the last one lacks", input.uri);
-            (count > 0)
-                .then(|| user_problem("W-IN-MIXED", text, "delete or exclude them, or use '#FOREBAY checkpoint'"))
+            (count > 0).then(|| {
+                user_problem(
+                    "W-IN-MIXED",
+                    text,
+                    "if the job must not read them, delete or exclude them, or use '#FOREBAY checkpoint'",
+                )
+            })
         });
         self.warnings.iter().filter(|warning| warning.code != LINK).cloned().chain(mixed)
     }
