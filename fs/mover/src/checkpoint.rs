@@ -14,7 +14,7 @@ use forebay_object::file::Entry;
 use forebay_object::{PutMode, Tier};
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_tier::manifest::{FileEntry, Manifest};
-use forebay_tier::name;
+use forebay_tier::{expected, name};
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::tier::{Conflict, Delivery, Generation, Staging, TierError, TierUser};
 use futures::{FutureExt, StreamExt, stream};
@@ -195,14 +195,17 @@ async fn delete(work: &Work, tier: &Tier, to: &ExportTarget, old: &Stored) -> Re
     Ok(())
 }
 
-/// Compares a staged generation with its manifest, and removes the files that this does not list.
+/// Compares a staged generation with its manifest, and removes the files that this does not list. Marks the stored
+/// generation as damaged, or removes that mark.
 pub(crate) async fn verify(work: &Work, Staging { into, tier, prefix, as_user, .. }: Staging) -> Result<(), TierError> {
     let (tier, key) =
         (&work.retry(|| work.tier(tier)).await?.as_user(as_user.as_ref()), &format!("{prefix}{MANIFEST}"));
     let text = work.retry(|| async move { stored::read(tier, Some(&tier.head(key).await?)).await }).await?;
     let manifest = Manifest::decode(&text).ok_or_else(|| TierError::Missing { url: tier.url(key) })?;
     let listed: BTreeSet<&str> = manifest.files.iter().map(|it| it.path.as_str()).collect();
-    for (path, item) in entries(&Source::at(work, Cred::ROOT, into).await?).await? {
+    let staged = entries(&Source::at(work, Cred::ROOT, into).await?).await?;
+    let is_marked = staged.iter().any(|(path, _)| path == DAMAGED) && !listed.contains(DAMAGED);
+    for (path, item) in staged {
         let (above, last) = name::split(&path);
         if matches!(item, Item::File(..))
             && !listed.contains(path.as_str())
@@ -219,19 +222,18 @@ pub(crate) async fn verify(work: &Work, Staging { into, tier, prefix, as_user, .
         }
         for (file, found) in files.iter().zip(futures::future::try_join_all(hashing).await?) {
             if found != file.blake3 {
-                let note = stream::iter([Ok(Bytes::from(format!("{} differs from its hash\n", file.path)))]);
+                let note = stream::iter([Ok(Bytes::from(format!("{} {}\n", file.path, Generation::DIFFERS)))]);
                 if let Err(error) =
                     tier.put(&format!("{prefix}{DAMAGED}"), note, None, PutMode::Overwrite, as_user.as_ref()).await
                 {
                     tracing::info!(%error, "cannot mark a generation as damaged");
                 }
-                return Err(TierError::Changed {
-                    url: tier.url(&format!("{prefix}{}", file.path)),
-                    expected: file.blake3.clone(),
-                    found,
-                });
+                return Err(expected::damaged(tier.url(&format!("{prefix}{}", file.path))));
             }
         }
+    }
+    if is_marked && let Err(error) = tier.delete(vec![format!("{prefix}{DAMAGED}")]).await {
+        tracing::info!(%error, "cannot remove the mark of a repaired generation");
     }
     Ok(())
 }

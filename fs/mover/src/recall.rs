@@ -236,7 +236,7 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
                 (at, left) = (range.offset, RemainingRanges::all_of(range));
                 continue;
             }
-            let is_due = |it: &Expected| it.describes_all(&attr, last) && check::is_due(&attr, window, &to_do);
+            let is_due = |it: &Expected| it.describes_all(&attr, last) && check::is_due(&attr, &to_do, last);
             let check = expected.filter(is_due).map(|expected| Check::new(subject, expected, last));
             let unchecked = if check.is_some() { others } else { &parts };
             let mut overtaken = each_part_up_to(CONCURRENT_PARTS, unchecked, |part| {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::recall::Part;
 
 /// Extended attribute that holds an [`Expected`].
-pub const XATTR: &str = "trusted.forebay.expected";
+pub const XATTR: &str = forebay_wire::xattr::EXPECTED;
 
-const DIFFERS: &str = "its bytes differ from the hash in its manifest, although its ETag is unchanged";
+const DIFFERS: &str = "its bytes differ from the hash in its manifest";
 
 /// What an object must contain.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -42,10 +42,10 @@ impl Expected {
         part.object.etag == self.etag && part.object.offset == part.range.offset
     }
 
-    /// Whether a file that has this part may still equal the object.
+    /// Whether a file that has this part may still begin with all of the object.
     #[must_use]
     pub fn describes_all(&self, file: &Attr, part: &Part) -> bool {
-        self.describes(part) && part.object.object_bytes == file.size
+        self.describes(part) && part.object.object_bytes <= file.size
     }
 }
 

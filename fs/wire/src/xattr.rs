@@ -8,6 +8,8 @@ use forebay_types::frozen;
 pub const PREFIX: &str = "trusted.forebay.";
 /// The object that a file was imported from.
 pub const ORIGIN: &str = "trusted.forebay.origin";
+/// The hash that a manifest has for that object.
+pub const EXPECTED: &str = "trusted.forebay.expected";
 /// The start of a hold's name. The rest names the holder.
 pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
 /// On a root directory: the number of the last restore or clone into the filesystem, in decimal.

@@ -108,7 +108,7 @@ impl Performer {
         candidates.retain(|it| from.is_none_or(|from| it.number == from));
         let (mut warnings, list) = (Vec::new(), format!("forebay job generations {uri}"));
         for generation in candidates {
-            let damage = match generation.damage.clone() {
+            let damage = match generation.damage.clone().filter(|damage| !damage.ends_with(Generation::DIFFERS)) {
                 Some(damage) => damage,
                 None => match self.restore_generation(view, uri, &generation, to, stop).await {
                     Err(problem) if ["E-IN-CHANGED", "E-IN-404", DAMAGED_OBJECT].contains(&problem.code.as_str()) => {
@@ -162,7 +162,7 @@ impl Performer {
         let at = Located { tier, prefix: Generation::prefix(&prefix, generation.number) };
         let staging = self.import(at, None, into, to.user, stop).await?;
         let recalled = self.recall(into, stop).await;
-        // The verification also marks a damaged generation, so that later jobs do not fetch it.
+        // The verification also marks a damaged generation, so that it does not count among those that are kept.
         if recalled.as_ref().err().is_none_or(|problem| problem.code == DAMAGED_OBJECT) {
             self.run_once(TaskSpec::Job(Box::new(JobTask::Verify(staging))), stop).await?;
         }

@@ -2,8 +2,10 @@
 //!
 //! Each change is one mutation that is sent after a flush, so no earlier write can be applied after it.
 
+use bytes::Bytes;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, Location, limits};
 use forebay_wire::meta::{MetaReply, MutateOp, SetAttr, SharedBytes};
+use forebay_wire::xattr;
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
@@ -121,8 +123,8 @@ impl Filesystem {
 
     /// Shares a range of one open file with another, or with another offset of itself, without copying data. Returns
     /// the number of bytes shared, which is short if `from` ends early or has very many extents. [`Errno::CrossDevice`]
-    /// means that the caller should copy instead: the range is small, its data was just moved, or it is evicted and
-    /// the files are in different shards.
+    /// means that the caller should copy instead: the range is small, its data was just moved, it is evicted and
+    /// the files are in different shards, or a recall has yet to compare it with its hash.
     pub async fn copy_range(
         &self,
         from: InodeId,
@@ -130,8 +132,12 @@ impl Filesystem {
         (to, to_offset): (InodeId, u64),
         drop_privileges: bool,
     ) -> Result<u64, ClientError> {
+        let source = self.getattr(from).await?;
+        if self.expected_hash(&source).await?.is_some() {
+            return Err(Errno::CrossDevice.into());
+        }
         if from.shard() != to.shard() || self.shards.leases.delegations.has_file(to) {
-            match range.len.min(self.getattr(from).await?.size.saturating_sub(range.offset)) {
+            match range.len.min(source.size.saturating_sub(range.offset)) {
                 0 => return Ok(0),
                 1..SHARED_FROM_BYTES => return Err(Errno::CrossDevice.into()),
                 _ => {}
@@ -140,7 +146,18 @@ impl Filesystem {
         self.share_range(from, range, (to, to_offset), drop_privileges).await
     }
 
-    /// [`Self::copy_range`] that also shares a small range.
+    /// The attribute [`xattr::EXPECTED`] of a file that has cold data. A copy of that data needs it too.
+    pub async fn expected_hash(&self, file: &Attr) -> Result<Option<Bytes>, ClientError> {
+        if !file.xattrs || file.cold_bytes == 0 {
+            return Ok(None);
+        }
+        match self.getxattr(&Cred::ROOT, file.ino, xattr::EXPECTED.as_bytes()).await {
+            Err(ClientError::Posix(Errno::NoData)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// [`Self::copy_range`] that also shares a small range, and data that has an [expected hash](Self::expected_hash).
     pub async fn share_range(
         &self,
         from: InodeId,

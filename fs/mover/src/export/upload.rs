@@ -69,6 +69,7 @@ pub(crate) async fn upload(work: &Work, how: &Upload, file: &UploadFile) -> Resu
     let subject = Subject { work, path: &file.shown, ino: file.attr.ino };
     let copy = Copying { tier: &tier, how, file, subject };
     copy.check_readable().await?;
+    work.retry(|| crate::recall::check::need_sound_source(subject, &file.attr).boxed()).await?;
     let (attr, object, blake3) = match copy.attempt_spread(&counted).boxed().await {
         Ok(Some(copied)) => copied,
         Err(error) if !error.is_transient() => return Err(error),

@@ -12,7 +12,7 @@ use forebay_tier::evict;
 use forebay_tier::expected::{self, Expected};
 use forebay_tier::export::{Digest, PartDigest, PartHash, digest_of_parts};
 use forebay_tier::pieces::pieces;
-use forebay_tier::recall::{Part, cold_bytes};
+use forebay_tier::recall::{Part, cold_bytes, part_bytes, plan};
 use forebay_tier::share::{BYTES_MAX, cut};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, Location, ObjectRef};
 use forebay_wire::tier::TierError;
@@ -49,11 +49,38 @@ pub(crate) async fn expect(subject: Subject<'_>, expected: &Expected) -> Result<
     subject.work.on_fs(subject.path, set).await
 }
 
-/// Whether a recall of `extents`, which cover `range`, must check the file. A reader's recalls overlap, so the one that
-/// reaches the end of the file may find some of the others unfinished.
-pub(super) fn is_due(attr: &Attr, range: ByteRange, extents: &[Extent]) -> bool {
+/// Fails if a file has cold data of an object that differs from its hash. An export would give those bytes a new hash.
+pub(crate) async fn need_sound_source(subject: Subject<'_>, attr: &Attr) -> Result<(), TierError> {
+    if attr.cold_bytes == 0 {
+        return Ok(());
+    }
+    let Some(expected) = expected(subject, attr).await? else { return Ok(()) };
+    let last = last_cold_part(subject, ByteRange::new(0, attr.size)).await?;
+    let Some(last) = last.filter(|last| expected.describes(last)) else { return Ok(()) };
+    let check = Check::new(subject, expected, &last);
+    if check.is_damaged().await? { Err(check.error().await) } else { Ok(()) }
+}
+
+/// Returns the last part that a recall of `range` would fetch.
+pub(super) async fn last_cold_part(subject: Subject<'_>, range: ByteRange) -> Result<Option<Part>, TierError> {
+    let part_bytes = part_bytes(subject.work.stores.geometry().await?);
+    let mut end = range.end();
+    while end > range.offset {
+        let piece = ByteRange::between(range.offset.max((end - 1) / BYTES_MAX * BYTES_MAX), end);
+        let extents: Vec<_> = subject.look(piece).await?.1.iter().filter_map(|extent| extent.clip(piece)).collect();
+        if let Some(last) = plan(&extents, part_bytes).pop() {
+            return Ok(Some(last));
+        }
+        end = piece.offset;
+    }
+    Ok(None)
+}
+
+/// Whether a recall of `extents`, whose last cold part is `last`, must check the file. A reader's recalls overlap, so the
+/// one that reaches the end of the object may find some of the others unfinished.
+pub(super) fn is_due(attr: &Attr, extents: &[Extent], last: &Part) -> bool {
     let elsewhere = attr.cold_bytes.saturating_sub(cold_bytes(extents));
-    elsewhere == 0 || (range.end() >= attr.size && elsewhere <= BYTES_MAX)
+    elsewhere == 0 || (last.range.end() >= last.object.object_bytes && elsewhere <= BYTES_MAX)
 }
 
 /// BLAKE3 of a whole file that is in memory.
@@ -169,20 +196,34 @@ impl<'a> Check<'a> {
     /// Compares the object with its hash, because the file differs from it or has differed. If the object is sound, a
     /// user has written to the file, or a read has gone wrong, or the object has been repaired.
     pub async fn object(&self, known: &OriginTracker) -> Result<Checked, TierError> {
-        let Self { subject, expected, object } = self;
-        let found = Contents::Object(*subject, object).digest(object.object_bytes, &PieceHashes::new()).await?;
-        let damaged = found != expected.blake3;
+        let Self { subject, expected, .. } = self;
+        let damaged = self.is_damaged().await?;
         if damaged && !expected.damaged {
+            let error = self.error().await;
+            tracing::warn!(%error, "an imported object is damaged");
             known.exchanged(&expect(*subject, &Expected { damaged, ..expected.clone() }).await?, None);
         }
         let checked = self.discard(known, damaged).await?;
         if damaged {
-            return Err(expected::damaged(subject.work.tier(object.tier).await?.url(&object.key)));
+            return Err(self.error().await);
         }
         if expected.damaged {
             known.exchanged(&expect(*subject, &Expected { damaged, ..expected.clone() }).await?, None);
         }
         Ok(checked)
+    }
+
+    async fn is_damaged(&self) -> Result<bool, TierError> {
+        let Self { subject, expected, object } = self;
+        Ok(Contents::Object(*subject, object).digest(object.object_bytes, &PieceHashes::new()).await?
+            != expected.blake3)
+    }
+
+    async fn error(&self) -> TierError {
+        match self.subject.work.tier(self.object.tier).await {
+            Ok(tier) => expected::damaged(tier.url(&self.object.key)),
+            Err(error) => error,
+        }
     }
 
     /// Points the file's hot data back at the object. If a user may have written to the file, that applies only to

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use forebay_tier::expected::Expected;
 use forebay_tier::export::PartHash;
 use forebay_tier::origin::Origin;
-use forebay_tier::recall::{Part, part_bytes, plan};
+use forebay_tier::recall::Part;
 use forebay_tier::share::{BYTES_MAX, cut};
 use forebay_types::{ByteRange, InodeId};
 use forebay_wire::tier::TierError;
@@ -86,12 +86,12 @@ impl<'a> LargeFiles<'a> {
             return Ok(());
         }
         let before_tail = tail.as_ref().map_or(range, |tail| ByteRange::between(0, tail.range.offset));
-        let is_hashed = |piece: &ByteRange| {
-            tail.is_some()
-                && piece.offset.is_multiple_of(BYTES_MAX)
-                && (piece.len == BYTES_MAX || piece.end() == range.end())
+        let object = ByteRange::new(0, tail.as_ref().map_or(0, |tail| tail.part.object.object_bytes));
+        let is_subtree = |piece: &ByteRange| {
+            piece.offset.is_multiple_of(BYTES_MAX) && (piece.len == BYTES_MAX || piece.end() == object.end())
         };
-        let with_hash = |piece: ByteRange| Some((piece.intersect(before_tail)?, Some(piece).filter(is_hashed)));
+        let with_hash =
+            |piece: ByteRange| Some((piece.intersect(before_tail)?, piece.intersect(object).filter(is_subtree)));
         let pieces: Vec<_> = pieces.into_iter().filter_map(with_hash).collect();
         let piece_of = {
             let hashes = PieceHashes::new();
@@ -186,7 +186,7 @@ async fn prepare(
         let (attr, extents) = subject.look(ByteRange::new(0, 1)).await?;
         let origin = OriginTracker::origin_of(&subject, &attr, &extents).await?;
         let Some(expected) = check::expected(subject, &attr).await? else { return Ok((origin, None)) };
-        let Some(last) = last_cold_part(subject, range).await?.filter(|last| expected.describes(last)) else {
+        let Some(last) = check::last_cold_part(subject, range).await?.filter(|last| expected.describes(last)) else {
             return Ok((origin, None));
         };
         if !expected.damaged {
@@ -195,18 +195,4 @@ async fn prepare(
         }
         Check::new(subject, expected, &last).object(&OriginTracker::from(origin)).await?;
     }
-}
-
-async fn last_cold_part(subject: Subject<'_>, range: ByteRange) -> Result<Option<Part>, TierError> {
-    let part_bytes = part_bytes(subject.work.stores.geometry().await?);
-    let mut end = range.end();
-    while end > range.offset {
-        let piece = ByteRange::between(range.offset.max((end - 1) / BYTES_MAX * BYTES_MAX), end);
-        let extents: Vec<_> = subject.look(piece).await?.1.iter().filter_map(|extent| extent.clip(piece)).collect();
-        if let Some(last) = plan(&extents, part_bytes).pop() {
-            return Ok(Some(last));
-        }
-        end = piece.offset;
-    }
-    Ok(None)
 }

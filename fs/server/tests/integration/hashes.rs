@@ -12,7 +12,7 @@ use forebay_tier::expected::is_damaged;
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_tier::origin::{self, Origin};
 use forebay_tier::share::BYTES_MAX;
-use forebay_types::{Attr, ByteRange, Cred, InodeId, TierId};
+use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, TierId};
 use forebay_wire::dataset::{DONORS_XATTR, Donor};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState};
@@ -43,12 +43,16 @@ impl World {
         std::fs::create_dir(cold.join("set")).unwrap();
         sizes.iter().for_each(|size| std::fs::write(cold.join("set").join(name(*size)), content(*size)).unwrap());
         let world = Self { _bed: bed, fs, tier, cold };
-        let (fs, root) = (world.fs.id(), world.import("source", "set/", false).await);
-        let (prefix, manifest, marker, label) = ("out".into(), MANIFEST.into(), MARKER.into(), "test".into());
-        let (as_user, conflict) = (None, Conflict::Fail);
-        let export = TaskSpec::Export { fs, root, tier, prefix, as_user, conflict, manifest, marker, label };
-        assert_eq!(world.run(export).await.state, TaskState::Done);
+        let source = world.import("source", "set/", false).await;
+        assert_eq!(world.export(source, "out").await.state, TaskState::Done);
         world
+    }
+
+    async fn export(&self, root: InodeId, prefix: &str) -> Progress {
+        let (fs, tier) = (self.fs.id(), self.tier);
+        let (prefix, manifest, marker, label) = (prefix.into(), MANIFEST.into(), MARKER.into(), "test".into());
+        let (as_user, conflict) = (None, Conflict::Fail);
+        self.run(TaskSpec::Export { fs, root, tier, prefix, as_user, conflict, manifest, marker, label }).await
     }
 
     async fn run(&self, spec: TaskSpec) -> Progress {
@@ -189,6 +193,47 @@ async fn a_users_write_is_no_damage_and_survives_damage() {
     world.flip(size, 2000);
     assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
     assert!(world.fs.read_all(ino, 128 << 20).await.unwrap() == wanted);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_does_not_end_the_check() {
+    let sizes = [300_000, LARGE];
+    let world = World::new(&sizes).await;
+    let dir = world.import("input", "out/", false).await;
+    for size in sizes {
+        let ino = world.attr(dir, size).await.ino;
+        world.fs.open(&ROOT, ino, true, true).await.unwrap();
+        world.fs.write(ino, size as u64, Bytes::from_static(b"more")).await.unwrap();
+        world.fs.fsync(ino).await.unwrap();
+        world.flip(size, 100);
+        assert_damaged(&world.recall(ino, None).await);
+        world.flip(size, 100);
+        let ended = world.recall(ino, None).await;
+        assert_eq!((ended.state, ended.done_bytes), (TaskState::Done, size as u64 + 4));
+        assert!(world.fs.read_all(ino, 128 << 20).await.unwrap() == [&content(size)[..], b"more"].concat());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unchecked_data_is_neither_shared_nor_exported() {
+    let size = 2_000_000;
+    let world = World::new(&[size]).await;
+    let dir = world.import("input", "out/", false).await;
+    let other = world.import("other", "out/", false).await;
+    let (from, to) = (world.attr(dir, size).await.ino, world.attr(other, size).await.ino);
+    for ino in [from, to] {
+        world.fs.open(&ROOT, ino, true, true).await.unwrap();
+    }
+    let copy = || world.fs.copy_range(from, ByteRange::new(0, size as u64), (to, 0), false);
+    assert!(matches!(copy().await, Err(ClientError::Posix(Errno::CrossDevice))));
+
+    world.flip(size, 100);
+    assert_damaged(&world.export(dir, "again").await);
+    assert!(!world.cold.join("again").join(name(size)).exists());
+    world.flip(size, 100);
+    assert_eq!(world.export(dir, "again").await.state, TaskState::Done);
+    assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+    assert_eq!(copy().await.unwrap(), size as u64);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -53,6 +53,9 @@ pub struct Generation {
 }
 
 impl Generation {
+    /// The end of a [`Self::damage`] that an earlier restore has recorded. The file may have been repaired since.
+    pub const DIFFERS: &str = "differs from its hash";
+
     /// The prefix of a generation below that of its checkpoint.
     #[must_use]
     pub fn prefix(checkpoint: &str, number: u64) -> String {

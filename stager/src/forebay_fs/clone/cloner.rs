@@ -296,6 +296,10 @@ impl<'a> Cloner<'a> {
             let is_open =
                 self.marks_open_files && !being_written(self.fs, from.ino.shard(), vec![from.ino]).await?.is_empty();
             let now = self.fs.getattr(from.ino).await?;
+            // The file may have been recalled or evicted while it was cloned.
+            if let Some(hash) = self.fs.expected_hash(if from.cold_bytes > 0 { &from } else { &now }).await? {
+                self.fs.setxattr(&ROOT, to, xattr::EXPECTED.as_bytes(), &hash, XattrWhen::Always).await?;
+            }
             if self.fs.is_incomplete(&now).await? {
                 return Err(not_copyable(shown.into(), xattr::INCOMPLETE_REASON));
             }

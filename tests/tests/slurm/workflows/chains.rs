@@ -112,6 +112,10 @@ single=$(printf '#FOREBAY in %s as=m\ncmp $FOREBAY_IN_M %s\n' $U/result/model $D
 for j in $whole $single; do
     shows $j E-IN-DAMAGED; says 'result/model.*hash in its manifest' forebay job status $j; same "$(state $j)" PENDING
 done
+for mode in ro cow; do
+    j=$(printf '#FOREBAY in %s as=m ready=none mode=%s\n! cat $FOREBAY_IN_M/model >/dev/null\n' $U/result/ $mode | submit alice)
+    completes $j; says 'Input/output error' cat $j.log
+done
 dd if=good of=result/model conv=notrunc status=none; touch -r time result/model
 for j in $whole $single; do as_user alice forebay job retry $j; completes $j; done
 "#;
@@ -143,7 +147,7 @@ done
 fn jobs_see_each_others_results_and_slurm_behaves_as_without_forebay() {
     let site_toml = "[[path_rule]]\npath = '/ruled/%j'\nexport = 'file:///run/lab/cold/rule/out/'\n".into();
     let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
-    at.lab.expect_logged(&["path rule failed"]);
+    at.lab.expect_logged(&["path rule failed", "result/model failed verification"]);
     at.run_all(&[
         ("child", CHILD_INHERITS_NO_OPTION),
         ("parked", NEXT_STEP_WAITS_FOR_PARKED_OUTPUT),

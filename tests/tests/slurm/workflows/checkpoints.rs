@@ -21,6 +21,8 @@ for j in $b $c; do forebay job discard $j; within 60 test ! -e $M/job/$j; done
 echo 7 >$F/gen-000003/step; echo stray >$F/gen-000002/stray
 j=$(job); delivers $j; says 'from 2 of 2' cat $j.log; says W-CKPT-DAMAGED cat $j.log
 says 'differs from its hash' as_user alice forebay job generations $P/
+echo 3 >$F/gen-000003/step; j=$(printf '#FOREBAY checkpoint work:ckpt/ %s/ from=3 keep=9\ncat $FOREBAY_CHECKPOINT/step\n' $P | submit alice)
+delivers $j; same "$(<$j.log)" 3; test ! -e $F/gen-000003/_FOREBAY_DAMAGED
 j=$(job from=2); delivers $j; same "$(<$j.log)" 'from 2 of 2'
 j=$(job from=1); shows $j E-CKPT-404; scancel $j
 check() { printf '#!/bin/sh\n#FOREBAY checkpoint work:ckpt/ %s/ from=%s\n' $P $1 >check.sh; as_user alice forebay job check check.sh; }
@@ -106,6 +108,7 @@ refused E-DIR-DUPLICATE as_user alice sbatch --forebay="checkpoint work:c/ $U/on
 fn jobs_resume_from_the_newest_whole_generation() {
     let at = Workflows::start(&SiteSettings::default());
     let _store = at.attach_store();
+    at.lab.expect_logged(&["gen-000003/step failed verification"]);
 
     at.run_all(&[
         ("directory", &format!("P=$U/run F=$D/run{RESUMES_PRUNES_AND_FALLS_BACK}")),
