@@ -30,6 +30,9 @@ const DATASET_XATTR: &[u8] = b"trusted.forebay-dataset";
 const QUIET: Duration = Duration::from_secs(2);
 /// The waits for a removal to be credited to a quota. A new shard leader frees nothing until all nodes have reported.
 const CREDIT_PAUSES_S: [u64; 5] = [2, 4, 8, 16, 32];
+/// How many of them a clone takes that has removed nothing. Another clone of its job may have done so, or may be about
+/// to give its own space back.
+const PAUSES_FOR_OTHERS: usize = 2;
 
 impl Calls {
     /// Removes the clones of published generations. Returns whether there were any.
@@ -60,16 +63,18 @@ pub(super) async fn run(
 ) -> Result<Result<(), String>, ClientError> {
     let lacks_room = |cloned: &_| matches!(cloned, Err(ClientError::Posix(Errno::Quota | Errno::NoSpace)));
     let mut cloned = attempt(calls, view, source, user.clone()).await;
-    if !lacks_room(&cloned) || !calls.remove_hot_copies(view).await? {
-        return cloned;
-    }
-    for pause_s in CREDIT_PAUSES_S {
-        // Nothing announces a shard's next budget.
-        tokio::time::sleep(Duration::from_secs(pause_s)).await;
-        cloned = attempt(calls, view, source, user.clone()).await;
+    let mut has_removed = false;
+    for (paused, pause_s) in CREDIT_PAUSES_S.into_iter().enumerate() {
         if !lacks_room(&cloned) {
             break;
         }
+        has_removed |= calls.remove_hot_copies(view).await?;
+        if !has_removed && paused >= PAUSES_FOR_OTHERS {
+            break;
+        }
+        // Nothing announces a shard's next budget.
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        cloned = attempt(calls, view, source, user.clone()).await;
     }
     cloned
 }

@@ -138,6 +138,21 @@ j=$(<$T/job); within 120 says 'node n1 is silent' forebay job status $j; pkill -
 cd ../paused; test ! -e run/gen-000001; touch go; delivers $j
 "#;
 
+/// The job has no hot copy to remove, as when a periodic clone has just removed it.
+const THE_LAST_CLONE_WAITS_FOR_SPACE_THAT_IS_BEING_FREED: &str = r#"
+fb fs quota set demo --user bob --hard-limit 10MiB; install -d -o bob $M/bobs
+j=$(submit bob -w n2 <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ marker=done
+cd \$FOREBAY_CHECKPOINT
+# Until the shards know the quota, they refuse nothing.
+while truncate -s 20M ../probe; fallocate --keep-size -l 20M ../probe 2>/dev/null; do : >../probe; sleep 0.2; done
+head -c 4M /dev/urandom | tee model >$M/bobs/filler; sync $M/bobs/filler; touch done
+END
+)
+# The first attempt is to find the quota used up.
+completes $j; sleep 1; rm $M/bobs/filler; delivers $j; test -s run/gen-000001/model
+"#;
+
 #[test]
 fn long_a_paused_writer_stops_generations_and_a_hot_copy_does_not() {
     let mut at = Workflows::start(&SiteSettings::default());
@@ -147,4 +162,9 @@ fn long_a_paused_writer_stops_generations_and_a_hot_copy_does_not() {
     // New leaders do not know what the node has open.
     at.cluster.restart(&["s1", "s2", "s3"]).unwrap();
     at.run("returned", THE_PAUSED_WRITER_RETURNS);
+}
+
+#[test]
+fn long_the_last_clone_waits_for_space_that_is_being_freed() {
+    Workflows::start(&SiteSettings::default()).run("freed", THE_LAST_CLONE_WAITS_FOR_SPACE_THAT_IS_BEING_FREED);
 }
