@@ -6,7 +6,8 @@
 //!
 //! Free quota is divided among all shards, mostly among those whose usage grew since the last round or is waiting to. One busy shard
 //! thus gets near the limit in a few rounds, and the others can start without waiting. A shard with a refused request
-//! gets what that needs first. If it needs more than is left, it gets what is left, marked as the last.
+//! gets what that needs first. If it needs more than is left, it gets what is left, marked as the last. Requests that fit
+//! only one at a time are served in the order of their shards.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +51,10 @@ impl Part {
     fn up_to(&self) -> u64 {
         self.now.map_or(self.used, |now| now.up_to)
     }
+
+    fn unused(&self) -> u64 {
+        self.up_to().saturating_sub(self.used)
+    }
 }
 
 /// Computes new budgets from the owner's current usage in each shard and its usage in the last round (`before`).
@@ -89,8 +94,7 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
     let Some(limit) = limit else { return vec![None; parts.len()] };
     let sum = |of: fn(&Part) -> u64| parts.iter().map(of).fold(0, u64::saturating_add);
     let free = limit.saturating_sub(sum(|part| part.used));
-    let met = |part: &Part| part.need.min(free);
-    let spare = free.saturating_sub(parts.iter().map(met).fold(0, u64::saturating_add));
+    let (met, spare) = meet_needs(free, parts);
     let share = {
         // In 128 bits: limits go up to 2^64 bytes.
         // A waiting shard counts as growing. Otherwise the others would get back what they have just given up for it.
@@ -105,11 +109,10 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
     // While a request is waiting, or after the limit was lowered, reclaim even small amounts of unused budget.
     let is_short = given > limit || parts.iter().any(|part| part.need > 0);
     let worth = if is_short { 0 } else { spare / (parts.len().max(1) as u64 * WORTH_CHANGING) };
-    let unused = |part: &Part| if part.need > 0 { 0 } else { part.up_to().saturating_sub(part.used) };
-    let all_unused = parts.iter().map(unused).fold(0, u64::saturating_add);
+    let all_unused = sum(|part| if part.need > 0 { 0 } else { part.unused() });
     let mut left = limit.saturating_sub(given);
-    let allow = |part: &Part| {
-        let (now, wish) = (part.up_to(), part.used.saturating_add(met(part)).saturating_add(share(part)));
+    let allow = |(part, met): (&Part, u64)| {
+        let (now, wish) = (part.up_to(), part.used.saturating_add(met).saturating_add(share(part)));
         let up_to = if wish > now {
             // Usage beyond the budget already counts as allocated.
             let has = now.max(part.used);
@@ -131,7 +134,26 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
         };
         Some(Allowance { up_to, is_last })
     };
-    parts.iter().map(allow).collect()
+    parts.iter().zip(met).map(allow).collect()
+}
+
+/// Divides `free` among the waiting shards. Returns each shard's amount, and what remains.
+///
+/// Needs are met whole, because shards that each hold a part of what they need would wait for each other. The order is
+/// the same for every owner, and for bytes and inodes, for the same reason. The other shards then keep what they can
+/// for their smaller requests.
+fn meet_needs(mut free: u64, parts: &[Part]) -> (Vec<u64>, u64) {
+    let passes: [fn(&Part, u64) -> u64; 3] =
+        [|part, free| if part.need <= free { part.need } else { 0 }, |part, _| part.unused(), |part, _| part.need];
+    let mut met = vec![0; parts.len()];
+    for up_to in passes {
+        for (part, met) in parts.iter().zip(&mut met) {
+            let more = up_to(part, free).min(part.need).saturating_sub(*met).min(free);
+            *met += more;
+            free -= more;
+        }
+    }
+    (met, free)
 }
 
 #[cfg(test)]

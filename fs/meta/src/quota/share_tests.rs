@@ -126,6 +126,25 @@ proptest! {
     }
 
     #[test]
+    fn every_concurrent_request_gets_an_answer(
+        limit in 1_u64..10_000,
+        mut waiting in proptest::collection::btree_map(0..SHARDS, 1_u64..6_000, 2..8),
+    ) {
+        let mut shards = Shards::new();
+        shards.round(limit, false);
+        for _ in 0..4 * waiting.len() {
+            for (shard, bytes) in waiting.clone() {
+                let (fits, answer) = (shards.used() + bytes <= limit, shards.add(shard, bytes));
+                prop_assert!(answer != Answer::Refused || !fits, "{bytes} in {shard}: {:?}", shards.usage);
+                waiting.retain(|other, _| *other != shard || answer == Answer::Wait);
+            }
+            shards.round(limit, false);
+            prop_assert!(shards.given() <= limit, "{} of {limit}", shards.given());
+        }
+        prop_assert!(waiting.is_empty(), "{waiting:?} wait: {:?}", shards.usage);
+    }
+
+    #[test]
     fn budgets_are_stable_when_usage_is(used in proptest::collection::vec(0_u64..1_000, usize::from(SHARDS))) {
         let mut shards = Shards::new();
         for (n, bytes) in (0..).zip(used) {
@@ -149,6 +168,20 @@ fn one_busy_shard_gets_most_of_what_is_free() {
     }
     let (_, budget) = shards.usage[&ShardId(3)].budget.unwrap();
     assert!(budget.bytes.unwrap().up_to > 1 << 29, "{budget:?}");
+}
+
+#[test]
+fn of_two_requests_with_room_for_one_the_first_succeeds_and_the_second_is_refused() {
+    let mut shards = Shards::new();
+    shards.usage.retain(|shard, _| shard.0 < 2);
+    let mut round = |requests: &[u16]| {
+        shards.round(12, false);
+        requests.iter().map(|shard| shards.add(*shard, 8)).collect::<Vec<_>>()
+    };
+    assert_eq!(round(&[0, 1]), [Answer::Wait, Answer::Wait]);
+    assert_eq!(round(&[0, 1]), [Answer::Wait, Answer::Wait]);
+    assert_eq!(round(&[0, 1]), [Answer::Done, Answer::Wait]);
+    assert_eq!(round(&[1]), [Answer::Refused]);
 }
 
 #[test]
