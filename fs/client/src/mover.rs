@@ -12,8 +12,9 @@ mod rewrite;
 use bytes::Bytes;
 use forebay_cache::WriteBuffer;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, limits};
+use forebay_wire::level::Level;
 use forebay_wire::meta::dedup::DedupMode;
-use forebay_wire::meta::{MutateOp, NewContent, NewNode};
+use forebay_wire::meta::{FileExchange, MutateOp, NewContent, NewNode};
 
 pub use exchange_all::SmallFile;
 
@@ -172,6 +173,33 @@ impl MoverOps<'_> {
     ) -> Result<Attr, ClientError> {
         let Written { extents, receipts, stripes, claims } = replace;
         let op = MutateOp::Exchange { ino, expect, replace: extents, receipts, xattr };
+        self.commit_exchange(ino, op, stripes, claims).await
+    }
+
+    /// [`Self::exchange`] that also fails with [`Errno::Again`] if the file would have no cold data left. Shards check
+    /// that from cluster level 4 on.
+    pub async fn exchange_unless_last(
+        self,
+        ino: InodeId,
+        expect: Vec<Extent>,
+        replace: Written,
+        xattr: Option<(Bytes, Bytes)>,
+    ) -> Result<Attr, ClientError> {
+        if self.fs.shards.cluster.level() < Level::FOUR {
+            return self.exchange(ino, expect, replace, xattr).await;
+        }
+        let Written { extents, receipts, stripes, claims } = replace;
+        let file = FileExchange { ino, expect, replace: extents, xattr };
+        self.commit_exchange(ino, MutateOp::ExchangeUnlessLast { file, receipts }, stripes, claims).await
+    }
+
+    async fn commit_exchange(
+        self,
+        ino: InodeId,
+        op: MutateOp,
+        stripes: Vec<UncommittedStripe>,
+        claims: Vec<Claim>,
+    ) -> Result<Attr, ClientError> {
         let reply = match self.fs.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
             // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
             Err(ClientError::NotDurable { .. }) => {

@@ -57,7 +57,9 @@ pub(crate) enum Enforce {
 pub(crate) fn enforced(op: &MutateOp) -> Enforce {
     match op {
         MutateOp::Repair(_) | MutateOp::Purge { .. } | MutateOp::Snapshot(_) => Enforce::Mend,
-        MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. } => Enforce::Capacity,
+        MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. } | MutateOp::ExchangeUnlessLast { .. } => {
+            Enforce::Capacity
+        }
         MutateOp::Create { content: Some(_), .. } => Enforce::Quotas,
         MutateOp::Logged { .. }
         | MutateOp::Replay(_)

@@ -84,7 +84,10 @@ pub(crate) fn once(
             tx.rollback(before);
             match (&error, &mutation.op) {
                 // The client sends the same stripes again.
-                (MetaError::Busy, MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. }) => {}
+                (
+                    MetaError::Busy,
+                    MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. } | MutateOp::ExchangeUnlessLast { .. },
+                ) => {}
                 (MetaError::Posix(Errno::Quota | Errno::NoSpace), MutateOp::Commit { extents, .. }) => {
                     stripes::discard_uncommitted(tx, id.session, extents)?;
                 }
@@ -93,6 +96,9 @@ pub(crate) fn once(
                 }
                 // A retry rereads the extent map and writes new stripes, so these can be discarded.
                 (_, MutateOp::Exchange { replace, .. }) => stripes::discard_uncommitted(tx, id.session, replace)?,
+                (_, MutateOp::ExchangeUnlessLast { file, .. }) => {
+                    stripes::discard_uncommitted(tx, id.session, &file.replace)?
+                }
                 (_, MutateOp::ExchangeAll { files, .. }) => {
                     files.iter().try_for_each(|file| stripes::discard_uncommitted(tx, id.session, &file.replace))?;
                 }

@@ -4,7 +4,7 @@ use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{
-    LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId,
+    FileExchange, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId,
 };
 
 use crate::data::placement::Placement;
@@ -203,7 +203,9 @@ impl<K: Kv> Shard<K> {
                 receipts.retain(|receipt| self.config.receipt_key.check_receipt(receipt));
                 None
             }
-            MutateOp::Commit { ino, receipts, .. } | MutateOp::Exchange { ino, receipts, .. } => {
+            MutateOp::Commit { ino, receipts, .. }
+            | MutateOp::Exchange { ino, receipts, .. }
+            | MutateOp::ExchangeUnlessLast { file: FileExchange { ino, .. }, receipts } => {
                 let key = &self.config.receipt_key;
                 receipts.retain(|receipt| key.check_receipt(receipt));
                 entry.held = opens.holds(fs, session, *ino);

@@ -16,7 +16,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_client::{Filesystem, Written};
-use forebay_tier::expected::Expected;
 use forebay_tier::origin::{self, Origin, Tracked};
 use forebay_tier::recall::{Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, limits};
@@ -72,6 +71,8 @@ struct RecallItem<'a> {
     range: ByteRange,
     piece_of: Option<usize>,
     hashed: Option<ByteRange>,
+    /// Whether the file has been compared with its hash already.
+    is_checked: bool,
     exchanges: AtomicU64,
     counted: FileProgress<'a>,
 }
@@ -141,7 +142,8 @@ pub(crate) async fn ranges(work: &Work, recall: &Recall, ranges: Vec<ColdRange>)
     let mut sharing = Vec::new();
     for ColdRange { path, ino, range, is_whole, piece_of, hashed } in ranges {
         let counted = if piece_of.is_some() { work.found_piece(range.len) } else { work.found(range.len) };
-        let file = RecallItem { path, ino, range, piece_of, hashed, exchanges: AtomicU64::new(0), counted };
+        let file =
+            RecallItem { path, ino, range, piece_of, hashed, is_checked: false, exchanges: AtomicU64::new(0), counted };
         let unless_shared = async move {
             if is_whole && share::from_donors(file.subject(work), range.len, &recall.donors).await {
                 file.counted.finish();
@@ -221,29 +223,35 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
         let window = window(range, at);
         let (attr, extents) = subject.look(window).await?;
         let to_do = left.among(&extents);
-        let parts = plan(&to_do, part_bytes);
+        let mut parts = plan(&to_do, part_bytes);
         counted.set(at - range.offset + (window.len - cold_bytes(&to_do).min(window.len)));
+        let expected = if file.is_checked || parts.is_empty() { None } else { check::expected(subject, &attr).await? };
+        // Data that a user has added and evicted does not come last, because it does not name the imported object.
+        parts.sort_by_key(|part| expected.as_ref().is_some_and(|it| it.describes(part)));
         if let Some((last, others)) = parts.split_last() {
             let known = match &known {
                 Some(known) => known,
                 None => known.insert(OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?)),
             };
-            // The task's host checks a file that is recalled in pieces.
-            let expected = if file.piece_of.is_none() { check::expected(subject, &attr).await? } else { None };
-            let expected = expected.filter(|it| it.describes(last));
-            if let Some(damaged) = expected.clone().filter(|it| it.damaged) {
+            let (expected, is_piece) = (expected.filter(|it| it.describes(last)), file.piece_of.is_some());
+            // For a file that is recalled in pieces, the task's host has done this.
+            if let Some(damaged) = expected.clone().filter(|it| it.damaged && !is_piece) {
                 Check::new(subject, damaged, last).object(known).await?;
                 (at, left) = (range.offset, RemainingRanges::all_of(range));
                 continue;
             }
-            let is_due = |it: &Expected| it.describes_all(&attr, last) && check::is_due(&attr, &to_do, last);
-            let check = expected.filter(is_due).map(|expected| Check::new(subject, expected, last));
+            let expected = expected.filter(|it| it.describes_all(&attr, last));
+            let guard = if expected.is_some() { Guard::NotLast } else { Guard::None };
+            let expected = expected.filter(|_| check::is_due(&attr, &to_do, last, is_piece));
+            let check = expected.map(|expected| Check::new(subject, expected, last));
             let unchecked = if check.is_some() { others } else { &parts };
             let mut overtaken = each_part_up_to(CONCURRENT_PARTS, unchecked, |part| {
-                Box::pin(fetch(subject, &fs, part, known, file, None))
+                Box::pin(fetch(subject, &fs, part, known, file, guard))
             })
             .await?;
-            if check.is_some() && fetch(subject, &fs, last, known, file, check.as_ref()).await? == Moved::LookAgain {
+            if let Some(check) = &check
+                && fetch(subject, &fs, last, known, file, Guard::Check(check)).await? == Moved::LookAgain
+            {
                 overtaken.push(last);
             }
             left.tried(parts.len(), overtaken.iter().map(|part| part.range).collect());
@@ -266,20 +274,31 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
     }
 }
 
-/// Recalls a part. With a `check`, it does so only if the file then has its hash.
+/// What keeps the recall of a part from making a file hot without a comparison with its hash.
+#[derive(Clone, Copy)]
+enum Guard<'a> {
+    /// The file needs no comparison.
+    None,
+    /// The part must not be the file's last cold one, which a concurrent recall can make it.
+    NotLast,
+    /// The file must have its hash.
+    Check(&'a Check<'a>),
+}
+
+/// Recalls a part.
 async fn fetch(
     subject: Subject<'_>,
     fs: &Filesystem,
     part: &Part,
     known: &OriginTracker,
     file: &RecallItem<'_>,
-    check: Option<&Check<'_>>,
+    guard: Guard<'_>,
 ) -> Result<Moved, TierError> {
     let stores = &subject.work.stores;
     let (_memory, slot) = stores.down.acquire(part.object.tier, part.range.len).await;
     let data = read_cold(subject, part.range, &part.object).await?;
     drop(slot);
-    if let Some(check) = check
+    if let Guard::Check(check) = guard
         && check.file(Some((part.range, &data)), &PieceHashes::new(), known).boxed().await? == Checked::Discarded
     {
         return Err(subject.again());
@@ -291,9 +310,11 @@ async fn fetch(
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),
     };
     let left = known.next();
-    let Some(attr) = subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await? else {
-        return Ok(Moved::LookAgain);
+    let exchanged = match guard {
+        Guard::NotLast => subject.exchange_unless_last(fs, part.expect.clone(), written, left.as_ref()).await?,
+        Guard::None | Guard::Check(_) => subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await?,
     };
+    let Some(attr) = exchanged else { return Ok(Moved::LookAgain) };
     known.exchanged(&attr, left.as_ref());
     file.exchanges.fetch_add(1, Ordering::Relaxed);
     file.counted.add(part.range.len, part.range.len);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use forebay_client::{Filesystem, Written};
+use forebay_client::{ClientError, Filesystem, Written};
 use forebay_tier::origin::{self, Origin};
 use forebay_types::{Attr, ByteRange, Extent, FsId, InodeId, Location};
 use forebay_wire::tier::TierError;
@@ -92,9 +92,26 @@ impl<'a> Subject<'a> {
         replace: Written,
         left: Option<&Origin>,
     ) -> Result<Option<Attr>, TierError> {
-        let xattr =
-            left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode_for(self.file()).into()));
-        match fs.mover().exchange(self.ino, expect, replace, xattr).await {
+        self.exchanged(fs, fs.mover().exchange(self.ino, expect, replace, self.record(left)).await).await
+    }
+
+    /// [`Self::exchange`] that also returns `None` if the file would have no cold data left.
+    pub async fn exchange_unless_last(
+        &self,
+        fs: &Filesystem,
+        expect: Vec<Extent>,
+        replace: Written,
+        left: Option<&Origin>,
+    ) -> Result<Option<Attr>, TierError> {
+        self.exchanged(fs, fs.mover().exchange_unless_last(self.ino, expect, replace, self.record(left)).await).await
+    }
+
+    fn record(&self, left: Option<&Origin>) -> Option<(Bytes, Bytes)> {
+        left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode_for(self.file()).into()))
+    }
+
+    async fn exchanged(&self, fs: &Filesystem, result: Result<Attr, ClientError>) -> Result<Option<Attr>, TierError> {
+        match result {
             Ok(attr) => Ok(Some(attr)),
             Err(error) if is_stale_map(&error) => Ok(None),
             Err(error) => Err(self.work.explain(fs, self.path, error).await),

@@ -232,7 +232,7 @@ impl Request for MutateOp {
             Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => V21,
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => V20,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => V20,
-            Self::Replay(_) | Self::Rewritable { .. } | Self::Rewrite(_) => V21,
+            Self::Replay(_) | Self::Rewritable { .. } | Self::Rewrite(_) | Self::ExchangeUnlessLast { .. } => V21,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => V19,
         }
     }

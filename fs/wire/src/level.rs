@@ -208,7 +208,7 @@ impl MutateOp {
             Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
             Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => Level::THREE,
             Self::Replay(_) | Self::Rewritable { .. } | Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => Level::FOUR,
-            Self::Rewrite(_) => Level::FOUR,
+            Self::Rewrite(_) | Self::ExchangeUnlessLast { .. } => Level::FOUR,
             Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
         }
     }

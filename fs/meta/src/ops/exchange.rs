@@ -47,6 +47,19 @@ pub(super) fn apply_all(
     Ok(MetaReply::Done)
 }
 
+/// Exchanges a file's extents, unless no cold data would be left. The caller rolls a refusal back.
+pub(super) fn apply_unless_last(
+    tx: &mut Tx<'_>,
+    m: &Mutation,
+    FileExchange { ino, expect, replace, xattr }: &FileExchange,
+    receipts: &[Receipt],
+) -> Result<MetaReply, Fault> {
+    match apply(tx, m, *ino, &Swap { expect, replace, receipts, xattr: xattr.as_ref() })? {
+        MetaReply::Attr(attr) if attr.cold_bytes == 0 => Err(Errno::Again.into()),
+        reply => Ok(reply),
+    }
+}
+
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, swap: &Swap<'_>) -> Result<MetaReply, Fault> {
     let &Swap { expect, replace, receipts, xattr } = swap;
     let mut inode = commit::need_movable(tx, m, ino)?;

@@ -76,6 +76,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
             exchange::apply(tx, m, *ino, &exchange::Swap { expect, replace, receipts, xattr: xattr.as_ref() })
         }
         MutateOp::ExchangeAll { files, receipts } => exchange::apply_all(tx, m, files, receipts),
+        MutateOp::ExchangeUnlessLast { file, receipts } => exchange::apply_unless_last(tx, m, file, receipts),
         MutateOp::GiveUpStripes { stripes, settled } => give_up::apply(tx, m, stripes, *settled),
         MutateOp::EndSession { session } => end_session::apply(tx, m, *session),
         MutateOp::Tmpfile { parent, mode, linkable } => tmpfile::apply(tx, m, *parent, *mode, *linkable),

@@ -1,8 +1,9 @@
 //! Compares a recalled file with the hash in its manifest.
 //!
 //! The last cold part of a file is exchanged only after the comparison, so a recall that stops at any point leaves no
-//! hot file unchecked. After a mismatch the file's extents name the object again, and its record says that the object is
-//! damaged. No range of such a file is recalled until the whole object matches.
+//! hot file unchecked. The shard refuses any other part that has become the last one. After a mismatch the file's extents
+//! name the object again, and its record says that the object is damaged. No range of such a file is recalled until the
+//! whole object matches.
 
 use std::collections::BTreeMap;
 
@@ -55,20 +56,23 @@ pub(crate) async fn need_sound_source(subject: Subject<'_>, attr: &Attr) -> Resu
         return Ok(());
     }
     let Some(expected) = expected(subject, attr).await? else { return Ok(()) };
-    let last = last_cold_part(subject, ByteRange::new(0, attr.size)).await?;
-    let Some(last) = last.filter(|last| expected.describes(last)) else { return Ok(()) };
+    let Some(last) = last_cold_part(subject, ByteRange::new(0, attr.size), &expected).await? else { return Ok(()) };
     let check = Check::new(subject, expected, &last);
     if check.is_damaged().await? { Err(check.error().await) } else { Ok(()) }
 }
 
-/// Returns the last part that a recall of `range` would fetch.
-pub(super) async fn last_cold_part(subject: Subject<'_>, range: ByteRange) -> Result<Option<Part>, TierError> {
+/// Returns the last part that a recall of `range` would fetch from the `expected` object.
+pub(super) async fn last_cold_part(
+    subject: Subject<'_>,
+    range: ByteRange,
+    expected: &Expected,
+) -> Result<Option<Part>, TierError> {
     let part_bytes = part_bytes(subject.work.stores.geometry().await?);
     let mut end = range.end();
     while end > range.offset {
         let piece = ByteRange::between(range.offset.max((end - 1) / BYTES_MAX * BYTES_MAX), end);
         let extents: Vec<_> = subject.look(piece).await?.1.iter().filter_map(|extent| extent.clip(piece)).collect();
-        if let Some(last) = plan(&extents, part_bytes).pop() {
+        if let Some(last) = plan(&extents, part_bytes).into_iter().rfind(|part| expected.describes(part)) {
             return Ok(Some(last));
         }
         end = piece.offset;
@@ -77,10 +81,10 @@ pub(super) async fn last_cold_part(subject: Subject<'_>, range: ByteRange) -> Re
 }
 
 /// Whether a recall of `extents`, whose last cold part is `last`, must check the file. A reader's recalls overlap, so the
-/// one that reaches the end of the object may find some of the others unfinished.
-pub(super) fn is_due(attr: &Attr, extents: &[Extent], last: &Part) -> bool {
+/// one that reaches the end of the object may find some of the others unfinished. A piece leaves that to the task's host.
+pub(super) fn is_due(attr: &Attr, extents: &[Extent], last: &Part, is_piece: bool) -> bool {
     let elsewhere = attr.cold_bytes.saturating_sub(cold_bytes(extents));
-    elsewhere == 0 || (last.range.end() >= last.object.object_bytes && elsewhere <= BYTES_MAX)
+    elsewhere == 0 || (!is_piece && last.range.end() >= last.object.object_bytes && elsewhere <= BYTES_MAX)
 }
 
 /// BLAKE3 of a whole file that is in memory.

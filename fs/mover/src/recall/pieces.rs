@@ -146,12 +146,13 @@ impl<'a> LargeFile<'a> {
             let known = OriginTracker::from(origin.clone().map(|origin| after(origin, exchanges)));
             let check = Check::new(subject, expected, &part);
             let checked = work.retry(|| check.file(None, &hashes, &known).boxed()).await?;
-            let item = |range, piece_of, counted| RecallItem {
+            let item = |range, piece_of: Option<usize>, counted| RecallItem {
                 path: path.clone(),
                 ino,
                 range,
                 piece_of,
                 hashed: None,
+                is_checked: piece_of.is_some(),
                 exchanges: 0.into(),
                 counted,
             };
@@ -186,7 +187,7 @@ async fn prepare(
         let (attr, extents) = subject.look(ByteRange::new(0, 1)).await?;
         let origin = OriginTracker::origin_of(&subject, &attr, &extents).await?;
         let Some(expected) = check::expected(subject, &attr).await? else { return Ok((origin, None)) };
-        let Some(last) = check::last_cold_part(subject, range).await?.filter(|last| expected.describes(last)) else {
+        let Some(last) = check::last_cold_part(subject, range, &expected).await? else {
             return Ok((origin, None));
         };
         if !expected.damaged {

@@ -501,6 +501,7 @@ impl<'a> Principal<'a> {
             M::MakeRoot
             | M::Exchange { .. }
             | M::ExchangeAll { .. }
+            | M::ExchangeUnlessLast { .. }
             | M::Rewrite(_)
             | M::CreateAll { .. }
             | M::ShareHotCopy(_)

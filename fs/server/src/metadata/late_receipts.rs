@@ -96,6 +96,7 @@ fn retain_receipts(op: &mut MutateOp, keep: &mut dyn FnMut(Chunk) -> bool) {
         | MutateOp::CommitAll { receipts, .. }
         | MutateOp::Exchange { receipts, .. }
         | MutateOp::ExchangeAll { receipts, .. }
+        | MutateOp::ExchangeUnlessLast { receipts, .. }
         | MutateOp::Rewrite(RewriteOp::Admit { receipts, .. }) => {
             receipts.retain(|it| keep((it.stripe, it.index, it.drive)))
         }

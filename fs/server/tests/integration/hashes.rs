@@ -161,6 +161,25 @@ async fn a_reader_does_not_reach_the_end_of_a_damaged_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recalls_of_ranges_do_not_make_a_damaged_file_hot() {
+    let world = World::new(&[9_000_000, LARGE]).await;
+    // Several recalls at once, and one that is spread over the hosts.
+    for (size, ranges) in [(9_000_000, 4), (LARGE, 1)] {
+        let dir = world.import(&name(size), &format!("out/{}", name(size)), true).await;
+        let (ino, end) = (world.attr(dir, size).await.ino, size as u64 - 4096);
+        assert_eq!(world.recall(ino, Some(ByteRange::new(end, 4096))).await.state, TaskState::Done);
+        world.flip(size, 100);
+        let range = |n: u64| ByteRange::between(end * n / ranges, end * (n + 1) / ranges);
+        let ended = futures::future::join_all((0..ranges).map(|n| world.recall(ino, Some(range(n))))).await;
+        assert_damaged(ended.iter().find(|it| it.state != TaskState::Done).expect("a recall fails"));
+        assert_damaged(&world.recall(dir, None).await);
+        world.flip(size, 100);
+        assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+        world.assert_hot_and_right(dir, size).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_that_were_read_wrongly_once_are_fetched_again() {
     let sizes = [9_000_000, LARGE];
     let world = World::new(&sizes).await;
@@ -211,6 +230,27 @@ async fn an_append_does_not_end_the_check() {
         let ended = world.recall(ino, None).await;
         assert_eq!((ended.state, ended.done_bytes), (TaskState::Done, size as u64 + 4));
         assert!(world.fs.read_all(ino, 128 << 20).await.unwrap() == [&content(size)[..], b"more"].concat());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evicted_append_does_not_end_the_check() {
+    let sizes = [300_000, LARGE];
+    let world = World::new(&sizes).await;
+    let dir = world.import("input", "out/", false).await;
+    for size in sizes {
+        let (ino, more) = (world.attr(dir, size).await.ino, content(100_000));
+        world.fs.open(&ROOT, ino, true, true).await.unwrap();
+        world.fs.write(ino, size as u64, more.clone()).await.unwrap();
+        world.fs.fsync(ino).await.unwrap();
+        let evict = TaskSpec::Evict { fs: world.fs.id(), root: ino, range: None, tier: world.tier };
+        assert_eq!(world.run(evict).await.state, TaskState::Done);
+        assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64 + 100_000);
+        world.flip(size, 100);
+        assert_damaged(&world.recall(ino, None).await);
+        world.flip(size, 100);
+        assert_eq!(world.recall(ino, None).await.state, TaskState::Done);
+        assert!(world.fs.read_all(ino, 128 << 20).await.unwrap() == [content(size), more].concat());
     }
 }
 

@@ -81,6 +81,7 @@ impl MutateOp {
             Self::Repair(repair) => repair.inodes(),
             Self::AccessedAll { files } => files.iter().map(|(ino, _)| *ino).collect(),
             Self::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
+            Self::ExchangeUnlessLast { file, .. } => vec![file.ino],
             Self::ExchangeAll { files, .. } => files.iter().map(|file| file.ino).collect(),
             Self::CreateAll { files } => Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.parent))),
             Self::Rewrite(RewriteOp::Repoint { extents, .. }) => {

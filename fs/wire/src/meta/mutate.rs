@@ -313,6 +313,13 @@ pub enum MutateOp {
     },
     /// A step of rewriting stripes (superuser only).
     Rewrite(super::rewrite::RewriteOp),
+    /// [`Self::Exchange`] that also fails with `Errno::Again` if the file would have no cold data left.
+    ExchangeUnlessLast {
+        /// The file and its extents.
+        file: FileExchange,
+        /// Receipts for every new stripe.
+        receipts: Vec<Receipt>,
+    },
 }
 
 /// One entry of [`MutateOp::CreateTree`].
@@ -357,7 +364,7 @@ pub struct NewFile {
     pub content: NewContent,
 }
 
-/// One file of [`MutateOp::ExchangeAll`]. The fields mean the same as in [`MutateOp::Exchange`].
+/// The exchange of one file. The fields mean the same as in [`MutateOp::Exchange`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileExchange {
     /// The file.

@@ -47,6 +47,25 @@ fn used_by_root(world: &World) -> Space {
 }
 
 #[test]
+fn an_exchange_that_must_leave_cold_data_is_refused_for_the_last() {
+    let mut world = World::new(1, 1);
+    let ino = world.create(&ROOT, InodeId::ROOT, "f", 0o644);
+    world.ok(&ROOT, S0, commit(ino, cold(0), Vec::new()));
+    let (stripes, half) = (allocate(&mut world, 2), BYTES / 2);
+    let recall = |n: usize| {
+        let replace = vec![extent(n as u64 * half, half, stripe_at(stripes[n], 0))];
+        let expect = cold(0)[0].clip(replace[0].range).into_iter().collect();
+        let file = FileExchange { ino, expect, replace, xattr: None };
+        MutateOp::ExchangeUnlessLast { file, receipts: receipts(stripes[n], 3) }
+    };
+    world.ok(&ROOT, S0, recall(0));
+    assert_eq!(world.errno(&ROOT, S0, recall(1)), Some(Errno::Again));
+    assert_eq!((world.attr(ino).cold_bytes, used_by_root(&world).bytes), (half, half));
+    assert_eq!(garbage(&world), [stripes[1]]);
+    world.check();
+}
+
+#[test]
 fn files_share_stripe_until_last_is_removed() {
     let mut world = World::new(1, 1);
     let (stripe, files) = cold_files(&mut world, 3);
