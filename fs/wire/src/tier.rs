@@ -598,9 +598,9 @@ pub enum TierError {
         reason: String,
     },
     /// The filesystem refused.
-    #[error("{path}: {errno}")]
+    #[error("{path}{}{errno}", if path.is_empty() { "" } else { ": " })]
     Filesystem {
-        /// The path concerned.
+        /// The path concerned; empty for the task's root.
         path: String,
         /// The error.
         errno: forebay_types::Errno,
