@@ -50,7 +50,7 @@ pub(crate) async fn expect(subject: Subject<'_>, expected: &Expected) -> Result<
     subject.work.on_fs(subject.path, set).await
 }
 
-/// Fails if a file has cold data of an object that differs from its hash. An export would give those bytes a new hash.
+/// Checks a file that still has cold data of its object, because an export would give wrong bytes a new hash.
 pub(crate) async fn need_sound_source(subject: Subject<'_>, attr: &Attr) -> Result<(), TierError> {
     if attr.cold_bytes == 0 {
         return Ok(());
@@ -58,7 +58,9 @@ pub(crate) async fn need_sound_source(subject: Subject<'_>, attr: &Attr) -> Resu
     let Some(expected) = expected(subject, attr).await? else { return Ok(()) };
     let Some(last) = last_cold_part(subject, ByteRange::new(0, attr.size), &expected).await? else { return Ok(()) };
     let check = Check::new(subject, expected, &last);
-    if check.is_damaged().await? { Err(check.error().await) } else { Ok(()) }
+    let (attr, extents) = subject.look(ByteRange::new(0, 1)).await?;
+    let known = OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?);
+    check.file(None, &PieceHashes::new(), &known).await.map(drop)
 }
 
 /// Returns the last part that a recall of `range` would fetch from the `expected` object.
@@ -213,6 +215,9 @@ impl<'a> Check<'a> {
         }
         if expected.damaged {
             known.exchanged(&expect(*subject, &Expected { damaged, ..expected.clone() }).await?, None);
+        } else if checked == Checked::Discarded {
+            let object = &self.object.key;
+            tracing::warn!(?object, "wrong bytes were read from an object that is sound now; they are fetched again");
         }
         Ok(checked)
     }

@@ -277,6 +277,27 @@ async fn unchecked_data_is_neither_shared_nor_exported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_bytes_of_a_partial_read_are_not_exported_after_a_repair() {
+    let size = 9_000_000;
+    let world = World::new(&[size]).await;
+    for (name_of_copy, fails_first) in [("failed", true), ("repaired", false)] {
+        let dir = world.import(name_of_copy, "out/", false).await;
+        let ino = world.attr(dir, size).await.ino;
+        world.flip(size, 100);
+        assert_eq!(world.recall(ino, Some(ByteRange::new(0, 1 << 20))).await.state, TaskState::Done);
+        if fails_first {
+            assert_damaged(&world.export(dir, name_of_copy).await);
+            assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64);
+        }
+        world.flip(size, 100);
+        assert_eq!(world.export(dir, name_of_copy).await.state, TaskState::Done);
+        assert!(std::fs::read(world.cold.join(name_of_copy).join(name(size))).unwrap() == content(size));
+        assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+        world.assert_hot_and_right(dir, size).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hot_copy_that_was_not_checked_is_not_shared() {
     let size = 300_000;
     let world = World::new(&[size]).await;
