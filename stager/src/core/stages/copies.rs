@@ -56,7 +56,7 @@ pub struct CopyRecord {
 pub enum CloneState {
     /// It does not exist yet.
     Wanted,
-    /// It exists.
+    /// It exists. That of a skipped copy may exist.
     Made,
     /// It is no longer needed, and has been removed.
     Removed,
@@ -387,7 +387,11 @@ impl Reconciler<'_> {
             let output = &self.record.outputs[index];
             if output.is_spent_copy() && output.has_clone() {
                 self.want(Slot::RemoveClone(index as u32));
-            } else if output.copy.is_some() && output.state == OutputState::Selected {
+            }
+        }
+        for index in 0..self.record.outputs.len() {
+            let output = &self.record.outputs[index];
+            if output.copy.is_some() && output.state == OutputState::Selected {
                 self.want_export(index);
             }
         }
@@ -397,7 +401,10 @@ impl Reconciler<'_> {
     pub(in crate::core) fn want_export(&mut self, index: usize) {
         let output = &self.record.outputs[index];
         if output.copy.as_ref().is_some_and(|copy| copy.clone != CloneState::Made) {
-            return self.want(Slot::Clone(index as u32));
+            if !self.awaits_space() {
+                self.want(Slot::Clone(index as u32));
+            }
+            return;
         }
         let goes_first = |other: &OutputRecord| {
             other.state == OutputState::Selected && other.serial() < output.serial() && overlap(&other.uri, &output.uri)
@@ -405,6 +412,15 @@ impl Reconciler<'_> {
         if !output.is_unconfirmed() && !self.record.outputs.iter().any(goes_first) {
             self.want(Slot::Export(index as u32));
         }
+    }
+
+    /// Whether an attempt has ended, and a clone that it has no use for still takes quota that its last ones may need.
+    fn awaits_space(&self) -> bool {
+        let frees_space = |(slot, _): &(Slot, u64)| match slot {
+            Slot::Clone(index) => self.record.outputs.get(*index as usize).is_some_and(OutputRecord::is_unconfirmed),
+            slot => matches!(slot, Slot::RemoveClone(_)),
+        };
+        self.record.stage > Stage::Running && self.live.running(&self.record.key).iter().any(frees_space)
     }
 
     /// Each line with `every=` has one periodic copy at a time. The next is taken when that one is over.
