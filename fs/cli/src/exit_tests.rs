@@ -16,6 +16,12 @@ fn of(error: impl std::error::Error + Send + Sync + 'static) -> u8 {
 }
 
 #[test]
+fn an_error_about_the_root_of_a_task_has_no_path() {
+    let text = |path: &str| TierError::Filesystem { path: path.into(), errno: Errno::NoSpace }.to_string();
+    assert_eq!([text(""), text("a/b")], [Errno::NoSpace.to_string(), format!("a/b: {}", Errno::NoSpace)]);
+}
+
+#[test]
 fn every_class_of_failure_has_its_documented_code() {
     let url = || "s3://b/k".to_owned();
     let path = || "/data".to_owned();

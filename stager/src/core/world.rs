@@ -211,9 +211,18 @@ impl World {
 
     /// Does that for one second.
     pub fn round(&mut self) {
+        self.round_without(|_| false);
+    }
+
+    /// Does that for `seconds`, but leaves the clones in flight.
+    pub fn pass_without_clones(&mut self, seconds: u32) {
+        (0..seconds).for_each(|_| self.round_without(|slot| matches!(slot, Slot::Clone(_))));
+    }
+
+    fn round_without(&mut self, stays: impl Fn(Slot) -> bool) {
         self.list();
-        while !self.pending.is_empty() {
-            self.perform(0, AfterEffect::Answered);
+        while let Some(at) = self.pending.iter().position(|(id, _)| !stays(id.slot)) {
+            self.perform(at, AfterEffect::Answered);
         }
         while !self.tier.pending.is_empty() {
             self.perform_for_dataset(0, AfterEffect::Answered);

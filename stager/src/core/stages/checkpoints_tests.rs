@@ -1,7 +1,7 @@
 use forebay_wire::stager::{JobPhase, OutRequest};
 
 use crate::core::world::{AfterEffect, World};
-use crate::core::{Input, Priorities, Slot, SlurmState};
+use crate::core::{Input, Priorities, SlurmState};
 
 const PLACE: &str = "s3://b/run/";
 
@@ -59,23 +59,12 @@ fn a_periodic_clone_of_a_job_that_was_just_killed_is_not_published() {
 fn a_periodic_clone_that_the_jobs_end_overtakes_is_removed_before_the_last_one_is_made() {
     for then in [AfterEffect::Answered, AfterEffect::Lost] {
         let mut world = running("every=60s");
-        // Lets time pass, but leaves the clones in flight.
-        let pass_without_clones = |world: &mut World, seconds| {
-            for _ in 0..seconds {
-                world.now += 1_000;
-                world.input(Input::Tick);
-                world.list();
-                while let Some(at) = world.pending.iter().position(|(id, _)| !matches!(id.slot, Slot::Clone(_))) {
-                    world.perform(at, AfterEffect::Answered);
-                }
-            }
-        };
-        pass_without_clones(&mut world, 62);
+        world.pass_without_clones(62);
         world.end(7, SlurmState::Completed);
-        pass_without_clones(&mut world, 10);
+        world.pass_without_clones(10);
         assert_eq!(world.pending.len(), 1, "{then:?}");
         world.perform(0, then);
-        pass_without_clones(&mut world, 10);
+        world.pass_without_clones(10);
         assert_eq!((world.pending.len(), world.clones.len()), (1, 0), "{then:?}");
         pass(&mut world, 5);
         assert_eq!((generations(&world), world.phase(7), world.clones.len()), (1, JobPhase::Done, 0), "{then:?}");

@@ -95,8 +95,7 @@ impl Reconciler<'_> {
             copy.confirmation = Confirmation::ByCaller;
             self.live.callers.insert((key, copy.serial), 0);
         } else {
-            // The clone may exist without a reply that says so: the job's end makes one obsolete, and a restart loses it.
-            copy.clone = CloneState::Made;
+            output.assume_clone();
             (output.state, output.problem) = (OutputState::Skipped, None);
         }
     }

@@ -5,6 +5,7 @@
 //! others. Outputs to the same place are exported in the order in which they were taken.
 
 use forebay_directive::{Conflict, Output, Scratch, ScratchPath, Uri, ValueError, When};
+use forebay_wire::node::FaultClass;
 use forebay_wire::stager::{OutRequest, OutputStatus, Problem, Refusal};
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +57,7 @@ pub struct CopyRecord {
 pub enum CloneState {
     /// It does not exist yet.
     Wanted,
-    /// It exists. That of a skipped copy may exist.
+    /// It exists. That of a spent copy may exist.
     Made,
     /// It is no longer needed, and has been removed.
     Removed,
@@ -114,6 +115,14 @@ impl OutputRecord {
 
     pub(super) fn has_clone(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.clone == CloneState::Made)
+    }
+
+    /// Has the clone of a spent copy removed, which may exist although no reply has said so. A reply can time out, be
+    /// lost in a restart, or be made obsolete by a cancel or by the job's end.
+    pub(super) fn assume_clone(&mut self) {
+        if let Some(copy) = &mut self.copy {
+            copy.clone = CloneState::Made;
+        }
     }
 
     /// Orders the outputs by when their files were taken.
@@ -381,6 +390,7 @@ impl Reconciler<'_> {
             if self.record.outputs[index].state == OutputState::Selected {
                 self.confirm(index);
             }
+            self.skip_if_cancelled(index);
             self.copy_if_due(index);
         }
         for index in 0..self.record.outputs.len() {
@@ -394,6 +404,19 @@ impl Reconciler<'_> {
             if output.copy.is_some() && output.state == OutputState::Selected {
                 self.want_export(index);
             }
+        }
+    }
+
+    /// `forebay job cancel` parks every transfer, but no retry resumes a periodic copy.
+    fn skip_if_cancelled(&mut self, index: usize) {
+        let output = &mut self.record.outputs[index];
+        // The reply to a clone in flight drives the record again.
+        if output.is_periodic_copy()
+            && output.state == OutputState::Parked
+            && !self.live.runs(&self.record.key, Slot::Clone(index as u32))
+        {
+            output.assume_clone();
+            (output.state, output.problem) = (OutputState::Skipped, None);
         }
     }
 
@@ -486,6 +509,9 @@ impl Reconciler<'_> {
         copy.confirmation = Confirmation::Stored;
         let may_skip = self.may_skip_generation(index as usize, &problem);
         let output = &mut self.record.outputs[index as usize];
+        if output.is_periodic_copy() && problem.class != FaultClass::User {
+            output.assume_clone();
+        }
         (output.state, output.problem) = match output.is_periodic_copy() && problem.code == NO_PATH {
             // The job has not written its first checkpoint yet.
             true => (OutputState::Skipped, None),

@@ -1,7 +1,7 @@
 use forebay_wire::stager::JobPhase;
 
 use super::*;
-use crate::core::world::{AfterEffect, SCRIPT, World};
+use crate::core::world::{AfterEffect, SCRIPT, World, infra};
 use crate::core::{Input, SlurmState, user_problem};
 
 const JOB: u32 = 7;
@@ -76,6 +76,46 @@ fn every_repeats_a_copy_once_there_are_files_and_ends_with_the_job() {
     world.settle();
     assert_eq!((world.copied.len(), world.exported.len(), world.clones.len()), (4, 1, 0));
     assert!(matches!(world.phase(JOB), JobPhase::Done | JobPhase::Closed));
+}
+
+/// Lets time pass until the clone of a periodic copy is in flight.
+fn with_periodic_clone_in_flight() -> World {
+    let mut world = running("#FOREBAY scratch\n#FOREBAY out work:ckpt/ s3://b/ckpt/ every=2m\n");
+    world.pass_without_clones(125);
+    assert_eq!(world.pending.len(), 1);
+    world
+}
+
+#[test]
+fn a_periodic_clone_that_a_cancel_overtakes_is_removed() {
+    for then in [AfterEffect::Answered, AfterEffect::Lost] {
+        let mut world = with_periodic_clone_in_flight();
+        world.end(JOB, SlurmState::Completed);
+        world.pass_without_clones(10);
+        world.input(Input::Cancel(world.core.find(JOB).unwrap().key.clone()));
+        world.pass_without_clones(10);
+        world.perform(0, then);
+        world.settle();
+        assert_eq!((world.phase(JOB), world.copied.len(), world.clones.len()), (JobPhase::Parked, 0, 0), "{then:?}");
+    }
+}
+
+#[test]
+fn a_periodic_clone_that_was_made_although_each_try_failed_is_removed() {
+    let mut world = with_periodic_clone_in_flight();
+    for _ in 0..1_000 {
+        if !world.pending.is_empty() {
+            world.perform(0, AfterEffect::Again);
+            let (id, _) = world.pending.remove(0);
+            world.input(Input::Failed(id, infra()));
+        }
+        world.pass_without_clones(10);
+    }
+    assert!(world.core.find(JOB).unwrap().outputs[1].serial() > 1 && world.clones.len() <= 1, "{:?}", world.clones);
+    world.settle();
+    world.end(JOB, SlurmState::Completed);
+    world.settle();
+    assert_eq!((world.copied.is_empty(), world.clones.len()), (false, 0));
 }
 
 #[test]

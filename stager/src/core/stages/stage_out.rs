@@ -126,11 +126,6 @@ impl Reconciler<'_> {
         for output in self.record.outputs.iter_mut().filter(|output| output.state == OutputState::Nothing) {
             output.state = OutputState::Dropped;
         }
-        // `forebay job cancel` parks every transfer, but no retry resumes a periodic copy.
-        for copy in self.record.outputs.iter_mut().filter(|it| it.is_periodic_copy() && it.state == OutputState::Parked)
-        {
-            (copy.state, copy.problem) = (OutputState::Skipped, None);
-        }
         for index in 0..self.record.outputs.len() {
             if self.record.outputs[index].state == OutputState::Selected {
                 self.want_export(index);
