@@ -205,6 +205,24 @@ fn assert_snapshot_flushes_old_client(at: &Mounted) {
     assert_eq!(at.run(1, "cat ../.snapshots/mixed/alice/unsynced/f unsynced/f").unwrap(), "beforelater.");
 }
 
+/// Recalls a part of a file that has a hash, and then the rest. The log entry that new hosts use for that needs level 4.
+fn assert_new_hosts_recall_a_range(at: &Mounted) {
+    let (name, cold, data) = (at.cluster.filesystem(), paths::COLD, format!("{}/exported", paths::SHARED));
+    ask(at, &format!("fs tier attach {name} cold file://{cold}"));
+    at.run(1, &format!("mkdir exported; head -c 40M /dev/urandom | tee {data} >exported/f; sync exported/f")).unwrap();
+    ask(at, &format!("fs export {name} /alice/exported file://{cold}/out/"));
+    ask(at, &format!("fs import {name} file://{cold}/out/ /imported"));
+    let cold_bytes = || ask(at, &format!("fs show {name}"))["cold_bytes"].as_u64().unwrap();
+    let root = |script: String| at.client(1).shell(&User::root(), &script).unwrap();
+    root(format!("cmp -n 4096 /mnt/forebay/imported/f {data}"));
+    let is_partly_hot = || Ok(if cold_bytes() < 40 << 20 { Seen::Yes(()) } else { Seen::NotYet("all cold".into()) });
+    wait::until_every(POLL, "the read has recalled a range", SOON, is_partly_hot).unwrap();
+    assert!(cold_bytes() > 0);
+    ask(at, &format!("fs recall {name} /imported"));
+    assert_eq!(cold_bytes(), 0);
+    root(format!("cmp /mnt/forebay/imported/f {data}"));
+}
+
 /// Creates a cluster and mounts it on two compute nodes, all with the old programs.
 fn old_cluster(release: Release) -> (Mounted, Slurm) {
     let programs = built_release(release.name);
@@ -266,6 +284,7 @@ fn upgrade_from(release: Release) {
     assert_finish_changes_nothing(&at, release, "s4");
     roll(&mut at, &load, &HOSTS[3..], Build::New);
     wait_hosts(&at, release, 4);
+    assert_new_hosts_recall_a_range(&at);
 
     roll_back(&mut at, &load, release);
     roll(&mut at, &load, &HOSTS, Build::New);
