@@ -332,6 +332,52 @@ assert not failures, (len(failures), failures[:5])
     );
 }
 
+/// A thread applies the reply to its `stat` when it runs again. A reply from between a truncation and an append must not
+/// shrink the file then, although the kernel's size was too large for the mount's notification to change it.
+#[test]
+fn long_late_stat_reply_does_not_hide_a_remote_append() {
+    race(
+        r#"
+import mmap
+board, file = (os.open(path, os.O_CREAT | os.O_RDWR) for path in ("/run/lab/shared/board", "file"))
+os.ftruncate(board, 4096)
+steps, end, ROUNDS = memoryview(mmap.mmap(board, 4096)).cast("q"), time.time() + 120, 60
+def reach(step):
+    while steps[0] < step and time.time() < end: time.sleep(0.001)
+    assert steps[0] >= step
+together()
+if rank == 0:
+    # One process keeps a processor busy, on which the others seldom run.
+    os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+    for _ in range(12):
+        if os.fork() == 0:
+            os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+            while steps[0] < 4 * ROUNDS and time.time() < end: os.fstat(file)
+            os._exit(0)
+    while steps[0] < 4 * ROUNDS and time.time() < end: pass
+elif rank == 1:
+    short = []
+    for n in range(2 * ROUNDS):
+        reach(2 * n + 1)
+        if (size := len(os.pread(file, 1 << 20, 0))) != steps[1]: short.append((n, size, steps[1]))
+        steps[0] += 1
+    assert not short, short
+elif rank == 2:
+    for n in range(2 * ROUNDS):
+        reach(2 * n)
+        if n % 2 == 0: os.pwrite(file, b"x" * 3000, 0)
+        else:
+            os.ftruncate(file, 100)
+            # Some calls are to start before the append, and some after it.
+            time.sleep(random.random() * 0.02)
+            os.pwrite(file, b"x" * 100, 100)
+            time.sleep(random.random() * 0.05)
+        steps[1] = 200 if n % 2 else 3000
+        steps[0] += 1
+"#,
+    );
+}
+
 /// A page can be dropped and read again after the kernel has modified it but before it sends the write. The writer must
 /// still read its own data.
 #[test]

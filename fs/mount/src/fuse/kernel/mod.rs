@@ -50,7 +50,7 @@ use dir_parents::DirParents;
 use locked::Locked;
 use pages::{INVALIDATION_TIMEOUT, Pages};
 use quiet::{QuietDirs, is_old};
-use sizes::Sizes;
+use sizes::{Sizes, announce};
 
 /// Attribute timeout while the client has changes that it has not yet sent to the shard.
 const UNREPORTED_ATTR_TIMEOUT: Duration = Duration::from_secs(1);
@@ -375,10 +375,7 @@ impl Kernel {
             self.pages.until_invalidated(ino).await;
             let is_sure = !is_early && (attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_delegated_file(ino));
             if let (false, Some(notifier)) = (is_sure, self.notifier.get()) {
-                let notifier = notifier.clone();
-                log_notify_error(
-                    size.tell(move |size| async move { notifier.grow(convert::node(ino), size).await }).await,
-                );
+                log_notify_error(size.tell(|notice| announce(notifier.clone(), ino, notice)).await);
             }
             if reads {
                 self.shorten(&attr).await;
@@ -451,8 +448,7 @@ impl Kernel {
             log_notify_error(notifier.grow(node, end).await);
         } else if let Ok(attr) = self.fs.getattr(ino).await {
             self.sizes.record_sent(&attr);
-            let notifier = notifier.clone();
-            log_notify_error(size.tell(move |size| async move { notifier.grow(node, size).await }).await);
+            log_notify_error(size.tell(|notice| announce(notifier.clone(), ino, notice)).await);
         }
         log_notify_error(notifier.inval_attributes(node).await);
         self.written(ino);

@@ -17,9 +17,11 @@ use std::time::{Duration, Instant};
 
 use forebay_cache::ByInode;
 use forebay_fuse::Errno;
+use forebay_fuse::session::Notifier;
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
+use crate::fuse::convert;
 use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
 use crate::fuse::kernel::lock;
 
@@ -33,6 +35,15 @@ struct Newest {
     watchers: usize,
     version: u64,
     size: u64,
+    truncations: u32,
+}
+
+/// What a notification tells the kernel.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::fuse) struct Notice {
+    pub size: u64,
+    /// Whether the kernel may have a larger size, from before a truncation.
+    pub may_be_longer: bool,
 }
 
 /// What is known about the size that the kernel has for each file.
@@ -68,7 +79,7 @@ impl Sizes {
         if let Some(newest) = lock(&self.watched).get_mut(&attr.ino).filter(|newest| newest.version <= attr.version) {
             // Within a version a file only grows, through buffered writes.
             let least = if newest.version == attr.version { newest.size } else { 0 };
-            (newest.version, newest.size) = (attr.version, attr.size.max(least));
+            (newest.version, newest.size, newest.truncations) = (attr.version, attr.size.max(least), attr.truncations);
         }
         lock(&self.least).entry(attr.ino).and_modify(|least| *least = attr.size.min(*least));
     }
@@ -114,9 +125,13 @@ impl Sizes {
 
     /// Whether the kernel is known to have no size from before the last truncation counted in `attr`.
     pub fn is_short_enough(&self, attr: &Attr) -> bool {
-        match self.shortened.lock(attr.ino).get(&attr.ino) {
-            Some(followed) => *followed == attr.truncations && !self.unsteady.lock(attr.ino).contains_key(&attr.ino),
-            None => attr.truncations == 0,
+        self.has_followed(attr.ino, attr.truncations)
+    }
+
+    fn has_followed(&self, ino: InodeId, truncations: u32) -> bool {
+        match self.shortened.lock(ino).get(&ino) {
+            Some(followed) => *followed == truncations && !self.unsteady.lock(ino).contains_key(&ino),
+            None => truncations == 0,
         }
     }
 
@@ -173,14 +188,14 @@ fn remember_in_part<T>(table: &ByInode<Mutex<FxHashMap<InodeId, T>>>, ino: Inode
 
 impl Watch<'_> {
     /// Sends the newest size with `notification`. Once started, the notification continues even if the future is dropped.
-    pub async fn tell<F>(self, notification: impl FnOnce(u64) -> F) -> Result<(), Errno>
+    pub async fn tell<F>(self, notification: impl FnOnce(Notice) -> F) -> Result<(), Errno>
     where
         F: Future<Output = Result<(), Errno>> + Send + 'static,
     {
         let Self(sizes, ino) = self;
         let inflight_ranges = sizes.begin_notice(ino);
-        let Newest { version, size, .. } = lock(&sizes.watched)[&ino];
-        let notification = notification(size);
+        let Newest { version, size, truncations, .. } = lock(&sizes.watched)[&ino];
+        let notification = notification(Notice { size, may_be_longer: !sizes.has_followed(ino, truncations) });
         let sent = tokio::spawn(async move {
             let _under_way = inflight_ranges;
             notification.await
@@ -192,6 +207,15 @@ impl Watch<'_> {
         lock(&sizes.least).entry(ino).and_modify(|least| *least = size.min(watched[&ino].size));
         Ok(())
     }
+}
+
+/// Gives the kernel at least the size in `notice`, and makes it discard older replies that could shrink the file again.
+pub(super) async fn announce(notifier: Notifier, ino: InodeId, notice: Notice) -> Result<(), Errno> {
+    // A notification that extends the file discards them itself.
+    if notice.may_be_longer {
+        notifier.inval_attributes(convert::node(ino)).await?;
+    }
+    notifier.grow(convert::node(ino), notice.size).await
 }
 
 impl Drop for Watch<'_> {

@@ -12,8 +12,8 @@ async fn notification_has_newest_size_and_counts_only_if_delivered() {
         let watch = sizes.watch(newer.ino);
         sizes.record_sent(&newer);
         sizes.record_sent(&attr());
-        let notification = |size| {
-            assert_eq!(size, 7);
+        let notification = |notice| {
+            assert_eq!(notice, Notice { size: 7, may_be_longer: false });
             ready(outcome)
         };
         assert_eq!(watch.tell(notification).await, outcome);
@@ -49,6 +49,22 @@ fn size_is_probed_again_until_local_changes_settle() {
     assert!(!sizes.is_short_enough(&attr));
     sizes.shortened(&attr, Instant::now() + hour);
     assert!(sizes.is_short_enough(&attr));
+}
+
+#[tokio::test]
+async fn kernel_may_be_longer_until_it_has_followed_the_newest_truncation() {
+    let (sizes, cut) = (Sizes::default(), Attr { version: 2, truncations: 1, ..attr() });
+    for expected in [true, false] {
+        let watch = sizes.watch(cut.ino);
+        sizes.record_sent(&cut);
+        sizes.record_sent(&attr());
+        let notification = |notice: Notice| {
+            assert_eq!(notice.may_be_longer, expected);
+            ready(Ok(()))
+        };
+        watch.tell(notification).await.unwrap();
+        sizes.shortened(&cut, Instant::now());
+    }
 }
 
 #[test]
