@@ -44,7 +44,8 @@ pub use data::read_around_data::ReadAroundData;
 pub use data::read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex, ReadCacheLookup};
 pub use delegation::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, ServerFallback};
 pub use leases::cache::{
-    AttemptTracker, EntrySource, EvictionCandidate, Generations, LeaseCache, Listing, Target, Ticket, claims,
+    AttemptTracker, DropNumber, EntrySource, EvictionCandidate, Generations, LeaseCache, Listing, Target, Ticket,
+    claims,
 };
 pub use leases::locks::{HeldLocks, LockNumbers};
 pub use leases::lookup_hints::LookupHints;

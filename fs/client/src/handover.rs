@@ -121,6 +121,7 @@ impl Filesystem {
             let core = leases.lock();
             all.extend(core.of_shard(shard).chain(core.exclusive(shard).into_iter().map(|(ino, _)| ino)));
         }
+        all.extend(leases.lock().dropped());
         let all = all.into_iter().filter(|ino| leased_inode(*ino) == *ino).map(|ino| leases.parts.home(ino));
         all.collect::<BTreeSet<_>>().into_iter().collect()
     }

@@ -23,8 +23,8 @@ use forebay_cache::{EntrySource, Generations, LeaseCache, Listing, LookupHints, 
 use forebay_types::{Attr, Cred, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::leased_inode;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp};
+use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
-use futures::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -46,6 +46,8 @@ const POLL_SLACK: Duration = Duration::from_millis(1_000);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 /// Number of leases released concurrently. Each may have to wait for a kernel invalidation.
 const AT_ONCE: usize = 256;
+/// When more leases than this were dropped without an invalidation, their inodes are invalidated in the background.
+const MAX_DROPPED: usize = 8192;
 
 /// A cache above this client that needs invalidation callbacks: the kernel, for a mount.
 pub trait InvalidationListener: Send + Sync {
@@ -80,7 +82,7 @@ pub(crate) struct Leases {
     most: usize,
     /// Whether lookups slow down while there are far more.
     is_limit_enforced: AtomicBool,
-    /// Signals that there are more than `most` leases.
+    /// Signals that there are more than `most` leases, or more than [`MAX_DROPPED`] dropped ones.
     crowded: Notify,
     /// Signals that revoked leases were released.
     given: Notify,
@@ -172,11 +174,11 @@ impl Leases {
         lock.lock_owned().await
     }
 
-    /// Completes a registration with the exclusive leases in `kept`. Returns false if shared leases remain, which must
-    /// be released first.
+    /// Completes a registration with the exclusive leases in `kept`. Returns false if other inodes remain cached, which
+    /// [`Self::release_shared`] must invalidate first.
     pub fn registered(&self, shard: ShardId, number: u64, kept: &[InodeId], valid_until: u64) -> bool {
         let mut core = self.lock();
-        if !core.shared(shard).is_empty() {
+        if !core.unclaimed(shard).is_empty() {
             return false;
         }
         core.registered(shard, number, kept, valid_until);
@@ -201,9 +203,9 @@ impl Leases {
         expiry
     }
 
-    /// Releases and invalidates all shared leases of a shard.
+    /// Releases and invalidates all shared leases of a shard, also those that were dropped without an invalidation.
     pub async fn release_shared(&self, shard: ShardId) {
-        let mut shared = self.lock().shared(shard);
+        let mut shared = self.lock().unclaimed(shard);
         if let Some(inherited) = self.inherited().get_mut(&shard) {
             shared.append(&mut inherited.cached);
         }
@@ -224,7 +226,7 @@ impl Leases {
         for ino in &answer.stale {
             core.invalidate(*ino);
         }
-        if core.len() > self.most {
+        if core.len() > self.most || core.dropped_count() > MAX_DROPPED {
             self.crowded.notify_one();
         }
         if let MetaCall::Read { op: ReadOp::GetAttr { .. } | ReadOp::Lookup { .. }, .. } = call
@@ -310,7 +312,14 @@ impl Leases {
     pub fn forget(&self, ino: InodeId) -> impl Future<Output = ()> {
         // It caches nothing under a permissions lease.
         let listener = self.listener.get().filter(|_| leased_inode(ino) == ino);
-        OptionFuture::from(listener.map(|listener| listener.forget(self.parts.home(ino)))).map(drop)
+        let forgotten = OptionFuture::from(listener.map(|listener| listener.forget(self.parts.home(ino))));
+        async move {
+            let last_drop = self.lock().last_drop(ino);
+            forgotten.await;
+            if let Some(number) = last_drop {
+                self.lock().invalidated_above(ino, number);
+            }
+        }
     }
 
     /// Marks an entry as being changed by this client, until the guard receives the result or is dropped.

@@ -9,6 +9,7 @@
 //! arrives. If two changes of an entry overlap, neither result is cached. Nor is the result cached unless the directory
 //! was leased throughout, because the reply may be late and another client may have changed the entry since.
 
+mod dropped;
 mod eviction;
 mod generations;
 mod listings;
@@ -25,6 +26,8 @@ use forebay_wire::lease::permissions_of;
 use forebay_wire::meta::{Grant, LeaseReclaim, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
+pub use dropped::DropNumber;
+use dropped::Dropped;
 pub use eviction::EvictionCandidate;
 pub use generations::Generations;
 use listings::Bounded;
@@ -114,6 +117,7 @@ pub struct LeaseCache {
     cached_leases: FxHashMap<InodeId, CachedLease>,
     /// Whatever changes or drops the attributes in `cached_leases`, or shortens a lease, must raise these.
     generations: Arc<Generations>,
+    dropped: Dropped,
     /// Range leases. A reclaimed one has no bytes, and stays until it is revoked.
     ranges: FxHashMap<InodeId, RangeSet>,
     /// Directories cached under a short TTL instead of a lease.
@@ -283,6 +287,7 @@ impl LeaseCache {
             }
             None if granted => {
                 self.short_ttl.remove(&attr.ino);
+                self.dropped.remove(attr.ino);
                 self.cached_leases.insert(attr.ino, CachedLease { mode, attr: *attr, granted_by: ticket.number });
             }
             None => {}
@@ -437,7 +442,9 @@ impl LeaseCache {
         match (keep, self.cached_leases.get_mut(&ino)) {
             (Some(keep), Some(cached_lease)) => cached_lease.mode = cached_lease.mode.min(keep),
             _ => {
-                self.cached_leases.remove(&ino);
+                if self.cached_leases.remove(&ino).is_some() {
+                    self.dropped.insert(ino);
+                }
                 self.names.remove_directory(ino);
                 self.listings.remove(ino);
                 self.link_targets.remove(ino);

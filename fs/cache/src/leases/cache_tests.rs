@@ -53,6 +53,38 @@ fn learn(cache: &mut LeaseCache, n: u64, version: u64) {
 }
 
 #[test]
+fn a_dropped_lease_is_unclaimed_until_an_invalidation_that_began_after_the_drop_has_ended() {
+    let drops: [fn(&mut LeaseCache, InodeId); 3] = [
+        |cache, ino| cache.invalidate(ino),
+        |cache, _| cache.invalidate_directories(),
+        |cache, ino| assert!(!cache.begin_write_back(ino, None, false, 1)),
+    ];
+    for drop_lease in drops {
+        let (mut cache, ino) = (good(), attr(1, 1).ino);
+        let numbers = [1, 2].map(|version| {
+            learn(&mut cache, 1, version);
+            assert_eq!((cache.unclaimed(SHARD), cache.dropped_count()), (vec![ino], 0));
+            drop_lease(&mut cache, ino);
+            cache.last_drop(ino).unwrap()
+        });
+        cache.invalidated_above(ino, numbers[0]);
+        assert_eq!((cache.len(), cache.unclaimed(SHARD), cache.unclaimed(ShardId(1))), (0, vec![ino], vec![]));
+        cache.invalidated_above(ino, numbers[1]);
+        assert_eq!((cache.unclaimed(SHARD), cache.dropped_count()), (vec![], 0));
+    }
+}
+
+#[test]
+fn a_dropped_lease_is_claimed_while_its_data_is_flushed() {
+    let (mut cache, file) = (good(), attr(1, 1));
+    let ticket = cache.begin(SHARD, 0);
+    assert!(cache.learn_as(ticket, 7, &file, LeaseMode::Exclusive) && cache.begin_write_back(file.ino, None, false, 1));
+    assert_eq!((cache.unclaimed(SHARD), cache.exclusive(SHARD)), (vec![], vec![(file.ino, 1)]));
+    cache.end_write_back(file.ino);
+    assert_eq!((cache.unclaimed(SHARD), cache.exclusive(SHARD)), (vec![file.ino], vec![]));
+}
+
+#[test]
 fn grant_is_cached_until_the_lease_expires() {
     let mut cache = good();
     learn(&mut cache, 1, 3);

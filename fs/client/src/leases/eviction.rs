@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use forebay_cache::EvictionCandidate;
 use forebay_net::call_lease;
-use forebay_types::ShardId;
+use forebay_types::{InodeId, ShardId};
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
+use futures::StreamExt;
 use futures::future::join_all;
 
 use super::keeper::LeaseKeeper;
-use super::{Leases, POLL_PAUSE, POLL_SLACK};
+use super::{AT_ONCE, Leases, MAX_DROPPED, POLL_PAUSE, POLL_SLACK};
 
 /// Eviction scans all leases, so it takes 1/`PART` of them at a time.
 const PART: usize = 16;
@@ -65,6 +66,14 @@ impl Leases {
         }
     }
 
+    /// Invalidates the inodes of dropped leases if there are too many. No revocation comes for those that were removed.
+    async fn limit_dropped(&self) {
+        if self.lock().dropped_count() > MAX_DROPPED {
+            let dropped: Vec<InodeId> = self.lock().dropped().collect();
+            futures::stream::iter(dropped).for_each_concurrent(AT_ONCE, |ino| self.forget(ino)).await;
+        }
+    }
+
     /// Whether the lease limit allows this prefetch.
     pub fn has_lease_capacity(&self, ahead: AttrPrefetch) -> bool {
         ahead.fits(self.lock().len(), self.most)
@@ -76,6 +85,7 @@ impl LeaseKeeper {
     pub async fn run_lease_eviction(self) {
         let leases = &self.shards.leases;
         loop {
+            leases.limit_dropped().await;
             if leases.lock().len() <= leases.most {
                 leases.crowded.notified().await;
                 continue;
