@@ -478,6 +478,10 @@ impl LeaseCache {
             }
         }
         self.release_for(ino, keep, revocation);
+        if keep.is_none() {
+            // The cache above also has data that was written under a range lease or a delegation.
+            self.dropped.insert(ino);
+        }
         let in_flight = self.written_back.get_mut(&ino);
         in_flight.map(|in_flight| in_flight.awaited_by += 1).is_some()
     }

@@ -32,6 +32,16 @@ fn reclaimed(cache: &LeaseCache) -> Vec<(InodeId, bool)> {
 }
 
 #[test]
+fn revoked_range_lease_is_unclaimed_from_its_flush_until_its_invalidation() {
+    let mut cache = holding();
+    assert!(cache.begin_write_back(file(), None, false, 1) && cache.unclaimed(SHARD).is_empty());
+    cache.end_write_back(file());
+    assert_eq!((reclaimed(&cache), cache.unclaimed(SHARD)), (vec![], vec![file()]));
+    cache.invalidated_above(file(), cache.last_drop(file()).unwrap());
+    assert_eq!(cache.unclaimed(SHARD), []);
+}
+
+#[test]
 fn range_lease_covers_only_its_bytes_and_time() {
     let cache = holding();
     assert!(cache.holds_range(file(), BYTES, 99) && !cache.holds_range(file(), BYTES, 100));
