@@ -293,10 +293,14 @@ fn failure(job: &str, command: &str, reason: String) -> SlurmError {
         "no longer pending",
         "Job is pending execution",
     ];
-    const DOWN: [&str; 11] = [
+    const DOWN: [&str; 15] = [
         "Unable to contact",
         "Connection refused",
         "Connection reset",
+        "endpoint is not connected",
+        "Broken pipe",
+        "No route to host",
+        "Network is unreachable",
         "timed out",
         "Communication",
         "Socket",

@@ -8,6 +8,9 @@ fn error_messages_are_classified() {
     assert!(matches!(kind("Job has already finished for job 2"), SlurmError::NotThere { .. }));
     assert!(matches!(kind("Unable to contact slurm controller (connect failure)"), SlurmError::Down { .. }));
     assert!(matches!(kind("Unexpected message received for job 7"), SlurmError::Down { .. }));
+    for lost in ["Transport endpoint is not connected", "Broken pipe", "No route to host", "Network is unreachable"] {
+        assert!(matches!(kind(&format!("slurm_load_jobs error: {lost}")), SlurmError::Down { .. }), "{lost}");
+    }
     assert!(matches!(kind("Access/permission denied"), SlurmError::Refused { .. }));
 }
 
