@@ -179,8 +179,8 @@ fn long_a_poll_of_50_000_queued_jobs_fits_in_300_mib() {
     // scontrol gives up if slurmctld takes long to answer, as on a busy machine, so each update is small.
     let fill = "for _ in $(seq 50); do
         id=$(sbatch --parsable --hold --array=0-999 --job-name=train-resnet50-sweep --wrap true)
-        for tasks in 0-249 250-499 500-749 750-998; do
-            update() { scontrol update \"jobid=${id}_[$tasks]\" comment=queued; }
+        for first in $(seq 0 111 888); do
+            update() { scontrol update \"jobid=${id}_[$first-$((first + 110))]\" comment=queued; }
             update || update
         done
     done";
