@@ -1,6 +1,7 @@
 //! Cache coherence between two nodes: applications on one see the other's changes, through the kernel's caches.
 
 mod failover;
+mod growth;
 mod snapshots;
 
 use std::sync::atomic::{AtomicU32, Ordering};

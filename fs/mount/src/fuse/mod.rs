@@ -65,7 +65,7 @@ struct Ops {
     /// that it drops and rereads meanwhile must include the write.
     writes: inflight_ranges::InflightRanges,
     recent_page_reads: recent_page_reads::RecentPageReads,
-    open_files: channel::open_files::OpenFiles,
+    open_files: Arc<channel::open_files::OpenFiles>,
     write_errors: write_errors::WriteErrors,
     completed: resent::Completed,
 }
@@ -77,7 +77,7 @@ impl Ops {
             kernel.limit_dentries(limits.dentries);
         }
         Self {
-            open_files: channel::open_files::OpenFiles::new(kernel.pages.page_bytes),
+            open_files: kernel.open_files.clone(),
             mapped: mapped::MappedFiles::new(kernel.pages.clone(), options),
             kernel,
             fs,

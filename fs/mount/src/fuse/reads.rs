@@ -1,5 +1,5 @@
-//! READ. Data for the [page cache](super::kernel::pages) is read under a lease, and a reply is short only if the kernel
-//! knows that the file ends there.
+//! READ. Data for the [page cache](super::kernel::pages) is read under a lease. A reply is short only if the kernel
+//! knows that the file ends there, and has no data beyond the kernel's size.
 
 use bytes::Bytes;
 use forebay_fuse::Context;
@@ -56,6 +56,9 @@ impl Ops {
                 self.writes.until_done(ino, 0..u64::MAX).await;
                 continue;
             }
+            if !attr.sealed {
+                self.lengthen(pages, ino, attr.size.min(range.end())).await?;
+            }
             let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
             if end_of(range, &pieces) < attr.size.min(range.end()) {
                 // The file was truncated. The shard's reply can show that before the revocation reaches this client.
@@ -79,7 +82,19 @@ impl Ops {
         if end_of(range, &pieces) < range.end() {
             self.kernel.shorten(&self.fs.getattr(ino).await?).await;
         }
+        if pieces.iter().any(|piece| !piece.is_empty()) {
+            self.lengthen(pages, ino, end_of(range, &pieces)).await?;
+        }
         Ok(pieces)
+    }
+
+    /// Makes sure that the kernel's size is at least `end`.
+    async fn lengthen(&self, pages: &InUse, ino: InodeId, end: u64) -> Outcome<()> {
+        if self.kernel.lengthen(ino, end).await? {
+            // A write may have seen the old size already, and wait for the last page to zero its rest.
+            pages.must_not_keep();
+        }
+        Ok(())
     }
 }
 

@@ -212,6 +212,7 @@ impl FuseSession {
             let is_direct = ops.appenders.has(ino, handle);
             let note = notes::keep_open(ino, number, OpenHandle { access, appends: is_direct, is_direct, by_copy });
             ops.open_files.replace_note((ino, handle), note);
+            ops.kernel.shared(ino, None);
         }
         if saved.has_unknown_pages {
             ops.kernel.unknown_pages.begin();

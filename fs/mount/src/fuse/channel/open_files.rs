@@ -135,6 +135,10 @@ impl OpenFiles {
         Some(std::mem::replace(&mut self.part(ino).files.get_mut(&ino)?.handles.get_mut(&handle.0)?.note, note))
     }
 
+    pub fn is_open(&self, ino: InodeId) -> bool {
+        self.part(ino).files.get(&ino).is_some_and(|file| !file.handles.is_empty())
+    }
+
     /// The file of a handle, if that is open. This searches the whole table.
     pub fn file_of(&self, handle: Handle) -> Option<InodeId> {
         let has_it = |(ino, file): (&InodeId, &OpenFile)| file.handles.contains_key(&handle.0).then_some(*ino);

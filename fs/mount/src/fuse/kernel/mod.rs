@@ -42,6 +42,7 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
 use crate::export_rule::admits_every_caller;
+use crate::fuse::channel::open_files::OpenFiles;
 use crate::fuse::inflight_ranges::InflightRanges;
 use crate::fuse::{Outcome, convert};
 use crate::takeover::notes::timeout_sent;
@@ -86,6 +87,7 @@ pub(super) struct Kernel {
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
+    pub open_files: Arc<OpenFiles>,
     /// The files that the kernel is about to extend too far.
     extending: InflightRanges,
     /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
@@ -117,9 +119,11 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Kernel {
     pub fn new(fs: Filesystem, runtime: Handle) -> Arc<Self> {
         let notifier = Arc::new(OnceLock::new());
+        let pages = Pages::new(notifier.clone(), runtime.clone());
         let this = Arc::new(Self {
             fs: fs.clone(),
-            pages: Pages::new(notifier.clone(), runtime.clone()),
+            open_files: Arc::new(OpenFiles::new(pages.page_bytes)),
+            pages,
             notifier,
             probe: OnceLock::new(),
             runtime,
@@ -160,7 +164,7 @@ impl Kernel {
         self.sizes.record_sent(attr);
         let life = self.attr_ttl(at, attr);
         if life.is_zero() && attr.kind == FileKind::Regular {
-            self.sizes.shared(attr.ino, attr.size);
+            self.shared(attr.ino, Some(attr.size));
         }
         timeout_sent(Some(convert::node(attr.ino)), life)
     }
@@ -454,9 +458,29 @@ impl Kernel {
         self.written(ino);
     }
 
+    /// See [`Sizes::shared`].
+    pub fn shared(&self, ino: InodeId, size: Option<u64>) {
+        self.sizes.shared(ino, size, |ino| self.open_files.is_open(ino));
+    }
+
+    /// Call before filling pages with data up to `end`. If the kernel's size may be smaller, sends it the file's size and
+    /// returns true.
+    pub async fn lengthen(&self, ino: InodeId, end: u64) -> Outcome<bool> {
+        let Some(notifier) = self.notifier.get().filter(|_| self.sizes.may_end_before(ino, end)) else {
+            return Ok(false);
+        };
+        let size = self.sizes.watch(ino);
+        self.sizes.record_sent(&Box::pin(self.fs.getattr(ino)).await?);
+        let told = Box::pin(size.tell(|notice| announce(notifier.clone(), ino, notice))).await;
+        log_notify_error(told);
+        Ok(told.is_ok())
+    }
+
     /// Makes the kernel drop a size from before the file's last truncation. Returns false if the caller must retry,
     /// because the kernel accepts no size while a local application is changing it.
     pub async fn shorten(&self, attr: &Attr) -> bool {
+        // A short reply to a READ shrinks the kernel's size too.
+        self.sizes.record_sent(attr);
         if self.sizes.is_short_enough(attr) {
             return true;
         }
@@ -559,7 +583,7 @@ impl Kernel {
 impl InvalidationListener for Kernel {
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()> {
         let pending_invalidation = self.pages.pending_invalidation(ino);
-        self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
+        self.shared(ino, self.fs.seen(ino).map(|attr| attr.size));
         Box::pin(async move {
             let _unlimited = crate::io_limit::LIMITS.invalidating(ino);
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.

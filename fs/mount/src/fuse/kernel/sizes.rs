@@ -9,6 +9,9 @@
 //! also triggers a notification if the kernel's size may be smaller. That includes during a local write, which extends
 //! the file in the kernel only when its thread runs again.
 //!
+//! A page fault or `splice` reads pages without a request for the size. The kernel zeroes whatever a page holds beyond its
+//! size, for example before a write further on. So a READ triggers a notification too, if its data may end beyond that size.
+//!
 //! No notification shrinks a file. After each truncation, before the kernel relies on its size, the mount checks that
 //! size once and forces GETATTRs until the kernel accepts a reply ([`Probe`](forebay_fuse::session::Probe)).
 
@@ -38,6 +41,14 @@ struct Newest {
     truncations: u32,
 }
 
+/// Lower bounds on the kernel's sizes.
+#[derive(Default)]
+struct LowerBounds {
+    sizes: FxHashMap<InodeId, u64>,
+    /// The number of files added since the closed ones were last removed.
+    added: usize,
+}
+
 /// What a notification tells the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::fuse) struct Notice {
@@ -55,7 +66,7 @@ pub(in crate::fuse) struct Sizes {
     /// kernel gets that wrong if it had missed another node's change when the append began.
     sure: Mutex<FxHashMap<InodeId, (u64, u64)>>,
     /// Lower bound on the kernel's size, for files that other nodes may have changed since it cached them.
-    least: Mutex<FxHashMap<InodeId, u64>>,
+    least: Mutex<LowerBounds>,
     /// Thread and end offset of each file's last write, which the kernel may not have completed. A file has one write
     /// at a time.
     writes: Mutex<FxHashMap<InodeId, (u32, u64)>>,
@@ -81,19 +92,34 @@ impl Sizes {
             let least = if newest.version == attr.version { newest.size } else { 0 };
             (newest.version, newest.size, newest.truncations) = (attr.version, attr.size.max(least), attr.truncations);
         }
-        lock(&self.least).entry(attr.ino).and_modify(|least| *least = attr.size.min(*least));
+        lock(&self.least).sizes.entry(attr.ino).and_modify(|least| *least = attr.size.min(*least));
     }
 
-    /// Records that other nodes may now change the file, and that the kernel was sent `size`.
-    pub fn shared(&self, ino: InodeId, size: u64) {
+    /// Records that other nodes may now change the file, and that the kernel was sent `size`, if that is known.
+    ///
+    /// A full table keeps the open files. The kernel asks for the size of any other file when it opens it.
+    pub fn shared(&self, ino: InodeId, size: Option<u64>, is_open: impl Fn(InodeId) -> bool) {
         let mut all = lock(&self.least);
-        let least = all.get(&ino).map_or(size, |least| size.min(*least));
-        remember(&mut all, ino, least);
+        if let Some(least) = all.sizes.get_mut(&ino) {
+            *least = size.map_or(*least, |size| size.min(*least));
+            return;
+        }
+        if all.added >= MAX_FILES {
+            all.sizes.retain(|ino, _| is_open(*ino));
+            all.added = 0;
+        }
+        all.sizes.insert(ino, size.unwrap_or(0));
+        all.added += 1;
     }
 
     /// Whether the kernel's size may be smaller than the one in `attr`.
     pub fn may_be_behind(&self, attr: &Attr) -> bool {
-        lock(&self.least).get(&attr.ino).is_some_and(|least| *least < attr.size)
+        self.may_end_before(attr.ino, attr.size)
+    }
+
+    /// Whether the kernel's size may be smaller than `end`.
+    pub fn may_end_before(&self, ino: InodeId, end: u64) -> bool {
+        lock(&self.least).sizes.get(&ino).is_some_and(|least| *least < end)
     }
 
     /// Records that `thread` is writing up to offset `end`.
@@ -204,7 +230,7 @@ impl Watch<'_> {
         remember(&mut lock(&sizes.sure), ino, (version, size));
         sizes.forget_write(ino, |(_, end)| end <= size);
         let watched = lock(&sizes.watched);
-        lock(&sizes.least).entry(ino).and_modify(|least| *least = size.min(watched[&ino].size));
+        lock(&sizes.least).sizes.entry(ino).and_modify(|least| *least = size.min(watched[&ino].size));
         Ok(())
     }
 }

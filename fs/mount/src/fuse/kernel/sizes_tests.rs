@@ -84,15 +84,25 @@ async fn size_may_lag_from_remote_growth_until_notification() {
     let (sizes, [short, long]) = (Sizes::default(), [1, 2].map(|n| Attr { version: n, size: n, ..attr() }));
     sizes.record_sent(&short);
     assert!(!sizes.may_be_behind(&long), "local applications extended it");
-    sizes.shared(short.ino, short.size);
+    sizes.shared(short.ino, Some(short.size), |_| false);
     let watch = sizes.watch(long.ino);
     sizes.record_sent(&long);
-    sizes.shared(long.ino, long.size);
+    sizes.shared(long.ino, Some(long.size), |_| false);
     assert!(sizes.may_be_behind(&long) && !sizes.may_be_behind(&short));
     watch.tell(|_| ready(Ok(()))).await.unwrap();
-    assert!(!sizes.may_be_behind(&long));
+    sizes.shared(long.ino, None, |_| false);
+    assert!(!sizes.may_be_behind(&long), "the end of a lease does not shrink the kernel's size");
     sizes.record_sent(&Attr { version: 3, ..short });
     assert!(sizes.may_be_behind(&Attr { version: 4, ..long }));
+}
+
+#[test]
+fn full_table_keeps_the_lower_bounds_of_open_files() {
+    let (sizes, [open, closed]) = (Sizes::default(), [0, 1].map(InodeId));
+    for number in 0..=MAX_FILES as u64 {
+        sizes.shared(InodeId(number), None, |ino| ino == open);
+    }
+    assert_eq!([open, closed].map(|ino| sizes.may_end_before(ino, 1)), [true, false]);
 }
 
 #[tokio::test]
