@@ -200,6 +200,37 @@ def check(file, n):
     );
 }
 
+/// The write has seen the size from before the append, and waits for the page that the store reads, to zero its rest.
+#[test]
+fn store_and_write_after_a_remote_append_keep_its_bytes() {
+    race(
+        r#"
+import mmap
+for n in range(80):
+    if rank == 2: os.pwrite(file := os.open(f"f{n}", os.O_CREAT | os.O_RDWR), b"a" * 5000, 0)
+    together()
+    if rank < 2: file = os.open(f"f{n}", os.O_RDWR)
+    if rank == 0: pages = mmap.mmap(file, 5000)
+    together()
+    if rank == 2: os.pwrite(file, b"b" * 15000, 5000)
+    together()
+    if rank == 0:
+        pages[4999] = ord("c")
+        pages.flush()
+    if rank == 1:
+        # The store comes first, by a varying time.
+        time.sleep(n / 30000)
+        if n % 4 == 2: os.ftruncate(file, 20000)
+        elif n % 4 == 3: os.posix_fallocate(file, 0, 20000)
+        else: os.pwrite(file, b"b", [7000, 15000][n % 4])
+    together()
+    if rank < 3:
+        found = os.pread(file, 30000, 0)
+        assert found == b"a" * 4999 + b"c" + b"b" * 15000, (n, len(found), found.count(0))
+"#,
+    );
+}
+
 /// Mapped pages around an in-flight write must not stay stale until its reply.
 #[test]
 fn long_mapping_during_local_write_sees_remote_write() {

@@ -46,6 +46,8 @@ def do(words):
     elif what == "map": maps[rest[0]] = mmap.mmap(fds[rest[0]], int(rest[1]), access=mmap.ACCESS_WRITE)
     elif what == "peek": return maps[rest[0]][int(rest[1]):int(rest[1]) + int(rest[2])].decode()
     elif what == "poke": maps[rest[0]][int(rest[1]):int(rest[1]) + len(rest[2])] = rest[2].encode()
+    elif what == "wipe": maps[rest[0]][int(rest[1]):int(rest[1]) + int(rest[2])] = bytes(int(rest[2]))
+    elif what == "copy": return str(os.copy_file_range(fds[rest[0]], fds[rest[1]], 1 << 30))
     elif what == "msync": maps[rest[0]].flush()
     elif what == "size": return str(os.stat(rest[0]).st_size)
     elif what == "mode": return oct(os.stat(rest[0]).st_mode & 0o7777)

@@ -72,6 +72,8 @@ impl Ops {
             }
         }
         self.mapped.zeroed(ino, size..u64::MAX);
+        self.kernel.extend_first(ino, attr.size).await;
+        self.mapped.old_ends.resized(ino);
         if attr.size == size {
             resizing.finish(at.caller().pid);
         }
@@ -89,6 +91,10 @@ impl Ops {
         let allocation = allocation(mode).ok_or(Errno::NotSupported)?;
         let range = ByteRange { offset, len: len.min(u64::MAX - offset) };
         self.fs.fallocate(ino, range, allocation, caller.uid != 0).await?;
+        if !allocation.keep_size {
+            self.kernel.extend_first(ino, range.end()).await;
+            self.mapped.old_ends.resized(ino);
+        }
         if allocation.zero {
             self.mapped.zeroed(ino, range.offset..range.end());
         }
@@ -118,6 +124,7 @@ impl Ops {
             Box::pin(self.kernel.pages.invalidate_written(ino, &bytes)).await;
         }
         let written = self.put(at, ino, write, &pages).await;
+        self.mapped.old_ends.written(ino).await;
         if let Some(pending_invalidation) = overtaken {
             // Invalidate before replying, because mappings do not wait for pending invalidations.
             Box::pin(self.kernel.pages.invalidate_range(ino, bytes, pending_invalidation)).await;
@@ -182,6 +189,8 @@ impl Ops {
         to: (InodeId, u64),
         len: u64,
     ) -> Outcome<u64> {
+        // The kernel has cut the range at the size that it has, and would end the next call there without a request.
+        self.kernel.lengthen(from, offset.saturating_add(len).saturating_add(1)).await?;
         self.fs.copy_range(from, ByteRange::new(offset, len), to, caller.uid != 0).await
     }
 

@@ -22,26 +22,47 @@ impl Ops {
             self.kernel.pages.uses(ino, &bytes, Phase::Waiting)
         });
         self.open_files.cover(ino, bytes.end, false);
+        let mut old_size = if pages.is_some() { self.size_if_behind(ino, range).await } else { None };
         self.writes.until_done(ino, bytes).await;
         self.fs.until_merged(ino).await;
         self.fs.reads(handle.0, ino, range);
         let _prefetched = self.fs.read_ahead_of(ino, range, false).await;
         let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };
-        let pieces = match self.read_leased(&pages, ino, range).await? {
+        let pieces = match self.read_leased(&pages, ino, range, &mut old_size).await? {
             Some(pieces) => pieces,
             None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
         };
         self.mapped.filled(ino, range, &pieces, at.caller().pid);
+        if let Some(size) = old_size.filter(|size| (offset..end_of(range, &pieces)).contains(size)) {
+            self.mapped.old_ends.filled(ino, size);
+        }
         at.hold(pages);
         Ok(pieces)
     }
 
-    /// Reads under a lease. Returns `None` if no lease can be held for long enough.
-    async fn read_leased(&self, pages: &InUse, ino: InodeId, range: ByteRange) -> Outcome<Option<Vec<Bytes>>> {
+    /// The kernel's size, if the file can have mapped stores and `range` may have data beyond that size.
+    async fn size_if_behind(&self, ino: InodeId, range: ByteRange) -> Option<u64> {
+        let end = || self.fs.attr_for_read(ino).map_or(range.end(), |attr| attr.size.min(range.end()));
+        let is_wanted = self.mapped.has(ino) && self.kernel.sizes.may_end_before(ino, end());
+        if is_wanted { self.kernel.cached_size(ino).await } else { None }
+    }
+
+    /// Reads under a lease. Returns `None` if no lease can be held for long enough. `old_size` keeps the first result of
+    /// [`Self::size_if_behind`].
+    async fn read_leased(
+        &self,
+        pages: &InUse,
+        ino: InodeId,
+        range: ByteRange,
+        old_size: &mut Option<u64>,
+    ) -> Outcome<Option<Vec<Bytes>>> {
         let mut is_behind = false;
         for _ in 0..TRIES {
             if pages.is_too_slow() {
                 break;
+            }
+            if old_size.is_none() {
+                *old_size = self.size_if_behind(ino, range).await;
             }
             let must_ask = std::mem::take(&mut is_behind) || self.fs.attr_for_read(ino).is_none();
             if must_ask && !Box::pin(self.fs.lease_to_keep(ino, range)).await? {

@@ -66,9 +66,11 @@ const LATE: Duration = Duration::from_millis(35);
 const WHILE_DELEGATED: Duration = Duration::from_millis(500);
 
 /// How long a thread may wait to be scheduled after its reply arrives.
-const WAKING: Duration = Duration::from_millis(100);
+pub(super) const WAKING: Duration = Duration::from_millis(100);
 /// Maximum number of consecutive `stat` calls made to get the kernel to accept a smaller size.
 const MAX_PROBES: u32 = 16;
+/// The generation of every inode, because the shards never reuse a number.
+const GENERATION: u64 = 1;
 /// Reply to the mount's own size probe if the kernel's size is not too large.
 pub(super) const NOT_SHORTER: Errno = Errno::EALREADY;
 
@@ -458,6 +460,12 @@ impl Kernel {
         self.written(ino);
     }
 
+    /// The size that the kernel has for a file, unless that cannot be read. This needs no lease.
+    pub async fn cached_size(&self, ino: InodeId) -> Option<u64> {
+        let open = self.probe.get()?.open(convert::node(ino), GENERATION);
+        Box::pin(tokio::time::timeout(INVALIDATION_TIMEOUT, open)).await.ok()?.ok()?.size().ok()
+    }
+
     /// See [`Sizes::shared`].
     pub fn shared(&self, ino: InodeId, size: Option<u64>) {
         self.sizes.shared(ino, size, |ino| self.open_files.is_open(ino));
@@ -474,6 +482,14 @@ impl Kernel {
         let told = Box::pin(size.tell(|notice| announce(notifier.clone(), ino, notice))).await;
         log_notify_error(told);
         Ok(told.is_ok())
+    }
+
+    /// Call before a reply that makes the kernel extend a file to `size`. It would zero its last page from the size that
+    /// it has, where another node's data may be.
+    pub async fn extend_first(&self, ino: InodeId, size: u64) {
+        if let Some(notifier) = self.notifier.get().filter(|_| self.sizes.may_end_before(ino, size)) {
+            log_notify_error(Box::pin(notifier.grow(convert::node(ino), size)).await);
+        }
     }
 
     /// Makes the kernel drop a size from before the file's last truncation. Returns false if the caller must retry,

@@ -9,6 +9,7 @@
 //! [`UNMAPPED_BYTES`] stays tracked only if [its user has mapped it](processes).
 
 mod copies;
+mod old_ends;
 mod processes;
 
 use std::ops::Range;
@@ -25,6 +26,7 @@ use crate::fuse::kernel::lock;
 use crate::fuse::kernel::pages::{INVALIDATION_TIMEOUT, Pages};
 use crate::restart::state::SavedMappedFile;
 use copies::PageCopies;
+use old_ends::OldEnds;
 
 /// Memory of one file's copies at which the mount checks whether the file is mapped.
 const UNMAPPED_BYTES: u64 = 64 << 20;
@@ -55,6 +57,7 @@ type Files = FxHashMap<InodeId, Arc<Mutex<File>>>;
 pub(super) struct MappedFiles {
     pages: Arc<Pages>,
     files: ByInode<Mutex<Files>>,
+    pub old_ends: Arc<OldEnds>,
     /// Memory of all copies.
     bytes: AtomicU64,
     limit_bytes: u64,
@@ -87,7 +90,7 @@ impl MappedFiles {
     pub fn new(pages: Arc<Pages>, options: &crate::MountOptions) -> Arc<Self> {
         let limit_bytes = page_copy_limit_bytes(options);
         let (files, bytes, is_trimming) = Default::default();
-        Arc::new(Self { pages, files, bytes, limit_bytes, is_trimming })
+        Arc::new(Self { old_ends: OldEnds::new(pages.clone()), pages, files, bytes, limit_bytes, is_trimming })
     }
 
     /// Records a descriptor that is open for reading and writing. Returns true if the kernel must drop the pages that
@@ -106,6 +109,11 @@ impl MappedFiles {
             file.usage = Use::Unknown;
         }
         was_untracked
+    }
+
+    /// Whether the file is open for reading and writing.
+    pub fn has(&self, ino: InodeId) -> bool {
+        self.files.lock(ino).contains_key(&ino)
     }
 
     /// Handles RELEASE, which follows the write-back of the descriptor's mappings.
@@ -152,7 +160,7 @@ impl MappedFiles {
             tokio::spawn(async move { pages.forget(ino, pages.pending_invalidation(ino)).await });
         }
         (
-            file.copies.read(offset, data),
+            self.old_ends.with_zeros(ino, offset, data, file.copies.read(offset, data)),
             Some(WritingBack { files: self, file: entry.clone(), offset, data: data.clone() }),
         )
     }
