@@ -77,8 +77,9 @@ impl Run {
         let dir = self.directory();
         // A killed client looks like a paused one, so it keeps its grant until its session ends.
         self.shell(0, "if [ -e $T/killed ]; then forebay-expire $HOSTS $KEY $(<$T/killed); fi");
-        let reserve =
-            "reserve() { fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - $(uneven)))M $M/ballast; }";
+        // `uneven` fails until every host has reported its drives to a new leader.
+        let reserve = "reserve() { local spare; spare=$(uneven) && \
+            fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - spare))M $M/ballast; }";
         let fill = r#"(within 60 reserve) || fail "$(df -BM $M; forebay-groups $HOSTS $KEY; fb status -v)""#;
         println!("{}", self.shell(0, &format!("{UNEVEN}; {reserve}; {fill}; echo drives differ by $(uneven) MiB")));
         self.shell(0, "mkdir $M/rest; setfattr -n trusted.forebay.hold.fill -v 1 $M/rest; fill $M/rest; rm $M/rest/[12]; sync $M/rest");
