@@ -336,7 +336,9 @@ fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
     root(&format!(
         "while pgrep -x forebay-client >/dev/null; do sleep 0.1; done
         unshare -m mount -t forebay {source} /mnt/forebay -o key={key},blkdev
-        pkill -KILL -x forebay-guard; while pgrep -x -r R,S,D forebay-guard >/dev/null; do sleep 0.1; done
+        # The guard may set its name after `mount` has returned.
+        until pkill -KILL -x -r R,S,D forebay-guard; do sleep 0.1; done
+        while pgrep -x -r R,S,D forebay-guard >/dev/null; do sleep 0.1; done
         pkill -KILL -x forebay-client; while pgrep -x forebay-client >/dev/null; do sleep 0.1; done"
     ));
     root(&format!("while grep -qs forebay-blkdev /sys/dev/block/{device}/loop/backing_file; do sleep 0.1; done"));
