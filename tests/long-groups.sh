@@ -54,7 +54,7 @@ optimised_programs() {
     release=$(FOREBAY_COMMIT=fresh-install site-config/packaging/compile) || return
     rm -rf "$folder"
     mkdir "$folder"
-    find "$CARGO_TARGET_DIR/debug" -mindepth 1 -maxdepth 1 ! -name '.*' ! -name deps ! -name build ! -name incremental -exec cp -alt "$folder" {} +
+    find "$CARGO_TARGET_DIR/debug" -mindepth 1 -maxdepth 1 ! -name '.*' ! -name build ! -name incremental -exec cp -alt "$folder" {} +
     cp -lft "$folder" "$release"/forebay{,d,-site,-client,-stagerd,-prolog,-epilog,-s3,-csi} "$release"/lib{forebay_verbs,forebay_bypass,spank_forebay}.so || return
     echo "$folder"
 }

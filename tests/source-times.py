@@ -22,7 +22,7 @@ def sources() -> Iterator[Path]:
 
 
 def last_compilation_ns(target: Path) -> int:
-    return max((path.stat().st_mtime_ns for path in target.glob("*/.fingerprint/forebay-*/*")), default=0)
+    return max((path.stat().st_mtime_ns for path in target.glob("*/build/forebay-*/*/fingerprint/*")), default=0)
 
 
 def checkout() -> str:

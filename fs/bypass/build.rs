@@ -60,8 +60,9 @@ fn main() -> io::Result<()> {
     let link = ["-nostartfiles", "-Wl,-z,defs,-z,initfirst", &soname, "-Wl,--no-as-needed", "-lc", "-l:libdl.so.2"];
     run(library.args(link.map(|argument| format!("-Clink-arg={argument}"))));
 
-    // OUT_DIR is <profile folder>/build/<package>/out.
-    let installed = out_dir.ancestors().nth(3).expect("OUT_DIR lies in a profile's folder").join(LIBRARY);
+    let build = out_dir.ancestors().find(|folder| folder.ends_with("build"));
+    let installed = build.expect("OUT_DIR lies below <profile folder>/build").with_file_name(LIBRARY);
+    println!("cargo::rustc-env=FOREBAY_BYPASS_LIBRARY={}", installed.display());
     // Cargo runs this script again if the installed file is missing, or newer than the last start of the script.
     // `cargo build` and `cargo clippy` each have their own last start, so the file gets the time of its sources.
     let sources = ["build.rs", "src", "../channel/src"].map(Path::new);

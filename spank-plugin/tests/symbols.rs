@@ -1,13 +1,11 @@
 //! The built plugin exports what SPANK needs and nothing more.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Builds the shared library and returns its path. Cargo does not build it for the tests of a cdylib-only crate.
 fn library() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    // target/debug/deps/symbols-…
-    let target = test.ancestors().nth(3).unwrap();
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let built = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--profile", "plugin", "-p", "forebay-spank-plugin", "--target-dir"])
         .arg(target)

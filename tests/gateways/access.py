@@ -234,6 +234,8 @@ def check_presigned_urls_and_host_names():
 
 
 def check_users_create_private_buckets():
+    tagged = {"Tags": [{"Key": "a", "Value": "b"}]}
+    refused("NotImplemented", bob.create_bucket, Bucket="of-bob", CreateBucketConfiguration=tagged)
     bob.create_bucket(Bucket="of-bob")
     bob.put_object(Bucket="of-bob", Key="a/b")
     refused("BucketAlreadyExists", alice.create_bucket, Bucket="of-bob")

@@ -6,6 +6,9 @@ import os
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from harness import (
     MIB,
     Gateway,
@@ -178,6 +181,50 @@ def check_aborted_and_idle_uploads_leave_nothing():
     until("the idle upload is gone", lambda: len(os.listdir(directory / ".forebay-s3")) == 1)
     s3.abort_multipart_upload(**recent)
     assert tree(directory) == []
+
+
+def check_a_key_can_have_a_control_character():
+    directory, key = new_bucket("control"), "a\x01b"
+    arguments = upload("control", key, [b"data"], Tagging="t=%02")
+    assert len(s3.list_parts(**place_of(arguments))["Parts"]) == 1
+    s3.complete_multipart_upload(**arguments)
+    assert (directory / key).read_bytes() == b"data"
+    assert [it["Key"] for it in s3.list_objects_v2(Bucket="control")["Contents"]] == [key]
+    removal = b"<Delete><Object><Key>a\x01b</Key></Object></Delete>"
+    for method, path, body, wanted in (
+        ("GET", "/control?prefix=a%01", b"", b"<Key>a&#x1;b</Key>"),
+        ("GET", "/control/a%01b?tagging=", b"", b"<Value>&#x2;</Value>"),
+        ("POST", "/control?delete=", removal, b"<Deleted><Key>a&#x1;b</Key>"),
+    ):
+        status, reply = first.send(method, path, body, first.signed(alice, method, path, body))
+        assert status == 200 and wanted in reply, (path, status, reply)
+    assert not (directory / key).exists()
+
+
+def check_a_checksum_that_cannot_be_verified_is_refused():
+    directory = new_bucket("unverified")
+    arguments = upload("unverified", "k", [b"data"])
+    part = arguments["MultipartUpload"]["Parts"][0]
+    with_part = {**arguments, "MultipartUpload": {"Parts": [{**part, "ChecksumSHA512": "AAAA"}]}}
+    for wrong in (with_part, {**arguments, "ChecksumXXHASH64": "AAAA"}):
+        refused("InvalidRequest", s3.complete_multipart_upload, **wrong)
+    assert not (directory / "k").exists()
+    s3.complete_multipart_upload(**arguments)
+
+
+def check_one_request_can_announce_more_than_5_gib():
+    new_bucket("huge")
+    for size, code in ((6 << 30, b"IncompleteBody"), (6 << 40, b"EntityTooLarge")):
+        headers = {
+            "Content-Encoding": "aws-chunked",
+            "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+            "X-Amz-Decoded-Content-Length": str(size),
+            "X-Amz-Trailer": "x-amz-checksum-crc32",
+        }
+        request = AWSRequest(method="PUT", url=first.url + "/huge/k", headers=headers)
+        SigV4Auth(Credentials(alice["id"], alice["secret"]), "s3", "us-east-1").add_auth(request)
+        reply = first.send("PUT", "/huge/k", b"1\r\na\r\n0\r\n\r\n", dict(request.headers))[1]
+        assert code in reply, reply
 
 
 run(globals())

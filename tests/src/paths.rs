@@ -21,7 +21,9 @@ pub const SLURM: &str = "/etc/slurm";
 pub fn build_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("/proc/self/exe is readable");
     let dir = exe.parent().expect("a program lies in a folder");
-    if dir.ends_with("deps") { dir.parent().expect("deps lies in a folder").to_owned() } else { dir.to_owned() }
+    // A test lies in build/<package>/<hash>/out below that folder.
+    let build = dir.ancestors().find(|above| dir.ends_with("out") && above.ends_with("build"));
+    build.and_then(Path::parent).unwrap_or(dir).to_owned()
 }
 
 /// Path of a program (or `lib….so`) of this workspace outside the lab.

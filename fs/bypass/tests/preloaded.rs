@@ -24,9 +24,8 @@ fn compile(folder: &Path, output: &str, source: &str, flags: &[&str]) {
 
 /// Runs `program` with and without the library, and returns the output, which must be the same.
 fn same_output(folder: &Path) -> String {
-    // target/debug/deps/preloaded-…
-    let library = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("libforebay_bypass.so");
-    let [plain, preloaded] = [String::new(), format!("LD_PRELOAD={}", library.display())].map(|preload| {
+    let library = env!("FOREBAY_BYPASS_LIBRARY");
+    let [plain, preloaded] = [String::new(), format!("LD_PRELOAD={library}")].map(|preload| {
         // With the address randomisation of recent kernels, gcc 12's AddressSanitizer sometimes crashes at its start.
         let mut command = Command::new("setarch");
         command.args(["-R", "env", "LD_LIBRARY_PATH=.", "ASAN_OPTIONS=detect_leaks=0"]);

@@ -4,8 +4,7 @@ use std::process::Command;
 
 /// Runs a program of binutils on the library, which the build script has put beside the workspace's programs.
 fn inspect(program: &str, arguments: &[&str]) -> String {
-    // target/debug/deps/symbols-…
-    let library = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("libforebay_bypass.so");
+    let library = env!("FOREBAY_BYPASS_LIBRARY");
     let output = Command::new(program).args(arguments).arg(library).output().expect("binutils is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

@@ -109,7 +109,7 @@ impl Shards {
             };
             let ino = if entry.is_some() { logged.ino.or(named.moved) } else { logged.op.inodes().first().copied() };
             // Data is changed with root's credentials, because the open has checked the permission.
-            let uid = Some(logged.cred.uid).filter(|_| !is_data);
+            let uid = (!is_data).then_some(logged.cred.uid);
             self.files.losses.report(Loss { ino, entry, is_data, uid, error: error.clone() });
         }
         count

@@ -64,10 +64,10 @@ struct Keys(ShardId);
 
 impl Keys {
     fn table(self, table: u8, rest: &[u8]) -> Key {
-        let mut key = Key::from_slice(b"r");
-        key.extend_from_slice(&self.0.0.to_be_bytes());
+        let mut key = Key::from(b"r");
+        key.extend_from_slice_copy(&self.0.0.to_be_bytes());
         key.push(table);
-        key.extend_from_slice(rest);
+        key.extend_from_slice_copy(rest);
         key
     }
     fn promises(self) -> Key {
@@ -89,8 +89,8 @@ fn numbers<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
     if bytes.len() != N * 8 {
         return None;
     }
-    for (n, chunk) in bytes.chunks_exact(8).enumerate() {
-        out[n] = u64::from_be_bytes(chunk.try_into().ok()?);
+    for (number, chunk) in out.iter_mut().zip(bytes.as_chunks().0) {
+        *number = u64::from_be_bytes(*chunk);
     }
     Some(out)
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use smallvec::SmallVec;
 
 /// A key. Nearly all keys are short, so they are stored inline and compared without a pointer chase.
-pub type Key = SmallVec<[u8; 32]>;
+pub type Key = SmallVec<u8, 32>;
 
 /// A store failure. A failed batch may or may not have been written.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl<K: Kv> Prefixed<K> {
 
     fn key(&self, key: &[u8]) -> Key {
         let mut whole = self.prefix.clone();
-        whole.extend_from_slice(key);
+        whole.extend_from_slice_copy(key);
         whole
     }
 

@@ -269,7 +269,7 @@ impl DelegatedTree {
     }
 
     fn remove_content(&mut self, ino: InodeId) {
-        for table in [b'E', b'J', b'X'] {
+        for table in *b"EJX" {
             self.rows.remove_range(&self.keys.of_inode(table, self.fs, ino));
         }
     }
@@ -317,7 +317,7 @@ impl DelegatedTree {
     }
 
     fn remove_names(&mut self, dir: InodeId) {
-        for table in [b'D', b'K'] {
+        for table in *b"DK" {
             self.rows.remove_range(&self.keys.of_inode(table, self.fs, dir));
         }
     }

@@ -78,8 +78,8 @@ impl StatePrefix {
 
 /// The key that stores which prefix is in use.
 pub(crate) fn slot_in_use(shard: ShardId) -> Key {
-    let mut key = Key::from_slice(b"l");
-    key.extend_from_slice(&shard.0.to_be_bytes());
+    let mut key = Key::from(b"l");
+    key.extend_from_slice_copy(&shard.0.to_be_bytes());
     key
 }
 
@@ -113,9 +113,9 @@ impl Keys {
     }
 
     fn table(self, table: u8, parts: &[&[u8]]) -> Key {
-        let mut key = Key::from_slice(&self.head(table));
+        let mut key = Key::from(&self.head(table));
         for part in parts {
-            key.extend_from_slice(part);
+            key.extend_from_slice_copy(part);
         }
         key
     }
@@ -129,7 +129,9 @@ impl Keys {
             return Key::from_vec([&bytes[..16], rest].concat());
         };
         room.copy_from_slice(rest);
-        Key::from_buf_and_len(bytes, 16 + rest.len())
+        let mut key = Key::from(bytes);
+        key.truncate(16 + rest.len());
+        key
     }
 
     pub fn applied(self) -> Key {
@@ -168,7 +170,7 @@ impl Keys {
     /// All garbage stripes that may be erased at `now`.
     pub fn garbage_until(self, now: Timestamp) -> Range {
         let mut end = self.table(b'G', &[&order(now)]);
-        end.extend_from_slice(&[0xff; 17]);
+        end.extend_from_slice_copy(&[0xff; 17]);
         (self.table(b'G', &[]), end)
     }
     pub fn slot(self, pg: PgId, index: u8) -> Key {
@@ -288,15 +290,15 @@ impl Keys {
 
     /// Adds the shard's prefix to a key that begins with its table letter.
     pub fn whole(self, rest: &[u8]) -> Key {
-        let mut key = Key::from_slice(&self.head(0)[..3]);
-        key.extend_from_slice(rest);
+        let mut key = Key::from(&self.head(0)[..3]);
+        key.extend_from_slice_copy(rest);
         key
     }
 
     /// All keys of the shard under this prefix.
     pub fn everything(self) -> Range {
-        let mut start = Key::from_slice(&[self.0 as u8]);
-        start.extend_from_slice(&self.1.0.to_be_bytes());
+        let mut start = Key::from(&[self.0 as u8]);
+        start.extend_from_slice_copy(&self.1.0.to_be_bytes());
         let end = after(&start);
         (start, end)
     }
@@ -320,7 +322,7 @@ impl Keys {
 
 /// The first key after all that begin with `prefix`.
 pub(crate) fn after(prefix: &[u8]) -> Key {
-    let mut end = Key::from_slice(prefix);
+    let mut end = Key::from(prefix);
     while let Some(last) = end.last_mut() {
         if *last < 0xff {
             *last += 1;

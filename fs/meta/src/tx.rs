@@ -252,7 +252,7 @@ impl<'a> Tx<'a> {
     }
 
     fn write(&mut self, key: Key, row: Written) {
-        let before = self.writes.insert(Key::from_slice(&key), row);
+        let before = self.writes.insert(key.clone(), row);
         self.undo.push((key, before));
     }
 

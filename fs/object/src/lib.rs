@@ -273,7 +273,6 @@ impl Tier {
     /// refuses. In a directory tier, an object that `as_user` may not read yields an error item, and the stream
     /// continues. Any other error ends the stream, so a stream without errors is complete. A prefix that does not exist
     /// is [`TierError::Missing`] in a directory tier, and empty in an object store.
-    #[must_use]
     pub fn list(&self, prefix: &str, as_user: Option<&TierUser>) -> BoxStream<'static, Result<ObjectMeta, TierError>> {
         match &self.store {
             Store::File(tier) => tier.as_user(as_user).list(prefix).boxed(),

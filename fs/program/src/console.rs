@@ -101,7 +101,6 @@ fn escape_arguments(text: &str, arguments: impl Iterator<Item = String>) -> Stri
 }
 
 /// Ends a daemon: prints its error, if any, with each cause once.
-#[must_use]
 pub fn exit_code(program: &str, error: Option<&(dyn Error + 'static)>) -> ExitCode {
     let Some(error) = error else { return ExitCode::SUCCESS };
     message_lines(&format!("{program}: {}", with_causes(error)));

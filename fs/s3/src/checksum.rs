@@ -34,6 +34,22 @@ macro_rules! fields {
 }
 pub(crate) use fields;
 
+/// Whether a type of `s3s` has a checksum that is not among its [`fields`].
+macro_rules! has_unknown {
+    ($of:expr) => {
+        [
+            &$of.checksum_md5,
+            &$of.checksum_sha512,
+            &$of.checksum_xxhash3,
+            &$of.checksum_xxhash64,
+            &$of.checksum_xxhash128,
+        ]
+        .into_iter()
+        .any(Option::is_some)
+    };
+}
+pub(crate) use has_unknown;
+
 impl Algorithm {
     pub const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
 

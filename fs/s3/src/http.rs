@@ -1,9 +1,7 @@
 //! The listener: connections and their limits, the readiness check, and a graceful stop.
 
 mod body;
-mod chunks;
 mod exchange;
-mod late_error;
 mod screen;
 
 use std::convert::Infallible;
@@ -15,7 +13,7 @@ use forebay_net::https::Connections;
 use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use hyper::server::conn::http1;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use s3s::service::S3Service;
 use s3s::{Body, HttpResponse};
@@ -80,7 +78,6 @@ impl Server {
             };
         }
         let exchange = Exchange::begin(&mut request);
-        let is_post = request.method() == Method::POST;
         let response = match screen::check(request.method(), request.uri(), request.headers()) {
             Ok(()) => self.service.call(body::watched(request)).await.ok(),
             Err(refusal) => refusal.to_http_response().ok(),
@@ -92,7 +89,7 @@ impl Server {
             exchange.log(client, &response);
         }
         self.gateway.usage.count_reply(response.status());
-        if is_post { late_error::with_one_declaration(response) } else { response }
+        crate::xml::with_references(response)
     }
 
     async fn serve_socket(self: Arc<Self>, client: IpAddr, socket: TcpStream, stopping: watch::Receiver<bool>) {

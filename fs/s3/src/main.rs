@@ -22,6 +22,7 @@ mod service;
 mod settings;
 mod usage;
 mod users;
+mod xml;
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -209,7 +209,7 @@ pub async fn create(
         if unless(make_directory(&bucket, &id, &terms).await, &[Errno::NoEntry])?.is_some() {
             return Ok(dto::CreateMultipartUploadOutput {
                 bucket: Some(input.bucket),
-                key: Some(input.key),
+                key: crate::xml::repeated(input.key),
                 upload_id: Some(id),
                 checksum_algorithm: terms.algorithm_name(),
                 checksum_type: terms.checksum_type(),

@@ -28,6 +28,8 @@ struct Domain(String);
 pub fn build(gateway: Arc<Gateway>, domain: Option<String>) -> S3Service {
     let (mut builder, mut config) = (S3ServiceBuilder::new(Service(gateway.clone())), S3Config::default());
     config.xml_max_body_size = XML_MAX_BYTES;
+    // The default is the 5 GiB of S3. The handlers have the gateway's own limit.
+    config.put_object_max_size = None;
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
     builder.set_auth(Service(gateway));
     if let Some(domain) = domain {
@@ -111,7 +113,7 @@ impl S3 for Service {
         let describe = |(name, created_s)| dto::Bucket {
             name: Some(name),
             creation_date: Some(time(created_s)),
-            bucket_region: None,
+            ..Default::default()
         };
         let buckets = Some(all.into_iter().take(limit).map(describe).collect());
         let owner = Some(dto::Owner { display_name: Some(caller.user.name), ..reply::owner(caller.key.uid) });
@@ -119,8 +121,12 @@ impl S3 for Service {
     }
 
     async fn create_bucket(&self, request: S3Request<dto::CreateBucketInput>) -> Reply<dto::CreateBucketOutput> {
-        self.caller(&request).await?.create_bucket(&request.input.bucket).await?;
-        with(Ok(dto::CreateBucketOutput { location: Some(format!("/{}", request.input.bucket)) }))
+        let caller = self.caller(&request).await?;
+        if request.input.create_bucket_configuration.and_then(|it| it.tags).is_some_and(|tags| !tags.is_empty()) {
+            return Err(s3_error!(NotImplemented, "the gateway does not support tags of buckets: leave them out"));
+        }
+        caller.create_bucket(&request.input.bucket).await?;
+        with(Ok(dto::CreateBucketOutput { location: Some(format!("/{}", request.input.bucket)), bucket_arn: None }))
     }
 
     async fn delete_bucket(&self, request: S3Request<dto::DeleteBucketInput>) -> Reply<dto::DeleteBucketOutput> {

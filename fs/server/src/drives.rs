@@ -115,7 +115,7 @@ pub(crate) struct Drives {
 impl Drives {
     /// `store` is the host's store. The drives use one key prefix of it.
     pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>, cache_bytes: u64) -> Self {
-        let index = Arc::new(Prefixed::new(store, Key::from_slice(INDEX_PREFIX)));
+        let index = Arc::new(Prefixed::new(store, Key::from(INDEX_PREFIX)));
         let (slots, damage, has_lost, unchecked, inline_reads) = Default::default();
         let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
         let (rings, readers, cache) = (rings.ok(), Readers::default(), ChunkCache::new(cache_bytes));

@@ -30,35 +30,43 @@ macro_rules! id {
 
 id!(
     /// A storage host: one `forebayd`, one failure domain.
-    HostId(u32), "host-"
+    HostId(u32),
+    "host-"
 );
 id!(
     /// A drive of a host, unique in the cluster and never reused.
-    DriveId(u32), "drive-"
+    DriveId(u32),
+    "drive-"
 );
 id!(
     /// A placement group: an ordered list of k+m drives in distinct failure domains.
-    PgId(u32), "pg-"
+    PgId(u32),
+    "pg-"
 );
 id!(
     /// A metadata shard: a slice of the namespace with a log of its own. At most [`limits::MAX_SHARDS`] exist.
-    ShardId(u16), "shard-"
+    ShardId(u16),
+    "shard-"
 );
 id!(
     /// A filesystem of the cluster: a root directory and a policy. Every metadata key carries it.
-    FsId(u32), "fs-"
+    FsId(u32),
+    "fs-"
 );
 id!(
     /// A cold tier attached to a filesystem.
-    TierId(u32), "tier-"
+    TierId(u32),
+    "tier-"
 );
 id!(
     /// The version of the cluster map. Every request and reply carries the sender's.
-    Epoch(u64), "epoch-"
+    Epoch(u64),
+    "epoch-"
 );
 id!(
     /// One client's registration with the cluster. Never reused.
-    SessionId(u64), "session-"
+    SessionId(u64),
+    "session-"
 );
 
 impl SessionId {

@@ -71,34 +71,26 @@ pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
 /// Like [`encode`], but appends to `bytes`.
 #[must_use]
 pub fn encode_after<T: serde::Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
-    postcard::serialize_with_flavor(value, After(bytes)).expect("wire types are plain data")
+    postcard::serialize_with_flavor(value, bytes).expect("wire types are plain data")
 }
 
-/// A postcard output that appends to an existing vector.
-struct After(Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for After {
-    type Output = Vec<u8>;
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
-    }
+/// Decodes the value at the start of `bytes`, and returns it with the bytes that follow. The error is a cause for
+/// people: postcard's own messages are the names of its variants.
+fn take<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), &'static str> {
+    use postcard::{DecodeError as Bad, DeserializerError::Decode};
+    postcard::take_from_bytes(bytes).map_err(|error| match error {
+        Decode(Bad::Pop(_)) => "it ends too early",
+        Decode(Bad::BadVarint) => "a number is too large for its field",
+        Decode(Bad::BadBool | Bad::BadOption) => "a flag is neither 0 nor 1",
+        Decode(Bad::BadUtf8 | Bad::BadChar) => "a text is not UTF-8",
+        _ => "a field has a value that this release does not accept",
+    })
 }
 
 /// Decodes a body. Trailing bytes are an error, because a peer of the same version sends none.
 pub fn decode<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, DecodeError> {
     let fail = |reason: String| DecodeError { what: std::any::type_name::<T>(), len: body.len(), reason };
-    let (value, rest) = postcard::take_from_bytes(body).map_err(|e| fail(e.to_string()))?;
+    let (value, rest) = take(body).map_err(|cause| fail(cause.into()))?;
     if !rest.is_empty() {
         return Err(fail(format!("{} bytes left over", rest.len())));
     }

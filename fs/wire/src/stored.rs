@@ -83,7 +83,7 @@ impl Extensions {
     fn decode(mut bytes: &[u8]) -> Result<Self, FormatError> {
         let mut list: Vec<(Tag, Bytes)> = Vec::new();
         while !bytes.is_empty() {
-            let ((tag, value), rest): ((Tag, Bytes), _) = postcard::take_from_bytes(bytes)
+            let ((tag, value), rest): ((Tag, Bytes), _) = crate::take(bytes)
                 .map_err(|error| FormatError::Corrupt(format!("{} bytes follow the body: {error}", bytes.len())))?;
             if tag.number() == 0 || list.last().is_some_and(|(before, _)| *before >= tag) {
                 return Err(FormatError::Corrupt(format!("extension {} is out of order", tag.number())));
@@ -112,7 +112,7 @@ pub fn split_version(record: &[u8]) -> Result<(u8, &[u8]), FormatError> {
 
 /// Decodes what follows the version byte.
 pub fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Extensions), FormatError> {
-    let (body, rest) = postcard::take_from_bytes(bytes).map_err(|error| FormatError::Corrupt(error.to_string()))?;
+    let (body, rest) = crate::take(bytes).map_err(|cause| FormatError::Corrupt(cause.into()))?;
     Ok((body, Extensions::decode(rest)?))
 }
 

@@ -109,7 +109,7 @@ fn content(number: u32) -> Vec<u8> {
     };
     let words = (MEAN_BYTES / 2 + u32::from_le_bytes(next()[..4].try_into().unwrap_or_default()) % MEAN_BYTES) / 8;
     let mut bytes = vec![0; words as usize * 8];
-    bytes.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&next()));
+    bytes.as_chunks_mut::<8>().0.fill_with(&mut next);
     bytes
 }
 

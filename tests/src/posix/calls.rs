@@ -277,7 +277,7 @@ fn acl(text: &str) -> Result<Vec<u8>, Errno> {
 }
 
 fn acl_text(value: &[u8]) -> String {
-    let entries = value.get(4..).unwrap_or_default().chunks_exact(8).map(|entry| {
+    let entries = value.get(4..).unwrap_or_default().as_chunks::<8>().0.iter().map(|entry| {
         let tag = u16::from_le_bytes([entry[0], entry[1]]);
         let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
         let named = matches!(tag, 2 | 8);

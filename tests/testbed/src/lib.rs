@@ -13,6 +13,9 @@ mod panics;
 mod sound;
 mod wires;
 
+// For its features alone; see Cargo.toml.
+use fuser as _;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -201,7 +201,7 @@ fn flip_bits(drive: &Path, contents: &[u8], at_most: usize) -> usize {
     const PIECE: usize = 64 << 10;
     let word = |at: &[u8]| u64::from_le_bytes(at[..8].try_into().unwrap());
     // Search for one word from the middle of each 4 KiB block of the file, which works for any on-disk layout.
-    let wanted: HashSet<u64> = contents.chunks_exact(4096).map(|block| word(&block[2000..])).collect();
+    let wanted: HashSet<u64> = contents.as_chunks::<4096>().0.iter().map(|block| word(&block[2000..])).collect();
     let file = File::options().read(true).write(true).open(drive).unwrap();
     let (size, mut flipped) = (file.metadata().unwrap().len(), 0);
     let (mut piece, zeros) = (vec![0; PIECE + 7], vec![0; PIECE + 7]);

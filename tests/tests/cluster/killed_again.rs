@@ -190,7 +190,7 @@ fn check_ledger(at: &Mounted) -> u64 {
             continue;
         }
         let turn = word(8);
-        let same = block.chunks_exact(16).all(|pair| pair == &block[..16]);
+        let same = block.as_chunks::<16>().0.iter().all(|pair| *pair == block[..16]);
         assert!(same && word(0) == place, "block {place} matches no write");
         assert!(turn >= wanted, "block {place} is of turn {turn}, that of turn {wanted} was durable");
         last = last.max(turn);

@@ -91,7 +91,9 @@ impl Directory {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
         anyhow::ensure!(!roots.is_empty(), "[ldap] ca_file {} has no PEM certificate", path.display());
-        Ok(settings.set_config(Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())))
+        let provider = Arc::new(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        Ok(settings.set_config(Arc::new(builder.with_root_certificates(roots).with_no_client_auth())))
     }
 
     /// Fails if a file of the settings cannot be used.

@@ -233,7 +233,7 @@ fn attributes(opcode: Opcode, r: &mut Reader, dialect: Dialect) -> Result<Operat
         Opcode::GetAttr | Opcode::Statx => {
             let has_handle = r.u32("flags")? & HAS_HANDLE != 0;
             r.skip(4, "padding")?;
-            let handle = Some(handle(r)?).filter(|_| has_handle);
+            let handle = has_handle.then_some(handle(r)?);
             if opcode == Opcode::GetAttr {
                 return Ok(Operation::GetAttr { handle });
             }
@@ -334,7 +334,7 @@ fn reading(opcode: Opcode, r: &mut Reader) -> Result<Operation, Wrong> {
             let handle = handle(r)?;
             let (flags, release_flags) = (r.u32("flags")?, r.u32("flags of release")?);
             let owner = LockOwner(r.u64("lock owner")?);
-            let flock = Some(owner).filter(|_| release_flags & FLOCK_UNLOCK != 0);
+            let flock = (release_flags & FLOCK_UNLOCK != 0).then_some(owner);
             return Ok(match opcode {
                 Opcode::Release => Operation::Release { handle, flags, flock },
                 _ => Operation::ReleaseDir { handle, flags },
@@ -349,7 +349,7 @@ fn reading(opcode: Opcode, r: &mut Reader) -> Result<Operation, Wrong> {
     r.skip(4, "padding")?;
     Ok(match opcode {
         Opcode::Read => {
-            let lock_owner = Some(owner).filter(|_| own_flags & HAS_LOCK_OWNER != 0);
+            let lock_owner = (own_flags & HAS_LOCK_OWNER != 0).then_some(owner);
             Operation::Read(ReadRequest { handle, offset, size, flags, lock_owner })
         }
         Opcode::Write => {

@@ -265,6 +265,7 @@ async fn perform<F: Filesystem>(fs: &F, at: &Context, operation: Operation) -> R
 type Answer = Result<Reply, Errno>;
 
 /// Runs operations that create, move or remove entries. Returns any other operation as `Err`.
+#[expect(clippy::result_large_err, reason = "most requests take that path, and a box would cost each an allocation")]
 async fn perform_on_names<F: Filesystem>(
     fs: &F,
     at: &Context,

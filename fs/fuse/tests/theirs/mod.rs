@@ -4,18 +4,30 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use forebay_memory_fs::{Answer, Change, Memory, Stat};
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    SessionACL, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, FallocateFlags, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    Request, SecurityContext, SessionACL, SetAttr, TimeOrNow, Whence, WriteFlags, XattrFlags,
 };
 use nix::errno::Errno;
+use nix::libc;
 
 const LIFE: Duration = Duration::ZERO;
+const KINDS: [(u32, FileType); 7] = [
+    (libc::S_IFREG, FileType::RegularFile),
+    (libc::S_IFDIR, FileType::Directory),
+    (libc::S_IFLNK, FileType::Symlink),
+    (libc::S_IFIFO, FileType::NamedPipe),
+    (libc::S_IFSOCK, FileType::Socket),
+    (libc::S_IFCHR, FileType::CharDevice),
+    (libc::S_IFBLK, FileType::BlockDevice),
+];
+
+type Labels<'a> = [SecurityContext<'a>];
 
 pub struct Theirs {
     pub memory: Arc<Memory>,
@@ -34,15 +46,7 @@ impl Theirs {
 
 fn attr(stat: &Stat) -> FileAttr {
     let time = |(secs, nanos): (i64, u32)| UNIX_EPOCH + Duration::new(secs as u64, nanos);
-    let kind = match stat.mode & nix::libc::S_IFMT {
-        nix::libc::S_IFDIR => FileType::Directory,
-        nix::libc::S_IFLNK => FileType::Symlink,
-        nix::libc::S_IFIFO => FileType::NamedPipe,
-        nix::libc::S_IFSOCK => FileType::Socket,
-        nix::libc::S_IFCHR => FileType::CharDevice,
-        nix::libc::S_IFBLK => FileType::BlockDevice,
-        _ => FileType::RegularFile,
-    };
+    let (_, kind) = KINDS.into_iter().find(|(bits, _)| *bits == stat.mode & libc::S_IFMT).expect("a type of file");
     FileAttr {
         ino: INodeNo(stat.ino),
         size: stat.size,
@@ -76,8 +80,9 @@ fn theirs(errno: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(errno as i32)
 }
 
-fn owner(request: &Request) -> (u32, u32) {
-    (request.uid(), request.gid())
+fn new_mode(kind: FileType, mode: Mode, umask: Mode) -> u32 {
+    let (bits, _) = KINDS.into_iter().find(|(_, other)| *other == kind).expect("a type of file");
+    bits | u32::from(mode.difference(umask).bits())
 }
 
 macro_rules! answer {
@@ -127,25 +132,9 @@ impl fuser::Filesystem for Theirs {
         answer!(reply, self.memory.stat(ino.0), stat => reply.attr(&LIFE, &attr(&stat)));
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
-        let change = Change { mode, uid, gid, size, atime: atime.map(time), mtime: mtime.map(time) };
+    fn setattr(&self, _: &Request, ino: INodeNo, to: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let (mode, atime, mtime) = (to.mode.map(|mode| mode.bits().into()), to.atime.map(time), to.mtime.map(time));
+        let change = Change { mode, uid: to.uid, gid: to.gid, size: to.size, atime, mtime };
         answer!(reply, self.memory.change(ino.0, change), stat => reply.attr(&LIFE, &attr(&stat)));
     }
 
@@ -153,13 +142,36 @@ impl fuser::Filesystem for Theirs {
         answer!(reply, self.memory.read(ino.0, 0, u32::MAX), target => reply.data(&target));
     }
 
-    fn mknod(&self, at: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, reply: ReplyEntry) {
-        entry(reply, self.memory.make(parent.0, name.as_bytes(), mode & !umask, owner(at), rdev));
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
+        rdev: u32,
+        owner: Owner,
+        _: &Labels<'_>,
+        reply: ReplyEntry,
+    ) {
+        let mode = new_mode(kind, mode, umask);
+        entry(reply, self.memory.make(parent.0, name.as_bytes(), mode, (owner.uid, owner.gid), rdev));
     }
 
-    fn mkdir(&self, at: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
-        let mode = nix::libc::S_IFDIR | mode & !umask & 0o7777;
-        entry(reply, self.memory.make(parent.0, name.as_bytes(), mode, owner(at), 0));
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _: &Labels<'_>,
+        reply: ReplyEntry,
+    ) {
+        let mode = new_mode(FileType::Directory, mode, umask);
+        entry(reply, self.memory.make(parent.0, name.as_bytes(), mode, (owner.uid, owner.gid), 0));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -170,9 +182,18 @@ impl fuser::Filesystem for Theirs {
         done(reply, self.memory.remove(parent.0, name.as_bytes(), true));
     }
 
-    fn symlink(&self, at: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        _: &Labels<'_>,
+        reply: ReplyEntry,
+    ) {
         let target = target.as_os_str().as_bytes();
-        entry(reply, self.memory.symlink(parent.0, name.as_bytes(), target, owner(at)));
+        entry(reply, self.memory.symlink(parent.0, name.as_bytes(), target, (owner.uid, owner.gid)));
     }
 
     fn rename(
@@ -183,6 +204,7 @@ impl fuser::Filesystem for Theirs {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (from, to) = ((parent.0, name.as_bytes()), (new_parent.0, new_name.as_bytes()));
@@ -193,8 +215,8 @@ impl fuser::Filesystem for Theirs {
         entry(reply, self.memory.link(ino.0, parent.0, name.as_bytes()));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        if flags.0 & nix::libc::O_TRUNC != 0 {
+    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        if flags.0 & libc::O_TRUNC != 0 {
             let change = Change { size: Some(0), ..Change::default() };
             if let Err(errno) = self.memory.change(ino.0, change) {
                 return reply.error(theirs(errno));
@@ -203,9 +225,21 @@ impl fuser::Filesystem for Theirs {
         reply.opened(FileHandle(0), FopenFlags::empty());
     }
 
-    fn create(&self, at: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: i32, reply: ReplyCreate) {
-        let mode = nix::libc::S_IFREG | mode & !umask & 0o7777;
-        let made = self.memory.make(parent.0, name.as_bytes(), mode, owner(at), 0);
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &Labels<'_>,
+        reply: ReplyCreate,
+    ) {
+        let mode = new_mode(FileType::RegularFile, mode, umask);
+        let made = self.memory.make(parent.0, name.as_bytes(), mode, (owner.uid, owner.gid), 0);
         answer!(reply, made, stat => {
             reply.created(&LIFE, &attr(&stat), Generation(0), FileHandle(0), FopenFlags::empty());
         });
@@ -263,8 +297,18 @@ impl fuser::Filesystem for Theirs {
         reply.statfs(1000, 900, 800, 100, 50, 4096, 255, 4096);
     }
 
-    fn setxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, _: u32, reply: ReplyEmpty) {
-        done(reply, self.memory.set_xattr(ino.0, name.as_bytes(), value, flags));
+    fn setxattr(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: XattrFlags,
+        _: u32,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        done(reply, self.memory.set_xattr(ino.0, name.as_bytes(), value, flags.bits()));
     }
 
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -286,13 +330,14 @@ impl fuser::Filesystem for Theirs {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        done(reply, self.memory.allocate(ino.0, offset, length, mode));
+        done(reply, self.memory.allocate(ino.0, offset, length, mode.bits()));
     }
 
-    fn lseek(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        answer!(reply, self.memory.seek(ino.0, offset as u64, whence), at => reply.offset(at as i64));
+    fn lseek(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
+        let whence = if whence == Whence::Data { libc::SEEK_DATA } else { libc::SEEK_HOLE };
+        answer!(reply, self.memory.seek(ino.0, offset, whence), at => reply.offset(at));
     }
 }

@@ -35,8 +35,8 @@ impl Place {
     }
 
     fn key(&self) -> Key {
-        let mut key = Key::from_slice(<[u64; 4]>::from(self.0).map(u64::to_be_bytes).as_flattened());
-        key.extend_from_slice(self.1.as_deref().unwrap_or_default());
+        let mut key = Key::from(<[u64; 4]>::from(self.0).map(u64::to_be_bytes).as_flattened());
+        key.extend_from_slice_copy(self.1.as_deref().unwrap_or_default());
         key.truncate(self.2);
         key
     }
@@ -148,7 +148,7 @@ impl Store for Rows {
         }
         let mut last = self.last.borrow_mut();
         last.take_if(|(last, _)| last[..] != *key);
-        let find = || (Key::from_slice(key), self.others.get(&Place::of(key)).cloned());
+        let find = || (Key::from(key), self.others.get(&Place::of(key)).cloned());
         Ok(last.get_or_insert_with(find).1.clone())
     }
 

@@ -52,7 +52,7 @@ pub(crate) fn is_version(key: &[u8]) -> bool {
 
 /// Moves a key of one of [`TABLES`] to the key space of versions.
 fn stem(row: &[u8]) -> Key {
-    let mut key = Key::from_slice(row);
+    let mut key = Key::from(row);
     if row[3] == b'E' {
         key[4] |= HISTORY_BITS;
     } else {
@@ -64,7 +64,7 @@ fn stem(row: &[u8]) -> Key {
 fn version_key(row: &[u8], until: FsId) -> Key {
     let mut key = stem(row);
     key.push(0);
-    key.extend_from_slice(&until.0.to_be_bytes());
+    key.extend_from_slice_copy(&until.0.to_be_bytes());
     key
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn all_of(row: &[u8]) -> Range {
 
 /// The key of a row, given that key or the key of one of its versions. `None` if it is malformed.
 pub(crate) fn row_of(key: &[u8]) -> Option<Key> {
-    if is_version(&key[3..]) { parse(key).map(|(row, _)| row) } else { is_row(key).then(|| Key::from_slice(key)) }
+    if is_version(&key[3..]) { parse(key).map(|(row, _)| row) } else { is_row(key).then(|| Key::from(key)) }
 }
 
 /// The key that separates the versions of the rows below `at` from the others.
@@ -97,7 +97,7 @@ fn bound(at: &[u8]) -> Key {
 fn parse(version: &[u8]) -> Option<(Key, FsId)> {
     let (front, suffix) = version.split_last_chunk::<5>()?;
     let [0, until @ ..] = *suffix else { return None };
-    let mut row = Key::from_slice(front);
+    let mut row = Key::from(front);
     match front.get(3..5)? {
         [b'E', _] => row[4] &= !HISTORY_BITS,
         [VERSIONS, table] if *table != b'E' => {
@@ -255,7 +255,7 @@ pub(super) fn sweep(tx: &mut Tx<'_>, fs: FsId, state: &SnapshotState, from: &[u8
         let mut unseen = Vec::new();
         let next = walk(tx.store(), &range_from(tx.keys, table, fs, from), SWEEP_ROWS, |version| {
             if state.cuts_between(version.after, version.until).is_empty() {
-                unseen.push((Key::from_slice(version.row), version.until, version.value.map(<[u8]>::to_vec)));
+                unseen.push((Key::from(version.row), version.until, version.value.map(<[u8]>::to_vec)));
             }
         })?;
         for (row, until, value) in unseen {

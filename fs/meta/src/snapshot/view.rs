@@ -51,7 +51,7 @@ impl<'a> View<'a> {
         let mut rows = BTreeMap::new();
         let next = versions::walk(self.store, range, limit, |version| {
             if version.after < self.id && self.id <= version.until {
-                rows.insert(Key::from_slice(version.row), version.value.map(<[u8]>::to_vec));
+                rows.insert(Key::from(version.row), version.value.map(<[u8]>::to_vec));
             }
         })?;
         Ok(Page { rows, next })
@@ -65,13 +65,13 @@ impl<'a> View<'a> {
             let (mut count, mut bytes) = (0, 0);
             self.store.visit(&range.0, &end, &mut |row, value| {
                 if count >= limit || bytes >= PAGE_BYTES {
-                    next = Some(Key::from_slice(row));
+                    next = Some(Key::from(row));
                     return false;
                 }
                 count += 1;
                 bytes += value.len();
                 if versions::is_row(row) {
-                    rows.entry(Key::from_slice(row)).or_insert_with(|| Some(value.to_vec()));
+                    rows.entry(Key::from(row)).or_insert_with(|| Some(value.to_vec()));
                 }
                 true
             })?;
@@ -84,7 +84,7 @@ impl<'a> View<'a> {
     fn clamp(&self, start: &[u8], end: &[u8]) -> Option<Range> {
         let table = start.get(3).copied().filter(|table| TABLES.contains(table))?;
         let (first, after) = self.keys.of_fs(table, self.fs);
-        let range = (first.max(Key::from_slice(start)), after.min(Key::from_slice(end)));
+        let range = (first.max(Key::from(start)), after.min(Key::from(end)));
         (range.0 < range.1).then_some(range)
     }
 

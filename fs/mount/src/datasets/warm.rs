@@ -84,7 +84,7 @@ struct Room {
 
 /// Takes `bytes` from a budget, if it has them.
 fn take(budget: &AtomicU64, bytes: u64) -> bool {
-    budget.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
+    budget.try_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok()
 }
 
 /// The memory that is free or that the kernel could free.

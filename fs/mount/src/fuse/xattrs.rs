@@ -65,7 +65,7 @@ impl Ops {
         if attr.kind != FileKind::Regular {
             return Err(Errno::NoData.into());
         }
-        let (mut bytes, mut next) = (0, Some(0).filter(|_| attr.allocated_bytes > attr.cold_bytes));
+        let (mut bytes, mut next) = (0, (attr.allocated_bytes > attr.cold_bytes).then_some(0));
         while let Some(at) = next {
             let window = ByteRange::between(at, attr.size.min(at.saturating_add(WINDOW_BYTES)));
             let (_, extents) = self.fs.mover().extents_of(ino, window).await?;

@@ -210,7 +210,7 @@ impl Handover {
         }
     }
 
-    fn replace_program(&self, path: OsString) -> io::Result<std::convert::Infallible> {
+    fn replace_program(&self, path: OsString) -> io::Result<!> {
         let to_c = |text: OsString| CString::new(text.into_vec());
         let arguments: Vec<CString> = self.arguments.iter().cloned().map(to_c).collect::<Result<_, _>>()?;
         let own = (VARIABLE.into(), serde_json::to_string(self)?.into());
@@ -221,7 +221,7 @@ impl Handover {
         SigSet::from(Signal::SIGALRM).thread_unblock()?;
         // The timer outlasts `execve`, and kills a process that hangs in it or after it.
         alarm::set(self.time_limit_s.max(1));
-        Ok(execve(&path, &arguments, &variables)?)
+        execve(&path, &arguments, &variables).map_err(Into::into)
     }
 
     /// Call it once the mount is served and the signals have handlers.

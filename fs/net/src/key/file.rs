@@ -153,8 +153,8 @@ pub(super) fn parse_key(text: &[u8]) -> Option<Secret> {
     }
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|d| d as u8);
     let mut key = [0; KEY_BYTES];
-    for (byte, pair) in key.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    for (byte, &[high, low]) in key.iter_mut().zip(text.as_chunks().0) {
+        *byte = digit(high)? << 4 | digit(low)?;
     }
     Some(key)
 }

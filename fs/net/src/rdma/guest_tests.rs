@@ -21,9 +21,15 @@ fn long_links_work_on_a_software_device() {
         return tokio::runtime::Runtime::new().unwrap().block_on(in_guest());
     }
     let runner = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("../../tests/guest/run");
+    // A program looks for the verbs library beside itself, and Cargo puts that beside the folder `build`.
+    let test = std::env::current_exe().unwrap();
+    let link = test.ancestors().find(|folder| folder.ends_with("build")).unwrap().with_file_name("rdma-guest-test");
+    let _ = std::fs::remove_file(&link);
+    std::fs::hard_link(test, &link).unwrap();
     let mut guest = Command::new(runner);
-    guest.args(["--", "env", &format!("{IN_GUEST}=1")]).arg(std::env::current_exe().unwrap());
+    guest.args(["--", "env", &format!("{IN_GUEST}=1")]).arg(&link);
     let output = guest.args(["--nocapture", "long_links_work_on_a_software_device"]).output().unwrap();
+    std::fs::remove_file(link).unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("1 passed"), "{said}");
 }

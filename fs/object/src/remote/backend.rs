@@ -86,6 +86,8 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
             let builder = GoogleCloudStorageBuilder::new()
                 .with_bucket_name(&root.bucket)
                 .with_credentials(provider::google(settings)?)
+                // A batch needs the JSON API. A store without it answers 404, which would pass for "already deleted".
+                .with_disable_bulk_delete(true)
                 .with_skip_signature(anonymous)
                 .with_retry(no_retries())
                 .with_http_connector(transport);

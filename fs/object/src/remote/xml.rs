@@ -19,7 +19,8 @@ pub(super) struct Element {
 impl Element {
     /// Returns the root element, or `None` if the document is malformed or incomplete.
     pub fn parse(document: &[u8]) -> Option<Self> {
-        let mut reader = Reader::from_reader(document);
+        let document = String::from_utf8_lossy(document);
+        let mut reader = Reader::from_str(&document);
         let mut open = vec![Self::default()];
         loop {
             match reader.read_event().ok()? {
@@ -33,9 +34,9 @@ impl Element {
                     }
                     open.last_mut()?.children.push(closed);
                 }
-                Event::Text(text) => open.last_mut()?.text.push_str(&String::from_utf8_lossy(&text)),
-                Event::CData(text) => open.last_mut()?.text.push_str(&String::from_utf8_lossy(&text)),
-                Event::GeneralRef(name) => open.last_mut()?.text.push(resolve(std::str::from_utf8(&name).ok()?)?),
+                Event::Text(text) => open.last_mut()?.text.push_str(&text),
+                Event::CData(text) => open.last_mut()?.text.push_str(&text),
+                Event::GeneralRef(name) => open.last_mut()?.text.push(resolve(&name)?),
                 Event::Eof => return None,
                 _ => {}
             }
@@ -43,8 +44,8 @@ impl Element {
     }
 
     fn of(start: &BytesStart<'_>) -> Self {
-        let name = String::from_utf8_lossy(start.local_name().as_ref()).into_owned();
-        let encoded = matches!(start.try_get_attribute("Encoded"), Ok(Some(flag)) if *flag.value == *b"true");
+        let name = start.local_name().as_ref().to_owned();
+        let encoded = matches!(start.try_get_attribute("Encoded"), Ok(Some(flag)) if flag.value == "true");
         Self { name, encoded, ..Self::default() }
     }
 

@@ -1,6 +1,5 @@
 //! Limits how long a request's body may stall, and how much of it `s3s` may buffer.
 
-use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,11 +9,9 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use hyper::Request;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::header::AUTHORIZATION;
 use tokio::time::Sleep;
 
 use super::STALL_TIME;
-use super::chunks::Splitter;
 
 /// `s3s` holds a whole signed chunk of an `aws-chunked` body, and the client chooses its size.
 const BACKLOG_MAX_BYTES: u64 = 17 << 20;
@@ -63,37 +60,8 @@ impl Body for Watched {
     }
 }
 
-/// A body whose chunks are cut into small ones.
-struct Split {
-    inner: Watched,
-    splitter: Splitter,
-    ready: VecDeque<Bytes>,
-}
-
-impl Body for Split {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let Self { inner, splitter, ready } = self.get_mut();
-        while ready.is_empty() {
-            match ready!(Pin::new(&mut *inner).poll_frame(context)) {
-                Some(Ok(frame)) => splitter.feed(frame.into_data().unwrap_or_default(), ready),
-                ended => return Poll::Ready(ended),
-            }
-        }
-        Poll::Ready(ready.pop_front().map(|data| Ok(Frame::data(data))))
-    }
-}
-
 pub fn watched(mut request: Request<Incoming>) -> s3s::HttpRequest {
     let backlog = Backlog::default();
     request.extensions_mut().insert(backlog.clone());
-    // `s3s` decodes no chunks of a presigned request.
-    let is_unsigned = request.headers().contains_key(AUTHORIZATION)
-        && request.headers().get("x-amz-content-sha256").is_some_and(|it| it == "STREAMING-UNSIGNED-PAYLOAD-TRAILER");
-    request.map(|inner| Watched { inner, backlog, stall: None }).map(|inner| match is_unsigned {
-        true => s3s::Body::http_body(Split { inner, splitter: Splitter::default(), ready: VecDeque::new() }),
-        false => s3s::Body::http_body(inner),
-    })
+    request.map(|inner| s3s::Body::http_body(Watched { inner, backlog, stall: None }))
 }

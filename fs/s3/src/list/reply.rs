@@ -10,6 +10,7 @@ use crate::bucket::Bucket;
 use crate::error::{Result, refusal};
 use crate::object::get::etag;
 use crate::record::Object;
+use crate::xml::marked;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'*');
 
@@ -28,7 +29,7 @@ impl Encoding {
     }
 
     pub fn apply(self, text: String) -> String {
-        if self.is_url { utf8_percent_encode(&text, ESCAPED).to_string() } else { text }
+        if self.is_url { utf8_percent_encode(&text, ESCAPED).to_string() } else { marked(text) }
     }
 
     pub fn prefixes(self, all: Vec<String>) -> Option<Vec<dto::CommonPrefix>> {
@@ -83,7 +84,7 @@ pub async fn version_1(bucket: Bucket, input: dto::ListObjectsInput) -> Result<d
         name: Some(input.bucket),
         delimiter: encoding.delimiter(&query),
         // Clients do not decode this one.
-        prefix: Some(query.prefix),
+        prefix: Some(marked(query.prefix)),
         marker: Some(encoding.apply(query.after)),
         max_keys: Some(query.limit as i32),
         is_truncated: Some(page.next.is_some()),

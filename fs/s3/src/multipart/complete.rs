@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::parts::name_of;
 use super::{Upload, VERSION};
 use crate::bucket::Bucket;
-use crate::checksum::{Checksum, etag_of_parts, fields};
+use crate::checksum::{Checksum, etag_of_parts, fields, has_unknown};
 use crate::error::{Error, Result, refusal, unless};
 use crate::files::ATTEMPTS;
 use crate::files::new::NewFile;
@@ -248,6 +248,9 @@ async fn finish(bucket: &Bucket, input: &mut dto::CompleteMultipartUploadInput) 
     let key = Key::parse(&path)?;
     let listed = input.multipart_upload.take().and_then(|all| all.parts).filter(|parts| !parts.is_empty());
     let mut listed = listed.ok_or_else(|| refusal!(MalformedXML, "the request lists no part"))?;
+    if has_unknown!(input) || listed.iter().any(|part| has_unknown!(part)) {
+        return Err(refusal!(InvalidRequest, "the gateway cannot verify this kind of checksum: use CRC32 or SHA256"));
+    }
     let locked = async {
         let upload = Upload::find(bucket, &path, &id).await?;
         upload.lock(LockMode::Exclusive).await.map(|lock| (upload, lock))
@@ -279,7 +282,7 @@ async fn reply(
     let object = finish(&bucket, &mut input).await?;
     let mut output = dto::CompleteMultipartUploadOutput {
         bucket: Some(input.bucket),
-        key: Some(input.key),
+        key: crate::xml::repeated(input.key),
         e_tag: Some(etag(&object)),
         checksum_type: object.record.checksum.as_ref().map(|checksum| dto::ChecksumType::from_static(checksum.kind())),
         ..Default::default()

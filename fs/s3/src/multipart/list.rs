@@ -49,7 +49,7 @@ pub async fn parts(bucket: Bucket, input: dto::ListPartsInput) -> Result<dto::Li
     let page: Vec<dto::Part> = stored.iter().take(limit).map(describe).collect();
     Ok(dto::ListPartsOutput {
         bucket: Some(input.bucket),
-        key: Some(input.key),
+        key: crate::xml::repeated(input.key),
         upload_id: Some(input.upload_id),
         max_parts: Some(limit as i32),
         part_number_marker: Some(after),

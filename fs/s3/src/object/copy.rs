@@ -1,8 +1,7 @@
 //! `CopyObject`.
 
-use hyper::HeaderMap;
 use s3s::S3Request;
-use s3s::dto::{self, CopySource, ETagCondition};
+use s3s::dto::{self, CopySource};
 
 use super::conditions::{ReadCondition, WriteCondition, failed};
 use super::get::etag;
@@ -40,15 +39,6 @@ pub async fn open_source(caller: &Caller, source: &CopySource, condition: &ReadC
     if condition.check(&source.object)? { Ok(source) } else { Err(failed()) }
 }
 
-/// `s3s` does not parse the conditions on the destination.
-fn write_condition(headers: &HeaderMap) -> Result<WriteCondition> {
-    let parse = |name: &str| {
-        let parsed = headers.get(name).map(|value| ETagCondition::parse_http_header(value.as_bytes())).transpose();
-        parsed.map_err(|_| refusal!(InvalidArgument, "{name} is not an ETag or *"))
-    };
-    Ok(WriteCondition { if_match: parse("if-match")?, if_none_match: parse("if-none-match")? })
-}
-
 fn replaces(directive: Option<&str>) -> Result<bool> {
     match directive {
         None | Some("COPY") => Ok(false),
@@ -58,8 +48,8 @@ fn replaces(directive: Option<&str>) -> Result<bool> {
 }
 
 pub async fn copy(caller: Caller, request: S3Request<dto::CopyObjectInput>) -> Result<dto::CopyObjectOutput> {
-    let (given, condition) = (Record::of_request(&request.headers)?, write_condition(&request.headers)?);
-    let input = request.input;
+    let (given, input) = (Record::of_request(&request.headers)?, request.input);
+    let condition = WriteCondition { if_match: input.if_match, if_none_match: input.if_none_match };
     let (bucket, key) = (caller.open(&input.bucket, Use::Write, &[&input.key]).await?, Key::parse(&input.key)?);
     let has_headers = replaces(input.metadata_directive.as_ref().map(|it| it.as_str()))?;
     let has_tags = replaces(input.tagging_directive.as_ref().map(|it| it.as_str()))?;

@@ -43,7 +43,7 @@ pub async fn delete(bucket: &Bucket, key: &str, if_match: Option<ETagCondition>)
             let remove =
                 || async { unless(fs.rmdir(cred, dir, key.name.as_bytes()).await, &[Errno::NotEmpty, Errno::NoEntry]) };
             if (!is_plain || remove().await?.is_none()) && bucket.object_in(dir, key).await?.is_some() {
-                let settings = Some(bucket.settings_of(dir, &found).await?).filter(|_| is_plain);
+                let settings = is_plain.then_some(bucket.settings_of(dir, &found).await?);
                 bucket.set_record(&found, &Record { is_implicit: true, settings, ..Record::default() }).await?;
                 // Its last entry may have gone meanwhile.
                 if is_plain {
@@ -76,7 +76,7 @@ pub async fn delete_all(bucket: Bucket, wanted: dto::Delete) -> Result<dto::Dele
     let deletions = futures::stream::iter(wanted.objects).map(move |object| delete_listed(bucket.clone(), object));
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, result) in deletions.buffered(KEYS_AT_ONCE).collect::<Vec<_>>().await {
-        let (key, version_id) = (Some(object.key), object.version_id);
+        let (key, version_id) = (Some(crate::xml::marked(object.key)), object.version_id.map(crate::xml::marked));
         match result.map_err(S3Error::from) {
             Ok(()) if wanted.quiet == Some(true) => {}
             Ok(()) => deleted.push(dto::DeletedObject { key, version_id, ..Default::default() }),

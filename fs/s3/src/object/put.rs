@@ -34,7 +34,7 @@ pub struct Body {
 }
 
 fn broken(error: &dyn std::fmt::Display) -> Error {
-    // `s3s` does not export the types of these errors.
+    // The error may be of any of several streams, which `s3s` nests.
     let cause = error.to_string();
     if cause.contains("Sha256Mismatch") {
         let message = "x-amz-content-sha256 is not that of the data that has arrived";

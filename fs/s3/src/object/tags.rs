@@ -7,10 +7,12 @@ use crate::error::Result;
 use crate::files::source::no_such_key;
 use crate::key::Key;
 use crate::record::{Object, Record, check_tags};
+use crate::xml::marked;
 
 pub async fn get(bucket: &Bucket, key: &str) -> Result<Vec<Tag>> {
     let object = bucket.object(Key::parse(key)?).await?.ok_or_else(no_such_key)?;
-    Ok(object.record.tags.into_iter().map(|(key, value)| Tag { key: Some(key), value: Some(value) }).collect())
+    let tag = |(key, value)| Tag { key: Some(marked(key)), value: Some(marked(value)) };
+    Ok(object.record.tags.into_iter().map(tag).collect())
 }
 
 /// Needs permission to write the file.

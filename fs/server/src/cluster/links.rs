@@ -48,7 +48,7 @@ impl Member {
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut failures = BTreeMap::<HostId, u32>::new();
         let mut found = BTreeMap::<HostId, Vec<Damage>>::new();
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             timer.tick().await;
             let (map, mut calls) = (self.map.get(), Vec::new());
             let turns = map.hosts.len().div_ceil(PER_ROUND);

@@ -101,7 +101,7 @@ impl Rewriter {
                     None if Some(stripe.shape.stripe) > state.cursor => &mut others,
                     None => continue,
                 };
-                list.extend(Some(stripe).filter(|_| list.len() <= WINDOW_STRIPES));
+                list.extend((list.len() <= WINDOW_STRIPES).then_some(stripe));
             }
             after = next;
             if after.is_none() {
@@ -155,7 +155,7 @@ impl Rewriter {
             }
         }
         let mut found = Found { stripes: window.keys().map(|id| (*id, Vec::new())).collect(), references: 0 };
-        let mut from = Some(Bytes::new()).filter(|_| !window.is_empty());
+        let mut from = (!window.is_empty()).then(Bytes::new);
         while let Some(at) = from {
             let is_wanted = |stripe| found.stripes.contains_key(&stripe);
             let page = self.read(shard, |shard| shard.references(&is_wanted, &at, PAGE)).await?;

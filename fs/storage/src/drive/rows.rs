@@ -30,8 +30,8 @@ pub(super) struct Rows {
 }
 
 fn key(drive: Uuid, segment: u32) -> Key {
-    let mut key = Key::from_slice(&drive.0);
-    key.extend_from_slice(&segment.to_be_bytes());
+    let mut key = Key::from(&drive.0);
+    key.extend_from_slice_copy(&segment.to_be_bytes());
     key
 }
 

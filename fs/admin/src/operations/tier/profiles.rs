@@ -24,12 +24,10 @@ impl Profile {
 
 /// Decodes a file as editors on any system save it.
 pub fn decode(bytes: &[u8]) -> String {
-    let utf16 = |body: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&body.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
-    };
+    let whole_units = &bytes[..bytes.len() & !1];
     let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => String::from_utf16le_lossy(whole_units),
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => String::from_utf16be_lossy(whole_units),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
     text.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{feff}', '\u{200b}', '\u{1a}'], "")

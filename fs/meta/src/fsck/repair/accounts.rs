@@ -129,7 +129,7 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
         named.entry(key::stripe_of_pin(pin)).and_modify(|(live, _)| *live += 1);
     }
     let mut listings: BTreeMap<StripeId, BTreeSet<Key>> = BTreeMap::new();
-    for table in [b'G', b'L', b'U'] {
+    for table in *b"GLU" {
         each(tx, &tx.keys.all(table), &mut |key, _| {
             let stripe = key::stripe_of(key);
             if named.contains_key(&stripe) {

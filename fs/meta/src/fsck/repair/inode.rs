@@ -52,7 +52,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault
     if inode.is_dir() {
         names(tx, fs, &mut inode, rows)?;
     } else {
-        let all: Vec<_> = [b'D', b'K'].map(|table| tx.keys.of_inode(table, fs, ino)).into();
+        let all: Vec<_> = b"DK".map(|table| tx.keys.of_inode(table, fs, ino)).into();
         for range in &all {
             tx.delete_all(range)?;
         }

@@ -316,7 +316,7 @@ fn root_with_wrong_type_is_repaired() {
 fn root_that_was_never_created_is_repaired() {
     let mut world = World::new(2, 1);
     let mut rows = world.rows(S0);
-    for table in [b'I', b'F', b'V'] {
+    for table in *b"IFV" {
         let (start, end) = rows.keys.all(table);
         let found = rows.world.hosts[0].kv.scan(&start, &end, usize::MAX).unwrap();
         found.into_iter().for_each(|(key, _)| rows.delete(key));

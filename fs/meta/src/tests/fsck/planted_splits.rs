@@ -109,7 +109,7 @@ fn lost_partition_is_recreated_and_files_are_kept() {
     let (mut world, dir, parts) = split();
     let part = parts[3];
     let mut rows = world.rows(part.shard());
-    for table in [b'D', b'K', b'I'] {
+    for table in *b"DKI" {
         let of_part: Vec<_> =
             rows.all(table).into_iter().map(|(key, _)| key).filter(|key| crate::key::ino_of(key) == part).collect();
         of_part.into_iter().for_each(|key| rows.delete(key));

@@ -43,7 +43,9 @@ impl Gate {
     /// Returns `None` during a pause.
     pub fn begin_write(&self) -> Option<Write<'_>> {
         self.writes.fetch_add(1, SeqCst);
-        Some(Write(self)).filter(|_| !self.is_paused())
+        // During a pause, dropping this takes the count back.
+        let write = Write(self);
+        (!self.is_paused()).then_some(write)
     }
 }
 
