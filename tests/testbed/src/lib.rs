@@ -14,7 +14,7 @@ mod sound;
 mod wires;
 
 // For its features alone; see Cargo.toml.
-use fuser as _;
+use {fuser as _, proptest as _};
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
