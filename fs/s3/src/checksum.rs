@@ -211,8 +211,10 @@ impl Expected {
         let decode = |given: String| BASE64.decode(given).ok().filter(|md5| md5.len() == 16).map(|md5| to_hex(&md5));
         let invalid = || refusal!(InvalidDigest, "Content-MD5 is not 16 bytes in Base64");
         let md5 = text("content-md5").map(|given| decode(given).ok_or_else(invalid)).transpose()?;
-        let mut names: Vec<String> = headers.keys().map(ToString::to_string).chain(text("x-amz-trailer")).collect();
-        names.retain(|name| !matches!(name.as_str(), "x-amz-checksum-algorithm" | "x-amz-checksum-type"));
+        let trailers = text("x-amz-trailer").unwrap_or_default().to_ascii_lowercase();
+        let mut names: Vec<&str> =
+            headers.keys().map(AsRef::as_ref).chain(trailers.split(',').map(str::trim)).collect();
+        names.retain(|name| !matches!(*name, "x-amz-checksum-algorithm" | "x-amz-checksum-type"));
         let mut named: Vec<String> =
             names.iter().filter_map(|it| it.strip_prefix("x-amz-checksum-")).map(Into::into).collect();
         named.extend(text("x-amz-sdk-checksum-algorithm"));
@@ -231,13 +233,13 @@ impl Expected {
         }
         let Some(own) = &found.checksum else { return Ok(()) };
         let trailer = trailers.and_then(|all| Some(all.get(own.algorithm.header())?.to_str().ok()?.to_owned()));
-        match self.value.clone().or(trailer) {
-            Some(given) if given != own.value => {
-                Err(refusal!(BadDigest, "the {} is not that of the data that has arrived", own.algorithm.name()))
-            }
-            None if self.has_trailer => Err(refusal!(IncompleteBody, "the checksum after the body is missing")),
-            _ => Ok(()),
+        if self.value.iter().chain(&trailer).any(|given| *given != own.value) {
+            return Err(refusal!(BadDigest, "the {} is not that of the data that has arrived", own.algorithm.name()));
         }
+        if self.has_trailer && self.value.is_none() && trailer.is_none() {
+            return Err(refusal!(IncompleteBody, "the checksum after the body is missing"));
+        }
+        Ok(())
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-pub use self::body::Backlog;
+pub use self::body::{Backlog, verify_document};
 use self::exchange::Exchange;
 pub use self::exchange::Signer;
 use crate::gateway::Gateway;

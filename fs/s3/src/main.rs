@@ -17,6 +17,7 @@ mod list;
 mod mounts;
 mod multipart;
 mod object;
+mod parameters;
 mod record;
 mod service;
 mod settings;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::host::{S3Host, VirtualHost};
@@ -11,10 +12,11 @@ use s3s::{S3, S3Request, S3Response, S3Result, dto, s3_error};
 use crate::bucket::{Bucket, Caller, Use};
 use crate::error::Result;
 use crate::gateway::Gateway;
-use crate::http::Signer;
+use crate::http::{Signer, verify_document};
 use crate::list::reply;
 use crate::multipart;
 use crate::object::{copy, delete, get, put, tags};
+use crate::parameters::{self, with_options};
 use crate::record::time;
 
 /// Enough for the list of 10,000 parts with their checksums.
@@ -30,7 +32,10 @@ pub fn build(gateway: Arc<Gateway>, domain: Option<String>) -> S3Service {
     config.xml_max_body_size = XML_MAX_BYTES;
     // The default is the 5 GiB of S3. The handlers have the gateway's own limit.
     config.put_object_max_size = None;
+    // Otherwise the parameter `x-id` would choose the operation, whatever the others say.
+    config.operation_id_routing = false;
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+    builder.set_access(Service(gateway.clone()));
     builder.set_auth(Service(gateway));
     if let Some(domain) = domain {
         builder.set_host(Domain(domain));
@@ -52,6 +57,18 @@ impl S3Host for Domain {
 impl S3Auth for Service {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         Ok(self.0.catalog.key(access_key).await?.secret.0.into())
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Access for Service {
+    async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
+        context.credentials().ok_or_else(|| s3_error!(AccessDenied, "the request is not signed"))?;
+        parameters::check(context.s3_op().name(), context.uri())
+    }
+
+    async fn get_object(&self, request: &mut S3Request<dto::GetObjectInput>) -> S3Result<()> {
+        Ok(get::take_overrides(request)?)
     }
 }
 
@@ -172,15 +189,15 @@ impl S3 for Service {
     }
 
     async fn head_object(&self, request: S3Request<dto::HeadObjectInput>) -> Reply<dto::HeadObjectOutput> {
-        Ok(get::head(bucket!(self, request, Read), request.input).await?)
+        Ok(get::head(bucket!(self, request, Read), with_options(request)?).await?)
     }
 
     async fn get_object(&self, request: S3Request<dto::GetObjectInput>) -> Reply<dto::GetObjectOutput> {
-        Ok(get::get(bucket!(self, request, Read), request.input).await?)
+        Ok(get::get(bucket!(self, request, Read), with_options(request)?).await?)
     }
 
     async fn put_object(&self, request: S3Request<dto::PutObjectInput>) -> Reply<dto::PutObjectOutput> {
-        Ok(put::put(bucket!(self, request, Write), request).await?)
+        Ok(put::put(bucket!(self, request, Write), with_options(request)?).await?)
     }
 
     async fn copy_object(&self, request: S3Request<dto::CopyObjectInput>) -> Reply<dto::CopyObjectOutput> {
@@ -193,6 +210,7 @@ impl S3 for Service {
     }
 
     async fn delete_objects(&self, request: S3Request<dto::DeleteObjectsInput>) -> Reply<dto::DeleteObjectsOutput> {
+        let request = verify_document(with_options(request)?)?;
         let keys = request.input.delete.objects.iter().map(|object| object.key.clone()).collect();
         with(delete::delete_all(bucket!(self, request, Write, keys = keys), request.input.delete).await)
     }
@@ -209,6 +227,7 @@ impl S3 for Service {
         &self,
         request: S3Request<dto::PutObjectTaggingInput>,
     ) -> Reply<dto::PutObjectTaggingOutput> {
+        let request = verify_document(with_options(request)?)?;
         tags::set(&bucket!(self, request, Write), &request.input.key, request.input.tagging.tag_set).await?;
         done()
     }
@@ -225,11 +244,11 @@ impl S3 for Service {
         &self,
         request: S3Request<dto::CreateMultipartUploadInput>,
     ) -> Reply<dto::CreateMultipartUploadOutput> {
-        with(multipart::create(bucket!(self, request, Write), request).await)
+        with(multipart::create(bucket!(self, request, Write), with_options(request)?).await)
     }
 
     async fn upload_part(&self, request: S3Request<dto::UploadPartInput>) -> Reply<dto::UploadPartOutput> {
-        Ok(multipart::parts::upload(bucket!(self, request, Write), request).await?)
+        Ok(multipart::parts::upload(bucket!(self, request, Write), with_options(request)?).await?)
     }
 
     async fn upload_part_copy(&self, request: S3Request<dto::UploadPartCopyInput>) -> Reply<dto::UploadPartCopyOutput> {

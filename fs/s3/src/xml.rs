@@ -12,7 +12,7 @@ static MARK: LazyLock<String> =
     LazyLock::new(|| format!("~{:016x}", getrandom::u64().expect("the gateway got a random number at its start")));
 
 fn is_forbidden(character: char) -> bool {
-    character < ' ' && !matches!(character, '\t' | '\n' | '\r')
+    matches!(character, ..' ' | '\u{fffe}' | '\u{ffff}') && !matches!(character, '\t' | '\n' | '\r')
 }
 
 /// Prepares a user's text for a reply, which must then go through [`with_references`].

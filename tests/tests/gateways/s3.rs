@@ -40,6 +40,11 @@ fn uploads_in_parts_share_data_and_resume() {
 }
 
 #[test]
+fn no_part_of_a_request_is_ignored() {
+    check(&settings(), "options.py", SOON);
+}
+
+#[test]
 fn real_clients_copy_trees_and_survive_a_gateway() {
     check(&settings(), "clients.py", SOON);
 }

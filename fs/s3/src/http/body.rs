@@ -1,17 +1,20 @@
-//! Limits how long a request's body may stall, and how much of it `s3s` may buffer.
+//! Limits how long a request's body may stall and how much of it `s3s` may buffer, and verifies an XML body.
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::Request;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use s3s::S3Request;
 use tokio::time::Sleep;
 
 use super::STALL_TIME;
+use crate::checksum::{Expected, Hasher};
+use crate::error::Result;
 
 /// `s3s` holds a whole signed chunk of an `aws-chunked` body, and the client chooses its size.
 const BACKLOG_MAX_BYTES: u64 = 17 << 20;
@@ -26,8 +29,24 @@ impl Backlog {
     }
 }
 
+/// A copy of an XML body, which `s3s` parses without a look at its checksums. It is an extension of the request.
+#[derive(Clone, Default)]
+struct Document(Arc<Mutex<Vec<u8>>>);
+
+/// Fails if the request's XML body does not have the checksums that it announces.
+pub fn verify_document<T>(request: S3Request<T>) -> Result<S3Request<T>> {
+    if let Some(document) = request.extensions.get::<Document>() {
+        let expected = Expected::of(&request.headers)?;
+        let mut hasher = Hasher::new(expected.algorithm);
+        hasher.update(&document.0.lock().unwrap_or_else(PoisonError::into_inner));
+        expected.verify(&hasher.finish(), None)?;
+    }
+    Ok(request)
+}
+
 struct Watched {
     inner: Incoming,
+    document: Option<Document>,
     backlog: Backlog,
     /// Runs while the handler waits for the client.
     stall: Option<Pin<Box<Sleep>>>,
@@ -44,8 +63,11 @@ impl Body for Watched {
             return Poll::Ready(Some(Err(io::Error::other("the client has sent nothing for 60 s"))));
         };
         self.stall = None;
-        let bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
-        if self.backlog.0.fetch_add(bytes as u64, Relaxed) > BACKLOG_MAX_BYTES {
+        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(&[][..], Bytes::as_ref);
+        if let Some(document) = &self.document {
+            document.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(data);
+        }
+        if self.backlog.0.fetch_add(data.len() as u64, Relaxed) > BACKLOG_MAX_BYTES {
             return Poll::Ready(Some(Err(io::Error::other("a signed chunk has more than 16 MiB: send smaller ones"))));
         }
         Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
@@ -63,5 +85,13 @@ impl Body for Watched {
 pub fn watched(mut request: Request<Incoming>) -> s3s::HttpRequest {
     let backlog = Backlog::default();
     request.extensions_mut().insert(backlog.clone());
-    request.map(|inner| s3s::Body::http_body(Watched { inner, backlog, stall: None }))
+    let mut parameters = url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+    let is_xml = parameters.any(|(name, value)| (name == "delete" || name == "tagging") && value.is_empty());
+    // The checksums of an `aws-chunked` body are not those of the bytes that arrive.
+    let is_chunked = request.headers().contains_key("x-amz-decoded-content-length");
+    let document = (is_xml && !is_chunked).then(Document::default);
+    if let Some(document) = &document {
+        request.extensions_mut().insert(document.clone());
+    }
+    request.map(|inner| s3s::Body::http_body(Watched { inner, document, backlog, stall: None }))
 }

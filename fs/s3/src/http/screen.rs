@@ -1,6 +1,6 @@
 //! Refuses what `s3s` would accept and the gateway must not: weak signatures, and features that it would ignore.
 
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::header::{AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use hyper::{HeaderMap, Method, Uri};
 use s3s::{S3Result, s3_error};
 
@@ -32,6 +32,19 @@ fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
     }
 }
 
+/// Refuses the headers of HTTP that would limit a write, and that `s3s` drops.
+fn check_write(method: &Method, headers: &HeaderMap) -> S3Result<()> {
+    let mut dropped =
+        [CONTENT_RANGE, IF_UNMODIFIED_SINCE].into_iter().chain((method == Method::DELETE).then_some(IF_NONE_MATCH));
+    if let Some(name) = dropped.find(|name| headers.contains_key(name)) {
+        return Err(s3_error!(NotImplemented, "the gateway does not support {name} in a {method}: leave it out"));
+    }
+    match [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| headers.get(name).is_some_and(|it| it.is_empty())) {
+        Some(name) => Err(s3_error!(InvalidArgument, "{name} is empty: give an ETag or *")),
+        None => Ok(()),
+    }
+}
+
 pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     let query: Vec<_> = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
     let parameter = |wanted: &str| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_ref());
@@ -50,6 +63,9 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     }
     if parameter("versionId").is_some_and(|version| version != "null") {
         return Err(s3_error!(NotImplemented, "the gateway does not support versions: add a bucket for a snapshot"));
+    }
+    if !method.is_safe() {
+        check_write(method, headers)?;
     }
     let signed = match parameter("X-Amz-Signature") {
         Some(_) => parameter("X-Amz-SignedHeaders"),

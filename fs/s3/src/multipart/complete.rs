@@ -256,6 +256,9 @@ async fn finish(bucket: &Bucket, input: &mut dto::CompleteMultipartUploadInput) 
         upload.lock(LockMode::Exclusive).await.map(|lock| (upload, lock))
     };
     let (locked, done) = (locked.await, made_by(bucket, key, &id, &listed).await?);
+    if let Some(object) = &done {
+        Checksum::verify(object.record.checksum.as_ref(), fields!(input))?;
+    }
     let (upload, _lock) = match locked {
         Ok(locked) => locked,
         // The client may have missed the reply to an earlier request.

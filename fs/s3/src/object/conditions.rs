@@ -10,7 +10,9 @@ use crate::key::Key;
 use crate::record::Object;
 
 pub fn matches(condition: &ETagCondition, object: &Object) -> bool {
-    condition.as_etag().is_none_or(|etag| etag.value() == object.etag())
+    // `s3s` takes a list for one ETag, and removes only its outer quotes.
+    let is_own = |listed: &str| listed.trim().trim_start_matches("W/").trim_matches('"') == object.etag();
+    condition.as_etag().is_none_or(|etags| etags.value().split(',').any(is_own))
 }
 
 pub fn failed() -> Error {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use s3s::dto::{self, ETag, StreamingBlob, TimestampFormat};
-use s3s::{S3Error, S3ErrorCode, S3Response};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response};
 use tokio::sync::mpsc;
 
 use super::conditions::ReadCondition;
@@ -21,12 +21,13 @@ use crate::record::Object;
 struct Wanted {
     condition: ReadCondition,
     range: Option<dto::Range>,
+    if_range: Option<HeaderValue>,
     part: Option<i32>,
     has_checksum: bool,
 }
 
 macro_rules! wanted {
-    ($input:expr) => {
+    ($input:expr, $headers:expr) => {
         Wanted {
             condition: ReadCondition {
                 if_match: $input.if_match,
@@ -35,8 +36,9 @@ macro_rules! wanted {
                 if_unmodified_since: $input.if_unmodified_since,
             },
             range: $input.range,
+            if_range: $headers.get(header::IF_RANGE).cloned(),
             part: $input.part_number,
-            has_checksum: $input.checksum_mode.is_some(),
+            has_checksum: $headers.contains_key("x-amz-checksum-mode"),
         }
     };
 }
@@ -87,7 +89,9 @@ fn describe<T: Default>(object: &Object, wanted: &Wanted) -> Result<(Range<u64>,
         unchanged.set_headers(headers);
         return Err(unchanged.into());
     }
-    let range = match (wanted.range, wanted.part) {
+    // A time cannot tell two versions of one second apart, so only the ETag keeps the range.
+    let is_same = wanted.if_range.as_ref().is_none_or(|given| Some(given) == headers.get(header::ETAG));
+    let range = match (wanted.range.filter(|_| is_same), wanted.part) {
         (Some(_), Some(_)) => return Err(refusal!(InvalidRequest, "give either a range or a part number")),
         (Some(range), None) => {
             let outside = || {
@@ -129,29 +133,50 @@ fn describe<T: Default>(object: &Object, wanted: &Wanted) -> Result<(Range<u64>,
     Ok((range, response))
 }
 
-pub async fn head(bucket: Bucket, input: dto::HeadObjectInput) -> Result<S3Response<dto::HeadObjectOutput>> {
-    let object = bucket.object(Key::parse(&input.key)?).await?.ok_or_else(no_such_key)?;
-    Ok(describe(&object, &wanted!(input))?.1)
+/// The headers that a request wants in its reply instead of the object's. It is an extension of the request.
+#[derive(Clone, Default)]
+struct Overrides(HeaderMap);
+
+/// Takes them away from `s3s`, which refuses one that is not ASCII, as a file's name may be.
+pub fn take_overrides(request: &mut S3Request<dto::GetObjectInput>) -> Result<()> {
+    let (input, mut all) = (&mut request.input, HeaderMap::new());
+    for (name, text) in [
+        (header::CACHE_CONTROL, input.response_cache_control.take()),
+        (header::CONTENT_DISPOSITION, input.response_content_disposition.take()),
+        (header::CONTENT_ENCODING, input.response_content_encoding.take()),
+        (header::CONTENT_LANGUAGE, input.response_content_language.take()),
+        (header::CONTENT_TYPE, input.response_content_type.take()),
+    ] {
+        let Some(text) = text else { continue };
+        let invalid = |_| refusal!(InvalidRequest, "response-{name} has a control character: leave that out");
+        let value = HeaderValue::from_bytes(text.as_bytes()).map_err(invalid)?;
+        all.insert(name, value);
+    }
+    request.extensions.insert(Overrides(all));
+    Ok(())
 }
 
-pub async fn get(bucket: Bucket, input: dto::GetObjectInput) -> Result<S3Response<dto::GetObjectOutput>> {
+pub async fn head(
+    bucket: Bucket,
+    request: S3Request<dto::HeadObjectInput>,
+) -> Result<S3Response<dto::HeadObjectOutput>> {
+    let S3Request { input, headers, .. } = request;
+    let object = bucket.object(Key::parse(&input.key)?).await?.ok_or_else(no_such_key)?;
+    Ok(describe(&object, &wanted!(input, headers))?.1)
+}
+
+pub async fn get(bucket: Bucket, request: S3Request<dto::GetObjectInput>) -> Result<S3Response<dto::GetObjectOutput>> {
+    let S3Request { input, headers, mut extensions, .. } = request;
     let source = Source::open(&bucket, Key::parse(&input.key)?).await?;
     let may_grow = input.if_match.is_none() && input.if_unmodified_since.is_none();
-    let (range, mut response) = describe::<dto::GetObjectOutput>(&source.object, &wanted!(input))?;
-    // `s3s` takes the status from this field, and sets the headers that the request overrides.
+    let (range, mut response) = describe::<dto::GetObjectOutput>(&source.object, &wanted!(input, headers))?;
+    // `s3s` takes the status from this field.
     let content_range = response.headers.remove(header::CONTENT_RANGE);
     response.output.content_range = content_range.and_then(|value| value.to_str().ok().map(str::to_owned));
-    for (name, is_overridden) in [
-        (header::CACHE_CONTROL, input.response_cache_control.is_some()),
-        (header::CONTENT_DISPOSITION, input.response_content_disposition.is_some()),
-        (header::CONTENT_ENCODING, input.response_content_encoding.is_some()),
-        (header::CONTENT_LANGUAGE, input.response_content_language.is_some()),
-        (header::CONTENT_TYPE, input.response_content_type.is_some()),
-        (header::EXPIRES, input.response_expires.is_some()),
-    ] {
-        if is_overridden {
-            response.headers.remove(name);
-        }
+    response.headers.extend(extensions.remove::<Overrides>().unwrap_or_default().0);
+    if input.response_expires.is_some() {
+        // `s3s` sets it.
+        response.headers.remove(header::EXPIRES);
     }
     let mut download = Download::new(source, range, may_grow);
     // Until the first bytes are read, a failure can still be an error reply.
