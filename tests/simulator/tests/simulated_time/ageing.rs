@@ -12,6 +12,7 @@ use forebay_testbed::{FILESYSTEM, Plan, Testbed};
 use forebay_types::{Cred, DriveId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::map::{DriveClass, Settings};
+use tokio::sync::Mutex;
 
 use crate::growth::{
     assert_sound, change, fill, label, mount_named, raw_bytes, set_code, wait_converted, wait_for, wait_racks_may_fail,
@@ -22,11 +23,12 @@ const SMALL_FILES: u32 = 3000;
 const SMALL_BYTES: usize = 50_000;
 const MINUTES: Duration = Duration::from_secs(600);
 
-/// Replaces eight files in turn and reads them back, until it is stopped.
-async fn keep_writing(fs: Filesystem, stop: Arc<AtomicBool>) {
+/// Replaces eight files in turn and reads them back, until it is stopped. It waits while `pause` is locked.
+async fn keep_writing(fs: Filesystem, stop: Arc<AtomicBool>, pause: Arc<Mutex<()>>) {
     let (dir, mut pace) = (directory(&fs, b"writer").await, tokio::time::interval(Duration::from_secs(1)));
     for n in (0_u32..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         pace.tick().await;
+        let _running = pause.lock().await;
         if let Some(old) = n.checked_sub(8) {
             assert!(read(&fs, dir, &old.to_string()).await == pattern(200_000, old), "the writer's {old}");
             fs.unlink(&Cred::ROOT, dir, old.to_string().as_bytes()).await.unwrap();
@@ -43,12 +45,17 @@ fn long_a_cluster_fills_churns_loses_a_rack_grows_widens_its_code_and_gets_warm_
         bed.configure(Settings { rebuild_delay_ms: 20_000, ..Settings::default() }).await;
         label(&bed, 3).await;
         let (fs, stop) = (mount_named(&bed, FILESYSTEM).await, Arc::new(AtomicBool::new(false)));
-        let writer = tokio::spawn(keep_writing(bed.mount("writer").await, stop.clone()));
+        let pause = Arc::new(Mutex::new(()));
+        let writer = tokio::spawn(keep_writing(bed.mount("writer").await, stop.clone(), pause.clone()));
         let dir = directory(&fs, b"small").await;
         for n in 0..SMALL_FILES {
             make(&fs, dir, &n.to_string(), pattern(SMALL_BYTES, n)).await;
         }
-        let mut large: BTreeSet<u32> = (0..fill(&bed, &fs, 0, 85).await).collect();
+        let next = fill(&bed, &fs, 0, 65).await;
+        // The last 30% of such small drives is never granted. A write there fails while another session keeps a grant.
+        let paused = pause.lock().await;
+        let mut large: BTreeSet<u32> = (0..fill(&bed, &fs, next, 85).await).collect();
+        drop(paused);
         let full_bytes = raw_bytes(&bed).await;
 
         for n in (0..SMALL_FILES).filter(|n| n % 3 > 0) {
