@@ -122,8 +122,9 @@ fn jobs_wait_while_the_store_refuses_the_sites_key_and_go_on_after_the_repair() 
 
     let store = serve("read-only-store", &["new", "--read-only"]);
     run(&format!("touch $T/end; within 60 says 'not working.*E-INFRA-STORE' forebay job status {job}"));
+    run(&format!("within 60 says 'staging-blocked.*job {job}: .*not working' fb alerts"));
     store.kill().unwrap();
     let _store = serve("repaired-store", &["new"]);
-    run(&format!("forebay job wait {job} --for out"));
+    run(&format!("forebay job wait {job} --for out; test \"$(fb alerts | grep -c staging-blocked)\" = 0"));
     assert_eq!(std::fs::read_to_string(bucket.join("result")).unwrap(), "input");
 }

@@ -127,7 +127,8 @@ fn tier(tier: &Tier, found: &mut Findings) {
 
 fn stager(stager: &Stager, found: &mut Findings) {
     if let Some(error) = &stager.error {
-        let remedy = "start forebay-stagerd on Slurm's controller; jobs with directives wait until then";
+        let remedy = "start forebay-stagerd on Slurm's controller; jobs with directives wait until then. If it runs, \
+                      this host needs munge and a route to its port";
         found.add(Critical, "stager-away", "stager", error.clone(), remedy);
     }
     if let Some(error) = &stager.slurm_error {
@@ -146,7 +147,7 @@ fn stager(stager: &Stager, found: &mut Findings) {
     }
     if stager.blocked_jobs > 0 {
         let mut cause = format!("a failure of the infrastructure blocks {}", count(stager.blocked_jobs, "job"));
-        if let Some(first) = stager.queue.iter().find(|job| job.phase == "WAIT_INFRA") {
+        if let Some(first) = stager.queue.iter().find(|job| job.blocked) {
             cause += &format!("; job {}: {}", first.job, first.comment);
         }
         found.add(Warning, "staging-blocked", "stager", cause, "fix the cause that 'forebay job status' shows");

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use forebay_stager::client::StagerClient;
+use forebay_wire::node::FaultClass;
 use forebay_wire::report::StagerHealth;
-use forebay_wire::stager::{JobPhase, JobStatus, StagerReply, StagerRequest};
+use forebay_wire::stager::{JobPhase, JobStatus, Problem, StagerReply, StagerRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -27,7 +28,7 @@ pub struct Stager {
     pub version: Option<String>,
     /// Number of jobs whose staging is not finished.
     pub active_jobs: usize,
-    /// Number of jobs that wait because of a failure of the infrastructure.
+    /// Number of jobs whose inputs or outputs wait because of a failure of the infrastructure.
     pub blocked_jobs: usize,
     /// Number of jobs with parked outputs.
     pub parked_jobs: usize,
@@ -50,6 +51,8 @@ pub struct StagingJob {
     pub phase: String,
     /// Whether the byte counts are those of its outputs, not of its inputs.
     pub outgoing: bool,
+    /// Whether a failure of the infrastructure holds it up.
+    pub blocked: bool,
     /// Bytes staged.
     pub done_bytes: u64,
     /// Bytes to stage in all.
@@ -95,7 +98,7 @@ impl Stager {
             health: StagerHealth::default(),
             version: Some(version),
             active_jobs: jobs.len(),
-            blocked_jobs: in_phase(JobPhase::WaitInfra).count(),
+            blocked_jobs: jobs.iter().filter(|job| is_blocked(job)).count(),
             parked_jobs: in_phase(JobPhase::Parked).count(),
             queue: jobs.iter().take(LISTED).map(staging_job).collect(),
             parked,
@@ -109,6 +112,16 @@ fn rank(phase: JobPhase) -> u8 {
         JobPhase::WaitInfra | JobPhase::WaitUser | JobPhase::Parked => 1,
         _ => 2,
     }
+}
+
+/// The failure of the infrastructure after which the stager keeps retrying an output of a job that has ended.
+fn output_delay(job: &JobStatus) -> Option<&Problem> {
+    let outputs = job.outputs.iter().filter(|output| job.phase == JobPhase::Outgoing && !output.committed);
+    outputs.filter_map(|output| output.problem.as_ref()).find(|problem| problem.class == FaultClass::Infra)
+}
+
+fn is_blocked(job: &JobStatus) -> bool {
+    job.phase == JobPhase::WaitInfra || output_delay(job).is_some()
 }
 
 fn staging_job(job: &JobStatus) -> StagingJob {
@@ -125,10 +138,11 @@ fn staging_job(job: &JobStatus) -> StagingJob {
         uid: job.uid,
         phase: serde_json::json!(job.phase).as_str().unwrap_or_default().to_owned(),
         outgoing,
+        blocked: is_blocked(job),
         done_bytes,
         total_bytes,
         eta_s: job.eta_s,
-        comment: job.comment.clone(),
+        comment: output_delay(job).map_or(&job.comment, |problem| &problem.text).clone(),
     }
 }
 
