@@ -102,7 +102,7 @@ pub fn health(alerts: &[Alert]) -> Health {
 /// Returns the severity and the used percentage of a daemon's own disk, if it is worth an alert.
 fn disk_fullness(total_bytes: u64, free_bytes: u64) -> Option<(Severity, f64)> {
     let used_bytes = total_bytes.saturating_sub(free_bytes);
-    let percent = Capacity { total_bytes, used_bytes, free_bytes, trend: None }.used_percent();
+    let percent = Capacity { total_bytes, used_bytes, free_bytes, ..Capacity::default() }.used_percent();
     let severity = if percent >= FULL_PERCENT { Severity::Critical } else { Severity::Warning };
     (total_bytes > 0 && free_bytes <= AMPLE_BYTES && percent >= NEARLY_FULL_PERCENT).then_some((severity, percent))
 }

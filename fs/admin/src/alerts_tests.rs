@@ -25,7 +25,7 @@ fn healthy() -> Status {
 
 fn space(percent: u64, window_s: Option<u64>) -> Capacity {
     let trend = window_s.map(|window_s| Trend { window_s, bytes_per_sec: 1.0, full_in_s: Some(1800) });
-    Capacity { total_bytes: 100, used_bytes: percent, free_bytes: 100 - percent, trend }
+    Capacity { total_bytes: 100, used_bytes: percent, free_bytes: 100 - percent, reserved_bytes: 0, trend }
 }
 
 #[track_caller]
@@ -110,6 +110,8 @@ fn each_fault_raises_its_own_alert() {
     only("data-degraded", Warning, |s| s.redundancy.as_mut().unwrap().degraded_stripes = 1);
     only("data-at-risk", Critical, |s| s.redundancy.as_mut().unwrap().exposed_groups = 1);
     only("capacity-full", Critical, |s| s.capacity = Some(space(98, None)));
+    let cause = only("capacity-full", Critical, |s| s.capacity = Some(space(50, None).with_reserved(70)));
+    assert_eq!(cause, "the hot tier is 100 % full, with 0B free; fallocate has reserved 50B");
     only("capacity-filling", Warning, |s| s.capacity = Some(space(50, Some(600))));
     let filled = |hot_bytes| {
         let usage = crate::status::Usage { hot_bytes, capacity_bytes: Some(100), ..Default::default() };

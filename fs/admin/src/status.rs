@@ -19,7 +19,7 @@ use serde::Serialize;
 pub use self::background::{Background, Progress, Rewrite};
 pub use self::collector::{Collector, collect, collect_hosts};
 pub(crate) use self::probe::SAMPLING_CLIENT;
-pub use self::probe::{filesystem_usage, tier_status};
+pub use self::probe::{filesystem_usage, reserved_bytes, tier_status};
 pub use self::probe::{host_report, storage_status};
 pub use self::stager::{ParkedOutput, Stager, StagingJob};
 
@@ -238,11 +238,21 @@ pub struct Capacity {
     pub used_bytes: u64,
     /// The free part.
     pub free_bytes: u64,
+    /// The part of `used_bytes` that `fallocate` has reserved, and that is not written yet.
+    pub reserved_bytes: u64,
     /// How fast the used part changes; absent until snapshots have been taken for 10 minutes.
     pub trend: Option<Trend>,
 }
 
 impl Capacity {
+    /// Counts space that `fallocate` has reserved as used. The drives themselves report it as free.
+    #[must_use]
+    pub fn with_reserved(self, bytes: u64) -> Self {
+        let reserved_bytes = bytes.min(self.free_bytes);
+        let (used_bytes, free_bytes) = (self.used_bytes + reserved_bytes, self.free_bytes - reserved_bytes);
+        Self { used_bytes, free_bytes, reserved_bytes, ..self }
+    }
+
     /// The part in use, from 0 to 100.
     #[must_use]
     pub fn used_percent(&self) -> f64 {

@@ -104,3 +104,23 @@ refused 'nvme9n1 does not exist' with_own_dev timeout 30 forebayd --dir $T/host 
 "#,
     );
 }
+
+#[test]
+fn space_that_fallocate_has_reserved_counts_as_used() {
+    let at = Mounted::start(1, &ClusterSettings { drive_mib: 2048, ..small() }).unwrap();
+    run(
+        &at,
+        r#"
+within 60 fb status --check
+fb fs create other; mount_fs other $T/other
+# With a capacity, the free space that this filesystem shows says nothing about the drives.
+fb fs update demo --capacity 10MiB
+for size in 1G 256M 64M 16M; do while fallocate -l $size $T/other/$RANDOM$RANDOM; do :; done; done
+says 'capacity-(nearly-)?full.*fallocate has reserved' fb alerts
+refused 'FOREBAY (WARNING|CRITICAL)' fb status --check
+test $(field 'j["free_bytes"]' fs show other) -lt $((256 << 20))
+rm $T/other/*; umount $T/other
+within 60 fb status --check
+"#,
+    );
+}

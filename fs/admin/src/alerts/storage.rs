@@ -72,7 +72,7 @@ fn filesystem(Filesystem { name, usage, .. }: &Filesystem, found: &mut Findings)
         return;
     };
     let free_bytes = total_bytes.saturating_sub(used_bytes);
-    let percent = Capacity { total_bytes, used_bytes, free_bytes, trend: None }.used_percent();
+    let percent = Capacity { total_bytes, used_bytes, free_bytes, ..Capacity::default() }.used_percent();
     let (severity, code) = if percent >= FULL_PERCENT {
         (Critical, "filesystem-full")
     } else if percent >= NEARLY_FULL_PERCENT {
@@ -333,6 +333,9 @@ fn capacity(space: &Capacity, drives: &[Drive], found: &mut Findings) {
         return;
     };
     let mut cause = format!("the hot tier is {percent:.0} % full, with {} free", short_size(space.free_bytes));
+    if space.reserved_bytes > 0 {
+        cause += &format!("; fallocate has reserved {}", short_size(space.reserved_bytes));
+    }
     if let Some((window_s, full_in_s)) = forecast {
         let (window, left) = (short_duration(window_s), short_duration(full_in_s));
         cause += &format!("; at the rate of the last {window} it is full in {left}");

@@ -125,7 +125,12 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
 fn capacity(report: &ClusterStatus, class: DriveClass) -> Option<Capacity> {
     let DriveSpace { total_bytes, free_bytes } =
         DriveSpace::of_class(&report.map, class, &report.drives).filter(|space| space.total_bytes > 0)?;
-    Some(Capacity { total_bytes, used_bytes: total_bytes.saturating_sub(free_bytes), free_bytes, trend: None })
+    Some(Capacity {
+        total_bytes,
+        used_bytes: total_bytes.saturating_sub(free_bytes),
+        free_bytes,
+        ..Capacity::default()
+    })
 }
 
 /// Returns the number of a group's slots whose chunks are on a drive that is up. A slot that is being rebuilt counts

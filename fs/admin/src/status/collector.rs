@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
 use forebay_stager::client::StagerClient;
+use forebay_types::FsId;
 use futures::future::{OptionFuture, join_all};
 use tokio::task::JoinHandle;
 
@@ -85,6 +86,7 @@ impl Collector {
 struct Details {
     filesystems: Vec<Filesystem>,
     tiers: Vec<Tier>,
+    reserved_bytes: u64,
 }
 
 impl Details {
@@ -92,7 +94,11 @@ impl Details {
         let usages: Vec<_> = filesystems.into_iter().map(|filesystem| with_usage(&cluster, filesystem)).collect();
         let trials: Vec<_> = tiers.into_iter().map(|tier| probe::tier_status(&cluster, &hosts, tier)).collect();
         let (filesystems, tiers) = tokio::join!(join_all(usages), join_all(trials));
-        Self { filesystems, tiers }
+        let reserved_bytes = match filesystems.iter().find(|filesystem| filesystem.usage.is_some()) {
+            Some(measured) => probe::reserved_bytes(&cluster, FsId(measured.id)).await,
+            None => 0,
+        };
+        Self { filesystems, tiers, reserved_bytes }
     }
 
     fn covers(&self, status: &Status) -> bool {
@@ -101,6 +107,7 @@ impl Details {
     }
 
     fn fill(&self, status: &mut Status) {
+        status.capacity = status.capacity.map(|space| space.with_reserved(self.reserved_bytes));
         for filesystem in &mut status.filesystems {
             if let Some(known) = self.filesystems.iter().find(|known| known.id == filesystem.id) {
                 (filesystem.usage, filesystem.error) = (known.usage, known.error.clone());

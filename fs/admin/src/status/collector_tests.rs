@@ -1,7 +1,7 @@
 use super::*;
 
 fn space(total_bytes: u64, used_bytes: u64) -> Capacity {
-    Capacity { total_bytes, used_bytes, free_bytes: total_bytes - used_bytes, trend: None }
+    Capacity { total_bytes, used_bytes, free_bytes: total_bytes - used_bytes, ..Capacity::default() }
 }
 
 #[test]

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_client::{ClientError, Cluster};
-use forebay_net::{NetError, call_cluster, call_tier};
+use forebay_net::{NetError, call_cluster, call_meta, call_tier};
 use forebay_tier::evict::policy::{REPORT_XATTR, Report};
-use forebay_types::{Cred, Owner, TierId};
+use forebay_types::{Cred, FsId, Owner, SessionId, TierId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::meta::{MetaCall, MetaReply, MetaRequest, ReadOp};
 use forebay_wire::report::HostReport;
 use forebay_wire::stats;
 use forebay_wire::store::{StoreReport, StoreRequest};
@@ -171,6 +172,23 @@ pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [
     let measured = within(DETAIL_TIMEOUT, futures::future::try_join(Usage::of(&fs), problems)).await;
     fs.abandon().await;
     measured
+}
+
+/// Sums the unwritten space that `fallocate` has reserved in all filesystems. Measure the usage of `fs` first, which
+/// finds the shards' leaders and reports a shard that does not respond.
+pub async fn reserved_bytes(cluster: &Cluster, fs: FsId) -> u64 {
+    let Some(map) = cluster.known_map() else { return 0 };
+    let in_shard = async |shard| {
+        let call = MetaCall::Read { fs, session: SessionId(0), cred: Cred::ROOT, op: ReadOp::Statfs };
+        let request = MetaRequest { shard, epoch: map.epoch, number: 0, call };
+        let leader = cluster.peer(&cluster.leader(&map, shard)?.address);
+        match call_meta(&leader, &request, HOST_TIMEOUT).await.ok()?.reply {
+            MetaReply::Statfs(part) => Some(part.free_bytes),
+            _ => None,
+        }
+    };
+    let calls: Vec<_> = map.shards.iter().map(|shard| in_shard(shard.id)).collect();
+    join_all(calls).await.into_iter().flatten().fold(0, u64::saturating_add)
 }
 
 impl Usage {

@@ -56,6 +56,8 @@ impl Operation for Show {
         for tier in all.tiers.iter().filter(|tier| tier.filesystem == name) {
             tiers.push(status::tier_status(&cluster, &all.hosts, tier.clone()).await);
         }
+        let reserved_bytes = status::reserved_bytes(&cluster, forebay_types::FsId(fs.id)).await;
+        let hot_tier = all.capacity.map(|space| space.with_reserved(reserved_bytes));
         let left = usage.capacity_bytes.map(|capacity| (capacity, capacity.saturating_sub(usage.hot_bytes)));
         let (most_total, most_free) = left.unwrap_or((u64::MAX, u64::MAX));
         Ok(FilesystemDetails {
@@ -64,10 +66,10 @@ impl Operation for Show {
             compression: fs.compression.clone(),
             sessions: fs.sessions,
             usage,
-            total_bytes: all.capacity.map(|space| space.total_bytes.min(most_total)),
-            free_bytes: all.capacity.map(|space| space.free_bytes.min(most_free)),
+            total_bytes: hot_tier.map(|space| space.total_bytes.min(most_total)),
+            free_bytes: hot_tier.map(|space| space.free_bytes.min(most_free)),
             tiers,
-            hot_tier: all.capacity,
+            hot_tier,
             owner: Owner::of(&policy, forebay_types::FsId(fs.id)),
         })
     }
