@@ -45,6 +45,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
     value["racks"] = json!(judged.racks);
     value["background"] = json!(judged.background);
     value["weakest_geometry"] = json!(judged.redundancy.as_ref().and_then(|state| state.weakest_geometry.as_ref()));
+    value["redundancy"]["unreadable_groups"] = json!(judged.redundancy.as_ref().map(|state| state.unreadable_groups));
     let level = level.ok().and_then(Result::ok);
     value["level"] = json!(level.map(|level| level.0));
     for (at, host) in hosts.iter().enumerate() {

@@ -5,9 +5,11 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use forebay_tests::demo::cold::ColdTier;
+use forebay_tests::logs::provoked;
 use forebay_tests::node::own_program;
+use forebay_tests::paths::DISK;
 use forebay_tests::site::SITE_FILE;
-use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User};
+use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, script};
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(180);
@@ -29,7 +31,7 @@ return slurm.SUCCESS
 struct Stage {
     site: Site,
     cold: ColdTier,
-    _cluster: Cluster,
+    cluster: Cluster,
     lab: Lab,
     submit_scripts: u64,
 }
@@ -45,7 +47,7 @@ impl Stage {
             fs::write(cold.folder(&lab, name).unwrap().join("f"), name).unwrap();
         }
         let site = Site::start(&lab, &cluster).unwrap();
-        Self { site, cold, _cluster: cluster, lab, submit_scripts: 0 }
+        Self { site, cold, cluster, lab, submit_scripts: 0 }
     }
 
     fn generate(&self, what: &str) -> String {
@@ -152,4 +154,15 @@ fn the_doctor_finds_what_is_broken(at: &mut Stage) {
     at.site.stagerd.kill().unwrap();
     assert_eq!(at.doctor("ctl").1, ["plugin", "submission", "stager"]);
     assert_eq!(at.doctor("n1").1, ["plugin", "submission", "hooks", "commands"]);
+
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
+    at.lab.expect_logged(&["drive cannot be used"]);
+    for host in ["s2", "s3"] {
+        at.cluster.kill(&[host]).unwrap();
+        at.lab.node(host).shell(&root, &format!("rm {DISK}/drive0; mkdir {DISK}/drive0")).unwrap();
+        at.cluster.restart(&[host]).unwrap();
+    }
+    let unreadable = r#"within 60 says writes-blocked fb alerts; field 'j["redundancy"]["unreadable_groups"]' status"#;
+    assert_eq!(script::run(&at.cluster, &ctl, unreadable, SOON).unwrap().trim(), "0", "its few bytes are inline");
+    assert_eq!(at.doctor("n1").1, ["plugin", "submission", "hooks", "storage", "commands"], "all hosts are up");
 }

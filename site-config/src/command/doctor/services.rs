@@ -41,6 +41,15 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Why the cluster of this `forebay status` cannot serve jobs.
+fn outage(status: &Value) -> Option<&'static str> {
+    if status["redundancy"]["unreadable_groups"].as_u64() > Some(0) {
+        Some("too few drives are up to read all data")
+    } else {
+        status["writable_geometry"].is_null().then_some("too few hosts are up to write")
+    }
+}
+
 /// Checks the storage hosts and the filesystem, and returns the URLs of its cold tiers.
 pub fn check_storage(config: &SiteConfig, file: &Path, report: &mut Report) -> Vec<String> {
     let mut forebay = Command::new(config.paths.bin.join("forebay"));
@@ -55,6 +64,12 @@ pub fn check_storage(config: &SiteConfig, file: &Path, report: &mut Report) -> V
     };
     let down: Vec<&str> =
         items(&status["hosts"]).filter(|host| host["up"] != true).map(|host| text(&host["name"])).collect();
+    // Every tier would seem broken too, so none is probed.
+    if let Some(cause) = outage(&status) {
+        let down = if down.is_empty() { String::new() } else { format!("; down: {}", down.join(", ")) };
+        report.fail("storage", format!("{cause}{down}"), "bring the hosts and drives back; see forebay alerts");
+        return Vec::new();
+    }
     if down.is_empty() {
         report.pass("storage", format!("all {} storage hosts are up", items(&status["hosts"]).count()));
     } else {
@@ -160,7 +175,9 @@ pub fn check_tier(config: &SiteConfig, url: &str, report: &mut Report) {
     let problem =
         read.and_then(|found| if found.is_null() { probe(format!("out out: \"{place}\"")) } else { Ok(found) });
     match problem {
-        Ok(Value::Null) => report.pass("tiers", format!("{url} is reachable")),
+        Ok(Value::Null) => {
+            report.pass("tiers", format!("a storage host reaches {url}; forebay alerts tries it from all"))
+        }
         Ok(problem) => {
             let cause = format!("{url}: {} ({})", text(&problem["text"]), text(&problem["code"]));
             if problem["code"] == "E-OUT-403" {
@@ -204,3 +221,7 @@ pub fn check_mount(config: &SiteConfig, report: &mut Report) {
         report.pass("mount", found);
     }
 }
+
+#[cfg(test)]
+#[path = "services_tests.rs"]
+mod tests;
