@@ -216,7 +216,7 @@ impl WriteBack {
         let_go?;
         let mut ready = Written::default();
         for part in reused.into_iter().chain(written?) {
-            if ready.extents.len() + part.extents.len() > limits::EXTENTS_PER_MESSAGE / 4 {
+            if ready.extents.len() + part.extents.len() > limits::EXTENTS_PER_COMMIT {
                 self.commit(flush_batch, std::mem::take(&mut ready)).await?;
             }
             ready.extend(part);
@@ -233,7 +233,7 @@ impl WriteBack {
         let Written { mut extents, receipts, stripes, claims } = ready;
         extents.sort_by_key(|extent| extent.range.offset);
         let (ino, Touch { at, drop_privileges, .. }) = (flush_batch.file.ino, flush_batch.touch);
-        let behind = flush_batch.behind || flush_batch.through.is_none() && self.has_grants();
+        let behind = flush_batch.through.is_none();
         let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
         let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
         let may_be_logged = stripes.iter().filter(|_| flush_batch.behind).filter_map(UncommittedStripe::data);
@@ -288,7 +288,8 @@ impl WriteBack {
 
     /// Asks for the lifetime class of a file that is being flushed, without revoking any range lease.
     async fn class_for_flush(&self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
-        let op = if !self.shards.uses_ranges() || self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive) {
+        let has_leases = self.shards.cluster.options().leases;
+        let op = if !has_leases || self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive) {
             ReadOp::Extents { ino, range: ByteRange::new(0, 1), must: false }
         } else {
             ReadOp::Class { ino }

@@ -36,6 +36,9 @@ pub const COMPRESSION_BLOCK_BYTES: usize = 64 * 1024;
 pub const FRAME_MAX_BYTES: usize = 16 * COMPRESSION_BLOCK_BYTES;
 /// Most extents one commit or one extent reply may carry.
 pub const EXTENTS_PER_MESSAGE: usize = 4096;
+/// Extents at which a client ends a commit. The rest of a message is room for the runs that a narrow stripe or
+/// compression cuts in two.
+pub const EXTENTS_PER_COMMIT: usize = EXTENTS_PER_MESSAGE / 4;
 /// Most byte ranges that a writer may lease in one request, besides the one that it needs.
 pub const RANGES_AHEAD: usize = 256;
 /// Most directory entries one reply may carry.

@@ -42,59 +42,54 @@ pub enum Packed {
 
 /// Packs a buffer: inline when all of it is at most [`limits::INLINE_MAX`], else into stripes of at most
 /// `stripe_bytes` bytes of data.
+///
+/// One commit names all extents of a stripe, so a part has at most [`limits::EXTENTS_PER_COMMIT`] runs. If that many
+/// fit inline, they stay there: each is then shorter than a reference to a stripe.
 #[must_use]
 pub fn pack(buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {
-    if buffer.is_empty() {
-        return Vec::new();
-    }
-    if buffer.bytes() <= limits::INLINE_MAX as u64 {
-        let mut runs = Runs::default();
-        buffer.pieces().for_each(|(at, piece)| runs.append(at, piece.clone()));
-        return vec![Packed::Inline(runs.take())];
-    }
-    let mut out = Vec::new();
-    let mut runs = Runs::default();
-    let mut room = stripe_bytes;
+    let is_inline = buffer.bytes() <= limits::INLINE_MAX as u64;
+    let part_bytes = if is_inline { usize::MAX } else { stripe_bytes };
+    let (mut out, mut runs) = (Vec::new(), Runs::default());
     for (mut at, piece) in buffer.pieces() {
+        if runs.end != at && runs.runs.len() == limits::EXTENTS_PER_COMMIT {
+            out.push(runs.take(runs.bytes <= limits::INLINE_MAX));
+        }
         let mut rest = piece.clone();
         while !rest.is_empty() {
-            let part = rest.split_to(rest.len().min(room));
-            room -= part.len();
-            let next = at + part.len() as u64;
-            runs.append(at, part);
-            at = next;
-            if room == 0 {
-                out.push(Packed::Stripe(runs.take()));
-                room = stripe_bytes;
+            runs.append(at, rest.split_to(rest.len().min(part_bytes - runs.bytes)));
+            at = runs.end;
+            if runs.bytes == part_bytes {
+                out.push(runs.take(false));
             }
         }
     }
-    let rest = runs.take();
-    if !rest.is_empty() {
-        out.push(Packed::Stripe(rest));
+    if runs.bytes > 0 {
+        out.push(runs.take(is_inline));
     }
     out
 }
 
-/// Runs, and where the last one ends.
+/// The runs of one part, and where the last one ends.
 #[derive(Default)]
 struct Runs {
     runs: Vec<Run>,
+    bytes: usize,
     end: u64,
 }
 
 impl Runs {
     fn append(&mut self, at: u64, piece: Bytes) {
-        let end = at + piece.len() as u64;
+        let len = piece.len();
         match self.runs.last_mut() {
             Some(run) if self.end == at => run.pieces.push(piece),
             _ => self.runs.push(Run { file_offset: at, pieces: vec![piece] }),
         }
-        self.end = end;
+        (self.bytes, self.end) = (self.bytes + len, at + len as u64);
     }
 
-    fn take(&mut self) -> Vec<Run> {
-        std::mem::take(&mut self.runs)
+    fn take(&mut self, is_inline: bool) -> Packed {
+        let runs = std::mem::take(self).runs;
+        if is_inline { Packed::Inline(runs) } else { Packed::Stripe(runs) }
     }
 }
 

@@ -54,3 +54,20 @@ fn adjacent_writes_form_one_run() {
     let Packed::Inline(runs) = &pack(&buffer, 4096)[0] else { panic!() };
     assert_eq!((runs.len(), runs[0].file_offset, runs[0].len()), (1, 10, 4));
 }
+
+#[test]
+fn scattered_records_fit_commits_and_only_the_smallest_stay_inline() {
+    let count = 10 * limits::EXTENTS_PER_MESSAGE;
+    for (len, is_inline) in [(1, true), (16, true), (17, false), (64, false), (1500, false)] {
+        let mut buffer = WriteBuffer::default();
+        (0..count as u64).for_each(|n| buffer.write(n * 8192, vec![n as u8; len].into()));
+        let packed = pack(&buffer, 1 << 20);
+        for part in &packed {
+            assert!(runs(std::slice::from_ref(part)).len() <= limits::EXTENTS_PER_COMMIT, "{len}");
+        }
+        assert_eq!(matches!(packed[0], Packed::Inline(_)), is_inline, "{len}");
+        let mut copy = WriteBuffer::default();
+        runs(&packed).iter().for_each(|run| copy.write(run.file_offset, run.pieces.concat().into()));
+        assert!(copy.bytes() == buffer.bytes() && copy.holds(&buffer), "{len}");
+    }
+}

@@ -5,8 +5,8 @@
 //! one](super::shared_stripe). As on a local filesystem, the data is durable only after `fsync`. Other clients still see it,
 //! because it is flushed before they get access to the file.
 //!
-//! An application that has moved on cannot be given an error, so the data has its space [granted](crate::grants). Below
-//! cluster level 4 it has not, and after a failure `close` waits for its flush again for a while.
+//! An application that has moved on cannot be given an error, so the data has its space [granted](crate::grants). After
+//! a write-back has failed all the same, `close` waits for its flush for a while.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

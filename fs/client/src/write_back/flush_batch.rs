@@ -24,7 +24,7 @@ pub(super) struct FlushBatch<'a> {
     pub touch: Touch,
     /// Whether this is a write-back after `close`, so that the writer is not waiting.
     pub behind: bool,
-    /// The file's count of lost leases when the data was taken.
+    /// The file's count of lost locks when the data was taken.
     pub lost: u64,
     /// Prewritten stripes that may already hold some of the data.
     pub prewritten: Option<Prewritten>,
@@ -94,7 +94,7 @@ impl WriteBack {
 }
 
 impl FlushBatch<'_> {
-    /// Whether no lease was lost since the data was taken, so that no other client can have written to the file.
+    /// Whether no lock was lost since the data was taken, so that no other client can have written to the file.
     pub fn is_valid(&self) -> bool {
         self.file.times_lost() == self.lost
     }

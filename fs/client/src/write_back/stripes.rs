@@ -7,6 +7,7 @@ use forebay_direct::BufferPool;
 use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
+use forebay_wire::meta::dedup::{BLOCKS_PER_MESSAGE, EXTENTS_PER_HINT};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -24,6 +25,9 @@ pub(super) const BATCHES_AT_ONCE: usize = 8;
 const FULL_STRIPES: u32 = 3;
 /// Pause between attempts while a writer waits for that. Hosts do not notify clients of an erasure.
 const FREEING_PAUSE: Duration = Duration::from_millis(500);
+
+// All extents that deduplication finds for a flush go into one commit.
+const _: () = assert!(BLOCKS_PER_MESSAGE * EXTENTS_PER_HINT <= limits::EXTENTS_PER_MESSAGE);
 
 /// File data that is durable but not yet referenced by the extent map. Dropping it abandons its stripes.
 #[derive(Default)]
@@ -235,10 +239,8 @@ impl WriteBack {
             // The erasure may end during the pause, so several more stripes are tried.
             retries.full = 0;
             tokio::time::sleep(FREEING_PAUSE).await;
-            if self.has_grants() {
-                // The cluster group has forgotten these bytes during a long wait.
-                self.files.space_grant.count_ungranted(runs.iter().map(Run::len).sum());
-            }
+            // The cluster group has forgotten these bytes during a long wait.
+            self.files.space_grant.count_ungranted(runs.iter().map(Run::len).sum());
         }
         retries.attempts.pause(&error).await.map_err(|_| error)?;
         retries.attempts.refresh(&self.shards.cluster).await;
