@@ -7,10 +7,11 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 31] = [
+const LIST: [&str; 32] = [
     "types",
     "wire",
     "program",
+    "control",
     "env",
     "erasure",
     "crypto",
@@ -43,16 +44,17 @@ const LIST: [&str; 31] = [
 /// The crates outside `fs/`, each with its allowed dependencies.
 const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("directive", &["types"]),
-    ("hook", &["types", "wire", "program", "directive", "site-config"]),
-    ("site-config", &["types", "wire", "program", "directive"]),
-    ("prolog", &["types", "wire", "program", "site-config", "directive", "hook"]),
-    ("epilog", &["types", "wire", "program", "site-config", "directive", "hook"]),
-    ("spank-plugin", &["types", "wire", "site-config", "directive", "hook"]),
+    ("hook", &["types", "wire", "control", "program", "directive", "site-config"]),
+    ("site-config", &["types", "wire", "control", "program", "directive"]),
+    ("prolog", &["types", "wire", "control", "program", "site-config", "directive", "hook"]),
+    ("epilog", &["types", "wire", "control", "program", "site-config", "directive", "hook"]),
+    ("spank-plugin", &["types", "wire", "control", "site-config", "directive", "hook"]),
     (
         "stager",
         &[
             "types",
             "wire",
+            "control",
             "program",
             "env",
             "net",
@@ -66,11 +68,9 @@ const JOB_SIDE: [(&str, &[&str]); 7] = [
         ],
     ),
 ];
-/// The job-side crates that the CLI and the admin crate may use, for site files, directives and the stager's client.
-const CLI_EXTRA: [&str; 3] = ["directive", "site-config", "stager"];
 /// Crates whose dependencies are unrestricted.
-const FREE: [&str; 10] =
-    ["tests", "consumer", "golden", "memory-fs", "nodes", "s3-server", "simulated-os", "simulator", "skip", "testbed"];
+const FREE: [&str; 9] =
+    ["tests", "golden", "memory-fs", "nodes", "s3-server", "simulated-os", "simulator", "skip", "testbed"];
 
 /// Checks every manifest.
 pub fn check(tree: &Tree) -> Vec<Finding> {
@@ -114,7 +114,9 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     }
     let place = LIST.iter().position(|layer| *layer == name)?;
     let extra = match name {
-        "admin" | "cli" => CLI_EXTRA.as_slice(),
+        // It is every program.
+        "cli" => ["directive", "site-config", "stager", "prolog", "epilog"].as_slice(),
+        "admin" => &["directive", "site-config"],
         "s3" => &["site-config"],
         _ => &[],
     };

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use forebay_types::InodeId;
 use forebay_types::limits::BLOCK_BYTES;
-use forebay_wire::node::PassthroughStatus;
+use forebay_wire::stats::PassthroughStatus;
 use rustc_hash::FxHashMap;
 
 use crate::data::read_cache::EVICTION_AGE_FACTOR;

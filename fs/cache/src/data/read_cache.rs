@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 
 use forebay_types::StripeId;
 use forebay_types::limits::BLOCK_BYTES;
-use forebay_wire::node::ReadCacheStatus;
+use forebay_wire::stats::ReadCacheStatus;
 
 use crate::ByKey;
 
