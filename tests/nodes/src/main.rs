@@ -1,8 +1,11 @@
-//! `forebay-nodes`: acts as the nodes of a large job, each with a session and connections of its own.
+//! `forebay-nodes`: calls of the client library that the tests and the benchmark need.
 //!
-//! * `forebay-nodes HOSTS/FILESYSTEM KEY NODES FOLDER` opens the sessions and creates `FOLDER/ready`. For each file `FOLDER/NAME` of
-//!   a [phase](PHASES) that appears then, it runs that phase and writes the number of operations into `FOLDER/NAME.done`.
-//! * `forebay-nodes hedge DRIVES` prints the nanoseconds that the hedging policy takes for a read.
+//! * `job HOSTS/FILESYSTEM KEY NODES FOLDER` acts as the nodes of a large job, each with a session and connections of its own. It
+//!   opens the sessions and creates `FOLDER/ready`. For each file `FOLDER/NAME` of a [phase](PHASES) that appears then, it runs
+//!   that phase and writes the number of operations into `FOLDER/NAME.done`.
+//! * `hedge DRIVES` prints the nanoseconds that the hedging policy takes for a read.
+//! * `expire HOSTS KEY SESSION...` ends the sessions of crashed nodes, which the cluster does only after two hours.
+//! * `groups HOSTS KEY` prints the drives of each writable placement group, as a JSON list of lists.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,7 +14,8 @@ use anyhow::{Context, Result, bail};
 use forebay_cache::HedgePolicy;
 use forebay_client::{ClientOptions, Cluster, Filesystem};
 use forebay_net::{ClusterKey, Role};
-use forebay_types::{Cred, DriveId, InodeId};
+use forebay_types::{Cred, DriveId, InodeId, SessionId};
+use forebay_wire::cluster::ClusterRequest;
 use futures::{StreamExt, TryStreamExt};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -25,20 +29,39 @@ const AT_ONCE: usize = 16;
 const DIRECTORIES: usize = 64;
 const ROOT: &Cred = &Cred::ROOT;
 
-fn main() -> Result<()> {
-    match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        [what, drives] if what == "hedge" => {
-            println!("{}", hedge_nanos(drives.parse()?));
-            Ok(())
-        }
-        [source, key, nodes, folder] => {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["job", source, key, nodes, folder] => {
             let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
             setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(run(source, ClusterKey::watch(Path::new(key))?, nodes.parse()?, Path::new(folder)))
+            run(source, ClusterKey::watch(Path::new(key))?, nodes.parse()?, Path::new(folder)).await?;
         }
-        _ => bail!("usage: forebay-nodes HOSTS/FILESYSTEM KEY NODES FOLDER, or forebay-nodes hedge DRIVES"),
+        ["hedge", drives] => println!("{}", hedge_nanos(drives.parse()?)),
+        ["expire", hosts, key, ref sessions @ ..] => {
+            let cluster = cluster(hosts, ClusterKey::load(Path::new(key))?, "expire");
+            for session in sessions {
+                cluster.ask(&ClusterRequest::CloseSession { session: SessionId(session.parse()?) }).await?;
+            }
+        }
+        ["groups", hosts, key] => {
+            let map = cluster(hosts, ClusterKey::load(Path::new(key))?, "groups").current_map().await?;
+            let writable = map.groups.iter().filter(|group| group.writable);
+            let groups: Vec<Vec<_>> =
+                writable.map(|group| group.drives.iter().map(|drive| drive.0).collect()).collect();
+            println!("{groups:?}");
+        }
+        _ => bail!(
+            "usage: forebay-nodes job HOSTS/FILESYSTEM KEY NODES FOLDER | hedge DRIVES | expire HOSTS KEY SESSION... | \
+             groups HOSTS KEY"
+        ),
     }
+    Ok(())
+}
+
+fn cluster(hosts: &str, key: ClusterKey, name: &str) -> Cluster {
+    Cluster::new(hosts.split(',').map(String::from).collect(), key, Role::Client, name, ClientOptions::default())
 }
 
 fn hedge_nanos(drives: u32) -> f64 {
@@ -62,9 +85,8 @@ async fn for_each<T>(count: usize, work: impl AsyncFn(usize) -> Result<T>) -> Re
 async fn run(source: &str, key: ClusterKey, count: usize, folder: &Path) -> Result<()> {
     let (hosts, filesystem) = source.split_once('/').context("the hosts are not followed by a filesystem")?;
     let mount = async |number: usize| {
-        let (name, seeds) = (format!("node{number}"), hosts.split(',').map(String::from).collect());
-        let cluster = Cluster::new(seeds, key.clone(), Role::Client, &name, ClientOptions::default());
-        Ok(Filesystem::mount(&cluster, filesystem, &name).await?)
+        let name = format!("node{number}");
+        Ok(Filesystem::mount(&cluster(hosts, key.clone(), &name), filesystem, &name).await?)
     };
     let (writer, nodes) = (mount(count).await?, for_each(count, mount).await?);
     let top =
