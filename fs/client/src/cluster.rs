@@ -195,8 +195,7 @@ impl Cluster {
         self.shared.answers.load(Ordering::Relaxed)
     }
 
-    /// The RPCs that filesystems have sent to metadata shards so far, by kind. Each retry counts. Later releases may
-    /// add kinds.
+    /// The RPCs that filesystems have sent to metadata shards so far, by kind. Each retry counts.
     #[must_use]
     pub fn metadata_rpcs(&self) -> Vec<(&'static str, u64)> {
         self.shared.rpcs.all()
@@ -406,14 +405,6 @@ impl Cluster {
         self.ask_leader(request, timeout).await
     }
 
-    /// Health of the cluster.
-    pub(crate) async fn status(&self) -> Result<forebay_wire::cluster::ClusterStatus, ClientError> {
-        match self.ask(&ClusterRequest::Status).await? {
-            ClusterReply::Status(status) => Ok(*status),
-            _ => Err(ClientError::UnexpectedReply { what: "Status" }),
-        }
-    }
-
     fn ask_leader<'a>(
         &'a self,
         request: &'a ClusterRequest,
@@ -425,7 +416,7 @@ impl Cluster {
                 let map = self.map().await?;
                 let host = self.leader(&map, ShardId(0)).ok_or(ClientError::UnexpectedReply { what: "the map" })?;
                 let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
-                match call_leader(&self.peer(&host.address), request, timeout).await {
+                match call_cluster(&self.peer(&host.address), request, timeout).await {
                     Ok(ClusterReply::Error(error @ ClusterError::NotHere { leader })) => {
                         self.not_leader(&map, ShardId(0), host.id, leader);
                         attempts.pause(&error).await?;
@@ -445,19 +436,6 @@ impl Cluster {
                 }
             }
         })
-    }
-}
-
-/// Calls the presumed leader of the cluster group. A host that is too old for the request can still name the leader.
-async fn call_leader(peer: &Peer, request: &ClusterRequest, timeout: Duration) -> Result<ClusterReply, NetError> {
-    match call_cluster(peer, request, timeout).await {
-        Err(error @ NetError::Unsupported { .. }) => {
-            match call_cluster(peer, &ClusterRequest::CurrentMap, timeout).await? {
-                reply @ ClusterReply::Error(ClusterError::NotHere { .. }) => Ok(reply),
-                _ => Err(error),
-            }
-        }
-        reply => reply,
     }
 }
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use forebay_cache::WriteBuffer;
 use forebay_types::{Cred, Extent, FsId, ShardId, StripeId};
-use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::dedup::{
     BLOCKS_PER_MESSAGE, BlockHash, DedupMode, DedupOp, DedupRead, DedupReply, DedupTotals, Hint, StripeShape,
@@ -39,7 +38,6 @@ const SKIPPED_FOR: Duration = Duration::from_secs(10);
 
 /// Who makes a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub struct Author {
     /// The user. With [`DedupMode::User`], the data shares blocks only with other writes of this user.
     pub uid: u32,
@@ -313,9 +311,6 @@ impl Cluster {
     /// What deduplication has done in a filesystem, on all shards.
     pub async fn dedup_totals(&self, fs: FsId) -> Result<DedupTotals, ClientError> {
         let mut sum = DedupTotals::default();
-        if self.current_level().await? < Level::THREE {
-            return Ok(sum);
-        }
         let mut reads = Vec::new();
         for shard in &self.map().await?.shards {
             reads.push(self.read_without_session(fs, shard.id, ReadOp::Dedup(DedupRead::Totals)));

@@ -134,12 +134,6 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the request was not sent because the host is too old for it.
-    #[must_use]
-    pub fn is_unsupported(&self) -> bool {
-        matches!(self, Self::Net(NetError::Unsupported { .. }))
-    }
-
     /// The error that an application sees.
     #[must_use]
     pub fn errno(&self) -> Errno {

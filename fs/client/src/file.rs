@@ -128,25 +128,19 @@ pub(crate) struct File {
     /// Signals that pages have left the merge queue.
     pub merged: tokio::sync::Notify,
     lost: AtomicU64,
-    locks_lost: AtomicU64,
     /// Serializes recalls of cold ranges.
     pub recall_lock: tokio::sync::Mutex<()>,
 }
 
 impl File {
-    /// How often an exclusive lease on the file was lost.
+    /// How often an application's lock on the file was lost.
     pub fn times_lost(&self) -> u64 {
         self.lost.load(Ordering::Acquire)
     }
 
-    /// How often an application's lock on the file was lost.
-    pub fn times_lock_lost(&self) -> u64 {
-        self.locks_lost.load(Ordering::Acquire)
-    }
-
     /// Fails a write if a lock was lost since it began. `times_lost` is the count from its start.
     pub fn check_locks(&self, times_lost: u64) -> Result<(), ClientError> {
-        if self.times_lock_lost() == times_lost { Ok(()) } else { Err(ClientError::LeaseLost { ino: self.ino }) }
+        if self.times_lost() == times_lost { Ok(()) } else { Err(ClientError::LeaseLost { ino: self.ino }) }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, FileState> {
@@ -296,7 +290,6 @@ impl Files {
                 dirtied: tokio::sync::Notify::new(),
                 merged: tokio::sync::Notify::new(),
                 lost: AtomicU64::new(0),
-                locks_lost: AtomicU64::new(0),
                 recall_lock: tokio::sync::Mutex::default(),
             })
         };
@@ -320,8 +313,9 @@ impl Files {
         }
     }
 
-    /// Discards dirty data after an exclusive lease was lost, because other clients may have written since.
-    pub fn lose(&self, ino: InodeId) {
+    /// Discards dirty data after an application's lock was lost, because other clients may have read and written under
+    /// their own locks since.
+    pub fn lose_lock(&self, ino: InodeId) {
         let Some(file) = self.find(ino) else { return };
         let mut state = file.lock();
         file.lost.fetch_add(1, Ordering::AcqRel);
@@ -342,15 +336,6 @@ impl Files {
         let since_ms = state.replays_since_ms().unwrap_or(since_ms);
         state.unleased_since_ms = Some(since_ms);
         state.journaled.note_replay(ino, since_ms);
-    }
-
-    /// Discards dirty data after an application's lock was lost, because other clients may have read and written under
-    /// their own locks since.
-    pub fn lose_lock(&self, ino: InodeId) {
-        if let Some(file) = self.find(ino) {
-            file.locks_lost.fetch_add(1, Ordering::AcqRel);
-        }
-        self.lose(ino);
     }
 
     /// Discards the dirty data and any write-back error of a removed file.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_types::{Cred, FsId, InodeId, SessionId};
-use forebay_wire::cluster::{ClusterError, ClusterRequest, ClusterStatus};
+use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::meta::MutateOp;
 use futures::future::BoxFuture;
 
@@ -68,13 +68,11 @@ impl Filesystem {
         Box::pin(async move {
             // First, because a credential's map lacks the filesystems that are not exported to it.
             let rule = crate::session::export_rule::fetch(cluster, name).await?;
-            let mut id = Self::find(cluster, name).await?;
+            Self::find(cluster, name).await?;
             let session = Arc::new(Session::open(cluster, client, name).await?);
-            if cluster.level() >= forebay_wire::level::Level::TWO {
-                // The cached map may be from before the name was reused. From now on the session prevents a deletion.
-                cluster.current_map().await?;
-                id = Self::find(cluster, name).await?;
-            }
+            // The cached map may be from before the name was reused. From now on the session prevents a deletion.
+            cluster.current_map().await?;
+            let id = Self::find(cluster, name).await?;
             let this = Self::assemble(cluster, (name, id), session, Leases::new(cluster.options()), rule.map(Ok));
             this.start_background_tasks();
             Ok(this)
@@ -272,7 +270,10 @@ impl Filesystem {
 
     /// Health of the cluster.
     pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
-        self.shards.cluster.status().await
+        match self.cluster().ask(&ClusterRequest::Status).await? {
+            ClusterReply::Status(status) => Ok(*status),
+            _ => Err(ClientError::UnexpectedReply { what: "Status" }),
+        }
     }
 
     /// Ends another client's session. Afterwards none of its requests in flight can apply, because every shard has been

@@ -2,7 +2,7 @@
 //!
 //! The client buffers a write only if it has a grant of the [drives' space](drives) and one of its file's
 //! [quotas](quotas). No limit refuses that data later. Any other write goes through, so that the call itself gets the
-//! error. Below cluster level 4 there are no grants, and every write may be buffered.
+//! error.
 
 mod drives;
 mod quotas;
@@ -10,7 +10,6 @@ mod quotas;
 use std::time::Duration;
 
 use forebay_types::{ByteRange, limits};
-use forebay_wire::level::Level;
 
 pub(crate) use self::drives::DriveGrant;
 pub(crate) use self::quotas::{KnownOwners, QuotaGrants};
@@ -33,13 +32,9 @@ pub(crate) enum Admission {
 }
 
 impl WriteBack {
-    pub(crate) fn has_grants(&self) -> bool {
-        self.shards.cluster.level() >= Level::FOUR
-    }
-
     /// Draws on the grants for a write, and requests more if they are used up. The caller holds no flush lock.
     pub(crate) async fn admit(&self, file: &File, range: ByteRange) -> Result<Admission, ClientError> {
-        if !self.has_grants() || range.is_empty() {
+        if range.is_empty() {
             return Ok(Admission::Granted);
         }
         // A client without leases writes through anyway.

@@ -33,7 +33,6 @@ const STRIPES_AT_ONCE: usize = 64;
 ///
 /// Its serialized form is positional, and part of the state that a mount hands to the next release.
 #[derive(Clone, Serialize, Deserialize, Debug)]
-#[non_exhaustive]
 pub struct SavedSession {
     pub(crate) id: SessionId,
     pub(crate) is_encrypted: bool,
@@ -57,6 +56,13 @@ pub struct SavedSession {
     pub(crate) unused_stripes: Vec<StripeId>,
     /// The error that the next sync of the whole filesystem reports.
     loss: Option<Errno>,
+}
+
+impl SavedSession {
+    /// Fails if the session's cluster is at too low a level for [`Filesystem::resume`].
+    pub fn check_level(&self) -> Result<(), ClientError> {
+        crate::session::check_level(self.level)
+    }
 }
 
 /// A flushed session that does not register with any shard, and so learns of no lost lock, until this is dropped.

@@ -27,7 +27,6 @@ mod admin;
 mod background;
 mod cluster;
 mod dedup;
-mod deprecated;
 mod error;
 mod file;
 mod filesystem;
@@ -35,8 +34,6 @@ mod grants;
 mod handover;
 mod journal;
 mod leases;
-#[cfg(test)]
-mod lib_tests;
 mod log;
 mod loss;
 mod mover;
@@ -81,16 +78,3 @@ pub use snapshot::SnapshotReader;
 pub use snapshot::mismatches::SnapshotMismatches;
 pub use write::Writer;
 pub use write_back::Written;
-
-/// Former name of [`InvalidationListener`].
-#[deprecated(note = "use `InvalidationListener`")]
-pub use leases::InvalidationListener as Beholder;
-/// Former name of [`ChunkRepairer`].
-#[deprecated(note = "use `ChunkRepairer`")]
-pub type Mender = ChunkRepairer;
-/// Former name of [`RepairRequest`].
-#[deprecated(note = "use `RepairRequest`")]
-pub type Mend = RepairRequest;
-/// Former name of [`RepairOutcome`].
-#[deprecated(note = "use `RepairOutcome`")]
-pub type Mended = RepairOutcome;

@@ -306,12 +306,8 @@ impl Shards {
         self.reset_registration(shard);
     }
 
-    /// Drops and invalidates a shard's delegated directories, and keeps their unsent work for a replay. Below cluster
-    /// level 4 that work is lost.
+    /// Drops and invalidates a shard's delegated directories, and keeps their unsent work for a replay.
     pub(crate) fn end_delegations(&self, shard: ShardId, since_ms: i64) {
-        if !self.can_replay() {
-            return self.lose_delegations(shard);
-        }
         let ended = self.delegations().begin_replay(shard, since_ms);
         self.invalidate_inodes(ended.clone());
         ended.into_iter().for_each(|ino| self.files.replay_dirty(ino, since_ms));

@@ -18,7 +18,6 @@ use crate::{ClientError, Filesystem};
 
 /// Work that an application saw succeed, and that will not be stored.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Loss {
     /// The inode that was written, changed, created or renamed.
     pub ino: Option<InodeId>,

@@ -12,7 +12,6 @@ mod rewrite;
 use bytes::Bytes;
 use forebay_cache::WriteBuffer;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, limits};
-use forebay_wire::level::Level;
 use forebay_wire::meta::dedup::DedupMode;
 use forebay_wire::meta::{FileExchange, MutateOp, NewContent, NewNode};
 
@@ -176,8 +175,7 @@ impl MoverOps<'_> {
         self.commit_exchange(ino, op, stripes, claims).await
     }
 
-    /// [`Self::exchange`] that also fails with [`Errno::Again`] if the file would have no cold data left. Shards check
-    /// that from cluster level 4 on.
+    /// [`Self::exchange`] that also fails with [`Errno::Again`] if the file would have no cold data left.
     pub async fn exchange_unless_last(
         self,
         ino: InodeId,
@@ -185,9 +183,6 @@ impl MoverOps<'_> {
         replace: Written,
         xattr: Option<(Bytes, Bytes)>,
     ) -> Result<Attr, ClientError> {
-        if self.fs.shards.cluster.level() < Level::FOUR {
-            return self.exchange(ino, expect, replace, xattr).await;
-        }
         let Written { extents, receipts, stripes, claims } = replace;
         let file = FileExchange { ino, expect, replace: extents, xattr };
         self.commit_exchange(ino, MutateOp::ExchangeUnlessLast { file, receipts }, stripes, claims).await

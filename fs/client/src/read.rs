@@ -15,7 +15,6 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use forebay_cache::WriteBuffer;
 use forebay_types::{ByteRange, Errno, Extent, InodeId, Location};
-use forebay_wire::level::Level;
 use forebay_wire::tier::{TaskSpec, TierError};
 
 use self::extent_cache::KnownExtents;
@@ -257,15 +256,12 @@ impl Reader {
         if !still.extents.iter().any(is_cold) {
             return Ok(true);
         }
-        let can_read_through = self.shards.cluster.level() >= Level::TWO;
-        if can_read_through && !self.space.has_room_to_recall(fetched.len).await? {
+        if !self.space.has_room_to_recall(fetched.len).await? {
             return Ok(false);
         }
         let spec = TaskSpec::Recall { fs: self.shards.fs, root: file.ino, range: Some(fetched) };
         tracing::debug!(ino = %file.ino, ?fetched, "recalling for a read");
-        let is_full = |error: &TierError| {
-            can_read_through && matches!(error, TierError::Filesystem { errno: Errno::NoSpace, .. })
-        };
+        let is_full = |error: &TierError| matches!(error, TierError::Filesystem { errno: Errno::NoSpace, .. });
         let has_recalled = match self.shards.cluster.run_recall(spec, is_full).await {
             Err(ClientError::Tier(error)) if is_full(&error) => false,
             ended => ended.map(|()| true)?,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use forebay_net::{Handler, PeerInfo};
 use forebay_types::{Attr, LifetimeClass, ObjectRef, ShardId, TierId};
 use forebay_wire::frame::Service;
-use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MetaRequest, ReadOp};
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};
 
 use super::*;
@@ -61,6 +61,11 @@ impl Handler for Host {
             Service::Meta => {
                 let reply = match forebay_wire::decode::<MetaRequest>(&body).unwrap().call {
                     MetaCall::Read { op: ReadOp::Extents { .. }, .. } => self.extents(),
+                    MetaCall::Read { op: ReadOp::Lookup { .. }, .. } => {
+                        MetaReply::Error(MetaError::Posix(Errno::NoEntry))
+                    }
+                    MetaCall::Read { op: ReadOp::Statfs, .. } => MetaReply::Statfs(Default::default()),
+                    MetaCall::Read { op: ReadOp::Quotas { .. }, .. } => MetaReply::Quotas(Vec::new()),
                     _ => MetaReply::Introduced { number: 1, exclusive: Vec::new(), lost: Vec::new() },
                 };
                 forebay_wire::encode(&MetaAnswer::from(reply))

@@ -93,7 +93,6 @@ struct ShardLog {
 }
 
 /// The session of a killed client, with the work that it has left.
-#[non_exhaustive]
 pub struct Recovery {
     fs: Filesystem,
     truncations: Vec<(InodeId, u64)>,

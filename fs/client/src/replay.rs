@@ -7,7 +7,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
 use forebay_types::{Cred, Errno, InodeId, ShardId, limits};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Named, Replay, ReplayedOp};
 
 use crate::journal::{Entry, Subject};
@@ -90,10 +89,6 @@ impl Leases {
 }
 
 impl Shards {
-    pub(crate) fn can_replay(&self) -> bool {
-        self.cluster.level() >= Level::FOUR
-    }
-
     /// Keeps the logged writes to files whose locks were lost out of the shard's current replay, if there is one.
     pub(crate) fn withhold_from_replay(&self, shard: ShardId, files: impl IntoIterator<Item = InodeId>) {
         let replays = self.leases.delegations.look(|mirrors| mirrors.replays(shard));
@@ -117,7 +112,7 @@ impl Shards {
                 vec![ReplayedOp::new(logged, Named::default())]
             }
         };
-        let replay = match fence.filter(|_| self.can_replay()) {
+        let replay = match fence {
             Some(Fence::Batch { .. }) => self.leases.delegations.look(|mirrors| mirrors.batch_to_replay(shard)),
             Some(Fence::File { file, .. }) => file.lock().replays_since_ms().map(|since_ms| (since_ms, as_replayed())),
             None => None,
@@ -156,11 +151,10 @@ impl Shards {
                 self.withhold_from_replay(shard, []);
                 return true;
             }
-            (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) if self.can_replay() => {
+            (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) => {
                 self.end_delegations(shard, self.leases.unprotected_since_ms(shard) - limits::LEASE_MS as i64);
                 return true;
             }
-            (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) => self.report_unacknowledged(shard, None),
             (MetaReply::Logged { failed, .. }, None) if !failed.is_empty() => {
                 let refused = ClientError::LogRefused { shard, failed: failed.len(), reason: failed[0].1.clone() };
                 self.report_unacknowledged(shard, Some(refused));

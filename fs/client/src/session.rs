@@ -60,7 +60,7 @@ pub(crate) struct SequenceGuard {
 impl Session {
     /// Opens a session for a filesystem and keeps it alive until [`Self::close`] or drop.
     pub async fn open(cluster: &Cluster, client: &str, fs: &str) -> Result<Self, ClientError> {
-        cluster.current_level().await?;
+        check_level(cluster.current_level().await?)?;
         let request = ClusterRequest::OpenSession { client: client.into(), fs: fs.into() };
         let (id, timeout_ms, is_encrypted, dedup) = match cluster.ask(&request).await? {
             ClusterReply::Session { session, timeout_ms } => (session, timeout_ms, false, DedupMode::Off),
@@ -217,13 +217,19 @@ impl Drop for Session {
     }
 }
 
+/// Fails unless a cluster of this level has the grants and replays that a session relies on. Hosts of the previous release
+/// would open a session at any level.
+pub(crate) fn check_level(level: Level) -> Result<(), ClientError> {
+    Ok(level.require(Level::SERVING, "this client").map_err(ClusterError::from)?)
+}
+
 fn mark_ended(state: &watch::Sender<State>, id: SessionId) {
     state.send_modify(|state| state.has_ended |= state.id == id);
 }
 
 /// The request that renews a session. One that would be replaced is kept through outages, which loses less.
-fn renewal(cluster: &Cluster, session: SessionId, is_replaced: bool) -> ClusterRequest {
-    match is_replaced && cluster.level() >= Level::FOUR {
+fn renewal(session: SessionId, is_replaced: bool) -> ClusterRequest {
+    match is_replaced {
         true => ClusterRequest::KeepSession { session },
         false => ClusterRequest::RenewSession { session },
     }
@@ -235,7 +241,7 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: 
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         timer.tick().await;
-        let request = renewal(&cluster, session, state.borrow().is_replaced);
+        let request = renewal(session, state.borrow().is_replaced);
         match cluster.ask_within(&request, interval).await {
             Ok(reply) => {
                 let dedup = if let ClusterReply::DedupSession { mode, .. } = reply { mode } else { DedupMode::Off };

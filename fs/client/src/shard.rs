@@ -8,6 +8,7 @@ use std::sync::Arc;
 use forebay_cache::{AttemptTracker, LocalResult, Ticket};
 use forebay_net::call_meta;
 use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
+use forebay_wire::compat::Request;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
 use futures::future::BoxFuture;
 
@@ -42,10 +43,10 @@ pub(crate) struct Shards {
 /// A condition that must still hold each time a mutation is sent.
 #[derive(Clone, Copy)]
 pub(crate) enum Fence<'a> {
-    /// The lease under which the file's data was buffered has not been lost.
+    /// No lock under which the file's data may have been written has been lost.
     File {
         file: &'a File,
-        /// The file's count of lost leases when the data was taken for the flush.
+        /// The file's count of lost locks when the data was taken for the flush.
         lost: u64,
     },
     /// The delegations under which the batch's operations ran have not been lost.
@@ -128,28 +129,44 @@ impl Shards {
 
     /// [`Self::read`] that also returns the grants, which are already cached. A POSIX error is returned as a reply.
     pub async fn read_answer(&self, shard: ShardId, cred: &Cred, op: ReadOp) -> Result<MetaAnswer, ClientError> {
-        if self.fs.is_snapshot() {
-            return Box::pin(self.read_snapshot(shard, cred, op)).await;
+        let local = if self.fs.is_snapshot() { LocalResult::Nothing } else { self.read_local(shard, cred, &op) };
+        match local {
+            LocalResult::Answer(reply) => Ok(reply.into()),
+            local => self.read_waiting(shard, cred, op, local).await,
         }
-        let attempts = self.cluster.retry_budget();
-        let mut here = self.read_local(shard, cred, &op);
-        if here == LocalResult::Nothing
-            && let Some(dir) = self.leases.delegations.awaits_time_slice(&op)
-        {
-            Box::pin(self.request_delegation(dir, cred)).await;
-            here = self.read_local(shard, cred, &op);
-        }
-        match here {
-            LocalResult::Answer(reply) => return Ok(reply.into()),
-            LocalResult::AfterSending => attempts.within(UNSENT, Box::pin(self.log().send())).await?,
-            _ => {}
-        }
-        if let ReadOp::Open { ino, .. } = op {
-            self.opens.tell(ino);
-        }
-        let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: cred.clone(), op };
-        // Boxed, as below, so that operations served locally do not have to move a large future around.
-        self.call_in(attempts, shard, call, None).await
+    }
+
+    /// The slow path of a read. It is boxed, so that the fast path moves no large future, and so that its code is not
+    /// generated again in each crate that awaits it.
+    fn read_waiting<'a>(
+        &'a self,
+        shard: ShardId,
+        cred: &'a Cred,
+        op: ReadOp,
+        mut local: LocalResult,
+    ) -> BoxFuture<'a, Result<MetaAnswer, ClientError>> {
+        Box::pin(async move {
+            if self.fs.is_snapshot() {
+                return Box::pin(self.read_snapshot(shard, cred, op)).await;
+            }
+            let attempts = self.cluster.retry_budget();
+            if local == LocalResult::Nothing
+                && let Some(dir) = self.leases.delegations.awaits_time_slice(&op)
+            {
+                Box::pin(self.request_delegation(dir, cred)).await;
+                local = self.read_local(shard, cred, &op);
+            }
+            match local {
+                LocalResult::Answer(reply) => return Ok(reply.into()),
+                LocalResult::AfterSending => attempts.within(UNSENT, Box::pin(self.log().send())).await?,
+                _ => {}
+            }
+            if let ReadOp::Open { ino, .. } = op {
+                self.opens.tell(ino);
+            }
+            let call = MetaCall::Read { fs: self.fs, session: self.session.id(), cred: cred.clone(), op };
+            self.call_in(attempts, shard, call, None).await
+        })
     }
 
     /// Closes an inode in the mirror, and on the shard if `told` says that the open was reported there.
@@ -186,36 +203,67 @@ impl Shards {
         &self,
         shard: ShardId,
         cred: &Cred,
-        mut op: MutateOp,
+        op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
-        // In a delegated directory, the shard's refusal would come too late, and for the whole batch.
-        if op.level() > self.cluster.level() {
-            Box::pin(self.cluster.require_level(op.level(), "this operation")).await?;
+        match self.try_mutate(cred, &op)? {
+            Some(reply) => Ok(reply.into()),
+            None => self.mutate_waiting(shard, cred, op, fence).await,
         }
-        self.announce_writer_for(&op).await?;
-        let mut attempts = self.cluster.retry_budget();
-        let frees = freed::frees(&op);
-        loop {
-            // Retry quota errors, because space that this client freed is credited with a delay. A rejected commit is
-            // not retried here: its stripes are gone, so the writer must write new ones.
-            let again = !matches!(op, MutateOp::Commit { .. }) && self.freed.is_awaited(self.leases.now());
-            let again = again.then(|| op.clone());
-            let answer = self.mutate_once(attempts, shard, cred, op, fence).await?;
-            let errno = match answer.reply {
-                MetaReply::Error(MetaError::Posix(errno)) => Some(errno),
-                _ => None,
-            };
-            if frees && errno.is_none() {
-                self.freed.note(self.leases.now());
-            }
-            match again {
-                Some(again) if errno == Some(Errno::Quota) && attempts.pause("quota exceeded").await.is_ok() => {
-                    op = again;
+    }
+
+    /// The fast path of a mutation. Returns `None` if the slow path must run it.
+    fn try_mutate(&self, cred: &Cred, op: &MutateOp) -> Result<Option<MetaReply>, ClientError> {
+        if op.level() > self.cluster.level() || self.begin_announcing_for(op) {
+            return Ok(None);
+        }
+        self.check_handle(op)?;
+        match self.mutate_at_once(cred, op) {
+            None | Some(MetaReply::Error(MetaError::Posix(Errno::Quota))) => Ok(None),
+            Some(reply) => {
+                if freed::frees(op) && !matches!(reply, MetaReply::Error(MetaError::Posix(_))) {
+                    self.freed.note(self.leases.now());
                 }
-                _ => return Ok(answer),
+                Ok(Some(reply))
             }
         }
+    }
+
+    /// The slow path of a mutation, boxed as [`Self::read_waiting`] is.
+    fn mutate_waiting<'a>(
+        &'a self,
+        shard: ShardId,
+        cred: &'a Cred,
+        mut op: MutateOp,
+        fence: Option<Fence<'a>>,
+    ) -> BoxFuture<'a, Result<MetaAnswer, ClientError>> {
+        Box::pin(async move {
+            // In a delegated directory, the shard's refusal would come too late, and for the whole batch.
+            self.cluster.require_level(op.level(), "this operation").await?;
+            self.announce_writer_for(&op).await?;
+            let mut attempts = self.cluster.retry_budget();
+            let frees = freed::frees(&op);
+            loop {
+                // Retry quota errors, because space that this client freed is credited with a delay. A rejected commit is
+                // not retried here: its stripes are gone, so the writer must write new ones.
+                let again = !matches!(op, MutateOp::Commit { .. }) && self.freed.is_awaited(self.leases.now());
+                let again = again.then(|| op.clone());
+                let answer = self.mutate_once(attempts, shard, cred, op, fence).await?;
+                let errno = match answer.reply {
+                    MetaReply::Error(MetaError::Posix(errno)) => Some(errno),
+                    _ => None,
+                };
+                if frees && errno.is_none() {
+                    self.freed.note(self.leases.now());
+                }
+                match again {
+                    Some(again) if errno == Some(Errno::Quota) && attempts.pause("quota exceeded").await.is_ok() => {
+                        op = again;
+                    }
+                    _ => return Ok(answer),
+                }
+            }
+        })
     }
 
     async fn mutate_once(
@@ -227,35 +275,18 @@ impl Shards {
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
         self.check_handle(&op)?;
-        if let Some(done) = self.mutate_at_once(cred, &op) {
+        if let Some(done) = attempts.within(UNSENT, self.mutate_local(cred, &op)).await? {
             return Ok(done.into());
         }
-        self.mutate_waiting(attempts, shard, cred, op, fence).await
-    }
-
-    /// Boxed, so that the fast path does not have to move this large future from function to function.
-    fn mutate_waiting<'a>(
-        &'a self,
-        attempts: RetryBudget,
-        shard: ShardId,
-        cred: &'a Cred,
-        op: MutateOp,
-        fence: Option<Fence<'a>>,
-    ) -> BoxFuture<'a, Result<MetaAnswer, ClientError>> {
-        Box::pin(async move {
-            if let Some(done) = attempts.within(UNSENT, self.mutate_local(cred, &op)).await? {
-                return Ok(done.into());
-            }
-            self.flush_close_before(&op).await;
-            let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
-            self.session.until_open(&attempts).await?;
-            let number = self.session.number()?;
-            let (id, _number) = (number.id, requests::note_sent(shard, &op, number));
-            let kept = fallback.is_sealed().then(|| op.clone());
-            let answer = self.call_in(attempts, shard, self.mutation(id, cred, op), fence).await;
-            Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
-            answer
-        })
+        self.flush_close_before(&op).await;
+        let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
+        self.session.until_open(&attempts).await?;
+        let number = self.session.number()?;
+        let (id, _number) = (number.id, requests::note_sent(shard, &op, number));
+        let kept = fallback.is_sealed().then(|| op.clone());
+        let answer = self.call_in(attempts, shard, self.mutation(id, cred, op), fence).await;
+        Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
+        answer
     }
 
     /// Calls a shard's leader, with a deadline of its own.

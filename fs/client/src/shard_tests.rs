@@ -8,9 +8,10 @@ use bytes::Bytes;
 use forebay_net::{ClusterKey, Handler, PeerInfo, Role, Server};
 use forebay_types::{Compression, Geometry, InodeId, OpId, SessionId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost};
+use forebay_wire::details::DriveSpace;
 use forebay_wire::frame::Service;
 use forebay_wire::level::{Level, LevelStatus};
-use forebay_wire::map::FsEntry;
+use forebay_wire::map::{ClusterMap, FsEntry};
 
 use super::*;
 use crate::ClientOptions;
@@ -50,25 +51,35 @@ async fn shards(host: &Arc<Host>) -> (Shards, Server) {
 pub(crate) fn cluster_answer(request: &Bytes) -> Vec<u8> {
     forebay_wire::encode(&match forebay_wire::decode::<ClusterRequest>(request) {
         Ok(ClusterRequest::GetMap { .. }) => ClusterReply::Map(None),
-        Ok(ClusterRequest::Level { .. }) => {
-            ClusterReply::Level(LevelStatus { level: Level::ONE, sessions: Vec::new() })
+        Ok(ClusterRequest::CurrentMap) => ClusterReply::Map(Some(Box::new(map_of("127.0.0.1:1".into())))),
+        Ok(ClusterRequest::Level { .. }) => at_level(Level::NEWEST),
+        Ok(ClusterRequest::Space) => {
+            ClusterReply::Space(Some(DriveSpace { total_bytes: 1 << 40, free_bytes: 1 << 40 }))
         }
         _ => ClusterReply::Session { session: SESSION, timeout_ms: 600_000 },
     })
+}
+
+fn at_level(level: Level) -> ClusterReply {
+    ClusterReply::Level(LevelStatus { level, sessions: Vec::new() })
+}
+
+/// Every such map has the same epoch, so a client keeps the first that it learns.
+fn map_of(address: String) -> ClusterMap {
+    let hosts = vec![FormingHost { name: "h".into(), address, drives: vec![(Uuid([1; 16]), 1 << 30)] }];
+    let (name, cluster, geometry) = ("t".into(), Uuid([7; 16]), Geometry { data: 1, parity: 0 });
+    let mut map = forebay_cluster::form(&Formation { name, cluster, geometry, shards: 1, hosts }).unwrap();
+    map.filesystems.push(FsEntry { id: FsId(1), name: "scratch".into(), compression: Compression::None });
+    map
 }
 
 /// A cluster of this host alone, with one shard and the filesystem `scratch`.
 pub(crate) async fn cluster_of(host: Arc<dyn Handler>, timeout: Duration) -> (Cluster, Server) {
     let key = ClusterKey::from_bytes([1; 32]);
     let server = Server::bind("127.0.0.1:0".parse().unwrap(), key.clone(), "h", host).await.unwrap();
-    let address = server.local_addr().to_string();
-    let hosts = vec![FormingHost { name: "h".into(), address, drives: vec![(Uuid([1; 16]), 1 << 30)] }];
-    let (name, cluster, geometry) = ("t".into(), Uuid([7; 16]), Geometry { data: 1, parity: 0 });
-    let mut map = forebay_cluster::form(&Formation { name, cluster, geometry, shards: 1, hosts }).unwrap();
-    map.filesystems.push(FsEntry { id: FsId(1), name: "scratch".into(), compression: Compression::None });
     let options = ClientOptions { timeout, ..ClientOptions::default() };
     let cluster = Cluster::new(Vec::new(), key, Role::Client, "c", options);
-    cluster.learn(map);
+    cluster.learn(map_of(server.local_addr().to_string()));
     (cluster, server)
 }
 
@@ -125,4 +136,26 @@ async fn outstanding_mutation_is_not_acknowledged() {
     shards.mutate(ShardId(0), &Cred::ROOT, unlink()).await.unwrap();
     let name = |sequence| OpId { session: SESSION, sequence };
     assert_eq!(*host.asked.lock().unwrap(), [(name(2), 1), (name(3), 3)]);
+}
+
+/// A host of the previous release whose upgrade is not finished. It would open a session.
+struct UnfinishedHost;
+
+#[async_trait::async_trait]
+impl Handler for UnfinishedHost {
+    async fn handle(&self, _: &PeerInfo, _: Service, body: Bytes, _: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
+        let answer = match forebay_wire::decode(&body) {
+            Ok(ClusterRequest::Level { .. }) => forebay_wire::encode(&at_level(Level::THREE)),
+            _ => cluster_answer(&body),
+        };
+        (answer, Bytes::new())
+    }
+}
+
+#[tokio::test]
+async fn a_hard_mount_below_the_serving_level_fails_with_the_remedy() {
+    let (cluster, _server) = cluster_of(Arc::new(UnfinishedHost), Duration::from_secs(20)).await;
+    cluster.wait_through_outages();
+    let error = crate::Filesystem::mount(&cluster, "scratch", "c").await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("at level 3") && error.contains("forebay cluster upgrade finish"), "{error}");
 }

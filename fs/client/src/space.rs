@@ -10,7 +10,6 @@ use std::time::Duration;
 use forebay_types::{Cred, Owner, Space, Statfs, limits};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::DriveSpace;
-use forebay_wire::level::Level;
 use forebay_wire::meta::{FsckRead, FsckReply, MetaCall, MetaReply, ReadOp};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -147,13 +146,8 @@ impl SpaceMeter {
     pub async fn space(&self) -> Result<Statfs, ClientError> {
         let (cluster, mut attempts) = (&self.shards.cluster, self.shards.cluster.retry_budget());
         loop {
-            let space = if cluster.level() >= Level::FOUR {
-                let ClusterReply::Space(space) = cluster.ask(&ClusterRequest::Space).await? else {
-                    return Err(ClientError::UnexpectedReply { what: "Space" });
-                };
-                space
-            } else {
-                cluster.status().await.map(|status| DriveSpace::of(&status.map, &status.drives))?
+            let ClusterReply::Space(space) = cluster.ask(&ClusterRequest::Space).await? else {
+                return Err(ClientError::UnexpectedReply { what: "Space" });
             };
             match space {
                 Some(DriveSpace { total_bytes, free_bytes }) => {

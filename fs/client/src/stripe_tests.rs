@@ -152,7 +152,7 @@ pub(crate) struct Bench {
     pub group: Vec<DriveId>,
     pub at: StripeRef,
     pub data: Bytes,
-    pub server: Server,
+    _server: Server,
 }
 
 impl Bench {
@@ -186,7 +186,7 @@ impl Bench {
         padded.resize(layout.data_bytes() as usize, 0);
         assert_eq!(stripes.write(stripe, layout, padded.into()).await.unwrap().len(), GEOMETRY.width());
         let at = StripeRef { stripe, geometry: GEOMETRY, chunk_bytes: layout.chunk_bytes, offset: 0 };
-        Self { drives, stripes, group, at, data: data.into(), server }
+        Self { drives, stripes, group, at, data: data.into(), _server: server }
     }
 
     /// Makes the drives of these chunks faulty, and no others.

@@ -22,13 +22,23 @@ use crate::filesystem::Filesystem;
 use crate::grants::Admission;
 use crate::write_back::FILES_AT_ONCE;
 
-/// The origin of a write.
-#[derive(Clone, Copy, Default, Debug)]
+/// The file of a write, and its origin. An inode converts to a privileged writer with no id and no author.
+#[derive(Clone, Copy, Debug)]
 pub struct Writer {
+    /// The file.
+    pub ino: InodeId,
     /// Tells a node's writers of one file apart, as a file handle does. Only used to predict their next writes.
     pub id: u64,
     /// Whether the write clears the set-id bits.
     pub unprivileged: bool,
+    /// Deduplication by user leaves out data that has no author.
+    pub author: Option<Author>,
+}
+
+impl From<InodeId> for Writer {
+    fn from(ino: InodeId) -> Self {
+        Self { ino, id: 0, unprivileged: false, author: None }
+    }
 }
 
 /// Returns the offset of a write if a lease allows it.
@@ -40,7 +50,6 @@ struct Write {
     /// The file's count of lost locks when the write began.
     locks_lost: u64,
     writer: Writer,
-    author: Option<Author>,
     data: Bytes,
     admission: Admission,
 }
@@ -57,26 +66,11 @@ impl Filesystem {
     /// Writes data. It is durable after [`Self::fsync`] or, outside delegated directories, after the following close.
     /// Waits if too much is dirty already. Without a lease or a grant of space, writes through and returns once every node
     /// can see the data.
-    pub async fn write(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
-        self.write_as(Writer::default(), ino, offset, data).await
-    }
-
-    /// [`Self::write`] on behalf of one of several writers.
-    pub async fn write_as(&self, writer: Writer, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
-        self.write_by((writer, None), ino, offset, data).await
-    }
-
-    /// [`Self::write_as`] that names the author. Deduplication by user leaves out data that has none.
-    pub async fn write_by(
-        &self,
-        (writer, author): (Writer, Option<Author>),
-        ino: InodeId,
-        offset: u64,
-        data: Bytes,
-    ) -> Result<(), ClientError> {
+    pub async fn write(&self, writer: impl Into<Writer>, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        let writer @ Writer { ino, .. } = writer.into();
         check_end(offset, data.len())?;
         let range = ByteRange::new(offset, data.len() as u64);
-        let write = self.begin_write((writer, author), ino, offset, data).await?;
+        let write = self.begin_write(writer, offset, data).await?;
         for asks in [false, true] {
             if asks {
                 Box::pin(self.want_to_write(&write.file, writer.id, range)).await?;
@@ -98,19 +92,10 @@ impl Filesystem {
     }
 
     /// Appends data at the end of the file, wherever other nodes have moved it. Returns the offset of the data.
-    pub async fn append(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
-        self.append_by((Writer::default(), None), ino, data).await
-    }
-
-    /// [`Self::append`] that names the writer and the author, as [`Self::write_by`] does.
-    pub async fn append_by(
-        &self,
-        (writer, author): (Writer, Option<Author>),
-        ino: InodeId,
-        data: Bytes,
-    ) -> Result<u64, ClientError> {
+    pub async fn append(&self, writer: impl Into<Writer>, data: Bytes) -> Result<u64, ClientError> {
+        let writer @ Writer { ino, .. } = writer.into();
         let size = self.seen(ino).map_or(limits::INLINE_MAX as u64, |attr| attr.size);
-        let write = self.begin_write((writer, author), ino, size, data).await?;
+        let write = self.begin_write(writer, size, data).await?;
         let mut attempts = self.shards.cluster.retry_budget();
         // Under the exclusive lease no other client can have moved the end.
         let end = |state: &mut FileState| {
@@ -133,32 +118,22 @@ impl Filesystem {
         }
     }
 
-    /// [`Self::append`] for an unprivileged caller, which clears the set-id bits.
-    pub async fn append_unprivileged(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
-        self.append_by((Writer { id: 0, unprivileged: true }, None), ino, data).await
-    }
-
     /// Requests the exclusive lease, which allows write-back. The shard may refuse.
     async fn want_exclusive(&self, ino: InodeId, must: bool) -> Result<(), ClientError> {
         self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Exclusive { ino, must }).await.map(drop)
     }
 
     /// Obtains space for a write at about `offset`.
-    async fn begin_write(
-        &self,
-        (writer, author): (Writer, Option<Author>),
-        ino: InodeId,
-        offset: u64,
-        data: Bytes,
-    ) -> Result<Write, ClientError> {
+    async fn begin_write(&self, writer: Writer, offset: u64, data: Bytes) -> Result<Write, ClientError> {
+        let ino = writer.ino;
         let file = self.files.get(ino);
-        let locks_lost = file.times_lock_lost();
+        let locks_lost = file.times_lost();
         self.shards.check_handle_of(ino)?;
         self.shards.announce_writer(ino).await?;
         self.space.admit_write(ino, data.len()).await?;
         let admission = self.write_back.admit(&file, ByteRange::new(offset, data.len() as u64)).await?;
         file.until_merged().await;
-        Ok(Write { file, locks_lost, writer, author, data, admission })
+        Ok(Write { file, locks_lost, writer, data, admission })
     }
 
     /// Writes at the offset that `place` returns, if it does, and returns that. A later revocation flushes the data.
@@ -175,7 +150,7 @@ impl Filesystem {
                 state.touch.drop_privileges |= write.writer.unprivileged;
                 Some((
                     offset,
-                    self.write_back.buffer_data((file.ino, &mut state), offset, (write.author, data.clone())),
+                    self.write_back.buffer_data((file.ino, &mut state), offset, (write.writer.author, data.clone())),
                 ))
             } else {
                 None
@@ -193,7 +168,7 @@ impl Filesystem {
     ) -> BoxFuture<'a, Result<Option<u64>, ClientError>> {
         Box::pin(async move {
             let (mut at, touch) =
-                (None, Touch { drop_privileges: write.writer.unprivileged, ..Touch::by(write.author) });
+                (None, Touch { drop_privileges: write.writer.unprivileged, ..Touch::by(write.writer.author) });
             let mut data = |state: &mut FileState| {
                 at = write.place(state, place)?;
                 Ok(Vec::from_iter(at.map(|offset| (offset, write.data.clone()))))
@@ -201,11 +176,6 @@ impl Filesystem {
             self.write_back.write_through(&write.file, (write.admission, touch), &mut data).await?;
             Ok(at)
         })
-    }
-
-    /// [`Self::write`] for an unprivileged caller, which clears the set-id bits.
-    pub async fn write_unprivileged(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
-        self.write_as(Writer { id: 0, unprivileged: true }, ino, offset, data).await
     }
 
     /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,

@@ -36,7 +36,7 @@ impl Gateway {
         // Small enough that a few filesystems fit into 512 MiB.
         let options = ClientOptions { dirty_limit_bytes: 96 << 20, most_leases: 1 << 15, ..ClientOptions::default() };
         let cluster = Cluster::new(settings.hosts.clone(), settings.key.clone(), Role::Client, &client, options);
-        cluster.require_level(Level::THREE, "the S3 gateway").await?;
+        cluster.require_level(Level::SERVING, "the S3 gateway").await?;
         let gateway = Arc::new(Self {
             catalog: Catalog::load(cluster.clone()).await.context("cannot fetch the buckets and keys")?,
             mounts: Mounts::new(cluster.clone(), client.clone()),
@@ -76,7 +76,7 @@ impl Gateway {
             tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
             let recent_ms = std::mem::replace(&mut since, Instant::now()).elapsed().as_millis() as u64;
             for rows in self.usage.changes(&node, recent_ms).chunks(ROWS_PER_MESSAGE) {
-                self.cluster.report_activity(rows.to_vec()).await;
+                self.cluster.report_activity(rows.to_vec(), Vec::new()).await;
             }
         }
     }

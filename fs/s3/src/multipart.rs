@@ -168,10 +168,7 @@ async fn make_directory(bucket: &Bucket, id: &str, terms: &Terms) -> Result<()> 
         }
     };
     let dir = fs.make_dir(&root, home.ino, id.as_bytes(), 0o700).await?.ino;
-    // Hosts of earlier releases do not let a gateway do this.
-    if fs.cluster().level() >= forebay_wire::level::Level::FOUR {
-        fs.quota().charge_like(dir, bucket.lowest_directory(Key::parse(&terms.key)?.parent).await?.ino).await?;
-    }
+    fs.quota().charge_like(dir, bucket.lowest_directory(Key::parse(&terms.key)?.parent).await?.ino).await?;
     let stored = serde_json::to_vec(terms).expect("it has only strings as keys");
     fs.setxattr(&root, dir, XATTR, &stored, XattrWhen::Always).await?;
     let owned =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use forebay_net::{NetError, call_cluster};
+use forebay_net::call_cluster;
 use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::map::HostState;
@@ -14,19 +14,15 @@ use crate::{ClientError, Cluster};
 
 /// Hosts that receive each report, so that the counts survive the restart of one.
 const COPIES: usize = 2;
-/// Hosts that a report is offered to at most, not counting those that are too old for it.
+/// Hosts that a report is offered to at most.
 const ATTEMPTS: usize = 4;
 /// Timeout for one host's reply.
 const HOST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Reports rows of one mount, and returns whether any host took them.
-    pub async fn report_activity(&self, rows: Vec<ActivityRow>) -> bool {
-        self.report_activity_with(rows, Vec::new()).await
-    }
-
-    /// [`Self::report_activity`] with the bytes that deduplication has saved in some of the rows, by their ids.
-    pub async fn report_activity_with(&self, rows: Vec<ActivityRow>, deduplicated: Vec<(u64, u64)>) -> bool {
+    /// Reports rows of one mount, and the bytes that deduplication has saved in some of them, by their ids. Returns whether
+    /// any host took them.
+    pub async fn report_activity(&self, rows: Vec<ActivityRow>, deduplicated: Vec<(u64, u64)>) -> bool {
         let (Some(map), Some(first)) = (self.known_map(), rows.first()) else { return false };
         let mut hosts: Vec<_> = map.hosts.iter().collect();
         // Each node prefers its own hosts, and keeps them when others come and go.
@@ -35,16 +31,15 @@ impl Cluster {
             (&first.node, host.id.0).hash(&mut hasher);
             (host.state == HostState::Down, hasher.finish())
         });
-        let (request, mut copies, mut attempts) = (ClusterRequest::ReportActivity(rows), 0, 0);
+        let (request, mut copies) = (ClusterRequest::ReportActivity(rows), 0);
         let savings = (!deduplicated.is_empty()).then_some(ClusterRequest::ReportDeduplicated(deduplicated));
-        for host in hosts {
+        for host in hosts.into_iter().take(ATTEMPTS) {
             let mut reply = call_cluster(&self.peer(&host.address), &request, HOST_TIMEOUT).await;
             if let (Ok(ClusterReply::Done { .. }), Some(savings)) = (&reply, &savings) {
                 reply = call_cluster(&self.peer(&host.address), savings, HOST_TIMEOUT).await;
             }
             copies += usize::from(matches!(reply, Ok(ClusterReply::Done { .. })));
-            attempts += usize::from(!matches!(reply, Err(NetError::Unsupported { .. })));
-            if copies == COPIES || attempts == ATTEMPTS {
+            if copies == COPIES {
                 break;
             }
         }
@@ -70,7 +65,7 @@ impl Cluster {
     }
 
     /// Asks every host of the known map. Returns the latest copy of each row, and the names of the hosts that did not
-    /// answer. A host that is too old to take reports has no rows, and is an error only if all hosts are.
+    /// answer.
     pub async fn activity(&self, query: ActivityQuery) -> Result<(ActivityRows, Vec<String>), ClientError> {
         let map = self.map().await?;
         let mut calls = JoinSet::new();
@@ -82,21 +77,10 @@ impl Cluster {
             });
         }
         let (mut latest, mut truncated, mut silent) = (BTreeMap::<u64, ActivityRow>::new(), false, Vec::new());
-        let mut too_old = 0;
         for (name, reply) in calls.join_all().await {
-            let found = match reply {
-                Ok(ClusterReply::Activity(found)) => found,
-                Err(error @ NetError::Unsupported { .. }) => {
-                    too_old += 1;
-                    if too_old == map.hosts.len() {
-                        return Err(error.into());
-                    }
-                    continue;
-                }
-                _ => {
-                    silent.push(name);
-                    continue;
-                }
+            let Ok(ClusterReply::Activity(found)) = reply else {
+                silent.push(name);
+                continue;
             };
             truncated |= found.truncated;
             for row in found.rows {

@@ -2,7 +2,6 @@
 
 use forebay_net::call_meta;
 use forebay_types::{Cred, Epoch, FsId, Owner, SessionId, ShardId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MetaRequest, ReadOp};
 use futures::future::try_join_all;
 
@@ -15,9 +14,6 @@ const NO_SESSION: SessionId = SessionId(0);
 impl Cluster {
     /// A filesystem's capacity and the bytes that count against it, or `None` if it has no capacity.
     pub async fn filesystem_capacity(&self, fs: FsId) -> Result<Option<(u64, u64)>, ClientError> {
-        if self.current_level().await? < Level::TWO {
-            return Ok(None);
-        }
         // The filesystem's own quota follows this owner.
         let op = ReadOp::Quotas { after: Some(Owner::RESERVED), limit: 1 };
         let MetaReply::Quotas(found) = self.read_without_session(fs, ShardId(0), op).await? else {

@@ -14,7 +14,6 @@ const PAGE: u32 = 1024;
 
 /// A file that cannot be read completely.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct LostFile {
     /// Its path, which for a snapshot's file is below `/.snapshots`.
     pub path: String,
@@ -40,17 +39,10 @@ impl Checker<'_> {
             return Ok(found);
         }
         self.search(None, String::new(), &stripes, &mut found).await?;
-        if self.fs.cluster().current_level().await? >= forebay_wire::level::Level::TWO {
-            for entry in self.fs.cluster().snapshots(self.fs.id()).await?.snapshots {
-                if entry.state == SnapshotState::Ready {
-                    self.search(
-                        Some(self.fs.snapshot(entry.id)),
-                        format!("/{DIRECTORY}/{}", entry.name),
-                        &stripes,
-                        &mut found,
-                    )
-                    .await?;
-                }
+        for entry in self.fs.cluster().snapshots(self.fs.id()).await?.snapshots {
+            if entry.state == SnapshotState::Ready {
+                let path = format!("/{DIRECTORY}/{}", entry.name);
+                self.search(Some(self.fs.snapshot(entry.id)), path, &stripes, &mut found).await?;
             }
         }
         Ok(found)

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use forebay_types::FsId;
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 use forebay_wire::snapshot::{SnapshotAdmin, SnapshotCatalog, SnapshotEntry, SnapshotNote, SnapshotState};
 use tokio::time::{Instant, sleep};
 
@@ -30,11 +29,8 @@ pub struct SnapshotWork {
 }
 
 impl Cluster {
-    /// A filesystem's part of the snapshot catalog. It is empty at level 1.
+    /// A filesystem's part of the snapshot catalog.
     pub async fn snapshots(&self, fs: FsId) -> Result<SnapshotCatalog, ClientError> {
-        if self.current_level().await? < Level::TWO {
-            return Ok(SnapshotCatalog::default());
-        }
         match self.ask(&ClusterRequest::Snapshots { fs: Some(fs) }).await? {
             ClusterReply::Snapshots(catalog) => Ok(*catalog),
             _ => Err(ClientError::UnexpectedReply { what: "Snapshots" }),
@@ -142,7 +138,6 @@ impl Cluster {
 
     /// Changes the catalog without waiting for the shards. Returns the id in [`ClusterReply::Snapshot`].
     pub async fn change_snapshots(&self, change: SnapshotAdmin) -> Result<FsId, ClientError> {
-        self.require_level(Level::TWO, "a snapshot").await?;
         match self.administer(AdminRequest::Snapshot(change)).await? {
             ClusterReply::Snapshot { id } => Ok(id),
             _ => Err(ClientError::UnexpectedReply { what: "a change of snapshots" }),

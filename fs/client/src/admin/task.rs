@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use forebay_net::{NetError, Peer, call_tier};
+use forebay_net::call_tier;
 use forebay_types::{TaskId, Uuid};
 use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
@@ -45,33 +45,23 @@ impl Cluster {
     }
 
     /// Sends a request to the mover responsible for `task`: the first host that is up and replies, in an order derived
-    /// from the task id. A host that is too old for a request is passed over. So a task may run on a later host than an
-    /// old one, and the search for it goes on if an old host does not know it.
+    /// from the task id.
     pub async fn ask_mover(&self, task: TaskId, request: &TierRequest) -> Result<TierReply, ClientError> {
         let mut attempts = RetryBudget::new(self.options().timeout);
         loop {
             let map = self.map().await?;
-            let (mut transient, mut unsupported, mut is_unknown) = (None::<ClientError>, None, false);
+            let mut reason = ClientError::UnexpectedReply { what: "a map without hosts" };
             for address in order(&map, task) {
-                let peer = self.peer(&address);
-                match call_mover(&peer, request).await {
-                    Ok(TierReply::Error(error @ TierError::TooManyTasks { .. })) => transient = Some(error.into()),
-                    Ok(TierReply::Error(TierError::NoTask)) if is_older(&peer).await => is_unknown = true,
+                match call_tier(&self.peer(&address), request, CALL_TIMEOUT).await {
+                    Ok(TierReply::Error(error @ TierError::TooManyTasks { .. })) => reason = error.into(),
                     Ok(reply) => {
                         self.count_answer();
                         return Ok(reply);
                     }
-                    Err(error @ NetError::Unsupported { .. }) => unsupported = Some(error),
-                    Err(error) if error.is_transient() => transient = Some(error.into()),
+                    Err(error) if error.is_transient() => reason = error.into(),
                     Err(error) => return Err(error.into()),
                 }
             }
-            let reason = match (transient, unsupported) {
-                _ if is_unknown => return Ok(TierReply::Error(TierError::NoTask)),
-                (Some(error), _) => error,
-                (None, Some(error)) => return Err(error.into()),
-                (None, None) => ClientError::UnexpectedReply { what: "a map without hosts" },
-            };
             attempts.pause(&reason).await.map_err(|_| reason)?;
             attempts.refresh(self).await;
         }
@@ -180,9 +170,7 @@ impl Cluster {
             };
         }
     }
-}
 
-impl Cluster {
     /// Runs a recall that a reader waits for, for at most ten times the operation timeout. It moves to another host if
     /// its own cannot reach the tier. It stops, and returns the error, at one for which `gives_up` holds.
     pub(crate) async fn run_recall(
@@ -209,25 +197,6 @@ impl Cluster {
         };
         budget.within("the cold tier has not returned the data", recall).await
     }
-}
-
-/// Calls one mover. An old one does not count what its tasks leave out, so the list is empty if it knows the task.
-/// Nor does it tell an export's destination.
-async fn call_mover(peer: &Peer, request: &TierRequest) -> Result<TierReply, NetError> {
-    match (request, call_tier(peer, request, CALL_TIMEOUT).await) {
-        (&TierRequest::LeftOut { task }, Err(NetError::Unsupported { .. })) => {
-            match call_tier(peer, &TierRequest::Poll { task, wait_ms: 0, version: 0 }, CALL_TIMEOUT).await? {
-                TierReply::Progress(_) => Ok(TierReply::LeftOut(Vec::new())),
-                reply => Ok(reply),
-            }
-        }
-        (TierRequest::Destination { .. }, Err(NetError::Unsupported { .. })) => Ok(TierReply::Destination(None)),
-        (_, reply) => reply,
-    }
-}
-
-async fn is_older(peer: &Peer) -> bool {
-    peer.version(CALL_TIMEOUT).await.is_ok_and(|version| version < forebay_wire::compat::V19)
 }
 
 fn progress(reply: TierReply) -> Result<Progress, ClientError> {

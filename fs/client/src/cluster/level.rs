@@ -35,11 +35,8 @@ impl Cluster {
         Ok(level.require(needed, what).map_err(ClusterError::from)?)
     }
 
-    /// The racks and the paused work. A cluster below level 4 has neither.
+    /// The racks and the paused work.
     pub async fn details(&self) -> Result<ClusterDetails, ClientError> {
-        if self.current_level().await? < Level::FOUR {
-            return Ok(ClusterDetails::default());
-        }
         match self.ask(&ClusterRequest::Details).await? {
             ClusterReply::Details(details) => Ok(*details),
             _ => Err(ClientError::UnexpectedReply { what: "Details" }),
@@ -48,15 +45,10 @@ impl Cluster {
 
     /// Asks the cluster group for the level and, if `sessions` is set, for the protocol versions of the sessions.
     pub async fn level_status(&self, sessions: bool) -> Result<LevelStatus, ClientError> {
-        match self.ask(&ClusterRequest::Level { sessions }).await {
-            Ok(ClusterReply::Level(status)) => {
-                self.learn_level(status.level);
-                Ok(status)
-            }
-            Ok(_) => Err(ClientError::UnexpectedReply { what: "Level" }),
-            // The leader runs release 0.1.0.
-            Err(error) if error.is_unsupported() => Ok(LevelStatus { level: Level::ONE, sessions: Vec::new() }),
-            Err(error) => Err(error),
-        }
+        let ClusterReply::Level(status) = self.ask(&ClusterRequest::Level { sessions }).await? else {
+            return Err(ClientError::UnexpectedReply { what: "Level" });
+        };
+        self.learn_level(status.level);
+        Ok(status)
     }
 }

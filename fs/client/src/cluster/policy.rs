@@ -8,7 +8,6 @@ use forebay_net::call_cluster;
 use forebay_types::FsId;
 use forebay_wire::access::{AccessPolicy, DataKeys};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 
 use crate::cluster::RetryBudget;
 use crate::{ClientError, Cluster};
@@ -24,10 +23,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cluster {
-    /// What this client may see of the access policy, at least as new as its map. Before level 3 it is empty.
+    /// What this client may see of the access policy, at least as new as its map.
     pub async fn access_policy(&self) -> Result<Arc<AccessPolicy>, ClientError> {
         let known = self.known_access_policy();
-        if known.epoch() >= self.map().await?.epoch || self.current_level().await? < Level::THREE {
+        if known.epoch() >= self.map().await?.epoch {
             return Ok(known);
         }
         let ClusterReply::AccessPolicy(Some(policy)) = self.ask(&ClusterRequest::AccessPolicy { known: None }).await?

@@ -1,10 +1,9 @@
-//! The buckets and keys of the S3 gateway, for Forebay's own programs.
+//! The buckets and keys of the S3 gateway.
 
 use std::collections::BTreeMap;
 
 use forebay_wire::access::{AccessChange, BucketModes, S3Catalog, S3Change, S3Key};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 use forebay_wire::store::Secret;
 
 use crate::{ClientError, Cluster, wall_clock};
@@ -21,7 +20,6 @@ fn random(len: usize) -> Result<String, ClientError> {
 
 impl Cluster {
     /// The buckets and keys that the caller may see, without secrets.
-    #[doc(hidden)]
     pub async fn s3_catalog(&self) -> Result<S3Catalog, ClientError> {
         match self.ask(&ClusterRequest::S3Catalog { known: Default::default(), secrets: false }).await? {
             ClusterReply::S3Catalog(Some(catalog)) => Ok(*catalog),
@@ -30,11 +28,7 @@ impl Cluster {
     }
 
     /// The modes of the buckets that have some.
-    #[doc(hidden)]
     pub async fn bucket_modes(&self) -> Result<BTreeMap<String, BucketModes>, ClientError> {
-        if self.current_level().await? < Level::FOUR {
-            return Ok(BTreeMap::new());
-        }
         match self.ask(&ClusterRequest::BucketModes).await? {
             ClusterReply::BucketModes(modes) => Ok(modes),
             _ => Err(ClientError::UnexpectedReply { what: "BucketModes" }),
@@ -42,19 +36,16 @@ impl Cluster {
     }
 
     /// Changes the buckets or the keys.
-    #[doc(hidden)]
     pub async fn change_s3(&self, change: S3Change) -> Result<(), ClientError> {
         self.administer(AdminRequest::Access(AccessChange::S3(Box::new(change)))).await.map(drop)
     }
 
     /// A random secret for a key.
-    #[doc(hidden)]
     pub fn new_s3_secret() -> Result<Secret, ClientError> {
         random(40).map(Secret)
     }
 
     /// Creates a key with a random id, and returns it without its secret.
-    #[doc(hidden)]
     pub async fn create_s3_key(
         &self,
         (uid, organization): (u32, Option<String>),

@@ -50,7 +50,7 @@ impl Filesystem {
     }
 
     /// Zeroes or reserves a range of an open file (`fallocate`). Zeroing without extending punches a hole, and ends the
-    /// reservation. At cluster level 1 nothing is reserved, but an allocation fails if it exceeds the free space.
+    /// reservation.
     pub async fn fallocate(
         &self,
         ino: InodeId,
@@ -82,32 +82,24 @@ impl Filesystem {
         Allocation { zero, keep_size }: Allocation,
         drop_privileges: bool,
     ) -> Result<(), ClientError> {
-        let reserves = !(zero && keep_size) && self.cluster().level() >= forebay_wire::level::Level::TWO;
+        let reserves = !(zero && keep_size);
         // Copying tools preallocate every file. In a delegated directory that goes into the log and needs no RPC.
         let is_small = reserves && !zero && range.len <= limits::LOGGED_RESERVE_BYTES;
         let draws = is_small && self.shards.leases.delegations.may_grow(ino);
-        let free_bytes = if draws {
-            self.space.draw_unreserved(range.len).await?
-        } else if reserves || !zero {
-            self.space.unreserved_space().await?.0.free_bytes
+        let op = if reserves {
+            let unreserved = match draws {
+                true => self.space.draw_unreserved(range.len).await?,
+                false => self.space.unreserved_space().await?.0.free_bytes,
+            };
+            let free_bytes = self.write_back.reservable(range.len, unreserved).await?;
+            MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes }
         } else {
-            u64::MAX
+            MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges }
         };
-        let free_bytes = match reserves && self.write_back.has_grants() {
-            true => self.write_back.reservable(range.len, free_bytes).await?,
-            false => free_bytes,
-        };
-        if !reserves && range.len > free_bytes {
-            return Err(Errno::NoSpace.into());
-        }
         let file = self.files.get(ino);
         file.until_merged().await;
         let _one_at_a_time = self.write_back.lock_whole(&file).await;
         self.write_back.flush_locked(&file, TO_END).await?;
-        let op = match reserves {
-            true => MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes },
-            false => MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges },
-        };
         let result = self.shards.mutate(ino.shard(), &Cred::ROOT, op).await.and_then(expect_attr);
         file.lock().known.clear();
         if reserves {

@@ -44,15 +44,28 @@ impl Shards {
 
     /// [`Self::announce_writer`] before a mutation that a write open permits.
     pub(crate) async fn announce_writer_for(&self, op: &MutateOp) -> Result<(), ClientError> {
-        let ino = match op {
-            MutateOp::SetAttr { ino, .. }
-            | MutateOp::Fallocate { ino, .. }
-            | MutateOp::Reserve { ino, .. }
-            | MutateOp::CopyRange { to: ino, .. } => *ino,
-            MutateOp::Share(shared) => shared.ino,
-            _ => return Ok(()),
-        };
-        self.announce_writer(ino).await
+        match written_by(op) {
+            Some(ino) => self.announce_writer(ino).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the caller must go on to [`Self::announce_writer_for`].
+    pub(crate) fn begin_announcing_for(&self, op: &MutateOp) -> bool {
+        self.opens.silent_writers.may_exist.load(Ordering::SeqCst)
+            && written_by(op).is_some_and(|ino| self.opens.lock().begin_announcing(ino))
+    }
+}
+
+/// The file whose write open permits a mutation.
+fn written_by(op: &MutateOp) -> Option<InodeId> {
+    match op {
+        MutateOp::SetAttr { ino, .. }
+        | MutateOp::Fallocate { ino, .. }
+        | MutateOp::Reserve { ino, .. }
+        | MutateOp::CopyRange { to: ino, .. } => Some(*ino),
+        MutateOp::Share(shared) => Some(shared.ino),
+        _ => None,
     }
 }
 

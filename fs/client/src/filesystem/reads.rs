@@ -6,7 +6,7 @@ use bytes::Bytes;
 use forebay_net::Destination;
 use forebay_types::{ByteRange, Cred, InodeId};
 use forebay_wire::meta::ReadOp;
-use forebay_wire::node::ReadCacheStatus;
+use forebay_wire::stats::ReadCacheStatus;
 use futures::future::BoxFuture;
 
 use super::Filesystem;

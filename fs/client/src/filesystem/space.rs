@@ -25,11 +25,9 @@ impl Filesystem {
     }
 
     /// Keeps `bytes` of the drives promised to the files in jobs' scratch directories, until the next call or the end of the
-    /// session. It has no effect below cluster level 4.
+    /// session.
     pub fn keep_space_for_jobs(&self, bytes: u64) {
-        if self.write_back.has_grants() {
-            self.files.space_grant.keep_for_jobs(bytes);
-        }
+        self.files.space_grant.keep_for_jobs(bytes);
     }
 
     /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead,

@@ -230,7 +230,7 @@ impl WriteBack {
 
     /// Obtains space for data that a mover is about to store. Work that frees space needs none.
     pub(crate) async fn admit_move(&self, bytes: usize) -> Result<(), ClientError> {
-        if self.has_grants() && !self.stripes.uses_spare && !self.files.space_grant.draw(bytes as u64) {
+        if !self.stripes.uses_spare && !self.files.space_grant.draw(bytes as u64) {
             self.take_space(None, ByteRange::new(0, bytes as u64)).await?;
         }
         Ok(())

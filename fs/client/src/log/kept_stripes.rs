@@ -15,7 +15,6 @@ use forebay_direct::Record;
 use forebay_erasure::StripeLayout;
 use forebay_types::{Cred, StripeId};
 use forebay_wire::chunk::Receipt;
-use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MutateOp};
 use futures::FutureExt;
 use tokio::time::Instant;
@@ -133,8 +132,7 @@ impl<'a> OperationLog<'a> {
             }
         }
         let op = MutateOp::Rewritable { stripes: stripes.into_iter().collect() };
-        let now = now.filter(|_| self.shards.cluster.level() >= Level::FOUR)?;
-        Some(LoggedOp { now, ino: None, cred: Cred::ROOT, op })
+        Some(LoggedOp { now: now?, ino: None, cred: Cred::ROOT, op })
     }
 
     /// Writes a kept stripe to the drives that hold its slots now.

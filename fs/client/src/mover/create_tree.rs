@@ -1,7 +1,6 @@
 //! Creates a small tree with one mutation.
 
 use forebay_types::{Cred, InodeId, limits};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MutateOp, TreeEntry};
 
 use super::MoverOps;
@@ -9,10 +8,10 @@ use crate::ClientError;
 
 impl MoverOps<'_> {
     /// Durably creates all `entries` in a directory, or none. Returns false if the caller must create them one by one,
-    /// which also gives the reason: a name exists, there are too many, or the cluster's level is too low.
+    /// which also gives the reason: a name exists, or there are too many.
     pub async fn create_tree(self, parent: InodeId, entries: Vec<TreeEntry>) -> Result<bool, ClientError> {
         let shards = &self.fs.shards;
-        if shards.cluster.level() < Level::THREE || entries.len() > limits::FILES_PER_COMMIT {
+        if entries.len() > limits::FILES_PER_COMMIT {
             return Ok(false);
         }
         let top = entries.iter().filter(|entry| entry.below.is_none());

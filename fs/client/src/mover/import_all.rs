@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use forebay_types::{Cred, ShardId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MutateOp, NewFile};
 
 use super::MoverOps;
@@ -15,7 +14,7 @@ impl MoverOps<'_> {
     pub async fn import_all(self, files: Vec<NewFile>) -> Vec<bool> {
         let mut created = vec![false; files.len()];
         // The reply does not name the new inodes, which a client's copy of a delegated directory would need.
-        if self.fs.shards.cluster.options().delegate || self.fs.shards.cluster.level() < Level::TWO {
+        if self.fs.shards.cluster.options().delegate {
             return created;
         }
         let leases = &self.fs.shards.leases;

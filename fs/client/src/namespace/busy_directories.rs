@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use forebay_types::{Attr, Cred, FileKind, InodeId, Timestamp};
 use forebay_wire::lease::permissions_of;
-use forebay_wire::level::Level;
 use forebay_wire::meta::ReadOp;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -101,7 +100,7 @@ impl NamespaceReader {
 
     /// The attributes of a directory or partition during a burst; `None` if there is none, or times must be exact.
     pub async fn attr_in_burst(&self, part: InodeId) -> Option<Result<Attr, ClientError>> {
-        if !self.busy.is_lazy.load(Relaxed) || self.shards.cluster.level() < Level::THREE {
+        if !self.busy.is_lazy.load(Relaxed) {
             return None;
         }
         let (dir, now) = (self.shards.leases.parts.home(part), Instant::now());

@@ -9,7 +9,6 @@ use crate::filesystem::Filesystem;
 
 /// A name, and what its directory's shard knows of its inode.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NamedInode {
     /// The name.
     pub name: Bytes,
@@ -24,7 +23,6 @@ pub struct NamedInode {
 
 /// Consecutive names of a directory.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SortedPage {
     /// In byte order, without `.` and `..`. Empty only at the end.
     pub entries: Vec<NamedInode>,
@@ -49,7 +47,7 @@ fn merge(pages: Vec<PartPage>) -> PartPage {
 
 impl Filesystem {
     /// Returns about `limit` entries of a directory from the name `from` on, each with its value of `xattr`, which must
-    /// be in the `user` namespace. The cost does not depend on `from`. Needs hosts of release 0.3.0.
+    /// be in the `user` namespace. The cost does not depend on `from`.
     pub async fn list_sorted(
         &self,
         cred: &Cred,

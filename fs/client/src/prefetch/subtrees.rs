@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use forebay_cache::TreeWalk;
 use forebay_types::{Cred, InodeId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp, SUBTREE_ENTRIES};
 use rustc_hash::FxHashMap;
 
@@ -20,10 +19,7 @@ impl Prefetcher {
         let shards = &self.shards;
         let (leases, delegations) = (&shards.leases, &shards.leases.delegations);
         let Some(walk) = self.state.subtrees.lock().begins(dir, leases.now()) else { return false };
-        if shards.cluster.level() < Level::FOUR
-            || self.shards.fs.is_snapshot()
-            || !self.shards.leases.may_skip_search_check(cred)
-        {
+        if shards.fs.is_snapshot() || !leases.may_skip_search_check(cred) {
             return false;
         }
         let removes = walk == TreeWalk::Removal && delegations.wanted;

@@ -18,7 +18,7 @@ use forebay_direct::AlignedBuffer;
 use forebay_erasure::crc::crc32c;
 use forebay_types::limits::BLOCK_BYTES;
 use forebay_types::{LifetimeClass, StripeId};
-use forebay_wire::node::ReadCacheStatus;
+use forebay_wire::stats::ReadCacheStatus;
 
 /// Length of the write queue. Further offers are dropped.
 const OFFERS_MAX: usize = 32;

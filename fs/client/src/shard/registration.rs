@@ -79,11 +79,7 @@ impl Shards {
                     }
                     self.withhold_from_replay(shard, lost.iter().map(|(ino, _)| *ino));
                     for ino in self.leases.delegations.lost_leases(&claimed, &exclusive) {
-                        if self.can_replay() {
-                            self.files.replay_dirty(ino, since_ms)
-                        } else {
-                            self.files.lose(ino)
-                        }
+                        self.files.replay_dirty(ino, since_ms);
                         self.leases.forget(ino).await;
                     }
                     // Replies from an earlier leader may have added leases in between.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use forebay_types::{Cred, FsId, ShardId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, MutateOp, SnapshotOp, SnapshotRead, SnapshotReply};
 use forebay_wire::snapshot::{SnapshotEntry, SnapshotState};
 
@@ -12,7 +11,6 @@ use crate::filesystem::Filesystem;
 
 /// The snapshots of a filesystem on which the catalog and the shards disagree.
 #[derive(Clone, Default, Debug)]
-#[non_exhaustive]
 pub struct SnapshotMismatches {
     /// The catalog lists these as ready, and some shards lack them.
     pub incomplete: Vec<SnapshotEntry>,
@@ -21,11 +19,8 @@ pub struct SnapshotMismatches {
 }
 
 impl Filesystem {
-    /// Compares the catalog with the shards. Below level 4 it finds nothing.
+    /// Compares the catalog with the shards.
     pub async fn snapshot_mismatches(&self) -> Result<SnapshotMismatches, ClientError> {
-        if self.cluster().current_level().await? < Level::FOUR {
-            return Ok(SnapshotMismatches::default());
-        }
         // The catalog lists a snapshot from before the first shard has it until after the last has dropped it.
         let before = self.cluster().snapshots(self.id()).await?;
         let map = self.cluster().map().await?;

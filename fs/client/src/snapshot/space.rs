@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_types::{FsId, InodeId, ShardId, StripeId, limits};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{HeldSpace, SnapshotRead, SnapshotReply};
 
 use crate::ClientError;
@@ -41,9 +40,6 @@ impl Filesystem {
     /// The bytes that each snapshot alone holds, before parity. A snapshot that holds none is left out.
     pub async fn snapshot_space(&self) -> Result<BTreeMap<FsId, u64>, ClientError> {
         let mut total = BTreeMap::new();
-        if self.cluster().current_level().await? < Level::TWO {
-            return Ok(total);
-        }
         let map = self.cluster().map().await?;
         let scans: Vec<_> = map.shards.iter().map(|shard| self.snapshot_space_of(shard.id)).collect();
         for (snapshot, bytes) in futures::future::try_join_all(scans).await?.into_iter().flatten() {
@@ -65,12 +61,9 @@ impl Filesystem {
         Ok(tally.exclusive)
     }
 
-    /// Those of the files that share data with a snapshot. At level 1 there are none, and nothing is sent.
+    /// Those of the files that share data with a snapshot.
     pub async fn shared_with_snapshots(&self, inodes: &[InodeId]) -> Result<BTreeSet<InodeId>, ClientError> {
         let mut shared = BTreeSet::new();
-        if self.cluster().level() < Level::TWO {
-            return Ok(shared);
-        }
         let mut by_shard: BTreeMap<ShardId, Vec<InodeId>> = BTreeMap::new();
         for ino in inodes {
             by_shard.entry(ino.shard()).or_default().push(*ino);

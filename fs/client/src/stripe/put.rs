@@ -11,7 +11,7 @@ use forebay_cache::{StripePieces, slices};
 use forebay_crypto::DataKey;
 use forebay_direct::{BufferPool, PoolBuffer};
 use forebay_erasure::{StripeLayout, crc};
-use forebay_net::{NetError, Peer, call_chunk};
+use forebay_net::{NetError, call_chunk};
 use forebay_types::{DriveId, Errno, Geometry, StripeId};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, PutChunk, Receipt};
 use forebay_wire::map::ClusterMap;
@@ -232,16 +232,12 @@ impl Stripes {
             at += size;
         }
         let request = match <[PutChunk; 1]>::try_from(chunks) {
-            Ok([put]) => self.single(put),
+            Ok([put]) if self.uses_spare => ChunkRequest::PutSpare(put),
+            Ok([put]) => ChunkRequest::Put(put),
             Err(chunks) => ChunkRequest::PutBatch { chunks, spare: self.uses_spare },
         };
-        let reply = call_chunk(&peer, &request, payload.clone(), self.cluster.call_timeout()).await;
-        let results = match (request, reply) {
-            (ChunkRequest::PutBatch { chunks, .. }, Err(NetError::Unsupported { .. })) => {
-                Box::pin(self.put_each(&peer, chunks, sizes, payload)).await
-            }
-            (_, reply) => results_of(drive, sizes.len(), reply),
-        };
+        let reply = call_chunk(&peer, &request, payload, self.cluster.call_timeout()).await;
+        let results = results_of(drive, sizes.len(), reply);
         if results.iter().any(Result::is_ok) {
             self.cluster.count_answer();
         } else if let Some(drive) =
@@ -250,26 +246,6 @@ impl Stripes {
             self.cluster.suspect_host(drive.host);
         }
         results
-    }
-
-    fn single(&self, put: PutChunk) -> ChunkRequest {
-        if self.uses_spare { ChunkRequest::PutSpare(put) } else { ChunkRequest::Put(put) }
-    }
-
-    /// Sends the chunks of a batch in concurrent requests of their own, for a host that is too old for batches.
-    async fn put_each(
-        &self,
-        peer: &Peer,
-        chunks: Vec<PutChunk>,
-        sizes: &[(StripeId, usize)],
-        mut payload: Bytes,
-    ) -> Vec<Result<Receipt, PutFailure>> {
-        let (mut puts, timeout) = (Vec::with_capacity(chunks.len()), self.cluster.call_timeout());
-        for (put, &(_, size)) in chunks.into_iter().zip(sizes) {
-            let (drive, request, chunk) = (put.drive, self.single(put), payload.split_to(size));
-            puts.push(async move { results_of(drive, 1, call_chunk(peer, &request, chunk, timeout).await) });
-        }
-        futures::future::join_all(puts).await.into_iter().flatten().collect()
     }
 }
 

@@ -40,25 +40,6 @@ async fn batch_reads_back_zero_padded_from_data_and_parity() {
 }
 
 #[tokio::test]
-async fn an_old_host_gets_a_batch_as_single_chunks() {
-    let bench = Bench::with_timeout(Duration::from_secs(60)).await;
-    let address = crate::lib_tests::as_old_host(bench.server.local_addr()).await;
-    let mut map = (*bench.stripes.cluster.known_map().unwrap()).clone();
-    map.epoch = map.epoch.next();
-    map.hosts.iter_mut().for_each(|host| host.address.clone_from(&address));
-    bench.stripes.cluster.learn(map);
-    let (stripes, contents) = batch(&bench);
-    let results = bench.stripes.write_batch(stripes.clone()).await;
-    assert_eq!(results.len(), CHUNKS_PER_BATCH);
-    for (((id, built), content), result) in stripes.iter().zip(contents).zip(results) {
-        assert!(result.unwrap().iter().all(|receipt| receipt.stripe == *id));
-        let at = StripeRef { stripe: *id, geometry: GEOMETRY, chunk_bytes: built.layout.chunk_bytes, offset: 0 };
-        let read = bench.stripes.read(at, content.len() as u32, &mut RetryBudget::new(Duration::from_secs(60))).await;
-        assert!(read.is_ok_and(|pieces| pieces.concat() == content), "{id}");
-    }
-}
-
-#[tokio::test]
 async fn stripes_of_a_batch_fail_one_by_one() {
     let bench = Bench::with_timeout(Duration::from_secs(60)).await;
     bench.break_drives(&[(1, Fault::FullForLarge), (4, Fault::FullForLarge)]);

@@ -174,7 +174,7 @@ impl Filesystem {
             return Err(forebay_types::Errno::Invalid.into());
         }
         let file = self.files.get(ino);
-        let (locks_lost, queued_at) = (file.times_lock_lost(), self.shards.leases.now());
+        let (locks_lost, queued_at) = (file.times_lost(), self.shards.leases.now());
         // After the count was taken, so that one of the two shows a loss.
         self.check_mapped_stores(ino)?;
         // A copy, because a request's buffer can be much larger than its data.

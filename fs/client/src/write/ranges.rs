@@ -8,13 +8,11 @@ use std::sync::Arc;
 
 use forebay_cache::WritePatterns;
 use forebay_types::{ByteRange, Cred, InodeId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::ReadOp;
 
 use crate::ClientError;
 use crate::file::{File, FileState};
 use crate::filesystem::Filesystem;
-use crate::shard::Shards;
 use crate::write_back::WriteBack;
 
 /// A file's writes under range leases.
@@ -49,14 +47,6 @@ pub(crate) struct WholeFile<'a> {
     _suspension: Suspension<'a>,
 }
 
-impl Shards {
-    /// Whether this client takes leases, and every host knows range leases.
-    pub(crate) fn uses_ranges(&self) -> bool {
-        let cluster = &self.cluster;
-        cluster.options().leases && cluster.level() >= Level::TWO
-    }
-}
-
 impl Filesystem {
     /// Whether this client holds a range lease on these bytes, so that no other node reads or changes them without
     /// revoking it.
@@ -77,7 +67,7 @@ impl Filesystem {
     /// these bytes are committed on return.
     pub(super) async fn want_to_write(&self, file: &File, writer: u64, range: ByteRange) -> Result<(), ClientError> {
         let ino = file.ino;
-        if !self.shards.uses_ranges() {
+        if !self.cluster().options().leases {
             return self.want_exclusive(ino, false).await;
         }
         let ahead = file.lock().ranges.patterns.ahead(writer);

@@ -222,7 +222,7 @@ impl Accounting {
             (accounts.changes(now, node, fs.name()), accounts.deduplicated())
         };
         let sent: Vec<_> = rows.iter().map(|row| ((row.job, row.uid), row.total.operations())).collect();
-        if fs.cluster().report_activity_with(rows, deduplicated.clone()).await {
+        if fs.cluster().report_activity(rows, deduplicated.clone()).await {
             let mut accounts = lock(&self.accounts);
             accounts.delivered(&sent);
             accounts.delivered_deduplicated(&deduplicated);

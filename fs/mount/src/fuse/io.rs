@@ -147,21 +147,21 @@ impl Ops {
     /// Passes an application's write to the client.
     async fn put(&self, at: &Context, ino: InodeId, write: WriteRequest, pages: &InUse) -> Outcome<()> {
         let WriteRequest { handle, offset, data, flags, kill_privileges, .. } = write;
-        let author = Author::new(at.caller().uid, at.caller().pid);
-        let by = (Writer { id: handle.0, unprivileged: kill_privileges }, Some(author));
+        let author = Some(Author::new(at.caller().uid, at.caller().pid));
+        let writer = Writer { ino, id: handle.0, unprivileged: kill_privileges, author };
         if self.is_completed(at) {
             // Its offset is not known, and other nodes may have overwritten it since.
             pages.must_not_keep();
             return Ok(());
         }
         if flags.cast_signed() & nix::libc::O_APPEND == 0 {
-            return self.recorded(at, pin!(self.fs.write_by(by, ino, offset, data))).await;
+            return self.recorded(at, pin!(self.fs.write(writer, offset, data))).await;
         }
         // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
         let pending_invalidation = self.kernel.pages.pending_invalidation(ino);
         at.hold(pending_invalidation.clone());
         let end = offset + data.len() as u64;
-        let landed = self.recorded(at, pin!(self.fs.append_by(by, ino, data))).await?;
+        let landed = self.recorded(at, pin!(self.fs.append(writer, data))).await?;
         if landed < offset {
             self.kernel.appended_after_truncation(ino, end);
         }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, SnapshotReader};
 use forebay_fuse::abi::{self, Caller, Entry, NodeId, Time};
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, FsId, InodeId};
-use forebay_wire::level::Level;
 use forebay_wire::snapshot::DIRECTORY;
 
 use crate::fuse::groups::GroupCache;
@@ -99,9 +98,6 @@ impl Tree {
 
     /// Whether the root's `.snapshots` is this tree. A real entry of that name is shown while there is no snapshot.
     pub async fn is_shown(&self) -> Result<bool, ClientError> {
-        if self.fs.cluster().current_level().await? < Level::TWO {
-            return Ok(false);
-        }
         if !self.snapshots(CATALOG_TTL).await?.is_empty() {
             return Ok(true);
         }

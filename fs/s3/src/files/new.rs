@@ -53,8 +53,8 @@ impl NewFile {
 
     pub async fn append(&mut self, data: Bytes) -> Result<()> {
         let (began, len) = (Instant::now(), data.len() as u64);
-        let author = Author::new(self.bucket.cred.uid, 0);
-        self.bucket.fs.write_by((Writer::default(), Some(author)), self.ino, self.end, data).await?;
+        let author = Some(Author::new(self.bucket.cred.uid, 0));
+        self.bucket.fs.write(Writer { author, ..self.ino.into() }, self.end, data).await?;
         self.bucket.account.count_write(len, began);
         self.end += len;
         Ok(())

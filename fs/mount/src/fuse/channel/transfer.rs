@@ -126,9 +126,9 @@ impl Channel {
         let mut copy = BufferPool::global().take(len);
         self.endpoint.copy_out(piece.buffer as usize, &mut copy.unfilled()[..len]);
         copy.advance(len);
-        let writer = Writer { id: handle.0, unprivileged: self.uid != 0 };
-        let author = Author::new(self.uid, self.pid);
-        let write = pin!(ops.fs.write_by((writer, Some(author)), ino, piece.offset, copy.freeze()));
+        let author = Some(Author::new(self.uid, self.pid));
+        let writer = Writer { ino, id: handle.0, unprivileged: self.uid != 0, author };
+        let write = pin!(ops.fs.write(writer, piece.offset, copy.freeze()));
         // This is for capabilities. A set-id file that was not refused above has no mode cached in the kernel.
         Ok(ops.change_content((ino, handle), None, write).await?)
     }
