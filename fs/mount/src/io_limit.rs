@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_control::node::IoLimit;
 use forebay_fuse::Context;
 use forebay_fuse::abi::Opcode;
 use forebay_types::InodeId;
-use forebay_wire::node::IoLimit;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_cache::LEAST_BYTES;
+use forebay_control::node::DEFAULT_SOCKET;
 use forebay_net::RdmaMode;
 pub use forebay_net::{DEFAULT_PORT, host_address};
 use forebay_types::parse_size;
-use forebay_wire::node::DEFAULT_SOCKET;
 
 use crate::{MemoryLimits, MountError};
 

@@ -17,7 +17,7 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::transport::{Backing, Backings};
 use forebay_types::limits::BLOCK_BYTES;
 use forebay_types::{Cred, Errno, InodeId};
-use forebay_wire::node::PassthroughStatus;
+use forebay_wire::stats::PassthroughStatus;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard};
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::node::{Fault, FaultClass};
 use forebay_types::Errno;
-use forebay_wire::node::{Fault, FaultClass};
 use futures::future::OptionFuture;
 use nix::libc::EBUSY;
 use tokio::net::UnixStream;

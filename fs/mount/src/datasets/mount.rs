@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::node::DatasetMountStatus;
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::transport::{Device, MountSettings};
 use forebay_fuse::{Errno, Settings};
 use forebay_types::{ByteRange, Cred, FileKind};
-use forebay_wire::node::DatasetMountStatus;
 use futures::future::BoxFuture;
 use nix::mount::MsFlags;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::ClientError;
+use forebay_control::node::{Attach, CLUSTER_AWAY, FaultClass, NOT_READY, NodeReply};
 use forebay_types::{Cred, InodeId};
 use forebay_wire::meta::{NewNode, TreeEntry};
-use forebay_wire::node::{Attach, CLUSTER_AWAY, FaultClass, NOT_READY, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::document::{AttachDecision, Document};

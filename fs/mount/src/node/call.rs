@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, VERSION};
+use forebay_control::node::{NodeCall, NodeReply, NodeRequest, VERSION};
 
 /// Longest reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 1 << 20;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use forebay_client::Cluster;
-use forebay_wire::node::{PathBytes, PathReport};
+use forebay_control::node::{PathBytes, PathReport};
 
 use super::document::Document;
 use crate::Traffic;

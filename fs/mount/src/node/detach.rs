@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, wall_clock};
+use forebay_control::node::{Detach, FaultClass, NodeReply};
 use forebay_types::{ByteRange, Cred, Extent, InodeId, Location};
 use forebay_wire::meta::{DirEntry, NewContent};
-use forebay_wire::node::{Detach, FaultClass, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::{ATTACHED, DETACHED, NODES, PATHS, Service, absent_is_none, fault, is_node_name};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_wire::node::{Attach, Fault, FaultClass};
+use forebay_control::node::{Attach, Fault, FaultClass};
 use serde::Deserialize;
 
 use crate::node::fault;

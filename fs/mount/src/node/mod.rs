@@ -1,7 +1,7 @@
 //! The node service: handles local requests from Slurm's Prolog and Epilog and from `forebay local`.
 //!
 //! [`Service`] attaches and detaches jobs, reports status and stops the daemon. The messages are defined in
-//! [`forebay_wire::node`]. [`node_call`] sends them, and [`force_unmount`] ends a mount whose daemon does not respond.
+//! [`forebay_control::node`]. [`node_call`] sends them, and [`force_unmount`] ends a mount whose daemon does not respond.
 //!
 //! The stager describes a job's view in `/job/<id>/.forebay/attach.json`. Next to it, each node creates the empty file
 //! `nodes/<marks>/<node>.attached`, and then `.detached` once everything it wrote is durable. For a checkpoint without a
@@ -28,10 +28,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::node::{Fault, FaultClass, NodeReply, NodeRequest, NodeStatus};
 use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::map::HostState;
 use forebay_wire::meta::NewNode;
-use forebay_wire::node::{Fault, FaultClass, NodeReply, NodeRequest, NodeStatus};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::Passthrough;

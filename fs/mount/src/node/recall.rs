@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use forebay_client::ClientError;
+use forebay_control::node::{FaultClass, NodeReply, Recall};
 use forebay_types::{Cred, Uuid};
-use forebay_wire::node::{FaultClass, NodeReply, Recall};
 use forebay_wire::tier::TaskSpec;
 use tokio::time::timeout;
 

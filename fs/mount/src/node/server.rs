@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, NodeStatus, VERSION};
+use forebay_control::node::{NodeCall, NodeReply, NodeRequest, NodeStatus, VERSION};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};

@@ -1,5 +1,5 @@
 use super::*;
-use forebay_wire::node::NodeRequest;
+use forebay_control::node::NodeRequest;
 
 #[test]
 fn requests_are_parsed_or_refused_with_a_reason() {

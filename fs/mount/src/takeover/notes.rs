@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{Filesystem, Notes};
+use forebay_control::node::IoLimit;
 use forebay_direct::{Record, monotonic_ns};
 use forebay_fuse::abi::NodeId;
 use forebay_types::{Cred, Errno, InodeId};
-use forebay_wire::node::IoLimit;
 use serde::{Deserialize, Serialize};
 
 use crate::restart::state::{SavedDetach, SavedJob, SavedPlace, SavedSnapshotNode, SavedWriter};

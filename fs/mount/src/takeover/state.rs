@@ -1,9 +1,9 @@
 //! Builds the state for a successor from a killed daemon's notes.
 
 use forebay_client::SavedSession;
+use forebay_control::node::PathBytes;
 use forebay_direct::monotonic_ns;
 use forebay_types::InodeId;
-use forebay_wire::node::PathBytes;
 use nix::libc::O_RDWR;
 
 use super::{Lineage, Noted, Plan};
