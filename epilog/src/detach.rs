@@ -1,7 +1,7 @@
 //! Epilog's work: ask the daemon to detach the job, then remove the state file that Prolog wrote.
 
+use forebay_control::node::{Detach, FaultClass, NodeReply, NodeRequest};
 use forebay_hook::{Deadline, JobKey, Settings, StateDir, call};
-use forebay_wire::node::{Detach, FaultClass, NodeReply, NodeRequest};
 
 use crate::heal::Healer;
 

@@ -1,11 +1,11 @@
 //! The Epilog's care for the node: reports a job that lost its mount, and unmounts after the last job.
 
+use forebay_control::node::{FaultKind, FaultReport, NodeReply, NodeRequest};
 use forebay_hook::{
     CallError, Client, Deadline, JobKey, NO_MOUNT, Presence, Roster, Settings, StateDir, call, ensure_mounted,
     report_fault,
 };
 use forebay_site_config::SiteConfig;
-use forebay_wire::node::{FaultKind, FaultReport, NodeReply, NodeRequest};
 
 /// One run of the Epilog on a node that has a site configuration.
 pub struct Healer<'a> {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use forebay_control::node::{Attach, Fault, FaultClass, JobState, NodeReply, NodeRequest};
 use forebay_hook::{Deadline, EnvError, JobKey, Placement, Settings, StateDir, call, call_fault, env_fault};
-use forebay_wire::node::{Attach, Fault, FaultClass, JobState, NodeReply, NodeRequest};
 
 use crate::heal::Healer;
 use crate::{limit, recall};

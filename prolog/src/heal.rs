@@ -1,11 +1,11 @@
 //! Keeps a job off a node that cannot serve it: mounts if necessary, and otherwise requeues the job.
 
+use forebay_control::node::{CLUSTER_AWAY, Fault, FaultKind, FaultReport};
 use forebay_hook::{
     CLIENT_LATE, Deadline, JobKey, MountFault, Presence, QueuedJob, Roster, Settings, ensure_mounted, is_retryable,
     report_fault,
 };
 use forebay_site_config::SiteConfig;
-use forebay_wire::node::{CLUSTER_AWAY, Fault, FaultKind, FaultReport};
 
 /// One run of the Prolog on a node that has a site configuration.
 pub struct Healer<'a> {

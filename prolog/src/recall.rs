@@ -2,9 +2,9 @@
 //!
 //! The job starts whatever happens here, because reading a cold file recalls it too.
 
+use forebay_control::node::{NodeReply, NodeRequest, Recall};
 use forebay_hook::{Deadline, JobKey, Settings, call};
 use forebay_site_config::SiteConfig;
-use forebay_wire::node::{NodeReply, NodeRequest, Recall};
 
 /// Recalls each rule's path, waiting until the deadline at most.
 pub fn run(site: &SiteConfig, settings: &Settings, key: &JobKey, user: &str, deadline: Deadline) {

@@ -3,6 +3,8 @@
 
 use std::path::PathBuf;
 
+use forebay_control::client::StagerClient;
+use forebay_control::remote::{Munge, Route};
 use forebay_wire::store::SCHEMES;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +87,19 @@ impl Default for Remote {
 }
 
 impl SiteConfig {
+    /// Returns a client that uses the socket on the stager's host, and the network on any other, unless that is off.
+    #[must_use]
+    pub fn stager_client(&self) -> StagerClient {
+        let route = self.remote.enabled.then(|| Route {
+            host: self.remote.host.clone(),
+            port: self.remote.port,
+            munge: Munge::new(self.remote.munge.clone()),
+            slurm_conf: self.slurm.conf.clone(),
+            scontrol: self.slurm.scontrol.clone(),
+        });
+        StagerClient::new(&self.socket.stagerd).with_route(route)
+    }
+
     /// Returns the warnings about access rules that need no knowledge of the attached tiers.
     #[must_use]
     pub fn access_warnings(&self) -> Vec<String> {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
+use forebay_control::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
 
 /// Option id of `--forebay=`, which Slurm passes to the callback.
 pub const SPEC: i32 = 1;

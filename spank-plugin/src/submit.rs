@@ -2,7 +2,7 @@
 //! repeated options, and warns about those that cannot take effect.
 
 use forebay_directive::mark::{OPTION_VARIABLE, OUTER_WORK_VARIABLE};
-use forebay_directive::{StagingRequest, join_options};
+use forebay_directive::{Directives, join_options};
 
 use crate::dispatch::Refused;
 use crate::host::{Context, Host};
@@ -86,7 +86,7 @@ fn warn(host: &mut dyn Host, text: &str) {
 }
 
 fn validate(host: &mut dyn Host, spec: &str) -> Result<(), Refused> {
-    let problem = match StagingRequest::parse("", spec) {
+    let problem = match Directives::parse("", spec) {
         Ok(directives) if directives.is_empty() => {
             "--forebay: column 1: the option requests nothing; write a directive as in --forebay=\"in s3://bucket/set/ as=set\""
                 .to_owned()

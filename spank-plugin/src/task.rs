@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use forebay_control::node::{Attach, Fault, JobState, NodeReply, NodeRequest};
 use forebay_hook::{Client, Deadline, Presence, Roster, StateDir, call, call_fault, hostlist, is_own};
-use forebay_wire::node::{Attach, Fault, JobState, NodeReply, NodeRequest};
 
 use crate::dispatch::Refused;
 use crate::host::Host;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::host::Context;
-use forebay_wire::node::FaultClass;
+use forebay_control::node::FaultClass;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Sends one request to the node's client daemon, within a deadline.
 //!
-//! See [`forebay_wire::node`] for the protocol. Connect, send and receive each wait at most for the rest of the budget.
+//! See [`forebay_control::node`] for the protocol. Connect, send and receive each wait at most for the rest of the budget.
 //! A socket that is missing or has no listener fails immediately.
 
 use std::io::{self, Read, Write};
@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, VERSION};
+use forebay_control::node::{NodeCall, NodeReply, NodeRequest, VERSION};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, sockopt};
 use nix::sys::time::TimeVal;
 use nix::unistd::geteuid;

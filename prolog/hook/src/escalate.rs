@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use forebay_control::node::{FaultReport, Verdict};
 use forebay_site_config::SiteConfig;
-use forebay_wire::node::{FaultReport, Verdict};
 
 use crate::call::Deadline;
 use crate::program;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use forebay_control::node::{Fault, FaultClass, FaultKind, NodeReply, NodeRequest, NodeStatus};
 use forebay_site_config::SiteConfig;
-use forebay_wire::node::{Fault, FaultClass, FaultKind, NodeReply, NodeRequest, NodeStatus};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 

@@ -3,7 +3,7 @@
 //! Such a fault only means that Forebay was unreachable. Before failing a job for one, the caller must check that the
 //! job needs Forebay.
 
-use forebay_wire::node::{CLUSTER_AWAY, Fault, FaultClass, NOT_READY};
+use forebay_control::node::{CLUSTER_AWAY, Fault, FaultClass, NOT_READY};
 
 use crate::call::CallError;
 use crate::job::EnvError;

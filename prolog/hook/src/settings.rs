@@ -7,9 +7,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use forebay_control::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
+use forebay_control::stager::{DEFAULT_JOURNAL, endings_dir};
 use forebay_site_config::{SiteConfig, SiteError};
-use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
-use forebay_wire::stager::{DEFAULT_JOURNAL, endings_dir};
 
 /// Path of the site's configuration, unless `--site` overrides it.
 pub const DEFAULT_SITE: &str = "/etc/forebay/site.toml";

@@ -8,8 +8,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 
+use forebay_control::node::JobState;
 use forebay_program::draft::Draft;
-use forebay_wire::node::JobState;
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 

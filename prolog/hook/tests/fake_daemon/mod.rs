@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use forebay_wire::node::{NodeCall, NodeReply, NodeRequest};
+use forebay_control::node::{NodeCall, NodeReply, NodeRequest};
 
 /// The calls that a fake daemon received, in order.
 pub struct Calls(Receiver<NodeCall>);

@@ -4,9 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use forebay_wire::stager::{JobStatus, Refusal, StagerReply, StagerRequest, WaitFor};
-
 use super::{ClientError, Printed, StagerClient, print};
+use crate::stager::{JobStatus, Refusal, StagerReply, StagerRequest, WaitFor};
 
 /// How long `wait` allows the stager to notice a job that was just submitted.
 const DISCOVERY: Duration = Duration::from_secs(30);

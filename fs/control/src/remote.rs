@@ -16,12 +16,12 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use forebay_site_config::SiteConfig;
+use forebay_program::console::printable;
 
 /// Maximum length of a challenge or credential, in bytes.
-pub(crate) const CREDENTIAL_MAX_BYTES: u64 = 4096;
+pub const CREDENTIAL_MAX_BYTES: u64 = 4096;
 /// Stands in for the credential of a reply that refuses a caller who is not authenticated.
-pub(crate) const UNSIGNED: &[u8] = b"unsigned\n";
+pub const UNSIGNED: &[u8] = b"unsigned\n";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long without a greeting, the next host is tried as well.
 const NEXT_HOST_AFTER: Duration = Duration::from_millis(500);
@@ -35,24 +35,33 @@ pub struct Munge {
 
 /// The contents of a valid credential.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Signed {
+pub struct Signed {
+    /// The user who made it.
     pub uid: u32,
+    /// That user's group.
     pub gid: u32,
+    /// The text that it carries.
     pub payload: String,
 }
 
 /// Returns the payload that binds a credential to `message` and to what came before it.
-pub(crate) fn binding(before: &[u8], message: &[u8]) -> String {
+#[must_use]
+pub fn binding(before: &[u8], message: &[u8]) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(blake3::hash(before).as_bytes()).update(message);
     format!("forebay-stager:{}", hasher.finalize().to_hex())
 }
 
-/// Returns a fresh challenge line.
-pub(crate) fn challenge() -> io::Result<Vec<u8>> {
+/// Returns 128 random bits in hexadecimal.
+pub(crate) fn random_hex() -> io::Result<String> {
     let mut bytes = [0; 16];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(format!("forebay-stagerd {:032x}\n", u128::from_le_bytes(bytes)).into_bytes())
+    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
+}
+
+/// Returns a fresh challenge line.
+pub fn challenge() -> io::Result<Vec<u8>> {
+    Ok(format!("forebay-stagerd {}\n", random_hex()?).into_bytes())
 }
 
 impl Munge {
@@ -80,7 +89,7 @@ impl Munge {
     }
 
     /// Returns a credential line of this process's user.
-    pub(crate) fn sign(&self, payload: &str) -> io::Result<Vec<u8>> {
+    pub fn sign(&self, payload: &str) -> io::Result<Vec<u8>> {
         self.run("munge", &[], payload.as_bytes())
     }
 
@@ -90,7 +99,7 @@ impl Munge {
     }
 
     /// Validates a credential. munged refuses one that has expired or that it has seen before.
-    pub(crate) fn verify(&self, credential: &[u8]) -> io::Result<Signed> {
+    pub fn verify(&self, credential: &[u8]) -> io::Result<Signed> {
         let output = self.run("unmunge", &["--keys=STATUS,UID,GID"], credential)?;
         parse(&String::from_utf8_lossy(&output)).ok_or_else(|| io::Error::other("unmunge's output is not understood"))
     }
@@ -109,11 +118,16 @@ fn parse(output: &str) -> Option<Signed> {
 /// The way to a stager on another host.
 #[derive(Clone, Debug)]
 pub struct Route {
-    host: String,
-    port: u16,
-    munge: Munge,
-    slurm_conf: PathBuf,
-    scontrol: PathBuf,
+    /// Its hosts, separated by commas, or `auto` for Slurm's controllers.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// Signs the requests, and verifies the replies.
+    pub munge: Munge,
+    /// The file that names the controllers.
+    pub slurm_conf: PathBuf,
+    /// The program that names them if that file does not.
+    pub scontrol: PathBuf,
 }
 
 /// Finds the controllers in `slurm.conf` or in the output of `scontrol show config`, the primary first. An address in
@@ -139,18 +153,6 @@ fn greeted(stream: TcpStream) -> io::Result<TcpStream> {
 }
 
 impl Route {
-    /// Returns the site's route, or `None` if it has turned remote requests off.
-    #[must_use]
-    pub fn of(config: &SiteConfig) -> Option<Self> {
-        config.remote.enabled.then(|| Self {
-            host: config.remote.host.clone(),
-            port: config.remote.port,
-            munge: Munge::new(config.remote.munge.clone()),
-            slurm_conf: config.slurm.conf.clone(),
-            scontrol: config.slurm.scontrol.clone(),
-        })
-    }
-
     fn hosts(&self) -> io::Result<Vec<String>> {
         if self.host != "auto" {
             return Ok(self.host.split(',').map(|host| host.trim().to_owned()).collect());
@@ -160,11 +162,6 @@ impl Route {
         let find = |text: Vec<u8>| Some(controllers(&String::from_utf8_lossy(&text))).filter(|all| !all.is_empty());
         let found = std::fs::read(&self.slurm_conf).ok().and_then(find).or_else(|| asked().and_then(find));
         found.ok_or_else(|| io::Error::other("Slurm's controller is unknown here, so set [remote] host in site.toml"))
-    }
-
-    /// The `munge` that it uses.
-    pub(crate) fn munge(&self) -> &Munge {
-        &self.munge
     }
 
     /// Sends one request line and returns the reply line, which is at most `most` bytes long.
@@ -221,7 +218,7 @@ impl Route {
         let signature = line(CREDENTIAL_MAX_BYTES, timeout)?;
         let reply = line(most, WRITE_TIMEOUT)?;
         if signature == UNSIGNED {
-            return Err(io::Error::other(crate::core::printable(String::from_utf8_lossy(&reply).trim())));
+            return Err(io::Error::other(printable(String::from_utf8_lossy(&reply).trim())));
         }
         let signed = self.munge.verify(&signature)?;
         let is_trusted = signed.uid == 0 || signed.uid == nix::unistd::geteuid().as_raw();

@@ -13,19 +13,19 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use forebay_program::console::table;
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::{
-    CheckReport, InputStatus, JobPhase, JobStatus, OutputStatus, Problem, Refusal, StagerCall, StagerReply,
-    StagerRequest, VERSION, WaitFor,
-};
+use forebay_program::console::{printable, table};
 use forebay_wire::tier::LeftOut;
 use serde::Serialize;
 
 pub use self::job_id::JobId;
-use crate::core::{printable, short_duration, short_size};
+use crate::node::FaultClass;
 use crate::reached::{WaitOutcome, has_failed_output, reached};
 use crate::remote::Route;
+use crate::stager::{
+    CheckReport, InputStatus, JobPhase, JobStatus, OutputStatus, Problem, Refusal, StagerCall, StagerReply,
+    StagerRequest, VERSION, WaitFor,
+};
+use crate::text::{io_report, short_duration, short_size, snapshot_line};
 
 /// Maximum size of a reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 256 << 20;
@@ -93,10 +93,10 @@ impl StagerClient {
         Self { socket: path.into(), route: None }
     }
 
-    /// Creates a client that uses the site's socket on the stager's host, and the network on any other.
+    /// Uses the network, if there is a `route`, whenever the socket does not answer.
     #[must_use]
-    pub fn of(config: &forebay_site_config::SiteConfig) -> Self {
-        Self { socket: config.socket.stagerd.clone(), route: Route::of(config) }
+    pub fn with_route(self, route: Option<Route>) -> Self {
+        Self { route, ..self }
     }
 
     /// Sends a request and waits for the reply.
@@ -140,7 +140,7 @@ impl StagerClient {
             (Err(local), Some(route)) => {
                 let both = |error| std::io::Error::other(format!("{local}; nor over the network: {error}"));
                 if let Some(keys) = request.secret_mut() {
-                    keys.0 = route.munge().encrypt(&keys.0).map_err(both)?;
+                    keys.0 = route.munge.encrypt(&keys.0).map_err(both)?;
                 }
                 return route.exchange(line_of(request)?.as_bytes(), wait_limit, REPLY_MAX_BYTES).map_err(both);
             }
@@ -209,7 +209,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         StagerReply::Report(report) => Printed { exit_code: 0, text: report.text.clone(), json: json(report) },
         StagerReply::Io(io) => {
             let heading = format!("Forebay report  job {}  uid {}  nodes {}", io.job, io.uid, io.nodes.len());
-            let text = format!("{heading}\n{}", crate::job_io::text(io));
+            let text = format!("{heading}\n{}", io_report(io));
             Printed { exit_code: 0, text, json: json(&serde_json::json!({ "io": io })) }
         }
         StagerReply::Pong { version, .. } => {
@@ -274,7 +274,8 @@ fn problem_code(problem: &Problem) -> u8 {
 }
 
 /// The refusal of a request that has met this problem.
-pub(crate) fn refusal_of(problem: &Problem) -> Refusal {
+#[must_use]
+pub fn refusal_of(problem: &Problem) -> Refusal {
     Refusal {
         exit_code: problem_code(problem),
         code: problem.code.clone(),
@@ -303,7 +304,7 @@ fn write_left_out(out: &mut String, left_out: &[LeftOut]) {
 
 fn write_input_notes(out: &mut String, input: &InputStatus) {
     if let Some(snapshot) = &input.snapshot {
-        let _ = writeln!(out, "     {}", crate::snapshot_input::describe(snapshot));
+        let _ = writeln!(out, "     {}", snapshot_line(snapshot));
     }
     write_left_out(out, &input.left_out);
     if let Some(problem) = &input.problem {
@@ -325,7 +326,7 @@ fn check_text(report: &CheckReport) -> String {
         let _ = writeln!(out, "out  {:<16} to {}", printable(&output.path), printable(&output.uri));
     }
     if let (Some(free), Some(total)) = (report.free_bytes, report.total_bytes) {
-        let inputs = crate::check::staged_bytes(report);
+        let inputs = report.staged_bytes();
         let needed = short_size(inputs.saturating_add(report.scratch_bytes));
         let _ = writeln!(out, "space {needed} needed, {} free of {}", short_size(free), short_size(total));
         let _ = match report.estimated_wait_s {

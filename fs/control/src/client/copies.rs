@@ -3,32 +3,32 @@
 use std::time::{Duration, Instant};
 
 use forebay_program::console::table;
-use forebay_wire::stager::{GOES_ON, OutRequest, Refusal, StagerReply, StagerRequest};
 use forebay_wire::tier::Generation;
 
 use super::{ClientError, StagerClient};
-use crate::core::short_size;
+use crate::remote::random_hex;
+use crate::stager::{GOES_ON, OutRequest, Refusal, StagerReply, StagerRequest};
+use crate::text::short_size;
 
 /// How long the stager may be away. A takeover needs about 40 s.
 const AWAY_MAX: Duration = Duration::from_secs(300);
-/// How long a stager that knows tokens may take to reply.
+/// How long the stager may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(45);
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl StagerClient {
     /// Has a copy taken, and waits through a restart or a takeover of the stager.
     pub fn copy(&self, mut request: OutRequest) -> Result<StagerReply, ClientError> {
-        request.token = crate::perform::random_task()
-            .map_err(|it| ClientError::Away { socket: self.socket.clone(), reason: it.text })?
-            .to_string();
+        request.token = random_hex()
+            .map_err(|error| ClientError::Away { socket: self.socket.clone(), reason: error.to_string() })?;
         let (mut heard, mut was_sent) = (Instant::now(), false);
         loop {
             let reply = self.call_within(StagerRequest::Ping, REPLY_TIMEOUT).and_then(|pong| {
-                let StagerReply::Pong { version, .. } = &pong else { return Ok(pong) };
+                if !matches!(pong, StagerReply::Pong { .. }) {
+                    return Ok(pong);
+                }
                 was_sent = true;
-                // Release 0.3 replies only at the end, and would take a repeated request for a new one.
-                let asked = StagerRequest::Out(request.clone());
-                if version.starts_with("0.3.") { self.call(asked) } else { self.call_within(asked, REPLY_TIMEOUT) }
+                self.call_within(StagerRequest::Out(request.clone()), REPLY_TIMEOUT)
             });
             let is_away = match &reply {
                 Ok(StagerReply::Refused(refusal)) if refusal.code == GOES_ON => {

@@ -1,6 +1,6 @@
 //! The end condition of `forebay job wait`, shared so that the daemon and its clients agree on it.
 
-use forebay_wire::stager::{JobPhase, JobStatus, WaitFor};
+use crate::stager::{JobPhase, JobStatus, WaitFor};
 
 /// How waiting for a job ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
