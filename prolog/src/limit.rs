@@ -1,8 +1,8 @@
 //! Tells the node's client the I/O limits of a job's partition. The job starts whatever happens here.
 
+use forebay_control::node::{IoLimit, NodeReply, NodeRequest};
 use forebay_hook::{Deadline, JobKey, Settings, call};
-use forebay_site_config::Additions;
-use forebay_wire::node::{IoLimit, NodeReply, NodeRequest};
+use forebay_site_config::SiteConfig;
 
 /// Sends the limits, if the site has any for the partition.
 pub fn run(settings: &Settings, key: &JobKey, uid: u32, partition: &str, deadline: Deadline) {
@@ -12,8 +12,8 @@ pub fn run(settings: &Settings, key: &JobKey, uid: u32, partition: &str, deadlin
 }
 
 fn limit(settings: &Settings, key: &JobKey, uid: u32, partition: &str, deadline: Deadline) -> Result<(), String> {
-    let additions = Additions::load(&settings.site).map_err(|error| error.to_string())?;
-    let Some(found) = additions.io_limit_of(partition).filter(|it| it.bandwidth.is_some() || it.operations.is_some())
+    let config = SiteConfig::load(&settings.site).map_err(|error| error.to_string())?;
+    let Some(found) = config.io_limit_of(partition).filter(|it| it.bandwidth.is_some() || it.operations.is_some())
     else {
         return Ok(());
     };

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue, Deserializer};
 
-use crate::additions::Additions;
 use crate::error::{Fault, SiteError};
 use crate::schema::SiteConfig;
 use crate::value::DatasetMount;
+use crate::{IoLimit, LdapRole};
 
 /// Planned keys and sections that this release does not support, each with a hint on what applies instead.
 const LATER: &[(&str, &str)] = &[
@@ -82,11 +82,6 @@ pub(crate) fn decode<'a>(bytes: &'a [u8], path: &Path) -> Result<&'a str, SiteEr
 
 /// Parses and checks `text`.
 pub(crate) fn parse(text: &str, path: &Path) -> Result<SiteConfig, SiteError> {
-    parse_all(text, path).map(|(config, _)| config)
-}
-
-/// [`parse`] that also returns the sections that [`SiteConfig`] cannot hold.
-pub(crate) fn parse_all(text: &str, path: &Path) -> Result<(SiteConfig, Additions), SiteError> {
     let refused = |faults| SiteError::Refused { path: path.to_path_buf(), faults };
     let tree = DeTable::parse(text).map_err(|found| refused(vec![syntax(text, &found)]))?;
     let mut faults = Vec::new();
@@ -95,16 +90,10 @@ pub(crate) fn parse_all(text: &str, path: &Path) -> Result<(SiteConfig, Addition
         return Err(refused(faults));
     }
     let wrong = |found| refused(vec![wrong_value(text, &tree, &found)]);
-    let (mut rest, mut added) = (tree.clone(), tree.clone());
-    for section in tree.get_ref().keys().map(|section| section.get_ref().as_ref()) {
-        let other = if Additions::SECTIONS.contains(&section) { &mut rest } else { &mut added };
-        other.get_mut().remove(section);
-    }
-    let additions = Additions::deserialize(Deserializer::from(added)).map_err(wrong)?;
-    let config = SiteConfig::deserialize(Deserializer::from(rest)).map_err(wrong)?;
-    let faults = impossible(text, &tree, &config, &additions);
+    let config = SiteConfig::deserialize(Deserializer::from(tree.clone())).map_err(wrong)?;
+    let faults = impossible(text, &tree, &config);
     match faults.is_empty() {
-        true => Ok((config, additions)),
+        true => Ok(config),
         false => Err(refused(faults)),
     }
 }
@@ -136,10 +125,7 @@ fn syntax(text: &str, found: &toml::de::Error) -> Fault {
 
 /// Returns the default configuration as a JSON tree of sections and keys.
 fn known() -> Value {
-    let mut known = serde_json::to_value(SiteConfig::blank()).unwrap_or_default();
-    let additions = serde_json::to_value(Additions::default()).unwrap_or_default();
-    Additions::SECTIONS.into_iter().for_each(|section| known[section] = additions[section].clone());
-    known
+    serde_json::to_value(SiteConfig::blank()).unwrap_or_default()
 }
 
 fn unknown_keys(text: &str, tree: &DeTable<'_>, faults: &mut Vec<Fault>) {
@@ -221,7 +207,7 @@ fn span_of(tree: &DeTable<'_>, section: &str, key: &str) -> usize {
 }
 
 /// Finds values that are well formed but cannot work.
-fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig, additions: &Additions) -> Vec<Fault> {
+fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut refuse = |section: &str, key: &str, what: String, remedy: &str| {
         let full = if key.is_empty() { section.to_owned() } else { format!("{section}.{key}") };
@@ -290,10 +276,25 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
     if let Some((key, what, remedy)) = impossible_bypass(config) {
         refuse("bypass", key, what.to_owned(), remedy);
     }
-    for (section, key, what, remedy) in additions.impossible() {
+    for (section, key, what, remedy) in impossible_services(config) {
         refuse(section, key, what.to_owned(), remedy);
     }
     faults
+}
+
+/// The values of workspaces, the directory, I/O limits and gateways that cannot work, each with its section,
+/// its key, the cause and the remedy.
+fn impossible_services(config: &SiteConfig) -> Vec<(&'static str, &'static str, &'static str, &'static str)> {
+    let within = |section| move |(key, what, remedy)| (section, key, what, remedy);
+    let mut found = Vec::from_iter(config.workspace.impossible().map(within("workspace")));
+    found.extend(config.ldap.impossible(!config.ldap_role.is_empty()).map(within("ldap")));
+    found.extend(config.ldap_role.iter().filter_map(LdapRole::impossible).map(within("ldap_role")));
+    found.extend(config.io_limit.iter().filter_map(IoLimit::impossible).map(within("io_limit")));
+    found.extend(config.s3.impossible().map(within("s3")));
+    let of_shares = config.share.iter().enumerate().filter_map(|(at, share)| share.impossible(&config.share[..at]));
+    found.extend(of_shares.map(within("share")));
+    found.extend(config.gateways.impossible().map(within("gateways")));
+    found
 }
 
 /// The first key of `[bypass]` that cannot work, with the cause and the remedy.
@@ -325,51 +326,25 @@ pub struct Difference {
     pub value: Value,
 }
 
-/// The settings of `config` that differ from the defaults, in alphabetical order. Secrets are hidden.
+/// The settings of `config` that differ from the defaults, in alphabetical order. A list of entries is one setting.
+/// Secrets are hidden.
 #[must_use]
 pub fn differences(config: &SiteConfig) -> Vec<Difference> {
-    let known = known();
-    let effective = serde_json::to_value(config).unwrap_or_default();
+    let (known, effective) = (known(), serde_json::to_value(config).unwrap_or_default());
     let mut found = Vec::new();
-    for (section, keys) in effective.as_object().into_iter().flatten() {
-        for (key, value) in keys.as_object().into_iter().flatten() {
-            let default = &known[section][key];
-            if default != value {
-                let none = default.as_str() == Some("") || default.as_array().is_some_and(Vec::is_empty);
-                let default = if none { Value::Null } else { default.clone() };
-                let key = format!("{section}.{key}");
-                let hidden = config.admin.without_secret().filter(|_| key == "admin.webhook");
-                found.push(Difference { key, default, value: hidden.map_or_else(|| value.clone(), Value::from) });
-            }
+    for (section, value) in effective.as_object().into_iter().flatten() {
+        let settings = match value.as_object() {
+            Some(keys) => keys.iter().map(|(key, it)| (format!("{section}.{key}"), &known[section][key], it)).collect(),
+            None => vec![(section.clone(), &known[section], value)],
+        };
+        for (key, default, value) in settings.into_iter().filter(|(_, default, value)| default != value) {
+            let none = default.as_str() == Some("") || default.as_array().is_some_and(Vec::is_empty);
+            let default = if none { Value::Null } else { default.clone() };
+            let hidden = config.admin.without_secret().filter(|_| key == "admin.webhook");
+            found.push(Difference { key, default, value: hidden.map_or_else(|| value.clone(), Value::from) });
         }
     }
     found
-}
-
-impl Additions {
-    /// Like [`differences`], for these sections. A list of entries is one setting.
-    #[must_use]
-    pub fn differences(&self) -> Vec<Difference> {
-        let [known, effective] = [&Self::default(), self].map(|it| serde_json::to_value(it).unwrap_or_default());
-        let mut found = Vec::new();
-        for (section, value) in effective.as_object().into_iter().flatten() {
-            let settings = match value.as_object() {
-                Some(keys) => {
-                    keys.iter().map(|(key, it)| (format!("{section}.{key}"), &known[section][key], it)).collect()
-                }
-                None => vec![(section.clone(), &known[section], value)],
-            };
-            for (key, default, value) in settings.into_iter().filter(|(_, default, value)| default != value) {
-                let is_empty = default.as_str() == Some("") || default.as_array().is_some_and(Vec::is_empty);
-                found.push(Difference {
-                    key,
-                    default: if is_empty { Value::Null } else { default.clone() },
-                    value: value.clone(),
-                });
-            }
-        }
-        found
-    }
 }
 
 #[cfg(test)]

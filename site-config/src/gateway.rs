@@ -35,7 +35,6 @@ fn is_client(text: &str) -> bool {
 /// `[s3]`: the S3 gateway.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct S3 {
     /// `IP:PORT`; empty for no gateway.
     pub listen: String,
@@ -132,7 +131,6 @@ impl S3 {
 /// `[gateways]`: the machines that share the work, and the address that moves between them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Gateways {
     /// Their IP addresses.
     pub hosts: Vec<IpAddr>,
@@ -159,7 +157,6 @@ impl Gateways {
 /// A protocol of a share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Protocol {
     /// NFS 4.1 and 4.2.
     #[serde(alias = "NFS")]
@@ -175,7 +172,6 @@ pub enum Protocol {
 /// One `[[share]]` entry: a directory of the site's filesystem that gateways serve over NFS or SMB.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Share {
     /// Its name in SMB. The file handles of NFS depend on it.
     pub name: String,

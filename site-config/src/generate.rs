@@ -17,7 +17,7 @@ pub use balancers::{haproxy, keepalived};
 pub use containers::{apptainer, enroot, helm_values};
 pub use lua::{burst_buffer, job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
-pub use monitoring::{grafana, prometheus, prometheus_with_gateways};
+pub use monitoring::{grafana, prometheus};
 pub use shares::{exports, nfs_conf, nfs_sysctl, smb_conf};
 pub use systemd::{Unit, block_unit, gateway_units, systemd};
 

@@ -7,7 +7,6 @@ use crate::Size;
 /// One `[[io_limit]]` entry. Without `bandwidth` and `operations`, it exempts its partitions from later entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct IoLimit {
     /// The Slurm partitions that it is for; empty for all.
     pub partitions: Vec<String>,
@@ -27,5 +26,15 @@ impl IoLimit {
         }
         let is_too_low = self.operations.is_some_and(|count| count < 10);
         is_too_low.then_some(("operations", "opening a file would take seconds", "write at least 10"))
+    }
+}
+
+impl crate::SiteConfig {
+    /// The limits of a job in this partition: those of the first entry that names it, or names none.
+    #[must_use]
+    pub fn io_limit_of(&self, partition: &str) -> Option<&IoLimit> {
+        let is_for_it =
+            |limit: &&IoLimit| limit.partitions.is_empty() || limit.partitions.iter().any(|it| it == partition);
+        self.io_limit.iter().find(is_for_it)
     }
 }

@@ -9,7 +9,6 @@ type Fault = (&'static str, &'static str, &'static str);
 /// `[ldap]`: the directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Ldap {
     /// `ldaps://HOST`, or `ldap://HOST` for StartTLS. Blanks separate several servers. It is empty for no sign-in.
     pub url: String,
@@ -75,7 +74,6 @@ impl Ldap {
 /// One `[[ldap_role]]` entry. The first whose group has the user decides.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct LdapRole {
     /// The group's DN.
     pub group: String,

@@ -7,10 +7,10 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod additions;
 mod admin;
 mod cache;
 mod check;
+mod command;
 mod error;
 mod gateway;
 pub mod generate;
@@ -19,12 +19,12 @@ mod io_limit;
 mod ldap;
 mod metrics;
 mod path_rule;
+pub mod program;
 mod schema;
 mod value;
 mod workspace;
 
 pub use access::{AccessRule, Remote, open_tier_warning};
-pub use additions::Additions;
 pub use admin::Admin;
 pub use cache::{Cache, Limits, Percent, Prestage};
 pub use check::{Difference, differences};
@@ -36,8 +36,8 @@ pub use ldap::{Ldap, LdapRole};
 pub use metrics::Metrics;
 pub use path_rule::PathRule;
 pub use schema::{
-    Bypass, Cluster, Commit, Flush, Gate, GateKind, Node, Notify, Paths, Rdma, SiteConfig, Slurm, Socket, StageIn,
-    StageOut, Storage, Store,
+    Bypass, Cluster, Commit, Flush, Gate, GateKind, JobKeep, Node, Notify, Paths, Rdma, SiteConfig, Slurm, Socket,
+    StageIn, StageOut, Storage, Store,
 };
 pub use value::{Backoff, DatasetMount, Endpoint, Retries, Seconds, SlurmVersion};
 pub use workspace::{Size, Workspaces};

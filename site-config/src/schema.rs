@@ -82,6 +82,30 @@ pub struct SiteConfig {
     /// `[[path_rule]]`
     #[serde(default)]
     pub path_rule: Vec<crate::PathRule>,
+    /// `[workspace]`
+    #[serde(default)]
+    pub workspace: crate::Workspaces,
+    /// `[ldap]`
+    #[serde(default)]
+    pub ldap: crate::Ldap,
+    /// `[[ldap_role]]`
+    #[serde(default)]
+    pub ldap_role: Vec<crate::LdapRole>,
+    /// `[[io_limit]]`
+    #[serde(default)]
+    pub io_limit: Vec<crate::IoLimit>,
+    /// `[s3]`
+    #[serde(default)]
+    pub s3: crate::S3,
+    /// `[[share]]`
+    #[serde(default)]
+    pub share: Vec<crate::Share>,
+    /// `[gateways]`
+    #[serde(default)]
+    pub gateways: crate::Gateways,
+    /// `[job_keep]`
+    #[serde(default)]
+    pub job_keep: JobKeep,
 }
 
 impl SiteConfig {
@@ -181,7 +205,29 @@ impl SiteConfig {
             metrics: crate::Metrics::default(),
             breaker: crate::Breaker::default(),
             path_rule: Vec::new(),
+            workspace: crate::Workspaces::default(),
+            ldap: crate::Ldap::default(),
+            ldap_role: Vec::new(),
+            io_limit: Vec::new(),
+            s3: crate::S3::default(),
+            share: Vec::new(),
+            gateways: crate::Gateways::default(),
+            job_keep: JobKeep::default(),
         }
+    }
+}
+
+/// `[job_keep]`: the limit of `forebay job keep`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct JobKeep {
+    /// The longest time after a job's end for which its scratch is kept.
+    pub max: Seconds,
+}
+
+impl Default for JobKeep {
+    fn default() -> Self {
+        Self { max: Seconds(forebay_directive::MAX_DURATION_S) }
     }
 }
 
@@ -234,9 +280,9 @@ section! {
     /// `[socket]`: unix sockets of the daemons.
     Socket {
         /// The stager's socket. It is open to every user, and identifies callers by their peer credentials.
-        stagerd: PathBuf = forebay_wire::stager::DEFAULT_SOCKET.into(),
+        stagerd: PathBuf = forebay_control::stager::DEFAULT_SOCKET.into(),
         /// The socket of the node's client daemon; root only.
-        node: PathBuf = forebay_wire::node::DEFAULT_SOCKET.into(),
+        node: PathBuf = forebay_control::node::DEFAULT_SOCKET.into(),
     }
 }
 section! {

@@ -30,7 +30,6 @@ impl From<Size> for String {
 /// `[workspace]`: the limits of users' workspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Workspaces {
     /// The most workspaces of one user, expired ones included. With 0, users cannot create any.
     pub per_user: u32,

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-use forebay_directive::{Directives, StagingRequest, has_statements, mark, warnings};
+use forebay_directive::{Directives, has_statements, mark, warnings};
 use forebay_site_config::generate;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -131,7 +131,7 @@ fn assert_same(jobs: &[Job]) {
     let mut refused = 0;
     for (job, outcome) in jobs.iter().zip(outcomes) {
         let (script, option) = (job.script.as_deref().unwrap_or(""), job.option.as_deref().unwrap_or(""));
-        match StagingRequest::parse(script, option).map(|request| request.directives) {
+        match Directives::parse(script, option) {
             Ok(said) => {
                 assert!(outcome.accepted, "{job:?}\n{outcome:?}");
                 let warned: Vec<&str> =
@@ -141,7 +141,7 @@ fn assert_same(jobs: &[Job]) {
                 assert_eq!(outcome.comment.is_some(), has_statements(script, option), "{job:?}");
                 let left = outcome.script.as_deref().unwrap_or("");
                 if job.script.is_some() && !option.is_empty() {
-                    let mut found = StagingRequest::parse(left, "").unwrap().directives;
+                    let mut found = Directives::parse(left, "").unwrap();
                     assert!(left.ends_with(script.split_once('\n').map_or("", |(_, rest)| rest)), "{left}");
                     sort(&mut found);
                     let mut said = said.clone();
@@ -166,6 +166,7 @@ fn assert_same(jobs: &[Job]) {
 fn sort(directives: &mut Directives) {
     directives.scratch.sort_by(|a, b| a.name.cmp(&b.name));
     directives.inputs.sort_by(|a, b| a.name.cmp(&b.name));
+    directives.workspaces.sort_by(|a, b| a.name.cmp(&b.name));
     directives.outputs.sort_by(|a, b| a.destination.as_str().cmp(b.destination.as_str()));
 }
 

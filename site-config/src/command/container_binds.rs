@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use forebay_site_config::SiteConfig;
+use crate::SiteConfig;
 
 /// Apptainer puts this directory on the library path of every container.
 const LIBRARIES: &str = "/.singularity.d/libs";

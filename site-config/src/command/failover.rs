@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use forebay_site_config::{Additions, Share, SiteConfig};
 
 use super::{doctor, program};
+use crate::{Share, SiteConfig};
 
 /// Less than the timeout that keepalived's generated settings give a check.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,12 +25,12 @@ pub enum Step {
 
 /// Returns false if a check has failed.
 pub fn run(step: Step, file: &Path) -> anyhow::Result<bool> {
-    let (config, site) = (SiteConfig::load(file)?, Additions::load(file)?);
-    let servers = servers(&site.share);
+    let config = SiteConfig::load(file)?;
+    let servers = servers(&config.share);
     let change = |verb| systemctl(&[&[verb, "--no-block"], &servers[..]].concat()).map_err(|error| anyhow!(error));
     match step {
         Step::Check => {
-            let Err(fault) = check(&config, &site, &servers) else { return Ok(true) };
+            let Err(fault) = check(&config, &servers) else { return Ok(true) };
             forebay_program::console::message_lines(&forebay_program::console::printable(&fault));
             return Ok(false);
         }
@@ -56,21 +56,21 @@ fn servers(shares: &[Share]) -> Vec<&'static str> {
     nfs.into_iter().chain(shares.iter().any(Share::has_smb).then(samba)).collect()
 }
 
-fn check(config: &SiteConfig, site: &Additions, servers: &[&str]) -> Result<(), String> {
+fn check(config: &SiteConfig, servers: &[&str]) -> Result<(), String> {
     let mut needed = Vec::new();
-    if site.s3.address().is_some() && property("haproxy", "UnitFileState") == "enabled" {
+    if config.s3.address().is_some() && property("haproxy", "UnitFileState") == "enabled" {
         needed.push("haproxy");
     }
     // With shares, the address may be meant only for them.
-    if let Some(fault) = doctor::misses_shared_address(site).filter(|_| needed.is_empty() && servers.is_empty()) {
+    if let Some(fault) = doctor::misses_shared_address(config).filter(|_| needed.is_empty() && servers.is_empty()) {
         return Err(format!("{fault}: {}", doctor::LISTEN_ON_ALL));
     }
-    if let Some(Err(error)) = doctor::probe_s3(&site.s3) {
+    if let Some(Err(error)) = doctor::probe_s3(&config.s3) {
         return Err(format!("the S3 gateway is not ready: {error}"));
     }
     if !servers.is_empty() {
         check_mount(&config.node.mount)?;
-        needed.extend(servers.iter().filter(|_| has_address(site)));
+        needed.extend(servers.iter().filter(|_| has_address(config)));
     }
     match needed.into_iter().find(|unit| !is_running(unit)) {
         Some(unit) => Err(format!("{unit} is not running: see `systemctl status {unit}`")),
@@ -78,8 +78,8 @@ fn check(config: &SiteConfig, site: &Additions, servers: &[&str]) -> Result<(), 
     }
 }
 
-fn has_address(site: &Additions) -> bool {
-    let arguments = ["-oneline", "address", "show", "dev", &site.gateways.interface, "to", &site.gateways.address];
+fn has_address(config: &SiteConfig) -> bool {
+    let arguments = ["-oneline", "address", "show", "dev", &config.gateways.interface, "to", &config.gateways.address];
     program::run(Command::new("ip").args(arguments)).is_ok_and(|found| !found.is_empty())
 }
 

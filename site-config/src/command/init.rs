@@ -5,7 +5,8 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, bail};
-use forebay_site_config::SiteConfig;
+
+use crate::SiteConfig;
 
 const EXAMPLE: &str = include_str!("../../site.example.toml");
 const DEFAULT_PORT: u16 = 7440;
@@ -28,7 +29,7 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let path = write(arguments)?;
-    crate::print(&format!("wrote {}; review it, then run `forebay-site install`\n", path.display()))
+    crate::program::print(&format!("wrote {}; review it, then run `forebay-site install`\n", path.display()))
 }
 
 /// Writes the file, and returns its path.

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use forebay_program::console::printable;
-use forebay_site_config::SiteConfig;
-use forebay_site_config::generate::SlurmSettings;
 
 use super::slurm;
-use crate::print;
+use crate::SiteConfig;
+use crate::generate::SlurmSettings;
+use crate::program::print;
 
 /// Stands in for a `site.toml` that is already deleted: all paths have their defaults.
 const DEFAULT_SITE: &str = "schema = 1\ncluster.name = 'none'\nstorage = { hosts = ['none:1'], filesystem = 'none' }";

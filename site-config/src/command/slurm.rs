@@ -5,10 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 use forebay_directive::pattern_matches;
-use forebay_site_config::generate::{self, SitePolicy, SlurmSettings};
-use forebay_site_config::{SiteConfig, SlurmVersion};
 
 use super::program;
+use crate::generate::{self, SitePolicy, SlurmSettings};
+use crate::{SiteConfig, SlurmVersion};
 
 /// Where `slurmd` keeps the configuration of a configless Slurm.
 pub const CONFIGLESS: &str = "/run/slurm/conf/slurm.conf";

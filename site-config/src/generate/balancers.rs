@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
-use crate::{Additions, SiteConfig};
+use crate::SiteConfig;
 
 /// `haproxy.cfg` for the S3 gateways. The error names the setting that is missing.
-pub fn haproxy(site: &Additions) -> Result<String, &'static str> {
-    let port = site.s3.address().ok_or("there is no S3 gateway: set [s3] listen")?.port();
-    if site.gateways.hosts.is_empty() {
+pub fn haproxy(config: &SiteConfig) -> Result<String, &'static str> {
+    let port = config.s3.address().ok_or("there is no S3 gateway: set [s3] listen")?.port();
+    if config.gateways.hosts.is_empty() {
         return Err("no gateway is listed: set [gateways] hosts");
     }
     // With TLS it passes connections through, so that it needs no key and sees no data.
-    let (mode, tls) = if site.s3.plain_http { ("http", "") } else { ("tcp", " check-ssl verify none") };
+    let (mode, tls) = if config.s3.plain_http { ("http", "") } else { ("tcp", " check-ssl verify none") };
     let server = |(at, host)| format!("    server gateway{} {}\n", at + 1, SocketAddr::new(host, port));
     Ok(format!(
         "\
@@ -33,18 +33,18 @@ listen forebay-s3 from forebay
     # A gateway accepts 256 connections from one address.
     default-server check{tls} inter 1s fall 2 rise 1 maxconn 240
 {}",
-        site.s3.balancer_port,
-        site.gateways.hosts.iter().copied().enumerate().map(server).collect::<String>()
+        config.s3.balancer_port,
+        config.gateways.hosts.iter().copied().enumerate().map(server).collect::<String>()
     ))
 }
 
 /// `keepalived.conf`, the same on every gateway. The error names the setting that is missing.
-pub fn keepalived(config: &SiteConfig, site: &Additions) -> Result<String, &'static str> {
-    let (address, interface) = (&site.gateways.address, &site.gateways.interface);
-    if address.is_empty() || site.gateways.hosts.is_empty() {
+pub fn keepalived(config: &SiteConfig) -> Result<String, &'static str> {
+    let (address, interface) = (&config.gateways.address, &config.gateways.interface);
+    if address.is_empty() || config.gateways.hosts.is_empty() {
         return Err("the gateways share no address: set [gateways] hosts, address and interface");
     }
-    if site.s3.address().is_none() && site.share.is_empty() {
+    if config.s3.address().is_none() && config.share.is_empty() {
         return Err("the gateways serve nothing: set [s3] listen, or add a [[share]]");
     }
     let command = |step| format!("\"{}/forebay-site failover {step}\"", config.paths.bin.display());

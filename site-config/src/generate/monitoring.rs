@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use crate::Additions;
 use crate::schema::SiteConfig;
 
 /// The threshold of `forebay alerts` for space that is nearly full.
@@ -48,16 +47,10 @@ const PANELS: [[&str; 4]; 17] = [
 /// Returns the names and contents of Prometheus's files.
 #[must_use]
 pub fn prometheus(config: &SiteConfig) -> Vec<(String, String)> {
-    prometheus_with_gateways(config, &Additions::default())
-}
-
-/// [`prometheus`] that also scrapes the S3 gateways, if the site has any.
-#[must_use]
-pub fn prometheus_with_gateways(config: &SiteConfig, additions: &Additions) -> Vec<(String, String)> {
     let in_url = |host: &IpAddr| if host.is_ipv6() { format!("[{host}]") } else { host.to_string() };
-    let gateways: Vec<String> = additions.gateways.hosts.iter().map(in_url).collect();
+    let gateways: Vec<String> = config.gateways.hosts.iter().map(in_url).collect();
     let gateways = gateways.iter().map(String::as_str).collect();
-    let s3 = additions.s3.address().map(|_| ("s3", additions.s3.metrics_port, gateways));
+    let s3 = config.s3.address().map(|_| ("s3", config.s3.metrics_port, gateways));
     let metrics = &config.metrics;
     let mut hosts: Vec<&str> = config.storage.hosts.iter().map(|endpoint| endpoint.host.as_str()).collect();
     hosts.sort_unstable();

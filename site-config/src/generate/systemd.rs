@@ -5,8 +5,8 @@
 //! without `nofail`, as in an older unit or in fstab, precedes `remote-fs.target`, and the order would be a cycle.
 
 use super::shares::{nfs_server_settings, nfsdcld_settings};
+use crate::Share;
 use crate::schema::SiteConfig;
-use crate::{Additions, Share};
 
 const REMOUNT: &str = "forebay-remount.service";
 
@@ -32,9 +32,9 @@ pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
 
 /// Returns the units of a gateway. Its mount replaces that of [`systemd`], and a name with a slash is a drop-in.
 #[must_use]
-pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> Vec<Unit> {
-    let mut units = Vec::from_iter(additions.s3.address().map(|_| s3(config, site)));
-    if additions.share.is_empty() {
+pub fn gateway_units(config: &SiteConfig, site: &str) -> Vec<Unit> {
+    let mut units = Vec::from_iter(config.s3.address().map(|_| s3(config, site)));
+    if config.share.is_empty() {
         return units;
     }
     let mut exported = config.clone();
@@ -43,12 +43,12 @@ pub fn gateway_units(config: &SiteConfig, additions: &Additions, site: &str) -> 
     mount.content = mount.content.replacen("\nWants=", &format!("\nWants={REMOUNT} "), 1);
     units.push(remount(config, &mount.name));
     let mut services = Vec::new();
-    if additions.share.iter().any(Share::has_nfs) {
-        services.push(("nfs-server", nfs_server_settings(&additions.gateways)));
-        services.push(("nfsdcld", nfsdcld_settings(config, &additions.gateways)));
+    if config.share.iter().any(Share::has_nfs) {
+        services.push(("nfs-server", nfs_server_settings(&config.gateways)));
+        services.push(("nfsdcld", nfsdcld_settings(config, &config.gateways)));
         services.push(("nfs-mountd", String::new()));
     }
-    if additions.share.iter().any(Share::has_smb) {
+    if config.share.iter().any(Share::has_smb) {
         // Debian's name, and that of other distributions.
         services.extend(["smbd", "smb"].map(|name| (name, String::new())));
     }

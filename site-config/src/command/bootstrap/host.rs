@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use forebay_site_config::generate;
 
 use super::{Run, warn_unapplied};
 use crate::command::install::change::Change;
 use crate::command::program;
+use crate::generate;
 
 const OPTIONS_FILE: &str = "/etc/forebay/forebayd-main.env";
 /// Cloud images have a root disk of about half this size.

@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use forebay_site_config::SiteConfig;
 use forebay_types::Geometry;
 
 use super::init;
+use crate::SiteConfig;
 
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("store").multiple(true))]
@@ -76,7 +76,7 @@ struct Run<'a> {
 impl Run<'_> {
     fn changed(&mut self, what: impl std::fmt::Display) -> anyhow::Result<()> {
         self.changes += 1;
-        crate::print(&format!("{}\n", forebay_program::console::printable(&what.to_string())))
+        crate::program::print(&format!("{}\n", forebay_program::console::printable(&what.to_string())))
     }
 }
 
@@ -127,5 +127,5 @@ pub fn run(given: &Arguments) -> anyhow::Result<()> {
     if let Some(seconds) = given.upload_every.filter(|_| run.own == run.peers[0]) {
         run.start_uploads(seconds)?;
     }
-    crate::print(&format!("cluster '{}' is ready; changes: {}\n", given.name, run.changes))
+    crate::program::print(&format!("cluster '{}' is ready; changes: {}\n", given.name, run.changes))
 }

@@ -5,9 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use forebay_site_config::SiteConfig;
-
 use super::Report;
+use crate::SiteConfig;
 use crate::command::program;
 
 const DIRECTORY: &str = "/etc/forebay";

@@ -4,40 +4,31 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
-use forebay_site_config::{Additions, S3, Share, SiteConfig, generate};
-
 use super::{Report, block, check_key, services};
 use crate::command::program;
+use crate::{S3, Share, SiteConfig, generate};
 
 const INSTALL: &str = "forebay-site install --role gateway";
 pub const LISTEN_ON_ALL: &str = "set the address in [s3] listen to 0.0.0.0, or to [::] for IPv6";
 
-pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
+pub fn check(config: &SiteConfig, report: &mut Report) {
     let images = block::instances();
-    let additions = match Additions::load(file) {
-        Ok(additions) if additions.s3.address().is_some() || !additions.share.is_empty() || !images.is_empty() => {
-            additions
-        }
-        _ => {
-            return report.fail(
-                "gateway",
-                "site.toml gives it nothing to serve",
-                "set [s3] listen, add a [[share]], or write /etc/forebay/block-NAME.env",
-            );
-        }
-    };
+    if config.s3.address().is_none() && config.share.is_empty() && images.is_empty() {
+        let remedy = "set [s3] listen, add a [[share]], or write /etc/forebay/block-NAME.env";
+        return report.fail("gateway", "site.toml gives it nothing to serve", remedy);
+    }
     check_key(&config.storage.key_file, report);
-    check_s3(&additions.s3, report);
-    if let Some(fault) = misses_shared_address(&additions) {
+    check_s3(&config.s3, report);
+    if let Some(fault) = misses_shared_address(config) {
         report.warn("s3", fault, format!("{LISTEN_ON_ALL}, unless clients use HAProxy's port"));
     }
     block::check(config, &images, report);
-    if additions.share.is_empty() {
+    if config.share.is_empty() {
         return;
     }
     services::check_mount(config, report);
     let is_mounted = check_export_option(config, report);
-    for share in additions.share.iter().filter(|_| is_mounted) {
+    for share in config.share.iter().filter(|_| is_mounted) {
         let path = config.node.mount.join(share.path.trim_start_matches('/'));
         if !path.is_dir() {
             report.fail(
@@ -47,8 +38,8 @@ pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
             );
         }
     }
-    if additions.share.iter().any(Share::has_nfs) {
-        check_file("nfs", "/etc/exports.d/forebay.exports", &generate::exports(config, &additions.share), report);
+    if config.share.iter().any(Share::has_nfs) {
+        check_file("nfs", "/etc/exports.d/forebay.exports", &generate::exports(config, &config.share), report);
         if std::fs::read_to_string("/proc/sys/fs/leases-enable").is_ok_and(|value| value.trim() != "0") {
             let text = "nfsd may grant delegations, which hide the changes of other nodes";
             report.fail("nfs", text, format!("{INSTALL}, then: sysctl --system"));
@@ -57,11 +48,10 @@ pub fn check(config: &SiteConfig, file: &Path, report: &mut Report) {
             report.warn("nfs", "nfsd is not running", "systemctl start nfs-server, unless another gateway is active");
         }
     }
-    if additions.share.iter().any(Share::has_smb) {
-        check_file("smb", "/etc/samba/forebay.conf", &generate::smb_conf(config, &additions.share), report);
+    if config.share.iter().any(Share::has_smb) {
+        check_file("smb", "/etc/samba/forebay.conf", &generate::smb_conf(config, &config.share), report);
         let loaded = program::run(Command::new("testparm").arg("--suppress-prompt")).unwrap_or_default();
-        if let Some(share) =
-            additions.share.iter().find(|it| it.has_smb() && !loaded.contains(&format!("[{}]", it.name)))
+        if let Some(share) = config.share.iter().find(|it| it.has_smb() && !loaded.contains(&format!("[{}]", it.name)))
         {
             let remedy = "install Samba, and add `include = /etc/samba/forebay.conf` at the end of smb.conf";
             report.fail("smb", format!("Samba does not have share '{}'", share.name), remedy);
@@ -83,7 +73,7 @@ pub fn probe_s3(s3: &S3) -> Option<Result<SocketAddr, String>> {
 }
 
 /// Returns the fault if the S3 gateway does not listen on the address that keepalived moves.
-pub fn misses_shared_address(site: &Additions) -> Option<String> {
+pub fn misses_shared_address(site: &SiteConfig) -> Option<String> {
     let (own, shared) = (site.s3.address()?, site.gateways.address.parse::<IpAddr>().ok()?);
     let is_covered = own.ip() == shared || (own.ip().is_unspecified() && (own.is_ipv6() || shared.is_ipv4()));
     (!is_covered).then(|| format!("the S3 gateway listens on {own}, and so not on the shared address {shared}"))

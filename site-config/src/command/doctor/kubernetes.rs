@@ -4,9 +4,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use forebay_site_config::SiteConfig;
-
 use super::Report;
+use crate::SiteConfig;
 use crate::command::program;
 
 const KUBELET_DIRECTORY: &str = "/var/lib/kubelet";

@@ -11,8 +11,9 @@ mod services;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use forebay_site_config::SiteConfig;
 use serde::Serialize;
+
+use crate::SiteConfig;
 
 pub use self::gateway::{LISTEN_ON_ALL, misses_shared_address, probe_s3};
 
@@ -100,7 +101,7 @@ impl Report {
 pub fn examine(config: &SiteConfig, file: &Path, roles: Vec<Role>) -> Report {
     let mut report = Report { ok: true, roles, findings: Vec::new() };
     if report.roles.contains(&Role::Gateway) {
-        gateway::check(config, file, &mut report);
+        gateway::check(config, &mut report);
     }
     if report.roles.contains(&Role::Kubernetes) {
         kubernetes::check(config, &mut report);

@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use forebay_site_config::generate::{self, SitePolicy, SlurmSettings};
-use forebay_site_config::{SiteConfig, SlurmVersion};
-
 use super::{RELEASE, Report, Role};
 use crate::command::{program, slurm};
+use crate::generate::{self, SitePolicy, SlurmSettings};
+use crate::{SiteConfig, SlurmVersion};
 
 /// Runs the checks, and fills in the report's roles if it has none.
 pub fn check(config: &SiteConfig, report: &mut Report) {

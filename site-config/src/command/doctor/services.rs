@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use forebay_site_config::SiteConfig;
-use forebay_wire::{node, stager};
+use forebay_control::{node, stager};
 use serde_json::{Value, json};
 
 use super::{RELEASE, Report};
+use crate::SiteConfig;
 use crate::command::program;
 
 const TIMEOUT: Duration = Duration::from_secs(45);

@@ -6,12 +6,12 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use forebay_site_config::generate::{self, SitePolicy, SlurmSettings};
-use forebay_site_config::{Additions, SiteConfig};
 
 use self::change::{Change, read};
 use super::slurm::{self, below};
-use crate::print;
+use crate::SiteConfig;
+use crate::generate::{self, SitePolicy, SlurmSettings};
+use crate::program::print;
 
 const SITE_UNITS: &str = "/etc/systemd/system";
 const PACKAGED_UNITS: &str = "/usr/lib/systemd/system";
@@ -55,15 +55,15 @@ enum Role {
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let root = arguments.root.canonicalize().with_context(|| format!("--root {}", arguments.root.display()))?;
     let file = arguments.file.clone().unwrap_or_else(|| below(&root, &SiteConfig::default_path()));
-    let (config, additions) = (SiteConfig::load(&file)?, Additions::load(&file)?);
+    let config = SiteConfig::load(&file)?;
     // The units name site.toml by its path in the running system.
     let file = std::path::absolute(&file).context("the path of site.toml")?;
     let site = file.strip_prefix(&root).map_or_else(|_| file.clone(), |inside| Path::new("/").join(inside));
 
     let mut plan = Plan { root: &root, config: &config, changes: Vec::new(), steps: Vec::new() };
-    plan.units(&arguments.role, &additions, &site)?;
+    plan.units(&arguments.role, &site)?;
     if arguments.role.contains(&Role::Gateway) {
-        plan.shares(&additions)?;
+        plan.shares()?;
     }
     if arguments.role.contains(&Role::Controller) {
         plan.slurm_conf(if arguments.keep_policy { SitePolicy::Keep } else { SitePolicy::Extend })?;
@@ -120,7 +120,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    fn units(&mut self, roles: &[Role], additions: &Additions, site: &Path) -> anyhow::Result<()> {
+    fn units(&mut self, roles: &[Role], site: &Path) -> anyhow::Result<()> {
         let site = site.to_string_lossy();
         let is_used = |unit: &generate::Unit| {
             let users: &[Role] = match unit.name.as_str() {
@@ -133,7 +133,7 @@ impl Plan<'_> {
         };
         let mut units: Vec<_> = generate::systemd(self.config, &site).into_iter().filter(is_used).collect();
         if roles.contains(&Role::Gateway) {
-            let own = generate::gateway_units(self.config, additions, &site);
+            let own = generate::gateway_units(self.config, &site);
             if own.is_empty() {
                 bail!("{site} gives a gateway nothing to serve: set [s3] listen, or add a [[share]]");
             }
@@ -160,9 +160,9 @@ impl Plan<'_> {
     }
 
     /// A file of a protocol that no share has any longer is emptied, so that nothing stays exported.
-    fn shares(&mut self, additions: &Additions) -> anyhow::Result<()> {
+    fn shares(&mut self) -> anyhow::Result<()> {
         let (config, shares, exists) =
-            (self.config, &additions.share, |path: &str| below(self.root, Path::new(path)).exists());
+            (self.config, &self.config.share, |path: &str| below(self.root, Path::new(path)).exists());
         let (exports, samba) = ("/etc/exports.d/forebay.exports", "/etc/samba/forebay.conf");
         let has_nfs = shares.iter().any(|share| share.has_nfs());
         let (needs_exports, needs_samba) =
