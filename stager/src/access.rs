@@ -3,10 +3,10 @@
 //! Rules are matched by URL and not by tier, so a second tier that is attached above or below the first does not get
 //! around them. Prefixes match whole path components: `users/al` does not grant `users/alice`.
 
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
 use forebay_directive::Conflict;
 use forebay_site_config::AccessRule;
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
 use forebay_wire::tier::LinkScope;
 use nix::unistd::{Group, User};
 

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_wire::dataset::DatasetRequest;
+use forebay_control::dataset::DatasetRequest;
+use forebay_control::stager::Amendment;
+use forebay_control::text::short_duration;
+use forebay_program::console::printable;
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
-use forebay_wire::stager::Amendment;
 use tokio::sync::mpsc;
 
-use crate::core::{printable, short_duration};
 use crate::daemon::LoopRequest;
 use crate::forebay_fs::ForebayFs;
 

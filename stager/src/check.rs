@@ -1,7 +1,7 @@
 //! `forebay job check`: validates a script's directives without submitting it.
 
-use forebay_directive::{Checkpoint, Conflict, Directives, Input, Output, Ready, Substitutions, Uri};
-use forebay_wire::stager::{CheckReport, InputStatus, OutputStatus, Problem};
+use forebay_control::stager::{CheckReport, InputStatus, OutputStatus, Problem};
+use forebay_directive::{Conflict, Directives, Input, Output, Ready, Substitutions, Uri};
 use forebay_wire::tier::{LeftOut, LeftOutReason, TierUser};
 
 use crate::access::Use;
@@ -62,12 +62,6 @@ fn is_array(script: &str) -> bool {
     options.any(|option| option.starts_with("-a") || option.starts_with("--ar"))
 }
 
-/// Returns the bytes of the inputs that have to be staged. Those in snapshots are read in place.
-pub(crate) fn staged_bytes(report: &CheckReport) -> u64 {
-    let staged = report.inputs.iter().filter(|input| input.snapshot.is_none());
-    staged.map(|input| input.bytes).fold(0, u64::saturating_add)
-}
-
 impl Checker<'_> {
     /// Parses the script, and examines its sources and destinations as the given user.
     pub async fn check(&self, uid: u32, gid: u32) -> CheckReport {
@@ -87,8 +81,7 @@ impl Checker<'_> {
             column: warning.column,
             ..user_problem(warning.code, warning.text, warning.remedy)
         }));
-        let request = read_directives(self.script, &option)?.ok_or_else(none)?;
-        let directives = &request.directives;
+        let directives = &read_directives(self.script, &option)?.ok_or_else(none)?;
         let capacities = directives.scratch.iter().filter_map(|scratch| scratch.capacity_bytes);
         report.scratch_bytes = capacities.fold(0, u64::saturating_add);
         let paths =
@@ -106,10 +99,10 @@ impl Checker<'_> {
         for input in &directives.inputs {
             self.input(input, &submitter, report).await;
         }
-        for (index, output) in directives.outputs.iter().enumerate() {
-            self.output(output, request.checkpoint(index), &submitter, report).await;
+        for output in &directives.outputs {
+            self.output(output, &submitter, report).await;
         }
-        for used in WorkspaceRecord::all_of(&request) {
+        for used in WorkspaceRecord::all_of(directives) {
             let found = self.performer.find_workspace(&used, &submitter.user).await;
             report
                 .problems
@@ -163,18 +156,12 @@ impl Checker<'_> {
         self.performer.probe(&submitter.resolve(uri)?, submitter.user.clone(), Default::default(), false).await
     }
 
-    async fn output(
-        &self,
-        output: &Output,
-        checkpoint: Option<&Checkpoint>,
-        submitter: &Submitter,
-        report: &mut CheckReport,
-    ) {
+    async fn output(&self, output: &Output, submitter: &Submitter, report: &mut CheckReport) {
         let uri = output.destination.to_string();
-        let patterns = (output.path.include().to_vec(), output.path.exclude().to_vec());
+        let patterns = (output.include.clone(), output.exclude.clone());
         if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), patterns).await {
             report.problems.push(self.placed(&uri, problem));
-        } else if let Some(checkpoint) = checkpoint {
+        } else if let Some(checkpoint) = &output.checkpoint {
             let listed =
                 async { self.performer.generations(&submitter.resolve(&output.destination)?, &submitter.user).await };
             let wanted = checkpoint.from.filter(|&from| from > 0 && is_fixed(&output.destination));
@@ -241,7 +228,7 @@ impl Checker<'_> {
 
     /// Compares what the job needs with the hot tier, and estimates the wait.
     async fn space(&self, directives: &Directives, report: &mut CheckReport) -> Result<(), Problem> {
-        let inputs = staged_bytes(report);
+        let inputs = report.staged_bytes();
         report.estimated_wait_s = self.rate.filter(|_| inputs > 0).map(|rate| inputs.div_ceil(rate));
         let Some(inspector) = self.inspector else { return Ok(()) };
         let (total, free) = inspector.capacity().await.map_err(|error| problem_of(&error, StagingDirection::In))?;

@@ -12,7 +12,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use forebay_wire::stager::Problem;
+use forebay_control::stager::Problem;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::requests::{Caller, LoopReply, LoopRequest};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use async_trait::async_trait;
+use forebay_control::client::{StagerClient, wait_code};
+use forebay_control::stager::{JobPhase, StagerReply, StagerRequest, WaitFor};
 use forebay_env::MemoryKv;
 use forebay_types::{FsId, InodeId, Owner, TaskId, TierId, Uuid};
-use forebay_wire::stager::{JobPhase, StagerReply, StagerRequest, WaitFor};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierUser};
 
 use super::*;
-use crate::client::{StagerClient, wait_code};
 use crate::core::{JobRef, NodeMark, SlurmJob, SlurmState, ViewSpec};
 use crate::fs::{Found, FsError, Located};
 use crate::server::Server;
@@ -115,15 +115,15 @@ impl crate::fs::DatasetFs for RecordingFs {
     async fn tier_ids(&self) -> Result<Vec<TierId>, FsError> {
         Ok(Vec::new())
     }
-    async fn set_donors(&self, _: InodeId, _: &Located, _: Vec<forebay_wire::dataset::Donor>) -> Result<(), FsError> {
+    async fn set_donors(&self, _: InodeId, _: &Located, _: Vec<forebay_wire::tier::Donor>) -> Result<(), FsError> {
         Ok(())
     }
 }
 
 #[async_trait]
 impl StagingFs for RecordingFs {
-    async fn trees(&self) -> Result<&dyn crate::fs::TreeFs, FsError> {
-        Err(forebay_wire::tier::TierError::Invalid { reason: "this filesystem has no files".into() }.into())
+    fn trees(&self) -> &dyn crate::fs::TreeFs {
+        unreachable!("these jobs have no checkpoints or workspaces")
     }
 
     fn fs_id(&self) -> FsId {
@@ -187,7 +187,7 @@ impl StagingFs for RecordingFs {
     async fn nodes(&self, _: u32, _: u32) -> Result<Vec<NodeMark>, FsError> {
         Ok(vec![NodeMark { node: "n1".into(), detached: true }])
     }
-    async fn paths(&self, _: u32) -> Result<BTreeMap<String, forebay_wire::node::PathReport>, FsError> {
+    async fn paths(&self, _: u32) -> Result<BTreeMap<String, forebay_control::node::PathReport>, FsError> {
         Err(FsError::Unreachable { reason: "results must arrive without the counters".into() })
     }
     async fn resolve(&self, _: &str, _: &str) -> Result<Option<InodeId>, FsError> {

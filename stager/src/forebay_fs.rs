@@ -27,18 +27,18 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
+use forebay_control::node::PathReport;
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_net::{ClusterKey, Role};
 use forebay_types::{Cred, FsId, InodeId, SessionId, TaskId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::EventBody;
-use forebay_wire::level::Level;
-use forebay_wire::node::PathReport;
 use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 use tokio::sync::{Mutex, watch};
 
 use crate::core::{CloneSource, NodeMark, Probed, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
-use crate::fs::{CONTROL, Filter, Found, FsError, Holder, JOBS, Located, StagingFs};
+use crate::fs::{Filter, Found, FsError, Holder, Located, StagingFs};
 use crate::journal::Identity;
 use crate::throughput::Throughput;
 use crate::workspaces::Workspace;
@@ -105,11 +105,8 @@ impl ForebayFs {
         self.throughput.clone()
     }
 
-    /// Appends to the cluster's event log. A cluster at level 1 has none, and the event is dropped.
+    /// Appends to the cluster's event log.
     pub(crate) async fn record_event(&self, body: EventBody) -> Result<(), ClientError> {
-        if self.cluster.current_level().await? < Level::TWO {
-            return Ok(());
-        }
         match self.cluster.ask(&ClusterRequest::RecordEvent { id: Cluster::new_task_id()?, body }).await? {
             ClusterReply::EventRecorded(_) => Ok(()),
             _ => Err(ClientError::UnexpectedReply { what: "RecordEvent" }),
@@ -235,14 +232,8 @@ impl ForebayFs {
 
 #[async_trait]
 impl StagingFs for ForebayFs {
-    async fn trees(&self) -> Result<&dyn crate::fs::TreeFs, FsError> {
-        let mut level = self.cluster.level();
-        if level < Level::FOUR {
-            level = self.cluster.current_level().await.map_err(failed(self.name.clone()))?;
-        }
-        let allowed = level.require(Level::FOUR, "a checkpoint or a workspace's transfer");
-        allowed.map_err(|refusal| TierError::Invalid { reason: refusal.to_string() })?;
-        Ok(self)
+    fn trees(&self) -> &dyn crate::fs::TreeFs {
+        self
     }
 
     fn fs_id(&self) -> FsId {

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use forebay_control::node::{FaultClass, PathReport};
+use forebay_control::stager::Problem;
 use forebay_types::{Errno, FsId, InodeId, Owner, TaskId, TierId, Uuid};
-use forebay_wire::dataset::Donor;
-use forebay_wire::node::{FaultClass, PathReport};
-use forebay_wire::stager::Problem;
+use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Generation, LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
@@ -19,15 +19,9 @@ use crate::workspaces::Workspace;
 
 /// Directory of datasets in the filesystem's namespace: `<DATASETS>/<hex id>`, each 0500 and owned by its user.
 pub const DATASETS: &str = "/.forebay/datasets";
-/// Directory in which `forebay fs import --sealed` leaves a symlink `<inode>` with the text `<tier id>:<prefix>`.
-pub const IMPORTS: &str = "/.forebay/imports";
-/// Directory of the jobs' views, mode 0755 and owned by root. Each `<JOBS>/<job id>` is 0700 and owned by its user.
-pub const JOBS: &str = "/job";
-/// The control directory of a view. Only root can write it; the job's user can read it.
-pub const CONTROL: &str = ".forebay";
 /// The directory of a view that holds the writable clones of inputs. No scratch directory can have this name.
 pub const CLONED_INPUTS: &str = "in+cow";
-/// The directory in [`CONTROL`] that holds the clones of outputs, each named by its number.
+/// The directory in [`forebay_control::view::CONTROL`] that holds the clones of outputs, each named by its number.
 pub const CLONED_OUTPUTS: &str = "copies";
 /// The directory in such a clone that stands for the view.
 pub const CLONED_VIEW: &str = "view";
@@ -196,8 +190,8 @@ pub trait TreeFs: Send + Sync {
 /// The filesystem operations that staging needs.
 #[async_trait]
 pub trait StagingFs: DatasetFs {
-    /// The operations for checkpoints and workspaces. They need cluster level 4.
-    async fn trees(&self) -> Result<&dyn TreeFs, FsError>;
+    /// The operations for checkpoints and workspaces.
+    fn trees(&self) -> &dyn TreeFs;
 
     /// The filesystem's id, for task specifications.
     fn fs_id(&self) -> FsId;
@@ -227,7 +221,7 @@ pub trait StagingFs: DatasetFs {
     /// Begins or ends a job's hold on a snapshot. A new hold fails with [`Errno::Stale`] if the snapshot is gone.
     async fn hold_snapshot(&self, snapshot: FsId, job: u32, held: bool) -> Result<(), FsError>;
     /// Creates or completes a job's view: the scratch directories and `out` (0700, owned by the user, lifetime class
-    /// `Job`), the symlinks `in/<name>`, and [`CONTROL`]. Existing contents are kept, except for outdated symlinks.
+    /// `Job`), the symlinks `in/<name>`, and [`forebay_control::view::CONTROL`]. Existing contents are kept, except for outdated symlinks.
     /// Another job's view at that path is first moved aside.
     async fn create_view(&self, view: &ViewSpec) -> Result<(), FsError>;
     /// Clones files within `<JOBS>/<view>`, as far as `user` may read them. An existing clone stays as it is.
@@ -236,7 +230,7 @@ pub trait StagingFs: DatasetFs {
     async fn find_workspace(&self, owner: &str, name: &str) -> Result<Option<Workspace>, FsError>;
     /// Renames a job's view within [`JOBS`]. Succeeds if the view no longer exists.
     async fn move_view(&self, job: u32, to: &str) -> Result<(), FsError>;
-    /// Atomically replaces a file in the view's [`CONTROL`] directory, so that a reader never sees a partial file.
+    /// Atomically replaces a file in the view's [`forebay_control::view::CONTROL`] directory, so that a reader never sees a partial file.
     async fn write_control(&self, job: u32, name: &str, content: &[u8]) -> Result<(), FsError>;
     /// The nodes' path reports, summed for each directory of marks in the view.
     async fn paths(&self, job: u32) -> Result<BTreeMap<String, PathReport>, FsError>;
@@ -256,7 +250,7 @@ pub trait StagingFs: DatasetFs {
     async fn poll_task(&self, task: TaskId, version: u64, wait_ms: u32) -> Result<Progress, FsError>;
     /// Returns what a finished task has left out.
     async fn left_out(&self, task: TaskId) -> Result<Vec<LeftOut>, FsError>;
-    /// Returns the URL that a finished export has chosen; `None` from a host of an older release.
+    /// Returns the URL that a finished export has chosen, if it reports one.
     async fn destination(&self, task: TaskId) -> Result<Option<String>, FsError>;
     /// Cancels a task. Succeeds if the task does not exist.
     async fn cancel_task(&self, task: TaskId) -> Result<(), FsError>;

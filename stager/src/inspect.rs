@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use forebay_client::ClientError;
+use forebay_control::stager::{QuotaStatus, TierStatus};
 use forebay_wire::access::UserKeys;
 use forebay_wire::activity::{ActivityQuery, ActivityRow};
-use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{LeftOut, TierUser};
 
 use crate::fs::{Filter, FsError, Located};

@@ -1,11 +1,9 @@
-//! A job's own I/O in `forebay job report`: the sums, the advice that follows from them, and their text.
+//! A job's own I/O in `forebay job report`: the sums, and the advice that follows from them.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
+use forebay_control::text::short_size;
 use forebay_wire::activity::{ActivityRow, Advice, IoCounts, JobIo, SIZE_BOUNDS, Transfers};
-
-use crate::core::{printable, short_size};
 
 /// Fewer requests than this are no reason for advice.
 const MANY_REQUESTS: u64 = 10_000;
@@ -73,36 +71,6 @@ fn slow_node(nodes: &BTreeMap<String, IoCounts>) -> Option<Advice> {
         text: format!("reads and writes took {:.0} times as long on {name} as on the other nodes", slowest / usual),
         remedy: "if all nodes did the same work, ask an administrator to check that node's network and load".into(),
     })
-}
-
-/// Formats the lines of the report.
-pub(crate) fn text(io: &JobIo) -> String {
-    let (mut out, total) = (String::new(), &io.total);
-    let seconds = |time_us: u64| time_us as f64 / 1e6;
-    for (kind, side) in [("read ", &total.read), ("wrote", &total.write)] {
-        let (size, time) = (short_size(side.bytes), seconds(side.time_us));
-        let _ = write!(out, " io   {kind} {size} in {} requests, {time:.1}s", side.operations);
-        for (bucket, count) in side.sizes.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let _ = match SIZE_BOUNDS.get(bucket) {
-                Some(bound) => write!(out, "  to {}: {count}", short_size(*bound)),
-                None => write!(out, "  larger: {count}"),
-            };
-        }
-        out.push('\n');
-    }
-    if io.deduplicated_bytes > 0 {
-        let (saved, written) = (short_size(io.deduplicated_bytes), short_size(total.write.bytes));
-        let _ = writeln!(out, " io   deduplication saved {saved} of {written}");
-    }
-    let (others, time) = (total.metadata_operations, seconds(total.metadata_time_us));
-    let _ = writeln!(out, " io   {others} other requests, {time:.1}s");
-    if io.incomplete {
-        out.push_str(" io   a part may be missing: not every storage host gave its counts\n");
-    }
-    for advice in &io.advice {
-        let _ = writeln!(out, " advice  {}; {}", printable(&advice.text), advice.remedy);
-    }
-    out
 }
 
 #[cfg(test)]

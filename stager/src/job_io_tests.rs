@@ -1,3 +1,5 @@
+use forebay_control::text::io_report;
+
 use super::*;
 
 fn reads(node: &str, count: u64, bytes: u64, time_us: u64) -> ActivityRow {
@@ -28,7 +30,7 @@ fn unread_inputs_get_advice_unless_counts_are_missing() {
 fn a_slow_node_is_named_in_printable_text() {
     let node = |name, time_us| reads(name, 2000, 1 << 20, time_us);
     let io = summarize(7, &[node("a", 1000), node("b\x1b", 9000), node("c", 1000)], false, 0).unwrap();
-    assert!(text(&io).contains("9 times as long on b\\u{1b} as"), "{}", text(&io));
+    assert!(io_report(&io).contains("9 times as long on b\\u{1b} as"), "{}", io_report(&io));
     assert!(codes(&[node("a", 1000), node("b", 2000)], false, 0).is_empty());
     assert!(codes(&[node("a", 1000), node("b", 9000), node("c", 1000)], true, 0).is_empty());
     assert!(codes(&[node("a", 9000)], false, 0).is_empty());

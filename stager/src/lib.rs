@@ -3,7 +3,7 @@
 //!
 //! [`core`] makes all decisions and the other modules do the I/O. [`slurm`] and [`fs`] are the interfaces to Slurm and
 //! the filesystem, [`journal`] stores the records, [`server`] serves users' requests, and [`daemon`] runs the loop.
-//! `forebay job` calls [`client`]. Losing the daemon delays jobs but never damages data; see
+//! `forebay job` calls [`forebay_control::client`]. Losing the daemon delays jobs but never damages data; see
 //! `docs/internals/staging.md` for the invariants.
 #![forbid(unsafe_code)]
 #![recursion_limit = "256"]
@@ -11,7 +11,6 @@
 pub mod access;
 pub mod audit;
 pub mod check;
-pub mod client;
 pub mod core;
 pub mod daemon;
 pub mod forebay_fs;
@@ -24,9 +23,8 @@ pub mod metrics;
 pub mod node_faults;
 pub mod path_rules;
 pub mod perform;
+pub mod program;
 pub mod purge;
-pub mod reached;
-pub mod remote;
 pub mod s3_keys;
 pub mod server;
 pub mod settings;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use forebay_control::stager::JobPhase;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_wire::metrics::{STAGER_JOBS, STAGER_REMAINING_BYTES, STAGER_STAGED_BYTES, STAGER_STAGED_FILES};
-use forebay_wire::stager::JobPhase;
 
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::throughput::{Staged, Throughput};

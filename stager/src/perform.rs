@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
 use forebay_directive::{Conflict, split_snapshot};
 use forebay_types::{Cred, InodeId};
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
 use forebay_wire::tier::{Progress, TierUser};
 use tokio::sync::{Semaphore, watch};
 

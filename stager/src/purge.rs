@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::text::short_duration;
 use forebay_directive::print_size;
 use forebay_purge::store::{self, Batch, Stage, Store};
 use forebay_purge::{requests, usage};
@@ -13,7 +14,7 @@ use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use forebay_wire::purge::{FileTotal, PurgeReply, PurgeRequest, Usage};
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::core::{Channel, JobRef, Notice, short_duration};
+use crate::core::{Channel, JobRef, Notice};
 use crate::forebay_fs::ForebayFs;
 use crate::fs::FsError;
 use crate::slurm::Slurm;

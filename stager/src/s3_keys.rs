@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::stager::{Refusal, StagerReply};
 use forebay_directive::print_duration;
 use forebay_wire::access::{OwnS3Keys, S3Change};
-use forebay_wire::stager::{Refusal, StagerReply};
 use tokio::sync::Mutex;
 
 use crate::forebay_fs::ForebayFs;

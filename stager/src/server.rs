@@ -13,10 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_control::client::refusal_of;
+use forebay_control::remote::Munge;
+use forebay_control::stager::{Amendment, Refusal, StagerCall, StagerReply, StagerRequest, VERSION};
+use forebay_control::text::io_report;
+use forebay_control::workspace::WorkspaceRequest;
 use forebay_wire::activity::{ActivityQuery, JobIo};
 use forebay_wire::purge::PurgeRequest;
-use forebay_wire::stager::{Amendment, Refusal, StagerCall, StagerReply, StagerRequest, VERSION};
-use forebay_wire::workspace::WorkspaceRequest;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
@@ -24,7 +27,6 @@ use tokio::time::timeout;
 pub use self::network::NetworkServer;
 use self::slots::Slots;
 use crate::check::Checker;
-use crate::client::refusal_of;
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::fs::{FsError, StagingDirection, problem_of};
 use crate::health::Probes;
@@ -34,7 +36,6 @@ use crate::node_faults::NodeFaults;
 use crate::path_rules::Failures;
 use crate::perform::{Performer, tier_user};
 use crate::purge::Purging;
-use crate::remote::Munge;
 use crate::s3_keys::UserKeys;
 use crate::workspaces::Workspaces;
 
@@ -419,7 +420,7 @@ impl Service {
                 let is_warmed = report.paths.bytes.dataset_mount_bytes >= report.recalled_bytes / 2;
                 let staged_bytes = if has_run && !is_warmed { report.recalled_bytes } else { 0 };
                 report.io = self.job_io(job, Some(report.status.uid), staged_bytes).await;
-                report.text.extend(report.io.as_deref().map(job_io::text));
+                report.text.extend(report.io.as_deref().map(io_report));
                 StagerReply::Report(report)
             }
             StagerReply::Refused(refusal) if io_only && refusal.code == "E-JOB-UNKNOWN" => {

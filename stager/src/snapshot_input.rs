@@ -1,31 +1,15 @@
 //! What the stager records and says about an input that is in a snapshot.
 
-use chrono::DateTime;
+use forebay_control::stager::{InputSnapshot, Problem};
 use forebay_types::{Errno, TierId};
-use forebay_wire::stager::{InputSnapshot, Problem};
 
-use crate::core::{Probed, printable, short_size, user_problem};
+use crate::core::{Probed, user_problem};
 use crate::fs::{FsError, StagingDirection, problem_of};
 
 /// Returns the result of probing `path` in a snapshot.
 pub(crate) fn probed(snapshot: InputSnapshot, path: &str, files: u64, bytes: u64) -> Probed {
     let (prefix, pin, snapshot) = (path.to_owned(), snapshot.id.to_string(), Some(snapshot));
     Probed { tier: TierId(0), prefix, file: None, files, bytes, pin, left_out: Vec::new(), snapshot }
-}
-
-/// Returns the line that names an input's snapshot in a status or a report.
-pub(crate) fn describe(snapshot: &InputSnapshot) -> String {
-    let mut line = format!("snapshot {}, id {}", printable(&snapshot.name), snapshot.id);
-    if let Some(time) = DateTime::from_timestamp(snapshot.time_s, 0) {
-        line += &format!(", taken {}", time.format("%Y-%m-%dT%H:%M:%SZ"));
-    }
-    if snapshot.cold_bytes > 0 {
-        line += &format!("; {} is read from a cold tier", short_size(snapshot.cold_bytes));
-    }
-    if snapshot.partly_counted {
-        line += "; not all files were counted";
-    }
-    line
 }
 
 /// Converts an error of probing or holding the snapshot of `uri` to the problem that the job's user sees.

@@ -32,6 +32,6 @@ fn every_word_is_there_once() {
 fn every_example_is_right() {
     for verb in VERBS.iter().filter(|verb| verb.supported) {
         let text = format!("scratch name=work; {}", verb.example.replace("scratch ", "scratch name=other "));
-        assert!(crate::StagingRequest::parse("", &text).is_ok(), "{text}");
+        assert!(crate::Directives::parse("", &text).is_ok(), "{text}");
     }
 }

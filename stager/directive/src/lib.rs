@@ -1,6 +1,6 @@
 //! The parser for `#FOREBAY` lines in job scripts and for the text of `--forebay=`.
 //!
-//! Parsing yields a [`StagingRequest`], or a [`DirectiveError`] with the line, the column, the nearest known word and a
+//! Parsing yields [`Directives`], or a [`DirectiveError`] with the line, the column, the nearest known word and a
 //! remedy. [`warnings`] names valid text that is probably a mistake. The crate also prints directives and expands `%`
 //! substitutions. It performs no I/O.
 //!
@@ -11,7 +11,7 @@
 //! ```
 //! use forebay_directive::Directives;
 //! let script = "#!/bin/bash\n#FOREBAY in s3://org/set/ as=set\n#FOREBAY scratch capacity=2GiB\nsrun true\n";
-//! let directives = Directives::from_script(script).unwrap();
+//! let directives = Directives::parse(script, "").unwrap();
 //! assert_eq!(directives.inputs[0].name, "set");
 //! assert_eq!(directives.scratch[0].capacity_bytes, Some(2 << 30));
 //! ```
@@ -27,7 +27,6 @@ mod parse;
 mod pattern;
 mod pattern_list;
 mod print;
-mod request;
 mod scan;
 mod statement;
 mod target;
@@ -40,8 +39,7 @@ pub use option::{join_options, option_in_script};
 pub use parse::has_statements;
 pub use pattern::matches as pattern_matches;
 pub use pattern_list::parse as pattern_list;
-pub use request::{Checkpoint, StagingRequest, WorkspaceUse};
-pub use statement::{Directives, Input, Options, Output, Scratch};
+pub use statement::{Checkpoint, Directives, Input, Options, Output, Scratch, WorkspaceUse};
 pub use target::{Place, ScratchPath, Substitutions, Uri, expand, split_snapshot};
 pub use value::{
     DURATION_UNITS, MAX_CAPACITY_BYTES, MAX_DURATION_S, UNITS, check_name, env_name, parse_capacity, parse_duration_s,

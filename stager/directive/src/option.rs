@@ -1,8 +1,8 @@
 //! The text of `--forebay=`: finding it in `#SBATCH` lines, and combining several values.
 
 use crate::error::DirectiveError;
-use crate::request::StagingRequest;
 use crate::scan::{Scanned, is_command};
+use crate::statement::Directives;
 
 const OPTION: &str = "--forebay";
 
@@ -20,7 +20,7 @@ pub fn join_options(values: &[String]) -> Result<String, DirectiveError> {
         }
     }
     let joined = parts.join("; ");
-    StagingRequest::parse("", &joined).map(|_| joined)
+    Directives::parse("", &joined).map(|_| joined)
 }
 
 /// Returns the option text that `sbatch` takes from a script's `#SBATCH --forebay=` lines; empty if there is none.

@@ -1,11 +1,10 @@
-//! Builds a [`StagingRequest`] from scanned words, after checking them against the table in [`crate::grammar`].
+//! Builds [`Directives`] from scanned words, after checking them against the table in [`crate::grammar`].
 
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 use crate::error::{Code, DirectiveError, ValueError};
 use crate::grammar::{self, ArgumentKind, INPUT_VARIABLES, KeyKind, Later, VERBS, Verb};
-use crate::request::{Checkpoint, StagingRequest, WorkspaceUse};
 use crate::scan::{Scanned, Statement, Word};
-use crate::statement::{Directives, Input, Output, Scratch};
+use crate::statement::{Checkpoint, Directives, Input, Output, Scratch, WorkspaceUse};
 use crate::target::{ScratchPath, Uri};
 use crate::value::{check_name, env_name, parse_capacity, parse_duration_s};
 use crate::{lookalike, pattern_list};
@@ -15,43 +14,17 @@ const DEFAULT_KEEP: u32 = 3;
 const LATER: &str = "is not available in this release";
 
 impl Directives {
-    /// Reads the `#FOREBAY` lines at the head of a script.
-    pub fn from_script(script: &str) -> Result<Self, DirectiveError> {
-        Self::from_script_and_option(script, "")
-    }
-
-    /// Reads the text of `--forebay=`.
-    pub fn from_option(text: &str) -> Result<Self, DirectiveError> {
-        Self::from_script_and_option("", text)
-    }
-
-    /// Reads both: the lines of the script, then the option text. What only a [`StagingRequest`] can hold is refused.
-    pub fn from_script_and_option(script: &str, option: &str) -> Result<Self, DirectiveError> {
-        read(script, option, Words::OfDirectives).map(|request| request.directives)
-    }
-}
-
-/// The vocabulary that a caller can use.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Words {
-    All,
-    OfDirectives,
-}
-
-pub(crate) fn read(script: &str, option: &str, words: Words) -> Result<StagingRequest, DirectiveError> {
-    let read = || {
-        let mut reader = Reader::default();
-        for statement in &Scanned::of(script, option)?.statements {
-            let checked = check(statement)?;
-            reader.statement(&checked)?;
-            if words == Words::OfDirectives && !reader.request.is_empty() {
-                let text = format!("this '{}' directive is not available to this program", checked.verb.name);
-                return Err(checked.fail(Code::Unsupported, text, "use forebay job check"));
+    /// Reads the `#FOREBAY` lines at the head of a script, and then the text of `--forebay=`.
+    pub fn parse(script: &str, option: &str) -> Result<Self, DirectiveError> {
+        let read = || {
+            let mut reader = Reader::default();
+            for statement in &Scanned::of(script, option)?.statements {
+                reader.statement(&check(statement)?)?;
             }
-        }
-        reader.finish()
-    };
-    read().map_err(|error| lookalike::explain(error, script, option))
+            reader.finish()
+        };
+        read().map_err(|error| lookalike::explain(error, script, option))
+    }
 }
 
 /// Whether a job has any directive. Such a job is held at submission even if [`Directives::is_empty`], as with
@@ -102,8 +75,6 @@ impl Checked<'_> {
 #[derive(Default)]
 struct Reader {
     directives: Directives,
-    /// What [`Directives`] cannot hold.
-    request: StagingRequest,
     /// Line and column of each output's path.
     output_places: Vec<(u32, u32)>,
     /// Keys of `opt` seen so far.
@@ -127,7 +98,7 @@ impl Reader {
             let remedy = format!("write it as in '{}'", said.verb.example);
             return Err(said.fail(Code::Argument, "'use' has no workspace=".into(), remedy));
         };
-        if let Some(other) = self.request.workspaces.iter().find(|other| env_name(&other.name) == env_name(&name)) {
+        if let Some(other) = self.directives.workspaces.iter().find(|other| env_name(&other.name) == env_name(&name)) {
             return Err(duplicate(said, "workspace", &name, &other.name, "workspace="));
         }
         if said.word("owner").and(said.word("group")).is_some() {
@@ -135,7 +106,7 @@ impl Reader {
         }
         let owner = said.text("owner").map(str::to_owned).or(said.text("group").map(|group| format!("@{group}")));
         let read_only = said.text("mode") == Some("ro");
-        self.request.workspaces.push(WorkspaceUse { name, owner, read_only });
+        self.directives.workspaces.push(WorkspaceUse { name, owner, read_only });
         Ok(())
     }
 
@@ -170,9 +141,6 @@ impl Reader {
                 return Err(duplicate(said, "input", &name, &other.name, "as="));
             }
         }
-        if said.text("mode") == Some("cow") {
-            self.request.writable_inputs.insert(self.directives.inputs.len());
-        }
         self.directives.inputs.push(Input {
             source,
             name,
@@ -180,6 +148,7 @@ impl Reader {
             ready: said.choice("ready", Ready::from_word),
             include: said.patterns("include"),
             exclude: said.patterns("exclude"),
+            is_writable: said.text("mode") == Some("cow"),
         });
         Ok(())
     }
@@ -189,24 +158,23 @@ impl Reader {
         let (path, destination) = (said.arguments[0], said.arguments[1]);
         self.output_places.push(at(path));
         let output = Output {
-            path: ScratchPath::parse(&path.value)
-                .map_err(|found| found.at(said.line, path.value_column))?
-                .with_patterns(said.patterns("include"), said.patterns("exclude")),
+            path: ScratchPath::parse(&path.value).map_err(|found| found.at(said.line, path.value_column))?,
             destination: Uri::parse(&destination.value)
                 .map_err(|found| found.at(said.line, destination.value_column))?,
             when: said.choice("when", When::from_word),
             conflict: said.choice("conflict", Conflict::from_word),
             required: said.choice("required", Commit::from_word),
             marker: said.text("marker").unwrap_or(Output::DEFAULT_MARKER).to_owned(),
+            include: said.patterns("include"),
+            exclude: said.patterns("exclude"),
+            every_s: None,
+            checkpoint: None,
         };
         if self.directives.outputs.iter().any(|other| other.destination == output.destination) {
             let text = format!("two outputs go to '{}'", output.destination);
             return Err(said.fail(Code::Duplicate, text, "give each its own destination"));
         }
-        if let Some(seconds) = said.read("every", parse_interval_s)? {
-            self.request.intervals_s.insert(self.directives.outputs.len(), seconds);
-        }
-        self.directives.outputs.push(output);
+        self.directives.outputs.push(Output { every_s: said.read("every", parse_interval_s)?, ..output });
         Ok(())
     }
 
@@ -226,7 +194,8 @@ impl Reader {
         }
         let own = directory(index);
         let overlaps = |other: String| other.starts_with(&own) || own.starts_with(&other);
-        if own.ends_with(":/") || self.request.checkpoints.keys().any(|at| overlaps(directory(*at))) {
+        let mut checkpoints = (0..index).filter(|at| self.directives.outputs[*at].checkpoint.is_some());
+        if own.ends_with(":/") || checkpoints.any(|at| overlaps(directory(at))) {
             return Err(said.fail(
                 Code::Value,
                 "a checkpoint needs a directory of its own".into(),
@@ -235,9 +204,7 @@ impl Reader {
         }
         let output = &mut self.directives.outputs[index];
         (output.when, output.marker) = (When::Always, Output::DEFAULT_MARKER.into());
-        self.request
-            .checkpoints
-            .insert(index, Checkpoint { keep, marker: said.text("marker").map(str::to_owned), from });
+        output.checkpoint = Some(Checkpoint { keep, marker: said.text("marker").map(str::to_owned), from });
         Ok(())
     }
 
@@ -250,14 +217,14 @@ impl Reader {
             }
             self.options_said.push(key);
         }
-        let (options, request) = (&mut self.directives.options, &mut self.request);
+        let options = &mut self.directives.options;
         if said.text("gate") == Some("bb") {
-            (request.burst_buffer, options.gate) = (true, Gate::Hold);
+            (options.burst_buffer, options.gate) = (true, Gate::Hold);
         }
-        request.tmpdir |= said.text("tmpdir") == Some("yes");
-        request.chdir |= said.text("chdir") == Some("yes");
-        request.warm |= said.text("warm") == Some("yes");
-        request.refuses_chmod |= said.text("chmod") == Some("no");
+        options.tmpdir |= said.text("tmpdir") == Some("yes");
+        options.chdir |= said.text("chdir") == Some("yes");
+        options.warm |= said.text("warm") == Some("yes");
+        options.refuses_chmod |= said.text("chmod") == Some("no");
         options.gate = said.text("gate").and_then(Gate::from_word).unwrap_or(options.gate);
         options.on_error = said.text("on_error").and_then(OnError::from_word).unwrap_or(options.on_error);
         options.notify = said.text("notify").and_then(Notify::from_word).unwrap_or(options.notify);
@@ -266,24 +233,25 @@ impl Reader {
     }
 
     /// Runs the checks that span several statements.
-    fn finish(self) -> Result<StagingRequest, DirectiveError> {
+    fn finish(self) -> Result<Directives, DirectiveError> {
         let mut directives = self.directives;
-        let needs_scratch = self.request.tmpdir || self.request.chdir || !self.request.checkpoints.is_empty();
+        let has_checkpoint = directives.outputs.iter().any(|output| output.checkpoint.is_some());
+        let needs_scratch = directives.options.tmpdir || directives.options.chdir || has_checkpoint;
         if needs_scratch && directives.scratch.is_empty() {
             directives.scratch.push(Scratch { name: Scratch::DEFAULT_NAME.into(), capacity_bytes: None, keep_s: None });
         }
-        for (index, (output, (line, column))) in directives.outputs.iter().zip(self.output_places).enumerate() {
+        for (output, (line, column)) in directives.outputs.iter().zip(self.output_places) {
             let scratch = output.path.scratch();
             let is_drop_box = scratch == Output::DROP_BOX && output.path.path().is_empty();
-            let is_workspace = self.request.checkpoint(index).is_none()
-                && self.request.workspaces.iter().any(|used| used.name == scratch);
+            let is_workspace =
+                output.checkpoint.is_none() && directives.workspaces.iter().any(|used| used.name == scratch);
             if !is_drop_box && !is_workspace && !directives.scratch.iter().any(|declared| declared.name == scratch) {
                 let text = format!("'{}' refers to an undeclared scratch directory", output.path);
                 let remedy = format!("add '#FOREBAY scratch name={scratch}'");
                 return Err(ValueError::new(Code::Name, text, remedy).at(line, column));
             }
         }
-        Ok(StagingRequest { directives, ..self.request })
+        Ok(directives)
     }
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::grammar::{MAX_STATEMENTS, MAX_TEXT_BYTES};
 
 fn script(lines: &str) -> Result<Directives, DirectiveError> {
-    Directives::from_script(&format!("#!/bin/bash\n{lines}\nsrun true\n"))
+    Directives::parse(&format!("#!/bin/bash\n{lines}\nsrun true\n"), "")
 }
 
 /// The refusal of the directive line that is line 2 of a script.
@@ -52,7 +52,7 @@ fn every_key_arrives() {
 
 #[test]
 fn only_the_leading_comments_are_read() {
-    let read = |text: &str| Directives::from_script(text).unwrap().scratch.len();
+    let read = |text: &str| Directives::parse(text, "").unwrap().scratch.len();
     assert_eq!(read("#!/bin/sh\n\n \t#x\n\r\n#FOREBAY scratch\ntrue\n#FOREBAY nonsense"), 1);
     assert_eq!(read("true\n#FOREBAY scratch"), 0);
     assert_eq!(read("#!/bin/sh\n #FOREBAY nonsense\n# FOREBAY x\n#FOREBAY_BB v=1\n#forebay x\n"), 0);
@@ -62,24 +62,24 @@ fn only_the_leading_comments_are_read() {
 
 #[test]
 fn option_text_is_the_same_grammar() {
-    let said = Directives::from_option(" in s3://b/x;; out work:r 's3://b/a;b' ;scratch; ").unwrap();
+    let said = Directives::parse("", " in s3://b/x;; out work:r 's3://b/a;b' ;scratch; ").unwrap();
     assert_eq!((said.inputs.len(), said.outputs.len(), said.scratch.len()), (1, 1, 1));
     assert_eq!(said.outputs[0].destination.as_str(), "s3://b/a;b");
-    assert!(Directives::from_option("").unwrap().is_empty());
-    let wrong = Directives::from_option("scratch; in s3://b/x az=y").unwrap_err();
+    assert!(Directives::parse("", "").unwrap().is_empty());
+    let wrong = Directives::parse("", "scratch; in s3://b/x az=y").unwrap_err();
     assert_eq!((wrong.line, wrong.column), (0, 22));
     assert!(
         wrong.to_string().starts_with("--forebay: column 22: unknown key 'az=' of 'in', nearest is 'as='"),
         "{wrong}"
     );
-    assert_eq!(Directives::from_option("scratch\n").unwrap_err().code, Code::Syntax);
+    assert_eq!(Directives::parse("", "scratch\n").unwrap_err().code, Code::Syntax);
 }
 
 #[test]
 fn both_together_refuse_what_is_said_twice() {
-    let both = Directives::from_script_and_option("#FOREBAY scratch\n", "in s3://b/x").unwrap();
+    let both = Directives::parse("#FOREBAY scratch\n", "in s3://b/x").unwrap();
     assert_eq!((both.scratch.len(), both.inputs.len()), (1, 1));
-    let twice = Directives::from_script_and_option("#FOREBAY scratch\n", "scratch").unwrap_err();
+    let twice = Directives::parse("#FOREBAY scratch\n", "scratch").unwrap_err();
     assert_eq!((twice.code, twice.line, twice.column), (Code::Duplicate, 0, 1));
 }
 
@@ -121,7 +121,6 @@ fn refusals_name_line_column_and_remedy() {
         ("#FOREBAY out work:x", Code::Argument, 10, "no destination"),
         ("#FOREBAY out work:x s3://b/", Code::Name, 14, "add '#FOREBAY scratch name=work'"),
         ("#FOREBAY out work:../x s3://b/", Code::Value, 14, "'..'"),
-        ("#FOREBAY opt gate=bb", Code::Unsupported, 10, "not available to this program"),
         ("#FOREBAY opt gate=held", Code::Value, 19, "auto, hold, lazy"),
     ] {
         let refused = refusal(line);
@@ -150,13 +149,13 @@ fn names_that_meet_in_the_environment_are_refused() {
 #[test]
 fn limits_are_refused_by_name() {
     let many = "#FOREBAY in s3://b/x\n".repeat(MAX_STATEMENTS + 1);
-    let refused = Directives::from_script(&many).unwrap_err();
+    let refused = Directives::parse(&many, "").unwrap_err();
     assert_eq!((refused.code, refused.line), (Code::Limit, MAX_STATEMENTS as u32 + 1));
     let long = format!("#FOREBAY in s3://b/x include={}", "a".repeat(MAX_TEXT_BYTES));
-    assert_eq!(Directives::from_script(&long).unwrap_err().code, Code::Limit);
+    assert_eq!(Directives::parse(&long, "").unwrap_err().code, Code::Limit);
     let head = format!("{}#FOREBAY scratch\n", "# a comment of some length\n".repeat(50_000));
-    assert_eq!(Directives::from_script(&head).unwrap_err().code, Code::Limit);
-    assert!(Directives::from_script(&head.replace("#FOREBAY", "#")).unwrap().is_empty());
+    assert_eq!(Directives::parse(&head, "").unwrap_err().code, Code::Limit);
+    assert!(Directives::parse(&head.replace("#FOREBAY", "#"), "").unwrap().is_empty());
 }
 
 fn piece() -> impl Strategy<Value = String> {
@@ -176,7 +175,7 @@ proptest! {
     #[test]
     fn any_text_is_parsed_or_refused_within_itself(pieces in prop::collection::vec(piece(), 0..16)) {
         let text = pieces.concat();
-        for parsed in [Directives::from_script(&text), Directives::from_option(&text)] {
+        for parsed in [Directives::parse(&text, ""), Directives::parse("", &text)] {
             if let Err(refused) = parsed {
                 let line = match refused.line {
                     0 => text.as_str(),
@@ -191,22 +190,21 @@ proptest! {
     fn the_column_is_where_the_mistake_is(before in "( |\t|é=|[a-zé]+ ){0,6}", blanks in 1usize..9) {
         prop_assume!(!before.contains("é="));
         let lead = format!("#FOREBAY{}in s3://b/{}", " ".repeat(blanks), before.replace([' ', '\t'], "_"));
-        let refused = Directives::from_script(&format!("{lead}$X")).unwrap_err();
+        let refused = Directives::parse(&format!("{lead}$X"), "").unwrap_err();
         prop_assert_eq!((refused.code, refused.column as usize), (Code::Variable, lead.chars().count() + 1));
     }
 }
 
 #[test]
 fn the_whole_drop_box_can_be_an_output_without_a_scratch() {
-    let parse = |line: &str| Directives::from_script_and_option(&format!("#!/bin/sh\n#FOREBAY {line}\n"), "");
+    let parse = |line: &str| Directives::parse(&format!("#!/bin/sh\n#FOREBAY {line}\n"), "");
     assert_eq!(parse("out out: s3://b/r/").unwrap().outputs[0].path.scratch(), Output::DROP_BOX);
     assert_eq!(parse("out out:part s3://b/r/").unwrap_err().code, Code::Name);
 }
 
 #[test]
 fn ready_takes_whole_percentages() {
-    let ready =
-        |word: &str| Directives::from_option(&format!("in s3://b/x ready={word}")).map(|all| all.inputs[0].ready);
+    let ready = |word: &str| Directives::parse("", &format!("in s3://b/x ready={word}")).map(|all| all.inputs[0].ready);
     for n in 1..100 {
         assert_eq!(ready(&format!("{n}%")), Ok(Ready::Percent(n)));
         assert_eq!(Ready::Percent(n).to_string(), format!("{n}%"));

@@ -25,7 +25,7 @@ fn lists_are_read_as_people_type_them() {
 fn typed_patterns_select_the_files_that_were_meant() {
     let files = ["train/a.jpg", "train/b.png", "notes.txt", "old/train/c.txt"];
     for patterns in ["\"*.jpg, *.png\"", "*.{jpg,png}", "\u{201C}*.jpg,*.png\u{201D}", "./train/*", "train/"] {
-        let directives = Directives::from_option(&format!("in s3://b/set/ include={patterns}")).unwrap();
+        let directives = Directives::parse("", &format!("in s3://b/set/ include={patterns}")).unwrap();
         let selected: Vec<&str> = files.into_iter().filter(|file| directives.inputs[0].selects(file)).collect();
         assert_eq!(selected, files[..2], "{patterns}");
     }

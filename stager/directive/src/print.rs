@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, When};
 use crate::grammar::MAGIC;
-use crate::statement::{Directives, Input, Options, Output, Scratch};
+use crate::statement::{Checkpoint, Directives, Input, Options, Output, Scratch, WorkspaceUse};
 use crate::value::{print_duration, print_size};
 
 impl fmt::Display for Directives {
@@ -24,6 +24,7 @@ impl Directives {
     fn statements(&self) -> Vec<String> {
         let mut all: Vec<String> = self.scratch.iter().map(Scratch::to_string).collect();
         all.extend(self.inputs.iter().map(Input::to_string));
+        all.extend(self.workspaces.iter().map(WorkspaceUse::to_string));
         all.extend(self.outputs.iter().map(Output::to_string));
         if self.options != Options::default() {
             all.push(self.options.to_string());
@@ -64,7 +65,35 @@ impl fmt::Display for Input {
         if self.ready != Ready::default() {
             write!(f, " ready={}", self.ready)?;
         }
+        if self.is_writable {
+            write!(f, " mode=cow")?;
+        }
         write_patterns(f, &self.include, &self.exclude)
+    }
+}
+
+impl fmt::Display for WorkspaceUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "use workspace={} mode={}", self.name, if self.read_only { "ro" } else { "rw" })?;
+        let Some(owner) = &self.owner else { return Ok(()) };
+        match owner.strip_prefix('@') {
+            Some(group) => write!(f, " group={group}"),
+            None => write!(f, " owner={owner}"),
+        }
+    }
+}
+
+impl fmt::Display for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "keep={}", self.keep)?;
+        if let Some(marker) = &self.marker {
+            write!(f, " marker={marker}")?;
+        }
+        match self.from {
+            None => Ok(()),
+            Some(0) => write!(f, " from=none"),
+            Some(generation) => write!(f, " from={generation}"),
+        }
     }
 }
 
@@ -79,7 +108,14 @@ fn write_patterns(f: &mut fmt::Formatter<'_>, include: &[String], exclude: &[Str
 
 impl fmt::Display for Output {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "out {} {}", Quoted(&self.path.to_string()), Quoted(self.destination.as_str()))?;
+        let verb = if self.checkpoint.is_some() { "checkpoint" } else { "out" };
+        write!(f, "{verb} {} {}", Quoted(&self.path.to_string()), Quoted(self.destination.as_str()))?;
+        if let Some(seconds) = self.every_s {
+            write!(f, " every={}", print_duration(seconds))?;
+        }
+        if let Some(checkpoint) = &self.checkpoint {
+            return write!(f, " {checkpoint}");
+        }
         if self.when != When::default() {
             write!(f, " when={}", self.when)?;
         }
@@ -92,14 +128,16 @@ impl fmt::Display for Output {
         if self.marker != Self::DEFAULT_MARKER {
             write!(f, " marker={}", self.marker)?;
         }
-        write_patterns(f, self.path.include(), self.path.exclude())
+        write_patterns(f, &self.include, &self.exclude)
     }
 }
 
 impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "opt")?;
-        if self.gate != Gate::default() {
+        if self.burst_buffer {
+            write!(f, " gate=bb")?;
+        } else if self.gate != Gate::default() {
             write!(f, " gate={}", self.gate)?;
         }
         if self.on_error != OnError::default() {
@@ -111,7 +149,13 @@ impl fmt::Display for Options {
         if self.notify != Notify::default() {
             write!(f, " notify={}", self.notify)?;
         }
-        Ok(())
+        let switches = [
+            (self.tmpdir, "tmpdir=yes"),
+            (self.chdir, "chdir=yes"),
+            (self.warm, "warm=yes"),
+            (self.refuses_chmod, "chmod=no"),
+        ];
+        switches.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, word)| write!(f, " {word}"))
     }
 }
 

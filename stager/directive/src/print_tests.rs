@@ -9,7 +9,7 @@ use crate::value::{MAX_DURATION_S, env_name};
 fn defaults_are_left_out() {
     let text = "#FOREBAY scratch name=work capacity=2GiB\n#FOREBAY in s3://b/x ready=100% version=pin\n\
                 #FOREBAY out work:a s3://b/y/ conflict=fail\n#FOREBAY opt gate=auto\n";
-    let printed = Directives::from_script(text).unwrap().to_string();
+    let printed = Directives::parse(text, "").unwrap().to_string();
     assert_eq!(
         printed,
         "#FOREBAY scratch name=work capacity=2GiB\n#FOREBAY in s3://b/x as=x\n#FOREBAY out work:a s3://b/y/\n"
@@ -19,21 +19,17 @@ fn defaults_are_left_out() {
 #[test]
 fn awkward_values_are_quoted() {
     let text = "in \"s3://b/a \\\"b\\\" c;d/\" as=x include='#a,b\\c'";
-    let said = Directives::from_option(text).unwrap();
+    let said = Directives::parse("", text).unwrap();
     assert_eq!(said.to_option_text(), "in \"s3://b/a \\\"b\\\" c;d/\" as=x include=\"#a,b\\\\c\"");
-    assert_eq!(Directives::from_option(&said.to_option_text()).unwrap(), said);
+    assert_eq!(Directives::parse("", &said.to_option_text()).unwrap(), said);
 }
 
 #[test]
-fn the_patterns_of_an_output_survive_printing_and_serialization() {
-    let said = Directives::from_option("scratch; out work:r/ s3://b/r/ include='*.{pt,a b}' exclude=./tmp/").unwrap();
-    let path = &said.outputs[0].path;
-    assert_eq!(
-        [path.include().join("|"), path.exclude().join("|"), path.to_string()],
-        ["*.pt|*.a b", "/tmp/", "work:r/"]
-    );
-    assert_eq!(Directives::from_script(&said.to_string()).unwrap(), said);
-    assert_eq!(&ScratchPath::try_from(String::from(path.clone())).unwrap(), path);
+fn the_patterns_of_an_output_survive_printing() {
+    let said = Directives::parse("", "scratch; out work:r/ s3://b/r/ include='*.{pt,a b}' exclude=./tmp/").unwrap();
+    let Output { path, include, exclude, .. } = &said.outputs[0];
+    assert_eq!([include.join("|"), exclude.join("|"), path.to_string()], ["*.pt|*.a b", "/tmp/", "work:r/"]);
+    assert_eq!(Directives::parse(&said.to_string(), "").unwrap(), said);
 }
 
 fn word<T: Copy + std::fmt::Debug + 'static>(
@@ -76,22 +72,26 @@ prop_compose! {
 prop_compose! {
     fn input()(
         source in uri(), name in name(), include in patterns(), exclude in patterns(),
-        ready in word(Ready::from_word, Ready::WORDS),
+        ready in word(Ready::from_word, Ready::WORDS), is_writable in any::<bool>(),
     ) -> Input {
-        Input { source, name, version: Version::Pin, ready, include, exclude }
+        Input { source, name, version: Version::Pin, ready, include, exclude, is_writable }
     }
 }
 
 prop_compose! {
     fn output()(
-        path in path(), destination in uri(), marker in name(),
+        path in path(), destination in uri(), marker in name(), include in patterns(), exclude in patterns(),
+        every_s in prop::option::of(1..=MAX_DURATION_S),
         when in word(When::from_word, When::WORDS),
         conflict in word(Conflict::from_word, Conflict::WORDS),
         required in word(Commit::from_word, Commit::WORDS),
         scratch in any::<prop::sample::Index>(),
     ) -> (prop::sample::Index, String, Output) {
         let any_path = ScratchPath::parse("work:").expect("a path");
-        (scratch, path, Output { path: any_path, destination, when, conflict, required, marker })
+        let output = Output {
+            path: any_path, destination, when, conflict, required, marker, include, exclude, every_s, checkpoint: None,
+        };
+        (scratch, path, output)
     }
 }
 
@@ -102,7 +102,7 @@ prop_compose! {
         notify in word(Notify::from_word, Notify::WORDS),
         wait_s in prop::option::of(0..=MAX_DURATION_S),
     ) -> Options {
-        Options { gate, on_error, wait_s, notify }
+        Options { gate, on_error, wait_s, notify, ..Options::default() }
     }
 }
 
@@ -127,14 +127,14 @@ prop_compose! {
                 outs.push(out);
             }
         }
-        Directives { scratch, inputs, outputs: outs, options }
+        Directives { scratch, inputs, outputs: outs, workspaces: Vec::new(), options }
     }
 }
 
 proptest! {
     #[test]
     fn what_is_printed_parses_to_the_same(said in directives()) {
-        prop_assert_eq!(&Directives::from_script(&said.to_string()).unwrap(), &said);
-        prop_assert_eq!(&Directives::from_option(&said.to_option_text()).unwrap(), &said);
+        prop_assert_eq!(&Directives::parse(&said.to_string(), "").unwrap(), &said);
+        prop_assert_eq!(&Directives::parse("", &said.to_option_text()).unwrap(), &said);
     }
 }

@@ -1,27 +1,27 @@
 //! The parsed form of directives.
 
-use serde::{Deserialize, Serialize};
-
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 use crate::pattern;
 use crate::target::{ScratchPath, Uri};
 
 /// All directives of a job.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directives {
     /// `scratch` statements, in the order written; names are unique.
     pub scratch: Vec<Scratch>,
     /// `in` statements, in the order written; names are unique, also as variables.
     pub inputs: Vec<Input>,
-    /// `out` statements, in the order written; destinations are unique and every path names a declared scratch,
-    /// or all of [`Output::DROP_BOX`].
+    /// `out` and `checkpoint` statements, in the order written; destinations are unique and every path names a declared
+    /// scratch, a workspace, or all of [`Output::DROP_BOX`].
     pub outputs: Vec<Output>,
+    /// `use workspace=` statements, in the order written; their names are unique, also as variables.
+    pub workspaces: Vec<WorkspaceUse>,
     /// All `opt` statements together.
     pub options: Options,
 }
 
 /// A private directory of the job.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scratch {
     /// Its name in the job's view and in [`crate::env_name`] form in `FOREBAY_SCRATCH_<NAME>`.
     pub name: String,
@@ -47,7 +47,7 @@ impl Scratch {
 }
 
 /// A dataset the job reads.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Input {
     /// Where it comes from.
     pub source: Uri,
@@ -61,6 +61,8 @@ pub struct Input {
     pub include: Vec<String>,
     /// Patterns a file must match none of.
     pub exclude: Vec<String>,
+    /// `mode=cow`: the job gets a writable clone.
+    pub is_writable: bool,
 }
 
 impl Input {
@@ -73,7 +75,7 @@ impl Input {
 }
 
 /// Results the job leaves.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Output {
     /// What is copied.
     pub path: ScratchPath,
@@ -87,6 +89,14 @@ pub struct Output {
     pub required: Commit,
     /// Name of the object that is written last.
     pub marker: String,
+    /// Patterns a file must match one of; everything where empty.
+    pub include: Vec<String>,
+    /// Patterns a file must match none of.
+    pub exclude: Vec<String>,
+    /// `every=`: the seconds between the copies that are taken while the job runs.
+    pub every_s: Option<u64>,
+    /// The rest of the statement, if it is a `checkpoint`.
+    pub checkpoint: Option<Checkpoint>,
 }
 
 impl Output {
@@ -96,10 +106,32 @@ impl Output {
     pub const DROP_BOX: &'static str = "out";
 }
 
+/// What a `checkpoint` statement has beyond the path, the destination and the interval of an output.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Checkpoint {
+    /// The number of generations that stay.
+    pub keep: u32,
+    /// The file with which the program says that the directory is complete.
+    pub marker: Option<String>,
+    /// The generation to resume from, if not the newest; 0 for none.
+    pub from: Option<u64>,
+}
+
+/// A workspace that a job uses.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WorkspaceUse {
+    /// Its name.
+    pub name: String,
+    /// Its owner, if that is not the job's user. A group's name starts with `@`.
+    pub owner: Option<String>,
+    /// Whether the job only reads it.
+    pub read_only: bool,
+}
+
 /// How the job is treated.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
-    /// How it is kept from starting early.
+    /// How it is kept from starting early; `hold` if [`Self::burst_buffer`] is set.
     pub gate: Gate,
     /// What happens when its inputs cannot be staged.
     pub on_error: OnError,
@@ -107,6 +139,16 @@ pub struct Options {
     pub wait_s: Option<u64>,
     /// Where progress is reported to the user.
     pub notify: Notify,
+    /// `gate=bb`: Slurm's burst buffer plugin shows stage-in and stage-out.
+    pub burst_buffer: bool,
+    /// `tmpdir=yes`: `TMPDIR` is in the job's scratch.
+    pub tmpdir: bool,
+    /// `chdir=yes`: the job starts in its scratch.
+    pub chdir: bool,
+    /// `warm=yes`: each node reads the job's inputs into its caches.
+    pub warm: bool,
+    /// `chmod=no`: the job gives up `chmod` on its inputs, so that their files open faster.
+    pub refuses_chmod: bool,
 }
 
 impl Directives {
@@ -116,3 +158,7 @@ impl Directives {
         *self == Self::default()
     }
 }
+
+#[cfg(test)]
+#[path = "statement_tests.rs"]
+mod tests;

@@ -307,15 +307,11 @@ impl fmt::Display for Uri {
     }
 }
 
-/// A path in a scratch of the job, with substitutions not yet replaced. Written `scratch:path`. It also holds
-/// the patterns of its `out` statement, which select the files below it.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+/// A path in a scratch of the job, with substitutions not yet replaced. Written `scratch:path`.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ScratchPath {
     scratch: String,
     path: String,
-    include: Vec<String>,
-    exclude: Vec<String>,
 }
 
 impl ScratchPath {
@@ -337,25 +333,7 @@ impl ScratchPath {
         if !path.is_empty() {
             check_components(path)?;
         }
-        Ok(Self { scratch: scratch.to_owned(), path: path.to_owned(), include: Vec::new(), exclude: Vec::new() })
-    }
-
-    /// Limits the path to the files that match a pattern of `include`, if there is any, and none of `exclude`.
-    #[must_use]
-    pub fn with_patterns(self, include: Vec<String>, exclude: Vec<String>) -> Self {
-        Self { include, exclude, ..self }
-    }
-
-    /// Patterns a file must match one of; everything where empty.
-    #[must_use]
-    pub fn include(&self) -> &[String] {
-        &self.include
-    }
-
-    /// Patterns a file must match none of.
-    #[must_use]
-    pub fn exclude(&self) -> &[String] {
-        &self.exclude
+        Ok(Self { scratch: scratch.to_owned(), path: path.to_owned() })
     }
 
     /// Name of the scratch.
@@ -381,32 +359,6 @@ impl ScratchPath {
             Ok(()) => Ok(expanded),
             Err(reason) => Err(ExpandError::Shape { template: self.path.clone(), expanded, reason }),
         }
-    }
-}
-
-impl TryFrom<String> for ScratchPath {
-    type Error = ValueError;
-
-    fn try_from(text: String) -> Result<Self, ValueError> {
-        let mut parts = text.split('\0');
-        let mut path = Self::parse(parts.next().unwrap_or_default())?;
-        for part in parts {
-            match part.split_at_checked(1) {
-                Some(("+", pattern)) => path.include.push(pattern.to_owned()),
-                Some(("-", pattern)) => path.exclude.push(pattern.to_owned()),
-                _ => return Err(ValueError::new(Code::Value, format!("{text:?} has a NUL"), PATH_REMEDY)),
-            }
-        }
-        Ok(path)
-    }
-}
-
-impl From<ScratchPath> for String {
-    /// The serialized form. Each pattern follows a NUL, which no directive can contain, and a `+` or `-`.
-    fn from(path: ScratchPath) -> Self {
-        let include = path.include.iter().map(|pattern| format!("\0+{pattern}"));
-        let exclude = path.exclude.iter().map(|pattern| format!("\0-{pattern}"));
-        std::iter::once(path.to_string()).chain(include).chain(exclude).collect()
     }
 }
 

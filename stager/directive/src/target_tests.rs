@@ -79,13 +79,13 @@ fn only_a_source_may_be_in_a_snapshot() {
     for bad in ["snapshot://", "snapshot:///a", "snapshot://../a", "snapshot://s/../t", "snapshot://fs@s/a"] {
         assert_eq!(Uri::parse_source(bad).unwrap_err().code, Code::Value, "{bad}");
     }
-    let refusal = |text: &str| crate::Directives::from_option(text).unwrap_err().code;
+    let refusal = |text: &str| crate::Directives::parse("", text).unwrap_err().code;
     assert_eq!(refusal("out out: snapshot://s/a"), Code::Value);
     for key in ["include=a", "exclude=a", "ready=none"] {
         assert_eq!(refusal(&format!("in snapshot://s/a {key}")), Code::Key);
     }
-    let directives = crate::Directives::from_option("in snapshot://s/a").unwrap();
-    assert_eq!(crate::Directives::from_option(&directives.inputs[0].to_string()).unwrap(), directives);
+    let directives = crate::Directives::parse("", "in snapshot://s/a").unwrap();
+    assert_eq!(crate::Directives::parse("", &directives.inputs[0].to_string()).unwrap(), directives);
 }
 
 #[test]

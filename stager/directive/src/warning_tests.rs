@@ -28,7 +28,7 @@ fn near_misses_stay_accepted_and_are_named_with_their_line() {
         ("# note\r#FOREBAY", 3, "it follows a carriage return"),
     ] {
         let text = script(&format!("{start} {OUT}"));
-        assert!(Directives::from_script(&text).unwrap().outputs.is_empty(), "{text}");
+        assert!(Directives::parse(&text, "").unwrap().outputs.is_empty(), "{text}");
         let found = warnings(&text, "");
         assert_eq!(found.len(), 1, "{text}: {found:?}");
         assert_eq!((found[0].code, found[0].line), (IGNORED, line), "{}", found[0]);
@@ -87,7 +87,7 @@ fn lookalikes_in_accepted_values_are_named() {
         ("in s3://b/caf\u{E9}/ as=x # the caf\u{E9}\u{2019}s data", None),
     ] {
         let text = script(&format!("#FOREBAY {statement}"));
-        Directives::from_script(&text).unwrap();
+        Directives::parse(&text, "").unwrap();
         let found = warnings(&text, "");
         assert_eq!(found.first().map(|one| (one.code, one.column)), expected.map(|(column, _)| (CHARACTER, column)));
         assert!(expected.is_none_or(|(_, name)| found[0].text.contains(name)), "{found:?}");
@@ -102,10 +102,10 @@ fn errors_name_the_lookalike_that_caused_them() {
         ("#FOREBAY in \u{201C}s3://b/x\u{201D}", "(column 13 has a typographic quote, U+201C)"),
         ("#FOREBAY scratch\u{200B} name=x", "(column 17 has a zero-width space, U+200B)"),
     ] {
-        let error = Directives::from_script(line).unwrap_err();
+        let error = Directives::parse(line, "").unwrap_err();
         assert!(error.text.ends_with(part), "{error}");
     }
-    assert!(!Directives::from_script("#FOREBAY scrath # it\u{2019}s").unwrap_err().text.contains("U+"));
+    assert!(!Directives::parse("#FOREBAY scrath # it\u{2019}s", "").unwrap_err().text.contains("U+"));
 }
 
 #[test]

@@ -1,19 +1,17 @@
 //! Builds the full action of an effect from the job's record, at the time the effect is requested.
 
+use forebay_control::view::ControlFile;
 use forebay_directive::{Conflict, Output};
 
 use crate::core::attach;
 use crate::core::delivery::{Export, OutputFiles};
-use crate::core::effect::{Action, CloneSource, ControlFile, JobRef, Slot, Work};
+use crate::core::effect::{Action, CloneSource, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
 use crate::core::record::{InputRecord, OutputRecord, Record};
 use crate::core::user::comment;
 use crate::core::user::status;
-
-/// Name of an output's manifest, below the output's prefix.
-pub const MANIFEST: &str = "_forebay_manifest.json";
 
 /// Returns the action for a slot, or `None` if the record has no work for that slot.
 pub(crate) fn action_of(

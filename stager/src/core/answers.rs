@@ -1,9 +1,10 @@
 //! Applies the replies, failures and progress reports of effects to the records.
 
+use forebay_control::view::ControlFile;
 use forebay_directive::OnError;
 use forebay_wire::tier::Progress;
 
-use crate::core::effect::{Answer, ControlFile, Effect, EffectId, Failure, Slot};
+use crate::core::effect::{Answer, Effect, EffectId, Failure, Slot};
 use crate::core::ids::Millis;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Release};

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use forebay_control::stager::JobPhase;
+use forebay_control::view::ControlFile;
 use forebay_directive::{Scratch, env_name, mark};
-use forebay_wire::stager::JobPhase;
+use forebay_program::console::printable;
 use serde::{Deserialize, Serialize};
 
-use crate::core::effect::{ControlFile, Slot};
+use crate::core::effect::Slot;
 use crate::core::ids::Millis;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{InputRecord, OutputRecord, Record, Stage};
-use crate::core::user::status::printable;
 use crate::fs::CLONED_INPUTS;
 
 /// A phase that no job is waiting to see reaches the control files only after it has lasted this long.

@@ -1,4 +1,5 @@
-use forebay_wire::stager::JobPhase;
+use forebay_control::stager::JobPhase;
+use forebay_control::text::short_size;
 
 use super::world::{AfterEffect, SCRIPT, World};
 use super::*;

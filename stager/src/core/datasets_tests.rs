@@ -1,7 +1,7 @@
 //! Scenarios of datasets, space and pipelines. Every dataset has 1,000 bytes.
 
-use forebay_wire::dataset::{DatasetRequest, DatasetState};
-use forebay_wire::stager::JobPhase;
+use forebay_control::dataset::{DatasetRequest, DatasetState};
+use forebay_control::stager::JobPhase;
 
 use super::datasets::{DatasetInput, Source, Step};
 use super::world::{AfterEffect, World, finished, policy};

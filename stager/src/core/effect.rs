@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use forebay_control::node::PathReport;
+use forebay_control::stager::{InputSnapshot, Problem};
+use forebay_control::view::ControlFile;
 use forebay_types::{FsId, InodeId, TaskId, TierId, Uuid};
-use forebay_wire::node::PathReport;
-use forebay_wire::stager::{InputSnapshot, Problem};
 use forebay_wire::tier::{Generation, LeftOut, Progress};
 use serde::{Deserialize, Serialize};
 
@@ -154,29 +155,6 @@ impl Slot {
     #[must_use]
     pub fn is_task(self) -> bool {
         matches!(self, Self::Export(_) | Self::Remove | Self::Evict | Self::Restore(_))
-    }
-}
-
-/// Files of `/job/<id>/.forebay/` that the stager writes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
-pub enum ControlFile {
-    /// `attach.json`: the data a node needs to attach the job.
-    Attach,
-    /// `status.json`: the output of `forebay job status`.
-    Status,
-    /// `report.json`: the job's final report.
-    Report,
-}
-
-impl ControlFile {
-    /// Returns the file name.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Attach => "attach.json",
-            Self::Status => "status.json",
-            Self::Report => "report.json",
-        }
     }
 }
 

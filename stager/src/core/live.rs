@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_wire::stager::JobPhase;
+use forebay_control::stager::JobPhase;
 use forebay_wire::tier::Progress;
 
 use crate::core::effect::{Probed, Slot};

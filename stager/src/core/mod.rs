@@ -29,15 +29,15 @@ mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_wire::stager::{Amendment, JobReport, JobStatus, OutRequest};
+use forebay_control::stager::{Amendment, JobReport, JobStatus, OutRequest};
 use forebay_wire::tier::Progress;
 
-pub use actions::{MANIFEST, export_prefix};
+pub use actions::export_prefix;
 pub use attach::{AttachDocument, environment};
 pub use delivery::{Export, OutputFiles, Rest, Restore};
 pub use effect::{
-    Action, Answer, CloneSource, ControlFile, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed,
-    ScratchDir, Slot, ViewSpec, Work,
+    Action, Answer, CloneSource, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed, ScratchDir, Slot,
+    ViewSpec, Work,
 };
 pub use ids::{JobKey, Millis, TaskKind, dataset_id, task_id};
 pub use options::{JobOptions, WorkspaceRecord};
@@ -51,10 +51,10 @@ pub use stages::copies::{CloneState, CopyRecord, CopyStatus};
 pub use stages::plan::{MARK, read_directives, substitutions, user_problem};
 pub use stages::relief::{Eviction, Pushback};
 pub use stages::stage_out::{NO_PATH, selects};
-pub use user::comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_duration, short_size};
+pub use user::comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment};
 pub use user::notice::{Channel, Notice, UserRecord};
 pub use user::paths::add_report;
-pub use user::status::{dangling_link, printable};
+pub use user::status::dangling_link;
 
 use datasets::{Catalog, DatasetInput, Entry};
 use live::VolatileState;

@@ -1,6 +1,6 @@
 //! The options of a job that shape its environment and its gate.
 
-use forebay_directive::{StagingRequest, mark};
+use forebay_directive::{Directives, mark};
 use serde::{Deserialize, Serialize};
 
 use crate::core::slurm::slurm_job::SlurmJob;
@@ -41,27 +41,27 @@ pub struct WorkspaceRecord {
 impl WorkspaceRecord {
     /// Returns the workspaces that a job's directives name.
     #[must_use]
-    pub fn all_of(request: &StagingRequest) -> Vec<Self> {
+    pub fn all_of(directives: &Directives) -> Vec<Self> {
         let one = |used: &forebay_directive::WorkspaceUse| Self {
             name: used.name.clone(),
             owner: used.owner.clone(),
             read_only: used.read_only,
             path: None,
         };
-        request.workspaces.iter().map(one).collect()
+        directives.workspaces.iter().map(one).collect()
     }
 }
 
 impl JobOptions {
-    pub(super) fn of(request: &StagingRequest, job: &SlurmJob, script: &str) -> Self {
+    pub(super) fn of(directives: &Directives, job: &SlurmJob, script: &str) -> Self {
         Self {
             is_plain: super::stages::plan::is_plain_dependant(job),
-            burst_buffer: request.burst_buffer && script.lines().any(|line| line == mark::BURST_BUFFER),
-            tmpdir: request.tmpdir,
-            chdir: request.chdir,
-            warm: request.warm,
-            refuses_chmod: request.refuses_chmod(),
-            workspaces: WorkspaceRecord::all_of(request),
+            burst_buffer: directives.options.burst_buffer && script.lines().any(|line| line == mark::BURST_BUFFER),
+            tmpdir: directives.options.tmpdir,
+            chdir: directives.options.chdir,
+            warm: directives.options.warm,
+            refuses_chmod: directives.options.refuses_chmod,
+            workspaces: WorkspaceRecord::all_of(directives),
         }
     }
 }

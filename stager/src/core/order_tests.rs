@@ -1,7 +1,7 @@
 //! Property tests with reordered effects, lost and duplicate replies, and restarts. The invariants must hold
 //! throughout, and every job must finish once the faults stop.
 
-use forebay_wire::stager::{JobPhase, OutRequest};
+use forebay_control::stager::{JobPhase, OutRequest};
 use proptest::prelude::*;
 
 use super::world::{AfterEffect, SCRIPT, World};

@@ -4,12 +4,13 @@
 //! flight or backing off after a failure. Lost replies, duplicate replies and restarts therefore all converge on the
 //! same state.
 
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
+use forebay_control::view::ControlFile;
 
 use crate::core::actions;
 use crate::core::datasets::Catalog;
-use crate::core::effect::{ControlFile, Effect, EffectId, Slot};
+use crate::core::effect::{Effect, EffectId, Slot};
 use crate::core::ids::Millis;
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;

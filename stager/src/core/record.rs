@@ -5,9 +5,9 @@
 
 mod parts;
 
+use forebay_control::stager::{InputSnapshot, JobPhase, Problem};
 use forebay_directive::{Conflict, When};
 use forebay_types::{FsId, InodeId, Uuid};
-use forebay_wire::stager::{InputSnapshot, JobPhase, Problem};
 use forebay_wire::tier::LeftOut;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Tests of administrators' holds, job endings that the stager missed, and the nodes' path reports.
 
-use forebay_wire::node::{PathBytes, PathReport};
-use forebay_wire::stager::{JobPhase, JobStatus};
+use forebay_control::node::{PathBytes, PathReport};
+use forebay_control::stager::{JobPhase, JobStatus};
 
 use super::world::{SCRIPT, World};
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of inputs that are in a snapshot.
 
-use forebay_wire::stager::JobPhase;
+use forebay_control::stager::JobPhase;
 
 use super::world::{AfterEffect, World};
 use super::*;

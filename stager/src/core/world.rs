@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_control::node::{FaultClass, PathReport};
+use forebay_control::stager::InputSnapshot;
+use forebay_control::view::ControlFile;
 use forebay_types::{FsId, InodeId, TierId, Uuid};
-use forebay_wire::node::{FaultClass, PathReport};
-use forebay_wire::stager::InputSnapshot;
 use forebay_wire::tier::{Generation, Progress, TaskState};
 
 use super::tier_model::TierModel;
@@ -339,7 +340,7 @@ impl World {
         self.changed();
     }
 
-    pub fn phase(&self, job: u32) -> forebay_wire::stager::JobPhase {
+    pub fn phase(&self, job: u32) -> forebay_control::stager::JobPhase {
         self.core.find(job).unwrap().phase()
     }
 

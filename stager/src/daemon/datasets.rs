@@ -1,7 +1,7 @@
 //! The loop's part in datasets: runs their effects and answers `forebay dataset`.
 
-use forebay_wire::dataset::DatasetRequest;
-use forebay_wire::stager::{Refusal, StagerReply};
+use forebay_control::dataset::DatasetRequest;
+use forebay_control::stager::{Refusal, StagerReply};
 use tokio::sync::{oneshot, watch};
 
 use super::{Daemon, Event, Handle, replicated};

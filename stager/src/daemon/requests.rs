@@ -1,12 +1,12 @@
 //! The loop's answers to requests about jobs.
 
-use forebay_wire::stager::{Amendment, JobPhase, JobReport, JobStatus, OutRequest, Refusal, WaitFor};
+use forebay_control::reached::{WaitOutcome, reached};
+use forebay_control::stager::{Amendment, JobPhase, JobReport, JobStatus, OutRequest, Refusal, WaitFor};
 use tokio::sync::oneshot;
 
 use super::{Daemon, Event, Handle};
 use crate::audit::Change;
 use crate::core::{CopyStatus, Input, Record, Stage};
-use crate::reached::{WaitOutcome, reached};
 
 /// The identity of a caller, which determines the jobs it may see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

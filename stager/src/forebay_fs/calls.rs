@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, wall_clock};
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_types::limits::INLINE_MAX;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass, Location, Uuid};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{NewContent, NewNode, RenameHow, XattrWhen};
 
 use crate::core::NodeMark;
-use crate::fs::{CONTROL, DATASETS, Holder, JOBS};
+use crate::fs::{DATASETS, Holder};
 
 const ROOT: Cred = Cred::ROOT;
 /// Maximum number of directories that are searched for a file.
@@ -35,10 +35,6 @@ impl Calls {
         }
         let class = Some(LifetimeClass::Dataset);
         let dir = self.directory(parent, &dataset.to_string(), owner, 0o500, class).await?.ino;
-        // Until the upgrade is finished, datasets are protected as in release 0.1.0: their files are immutable.
-        if self.fs.cluster().current_level().await? < Level::TWO {
-            return Ok(dir);
-        }
         match self.fs.setxattr(&ROOT, dir, forebay_types::frozen::XATTR.as_bytes(), b"1", XattrWhen::Always).await {
             // Release 0.1.0 filled it for a job that is still queued or running: it stays unfrozen.
             Ok(()) | Err(ClientError::Posix(Errno::NotEmpty)) => Ok(dir),

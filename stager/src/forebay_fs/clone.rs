@@ -9,9 +9,9 @@ mod cloner;
 use std::time::Duration;
 
 use forebay_client::ClientError;
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_tier::import::Selection;
 use forebay_types::{Cred, Errno, FileKind, InodeId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{RenameHow, XattrWhen};
 use forebay_wire::tier::{TierError, TierUser};
 use forebay_wire::view_path::{Resolver, Target, Trail};
@@ -22,7 +22,7 @@ use super::ROOT;
 use super::calls::{Calls, dataset_path};
 use super::rest::Survey;
 use crate::core::{CloneSource, OutputFiles, Rest};
-use crate::fs::{CLONED_INPUTS, CLONED_OUTPUTS, CLONED_VIEW, CONTROL, JOBS};
+use crate::fs::{CLONED_INPUTS, CLONED_OUTPUTS, CLONED_VIEW};
 
 /// On a cloned input: the id of its dataset.
 const DATASET_XATTR: &[u8] = b"trusted.forebay-dataset";
@@ -115,8 +115,7 @@ async fn attempt(
             let dir = fs.mkdir(&ROOT, clones, at.1, 0o700).await?.ino;
             let roots = (top, fs.mkdir(&ROOT, dir, CLONED_VIEW.as_bytes(), 0o755).await?.ino);
             let mut cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
-            cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files)
-                && fs.cluster().current_level().await? >= Level::FOUR;
+            cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files);
             match output(&cloner, top, files, rest.as_ref()).await {
                 Ok(Ok(())) => fs.rename(&ROOT, at, (clones, name.as_bytes()), RenameHow::NoReplace).await.map(Ok),
                 failed => calls.remove_tree(clones, &unfinished).await.and(failed),

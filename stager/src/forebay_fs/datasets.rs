@@ -6,16 +6,17 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use forebay_client::{ClientError, Filesystem, wall_clock};
+use forebay_control::view::{IMPORTS, JOBS};
 use forebay_types::{Errno, InodeId, Owner, TierId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::dataset::{DONORS_XATTR, Donor};
 use forebay_wire::meta::{QuotaState, XattrWhen};
+use forebay_wire::tier::{DONORS_XATTR, Donor};
 use forebay_wire::xattr;
 
 use super::calls::{Calls, dataset_path};
 use super::{ForebayFs, ROOT};
 use crate::core::datasets::Space;
-use crate::fs::{DATASETS, DatasetFs, FsError, HOLD_PREFIX, IMPORTS, JOBS, Located};
+use crate::fs::{DATASETS, DatasetFs, FsError, HOLD_PREFIX, Located};
 use crate::inspect::Inspect;
 
 /// Maximum number of the operator's imports that a recall looks into.

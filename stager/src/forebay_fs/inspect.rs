@@ -2,12 +2,11 @@
 
 use async_trait::async_trait;
 use forebay_client::ClientError;
+use forebay_control::stager::{QuotaStatus, TierStatus};
 use forebay_types::{Cred, Errno, Owner};
 use forebay_wire::access::{AccessChange, AuthMode, UserKeys, site_tier};
 use forebay_wire::activity::{ActivityQuery, ActivityRow};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
-use forebay_wire::level::Level;
-use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{TierReply, TierRequest, TierUser};
 
 use super::{ForebayFs, failed};
@@ -31,7 +30,6 @@ impl Inspect for ForebayFs {
 
     async fn own_keys(&self, uid: u32, change: Option<(String, Option<UserKeys>)>) -> Result<Vec<String>, ClientError> {
         if let Some((url, keys)) = change {
-            self.cluster.require_level(Level::THREE, "a user's own keys").await?;
             let Some(Located { tier, prefix }) = self.find_tier(&*self.cluster.current_map().await?, &url) else {
                 let reason = format!("{url} is not below any tier: use one that 'forebay fs tier list' shows");
                 return Err(ClusterError::Invalid { reason }.into());

@@ -105,8 +105,6 @@ async fn try_take(calls: &Calls, cluster: &str, client: &str) -> Result<Result<I
     if let Some((_, old)) = old.as_ref().filter(|(_, old)| old.client != client && is_alive(old)) {
         return Ok(Err(old.client.clone()));
     }
-    // Earlier releases have no lease, and their session's name has no host.
-    super::end_predecessors(&calls.fs, &format!("stagerd@{cluster}")).await?;
     Ok(if take(calls, dir, old, client).await? { Ok(dir) } else { Err("another stager".into()) })
 }
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use forebay_client::ClientError;
+use forebay_control::node::PathReport;
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_types::Cred;
-use forebay_wire::node::PathReport;
 
 use crate::core::add_report;
 use crate::forebay_fs::calls::Calls;
-use crate::fs::{CONTROL, JOBS};
 
 /// Maximum number of bytes read from one report.
 const REPORT_MAX_BYTES: u32 = 64 << 10;

@@ -140,7 +140,7 @@ pub(super) async fn is_abandoned(fs: &Filesystem, attr: &Attr) -> Result<bool, C
 /// Returns a node of an attempt that is paused, cut off or dead. A new shard leader cannot know what it has open.
 pub(super) async fn silent_node(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Option<String>, ClientError> {
     let mut dir = view;
-    for name in [crate::fs::CONTROL, "nodes", marks] {
+    for name in [forebay_control::view::CONTROL, "nodes", marks] {
         let Some(found) = unless_gone(fs.lookup(&ROOT, dir, name.as_bytes()).await)? else { return Ok(None) };
         dir = found.ino;
     }

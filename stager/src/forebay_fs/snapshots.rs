@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem, SnapshotReader};
+use forebay_control::stager::InputSnapshot;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::stager::InputSnapshot;
 use forebay_wire::tier::TierUser;
 use tokio::time::Instant;
 

@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use forebay_client::{ClientError, Cluster};
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_tier::name;
 use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{RenameHow, SetAttr, XattrWhen};
@@ -12,7 +13,7 @@ use super::clone::Cloner;
 use super::rest::Survey;
 use super::{ForebayFs, ROOT, failed};
 use crate::core::Rest;
-use crate::fs::{CLONED_OUTPUTS, CONTROL, FsError, JOBS, Located, Placement, TreeFs};
+use crate::fs::{CLONED_OUTPUTS, FsError, Located, Placement, TreeFs};
 
 /// On a hot copy: the id of its generation.
 const GENERATION_XATTR: &[u8] = b"trusted.forebay-generation";

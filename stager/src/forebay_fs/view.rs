@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use forebay_client::ClientError;
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_directive::Output;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, LifetimeClass, Limits, Owner, Quota};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr, TreeEntry, XattrWhen};
@@ -10,7 +11,7 @@ use forebay_wire::xattr;
 use super::ROOT;
 use super::calls::Calls;
 use crate::core::ViewSpec;
-use crate::fs::{CONTROL, JOBS, SUBMITTED_XATTR};
+use crate::fs::SUBMITTED_XATTR;
 
 impl Calls {
     async fn link(&self, dir: InodeId, name: &str, target: &str) -> Result<(), ClientError> {

@@ -9,10 +9,10 @@
 //! Only root can write the directories above them, so a user can neither move a workspace nor plant one.
 
 use forebay_client::ClientError;
+use forebay_control::workspace::ShareAccess;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, Limits, Owner, Quota};
 use forebay_wire::meta::{RenameHow, SetAttr, XattrWhen};
 use forebay_wire::tier::{TaskSpec, TierError};
-use forebay_wire::workspace::ShareAccess;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::acl::{self, Acl};

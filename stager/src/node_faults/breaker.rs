@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use forebay_control::node::{FaultKind, FaultReport};
 use forebay_site_config::Breaker as Limits;
-use forebay_wire::node::{FaultKind, FaultReport};
 
 use crate::core::Millis;
 

@@ -6,13 +6,14 @@ mod breaker;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use forebay_control::node::{FaultKind, FaultReport, Verdict};
+use forebay_program::console::printable;
 use forebay_types::Errno;
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
-use forebay_wire::node::{FaultKind, FaultReport, Verdict};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::core::{JobRef, Millis, SlurmJob, SlurmState, printable};
+use crate::core::{JobRef, Millis, SlurmJob, SlurmState};
 use crate::forebay_fs::ForebayFs;
 use crate::fs::{FsError, StagingFs};
 use crate::slurm::{Slurm, SlurmCommands, SlurmError};

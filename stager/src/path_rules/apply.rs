@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_site_config::{AccessRule, PathRule};
+use forebay_tier::exports::MANIFEST;
 use forebay_types::{Attr, Cred, FileKind, InodeId};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{Conflict, TaskSpec, TaskState, TierError};
 use tokio::sync::Semaphore;
 
 use crate::access::{self, Use};
-use crate::core::{JobKey, MANIFEST, SlurmJob, TaskKind, substitutions, task_id};
+use crate::core::{JobKey, SlurmJob, TaskKind, substitutions, task_id};
 use crate::forebay_fs::ForebayFs;
 use crate::fs::{FsError, Located, StagingFs};
 use crate::perform::tier_user;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use forebay_wire::stager::{JobPhase, JobStatus, StagerReply};
+use forebay_control::stager::{JobPhase, JobStatus, StagerReply};
+use forebay_program::console::printable;
 
 use super::ledger::Ledger;
-use crate::core::{MARK, SlurmJob, printable, user_problem};
+use crate::core::{MARK, SlurmJob, user_problem};
 
 const CODE: &str = "E-OUT-RULE";
 

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use forebay_program::console::printable;
 use forebay_site_config::{PathRule, SiteConfig};
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 use tokio::task::JoinSet;
 
-use crate::core::{Millis, SlurmJob, printable};
+use crate::core::{Millis, SlurmJob};
 use crate::forebay_fs::ForebayFs;
 use crate::fs::StagingFs;
 use crate::journal::Journal;

@@ -3,10 +3,11 @@
 //! The clone of a job's last generation stays in its view as a *hot copy*, which a restore prefers to the tier.
 
 use forebay_client::Cluster;
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
+use forebay_control::view::JOBS;
 use forebay_directive::Conflict;
 use forebay_types::{InodeId, TaskId};
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
 use forebay_wire::tier::{
     Generation, JobTask, LeftOut, LeftOutReason, LinkScope, Progress, Staging, TaskSpec, TierError, TierUser,
 };
@@ -15,7 +16,7 @@ use super::{Performer, Stop, infra, tier_user};
 use crate::access::Use;
 use crate::core::{Answer, Export, OLD_MARKER, Restore, dangling_link, user_problem};
 use crate::fs::StagingDirection::{In, Out};
-use crate::fs::{CLONED_VIEW, FsError, JOBS, Located, Placement, problem_of};
+use crate::fs::{CLONED_VIEW, FsError, Located, Placement, problem_of};
 
 /// The code of an object that differs from the hash in its manifest.
 const DAMAGED_OBJECT: &str = "E-IN-DAMAGED";
@@ -42,7 +43,7 @@ impl Performer {
     pub async fn generations(&self, uri: &str, user: &TierUser) -> Result<Vec<Generation>, Problem> {
         let at = self.admit(uri, (user.uid, user.gid), Use::Read).await?;
         let _slot = self.probe_slots.acquire().await;
-        self.fs.trees().await.map_err(reading)?.generations(&at, user).await.map_err(reading)
+        self.fs.trees().generations(&at, user).await.map_err(reading)
     }
 
     pub(super) async fn save(
@@ -54,7 +55,7 @@ impl Performer {
         stop: Stop,
         report: impl Fn(Progress) + Send,
     ) -> Result<Answer, Problem> {
-        let (trees, user) = (self.fs.trees().await.map_err(writing)?, tier_user(owner.0, owner.1).await?);
+        let (trees, user) = (self.fs.trees(), tier_user(owner.0, owner.1).await?);
         let at = self.admit(&export.uri, owner, Use::Write(Conflict::Fail)).await?;
         let Some(spec) = self.export_spec(view, owner, export.clone()).await? else { return Ok(Answer::NothingThere) };
         let ended = match self.follow_task(task, spec, Out, stop, report).await? {
@@ -129,7 +130,7 @@ impl Performer {
             )),
             (None, Some(from @ 1..)) => Err(no_generation(uri, *from)),
             (None, _) => {
-                self.fs.trees().await.map_err(reading)?.place(None, to).await.map_err(reading)?;
+                self.fs.trees().place(None, to).await.map_err(reading)?;
                 Ok(Answer::Generation(None, Vec::new()))
             }
         }
@@ -143,7 +144,7 @@ impl Performer {
         to: Placement<'_>,
         stop: &Stop,
     ) -> Result<(), Problem> {
-        let (trees, name) = (self.fs.trees().await.map_err(reading)?, hot_name(uri));
+        let (trees, name) = (self.fs.trees(), hot_name(uri));
         let author = generation.taken_by.split([' ', '/']).nth(1).filter(|job| job.parse::<u32>().is_ok());
         for holder in [Some(view), author].into_iter().flatten() {
             let find = || trees.find_hot(holder, &name, generation, to.user);
@@ -173,8 +174,7 @@ impl Performer {
 
     /// Copies a source to a new path. Unlike imported files, the result does not depend on the source.
     pub(crate) async fn copy_in(&self, uri: &str, to: Placement<'_>, stop: &Stop) -> Result<(), Problem> {
-        let (trees, at) =
-            (self.fs.trees().await.map_err(reading)?, self.admit(uri, (to.user.uid, to.user.gid), Use::Read).await?);
+        let (trees, at) = (self.fs.trees(), self.admit(uri, (to.user.uid, to.user.gid), Use::Read).await?);
         let (parent, name) = (trees.private_directory(None).await.map_err(reading)?, random_task()?.to_string());
         let copied = async {
             let into = trees.empty_directory(parent, &name, to.user).await.map_err(reading)?;

@@ -1,8 +1,8 @@
 //! Performs the actions of datasets.
 
+use forebay_control::stager::Problem;
 use forebay_types::{InodeId, TaskId};
-use forebay_wire::dataset::Donor;
-use forebay_wire::stager::Problem;
+use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Progress, Staging, TaskSpec, TierError, WarmStep};
 
 use super::{Performer, Stop, tier_user};

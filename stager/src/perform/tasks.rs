@@ -2,15 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_control::stager::Problem;
+use forebay_control::view::CONTROL;
 use forebay_directive::{Conflict, Output};
+use forebay_tier::exports::MANIFEST;
 use forebay_types::TaskId;
-use forebay_wire::stager::Problem;
 use forebay_wire::tier::{self, Delivery, JobTask, Progress, TaskSpec, TaskState, TierError};
 
 use super::{FS_TIMEOUT, Performer, Stop, infra, tier_user};
 use crate::access::Use;
-use crate::core::{Answer, Export, MANIFEST, OutputFiles, Work, export_prefix, user_problem};
-use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CLONED_VIEW, CONTROL, FsError, Located, StagingDirection, problem_of};
+use crate::core::{Answer, Export, OutputFiles, Work, export_prefix, user_problem};
+use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CLONED_VIEW, FsError, Located, StagingDirection, problem_of};
 use crate::stall_detector::StallDetector;
 
 /// Maximum time for which a host holds a task poll open, in milliseconds.
@@ -39,7 +41,7 @@ impl Performer {
         let find = async {
             match (clone, &workspaces) {
                 (None, None) => self.fs.resolve(view, "").await,
-                (None, Some(path)) => self.fs.trees().await?.directory(path).await,
+                (None, Some(path)) => self.fs.trees().directory(path).await,
                 (Some(serial), _) => {
                     let clone = format!("{CONTROL}/{CLONED_OUTPUTS}/{serial}");
                     if let Some(found) = self.fs.resolve(view, &format!("{clone}/{CLONED_VIEW}")).await? {
@@ -80,7 +82,7 @@ impl Performer {
         let is_repeated = meets_copy || workspaces.is_some();
         Ok(Some(match keep {
             Some(keep) => TaskSpec::Job(Box::new(JobTask::Save { delivery, keep })),
-            None if is_repeated && self.fs.trees().await.is_ok() => TaskSpec::Job(Box::new(JobTask::Copy(delivery))),
+            None if is_repeated => TaskSpec::Job(Box::new(JobTask::Copy(delivery))),
             None => TaskSpec::Deliver(Box::new(delivery)),
         }))
     }

@@ -1,15 +1,15 @@
 //! Users' own S3 keys, and what differs for a request from the network.
 
 use forebay_client::ClientError;
+use forebay_control::dataset::DatasetRequest;
+use forebay_control::remote::Munge;
+use forebay_control::stager::{StagerReply, StagerRequest};
+use forebay_control::workspace::WorkspaceRequest;
 use forebay_wire::access::UserKeys;
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::dataset::DatasetRequest;
-use forebay_wire::stager::{StagerReply, StagerRequest};
 use forebay_wire::store::Secret;
-use forebay_wire::workspace::WorkspaceRequest;
 
 use super::{Service, refused, to_reply};
-use crate::remote::Munge;
 
 /// The most bytes of a user's keys, in either form. They must fit the buffer of the pipe to `unmunge`.
 const KEYS_MAX_BYTES: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! The TCP listener for callers on other hosts; [`crate::remote`] describes the exchange.
+//! The TCP listener for callers on other hosts; [`forebay_control::remote`] describes the exchange.
 //!
 //! It has its own limits, so that no peer on the network can use up the Unix socket's connections.
 
@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_control::remote::{CREDENTIAL_MAX_BYTES, Munge, UNSIGNED, binding, challenge};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 
 use super::slots::{Slot, Slots};
 use super::{CALLER_TIMEOUT, LINE_MAX_BYTES, Service, busy, read_line};
-use crate::remote::{CREDENTIAL_MAX_BYTES, Munge, UNSIGNED, binding, challenge};
 
 /// Maximum number of concurrent connections. Each task of a large array may be waiting on one. One user
 /// gets at most half, and so does one address before its callers are authenticated.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use forebay_wire::stager::{GOES_ON, OutRequest, OutputStatus, StagerReply, WaitFor};
+use forebay_control::reached::reached;
+use forebay_control::stager::{GOES_ON, OutRequest, OutputStatus, StagerReply, WaitFor};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{refused, to_reply};
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
-use crate::reached::reached;
 
 /// Maximum time for which one call may wait.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);

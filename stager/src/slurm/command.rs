@@ -123,7 +123,7 @@ impl SlurmCommands {
 
     /// Has the job completion hook record endings beside the stager's journal.
     pub fn recording_beside(self, journal: &Path) -> std::io::Result<Self> {
-        let dir = forebay_wire::stager::endings_dir(journal);
+        let dir = forebay_control::stager::endings_dir(journal);
         let named = |error: std::io::Error| std::io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
         Ok(Self { ending_files: Some(EndingFiles::open(dir.clone()).map_err(named)?), ..self })
     }

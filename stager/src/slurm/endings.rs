@@ -12,7 +12,7 @@ use crate::core::{SlurmJob, SlurmState};
 /// The columns of such a line, by their names for `sacct --format`.
 pub(super) const SACCT_FORMAT: &str = "--format=JobIDRaw,Submit,UID,State,NodeList";
 
-/// The directory that the completion hook writes to; see [`forebay_wire::stager::endings_dir`].
+/// The directory that the completion hook writes to; see [`forebay_control::stager::endings_dir`].
 #[derive(Clone, Debug)]
 pub(super) struct EndingFiles {
     dir: PathBuf,

@@ -36,5 +36,5 @@ fn the_configuration_says_whether_endings_are_recorded() {
 #[test]
 fn the_hook_and_the_stager_agree_on_the_default_journal() {
     let journal = forebay_site_config::Store::default().journal;
-    assert_eq!(journal, PathBuf::from(forebay_wire::stager::DEFAULT_JOURNAL));
+    assert_eq!(journal, PathBuf::from(forebay_control::stager::DEFAULT_JOURNAL));
 }

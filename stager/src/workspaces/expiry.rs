@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_control::text::short_duration;
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
 
 use super::{Workspace, Workspaces, now_s};
-use crate::core::{Channel, JobRef, Notice, short_duration};
+use crate::core::{Channel, JobRef, Notice};
 use crate::fs::{FsError, StagingFs};
 
 /// Longest time between two looks at all workspaces, in seconds.

@@ -13,10 +13,10 @@ pub(crate) use self::transfers::plain_url;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use forebay_control::stager::Problem;
+use forebay_control::workspace::ShareAccess;
 use forebay_types::InodeId;
-use forebay_wire::stager::Problem;
 use forebay_wire::tier::TierUser;
-use forebay_wire::workspace::ShareAccess;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 

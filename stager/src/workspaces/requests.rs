@@ -1,14 +1,14 @@
 //! The requests of `forebay workspace`. Users change only their own workspaces, and root all.
 
+use forebay_control::client::refusal_of;
+use forebay_control::stager::Refusal;
+use forebay_control::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
 use forebay_directive::{check_name, print_duration, print_size};
 use forebay_types::InodeId;
-use forebay_wire::stager::Refusal;
 use forebay_wire::tier::TierUser;
-use forebay_wire::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
 use nix::unistd::{Group, User};
 
 use super::{Grant, Workspace, Workspaces, is_member, now_s, user_name};
-use crate::client::refusal_of;
 use crate::fs::{FsError, StagingDirection, StagingFs, problem_of};
 
 /// The most users and groups that one workspace is shared with.
@@ -22,7 +22,7 @@ impl From<FsError> for Refusal {
     fn from(error: FsError) -> Self {
         let problem = problem_of(&error, StagingDirection::In);
         match problem.class {
-            forebay_wire::node::FaultClass::User => refusal(2, "E-WS-FAILED", problem.text),
+            forebay_control::node::FaultClass::User => refusal(2, "E-WS-FAILED", problem.text),
             _ => refusal(8, &problem.code, problem.text),
         }
     }

@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
+use forebay_control::stager::Problem;
+use forebay_control::text::short_size;
 use forebay_directive::{Conflict, Output, Uri};
 use forebay_types::InodeId;
-use forebay_wire::stager::Problem;
 use forebay_wire::tier::TierUser;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{Workspace, Workspaces, now_s};
-use crate::core::{Action, Answer, Export, NO_PATH, OutputFiles, Work, short_size, user_problem};
+use crate::core::{Action, Answer, Export, NO_PATH, OutputFiles, Work, user_problem};
 use crate::forebay_fs::workspace_parent;
 use crate::fs::{FsError, Placement, StagingDirection, StagingFs, problem_of};
 use crate::perform::random_task;
@@ -145,7 +146,6 @@ impl Workspaces {
         url: Option<String>,
     ) -> Result<Workspace, Problem> {
         if let Some(url) = &url {
-            self.fs.trees().await.map_err(problem)?;
             self.performer.probe(&plain_url(url)?, user.clone(), Default::default(), true).await?;
         }
         let archive = url.map(|url| Archive { url, user: (user.uid, user.gid), is_done: false });

@@ -20,9 +20,9 @@ mod warm;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_control::stager::Problem;
 use forebay_types::{InodeId, Owner, TaskId, Uuid};
-use forebay_wire::dataset::Donor;
-use forebay_wire::stager::Problem;
+use forebay_wire::tier::Donor;
 use forebay_wire::tier::Progress;
 
 pub use record::{Dataset, Entry, Prefetch, Residency, Source, Step};

@@ -1,15 +1,15 @@
 //! Prefetches, pins and `[[prestage]]` entries: lists their sources, applies the users' limits, and ends them.
 
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
+use forebay_control::text::short_size;
 use forebay_types::Uuid;
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
 
 use super::{Catalog, Dataset, DatasetAction, Prefetch, Target, too_large};
 use crate::core::effect::{Effect, Probed};
 use crate::core::ids::Millis;
 use crate::core::policy::Policy;
 use crate::core::stages::plan::user_problem;
-use crate::core::user::comment::short_size;
 
 /// Pause before a source that could not be reached is listed again.
 const RETRY_MS: Millis = 10_000;

@@ -1,8 +1,8 @@
 //! The journaled records of datasets and prefetches.
 
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
 use forebay_types::{InodeId, Uuid};
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::Target;

@@ -1,4 +1,4 @@
-use forebay_wire::stager::JobPhase;
+use forebay_control::stager::JobPhase;
 use forebay_wire::tier::{Progress, TaskState};
 
 use crate::core::Input;

@@ -1,4 +1,4 @@
-use forebay_wire::stager::JobPhase;
+use forebay_control::stager::JobPhase;
 
 use super::*;
 use crate::core::datasets::Step;

@@ -1,10 +1,10 @@
 //! The requests of `forebay dataset`. Users see and change only their own datasets, and root all.
 
+use forebay_control::dataset::{DatasetReply, DatasetRequest, DatasetState, DatasetStatus};
+use forebay_control::node::FaultClass;
+use forebay_control::stager::{Problem, Refusal};
 use forebay_directive::{Substitutions, Uri};
 use forebay_types::Uuid;
-use forebay_wire::dataset::{DatasetReply, DatasetRequest, DatasetState, DatasetStatus};
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::{Problem, Refusal};
 
 use super::schedule::Demands;
 use super::{Dataset, Prefetch, Residency, Source};

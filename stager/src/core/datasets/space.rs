@@ -7,8 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use forebay_control::stager::Problem;
+use forebay_control::text::short_size;
 use forebay_types::{Owner, Uuid};
-use forebay_wire::stager::Problem;
 
 use super::schedule::{Demands, Rank};
 use super::{Catalog, Dataset, DatasetAction, Residency, Target};
@@ -19,7 +20,6 @@ use crate::core::live::JOBS_AT_ONCE;
 use crate::core::record::{Record, Stage};
 use crate::core::stages::plan::user_problem;
 use crate::core::stages::relief::Pushback;
-use crate::core::user::comment::short_size;
 
 /// Interval between measurements while jobs are active, and otherwise.
 const MEASURE_MS: (Millis, Millis) = (2_000, 10_000);

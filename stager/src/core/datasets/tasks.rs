@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
 use forebay_types::Uuid;
-use forebay_wire::dataset::Donor;
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
+use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Progress, TaskState};
 
 use super::schedule::{Demand, Demands};

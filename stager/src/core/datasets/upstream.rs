@@ -8,8 +8,8 @@
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
+use forebay_control::stager::Problem;
 use forebay_directive::When;
-use forebay_wire::stager::Problem;
 
 use crate::core::Core;
 use crate::core::effect::{Effect, Slot};

@@ -1,5 +1,5 @@
+use forebay_control::stager::{Amendment, JobPhase};
 use forebay_directive::mark;
-use forebay_wire::stager::{Amendment, JobPhase};
 
 use super::*;
 use crate::core::world::{AfterEffect, World};

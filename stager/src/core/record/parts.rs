@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_control::node::PathReport;
+use forebay_control::stager::Problem;
 use forebay_directive::{Gate, OnError};
-use forebay_wire::node::PathReport;
-use forebay_wire::stager::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::core::ids::Millis;

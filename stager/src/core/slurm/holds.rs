@@ -4,8 +4,8 @@
 //! hold, at the end of the job's own comment. The stager releases a job only if its user does not hold it, and removes
 //! the note afterwards. A job that is released early in another way is held again.
 
+use forebay_control::stager::WaitFor;
 use forebay_directive::mark::{USER_HELD, USER_RELEASED};
-use forebay_wire::stager::WaitFor;
 
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;

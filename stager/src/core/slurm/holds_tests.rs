@@ -1,5 +1,5 @@
+use forebay_control::stager::JobPhase;
 use forebay_directive::mark;
-use forebay_wire::stager::JobPhase;
 
 use super::*;
 use crate::core::world::{SCRIPT, World};

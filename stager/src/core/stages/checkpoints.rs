@@ -3,8 +3,8 @@
 //! A line is an output that is never exported itself. Each generation is a [copy](super::copies) of it, and each attempt
 //! begins with a restore.
 
-use forebay_directive::{StagingRequest, Substitutions};
-use forebay_wire::stager::Problem;
+use forebay_control::stager::Problem;
+use forebay_directive::{Directives, Substitutions};
 use forebay_wire::tier::Generation;
 use serde::{Deserialize, Serialize};
 
@@ -43,15 +43,14 @@ pub struct CheckpointRecord {
 }
 
 /// Warns of each checkpoint whose place is the same for all tasks of an array.
-pub(super) fn shared_by_array(request: &StagingRequest, with: &Substitutions) -> Vec<Problem> {
+pub(super) fn shared_by_array(directives: &Directives, with: &Substitutions) -> Vec<Problem> {
     let next = Substitutions {
         job: with.job.wrapping_add(1),
         array_task: Some(with.array_task.unwrap_or(0).wrapping_add(1)),
         ..with.clone()
     };
-    let lines = request.directives.outputs.iter().enumerate();
-    let lines = lines.filter(|(index, _)| with.array_job.is_some() && request.checkpoint(*index).is_some());
-    let warning = |(_, line): (usize, &forebay_directive::Output)| {
+    let lines = directives.outputs.iter().filter(|line| with.array_job.is_some() && line.checkpoint.is_some());
+    let warning = |line: &forebay_directive::Output| {
         let [own, other] = [with, &next].map(|with| line.destination.resolve(with).ok().map(|it| it.to_string()));
         let text = format!("the tasks of this array run in turn, and resume from each other at {}", own.as_ref()?);
         (own == other).then(|| user_problem("W-ARRAY-CKPT", text, "put %a in that place, unless they are one run"))

@@ -1,4 +1,4 @@
-use forebay_wire::stager::{JobPhase, OutRequest};
+use forebay_control::stager::{JobPhase, OutRequest};
 
 use crate::core::world::{AfterEffect, World};
 use crate::core::{Input, Priorities, SlurmState};

@@ -4,9 +4,9 @@
 //! exported and removed. Each copy is one more output of the record, so it is retried, parked and reported like the
 //! others. Outputs to the same place are exported in the order in which they were taken.
 
+use forebay_control::node::FaultClass;
+use forebay_control::stager::{OutRequest, OutputStatus, Problem, Refusal};
 use forebay_directive::{Conflict, Output, Scratch, ScratchPath, Uri, ValueError, When};
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::{OutRequest, OutputStatus, Problem, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::BUSY_FOR_MS;

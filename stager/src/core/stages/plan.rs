@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use forebay_directive::{Gate, Notify, Ready, Scratch, StagingRequest, Substitutions, mark};
-use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Problem;
+use forebay_control::node::FaultClass;
+use forebay_control::stager::Problem;
+use forebay_directive::{Directives, Gate, Notify, Ready, Scratch, Substitutions, mark};
 
 use crate::core::effect::ScratchDir;
 use crate::core::ids::{JobKey, Millis};
@@ -55,10 +55,10 @@ pub fn user_problem(code: &str, text: impl Into<String>, remedy: impl Into<Strin
 }
 
 /// Parses the job's directives; `None` if it has none.
-pub fn read_directives(script: &str, option: &str) -> Result<Option<StagingRequest>, Problem> {
-    match StagingRequest::parse(script, option) {
+pub fn read_directives(script: &str, option: &str) -> Result<Option<Directives>, Problem> {
+    match Directives::parse(script, option) {
         Ok(_) if !forebay_directive::has_statements(script, option) => Ok(None),
-        Ok(request) => Ok(Some(request)),
+        Ok(directives) => Ok(Some(directives)),
         Err(error) => Err(Problem {
             code: error.code.to_string(),
             class: FaultClass::User,
@@ -83,8 +83,8 @@ pub fn substitutions(job: &SlurmJob) -> Substitutions {
     }
 }
 
-fn inputs(request: &StagingRequest, with: &Substitutions, lazy: bool) -> Result<Vec<InputRecord>, Problem> {
-    let one = |(index, input): (usize, &forebay_directive::Input)| {
+fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<Vec<InputRecord>, Problem> {
+    let one = |input: &forebay_directive::Input| {
         let place = input.source.resolve(with).map_err(expand_problem)?;
         Ok(InputRecord {
             name: input.name.clone(),
@@ -103,30 +103,30 @@ fn inputs(request: &StagingRequest, with: &Substitutions, lazy: bool) -> Result<
             recalled_bytes: 0,
             dropped: false,
             skipped: None,
-            cow: request.writable_inputs.contains(&index),
+            cow: input.is_writable,
             cloned: false,
         })
     };
-    request.directives.inputs.iter().enumerate().map(one).collect()
+    directives.inputs.iter().map(one).collect()
 }
 
-fn outputs(request: &StagingRequest, with: &Substitutions) -> Result<Vec<OutputRecord>, Problem> {
-    let one = |(index, output): (usize, &forebay_directive::Output)| {
+fn outputs(directives: &Directives, with: &Substitutions) -> Result<Vec<OutputRecord>, Problem> {
+    let one = |output: &forebay_directive::Output| {
         let path = output.path.resolve(with).map_err(expand_problem)?;
         let uri = output.destination.resolve(with).map_err(expand_problem)?.to_string();
         Ok(OutputRecord {
             conflict: output.conflict,
             required: output.required == forebay_directive::Commit::Required,
             marker: output.marker.clone(),
-            include: output.path.include().to_vec(),
-            exclude: output.path.exclude().to_vec(),
+            include: output.include.clone(),
+            exclude: output.exclude.clone(),
             redirected_from: None,
-            checkpoint: request.checkpoint(index).map(CheckpointRecord::of),
-            every_ms: request.intervals_s.get(&index).map(|seconds| seconds.saturating_mul(1000)),
+            checkpoint: output.checkpoint.as_ref().map(CheckpointRecord::of),
+            every_ms: output.every_s.map(|seconds| seconds.saturating_mul(1000)),
             ..OutputRecord::new(Scratch::directory(output.path.scratch()), path, uri, output.when)
         })
     };
-    request.directives.outputs.iter().enumerate().map(one).collect()
+    directives.outputs.iter().map(one).collect()
 }
 
 fn expand_problem(error: forebay_directive::ExpandError) -> Problem {
@@ -138,19 +138,19 @@ fn expand_problem(error: forebay_directive::ExpandError) -> Problem {
 pub fn new_record(
     key: JobKey,
     job: SlurmJob,
-    (script, read): (&str, Result<StagingRequest, Problem>),
+    (script, read): (&str, Result<Directives, Problem>),
     now: Millis,
     policy: &Policy,
 ) -> Record {
-    let (request, mut blocked) = match read {
-        Ok(request) => (request, None),
-        Err(problem) => (StagingRequest::default(), Some(problem)),
+    let (directives, mut blocked) = match read {
+        Ok(directives) => (directives, None),
+        Err(problem) => (Directives::default(), Some(problem)),
     };
-    let (directives, mut options) = (&request.directives, JobOptions::of(&request, &job, script));
+    let mut options = JobOptions::of(&directives, &job, script);
     options.burst_buffer &= policy.burst_buffer;
     let remedy = "it needs sbatch, and a site that has set up Slurm's burst buffer plugin for Forebay";
     let no_gate = || user_problem("W-GATE-BB", "gate=bb is not available, so the job was held instead", remedy);
-    let mut warnings = Vec::from_iter((request.burst_buffer && !options.burst_buffer).then(no_gate));
+    let mut warnings = Vec::from_iter((directives.options.burst_buffer && !options.burst_buffer).then(no_gate));
     let ok_parents = after_comment(&job).split(' ').map_while(|id| id.parse().ok()).collect::<BTreeSet<u32>>();
     let gate = match directives.options.gate {
         Gate::Auto if policy.lazy_by_default => Gate::Lazy,
@@ -158,8 +158,8 @@ pub fn new_record(
         gate => gate,
     };
     let with = substitutions(&job);
-    warnings.extend(super::checkpoints::shared_by_array(&request, &with));
-    let both = inputs(&request, &with, gate == Gate::Lazy).and_then(|i| Ok((i, outputs(&request, &with)?)));
+    warnings.extend(super::checkpoints::shared_by_array(&directives, &with));
+    let both = inputs(&directives, &with, gate == Gate::Lazy).and_then(|i| Ok((i, outputs(&directives, &with)?)));
     let (inputs, outputs) = both.unwrap_or_else(|problem| {
         blocked = Some(problem);
         (Vec::new(), Vec::new())

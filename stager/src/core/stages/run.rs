@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use forebay_control::node::PathReport;
 use forebay_directive::When;
-use forebay_wire::node::PathReport;
 
 use crate::core::effect::{NodeMark, Slot};
 use crate::core::reconciler::Reconciler;

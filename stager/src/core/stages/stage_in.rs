@@ -1,8 +1,8 @@
 //! Stage-in: the stages `Resolving`, `Admitted`, `Staging` and `Ready`.
 
+use forebay_control::stager::Problem;
 use forebay_directive::OnError;
 use forebay_types::FsId;
-use forebay_wire::stager::Problem;
 
 use crate::core::effect::Slot;
 use crate::core::ids::dataset_id;

@@ -4,8 +4,8 @@
 //! `$FOREBAY_OUT` holds nothing that no output names. That last check runs as one more output at the end of the list,
 //! so that it is retried, parked and reported like the others; it leaves the list once it finds nothing.
 
+use forebay_control::stager::Problem;
 use forebay_directive::{Conflict, Output, When};
-use forebay_wire::stager::Problem;
 
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputRecord, OutputState, Stage};

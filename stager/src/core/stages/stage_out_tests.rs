@@ -1,7 +1,7 @@
-use forebay_wire::stager::{JobPhase, JobStatus, WaitFor};
+use forebay_control::client::wait_code;
+use forebay_control::stager::{JobPhase, JobStatus, WaitFor};
 
 use super::*;
-use crate::client::wait_code;
 use crate::core::world::{AfterEffect, SCRIPT, World};
 use crate::core::{Action, Input, Record, SlurmState, Work, export_prefix};
 

@@ -1,7 +1,7 @@
 //! A user's decisions about results: `forebay job redirect`, `discard` and `keep`.
 
+use forebay_control::stager::{Amendment, Refusal};
 use forebay_directive::{Output, Uri};
-use forebay_wire::stager::{Amendment, Refusal};
 
 use crate::core::Core;
 use crate::core::effect::{Effect, Slot};
@@ -75,7 +75,7 @@ impl Core {
     /// Returns the bytes per second at which the known jobs' inputs were recalled, if any were.
     #[must_use]
     pub fn recall_rate(&self) -> Option<u64> {
-        use forebay_wire::stager::JobPhase::{Ready, Staging};
+        use forebay_control::stager::JobPhase::{Ready, Staging};
         let (mut bytes, mut elapsed_ms) = (0_u128, 0_u128);
         for record in self.records() {
             let recalled: u64 = record.inputs.iter().map(|input| input.recalled_bytes).sum();

@@ -1,4 +1,4 @@
-use forebay_wire::stager::{JobPhase, JobStatus};
+use forebay_control::stager::{JobPhase, JobStatus};
 
 use super::*;
 use crate::core::world::{AfterEffect, SCRIPT, World};

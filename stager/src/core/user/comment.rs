@@ -1,8 +1,9 @@
 //! The admin comment that users see in `squeue -O AdminComment`: one line of at most 200 characters.
 
 use chrono::{DateTime, Local};
+use forebay_control::stager::JobPhase;
+use forebay_control::text::short_size;
 use forebay_directive::mark::{COMMENT_SEPARATOR as SEPARATOR, split_comment};
-use forebay_wire::stager::JobPhase;
 use forebay_wire::tier::TaskState;
 
 use crate::core::effect::Slot;
@@ -17,28 +18,6 @@ use crate::core::user::status::totals;
 
 /// Maximum length of Forebay's part of the comment, in characters.
 pub const MAX_CHARS: usize = 200;
-
-/// Formats a byte count compactly, as in `1.2T`.
-#[must_use]
-pub fn short_size(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 5] = [("P", 1 << 50), ("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)];
-    match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
-        None => format!("{bytes}B"),
-        Some((name, unit)) if bytes / unit >= 10 => format!("{}{name}", bytes / unit),
-        Some((name, unit)) => format!("{}.{}{name}", bytes / unit, bytes % unit * 10 / unit),
-    }
-}
-
-/// Formats a duration in its largest fitting unit, rounded down, as in `29 days`.
-#[must_use]
-pub fn short_duration(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
 
 /// Formats a timestamp as local time of day, `HH:MM`.
 #[must_use]

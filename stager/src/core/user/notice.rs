@@ -3,17 +3,18 @@
 //! A notice has a topic, and the record keeps the last topic that each channel delivered. A notice is therefore sent
 //! once, unless the stager stops between sending it and recording that.
 
-use forebay_wire::stager::{JobPhase, Problem};
+use forebay_control::stager::{JobPhase, Problem};
+use forebay_control::text::short_duration;
+use forebay_program::console::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::core::effect::{JobRef, Slot};
 use crate::core::ids::Millis;
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
-use crate::core::printable;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Record};
-use crate::core::user::{comment, status};
+use crate::core::user::status;
 
 /// Problems that users cause on purpose, and so need no mail about.
 const DELIBERATE: [&str; 3] = ["E-STAGE-CANCELLED", "E-OUT-CANCELLED", "E-OUT-DISCARDED"];
@@ -135,7 +136,7 @@ pub(in crate::core) fn due(
             "The files stay in {} for {}. After fixing the cause, run: forebay job retry {id}\n\
              Other choices: forebay job redirect {id} URL, forebay job keep {id} --for 7d, forebay job discard {id}\n",
             status.view,
-            comment::short_duration(seconds)
+            short_duration(seconds)
         );
     }
     if let Some(array) = record.seen.array_job {

@@ -1,11 +1,11 @@
 //! A job's traffic by data path: sums the nodes' reports and formats them for the job report.
 
-use forebay_wire::node::PathReport;
-use forebay_wire::stager::JobPaths;
+use forebay_control::node::PathReport;
+use forebay_control::stager::JobPaths;
+use forebay_control::text::short_size;
+use forebay_program::console::printable;
 
 use crate::core::record::Record;
-use crate::core::user::comment::short_size;
-use crate::core::user::status::printable;
 
 /// Adds a report to a sum. If reports give different reasons why a path was unused, the first is kept.
 pub fn add_report(sum: &mut PathReport, report: &PathReport) {

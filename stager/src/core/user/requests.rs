@@ -1,6 +1,6 @@
 //! User requests: `forebay job retry` and `forebay job cancel`.
 
-use forebay_wire::stager::Refusal;
+use forebay_control::stager::Refusal;
 
 use crate::core::Core;
 use crate::core::datasets::UPSTREAM;

@@ -1,7 +1,8 @@
 //! Builds the job status and job report that users see from a record.
 
-pub use forebay_program::console::printable;
-use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
+use forebay_control::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
+use forebay_control::text::{short_size, snapshot_line};
+use forebay_program::console::printable;
 use forebay_wire::tier::{LeftOut, LeftOutReason, TaskState};
 
 use crate::core::effect::Slot;
@@ -11,10 +12,9 @@ use crate::core::policy::Policy;
 use crate::core::record::{OutputRecord, OutputState, Record, Stage};
 use crate::core::slurm::slurm_job::Ending;
 use crate::core::stages::plan::user_problem;
-use crate::core::user::comment::{self, short_size};
+use crate::core::user::comment;
 use crate::core::user::paths;
 use crate::fs::{StagingDirection, problem_of};
-use crate::snapshot_input::describe;
 
 /// The code of [`dangling_link`].
 pub(super) const LINK: &str = "W-OUT-LINK";
@@ -255,7 +255,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             short_size(input.bytes)
         ));
         lines.extend(input.problem.iter().map(|problem| format!("      SKIPPED {} {}", problem.code, problem.text)));
-        lines.extend(input.snapshot.iter().map(|snapshot| format!("      {}", describe(snapshot))));
+        lines.extend(input.snapshot.iter().map(|snapshot| format!("      {}", snapshot_line(snapshot))));
         lines.extend(input.left_out.iter().map(|entries| format!("      {entries}")));
     }
     if !status.inputs.is_empty() {
