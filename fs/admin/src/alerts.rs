@@ -83,8 +83,15 @@ impl Findings {
 #[must_use]
 pub fn evaluate(status: &Status) -> Vec<Alert> {
     let mut found = Findings::default();
-    storage::check(status, &mut found);
-    services::check(status, &mut found);
+    if let Some(cause) = status.upgrade_outage() {
+        // The other rules would only report its consequences, but a host that is down blocks the upgrade.
+        found.add(Severity::Critical, "upgrade-required", "cluster", cause, crate::upgrade::OUTAGE_REMEDY);
+        status.hosts.iter().for_each(|host| storage::host(host, &mut found));
+        services::mixed_versions(status, &mut found);
+    } else {
+        storage::check(status, &mut found);
+        services::check(status, &mut found);
+    }
     found.0.sort_by_key(|alert| Reverse(alert.severity));
     found.0
 }

@@ -137,12 +137,25 @@ fn each_fault_raises_its_own_alert() {
     let cause = only("mixed-versions", Warning, |s| s.hosts[2].version = Some("1.1.0".into()));
     assert!(cause.ends_with("1.0.0 on s1, s2; 1.1.0 on s3"), "{cause}");
     let levels = |s: &mut Status, levels: [u32; 3]| {
-        s.level = Some(1);
+        s.level = Some(4);
         s.hosts.iter_mut().zip(levels).for_each(|(host, level)| host.level = Some(level));
     };
-    let cause = only("mixed-versions", Warning, |s| levels(s, [2, 1, 2]));
-    assert!(cause.ends_with("level 2 on s2"), "{cause}");
-    only("upgrade-unfinished", Warning, |s| levels(s, [2, 2, 2]));
+    let cause = only("mixed-versions", Warning, |s| levels(s, [5, 4, 5]));
+    assert!(cause.ends_with("level 5 on s2"), "{cause}");
+    only("upgrade-unfinished", Warning, |s| levels(s, [5, 5, 5]));
+}
+
+#[test]
+fn a_cluster_that_does_not_serve_raises_one_critical_alert() {
+    let cause = only("upgrade-required", Health::Critical, |s| {
+        (s.level, s.redundancy) = (Some(3), Some(Redundancy::default()));
+        s.hosts.iter_mut().for_each(|host| host.level = Some(5));
+        s.stager.as_mut().unwrap().error = Some("no reply".into());
+    });
+    assert!(cause.contains("level 3") && cause.ends_with("'forebay cluster upgrade finish'"), "{cause}");
+    let mut status = Status { level: Some(1), ..healthy() };
+    status.hosts[1].up = false;
+    assert_eq!(evaluate(&status).iter().map(|alert| alert.code).collect::<Vec<_>>(), ["upgrade-required", "host-down"]);
 }
 
 #[test]

@@ -21,8 +21,8 @@ use std::path::Path;
 
 use anyhow::Context;
 use forebay_client::Cluster;
+use forebay_control::client::StagerClient;
 use forebay_site_config::Admin;
-use forebay_stager::client::StagerClient;
 use tokio::task::JoinSet;
 
 #[cfg(test)]

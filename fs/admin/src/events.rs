@@ -3,7 +3,6 @@
 use forebay_client::{ClientError, Cluster};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::{EventBody, EventCategory, EventQuery, EventSeverity, LoggedEvent};
-use forebay_wire::level::Level;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -118,8 +117,6 @@ impl Default for Filter {
 }
 
 /// Appends an event, and returns its sequence number. `text` must not contain a credential.
-///
-/// A cluster at level 1 has no event log. The event is then dropped, and its number is 0.
 pub async fn record(
     cluster: &Cluster,
     actor: &str,
@@ -138,9 +135,6 @@ pub(crate) async fn record_once(
     (category, severity): (Category, Severity),
     text: &str,
 ) -> Result<u64, ClientError> {
-    if cluster.current_level().await? < Level::TWO {
-        return Ok(0);
-    }
     let body =
         EventBody { category: category.into(), severity: severity.into(), actor: actor.into(), text: text.into() };
     match cluster.ask(&ClusterRequest::RecordEvent { id, body }).await? {
@@ -151,9 +145,6 @@ pub(crate) async fn record_once(
 
 /// Returns the events that `filter` selects, oldest first.
 pub async fn list(cluster: &Cluster, filter: &Filter) -> Result<Vec<Event>, ClientError> {
-    if cluster.current_level().await? < Level::TWO {
-        return Ok(Vec::new());
-    }
     let mut query = EventQuery {
         after: filter.after.unwrap_or(0),
         before: None,

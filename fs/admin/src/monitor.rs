@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use forebay_client::Cluster;
-use forebay_stager::client::StagerClient;
+use forebay_control::client::StagerClient;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
@@ -152,7 +152,7 @@ async fn sample(
         status.webhook_error = own.webhook_failure.as_ref().and_then(|failure| failure.borrow().clone());
         let active = alerts::evaluate(&status);
         status.health = alerts::health(&active);
-        let due = saved.alerts.update(&active, status.error.is_none());
+        let due = saved.alerts.update(&active, status.is_complete());
         let mut has_changed = !due.is_empty();
         for event in due {
             tracing::info!("{:?}", event.text);

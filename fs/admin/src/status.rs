@@ -69,6 +69,17 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns why the cluster serves nothing, if its level is too low. The hosts then report only their versions.
+    #[must_use]
+    pub fn upgrade_outage(&self) -> Option<String> {
+        self.level.and_then(crate::upgrade::outage)
+    }
+
+    /// Whether the cluster has reported its state, and its hosts and filesystems could be asked for theirs.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.error.is_none() && self.upgrade_outage().is_none()
+    }
+
     /// Returns the counters of the hosts that responded, for [`crate::rates::between`].
     #[must_use]
     pub fn counters(&self) -> Vec<HostStats> {

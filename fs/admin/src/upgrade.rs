@@ -1,4 +1,4 @@
-//! The progress of a rolling upgrade, and whether a host may be stopped for it.
+//! The progress of an upgrade, and whether a host may be stopped for it.
 
 mod stop;
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_client::{ClientError, Cluster};
-use forebay_net::{NetError, call_cluster};
+use forebay_net::call_cluster;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::level::{HostLevel, Level, LevelStatus};
 use forebay_wire::map::{ClusterMap, HostEntry, HostState};
@@ -16,6 +16,8 @@ use serde::Serialize;
 
 pub use self::stop::reasons_not_to_stop;
 
+/// What to do about an [`outage`].
+pub const OUTAGE_REMEDY: &str = "'forebay cluster upgrade status' shows the next step";
 /// Timeout for the replies of one host.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -118,17 +120,24 @@ async fn host_version(cluster: &Cluster, entry: &HostEntry, timeout: Duration) -
     host
 }
 
-/// Asks one host for its levels. All those of release 0.1.0 are 1.
+/// Asks one host for its levels.
 pub async fn host_level(cluster: &Cluster, address: &str, timeout: Duration) -> Result<HostLevel, ClientError> {
-    match call_cluster(&cluster.peer(address), &ClusterRequest::HostLevel, timeout).await {
-        Ok(ClusterReply::HostLevel(levels)) => Ok(levels),
-        Ok(ClusterReply::Error(error)) => Err(error.into()),
-        Ok(_) => Err(ClientError::UnexpectedReply { what: "HostLevel" }),
-        Err(NetError::Unsupported { .. }) => {
-            Ok(HostLevel { supported: Level::ONE, store: Level::ONE, cluster: Level::ONE })
-        }
-        Err(error) => Err(error.into()),
+    match call_cluster(&cluster.peer(address), &ClusterRequest::HostLevel, timeout).await? {
+        ClusterReply::HostLevel(levels) => Ok(levels),
+        ClusterReply::Error(error) => Err(error.into()),
+        _ => Err(ClientError::UnexpectedReply { what: "HostLevel" }),
     }
+}
+
+/// Returns why a cluster at this level serves nothing, or `None` if it serves.
+#[must_use]
+pub fn outage(level: u32) -> Option<String> {
+    (level < Level::SERVING.0).then(|| {
+        format!(
+            "the cluster is at level {level}, so hosts of this release serve nothing until 'forebay cluster upgrade \
+             finish'"
+        )
+    })
 }
 
 fn judge(report: &ClusterStatus, status: &LevelStatus, hosts: Vec<HostVersion>) -> Upgrade {
@@ -143,12 +152,27 @@ fn judge(report: &ClusterStatus, status: &LevelStatus, hosts: Vec<HostVersion>) 
             None => unknown_sessions += 1,
         }
     }
-    let finished = status.level >= Level::NEWEST;
+    let (finished, is_serving) = (status.level >= Level::NEWEST, status.level >= Level::SERVING);
     let silent = hosts.iter().find(|host| host.level.is_none());
     let older = hosts.iter().find(|host| host.level.is_some_and(|level| level < Level::NEWEST.0));
     let next_step = match (silent, older) {
         _ if finished && older_sessions.is_empty() => "none: the upgrade is finished".into(),
         _ if finished => "the upgrade is finished; upgrade the older clients when their nodes are idle".into(),
+        // A rolling upgrade would not keep the cluster in service: each restarted host would refuse its clients.
+        (_, Some(HostVersion { name, .. })) if !is_serving => format!(
+            "a rolling upgrade needs cluster level {}: finish the last upgrade with the hosts' previous release, or \
+             stop the cluster and start host {name} and all others with the new release",
+            Level::SERVING
+        ),
+        (Some(HostVersion { name, .. }), _) if !is_serving => format!(
+            "start host {name} with the new release; if it is lost, run 'forebay cluster host drain {name}', then \
+             'forebay cluster host remove {name} --force'. The cluster serves nothing until the upgrade is finished"
+        ),
+        (None, None) if !is_serving => {
+            "run 'forebay cluster upgrade finish'; until then the cluster serves nothing, and after that no host can \
+             be rolled back"
+                .into()
+        }
         (Some(HostVersion { name, .. }), _) => format!("start host {name}, or remove it: its version is unknown"),
         (None, Some(HostVersion { name, .. })) => {
             format!("run 'forebay cluster host ok-to-stop {name}', then restart host {name} with the new release")

@@ -1,5 +1,6 @@
 use forebay_types::{Geometry, HostId, SessionId, ShardId, Uuid};
 use forebay_wire::cluster::{Formation, FormingHost, RebuildStatus, ReplicaStatus};
+use forebay_wire::compat::OLDEST_VERSION;
 
 use super::*;
 
@@ -100,18 +101,25 @@ fn the_next_step_follows_the_hosts_and_sessions() {
     report.sessions = (1..=3).map(|id| (SessionId(id), format!("n{id}"), "scratch".into(), 0)).collect();
     let state = |level, hosts: [Option<u32>; 2]| {
         let host = |(n, level)| HostVersion { name: format!("h{n}"), level, ..HostVersion::default() };
-        let status = LevelStatus { level, sessions: vec![(SessionId(1), 18), (SessionId(2), forebay_wire::VERSION)] };
+        let status = LevelStatus {
+            level,
+            sessions: vec![(SessionId(1), OLDEST_VERSION), (SessionId(2), forebay_wire::VERSION)],
+        };
         judge(&report, &status, (1..).zip(hosts).map(host).collect())
     };
-    for (hosts, can_finish, step) in [
-        ([Some(4), Some(2)], false, "ok-to-stop h2"),
-        ([None, Some(4)], false, "start host h1"),
-        ([Some(4), Some(4)], true, "upgrade finish"),
+    let (old, new) = (Some(Level::SERVING.0), Some(Level::NEWEST.0));
+    for (level, hosts, can_finish, step) in [
+        (Level::SERVING, [new, old], false, "ok-to-stop h2"),
+        (Level::SERVING, [None, new], false, "start host h1"),
+        (Level::SERVING, [new, new], true, "upgrade finish'; after that"),
+        (Level(3), [new, old], false, "stop the cluster and start host h2"),
+        (Level(2), [None, new], false, "host drain h1', then 'forebay cluster host remove h1 --force"),
+        (Level::ONE, [new, new], true, "upgrade finish'; until then the cluster serves nothing"),
     ] {
-        let found = state(Level::ONE, hosts);
+        let found = state(level, hosts);
         assert!(found.can_finish == can_finish && found.next_step.contains(step), "{found:?}");
     }
-    let finished = state(Level::FOUR, [Some(4), Some(4)]);
+    let finished = state(Level::NEWEST, [new, new]);
     assert!(finished.finished && !finished.can_finish && finished.next_step.contains("older clients"));
     let older: Vec<_> = finished.older_sessions.iter().map(|session| session.client.as_str()).collect();
     assert_eq!((older, finished.unknown_sessions), (vec!["n1"], 1));

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use forebay_admin::api::{Daemon, Directory, Role, Target, Token, TokenOrganization, Tokens};
 use forebay_admin::operations::Connection;
-use forebay_site_config::{Additions, Admin, SiteConfig};
+use forebay_site_config::{Admin, SiteConfig};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -86,8 +86,8 @@ fn settings(connection: &Connection) -> anyhow::Result<Admin> {
 }
 
 fn load_directory(connection: &Connection) -> anyhow::Result<Option<Directory>> {
-    let additions = Additions::load(connection.flags.site.clone().unwrap_or_else(SiteConfig::default_path))?;
-    Ok((!additions.ldap.url.is_empty()).then_some(Directory { settings: additions.ldap, roles: additions.ldap_role }))
+    let site = SiteConfig::load(connection.flags.site.clone().unwrap_or_else(SiteConfig::default_path))?;
+    Ok((!site.ldap.url.is_empty()).then_some(Directory { settings: site.ldap, roles: site.ldap_role }))
 }
 
 async fn check_user(connection: &Connection, name: &str, output: &Output) -> anyhow::Result<()> {

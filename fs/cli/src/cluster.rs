@@ -43,7 +43,7 @@ pub enum Command {
     /// Show, add, drain or remove drives.
     #[command(subcommand)]
     Drive(drive::Command),
-    /// Show or finish a rolling upgrade.
+    /// Show or finish an upgrade.
     #[command(subcommand)]
     Upgrade(crate::cluster::upgrade::Command),
     Set(forebay_admin::operations::cluster::settings::Configure),

@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::dataset::{DatasetOperation, Evict, List, Pin, Prefetch, Unpin, state};
-use forebay_stager::core::printable;
-use forebay_wire::dataset::{DatasetReply, DatasetStatus};
-use forebay_wire::stager::StagerReply;
+use forebay_control::dataset::{DatasetReply, DatasetStatus};
+use forebay_control::stager::StagerReply;
+use forebay_program::console::printable;
 
 use crate::output::{Output, bytes, table};
 
@@ -35,7 +35,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
             Ok(code)
         }
         Err(refusal) => {
-            let printed = forebay_stager::client::print(&StagerReply::Refused(refusal), None);
+            let printed = forebay_control::client::print(&StagerReply::Refused(refusal), None);
             forebay_program::message!("forebay: {}", printed.text.trim_end());
             if output.is_json() {
                 output.print_json(&printed.json);

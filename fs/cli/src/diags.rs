@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Context;
 use forebay_admin::operations::Connection;
 use forebay_admin::{diags, events, status};
-use forebay_stager::client::StagerClient;
 use serde_json::json;
 
 use crate::output::Output;
@@ -29,7 +28,8 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     // The error about an invalid file may quote a line of it, so it stays out of the bundle.
     let site = site.as_ref().map_err(|_| "site.toml is unreadable or invalid");
     let site = site.and_then(|site| site.as_ref().ok_or("there is no site.toml"));
-    let (stager, filter) = (site.ok().map(StagerClient::of), events::Filter { limit: EVENTS, ..Default::default() });
+    let (stager, filter) =
+        (site.ok().map(|site| site.stager_client()), events::Filter { limit: EVENTS, ..Default::default() });
     let events = tokio::time::timeout(EVENTS_TIMEOUT, events::list(&cluster, &filter));
     let (status, events, logs) =
         tokio::join!(status::collect(&cluster, stager.as_ref()), events, diags::logs::collect());

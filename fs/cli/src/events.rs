@@ -35,7 +35,6 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let Arguments { category, since, severity, limit } = arguments;
     let filter = Filter { categories: category, severity, since_s: since, after: None, limit: limit as usize };
     let cluster = connection.cluster()?;
-    cluster.require_level(forebay_wire::level::Level::TWO, "the event log").await?;
     let events = events::list(&cluster, &filter).await?;
     output.print(&serde_json::to_value(&events)?, || text(&events));
     Ok(())

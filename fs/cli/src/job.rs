@@ -8,9 +8,9 @@ use forebay_admin::operations::Connection;
 use forebay_admin::operations::job::{Cancel, Discard, JobOperation, Keep, Redirect, Report, Retry, Status};
 use forebay_admin::operations::tier::credentials;
 use forebay_admin::operations::{invalid, values};
-use forebay_stager::client::{ClientError, JobId, Printed, StagerClient, print};
+use forebay_control::client::{ClientError, JobId, Printed, StagerClient, print};
+use forebay_control::stager::{OutRequest, StagerReply, StagerRequest, WaitFor};
 use forebay_wire::access::UserKeys;
-use forebay_wire::stager::{OutRequest, StagerReply, StagerRequest, WaitFor};
 use forebay_wire::store::{Secret, StoreAuth};
 
 use crate::output::Output;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use forebay_admin::operations::Connection;
+use forebay_control::node::{DEFAULT_SOCKET, NodeReply, NodeRequest, NodeStatus};
 use forebay_mount::node::{force_unmount, node_call};
-use forebay_wire::node::{DEFAULT_SOCKET, NodeReply, NodeRequest, NodeStatus};
 use serde_json::json;
 
 use crate::output::{Output, bytes};

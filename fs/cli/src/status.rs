@@ -35,19 +35,20 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         status.map.tiers.iter().filter_map(|tier| connection.open_tier_warning(&tier.url)).collect();
     let mut value = as_json(&status);
     value["warnings"] = json!(warnings);
-    let (judged, level, hosts, capacities) = tokio::join!(
+    let (judged, hosts, capacities) = tokio::join!(
         storage_status(&cluster, &status, DETAIL_TIMEOUT),
-        tokio::time::timeout(DETAIL_TIMEOUT, cluster.current_level()),
         upgrade::host_versions(&cluster, &status.map, DETAIL_TIMEOUT),
         capacities(&cluster, &status.map)
     );
+    if let Some(cause) = judged.upgrade_outage() {
+        anyhow::bail!("{cause}; {}", upgrade::OUTAGE_REMEDY);
+    }
     value["health"] = json!(judged.health);
     value["racks"] = json!(judged.racks);
     value["background"] = json!(judged.background);
     value["weakest_geometry"] = json!(judged.redundancy.as_ref().and_then(|state| state.weakest_geometry.as_ref()));
     value["redundancy"]["unreadable_groups"] = json!(judged.redundancy.as_ref().map(|state| state.unreadable_groups));
-    let level = level.ok().and_then(Result::ok);
-    value["level"] = json!(level.map(|level| level.0));
+    value["level"] = json!(judged.level);
     for (at, host) in hosts.iter().enumerate() {
         value["hosts"][at]["version"] = json!(host.version);
         value["hosts"][at]["protocol"] = json!(host.protocol);
@@ -59,7 +60,9 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         value["filesystems"][at]["capacity_bytes"] = json!(capacity_bytes);
         value["filesystems"][at]["hot_bytes"] = json!(hot_bytes);
     }
-    output.print(&value, || as_text(&status, &judged, &warnings, versions(level, &hosts), &capacities, verbose));
+    output.print(&value, || {
+        as_text(&status, &judged, &warnings, versions(judged.level.map(Level), &hosts), &capacities, verbose)
+    });
     Ok(())
 }
 

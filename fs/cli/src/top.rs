@@ -10,7 +10,7 @@ use forebay_admin::operations::Connection;
 use forebay_admin::rates::{self, HostRates, Latency};
 use forebay_client::Cluster;
 use forebay_net::call_cluster;
-use forebay_stager::core::printable;
+use forebay_program::console::printable;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::stats::HostStats;
 use serde_json::{Value, json};

@@ -2,9 +2,10 @@
 
 use clap::{Args, Subcommand};
 use forebay_admin::operations::Connection;
-use forebay_stager::core::{printable, short_duration};
-use forebay_wire::stager::{StagerReply, StagerRequest};
-use forebay_wire::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
+use forebay_control::stager::{StagerReply, StagerRequest};
+use forebay_control::text::short_duration;
+use forebay_control::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
+use forebay_program::console::printable;
 
 use crate::output::{Output, bytes, table};
 
@@ -149,7 +150,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
     let workspaces = match connection.stager()?.call(StagerRequest::Workspace(request(command)))? {
         StagerReply::Workspaces(workspaces) => workspaces,
         other => {
-            let printed = forebay_stager::client::print(&other, None);
+            let printed = forebay_control::client::print(&other, None);
             forebay_program::message!("forebay: {}", printed.text.trim_end());
             if output.is_json() {
                 output.print_json(&printed.json);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_cluster::{SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
-use forebay_stager::core::short_size;
+use forebay_control::text::short_size;
 use forebay_wire::report::StagerHealth;
 use forebay_wire::stats;
 
@@ -92,7 +92,8 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
         }
     }
     clocks(status, found);
-    versions(status, found);
+    mixed_versions(status, found);
+    unfinished_upgrade(status, found);
     access(status, found);
 }
 
@@ -212,7 +213,7 @@ fn clocks(status: &Status, found: &mut Findings) {
     }
 }
 
-fn versions(status: &Status, found: &mut Findings) {
+pub(super) fn mixed_versions(status: &Status, found: &mut Findings) {
     let hosts = status.hosts.iter().map(|host| (&host.version, host.name.as_str()));
     let mut users: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (version, name) in hosts.chain(status.stager.iter().map(|stager| (&stager.version, "the stager"))) {
@@ -233,6 +234,9 @@ fn versions(status: &Status, found: &mut Findings) {
             format!("different builds are running: no support for cluster level {newest} on {}", some_of(&names));
         found.add(Warning, "mixed-versions", "cluster", cause, remedy);
     }
+}
+
+fn unfinished_upgrade(status: &Status, found: &mut Findings) {
     if let Some(level) = status.level
         && !status.hosts.is_empty()
         && status.hosts.iter().all(|host| host.level.is_some_and(|supported| supported > level))

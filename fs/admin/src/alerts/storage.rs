@@ -1,6 +1,6 @@
 //! The rules about hosts, drives, redundancy and space.
 
-use forebay_stager::core::{short_duration, short_size};
+use forebay_control::text::{short_duration, short_size};
 use forebay_wire::map::DriveClass;
 use forebay_wire::report::{HostReport, MetadataDisk};
 use forebay_wire::scrub::DamageKind;
@@ -86,7 +86,7 @@ fn filesystem(Filesystem { name, usage, .. }: &Filesystem, found: &mut Findings)
     found.add(severity, code, name, cause, remedy);
 }
 
-fn host(host: &Host, found: &mut Findings) {
+pub(super) fn host(host: &Host, found: &mut Findings) {
     let name = &host.name;
     if host.address == forebay_wire::map::HostEntry::LOST_ADDRESS {
         let remedy =
@@ -277,10 +277,6 @@ fn background(work: &Background, found: &mut Findings) {
     for host in &rewrite.stalled_hosts {
         let cause = format!("host {host} has been unable to rewrite stripes for ten minutes");
         found.add(Warning, "rewrite-stalled", host, cause, "fix the cause that its log gives; it resumes by itself");
-    }
-    if rewrite.held_bytes > 0 {
-        let cause = format!("{} in snapshots cannot be rewritten under older clients", short_size(rewrite.held_bytes));
-        found.add(Info, "rewrite-held", "cluster", cause, "upgrade those that 'forebay cluster upgrade status' lists");
     }
 }
 

@@ -1,4 +1,4 @@
-use forebay_wire::stager::Refusal;
+use forebay_control::stager::Refusal;
 use serde_json::json;
 
 use super::*;

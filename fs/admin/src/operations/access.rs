@@ -14,10 +14,8 @@ use forebay_net::call_cluster;
 use forebay_types::{Epoch, Errno};
 use forebay_wire::access::{AccessChange, AccessPolicy, Denial};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 use forebay_wire::map::HostEntry;
 
-use crate::operations::Connection;
 use crate::replies::access::Applied;
 
 /// How long a host has to confirm a change.
@@ -25,13 +23,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between attempts. A change of the mode closes the connection that asks.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
-
-/// Connects to a cluster whose level has credentials.
-pub async fn connect(connection: &Connection) -> anyhow::Result<Cluster> {
-    let cluster = connection.cluster()?;
-    cluster.require_level(Level::THREE, "access control").await?;
-    Ok(cluster)
-}
 
 /// Fails if the caller has a credential. The hosts would refuse it too, but less clearly.
 pub fn need_cluster_key(cluster: &Cluster, what: &str) -> Result<(), ClientError> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use forebay_client::{ClientOptions, Cluster, Filesystem};
+use forebay_control::client::StagerClient;
+use forebay_control::stager::{DEFAULT_SOCKET, StagerReply, StagerRequest};
 use forebay_net::{ClusterKey, KeyError, Role};
 use forebay_site_config::SiteConfig;
-use forebay_stager::client::StagerClient;
-use forebay_wire::stager::{DEFAULT_SOCKET, StagerReply, StagerRequest};
 
 use super::{Frontend, Operation, Sessions, UsageError, values};
 use crate::events::{self, Category, Severity};
@@ -92,7 +92,7 @@ impl Connection {
 
     /// Returns a client of the stager, which needs no cluster key.
     pub fn stager(&self) -> anyhow::Result<StagerClient> {
-        Ok(self.site()?.map_or_else(|| StagerClient::new(DEFAULT_SOCKET), |site| StagerClient::of(&site)))
+        Ok(self.site()?.map_or_else(|| StagerClient::new(DEFAULT_SOCKET), |site| site.stager_client()))
     }
 
     /// Asks the stager about the filesystem `fs` on behalf of a caller who has no cluster key. Returns `None` if the

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use forebay_stager::client::StagerClient;
-use forebay_stager::core::printable;
-use forebay_wire::dataset::{DatasetReply, DatasetRequest, DatasetState, DatasetStatus};
-use forebay_wire::stager::{Refusal, StagerReply, StagerRequest};
+use forebay_control::client::StagerClient;
+use forebay_control::dataset::{DatasetReply, DatasetRequest, DatasetState, DatasetStatus};
+use forebay_control::stager::{Refusal, StagerReply, StagerRequest};
+use forebay_program::console::printable;
 use indicatif::ProgressBar;
 
 use crate::operations::{Connection, Operation, Refused, values};

@@ -1,7 +1,7 @@
 //! The errors that operations raise themselves.
 
 use forebay_client::ClientError;
-use forebay_wire::stager::Refusal;
+use forebay_control::stager::Refusal;
 use forebay_wire::tier::TierError;
 
 /// Returns an error with the exit code of invalid usage.

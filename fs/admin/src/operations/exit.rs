@@ -66,7 +66,7 @@ pub fn of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
             _ => 1,
         });
     }
-    if let Some(error) = cause.downcast_ref::<forebay_stager::client::ClientError>() {
+    if let Some(error) = cause.downcast_ref::<forebay_control::client::ClientError>() {
         return Some(error.exit_code());
     }
     if let Some(Refused(refusal)) = cause.downcast_ref() {

@@ -1,8 +1,8 @@
 //! Inspects and controls the staging of jobs, through the stager.
 
 use clap::Args;
-use forebay_stager::client::{ClientError, JobId, StagerClient};
-use forebay_wire::stager::{Amendment, Refusal, StagerReply, StagerRequest};
+use forebay_control::client::{ClientError, JobId, StagerClient};
+use forebay_control::stager::{Amendment, Refusal, StagerReply, StagerRequest};
 
 use crate::operations::{Connection, Operation, Refused, values};
 use crate::replies::jobs as replies;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use forebay_control::node::NodeStatus;
 use forebay_object::{PutMode, Tier};
 use forebay_types::ByteRange;
-use forebay_wire::node::NodeStatus;
 use futures::TryStreamExt;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};

@@ -13,7 +13,6 @@ use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_cluster::recovery::PARTIAL_RESTORE_XATTR;
 use forebay_types::{Cred, Errno, FsId, InodeId};
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::level::Level;
 use forebay_wire::snapshot::{DIRECTORY, SnapshotEntry, SnapshotState};
 use tokio::time::sleep;
 
@@ -195,7 +194,6 @@ impl Operation for Restore {
 /// Connects to the cluster and looks up a filesystem, without opening a session.
 async fn connect(connection: &Connection, fs: &str) -> anyhow::Result<(Cluster, FsId)> {
     let cluster = connection.cluster()?;
-    cluster.require_level(Level::TWO, "a snapshot").await?;
     let map = cluster.current_map().await?;
     match map.filesystems.iter().find(|entry| entry.given_name() == fs) {
         Some(entry) => Ok((cluster, entry.id)),

@@ -13,10 +13,10 @@ pub(crate) mod users;
 
 use clap::Args;
 use forebay_client::Filesystem;
+use forebay_control::stager::{StagerReply, StagerRequest, TierStatus};
 use forebay_types::TierId;
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::map::{ClusterMap, TierEntry};
-use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
 
 pub use self::flags::StoreFlags;
 use crate::operations::{Connection, Operation, UsageError};

@@ -1,7 +1,7 @@
 //! The alternatives among the stager's replies about jobs.
 
+use forebay_control::stager::{JobReport, JobStatus};
 use forebay_wire::activity::JobIo;
-use forebay_wire::stager::{JobReport, JobStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 

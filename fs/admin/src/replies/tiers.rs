@@ -81,8 +81,8 @@ pub struct TierUsage {
     pub files: u64,
     /// Its bytes.
     pub bytes: u64,
-    /// The bytes that nothing references in evicted objects that are still needed; null below cluster level 4.
-    pub dead_bytes: Option<u64>,
+    /// The bytes that nothing references in evicted objects that are still needed.
+    pub dead_bytes: u64,
     /// The key of one of the objects.
     pub example_key: Option<String>,
 }

@@ -48,8 +48,6 @@ pub struct Rewrite {
     pub placement_bytes: u64,
     /// Bytes that are on their way to or from the warm drives.
     pub class_bytes: u64,
-    /// The part that is in snapshots, and waits until no client of release 0.3.0 or earlier has a session.
-    pub held_bytes: u64,
     /// The hosts whose rewrites have only failed for ten minutes.
     pub stalled_hosts: Vec<String>,
 }
@@ -93,7 +91,6 @@ impl Background {
             code_bytes,
             placement_bytes,
             class_bytes,
-            held_bytes: sum(stats::REWRITE_HELD_BYTES),
             stalled_hosts: stalled.map(|host| host.name.clone()).collect(),
         });
         self.compaction =

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
-use forebay_stager::client::StagerClient;
+use forebay_control::client::StagerClient;
 use forebay_types::FsId;
 use futures::future::{OptionFuture, join_all};
 use tokio::task::JoinHandle;
@@ -58,7 +58,7 @@ impl Collector {
         if let Some(capacity) = &mut status.capacity {
             capacity.trend = self.history.record(Instant::now(), capacity);
         }
-        if status.error.is_none() {
+        if status.is_complete() {
             self.refresh_details(&status).await;
         }
         if let Some((_, details)) = &self.details {

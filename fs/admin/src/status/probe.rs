@@ -51,10 +51,13 @@ async fn report(cluster: &Cluster) -> Result<ClusterStatus, ClientError> {
     }
 }
 
-/// What the report shows. It has no racks if the cluster group does not reply again within `limit`.
+/// What the report shows. It has no level and no racks if the cluster group does not reply again within `limit`.
 async fn with_details(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Status {
     let mut status = Status::of_cluster(report);
-    if let Ok(details) = within(limit, cluster.details()).await {
+    status.level = within(limit, cluster.current_level()).await.ok().map(|level| level.0);
+    if status.is_complete()
+        && let Ok(details) = within(limit, cluster.details()).await
+    {
         status.add_details(report, &details);
     }
     status
@@ -74,15 +77,12 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
             Status { error: Some(ClusterFailure { reason: error.to_string(), rejected }), ..known }
         }
     };
-    if status.error.is_none() {
-        status.level = within(HOST_TIMEOUT, cluster.current_level()).await.ok().map(|level| level.0);
-    }
     status.time_ms = now_ms();
-    let is_stale = status.error.is_some();
+    let (is_stale, is_serving) = (status.error.is_some(), status.upgrade_outage().is_none());
     let mut calls = Vec::new();
     for host in status.hosts.iter_mut().filter(|host| host.up || is_stale) {
         calls.push(async move {
-            host.error = ask_host(cluster, host).await.err().map(|error| error.to_string());
+            host.error = ask_host(cluster, host, is_serving).await.err().map(|error| error.to_string());
             if is_stale {
                 host.up = host.error.is_none();
             }
@@ -101,27 +101,26 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
 /// A snapshot of the cluster group's report, and of what its hosts report within `limit`, such as a panic or a full disk.
 pub async fn storage_status(cluster: &Cluster, report: &ClusterStatus, limit: Duration) -> Status {
     let mut status = with_details(cluster, report, limit).await;
-    let mut calls = Vec::new();
+    let (is_serving, mut calls) = (status.upgrade_outage().is_none(), Vec::new());
     for host in status.hosts.iter_mut().filter(|host| host.up) {
         calls.push(async move {
-            host.error = within(limit, ask_host(cluster, host)).await.err().map(|error| error.to_string());
+            host.error = within(limit, ask_host(cluster, host, is_serving)).await.err().map(|error| error.to_string());
         });
     }
     join_all(calls).await;
     status.judged()
 }
 
-/// Requests a host's own report. Returns `None` if its release has none.
-pub async fn host_report(cluster: &Cluster, address: &str) -> Result<Option<HostReport>, ClientError> {
-    match call_cluster(&cluster.peer(address), &ClusterRequest::HostReport, HOST_TIMEOUT).await {
-        Ok(ClusterReply::HostReport(report)) => Ok(Some(*report)),
-        Ok(_) => Err(ClientError::UnexpectedReply { what: "HostReport" }),
-        Err(NetError::Unsupported { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
+/// Requests a host's own report.
+pub async fn host_report(cluster: &Cluster, address: &str) -> Result<HostReport, ClientError> {
+    match call_cluster(&cluster.peer(address), &ClusterRequest::HostReport, HOST_TIMEOUT).await? {
+        ClusterReply::HostReport(report) => Ok(*report),
+        ClusterReply::Error(error) => Err(error.into()),
+        _ => Err(ClientError::UnexpectedReply { what: "HostReport" }),
     }
 }
 
-async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError> {
+async fn ask_host(cluster: &Cluster, host: &mut Host, is_serving: bool) -> Result<(), ClientError> {
     let peer = cluster.peer(&host.address);
     // The first request opens the connection, so that the second one measures only a round trip.
     let ClusterReply::Identity(identity) = call_cluster(&peer, &ClusterRequest::Identify, HOST_TIMEOUT).await? else {
@@ -132,6 +131,9 @@ async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError>
         return Ok(());
     }
     host.level = Some(crate::upgrade::host_level(cluster, &host.address, HOST_TIMEOUT).await?.supported.0);
+    if !is_serving {
+        return Ok(());
+    }
     let (sent, sent_ms) = (Instant::now(), now_ms());
     let ClusterReply::HostStats(counters) = call_cluster(&peer, &ClusterRequest::HostStats, HOST_TIMEOUT).await? else {
         return Err(ClientError::UnexpectedReply { what: "HostStats" });
@@ -139,16 +141,16 @@ async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError>
     host.clock_offset_ms = clock_offset_ms(counters.get(stats::WALL_CLOCK_MS), sent_ms, sent.elapsed());
     host.uptime_s = Some(counters.get(stats::UPTIME_MS) / 1000);
     host.counters = Some(counters);
-    host.report = host_report(cluster, &host.address).await?;
+    host.report = Some(host_report(cluster, &host.address).await?);
     let disk = host.report.as_ref().map(|report| &report.metadata_disk).filter(|disk| disk.total_bytes > 0);
     (host.metadata_disk_bytes, host.metadata_free_bytes) = disk.map(|disk| (disk.total_bytes, disk.free_bytes)).unzip();
     Ok(())
 }
 
-/// Compares a host's clock with ours in the middle of the round trip. An older release reports no clock.
+/// Compares a host's clock with ours in the middle of the round trip.
 fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i64> {
     let ours_ms = sent_ms + round_trip.as_millis() as u64 / 2;
-    (host_ms > 0 && round_trip <= CLOCK_ROUND_TRIP).then(|| (host_ms as i64).saturating_sub(ours_ms as i64))
+    (round_trip <= CLOCK_ROUND_TRIP).then(|| (host_ms as i64).saturating_sub(ours_ms as i64))
 }
 
 /// Measures a filesystem's usage in a session of its own. Also returns the error of its tiering policy's last pass,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use forebay_stager::client::StagerClient;
-use forebay_wire::node::FaultClass;
+use forebay_control::client::StagerClient;
+use forebay_control::node::FaultClass;
+use forebay_control::stager::{JobPhase, JobStatus, Problem, StagerReply, StagerRequest};
 use forebay_wire::report::StagerHealth;
-use forebay_wire::stager::{JobPhase, JobStatus, Problem, StagerReply, StagerRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 

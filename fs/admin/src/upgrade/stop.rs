@@ -1,4 +1,4 @@
-//! Decides whether the cluster can do without some hosts. It uses only requests that release 0.1.0 has.
+//! Decides whether the cluster can do without some hosts.
 //!
 //! A follower under load is always a little behind. It counts as caught up if, a moment later, it has applied all that
 //! its leader had applied at first.
@@ -11,6 +11,7 @@ use forebay_cluster::placement::geometry_for;
 use forebay_net::call_cluster;
 use forebay_types::HostId;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, HostState};
 use futures::future::join_all;
 
@@ -24,6 +25,7 @@ const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
 
 /// Returns why `hosts` must not be stopped now; empty if they may be.
 pub async fn reasons_not_to_stop(cluster: &Cluster, hosts: &BTreeSet<HostId>) -> Result<Vec<String>, ClientError> {
+    cluster.require_level(Level::SERVING, "stopping a host without an outage").await?;
     let before = report(cluster).await?;
     // Before the pause, so that the second report has what a finished check of a drive has found.
     let status = collect_hosts(cluster).await;

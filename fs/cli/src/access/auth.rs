@@ -36,7 +36,7 @@ fn describe(mode: AuthMode) -> (Value, &'static str) {
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
-    let cluster = access::connect(connection).await?;
+    let cluster = connection.cluster()?;
     connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
     let mode = match command {
         Command::Status => return status(&cluster, output).await,

@@ -11,7 +11,6 @@ use forebay_admin::operations::cluster::key::{Status, check_promotion, check_ret
 use forebay_admin::replies::cluster::Keys;
 use forebay_net::KeyFile;
 use forebay_program::message;
-use forebay_wire::level::Level;
 use serde_json::json;
 
 use crate::output::{Output, join_lines, table};
@@ -47,11 +46,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             output.show(connection.perform(&status).await?, as_text);
             return Ok(());
         }
-        Command::Add => {
-            // Release 0.1.0 does not start with two keys in its file, so a rollback would fail.
-            cluster.require_level(Level::TWO, "rotating the cluster key").await?;
-            ("added", file.add()?)
-        }
+        Command::Add => ("added", file.add()?),
         Command::Promote { fingerprint, force } => {
             file.promote(&fingerprint)?;
             if !force {
@@ -79,9 +74,6 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 
 /// No host can know of a credential file that no program has used since the new key was added.
 async fn warn_of_idle_credentials(connection: &Connection) -> anyhow::Result<()> {
-    if connection.cluster()?.current_level().await? < Level::THREE {
-        return Ok(());
-    }
     let credentials = connection.perform(&List { all: false }).await?;
     let names: Vec<&str> = credentials.iter().map(|credential| credential.name.as_str()).collect();
     if !names.is_empty() {

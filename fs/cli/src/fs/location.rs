@@ -65,11 +65,7 @@ fn locate(root: &Path) -> anyhow::Result<Location> {
     while let Some((path, is_directory)) = todo.pop() {
         let on_drives = count(&path, "system.forebay.hot_bytes")?;
         if !is_directory {
-            // A client of an earlier release does not support this attribute.
-            let warm_bytes = count(&path, "system.forebay.warm_bytes").or_else(|error| match error.downcast_ref() {
-                Some(ClientError::Tier(TierError::Invalid { .. })) => Ok(0),
-                _ => Err(error),
-            })?;
+            let warm_bytes = count(&path, "system.forebay.warm_bytes")?;
             sum.hot_bytes += on_drives.saturating_sub(warm_bytes);
             sum.warm_bytes += warm_bytes;
             sum.cold_bytes += count(&path, "system.forebay.cold_bytes")?;

@@ -6,8 +6,9 @@ use clap::Subcommand;
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::filesystem::purge::{Clear, Due, List, Restore, Set, Show};
 use forebay_client::wall_clock;
+use forebay_control::text::short_duration;
 use forebay_directive::print_duration;
-use forebay_stager::core::{printable, short_duration};
+use forebay_program::console::printable;
 use forebay_wire::purge::{AGES_S, FileList, FileTotal, PurgePolicy, PurgeStatus, Usage, UsageRow};
 
 use crate::output::{Output, bytes, table};

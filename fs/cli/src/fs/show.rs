@@ -2,7 +2,7 @@
 
 use forebay_admin::replies::access::Owner;
 use forebay_admin::replies::filesystems::{FilesystemDetails, ListedFilesystem};
-use forebay_stager::core::printable;
+use forebay_program::console::printable;
 use forebay_wire::access::ROOT_NAME;
 use forebay_wire::meta::dedup::DedupMode;
 

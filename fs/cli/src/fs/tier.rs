@@ -70,7 +70,7 @@ fn usage_text(fs: &str, tiers: &[TierUsage]) -> String {
         rows.push(vec![tier.id.to_string(), name, tier.files.to_string(), bytes(tier.bytes), key]);
     }
     let mut text = table(&rows);
-    for (id, dead) in tiers.iter().filter_map(|tier| Some((tier.id, tier.dead_bytes.filter(|dead| *dead > 0)?))) {
+    for (id, dead) in tiers.iter().map(|tier| (tier.id, tier.dead_bytes)).filter(|(_, dead)| *dead > 0) {
         let command = format!("forebay fs tier collect {fs} --compact");
         text.push_str(&format!("\nobjects in tier {id} also hold {} that nothing needs: {command}", bytes(dead)));
     }

@@ -3,8 +3,7 @@
 use forebay_admin::alerts::{self, Alert, Severity};
 use forebay_admin::operations::Connection;
 use forebay_admin::status::{self, Health, Status};
-use forebay_stager::client::StagerClient;
-use forebay_stager::core::printable;
+use forebay_program::console::printable;
 use serde_json::json;
 
 use crate::output::Output;
@@ -21,7 +20,7 @@ pub struct Arguments {
 
 /// Takes a snapshot. It includes the stager if there is a site.toml.
 pub async fn snapshot(connection: &Connection) -> anyhow::Result<Status> {
-    let stager = connection.site()?.map(|site| StagerClient::of(&site));
+    let stager = connection.site()?.map(|site| site.stager_client());
     Ok(status::collect(&connection.cluster()?, stager.as_ref()).await)
 }
 

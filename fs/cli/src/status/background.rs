@@ -1,7 +1,7 @@
 //! The lines of `forebay status` on racks, rewrites, scrubs and paused work.
 
 use forebay_admin::status::{Progress, Status};
-use forebay_stager::core::short_duration;
+use forebay_control::text::short_duration;
 
 use crate::output::bytes;
 
@@ -27,9 +27,6 @@ pub fn lines(status: &Status) -> Vec<String> {
         ];
         let reasons = reasons.iter().filter(|(left, _)| *left > 0).map(|(left, why)| format!("{} {why}", bytes(*left)));
         lines.push(format!("REWRITE {}{}", reasons.collect::<Vec<_>>().join(", "), pace(rewrite.progress)));
-        if rewrite.held_bytes > 0 {
-            lines.push(format!("        {} in snapshots waits for older clients to go", bytes(rewrite.held_bytes)));
-        }
     }
     let weakest = status.redundancy.as_ref().and_then(|state| state.weakest_geometry.as_ref());
     if let Some(code) = weakest.filter(|code| **code != status.geometry) {

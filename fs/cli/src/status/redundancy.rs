@@ -3,7 +3,7 @@
 use forebay_admin::status::LOST_DATA_REMEDY;
 use forebay_admin::status::slots::{lacking, progress, repairable_and_lost, slots};
 use forebay_cluster::{metadata_is_fully_replicated, missing_hosts, no_room, replica_count};
-use forebay_stager::core::short_duration;
+use forebay_control::text::short_duration;
 use forebay_types::DriveId;
 use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::map::ClusterMap;

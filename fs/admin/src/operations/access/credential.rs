@@ -43,7 +43,7 @@ impl Operation for Create {
     type Reply = Applied<NewCredential>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (cluster, key) = (super::connect(connection).await?, connection.cluster_key()?);
+        let (cluster, key) = (connection.cluster()?, connection.cluster_key()?);
         let Self { name, role, file, print, org, fs } = self;
         let file = (!print).then(|| file.clone().unwrap_or_else(|| format!("{}.key", name.replace('/', "_")).into()));
         let (changed, credential) =
@@ -85,7 +85,7 @@ impl Operation for Init {
     type Reply = Applied<InitialFiles>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (cluster, key) = (super::connect(connection).await?, connection.cluster_key()?);
+        let (cluster, key) = (connection.cluster()?, connection.cluster_key()?);
         let Self { fs, dir, prefix } = self;
         let names = ["nodes", "stager"].map(|name| prefix.as_ref().map_or(name.into(), |it| format!("{it}-{name}")));
         forebay_cluster::check_name("credential", &names[1])?;
@@ -140,7 +140,7 @@ impl Operation for List {
     type Reply = Vec<access::Credential>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let policy = super::policy(&super::connect(connection).await?).await?;
+        let policy = super::policy(&connection.cluster()?).await?;
         let describe = |it: &Credential| {
             let is_for_it = |id: Option<u32>| id.is_none_or(|id| id == it.id);
             let own = policy
@@ -181,7 +181,7 @@ impl Operation for Revoke {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let change = AccessChange::RevokeCredential { name: self.name.clone() };
-        Ok(super::change(&super::connect(connection).await?, change).await?.applied(Named { name: self.name.clone() }))
+        Ok(super::change(&connection.cluster()?, change).await?.applied(Named { name: self.name.clone() }))
     }
 }
 
@@ -196,7 +196,7 @@ impl Operation for Reinstate {
     type Reply = Applied<Named>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (cluster, name) = (super::connect(connection).await?, self.name.clone());
+        let (cluster, name) = (connection.cluster()?, self.name.clone());
         let policy = super::policy(&cluster).await?;
         let found = policy.credentials.iter().find(|it| it.name == name && it.revoked_s == SUSPENDED);
         let Some(&Credential { role, public_key, organization, .. }) = found else {

@@ -29,12 +29,7 @@ impl Operation for Create {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (name, organization, defaults) =
             (self.name.clone(), self.org.clone(), self.defaults.over(GroupDefaults::default()));
-        store(
-            &super::connect(connection).await?,
-            &self.name,
-            AccessChange::CreateGroup { name, organization, defaults },
-        )
-        .await
+        store(&connection.cluster()?, &self.name, AccessChange::CreateGroup { name, organization, defaults }).await
     }
 }
 
@@ -51,7 +46,7 @@ impl Operation for Update {
     type Reply = Group;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let cluster = super::connect(connection).await?;
+        let cluster = connection.cluster()?;
         let defaults = self.defaults.over(find(&*super::policy(&cluster).await?, &self.name)?.defaults);
         store(&cluster, &self.name, AccessChange::UpdateGroup { name: self.name.clone(), defaults }).await
     }
@@ -65,7 +60,7 @@ impl Operation for List {
     type Reply = Vec<Group>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let policy = super::policy(&super::connect(connection).await?).await?;
+        let policy = super::policy(&connection.cluster()?).await?;
         Ok(policy.groups.iter().map(|group| describe(&policy, group)).collect())
     }
 }
@@ -82,7 +77,7 @@ impl Operation for Delete {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let change = AccessChange::DeleteGroup { name: self.name.clone() };
-        super::connect(connection).await?.administer(AdminRequest::Access(change)).await?;
+        connection.cluster()?.administer(AdminRequest::Access(change)).await?;
         Ok(Named { name: self.name.clone() })
     }
 }

@@ -31,7 +31,7 @@ impl<const IS_NEW: bool> Operation for Set<IS_NEW> {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (name, capacity_bytes) = (self.name.clone(), self.capacity);
         let change = AccessChange::SetOrganization { name: name.clone(), capacity_bytes, is_new: IS_NEW };
-        super::connect(connection).await?.administer(AdminRequest::Access(change)).await?;
+        connection.cluster()?.administer(AdminRequest::Access(change)).await?;
         Ok(OrganizationCapacity { name, capacity_bytes })
     }
 }
@@ -44,7 +44,7 @@ impl Operation for List {
     type Reply = Vec<Organization>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let cluster = super::connect(connection).await?;
+        let cluster = connection.cluster()?;
         let policy = super::policy(&cluster).await?;
         Ok(organizations::list(&policy, &status::collect(&cluster, None).await, None))
     }
@@ -62,6 +62,6 @@ impl Operation for Delete {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let change = AccessChange::DeleteOrganization { name: self.name.clone() };
-        Ok(super::change(&super::connect(connection).await?, change).await?.applied(Named { name: self.name.clone() }))
+        Ok(super::change(&connection.cluster()?, change).await?.applied(Named { name: self.name.clone() }))
     }
 }

@@ -75,7 +75,7 @@ impl<const OF_GROUP: bool> Operation for Add<OF_GROUP> {
     type Reply = Applied<ChangedRule>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (cluster, owner) = (super::connect(connection).await?, owner::<OF_GROUP>(&self.fs));
+        let (cluster, owner) = (connection.cluster()?, owner::<OF_GROUP>(&self.fs));
         let (credential, before, rule) = (self.credential.clone(), self.before, self.rule()?);
         let changed =
             super::change(&cluster, AccessChange::AddRule { owner: owner.clone(), credential, before, rule }).await?;
@@ -96,7 +96,7 @@ impl<const OF_GROUP: bool> Operation for List<OF_GROUP> {
     type Reply = Vec<Rule>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let policy = super::policy(&super::connect(connection).await?).await?;
+        let policy = super::policy(&connection.cluster()?).await?;
         let rules = &rules_of(&policy, &owner::<OF_GROUP>(&self.fs))?;
         let credential = |rule: &ExportRule| Some(policy.credential(rule.credential?)?.name.clone());
         let address = |rule: &ExportRule| rule.network.map(|network| network.to_string());
@@ -132,7 +132,7 @@ impl<const OF_GROUP: bool> Operation for Remove<OF_GROUP> {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let change = AccessChange::RemoveRule { owner: owner::<OF_GROUP>(&self.fs), id: self.rule };
-        let changed = super::change(&super::connect(connection).await?, change).await?;
+        let changed = super::change(&connection.cluster()?, change).await?;
         Ok(changed.applied(ChangedRule { rule: self.rule, hidden_by: None }))
     }
 }

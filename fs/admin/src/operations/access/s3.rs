@@ -4,20 +4,13 @@
 use anyhow::{Context, bail};
 use clap::Args;
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_control::stager::{StagerReply, StagerRequest};
 use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::access::{Bucket, BucketModes, OwnS3Keys, S3Change, S3Key, check_bucket_name, check_scope};
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::level::Level;
-use forebay_wire::stager::{StagerReply, StagerRequest};
 
 use crate::operations::{Connection, Operation, invalid, values};
 use crate::replies::{Named, s3 as replies};
-
-async fn connect(connection: &Connection) -> anyhow::Result<Cluster> {
-    let cluster = connection.cluster()?;
-    cluster.require_level(Level::THREE, "the S3 gateway").await?;
-    Ok(cluster)
-}
 
 /// Asks the stager if the caller has no key file. Returns the organization and the keys.
 fn ask_stager(connection: &Connection, request: OwnS3Keys) -> anyhow::Result<Option<(String, Vec<S3Key>)>> {
@@ -80,7 +73,7 @@ impl Operation for AddBucket {
     type Reply = replies::Bucket;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (cluster, place) = (connect(connection).await?, &self.place);
+        let (cluster, place) = (connection.cluster()?, &self.place);
         let (fs, path) = place.split_once('/').unwrap_or((place, ""));
         let path = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect::<Vec<_>>().join("/");
         let (name, read_only) = (self.name.clone(), self.ro || self.snapshot.is_some());
@@ -91,7 +84,6 @@ impl Operation for AddBucket {
         found.with_context(|| format!("directory '{place}'"))?;
         let modes = BucketModes { file: self.file_mode, directory: self.directory_mode };
         if modes.file.or(modes.directory).is_some() {
-            cluster.require_level(Level::FOUR, "a bucket with modes").await?;
             cluster.change_s3(S3Change::AddBucketWithModes(bucket.clone(), modes)).await?;
         } else {
             cluster.change_s3(S3Change::AddBucket(bucket.clone())).await?;
@@ -144,7 +136,7 @@ impl Operation for ListBuckets {
     type Reply = Vec<replies::Bucket>;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let cluster = connect(connection).await?;
+        let cluster = connection.cluster()?;
         let (buckets, modes) = (cluster.s3_catalog().await?.buckets, cluster.bucket_modes().await?);
         Ok(buckets.iter().map(|bucket| describe_bucket(bucket.clone(), modes.get(&bucket.name))).collect())
     }
@@ -161,7 +153,7 @@ impl Operation for RemoveBucket {
     type Reply = Named;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        connect(connection).await?.change_s3(S3Change::RemoveBucket { name: self.name.clone() }).await?;
+        connection.cluster()?.change_s3(S3Change::RemoveBucket { name: self.name.clone() }).await?;
         Ok(Named { name: self.name.clone() })
     }
 }
@@ -194,7 +186,7 @@ impl Operation for CreateKey {
         let (buckets, read_only, lifetime_s) = (self.bucket.clone(), self.ro, self.expires);
         let secret = Cluster::new_s3_secret()?;
         let key = if let Some(user) = &self.user {
-            let cluster = connect(connection).await?;
+            let cluster = connection.cluster()?;
             cluster
                 .create_s3_key((values::uid(user)?, self.org.clone()), &secret, (buckets, read_only), lifetime_s)
                 .await?
@@ -224,7 +216,7 @@ impl Operation for ListKeys {
         if let Some((organization, keys)) = ask_stager(connection, OwnS3Keys::List)? {
             return Ok(keys.into_iter().map(|key| describe(&organization, key)).collect());
         }
-        let cluster = connect(connection).await?;
+        let cluster = connection.cluster()?;
         let (keys, policy) = (cluster.s3_catalog().await?.keys, super::policy(&cluster).await?);
         Ok(keys.into_iter().map(|key| describe(policy.organization_name(key.organization), key)).collect())
     }
@@ -242,7 +234,7 @@ impl Operation for RevokeKey {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         if ask_stager(connection, OwnS3Keys::Revoke(self.id.clone()))?.is_none() {
-            connect(connection).await?.change_s3(S3Change::RevokeKey { id: self.id.clone() }).await?;
+            connection.cluster()?.change_s3(S3Change::RevokeKey { id: self.id.clone() }).await?;
         }
         Ok(replies::RevokedS3Key { id: self.id.clone() })
     }
@@ -260,7 +252,7 @@ impl Operation for ReinstateKeys {
     type Reply = replies::ReinstatedS3Keys;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let cluster = connect(connection).await?;
+        let cluster = connection.cluster()?;
         for id in &self.ids {
             cluster.change_s3(S3Change::ReinstateKey { id: id.clone() }).await?;
         }

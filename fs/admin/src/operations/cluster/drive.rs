@@ -50,7 +50,7 @@ async fn paths(cluster: &Cluster, map: &ClusterMap) -> Paths {
     let mut calls = tokio::task::JoinSet::new();
     for host in map.hosts.iter().filter(|host| host.state == forebay_wire::map::HostState::Up) {
         let (cluster, address) = (cluster.clone(), host.address.clone());
-        calls.spawn(async move { crate::status::host_report(&cluster, &address).await.ok().flatten() });
+        calls.spawn(async move { crate::status::host_report(&cluster, &address).await.ok() });
     }
     let reports = calls.join_all().await.into_iter().flatten();
     reports.flat_map(|report| report.drives).map(|drive| (drive.uuid, drive.path)).collect()
@@ -109,9 +109,6 @@ async fn add(
     path: Option<DriveSpec>,
     class: DriveClass,
 ) -> anyhow::Result<Vec<DriveEntry>> {
-    if class == DriveClass::Warm {
-        cluster.require_level(forebay_wire::level::Level::FOUR, "a warm drive").await?;
-    }
     let map = cluster.current_map().await?;
     let host = host_named(&map, name)?;
     let request = path.map_or(ClusterRequest::Identify, |DriveSpec { path, size_bytes }| {

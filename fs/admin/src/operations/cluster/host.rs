@@ -8,7 +8,6 @@ use forebay_client::Cluster;
 use forebay_cluster::missing_hosts;
 use forebay_types::{HostId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, FormingHost};
-use forebay_wire::level::Level;
 
 use super::{ask, change, host_named};
 use crate::operations::{Connection, Operation, UsageError, invalid, values};
@@ -121,7 +120,6 @@ impl Operation for Set {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let cluster = connection.cluster()?;
-        cluster.require_level(Level::FOUR, "a rack").await?;
         let map = cluster.current_map().await?;
         self.names.iter().try_for_each(|name| host_named(&map, name).map(drop))?;
         let rack = Some(self.rack.clone()).filter(|rack| !rack.eq_ignore_ascii_case("none"));

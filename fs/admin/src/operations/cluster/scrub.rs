@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use forebay_client::Cluster;
-use forebay_net::{NetError, call_cluster};
+use forebay_net::call_cluster;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::map::HostEntry;
 use forebay_wire::scrub::{ScrubFindings, ScrubReport, ScrubStatus};
@@ -128,7 +128,7 @@ async fn one(connection: &Connection, cluster: Cluster, host: &HostEntry, wanted
     let mut findings = ScrubFindings::default();
     if reply.is_ok() {
         match crate::status::host_report(&cluster, &address).await {
-            Ok(report) => findings = report.map(|report| report.findings).unwrap_or_default(),
+            Ok(report) => findings = report.findings,
             Err(error) => reply = Err(error.to_string()),
         }
     }
@@ -136,13 +136,8 @@ async fn one(connection: &Connection, cluster: Cluster, host: &HostEntry, wanted
 }
 
 async fn ask(cluster: &Cluster, address: &str, begin: bool, is_full: bool) -> Result<ScrubStatus, String> {
-    let (peer, plain) = (cluster.peer(address), ClusterRequest::Scrub { begin });
-    let request = if begin && is_full { &ClusterRequest::FullScrub } else { &plain };
-    let reply = match call_cluster(&peer, request, HOST_TIMEOUT).await {
-        Err(NetError::Unsupported { .. }) => call_cluster(&peer, &plain, HOST_TIMEOUT).await,
-        reply => reply,
-    };
-    match reply {
+    let request = if begin && is_full { ClusterRequest::FullScrub } else { ClusterRequest::Scrub { begin } };
+    match call_cluster(&cluster.peer(address), &request, HOST_TIMEOUT).await {
         Ok(ClusterReply::Scrub(status)) => Ok(*status),
         Ok(ClusterReply::Error(error)) => Err(error.to_string()),
         Ok(other) => Err(format!("unexpected reply to Scrub: {other:?}")),

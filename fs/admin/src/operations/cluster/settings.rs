@@ -4,7 +4,6 @@ use clap::Args;
 use forebay_types::Geometry;
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::details::BackgroundWork;
-use forebay_wire::level::Level;
 use forebay_wire::map::Settings;
 
 use crate::operations::{Connection, Operation, invalid, values};
@@ -57,9 +56,6 @@ impl Operation for Configure {
         }
         let pauses = self.pause.iter().map(|work| (*work, true)).chain(self.resume.iter().map(|work| (*work, false)));
         let pauses: Vec<(BackgroundWork, bool)> = pauses.collect();
-        if self.ec.is_some() || !pauses.is_empty() {
-            cluster.require_level(Level::FOUR, "--ec, --pause or --resume").await?;
-        }
         let known = cluster.current_map().await?.settings;
         let settings = Settings {
             rebuild_delay_ms: self.rebuild_delay.unwrap_or(known.rebuild_delay_ms),

@@ -1,8 +1,7 @@
-//! Shows and finishes a rolling upgrade.
+//! Shows and finishes an upgrade.
 
 use clap::Args;
-use forebay_client::Cluster;
-use forebay_wire::cluster::{AdminRequest, ClusterError};
+use forebay_wire::cluster::AdminRequest;
 use forebay_wire::level::Level;
 
 use crate::operations::{Connection, Operation};
@@ -25,7 +24,8 @@ impl Operation for Status {
 /// Raise the cluster to the level of this release, which enables its new features. No host can be rolled back
 /// afterwards.
 ///
-/// Fails while a host is down or runs an older release. Older clients keep working. It is safe to run again.
+/// Fails while a host is down or runs an older release. Clients of the previous release keep working. It is safe
+/// to run again.
 #[derive(Args)]
 pub struct Finish {}
 
@@ -36,29 +36,8 @@ impl Operation for Finish {
         let cluster = connection.cluster()?;
         let changed = cluster.current_level().await? < Level::NEWEST;
         if changed {
-            finish(&cluster).await?;
+            cluster.administer(AdminRequest::FinishUpgrade(Level::NEWEST)).await?;
         }
         Ok(FinishedUpgrade { level: cluster.current_level().await?.0, changed })
-    }
-}
-
-async fn finish(cluster: &Cluster) -> anyhow::Result<()> {
-    match cluster.administer(AdminRequest::FinishUpgrade(Level::NEWEST)).await {
-        Ok(_) => Ok(()),
-        // The leader itself is too old to name the hosts that are.
-        Err(error) if error.is_unsupported() => {
-            let hosts = upgrade::status(cluster).await?.hosts;
-            let older = hosts.iter().filter(|host| host.level.is_none_or(|level| level < Level::NEWEST.0));
-            let names: Vec<&str> = older.map(|host| host.name.as_str()).collect();
-            if names.is_empty() {
-                return Err(error.into());
-            }
-            let reason = format!(
-                "the upgrade cannot be finished: these hosts run an older release or are down: {}; upgrade them",
-                names.join(", ")
-            );
-            Err(ClusterError::Invalid { reason }.into())
-        }
-        Err(error) => Err(error.into()),
     }
 }

@@ -7,7 +7,6 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_types::Owner;
 use forebay_wire::access::{AccessChange, ROOT};
 use forebay_wire::cluster::AdminRequest;
-use forebay_wire::level::Level;
 
 use crate::events::Category;
 use crate::operations::{Connection, UsageError, access, bytes};
@@ -55,12 +54,9 @@ async fn store(connection: &Connection, fs: &Filesystem, capacity: Option<u64>) 
         change_record(fs, None).await?;
     }
     let (name, usage) = (fs.name(), Usage::of(fs).await?);
-    if let Some(capacity) = capacity {
-        fs.cluster().require_level(Level::TWO, "a filesystem's capacity").await?;
-        if capacity < usage.hot_bytes {
-            let (capacity, used) = (bytes(capacity), bytes(usage.hot_bytes));
-            return Err(UsageError::CapacityBelowUse { fs: name.into(), capacity, used }.into());
-        }
+    if let Some(capacity) = capacity.filter(|capacity| *capacity < usage.hot_bytes) {
+        let (capacity, used) = (bytes(capacity), bytes(usage.hot_bytes));
+        return Err(UsageError::CapacityBelowUse { fs: name.into(), capacity, used }.into());
     }
     if let Some(given) = given {
         if capacity != Some(given) {

@@ -5,7 +5,6 @@ use clap::Args;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_types::TierId;
 use forebay_wire::cluster::{AdminRequest, ClusterError};
-use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 use forebay_wire::tier::TaskSpec;
 
@@ -44,7 +43,6 @@ impl Operation for Delete {
             return Err(UsageError::UnknownFilesystem { fs: self.name.clone(), have }.into());
         };
         let (id, name) = (entry.id, entry.given_name());
-        cluster.require_level(Level::TWO, "deleting a filesystem").await?;
         if !self.yes
             && !connection.frontend.confirm(&format!("This deletes every file in filesystem '{name}'."), name)?
         {

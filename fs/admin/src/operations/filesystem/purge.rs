@@ -3,17 +3,16 @@
 use anyhow::Context;
 use clap::Args;
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::stager::{StagerReply, StagerRequest};
 use forebay_directive::print_duration;
 use forebay_purge::store::{self, Store};
 use forebay_purge::{requests, usage};
 use forebay_tier::evict::policy::STAGER_DIRECTORIES;
 use forebay_types::{Cred, Errno, FileKind, limits};
-use forebay_wire::level::Level;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::purge::{
     self, FileList, PurgePolicy, PurgeReply, PurgeRequest, PurgeStatus, Restored, Selection, XATTR,
 };
-use forebay_wire::stager::{StagerReply, StagerRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -105,7 +104,6 @@ impl Operation for Set {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let policy = self.policy(connection)?;
         let set = async |fs: &Filesystem| {
-            fs.cluster().require_level(Level::FOUR, "purging").await?;
             for path in &policy.paths {
                 check_directory(fs, path).await?;
             }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use forebay_client::{ClientError, Filesystem};
-use forebay_stager::fs::JOBS;
+use forebay_control::stager::{QuotaStatus, StagerReply, StagerRequest};
+use forebay_control::view::JOBS;
 use forebay_types::{Cred, Errno, InodeId, Limits, Owner, Quota, Space};
 use forebay_wire::meta::{QuotaChange, QuotaState};
-use forebay_wire::stager::{QuotaStatus, StagerReply, StagerRequest};
 
 use crate::events::Category;
 use crate::operations::{Connection, Operation, UsageError, values};

@@ -5,7 +5,6 @@ use clap::Args;
 use forebay_types::{Compression, FsId};
 use forebay_wire::access::{AccessChange, NewFilesystem};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
-use forebay_wire::level::Level;
 use forebay_wire::meta::dedup::DedupMode;
 
 use super::capacity;
@@ -88,26 +87,25 @@ impl New {
     ) -> anyhow::Result<FsId> {
         let Self { capacity, org: organization, group, encrypt } = self;
         let (cluster, capacity_bytes) = (connection.cluster()?, capacity.and_then(|capacity| capacity.0));
-        if capacity_bytes.is_some() {
-            cluster.require_level(Level::TWO, "a filesystem's capacity").await?;
-        }
-        let has_capacity = capacity_bytes.is_some() && cluster.current_level().await? >= Level::FOUR;
-        let request =
-            if has_capacity || organization.is_some() || group.is_some() || encrypt || cluster.has_credential() {
-                cluster.require_level(Level::THREE, "an organization, a group or encryption").await?;
-                let new = NewFilesystem {
-                    name: name.into(),
-                    organization,
-                    group,
-                    compression,
-                    capacity_bytes,
-                    encrypt,
-                    key: None,
-                };
-                AdminRequest::CreateOwnedFs(Box::new(new))
-            } else {
-                AdminRequest::CreateFs { name: name.into(), compression: compression.unwrap_or_default() }
+        let request = if capacity_bytes.is_some()
+            || organization.is_some()
+            || group.is_some()
+            || encrypt
+            || cluster.has_credential()
+        {
+            let new = NewFilesystem {
+                name: name.into(),
+                organization,
+                group,
+                compression,
+                capacity_bytes,
+                encrypt,
+                key: None,
             };
+            AdminRequest::CreateOwnedFs(Box::new(new))
+        } else {
+            AdminRequest::CreateFs { name: name.into(), compression: compression.unwrap_or_default() }
+        };
         let ClusterReply::Filesystem { fs, .. } = cluster.administer(request).await? else {
             anyhow::bail!("unexpected reply from the cluster to CreateFs");
         };
@@ -143,9 +141,6 @@ impl Operation for Update {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (name, cluster) = (self.name.clone(), connection.cluster()?);
-        if self.dedup.is_some() {
-            cluster.require_level(Level::THREE, "deduplication").await?;
-        }
         // The capacity comes first, so that its refusal leaves everything unchanged.
         let capacity_bytes = self.capacity.map(|capacity| capacity.0);
         if let Some(bytes) = capacity_bytes {
@@ -173,7 +168,7 @@ impl Operation for Rewrap {
     type Reply = access::Rewrapped;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (cluster, mut names) = (crate::operations::access::connect(connection).await?, self.names.clone());
+        let (cluster, mut names) = (connection.cluster()?, self.names.clone());
         if names.is_empty() {
             let policy = crate::operations::access::policy(&cluster).await?;
             names.extend(policy.filesystems.iter().filter(|fs| !fs.keys.is_empty()).map(|fs| fs.name.clone()));

@@ -4,9 +4,9 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
-use forebay_stager::client::{JobId, StagerClient};
-use forebay_wire::dataset::DatasetRequest;
-use forebay_wire::stager::{Refusal, StagerReply, StagerRequest, WaitFor};
+use forebay_control::client::{JobId, StagerClient};
+use forebay_control::dataset::DatasetRequest;
+use forebay_control::stager::{Refusal, StagerReply, StagerRequest, WaitFor};
 use tokio::task::block_in_place;
 
 use crate::operations::Refused;

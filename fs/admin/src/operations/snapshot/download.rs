@@ -10,7 +10,6 @@ use forebay_object::Tier;
 use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator};
 use forebay_types::{Cred, Errno, InodeId, TierId};
 use forebay_wire::cluster::AdminRequest;
-use forebay_wire::level::Level;
 use forebay_wire::store::{StoreAuth, StoreSettings};
 use forebay_wire::tier::{Progress, TaskSpec};
 
@@ -48,7 +47,6 @@ impl Operation for Download {
         upload.settings()?;
         connection.cluster_key()?.need_cluster_key(&connection.key_file()?)?;
         let cluster = connection.cluster()?;
-        cluster.require_level(Level::TWO, "downloading a snapshot").await?;
         if cluster.current_map().await?.filesystem(name).is_none() {
             new.encrypt = new.encrypt || upload.is_known_encrypted().await;
             new.create(connection, name, None).await?;

@@ -5,7 +5,6 @@ use clap::Args;
 use forebay_client::{ClientError, Cluster};
 use forebay_tier::upload::{Locator, hash};
 use forebay_types::TaskId;
-use forebay_wire::level::Level;
 use forebay_wire::tier::{Progress, TaskSpec, TaskState};
 
 use super::wait::Wait;
@@ -34,7 +33,6 @@ impl Operation for Upload {
         let fs = connection.filesystem(&self.fs).await?;
         fs.abandon().await;
         let cluster = fs.cluster();
-        cluster.require_level(Level::TWO, "uploading a snapshot").await?;
         let entry = cluster.find_snapshot(fs.id(), &self.name).await.map_err(with_remedy(&self.fs))?;
         super::need_complete(connection, &self.fs, &entry, &Wait::default()).await?;
         let (snapshot, map) = (entry.id, cluster.current_map().await?);

@@ -5,11 +5,10 @@ use clap::Args;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_mover::LISTABLE_PREFIX;
 use forebay_types::{Cred, TierId};
-use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
-use forebay_wire::level::Level;
+use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::meta::XattrWhen;
-use forebay_wire::store::{StoreAuth, StoreOption, StoreReport, StoreRequest, StoreSettings};
+use forebay_wire::store::{StoreOption, StoreReport, StoreRequest, StoreSettings};
 use forebay_wire::tier::{IdentityStep, TierError};
 
 use super::{StoreFlags, trial};
@@ -91,11 +90,7 @@ pub(crate) async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) ->
     let map = cluster.current_map().await?;
     // The cluster refuses an unknown filesystem and a name that is taken, whatever the store is like.
     let is_free = map.filesystem(&fs).is_some() && find(&map, &fs, &name).is_err();
-    let request = match released_request(&fs, &name, &url, &settings).filter(|_| id.is_none()) {
-        Some(tier) if cluster.current_level().await? < Level::TWO => AdminRequest::AttachTier(tier),
-        _ => AdminRequest::AttachStore { fs, name: name.clone(), url: url.clone(), id, settings },
-    };
-    cluster.require_level(request.level(), "a tier with these settings").await?;
+    let request = AdminRequest::AttachStore { fs, name: name.clone(), url: url.clone(), id, settings };
     let mut report = StoreReport::default();
     if is_free && !flags.no_check {
         let is_directory = url.starts_with("file:");
@@ -110,21 +105,6 @@ pub(crate) async fn add(cluster: &Cluster, tier: NewTier, flags: &StoreFlags) ->
         bail!("unexpected reply from the cluster to AttachStore");
     };
     Ok((tier, report))
-}
-
-/// Returns the request of release 0.1.0 for a tier, if that release has its kind of store and all its settings.
-fn released_request(fs: &str, name: &str, url: &str, settings: &StoreSettings) -> Option<AttachTier> {
-    let credentials = match &settings.auth {
-        StoreAuth::Keys { access_key, secret_key, .. } => {
-            TierCredentials { access_key: access_key.0.clone(), secret_key: secret_key.0.clone() }
-        }
-        _ => TierCredentials::default(),
-    };
-    let endpoint = settings.endpoints.first().map(|endpoint| endpoint.url.clone()).unwrap_or_default();
-    let region = settings.region.clone();
-    let is_released = (url.starts_with("file:") || url.starts_with("s3:"))
-        && *settings == StoreSettings::basic(&endpoint, &region, &credentials);
-    is_released.then(|| AttachTier { fs: fs.into(), name: name.into(), url: url.into(), endpoint, region, credentials })
 }
 
 /// Has one host write the tier's identity, and checks that every host finds it.
@@ -163,7 +143,6 @@ impl Operation for Update {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (cluster, Self { fs, name, store: flags }) = (&connection.cluster()?, self);
-        cluster.require_level(Level::TWO, "changing a tier's settings").await?;
         let tier = find(&*cluster.current_map().await?, fs, name)?;
         let options = flags.options(&tier.url, false)?;
         if tier.url.starts_with("file:") {

@@ -7,12 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_control::view::{CONTROL, ControlFile, JOBS};
 use forebay_net::call_tier;
-use forebay_stager::core::ControlFile;
-use forebay_stager::fs::{CONTROL, JOBS};
 use forebay_types::{Cred, Errno, FileKind, InodeId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
-use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, HostState, TierEntry};
 use forebay_wire::tier::{TaskSpec, TierError, TierReply, TierRequest};
 use serde_json::Value;
@@ -51,13 +49,9 @@ pub async fn if_unused(fs: &Filesystem, name: &str) -> anyhow::Result<()> {
     result
 }
 
-/// Deletes a filesystem's own records from a tier. Hosts of earlier releases have written none.
+/// Deletes a filesystem's own records from a tier.
 pub async fn release(cluster: &Cluster, tier: &TierEntry) -> Result<(), ClientError> {
-    let spec = TaskSpec::ReleaseTier { fs: tier.fs, tier: tier.id };
-    match task::run_quietly(cluster, spec).await {
-        Err(error) if !error.is_unsupported() => Err(error),
-        _ => Ok(()),
-    }
+    task::run_quietly(cluster, TaskSpec::ReleaseTier { fs: tier.fs, tier: tier.id }).await.map(drop)
 }
 
 impl Detach<'_> {
@@ -108,13 +102,10 @@ impl Detach<'_> {
     /// Deletes the evicted objects, which nothing needs any more, and then the filesystem's own records.
     async fn clean_up(&self) -> Result<(), ClientError> {
         let (cluster, fs) = (self.fs.cluster(), self.fs.id());
-        if cluster.current_level().await? >= Level::TWO {
-            let collect = TaskSpec::Collect { fs, dry_run: false, legacy: false };
-            match task::run_quietly(cluster, collect).await {
-                // Nothing was evicted to a tier that the hosts may not list.
-                Ok(_) | Err(ClientError::Tier(TierError::Forbidden { .. })) => {}
-                Err(error) => return Err(error),
-            }
+        match task::run_quietly(cluster, TaskSpec::Collect { fs, dry_run: false, legacy: false }).await {
+            // Nothing was evicted to a tier that the hosts may not list.
+            Ok(_) | Err(ClientError::Tier(TierError::Forbidden { .. })) => {}
+            Err(error) => return Err(error),
         }
         release(cluster, self.tier).await
     }

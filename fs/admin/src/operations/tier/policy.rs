@@ -185,7 +185,6 @@ pub(super) async fn set_default(
 }
 
 async fn set(fs: &Filesystem, wanted: &Set) -> anyhow::Result<()> {
-    fs.cluster().require_level(forebay_wire::level::Level::TWO, "a tiering policy").await?;
     let map = fs.cluster().current_map().await?;
     if let Some(warm_after) = wanted.warm_after {
         if !map.has_warm_drives() {

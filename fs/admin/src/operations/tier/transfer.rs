@@ -3,7 +3,7 @@
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use forebay_client::{ClientError, Cluster, Filesystem};
-use forebay_stager::core::MANIFEST;
+use forebay_tier::exports::MANIFEST;
 use forebay_types::{ByteRange, Cred, FileKind, InodeId, LifetimeClass, TaskId};
 use forebay_wire::map::{ClusterMap, TierEntry};
 use forebay_wire::meta::SetAttr;
@@ -56,7 +56,7 @@ impl Import {
         }
         if sealed {
             // Datasets of the same source share the files that are hot here.
-            let imports = fs.make_dirs(&Cred::ROOT, forebay_stager::fs::IMPORTS, 0o755).await?.ino;
+            let imports = fs.make_dirs(&Cred::ROOT, forebay_control::view::IMPORTS, 0o755).await?.ino;
             let link = forebay_wire::meta::NewNode::Symlink(format!("{}:{prefix}", tier.id.0).into());
             fs.create(&Cred::ROOT, imports, into.ino.0.to_string().as_bytes(), link, 0o777, false).await?;
         }
@@ -258,12 +258,10 @@ impl Operation for Collect {
         let mut compacted = (0, 0);
         if compact {
             let spec = TaskSpec::CompactEvicted { fs: fs.id(), dry_run };
-            fs.cluster().require_level(spec.level(), "--compact").await?;
             let done = task::run_quietly(fs.cluster(), spec).await?;
             compacted = if dry_run { (done.files, done.bytes) } else { (done.done_files, done.done_bytes) };
         }
         let spec = TaskSpec::Collect { fs: fs.id(), dry_run, legacy };
-        fs.cluster().require_level(spec.level(), "collecting evicted objects").await?;
         let done = task::run_quietly(fs.cluster(), spec).await?;
         let (kept, kept_bytes) = (done.files - done.done_files, done.bytes - done.done_bytes);
         Ok(Collected {

@@ -54,7 +54,7 @@ pub async fn create_directory(cluster: &Cluster, url: &str) -> anyhow::Result<()
     bail!("no storage host responds")
 }
 
-/// Has one host write a tier's identity. Hosts of earlier releases write none, and check none.
+/// Has one host write a tier's identity. [`run`] then shows whether every host finds it.
 pub async fn write_identity(cluster: &Cluster, tier: TierId, step: IdentityStep) -> anyhow::Result<()> {
     let map = cluster.current_map().await?;
     for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {

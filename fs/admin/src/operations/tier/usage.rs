@@ -42,8 +42,7 @@ pub async fn list(fs: &Filesystem) -> anyhow::Result<Vec<TierUsage>> {
     for tier in map.tiers.iter().filter(|tier| tier.fs == fs.id()) {
         tiers.entry(tier.id).or_default();
     }
-    let counts_dead = fs.cluster().current_level().await? >= forebay_wire::level::Level::FOUR;
-    let (mut dead_bytes, mut next) = (BTreeMap::<TierId, u64>::new(), counts_dead.then_some(0));
+    let (mut dead_bytes, mut next) = (BTreeMap::<TierId, u64>::new(), Some(0));
     while let Some(first) = next {
         let objects;
         (objects, next) = fs.mover().object_uses(first).await?;
@@ -59,7 +58,7 @@ pub async fn list(fs: &Filesystem) -> anyhow::Result<Vec<TierUsage>> {
         name: name(id).map(Into::into),
         files: usage.files,
         bytes: usage.bytes,
-        dead_bytes: counts_dead.then(|| dead_bytes.get(id).copied().unwrap_or(0)),
+        dead_bytes: dead_bytes.get(id).copied().unwrap_or(0),
         example_key: key(usage),
     });
     Ok(value.collect())

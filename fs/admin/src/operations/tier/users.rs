@@ -5,7 +5,6 @@
 
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_types::{Errno, FsId, TierId};
-use forebay_wire::level::Level;
 use forebay_wire::snapshot::SnapshotState;
 
 use crate::operations::client_name;
@@ -32,7 +31,7 @@ pub async fn in_snapshots(fs: &Filesystem, tiers: &[TierId]) -> Result<Option<St
 
 /// Describes a clone of `source`, or a snapshot of one, that has data in one of `tiers`, with the remedy.
 pub async fn in_clones(cluster: &Cluster, source: FsId, tiers: &[TierId]) -> Result<Option<String>, ClientError> {
-    if tiers.is_empty() || cluster.current_level().await? < Level::TWO {
+    if tiers.is_empty() {
         return Ok(None);
     }
     let mut after = source;
