@@ -24,12 +24,23 @@ const WRITE_VARIABLE: &str = "FOREBAY_WRITE_GOLDEN";
 
 /// One line of the file.
 #[derive(Serialize, Deserialize, Debug)]
-struct Line {
-    record: String,
-    hex: String,
+pub struct Line {
+    /// The name of the sample's type.
+    pub record: String,
+    /// Its bytes, in hexadecimal.
+    pub hex: String,
     /// The enum variants that this sample is the first to contain, as `Enum::Variant`.
-    covers: Vec<String>,
+    pub covers: Vec<String>,
     value: Value,
+}
+
+impl Line {
+    /// The sample's bytes.
+    #[must_use]
+    pub fn bytes(&self) -> Vec<u8> {
+        let byte = |at| u8::from_str_radix(&self.hex[at..at + 2], 16).expect("hex digits");
+        (0..self.hex.len()).step_by(2).map(byte).collect()
+    }
 }
 
 /// The golden file of the crate under test.
@@ -54,6 +65,12 @@ impl Golden {
         Self { path, lines, ..Self::default() }
     }
 
+    /// The lines of the file, oldest first.
+    #[must_use]
+    pub fn lines(&self) -> &[Line] {
+        &self.lines
+    }
+
     /// Checks the samples of one record type, and notes those that are missing for [`Self::finish`].
     ///
     /// # Panics
@@ -67,7 +84,7 @@ impl Golden {
         self.checked.insert(record.into());
         let mut has_current_version = false;
         for line in self.lines.iter().filter(|line| line.record == record) {
-            let bytes = from_hex(&line.hex);
+            let bytes = line.bytes();
             let value = decode(&bytes).unwrap_or_else(|error| panic!("a stored {record} is lost: {error:?}: {line:?}"));
             let found = to_json(&value);
             assert!(contains(&found, &line.value), "a stored {record} now reads as {found}, not as {}", line.value);
@@ -129,10 +146,6 @@ fn to_json<T: Serialize>(value: &T) -> Value {
 
 fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn from_hex(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits")).collect()
 }
 
 #[cfg(test)]
