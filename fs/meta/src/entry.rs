@@ -4,6 +4,7 @@ use bytes::Bytes;
 use forebay_types::{
     DriveId, Epoch, FsId, Geometry, InodeId, OpId, Owner, PgId, SessionId, Space, StripeId, Timestamp,
 };
+use forebay_wire::compat::Request;
 use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, Mutation, PeerStep, TxnId};
 use forebay_wire::stored::{self, Extensions, FormatError, Tag};
@@ -13,7 +14,7 @@ use crate::error::ShardError;
 
 /// Version of the log entry encoding, stored as the first byte.
 pub const ENTRY_VERSION: u8 = 11;
-/// Holds [`Entry::split_above`]. It is optional because release 0.2.0 may be a member: that one uses its own setting.
+/// Holds [`Entry::split_above`].
 const SPLIT_ABOVE: Tag = Tag::optional(1);
 /// Stands for [`Entry::quiet_accesses`].
 const QUIET_ACCESSES: Tag = Tag::required(2);
@@ -146,10 +147,11 @@ impl Input {
         match self {
             Self::Mutate(mutation) => mutation.op.level(),
             Self::Peer(step) => step.action.level(),
+            // The cluster group has checked the request that made these changes.
+            Self::Cluster { .. } => Level::ONE,
             Self::Answer { .. }
             | Self::Reap { .. }
             | Self::Erased { .. }
-            | Self::Cluster { .. }
             | Self::Join { .. }
             | Self::Slot { .. }
             | Self::Mended { .. }
@@ -157,18 +159,11 @@ impl Input {
             | Self::Packed { .. }
             | Self::Split { .. }
             | Self::Displace { .. }
-            | Self::Heard { .. } => Level::ONE,
-            Self::Digest { .. } => Level::THREE,
-            Self::Leave { .. } | Self::DisplaceFrom { .. } | Self::Unconfirmed { .. } => Level::FOUR,
-        }
-    }
-
-    /// Returns a mark of lost locks in the form that `level` allows, and any other input as it is.
-    #[must_use]
-    pub fn for_level(self, level: Level) -> Self {
-        match self {
-            Self::DisplaceFrom { sessions, number, .. } if level < Level::FOUR => Self::Displace { sessions, number },
-            other => other,
+            | Self::Heard { .. }
+            | Self::Digest { .. }
+            | Self::Leave { .. }
+            | Self::DisplaceFrom { .. }
+            | Self::Unconfirmed { .. } => Level::SERVING,
         }
     }
 
@@ -195,7 +190,7 @@ pub struct Entry {
     /// For [`Input::Split`]: the leader's threshold, which every replica applies. Earlier releases logged none.
     #[serde(skip)]
     pub split_above: Option<u64>,
-    /// For `AccessedAll`, from cluster level 4: the first read of a new file leaves its version and its leases alone.
+    /// For `AccessedAll`: the first read of a new file leaves its version and its leases alone.
     #[serde(skip)]
     pub quiet_accesses: bool,
 }

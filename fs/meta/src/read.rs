@@ -149,7 +149,7 @@ impl Reader<'_> {
     }
 
     /// Loads a directory or partition that is small enough to delegate and that no transaction or split is changing.
-    /// A frozen one is refused, because a client of release 0.1.0 cannot decode its record.
+    /// A frozen one is refused: it takes no changes.
     fn delegable(&self, ino: InodeId) -> Result<Inode, Fault> {
         let dir = self.inode(ino)?;
         if !dir.is_dir() {
@@ -197,7 +197,7 @@ impl Reader<'_> {
     }
 
     /// Returns the records of those files that have exactly one link, since a client's copy assumes it knows a file's
-    /// only name. Leaves out files with reserved ranges, whose records a client of release 0.1.0 cannot decode.
+    /// only name. Leaves out files with reserved ranges, so that only their shard changes the reservation.
     fn acquirable(&self, inodes: &[InodeId]) -> Result<Vec<(InodeId, Bytes)>, Fault> {
         let (mut found, inodes) = (Vec::new(), &inodes[..inodes.len().min(limits::INODES_PER_ADOPTION)]);
         self.tx.prefetch_inodes(self.fs, inodes)?;

@@ -66,7 +66,7 @@ pub async fn get_chunk_in_place(
     }
     let landing = LandingGuard::new(to, get.blocks as usize * BLOCK_BYTES);
     let request = ChunkRequest::Get(get);
-    let answer = peer.call_in_place(request.min_version(), forebay_wire::encode(&request), &landing, deadline).await?;
+    let answer = peer.call_in_place(forebay_wire::encode(&request), &landing, deadline).await?;
     match decode::<ChunkReply>(peer, answer)?.0 {
         ChunkReply::Got { crcs } if landing.is_filled() => Ok(Some(crcs)),
         _ => Ok(None),
@@ -99,7 +99,7 @@ pub async fn call_raft(peer: &Peer, request: &RaftRequest, deadline: Duration) -
 /// Sends a one-way message to the Raft replicas at `peer`. Returns false if it cannot be queued now. It may be lost.
 #[must_use]
 pub fn send_raft(peer: &Peer, request: &RaftRequest) -> bool {
-    peer.tell_since(request.min_version(), Service::Raft, forebay_wire::encode(request))
+    peer.tell(Service::Raft, forebay_wire::encode(request))
 }
 
 /// Sends a lease request to the shard leaders at `peer`, waiting at most `deadline`.

@@ -303,7 +303,6 @@ impl Connection {
 
     /// Requests an offer for an RDMA link, which ends with this connection.
     pub(crate) async fn request_offer(&self, deadline: Duration) -> Result<Answer, NetError> {
-        self.require(compat::V19)?;
         self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new(), None, deadline).await
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use forebay_wire::compat::OLDEST_VERSION;
 use forebay_wire::frame::FrameError;
 
 /// Why a call got no reply.
@@ -24,7 +25,7 @@ pub enum NetError {
         reason: String,
     },
     /// The peer and this program have no protocol version in common. Nothing was executed.
-    #[error("{peer} speaks protocol version {theirs}, this program {ours}: upgrade the older one")]
+    #[error("{peer} speaks protocol version {theirs}, this program {ours}: {}", version_remedy(*theirs))]
     Version {
         /// Address of the peer.
         peer: String,
@@ -63,6 +64,17 @@ pub enum NetError {
         #[source]
         error: Arc<FrameError>,
     },
+}
+
+/// What to do about a peer whose protocol version this program does not speak.
+pub(crate) fn version_remedy(theirs: u16) -> &'static str {
+    match theirs < OLDEST_VERSION {
+        true => {
+            "upgrade the older one; it is more than one release behind, so if it is a host, stop all hosts, upgrade \
+             and start them, and run 'forebay cluster upgrade finish'"
+        }
+        false => "upgrade the older one",
+    }
 }
 
 /// Which side of a handshake rejected the other.

@@ -22,7 +22,7 @@
 //!
 //! This handshake authenticates the peer at the start of the connection. It does not encrypt, and later frames carry
 //! checksums, not MACs. An acceptor that requires TLS answers with the version 65535, and the connector dials again
-//! with TLS. A connector that is too old for that gets the acceptor's newest version.
+//! with TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use forebay_wire::frame::FrameError;
 use forebay_wire::{VERSION, compat};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::error::{AuthFailure, NetError};
+use crate::error::{AuthFailure, NetError, version_remedy};
 use crate::key::ClusterKey;
 use crate::server::Rejection;
 use crate::socket::TcpStream;
@@ -79,7 +79,7 @@ pub(crate) enum Refusal {
     #[error("not a Forebay program: something else is using this port")]
     Foreign,
     /// Another version.
-    #[error("it speaks protocol version {theirs}, this program {VERSION}: upgrade the older one")]
+    #[error("it speaks protocol version {theirs}, this program {VERSION}: {}", version_remedy(*theirs))]
     Version {
         /// The connector's version.
         theirs: u16,
@@ -93,9 +93,6 @@ pub(crate) enum Refusal {
     /// The connector must dial again with TLS.
     #[error("it must use TLS")]
     NeedsTls,
-    /// The connector is too old for TLS.
-    #[error("its release has no TLS, which 'forebay cluster auth enforce' requires: upgrade it")]
-    NoTls,
     /// The connector trusts none of this host's keys.
     #[error("it does not know this host's key: is its key file the cluster's, and up to date?")]
     Untrusted,
@@ -271,9 +268,8 @@ pub(crate) async fn accept(
 ) -> Result<(Endpoint, u16, ClusterKey), Refusal> {
     let version = match read_version(stream).await? {
         Some(theirs) if requires_tls && compat::is_supported(theirs) => {
-            let has_tls = theirs >= compat::V20;
-            stream.write_all(&prefix(if has_tls { TLS_REQUIRED } else { VERSION })).await?;
-            return Err(if has_tls { Refusal::NeedsTls } else { Refusal::NoTls });
+            stream.write_all(&prefix(TLS_REQUIRED)).await?;
+            return Err(Refusal::NeedsTls);
         }
         Some(theirs) if compat::is_supported(theirs) => theirs,
         Some(theirs) => {

@@ -66,13 +66,13 @@ async fn versions_are_compared_before_anything_else() {
 
     let (mut near, mut far) = pair().await;
     near.write_all(&older).await.unwrap();
-    assert!(matches!(accept(&mut far, &key(1), &us, false).await, Err(Refusal::Version { theirs }) if theirs == 17));
+    assert!(matches!(accept(&mut far, &key(1), &us, false).await, Err(Refusal::Version { theirs }) if theirs == 20));
     assert_eq!(read_version(&mut near).await.unwrap(), Some(VERSION), "the older peer receives our version");
 
     let (mut near, mut far) = pair().await;
     far.write_all(&older).await.unwrap();
     let error = connect(&mut near, &key(1), &us, "peer", VERSION).await.unwrap_err();
-    assert_eq!(error, NetError::Version { peer: "peer".into(), theirs: 17, ours: VERSION });
+    assert_eq!(error, NetError::Version { peer: "peer".into(), theirs: 20, ours: VERSION });
 }
 
 #[tokio::test]

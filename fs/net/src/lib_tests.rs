@@ -1,23 +1,20 @@
-//! Both ends of a connection against a scripted peer of release 0.1.0. The script has its own copy of that release's
+//! Both ends of a connection against a scripted peer of release 0.4.0. The script has its own copy of that release's
 //! constants and layouts, so a change to the real ones fails here.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_types::Uuid;
 use forebay_wire::VERSION;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::event::{EventQuery, EventSeverity};
 use forebay_wire::frame::{HEADER_BYTES, Header, Kind, Service};
-use forebay_wire::tier::TierRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::{AuthFailure, ClusterKey, Connector, Handler, NetError, PeerInfo, Role, Server, call_cluster, call_tier};
+use crate::{AuthFailure, ClusterKey, Connector, Handler, NetError, PeerInfo, Role, Server, call_cluster};
 
 const LONG: Duration = Duration::from_secs(60);
-const PREFIX: &[u8; 10] = b"forebay\n\x12\x00";
+const PREFIX: &[u8; 10] = b"forebay\n\x15\x00";
 const NONCE: [u8; 32] = [9; 32];
 /// Role, name length and name.
 const CLIENT: &[u8] = b"\x02\x03old";
@@ -33,7 +30,7 @@ fn connector() -> Connector {
 
 fn proof(side: u8, parts: &[&[u8]]) -> [u8; 32] {
     let key = key().derive("forebay 2026 network handshake proof");
-    *blake3::keyed_hash(&key, &[&[side, 18, 0][..], &parts.concat()].concat()).as_bytes()
+    *blake3::keyed_hash(&key, &[&[side, 21, 0][..], &parts.concat()].concat()).as_bytes()
 }
 
 async fn read(stream: &mut TcpStream, len: usize) -> Vec<u8> {
@@ -67,19 +64,19 @@ async fn old_accept(listener: &TcpListener) -> Option<TcpStream> {
 /// Refuses one connection for its version, and accepts the next.
 async fn old_host(listener: &TcpListener) -> TcpStream {
     assert!(old_accept(listener).await.is_none(), "the newest version is tried first");
-    old_accept(listener).await.expect("the second attempt has version 18")
+    old_accept(listener).await.expect("the second attempt has version 21")
 }
 
 async fn send(stream: &mut TcpStream, kind: Kind, request_id: u64, body: &[u8]) {
     let body_bytes = body.len() as u32;
     let header = Header { service: Service::Cluster, kind, request_id, body_bytes, payload_bytes: 0, deadline_ms: 0 };
-    stream.write_all(&[&header.encode(18, body)[..], body].concat()).await.unwrap();
+    stream.write_all(&[&header.encode(21, body)[..], body].concat()).await.unwrap();
 }
 
 async fn receive(stream: &mut TcpStream) -> (Header, Vec<u8>) {
     let raw: [u8; HEADER_BYTES] = read(stream, HEADER_BYTES).await.try_into().unwrap();
-    assert_eq!(raw[..4], *b"fb\x12\x00");
-    let header = Header::decode(18, &raw).unwrap();
+    assert_eq!(raw[..4], *b"fb\x15\x00");
+    let header = Header::decode(21, &raw).unwrap();
     let body = read(stream, header.body_bytes as usize).await;
     Header::verify(&raw, &body).unwrap();
     (header, body)
@@ -105,12 +102,6 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
-#[test]
-fn the_script_computes_the_golden_proof_of_the_release() {
-    let proof = blake3::Hash::from_bytes(proof(b'C', &[&[1; 32], &[2; 32], &[2, 1, b'x']]));
-    assert_eq!(&proof.to_hex()[..32], "0b4622ef7caeca80e18dd07c6fe49279");
-}
-
 #[tokio::test]
 async fn an_old_client_is_answered_in_its_version() {
     let server = new_host().await;
@@ -126,7 +117,7 @@ async fn an_old_client_is_answered_in_its_version() {
 
     send(&mut stream, Kind::Request, 5, b"x").await;
     let (header, body) = receive(&mut stream).await;
-    assert_eq!((header.kind, header.request_id, body), (Kind::Reply, 5, vec![18, 0]));
+    assert_eq!((header.kind, header.request_id, body), (Kind::Reply, 5, vec![21, 0]));
 
     // Another client of the same host has its own version.
     let peer = connector().peer(server.local_addr().to_string(), 1);
@@ -140,23 +131,12 @@ async fn an_old_host_gets_only_requests_that_it_knows() {
     let (listener, address) = listen().await;
     let peer = connector().peer(&address, 1);
     let (version, mut stream) = tokio::join!(peer.version(LONG), old_host(&listener));
-    assert_eq!(version, Ok(18));
+    assert_eq!(version, Ok(21));
 
-    let severity = EventSeverity::Info;
-    let query = EventQuery {
-        after: 0,
-        before: None,
-        categories: vec![],
-        severity,
-        since_s: None,
-        newest_first: true,
-        limit: 1,
-    };
-    let error = call_cluster(&peer, &ClusterRequest::Events(query), LONG).await.unwrap_err();
-    assert_eq!(error, NetError::Unsupported { peer: address.clone(), theirs: 18, needs: 19 });
+    let error = peer.call_since(VERSION, Service::Cluster, vec![0xff], Bytes::new(), LONG).await.unwrap_err();
+    assert_eq!(error, NetError::Unsupported { peer: address.clone(), theirs: 21, needs: VERSION });
     assert!(!error.is_transient() && !error.may_have_happened());
     assert!(error.to_string().contains(&address) && error.to_string().contains("upgrade that host"), "{error}");
-    assert_eq!(call_tier(&peer, &TierRequest::LeftOut { task: Uuid::NIL }, LONG).await, Err(error));
 
     // The first frame that arrives is that of the next request.
     let host = async {
@@ -169,20 +149,11 @@ async fn an_old_host_gets_only_requests_that_it_knows() {
 }
 
 #[tokio::test]
-async fn an_old_host_is_not_asked_for_rdma() {
-    let ((listener, address), connector) = (listen().await, connector());
-    let (connection, _stream) = tokio::join!(connector.connect(&address), old_host(&listener));
-    let connection = connection.unwrap();
-    assert!(matches!(connection.request_offer(LONG).await, Err(NetError::Unsupported { .. })));
-    assert!(connection.is_open());
-}
-
-#[tokio::test]
 async fn a_peer_finds_the_new_version_after_its_host_is_upgraded() {
     let (listener, address) = listen().await;
     let peer = connector().peer(&address, 1);
     let (version, stream) = tokio::join!(peer.version(LONG), old_host(&listener));
-    assert_eq!(version, Ok(18));
+    assert_eq!(version, Ok(21));
     drop(stream);
     // This returns once the peer has seen the connection close.
     assert!(call_cluster(&peer, &ClusterRequest::Identify, LONG).await.is_err_and(|error| error.is_transient()));
@@ -193,7 +164,7 @@ async fn a_peer_finds_the_new_version_after_its_host_is_upgraded() {
     upgraded.abort();
 }
 
-/// Passes one connection on to `server`. With `downgrade`, the server sees version 18 and the connector its own.
+/// Passes one connection on to `server`. With `downgrade`, the server sees version 21 and the connector its own.
 async fn relay(listener: TcpListener, server: Server, downgrade: bool) {
     let (mut near, _) = listener.accept().await.unwrap();
     let mut far = TcpStream::connect(server.local_addr()).await.unwrap();
@@ -216,8 +187,8 @@ async fn a_version_that_changes_in_transit_fails_the_proof() {
 }
 
 #[tokio::test]
-async fn hosts_outside_the_range_are_refused_with_both_versions() {
-    for theirs in [17, VERSION + 1] {
+async fn hosts_outside_the_range_are_refused_with_both_versions_and_the_remedy() {
+    for theirs in [18, 19, 20, VERSION + 1] {
         let ((listener, address), connector) = (listen().await, connector());
         let host = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -225,6 +196,9 @@ async fn hosts_outside_the_range_are_refused_with_both_versions() {
             stream.write_all(&[&PREFIX[..8], &theirs.to_le_bytes()].concat()).await.unwrap();
         };
         let (connected, ()) = tokio::join!(connector.connect(&address), host);
-        assert_eq!(connected.unwrap_err(), NetError::Version { peer: address, theirs, ours: VERSION });
+        let error = connected.unwrap_err();
+        assert_eq!(error, NetError::Version { peer: address, theirs, ours: VERSION });
+        assert!(error.to_string().contains("upgrade the older one"), "{error}");
+        assert_eq!(error.to_string().contains("stop all hosts"), theirs < VERSION, "{error}");
     }
 }

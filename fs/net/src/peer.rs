@@ -106,7 +106,7 @@ impl Peer {
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         match self.relay() {
-            Some(relay) => Box::pin(self.call_through(&relay, service, body, payload, deadline)).await,
+            Some(relay) => Box::pin(self.call_through(&relay, needs, service, body, payload, deadline)).await,
             None => self.call_on((self.lane(service), needs), service, body, payload, deadline).await,
         }
     }
@@ -171,14 +171,12 @@ impl Peer {
     /// Sends a chunk read over TCP, past any relay, and counts its payload bytes.
     pub(crate) async fn call_in_place(
         &self,
-        needs: u16,
         body: Vec<u8>,
         landing: &LandingGuard,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let until = Instant::now() + deadline;
         let connection = self.connection_within(self.lane(Service::Chunk), deadline).await?;
-        connection.require(needs)?;
         let answer =
             connection.call_in_place(body, landing.0.clone(), until.saturating_duration_since(Instant::now())).await?;
         let received_bytes = if landing.is_filled() { landing.0.len } else { answer.payload.len() };
@@ -189,16 +187,11 @@ impl Peer {
     /// Sends a one-way message if there is a connection with space in its queue, and returns whether there was. The
     /// message may be lost.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
-        self.tell_since(OLDEST_VERSION, service, body)
-    }
-
-    /// [`Self::tell`] of a message that `needs` a protocol version.
-    pub(crate) fn tell_since(&self, needs: u16, service: Service, body: Vec<u8>) -> bool {
         let connection = match &*self.shared.lanes[self.lane(service)].lock() {
             State::Up(connection) => connection.clone(),
             _ => return false,
         };
-        connection.version() >= needs && connection.tell(service, body)
+        connection.tell(service, body)
     }
 
     fn lane(&self, service: Service) -> usize {

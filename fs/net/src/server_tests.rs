@@ -131,17 +131,17 @@ async fn a_silent_connector_is_closed() {
     assert_eq!(timeout(LONG, silent.read(&mut [0; 1])).await.expect("closed").unwrap(), 0);
 }
 
+/// Releases 0.1.0 to 0.3.0 print that version with "upgrade the older one".
 #[tokio::test]
 async fn older_peer_receives_the_version() {
     let (_server, addr) = start_default(Echo::new()).await;
-    let mut older = TcpStream::connect(&addr).await.unwrap();
-    let mut hello = b"forebay\n".to_vec();
-    hello.extend_from_slice(&(forebay_wire::compat::OLDEST_VERSION - 1).to_le_bytes());
-    hello.extend_from_slice(&[1; 32]);
-    older.write_all(&hello).await.unwrap();
-    let mut told = Vec::new();
-    timeout(LONG, older.read_to_end(&mut told)).await.expect("closed").unwrap();
-    assert_eq!(told, [&b"forebay\n"[..], &VERSION.to_le_bytes()].concat());
+    for version in 18..forebay_wire::compat::OLDEST_VERSION {
+        let mut older = TcpStream::connect(&addr).await.unwrap();
+        older.write_all(&[&b"forebay\n"[..], &version.to_le_bytes(), &[1; 32]].concat()).await.unwrap();
+        let mut told = Vec::new();
+        timeout(LONG, older.read_to_end(&mut told)).await.expect("closed").unwrap();
+        assert_eq!(told, [&b"forebay\n"[..], &VERSION.to_le_bytes()].concat());
+    }
 }
 
 #[tokio::test]

@@ -122,7 +122,7 @@ pub(crate) async fn accept(
     let mut stream = accepted.map_err(|error| if trusted.is_none() { Refusal::Untrusted } else { error.into() })?;
     let version = handshake::read_version(&mut stream).await?.ok_or(Refusal::Foreign)?;
     let them = handshake::read_endpoint(&mut stream).await?;
-    if version < compat::V20 || !compat::is_supported(version) {
+    if !compat::is_supported(version) {
         send(&mut stream, &[&handshake::prefix(VERSION)]).await?;
         return Err(Refusal::Version { theirs: version });
     }

@@ -77,13 +77,28 @@ async fn each_wrong_key_gets_its_own_error() {
 }
 
 #[tokio::test]
-async fn a_released_client_is_asked_to_upgrade_when_tls_is_required() {
+async fn a_host_that_requires_tls_says_so_only_to_clients_that_it_supports() {
     let server = serve(key(), &key(), Ok(1), true).await;
-    let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
-    stream.write_all(&[&handshake::prefix(compat::V19)[..], &[9; 32]].concat()).await.unwrap();
-    let mut reply = Vec::new();
-    stream.read_to_end(&mut reply).await.unwrap();
-    assert_eq!(reply, handshake::prefix(VERSION));
+    let oldest = compat::OLDEST_VERSION;
+    for (offered, answered) in [(oldest - 1, VERSION), (oldest, handshake::TLS_REQUIRED)] {
+        let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
+        stream.write_all(&[&handshake::prefix(offered)[..], &[9; 32]].concat()).await.unwrap();
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).await.unwrap();
+        assert_eq!(reply, handshake::prefix(answered));
+    }
+}
+
+#[tokio::test]
+async fn tls_is_accepted_in_the_previous_version_and_refused_in_an_older_one() {
+    let server = serve(key(), &key(), Ok(1), true).await;
+    let (us, oldest) = (Endpoint { role: Role::Client, name: "old".into() }, compat::OLDEST_VERSION);
+    let dial = async |version| {
+        let stream = crate::socket::TcpStream::connect(server.local_addr().to_string().as_str()).await.unwrap();
+        connect(stream, &key(), &us, "host", version).await.map(|connected| connected.version)
+    };
+    assert_eq!(dial(oldest).await, Ok(oldest));
+    assert!(matches!(dial(oldest - 1).await, Err(NetError::Version { theirs: VERSION, .. })));
 }
 
 /// Passes one connection on, and records both directions.

@@ -498,7 +498,7 @@ pub enum ClusterReply {
     },
     /// Reply to [`ClusterRequest::MountRule`].
     MountRule(Box<MountRule>),
-    /// Reply to [`ClusterRequest::OpenSession`] for an encrypted filesystem. No older client can mistake it.
+    /// Reply to [`ClusterRequest::OpenSession`] for an encrypted filesystem.
     EncryptedSession {
         /// Its id.
         session: SessionId,
@@ -509,7 +509,7 @@ pub enum ClusterReply {
     DataKeys(DataKeys),
     /// Reply to [`ClusterRequest::S3Catalog`]; `None` if the caller has the current one.
     S3Catalog(Option<Box<S3Catalog>>),
-    /// A session was opened or renewed on a filesystem that deduplicates. Older clients get one of the other replies.
+    /// A session was opened or renewed on a filesystem that deduplicates.
     DedupSession {
         /// Its id.
         session: SessionId,

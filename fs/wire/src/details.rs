@@ -53,7 +53,7 @@ pub struct ClusterDetails {
     pub paused: BTreeSet<BackgroundWork>,
     /// The groups of earlier layouts whose slots are too large to find room on another drive.
     pub oversized_groups: BTreeSet<PgId>,
-    /// Whether a client of release 0.3.0 or earlier may have a session.
+    /// Always false. Release 0.4.0 expects the field, and holds back rewrites while it is true.
     pub has_older_clients: bool,
 }
 

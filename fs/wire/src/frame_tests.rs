@@ -48,9 +48,9 @@ fn golden_header() {
 
 #[test]
 fn a_header_must_have_the_version_of_its_connection() {
-    let raw = header(1, b"", 0).encode(18, b"");
-    assert_eq!(raw[..4], *b"fb\x12\x00");
-    assert_eq!(Header::decode(18, &raw), Ok(header(1, b"", 0)));
+    let raw = header(1, b"", 0).encode(21, b"");
+    assert_eq!(raw[..4], *b"fb\x15\x00");
+    assert_eq!(Header::decode(21, &raw), Ok(header(1, b"", 0)));
     let error = Header::decode(VERSION, &raw).unwrap_err();
-    assert_eq!(error, FrameError::Version { theirs: 18, ours: VERSION });
+    assert_eq!(error, FrameError::Version { theirs: 21, ours: VERSION });
 }

@@ -4,16 +4,12 @@
 //! members, and any host may be rolled back to it. So nothing may be stored or logged that the release of the current
 //! level cannot read, or would apply differently.
 //!
-//! The `level` methods here give the level that each request needs. Hosts refuse a request above the cluster's level.
-//! A caller that has a fallback gets the level from `forebay_client::Cluster::level` or `current_level`. The level only
-//! rises, so a process may act on an outdated one.
+//! [`compat`](crate::compat) gives the level that each request needs. A caller that has a fallback gets the cluster's
+//! level from `forebay_client::Cluster::level` or `current_level`. The level only rises, so a process may act on an
+//! outdated one.
 
-use forebay_types::{Owner, SessionId, frozen};
+use forebay_types::SessionId;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::{AdminRequest, ClusterRequest};
-use crate::meta::{MutateOp, PeerAction, QuotaChange, SnapshotOp};
-use crate::tier::TaskSpec;
 
 /// A cluster level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
@@ -28,18 +24,17 @@ impl Level {
     pub const THREE: Self = Self(3);
     /// The level of release 0.4.0.
     pub const FOUR: Self = Self(4);
+    /// The level of release 0.5.0.
+    pub const FIVE: Self = Self(5);
     /// The highest level that this program supports, and the level of a new cluster.
-    pub const NEWEST: Self = Self::FOUR;
+    pub const NEWEST: Self = Self::FIVE;
+    /// The level of the previous release. Below it, hosts serve only the requests that finish the upgrade.
+    pub const SERVING: Self = Self::FOUR;
 
-    /// The highest level of a program whose newest protocol version is `version`.
+    /// The highest level of a peer whose connection has the supported protocol `version`.
     #[must_use]
     pub fn of_protocol(version: u16) -> Self {
-        match version {
-            ..=18 => Self::ONE,
-            19 => Self::TWO,
-            20 => Self::THREE,
-            _ => Self::FOUR,
-        }
+        if version < crate::VERSION { Self::SERVING } else { Self::NEWEST }
     }
 
     /// Checks that a cluster at this level allows `what`, which needs the level `needed`.
@@ -92,195 +87,6 @@ pub struct HostLevel {
     pub store: Level,
     /// The cluster's level, as far as it knows.
     pub cluster: Level,
-}
-
-impl ClusterRequest {
-    /// The level at which the cluster group accepts this request.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Self::Admin { request, .. } | Self::AdminAs { request, .. } => request.level(),
-            Self::Identify
-            | Self::GetMap { .. }
-            | Self::Form { .. }
-            | Self::Heartbeat(_)
-            | Self::OpenSession { .. }
-            | Self::RenewSession { .. }
-            | Self::CloseSession { .. }
-            | Self::TierCredentials { .. }
-            | Self::Status
-            | Self::Join { .. }
-            | Self::CurrentMap
-            | Self::HostStats
-            | Self::Scrub { .. } => Level::ONE,
-            // Newer requests that store nothing, or that belong to the upgrade itself.
-            Self::StoreSettings { .. }
-            | Self::ReportActivity(_)
-            | Self::ReportDeduplicated(_)
-            | Self::Deduplicated(_)
-            | Self::Activity(_)
-            | Self::Events(_)
-            | Self::Level { .. }
-            | Self::KeyStatus
-            | Self::PrepareDrive { .. }
-            | Self::Redirect { .. }
-            | Self::Snapshots { .. }
-            | Self::HostReport
-            | Self::FullScrub
-            | Self::Recover(_)
-            | Self::Relay { .. }
-            | Self::Relayed { .. }
-            | Self::HostLevel
-            | Self::PrepareLevel(_) => Level::ONE,
-            Self::RecordEvent { .. } | Self::SnapshotNote(_) => Level::TWO,
-            Self::AccessPolicy { .. } | Self::ApplyAccess(_) | Self::MountRule { .. } => Level::THREE,
-            Self::DataKeys { .. } | Self::TryKey(_) | Self::Audit { .. } | Self::S3Catalog { .. } => Level::THREE,
-            Self::Details | Self::Space | Self::WarmSpace | Self::BucketModes => Level::FOUR,
-            Self::KeepSession { .. } | Self::GrantSpace(_) | Self::ReportReserved(_) | Self::ReportLoss { .. } => {
-                Level::FOUR
-            }
-        }
-    }
-}
-
-impl AdminRequest {
-    /// The level at which the cluster group accepts this change.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Self::CreateFs { .. }
-            | Self::AttachTier(_)
-            | Self::DetachTier { .. }
-            | Self::AddHost(_)
-            | Self::DrainHost { .. }
-            | Self::RemoveHost { .. }
-            | Self::UpdateFs { .. }
-            | Self::Configure(_)
-            | Self::AddDrives { .. }
-            | Self::DrainDrive { .. }
-            | Self::RemoveDrive { .. }
-            | Self::FinishUpgrade(_) => Level::ONE,
-            Self::SetAddresses(_) => Level::TWO,
-            Self::ReattachTier { .. } | Self::AttachStore { .. } | Self::UpdateTier { .. } => Level::TWO,
-            Self::DeleteFs { .. } | Self::Snapshot(_) => Level::TWO,
-            Self::Access(_) | Self::CreateOwnedFs(_) => Level::THREE,
-            Self::SetRack { .. } | Self::SetGeometry(_) | Self::SetPaused(_) | Self::AddWarmDrives { .. } => {
-                Level::FOUR
-            }
-        }
-    }
-}
-
-impl MutateOp {
-    /// The level at which a shard's leader proposes this operation.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Self::Logged { ops } => ops.iter().map(|logged| logged.op.level()).max().unwrap_or(Level::ONE),
-            Self::Quota(change) => change.level(),
-            // Release 0.1.0 would store an ordinary attribute instead of freezing the directory.
-            Self::SetXattr { name, .. } if name == frozen::XATTR => Level::TWO,
-            Self::MakeRoot
-            | Self::Create { .. }
-            | Self::Mkdir { .. }
-            | Self::Unlink { .. }
-            | Self::Rmdir { .. }
-            | Self::Rename { .. }
-            | Self::Link { .. }
-            | Self::SetAttr { .. }
-            | Self::SetXattr { .. }
-            | Self::RemoveXattr { .. }
-            | Self::AllocateStripes { .. }
-            | Self::Commit { .. }
-            | Self::Exchange { .. }
-            | Self::EndSession { .. }
-            | Self::Tmpfile { .. }
-            | Self::Fallocate { .. }
-            | Self::CopyRange { .. }
-            | Self::Accessed { .. }
-            | Self::ReserveInodes { .. }
-            | Self::Repair(_)
-            | Self::AccessedAll { .. }
-            | Self::CommitAll { .. }
-            | Self::GiveUpStripes { .. }
-            | Self::Share(_) => Level::ONE,
-            Self::ExchangeAll { .. } | Self::CreateAll { .. } | Self::ShareHotCopy(_) => Level::TWO,
-            Self::Snapshot(SnapshotOp::CopyFiles { .. }) | Self::CreateTree { .. } => Level::THREE,
-            Self::AllocateTaggedStripes { .. } | Self::Dedup(_) => Level::THREE,
-            Self::Replay(_) | Self::Rewritable { .. } | Self::Snapshot(SnapshotOp::CopyAndRecord { .. }) => Level::FOUR,
-            Self::Rewrite(_) | Self::ExchangeUnlessLast { .. } => Level::FOUR,
-            Self::Purge { .. } | Self::Reserve { .. } | Self::Snapshot(_) => Level::TWO,
-        }
-    }
-}
-
-impl QuotaChange {
-    /// The level at which a shard's leader proposes this change.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            // Release 0.1.0 never proposes these, and would not enforce them.
-            Self::Set { owner: Owner::FILESYSTEM, .. } | Self::Share { owner: Owner::FILESYSTEM, .. } => Level::TWO,
-            Self::Set { .. }
-            | Self::Whole { .. }
-            | Self::Unset { .. }
-            | Self::Over { .. }
-            | Self::Forget { .. }
-            | Self::Share { .. }
-            | Self::Assign { .. } => Level::ONE,
-        }
-    }
-}
-
-impl PeerAction {
-    /// The level at which a shard's leader proposes this step.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Self::MakeDirectory { .. }
-            | Self::KillDirectory { .. }
-            | Self::ReviveDirectory { .. }
-            | Self::AddLink { .. }
-            | Self::DropLink { .. }
-            | Self::DropLinks { .. }
-            | Self::InsertName { .. }
-            | Self::SetParent { .. }
-            | Self::Check(_)
-            | Self::MoveDone { .. }
-            | Self::ReleaseName { .. }
-            | Self::MakePart { .. }
-            | Self::SetPart { .. }
-            | Self::TakeNames { .. }
-            | Self::GiveNames { .. }
-            | Self::RemoveDirectory { .. }
-            | Self::PlaceName(_)
-            | Self::Moved { .. }
-            | Self::Lend { .. }
-            | Self::Return { .. } => Level::ONE,
-            Self::LendWhole { .. } => Level::THREE,
-        }
-    }
-}
-
-impl TaskSpec {
-    /// The level at which a mover starts this task. Other tasks use only what the cluster's level allows.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Self::Import { .. }
-            | Self::Recall { .. }
-            | Self::Evict { .. }
-            | Self::Export { .. }
-            | Self::Remove { .. }
-            | Self::Deliver(_)
-            | Self::ReleaseTier { .. }
-            | Self::Stage(_) => Level::ONE,
-            // Both rely on the leader of every shard, and the collector on every mover.
-            Self::ApplyPolicy { .. } | Self::Collect { .. } => Level::TWO,
-            Self::Upload { .. } | Self::Download { .. } => Level::TWO,
-            Self::Job(_) | Self::CompactEvicted { .. } | Self::Warm { .. } => Level::FOUR,
-        }
-    }
 }
 
 #[cfg(test)]

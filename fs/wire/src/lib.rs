@@ -5,11 +5,10 @@
 //! * Between hosts and clients, a message is a fixed header, a postcard body, and bulk data as a raw payload. The
 //!   services are [`meta`] (namespace), [`chunk`] (drives), [`cluster`] (map, sessions, filesystems), [`tier`]
 //!   (movers), [`lease`] (client caching), [`lock`] (file locks) and [`raft`] (shard replication).
-//! * Within a node, [`node`] and [`stager`] use JSON lines over a Unix socket.
 //! * [`stored`] is the envelope of records on disk.
 //!
 //! Enum variants may only be appended, and structs never change, which the golden files in `tests/golden` check.
-//! [`compat`] says which protocol version each message needs. This crate does no I/O.
+//! [`compat`] says which level and protocol version each request needs. This crate does no I/O.
 #![forbid(unsafe_code)]
 
 pub mod access;
@@ -17,7 +16,6 @@ pub mod activity;
 pub mod chunk;
 pub mod cluster;
 pub mod compat;
-pub mod dataset;
 pub mod details;
 pub mod event;
 pub mod frame;
@@ -29,7 +27,6 @@ pub mod lock;
 pub mod map;
 pub mod meta;
 pub mod metrics;
-pub mod node;
 pub mod purge;
 pub mod raft;
 pub mod recovery;
@@ -37,17 +34,15 @@ pub mod relay;
 pub mod report;
 pub mod scrub;
 pub mod snapshot;
-pub mod stager;
 pub mod stats;
 pub mod store;
 pub mod stored;
 pub mod tier;
 pub mod view_path;
-pub mod workspace;
 pub mod xattr;
 
 /// The newest version of the network protocol. A connection to an older program has an older one: see [`compat`].
-pub const VERSION: u16 = 21;
+pub const VERSION: u16 = 22;
 
 /// A body that could not be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

@@ -59,7 +59,7 @@ pub struct CopyJob {
 }
 
 impl CopyJob {
-    /// The job that a recovery adds for each filesystem, from level 4 on. It has no source of its own, and finishes the
+    /// The job that a recovery adds for each filesystem. It has no source of its own, and finishes the
     /// copies that only some shards have made.
     #[must_use]
     pub fn catch_up(id: FsId, into: FsId) -> Self {

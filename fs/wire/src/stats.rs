@@ -45,8 +45,6 @@ pub const REWRITE_CLASS_BYTES: &str = "rewrite_class_bytes";
 pub const REWRITE_EVICTED_BYTES: &str = "rewrite_evicted_bytes";
 /// The mean rate of those compactions.
 pub const REWRITE_EVICTED_BYTES_PER_SEC: &str = "rewrite_evicted_bytes_per_sec";
-/// The part of the stripes' bytes that waits until no client of an older release has a session.
-pub const REWRITE_HELD_BYTES: &str = "rewrite_held_bytes";
 /// The recent rate at which it rewrites them.
 pub const REWRITE_BYTES_PER_SEC: &str = "rewrite_bytes_per_sec";
 /// 1 if its rewrites have only failed for ten minutes.
@@ -245,4 +243,30 @@ impl HostStats {
     pub fn store_written_bytes(&self) -> u64 {
         [STORE_LOG_BYTES, STORE_FLUSH_BYTES, STORE_COMPACTION_BYTES].into_iter().map(|name| self.get(name)).sum()
     }
+}
+
+/// The state of a node's read cache.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ReadCacheStatus {
+    /// Capacity in bytes.
+    pub capacity_bytes: u64,
+    /// Bytes currently cached.
+    pub used_bytes: u64,
+    /// Bytes read from the cache since the mount began.
+    pub hit_bytes: u64,
+    /// Bytes that were read from the storage hosts.
+    pub miss_bytes: u64,
+}
+
+/// The state of a node's passthrough cache: local copies of whole files, which the kernel reads without FUSE requests.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PassthroughStatus {
+    /// Capacity in bytes.
+    pub capacity_bytes: u64,
+    /// Bytes in use, including copies in progress.
+    pub used_bytes: u64,
+    /// Number of cached files.
+    pub files: u64,
+    /// Opens of cached files since the mount began.
+    pub opens: u64,
 }

@@ -677,3 +677,16 @@ impl TierError {
         }
     }
 }
+
+/// Extended attribute, on a directory to recall, that holds its [`Donor`]s as a JSON list.
+pub const DONORS_XATTR: &str = "trusted.forebay.donors";
+
+/// An imported directory in which a recall looks for a hot copy of an object before it fetches the object. It is only a
+/// hint: the recall shares a file's data only if the file is immutable and came from the same version of the object.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Donor {
+    /// The directory.
+    pub root: InodeId,
+    /// The imported prefix, or the key of the one imported object.
+    pub prefix: String,
+}

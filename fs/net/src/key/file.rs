@@ -1,7 +1,5 @@
 //! The key file: one key on each line, as 64 hexadecimal digits, the current key first. It has mode 0600.
 //! Blank lines and spaces do not count.
-//!
-//! Release 0.1.0 reads only a file with one key.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

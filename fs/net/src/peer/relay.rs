@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::compat::{OLDEST_VERSION, V21};
+use forebay_wire::compat::OLDEST_VERSION;
 use forebay_wire::frame::Service;
 use forebay_wire::relay::{Enclosed, Origin};
 
@@ -30,7 +30,9 @@ impl Peer {
     pub async fn answers(&self, relay: Option<&Self>, deadline: Duration) -> bool {
         let (service, body) = (Service::Cluster, forebay_wire::encode(&ClusterRequest::Identify));
         match relay {
-            Some(relay) => self.call_through(relay, service, body, Bytes::new(), deadline).await.is_ok(),
+            Some(relay) => {
+                self.call_through(relay, OLDEST_VERSION, service, body, Bytes::new(), deadline).await.is_ok()
+            }
             None => self.call_on((0, OLDEST_VERSION), service, body, Bytes::new(), deadline).await.is_ok(),
         }
     }
@@ -43,12 +45,13 @@ impl Peer {
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let body = forebay_wire::encode(&ClusterRequest::Relayed { origin, request });
-        self.call_on((self.lane(Service::Chunk), V21), Service::Cluster, body, payload, deadline).await
+        self.call_on((self.lane(Service::Chunk), OLDEST_VERSION), Service::Cluster, body, payload, deadline).await
     }
 
     pub(super) async fn call_through(
         &self,
         relay: &Self,
+        needs: u16,
         service: Service,
         body: Vec<u8>,
         payload: Bytes,
@@ -56,7 +59,7 @@ impl Peer {
     ) -> Result<Answer, NetError> {
         let request = Enclosed { service: service as u8, body: body.into() };
         let body = forebay_wire::encode(&ClusterRequest::Relay { to: self.address().into(), request });
-        let answer = relay.call_on((relay.lane(service), V21), Service::Cluster, body, payload, deadline).await?;
+        let answer = relay.call_on((relay.lane(service), needs), Service::Cluster, body, payload, deadline).await?;
         let reason = match forebay_wire::decode(&answer.body) {
             Ok(ClusterReply::Relayed(body)) => return Ok(Answer { body, payload: answer.payload }),
             Ok(ClusterReply::Error(error)) => error.to_string(),

@@ -17,7 +17,6 @@ use super::lock;
 use super::proof::{Nonces, Side, draw_nonce};
 use super::transport::Enabled;
 use crate::connection::{Answer, Connection, Connector};
-use crate::error::NetError;
 use crate::key::ClusterKey;
 
 /// What became of a request that was offered to RDMA. Unless it was answered, it is repeated over TCP.
@@ -291,12 +290,7 @@ impl Dial {
 
     async fn offer(&self, connection: &Connection) -> Result<(Vec<SocketAddr>, Nonce), Failure> {
         let answer = connection.request_offer(crate::handshake::DEADLINE).await;
-        let answer = answer.map_err(|error| match error {
-            NetError::Unsupported { theirs, .. } => {
-                Failure::from(format!("the host speaks protocol version {theirs}, which has no RDMA: upgrade it"))
-            }
-            error => Failure { reason: error.to_string(), unreachable: true },
-        })?;
+        let answer = answer.map_err(|error| Failure { reason: error.to_string(), unreachable: true })?;
         match forebay_wire::decode(&answer.body).map_err(|error| error.to_string())? {
             Offer::Listening { addresses, nonce } => Ok((addresses, nonce)),
             Offer::Unavailable { reason } => Err(format!("the host does not use RDMA: {reason}").into()),

@@ -34,7 +34,6 @@ pub struct S3Key {
     /// The user; never 0. Gateways look up its groups.
     pub uid: u32,
     /// The only buckets that it may use; empty for all. An entry `BUCKET/PREFIX` allows only the keys with that prefix.
-    /// A gateway of release 0.3.0 finds no bucket of such a name.
     pub buckets: Vec<String>,
     /// Whether changes are refused.
     pub read_only: bool,

@@ -92,11 +92,6 @@ impl ClusterMap {
     pub fn is_retiring(&self, group: &PlacementGroup) -> bool {
         group.class() == DriveClass::Warm && group.drives.iter().all(|id| self.drive(*id).is_none_or(|it| it.draining))
     }
-
-    /// Makes all drives hot, for a peer that knows no classes.
-    pub(crate) fn hide_classes(&mut self) {
-        self.drives.iter_mut().for_each(|drive| drive.class = DriveClass::Hot);
-    }
 }
 
 /// The encoding of a drive. The map is positional, so the class shares a field with the state.

@@ -292,8 +292,8 @@ pub enum MutateOp {
         /// At most [`forebay_types::limits::FILES_PER_COMMIT`].
         entries: Vec<TreeEntry>,
     },
-    /// [`Self::AllocateStripes`] of ids with the filesystem's [tag](StripeId::tag). From cluster level 3, a leader logs
-    /// every allocation in this form.
+    /// [`Self::AllocateStripes`] of ids with the filesystem's [tag](StripeId::tag). A leader logs every allocation in
+    /// this form.
     AllocateTaggedStripes {
         /// How many.
         count: u32,

@@ -73,7 +73,7 @@ pub enum LeftOutReason {
     Excluded,
     /// It is the manifest or marker of an export.
     Manifest,
-    /// A file that only an earlier delivery had. It is staged all the same. Reported from cluster level 4.
+    /// A file that only an earlier delivery had. It is staged all the same.
     Earlier,
 }
 

@@ -1,8 +1,8 @@
 //! The first step of a snapshot: every session that may buffer changes to a filesystem sends them to the shard.
 //!
 //! Each holder of an exclusive or range lease gets one revocation of [`InodeId::FLUSH`]. It flushes, keeps its leases,
-//! and answers that it keeps an exclusive one. Any other answer comes from a client of release 0.1.0 or from one whose
-//! flush failed. That session's leases are then revoked one by one.
+//! and answers that it keeps an exclusive one. Any other answer comes from a client whose flush failed. That session's
+//! leases are then revoked one by one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -53,7 +53,7 @@ fn answer_flush(table: &mut LeaseTable, keep: Option<LeaseMode>) {
     table.give(A, (FS, InodeId::FLUSH), keep, revokes[0].number);
 }
 
-/// Answers A's revocations as release 0.1.0 does, and returns how many there were.
+/// Answers A's revocations as it is asked to, and returns how many there were.
 fn obey(table: &mut LeaseTable) -> usize {
     let revokes = poll(table, A);
     for revoke in &revokes {

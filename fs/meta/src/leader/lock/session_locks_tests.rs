@@ -601,8 +601,12 @@ fn next_leader_knows_that_a_lock_was_taken_away() {
     assert_eq!(call(&mut session_locks, by(1, 1), take(1)), LockReply::Held);
     let outcome = session_locks.call(&by(2, 1), &take(2), 0, &|session| session == SessionId(1));
     assert_eq!(outcome.reply, LockReply::Error(MetaError::Busy), "the mark is not logged yet");
+    assert_eq!(
+        outcome.first,
+        Some(Input::DisplaceFrom { sessions: vec![SessionId(1)], number: 1, files: vec![ino(0)] })
+    );
+    // A stored log may have the mark without files.
     let displace = Input::Displace { sessions: vec![SessionId(1)], number: 1 };
-    assert_eq!(outcome.first.unwrap().for_level(forebay_wire::level::Level::THREE), displace);
     session_locks.applied(&displace);
     assert_eq!(recorded(&mut session_locks, (by(2, 1), &take(2)), 0, &|of| of == SessionId(1)).reply, LockReply::Held);
     call(&mut session_locks, by(2, 2), unlock(exclusive(2)));
