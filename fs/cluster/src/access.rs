@@ -20,8 +20,6 @@ use forebay_wire::access::{
     Ownership, PolicyVersion, PublicKey, ROOT, WrappedKey,
 };
 use forebay_wire::cluster::{ClusterError, ClusterReply};
-use forebay_wire::compat::V20;
-use forebay_wire::level::Level;
 use forebay_wire::meta::dedup::DedupMode;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +30,6 @@ pub use self::recovery::{LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS, SUSPENDED_S
 use self::rules::RuleList;
 pub(crate) use self::text::describe;
 use crate::cluster::Cluster;
-use crate::filesystems::some_clients;
 use crate::form::check_name;
 use crate::records::Table;
 
@@ -166,23 +163,17 @@ impl Access {
 impl Cluster {
     /// Writes the record of a new filesystem. A clone has the stripes, owner, keys and deduplication of its source.
     pub(crate) fn tag_filesystem(&mut self, fs: FsId, source: Option<FsId>, stores: &mut Batch) {
-        if self.level() >= Level::THREE {
-            let mode = source.map(|source| self.access.dedup(source)).unwrap_or_default();
-            self.access.set_dedup(fs, mode, stores);
-            let source = source.map(|source| self.access.exports_of(source));
-            // The source's own rules may narrow those of its group.
-            let has_group_rules = |it: &&Exports| {
-                it.ownership
-                    .group
-                    .and_then(|id| self.access.groups.get(&id))
-                    .is_some_and(|group| !group.rules.is_empty())
-            };
-            let rules = source.as_ref().filter(has_group_rules).map(|it| it.rules.clone()).unwrap_or_default();
-            let (mut read_set, ownership, keys) =
-                source.map(|it| (it.read_set, it.ownership, it.keys)).unwrap_or_default();
-            read_set.insert(0, fs.0);
-            self.access.put_exports(Exports { fs, read_set, rules, ownership, keys }, stores);
-        }
+        let mode = source.map(|source| self.access.dedup(source)).unwrap_or_default();
+        self.access.set_dedup(fs, mode, stores);
+        let source = source.map(|source| self.access.exports_of(source));
+        // The source's own rules may narrow those of its group.
+        let has_group_rules = |it: &&Exports| {
+            it.ownership.group.and_then(|id| self.access.groups.get(&id)).is_some_and(|group| !group.rules.is_empty())
+        };
+        let rules = source.as_ref().filter(has_group_rules).map(|it| it.rules.clone()).unwrap_or_default();
+        let (mut read_set, ownership, keys) = source.map(|it| (it.read_set, it.ownership, it.keys)).unwrap_or_default();
+        read_set.insert(0, fs.0);
+        self.access.put_exports(Exports { fs, read_set, rules, ownership, keys }, stores);
     }
 
     /// Returns the policy, unless it has the version `known`.
@@ -238,7 +229,10 @@ impl Cluster {
                 self.add_rule(&owner, credential.as_deref(), before, rule, stores)?
             }
             AccessChange::RemoveRule { owner, id } => self.remove_rule(&owner, id, stores).map(|()| id)?,
-            AccessChange::SetMode { mode, keys } => self.set_mode(mode, keys, stores).map(|()| 0)?,
+            AccessChange::SetMode { mode, keys } => {
+                self.set_mode(mode, keys, stores);
+                0
+            }
             AccessChange::SetOrganization { name, capacity_bytes, is_new } => {
                 self.access.set_organization(name, capacity_bytes, is_new, stores)?
             }
@@ -318,12 +312,11 @@ impl Cluster {
         id
     }
 
-    fn set_mode(&mut self, mode: AuthMode, keys: Vec<String>, stores: &mut Batch) -> Result<(), ClusterError> {
+    fn set_mode(&mut self, mode: AuthMode, keys: Vec<String>, stores: &mut Batch) {
         if mode == self.access.state.mode {
-            return Ok(());
+            return;
         }
         if self.access.state.mode == AuthMode::Open {
-            self.need_clients_with_tls()?;
             let state = &mut self.access.state;
             if !std::mem::replace(&mut state.is_key_private, true) {
                 state.shared_keys = keys;
@@ -331,20 +324,6 @@ impl Cluster {
         }
         self.access.state.mode = mode;
         STATE.put(stores, b"", &self.access.state);
-        Ok(())
-    }
-
-    fn need_clients_with_tls(&self) -> Result<(), ClusterError> {
-        let with = |is_it: fn(Option<u16>) -> bool| {
-            some_clients(self.sessions.key_clients().filter(|(_, version)| is_it(*version)).map(|(client, _)| client))
-        };
-        if let Some(old) = with(|version| version.is_some_and(|version| version < V20)) {
-            return invalid(format!("these clients run a release without TLS: {old}; upgrade and remount them first"));
-        }
-        match with(|version| version.is_none()) {
-            Some(unheard) => invalid(format!("the release of {unheard} is not known yet: try again in 30 s")),
-            None => Ok(()),
-        }
     }
 }
 

@@ -16,13 +16,13 @@ struct Group {
 }
 
 impl Group {
-    fn at(level: Level) -> Self {
+    fn new() -> Self {
         let host = FormingHost { name: "h".into(), address: "h:1".into(), drives: vec![(Uuid([1; 16]), 1 << 30)] };
         let (geometry, cluster) = (Geometry { data: 1, parity: 0 }, Uuid([9; 16]));
         let map =
             crate::form(&Formation { name: "c".into(), cluster, geometry, shards: 1, hosts: vec![host] }).unwrap();
         let kv = MemoryKv::new();
-        kv.write(Cluster::first_batch_at(level, &map), Durability::Flushed).unwrap();
+        kv.write(Cluster::first_batch(&map), Durability::Flushed).unwrap();
         let mut group = Self { core: Cluster::load(0, &kv).unwrap().unwrap(), kv, requests: 0 };
         group.administer(AdminRequest::CreateFs { name: "a".into(), compression: Compression::default() }).unwrap();
         group
@@ -99,7 +99,7 @@ impl Group {
 
 #[test]
 fn a_revocation_ends_sessions_removes_rules_and_frees_the_name_but_not_the_id() {
-    let mut group = Group::at(Level::THREE);
+    let mut group = Group::new();
     assert!(group.create("n", "missing").unwrap_err().contains("no filesystem 'missing'"));
     assert_eq!((group.create("n", "a"), group.create("m", "a")), (Ok(1), Ok(2)));
     assert!(group.create("n", "a").unwrap_err().contains("exists already"));
@@ -115,34 +115,23 @@ fn a_revocation_ends_sessions_removes_rules_and_frees_the_name_but_not_the_id() 
 }
 
 #[test]
-fn only_a_filesystem_from_before_level_3_has_untagged_stripes() {
-    assert_eq!(Group::at(Level::THREE).policy().filesystems[0].read_set, [1]);
-    let mut old = Group::at(Level::TWO);
-    assert_eq!(old.policy().filesystems[0].read_set, [1, 0]);
-    assert!(old.create("n", "a").unwrap_err().contains("cluster upgrade finish"));
+fn a_new_filesystem_has_only_tagged_stripes() {
+    assert_eq!(Group::new().policy().filesystems[0].read_set, [1]);
 }
 
 #[test]
-fn enforcing_waits_for_old_clients_and_remembers_a_key_that_nodes_had() {
-    let mut group = Group::at(Level::THREE);
-    let session = group.open("n7", Caller::KeyHolder).unwrap();
-    assert!(group.enforce().unwrap_err().contains("the release of n7 is not known"));
-    group.core.note_protocol(session, 19);
-    assert!(group.enforce().unwrap_err().contains("without TLS: n7"));
-    group.core.note_protocol(session, V20);
-    group.enforce().unwrap();
-    assert_eq!(group.policy().shared_keys, ["k"]);
-
-    let mut new = Group::at(Level::THREE);
-    let session = new.open("forebay@admin", Caller::KeyHolder).unwrap();
-    new.core.note_protocol(session, V20);
-    new.enforce().unwrap();
-    assert!(new.policy().shared_keys.is_empty());
+fn enforcing_remembers_a_key_that_nodes_had() {
+    for (client, shared_keys) in [("n7", &["k"][..]), ("forebay@admin", &[])] {
+        let mut group = Group::new();
+        group.open(client, Caller::KeyHolder).unwrap();
+        group.enforce().unwrap();
+        assert_eq!(group.policy().shared_keys, shared_keys);
+    }
 }
 
 #[test]
 fn an_organization_never_has_more_capacity_than_it_was_given() {
-    let mut group = Group::at(Level::THREE);
+    let mut group = Group::new();
     let bio = group.organization("bio");
     assert!(group.create_fs(bio, "b", 0).unwrap_err().contains("needs a capacity"));
     group.create_fs(bio, "b", 6).unwrap();
@@ -153,6 +142,8 @@ fn an_organization_never_has_more_capacity_than_it_was_given() {
         |gib: u64| AdminRequest::Access(AccessChange::SetCapacity { fs: "b".into(), capacity_bytes: gib << 30 });
     assert!(group.administer_as(bio, resize(11)).unwrap_err().contains("needs 11GiB"));
     group.administer_as(bio, resize(5)).unwrap();
+    assert!(group.administer_as(bio, clone).unwrap_err().contains("the snapshot may hold up to 6GiB"));
+    let clone = AdminRequest::Snapshot(SnapshotAdmin::Clone { id: group.snapshot(FsId(2)), name: "c".into() });
     group.administer_as(bio, clone).unwrap();
     assert!(group.administer_as(bio, resize(6)).is_err());
     let shrink = AccessChange::SetOrganization { name: "bio".into(), capacity_bytes: 9 << 30, is_new: false };
@@ -162,7 +153,7 @@ fn an_organization_never_has_more_capacity_than_it_was_given() {
 
 #[test]
 fn an_administrator_changes_and_sees_only_its_own_organization() {
-    let mut group = Group::at(Level::THREE);
+    let mut group = Group::new();
     let (bio, chem) = (group.organization("bio"), group.organization("chem"));
     group.create_fs(chem, "theirs", 1).unwrap();
     let create_group =

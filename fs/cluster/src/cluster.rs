@@ -8,6 +8,7 @@ use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{
     AdminRequest, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
 };
+use forebay_wire::compat::Request;
 use forebay_wire::details::{BackgroundWork, ClusterDetails, DriveSpace};
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveClass, DriveHealth, DriveState, FsEntry, HostEntry, HostState};
@@ -97,9 +98,7 @@ impl Cluster {
     /// Returns the initial writes of a new cluster, which must be stored before anything else.
     #[must_use]
     pub fn first_batch(map: &ClusterMap) -> Batch {
-        let mut batch = Batch::default();
-        MAP.put(&mut batch, b"", map);
-        batch
+        Self::first_batch_at(Level::NEWEST, map)
     }
 
     /// Loads the stored map. Returns `None` if the store belongs to no cluster yet.
@@ -110,9 +109,6 @@ impl Cluster {
     /// Loads the stored state. The timeouts of all hosts and sessions start at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Option<Self>, KvError> {
         let Some((map, extensions)) = MAP.get(kv, b"")? else { return Ok(None) };
-        let upgrade = Upgrade::load(kv)?;
-        let mut events = EventLog::load(kv)?;
-        events.is_off = upgrade.level < Level::TWO;
         let sessions = Sessions::load(now_ms, kv)?;
         let heard_ms = map.hosts.iter().map(|host| (host.id, now_ms)).collect();
         Ok(Some(Self {
@@ -121,7 +117,7 @@ impl Cluster {
             health: Health::new(now_ms, &map),
             rebuilds: Rebuilds::default(),
             answers: StoredReplies::load(kv)?,
-            events,
+            events: EventLog::load(kv)?,
             summary: MapSummary::of(&map),
             map,
             grants: SpaceGrants::of(sessions.grants()),
@@ -136,7 +132,7 @@ impl Cluster {
             access: Access::load(kv)?,
             last_deleted_fs: crate::filesystems::load_last_deleted(kv)?,
             extensions: MapExtensions::decode(extensions)?,
-            upgrade,
+            upgrade: Upgrade::load(kv)?,
             balance_at_ms: now_ms + BALANCE_EVERY_MS,
             has_regrouped: false,
         }))
@@ -179,12 +175,18 @@ impl Cluster {
     /// * Reassigns the slots of lost drives, and moves slots from fuller drives to emptier ones.
     /// * Marks slow hosts so that they give up shard leadership, and moves metadata replicas one at a time.
     /// * Runs the snapshot schedules.
+    ///
+    /// Below [`Level::SERVING`] hosts neither take snapshots nor rebuild, so schedules and slots are left alone. A move
+    /// that cannot end would keep a dead host from being removed.
     pub fn tick(&mut self, now_ms: u64) -> Batch {
         let mut stores = Batch::default();
         self.sessions.expire(now_ms, &mut stores);
         self.grants.retain(|session| self.sessions.get(session).is_some());
         self.snapshots.expire_upload_holds(now_ms, &mut stores);
-        self.run_schedules(&mut stores);
+        let is_serving = self.level() >= Level::SERVING;
+        if is_serving {
+            self.run_schedules(&mut stores);
+        }
         let heard = &self.heard_ms;
         let silent = |id| now_ms.saturating_sub(heard.get(&id).copied().unwrap_or(0)) > HOST_TIMEOUT_MS;
         let mut changed = false;
@@ -199,7 +201,7 @@ impl Cluster {
             }
         }
         changed |= self.health.judge(now_ms, &mut self.map);
-        changed |= self.move_slots(now_ms, changed);
+        changed |= is_serving && self.move_slots(now_ms, changed);
         if !std::mem::replace(&mut self.has_regrouped, true) || changed {
             changed |= self.regroup();
         }
@@ -250,7 +252,7 @@ impl Cluster {
             racks: self.extensions.racks.clone(),
             paused: self.extensions.paused.clone(),
             oversized_groups: placement::oversized_groups(&self.map, self.drives.values().flatten()),
-            has_older_clients: self.sessions.may_have_older_than(forebay_wire::compat::V21),
+            has_older_clients: false,
         }
     }
 

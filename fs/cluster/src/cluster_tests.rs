@@ -193,7 +193,6 @@ fn expired_session_is_reported_to_shards() {
 fn a_kept_session_outlasts_an_hour_unlisted_and_ends_after_two() {
     const HOUR_MS: u64 = 3_600_000;
     let mut world = World::new();
-    world.cluster.upgrade.level = Level::FOUR;
     world.ask(0, fs("scratch"));
     let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratch".into() };
     let ClusterReply::Session { session, .. } = world.ask(0, open) else { panic!() };

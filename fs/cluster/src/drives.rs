@@ -36,12 +36,6 @@ impl Cluster {
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
         let id = self.host_id(host)?;
-        if let Some(stager) = self.sessions.older_stager().filter(|_| class == DriveClass::Warm) {
-            let reason = format!(
-                "{stager} may be of release 0.3.0 or earlier, and would promise warm space to jobs: upgrade it"
-            );
-            return Err(ClusterError::Invalid { reason });
-        }
         let mut new = Vec::new();
         for (uuid, capacity_bytes) in drives {
             match self.map.drives.iter().find(|drive| drive.uuid == uuid) {

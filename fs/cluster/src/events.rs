@@ -27,8 +27,6 @@ pub(crate) struct EventLog {
     audiences: BTreeMap<u64, u32>,
     /// The time that new events get, in seconds since 1970.
     pub time_s: i64,
-    /// Whether events are dropped, as they are at cluster level 1.
-    pub is_off: bool,
 }
 
 impl EventLog {
@@ -50,9 +48,6 @@ impl EventLog {
         mut body: EventBody,
         stores: &mut Batch,
     ) -> u64 {
-        if self.is_off {
-            return 0;
-        }
         if let Some(known) = request.and_then(|id| self.events.iter().rfind(|event| event.request == Some(id))) {
             return known.sequence;
         }

@@ -26,7 +26,7 @@ impl MapExtensions {
         Ok(Self { racks: take(&mut stored, RACKS)?, paused: take(&mut stored, PAUSED)?, unknown: stored })
     }
 
-    /// Leaves out the defaults, so that an earlier release can read the record until a setting is used.
+    /// Leaves out the defaults: at level 1 the record must have no extensions.
     pub fn encode(&self) -> Extensions {
         let mut stored = self.unknown.clone();
         if !self.racks.is_empty() {

@@ -10,7 +10,6 @@ use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{FsId, SessionId, StripeId, Uuid};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::event::{EventBody, EventCategory, EventSeverity};
-use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, FsEntry};
 
 use crate::cluster::{Caller, Cluster};
@@ -117,9 +116,9 @@ impl Cluster {
     }
 
     /// Returns the reply to a caller that has opened or renewed a session. The sessions of hosts do background work,
-    /// which a deletion may interrupt. One that was opened at level 1 is marked by its first renewal at level 2.
+    /// which a deletion may interrupt.
     pub(crate) fn grant_session(&mut self, session: SessionId, is_host: bool, stores: &mut Batch) -> ClusterReply {
-        if is_host && self.level() >= Level::TWO {
+        if is_host {
             self.sessions.mark_of_host(session, stores);
         }
         self.dedup_session(session).unwrap_or(ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS })

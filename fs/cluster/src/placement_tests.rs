@@ -153,7 +153,7 @@ fn every_drive_is_used_on_hosts_with_many_drives() {
 #[test]
 fn warm_drives_have_their_own_groups_and_keep_their_slots_among_themselves() {
     use crate::world::{GIB, World};
-    use forebay_wire::cluster::{AdminRequest, ClusterReply};
+    use forebay_wire::cluster::AdminRequest;
     let mut world = World::new(7, &[GIB], "4+2");
     for n in 1..=7 {
         assert_eq!(groups_for_rewrites(world.map(), DriveClass::Warm).is_empty(), n <= 6);
@@ -175,6 +175,4 @@ fn warm_drives_have_their_own_groups_and_keep_their_slots_among_themselves() {
     assert!(forebay_wire::details::DriveSpace::of(&map, &status.drives).unwrap().total_bytes < 7 * GIB);
     assert!(world.ask(AdminRequest::SetGeometry("5+2".parse().unwrap())).is_err());
     assert_eq!(crate::Cluster::load_map(&world.kv).unwrap().as_ref(), Some(&map));
-    let ClusterReply::Map(Some(older)) = ClusterReply::Map(Some(Box::new(map))).for_version(20) else { unreachable!() };
-    assert!(!older.has_warm_drives(), "release 0.3.0 could not decode them");
 }

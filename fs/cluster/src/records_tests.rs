@@ -2,9 +2,7 @@ use bytes::Bytes;
 use forebay_env::{Durability, MemoryKv};
 use forebay_golden::Golden;
 use forebay_types::{Compression, Epoch, FsId, Geometry, SessionId, TierId, Uuid};
-use forebay_wire::cluster::{
-    AdminRequest, AttachTier, ClusterReply, ClusterRequest, Formation, FormingHost, TierCredentials,
-};
+use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, Formation, FormingHost, TierCredentials};
 use forebay_wire::encode;
 use forebay_wire::map::{ClusterMap, FsEntry};
 use forebay_wire::stored::Tag;
@@ -65,6 +63,7 @@ fn assert_all_is_there(kv: &MemoryKv, sessions: &[&str]) {
     let stored = Cluster::load_map(kv).unwrap().unwrap();
     assert_eq!(stored, ClusterMap { epoch: stored.epoch, ..map() });
     let mut cluster = load(kv);
+    assert_eq!(cluster.access_policy(None).unwrap().filesystems[0].read_set, [1, 0], "it has untagged stripes");
     assert_eq!(cluster.sessions.list(0).iter().map(|session| &session.1).collect::<Vec<_>>(), sessions);
     let mut ask = |request| cluster.handle(0, request, true).reply;
     assert_eq!(ask(ClusterRequest::TierCredentials { tier: TierId(12) }), ClusterReply::Credentials(secret()));
@@ -85,7 +84,7 @@ fn apply(core: &mut Cluster, kv: &MemoryKv, request: ClusterRequest) -> ClusterR
 }
 
 fn finish(id: u8) -> ClusterRequest {
-    admin(id, AdminRequest::FinishUpgrade(Level::TWO))
+    admin(id, AdminRequest::FinishUpgrade(Level::NEWEST))
 }
 
 fn refusal(reply: ClusterReply) -> String {
@@ -93,53 +92,29 @@ fn refusal(reply: ClusterReply) -> String {
     error.to_string()
 }
 
-#[test]
-fn level_1_writes_the_bytes_of_release_0_1_0() {
-    let kv = released();
-    assert_all_is_there(&kv, &["node4", "node5"]);
-    let mut core = load(&kv);
-    assert_eq!(core.level(), Level::ONE);
-    assert!(core.tick(0).is_empty());
-
-    let opened = core.handle(0, ClusterRequest::OpenSession { client: "n".into(), fs: "scratch".into() }, false);
-    let mut expected = Batch::default();
-    expected.put(b"c/next-session", 7_u64.to_be_bytes());
-    expected.put(b"c/session/\0\0\0\0\0\0\0\x06", encode(&("n", "scratch")));
-    assert_eq!(opened.stores, expected);
-
-    let closed = core.handle(0, ClusterRequest::CloseSession { session: SessionId(4) }, false);
-    let mut expected = Batch::default();
-    expected.delete(b"c/session/\0\0\0\0\0\0\0\x04");
-    assert_eq!(closed.stores, expected);
-
-    let (fs, name, url) = ("scratch".to_owned(), "cold".to_owned(), "s3://b".to_owned());
-    let (endpoint, region) = (String::new(), String::new());
-    let tier = AttachTier { fs: fs.clone(), name: name.clone(), url, endpoint, region, credentials: secret() };
-    let attached = core.handle(0, admin(3, AdminRequest::AttachTier(tier)), false);
-    let mut expected = Batch::default();
-    expected.put(b"c/next-tier", 2_u32.to_be_bytes());
-    expected.put(b"c/credentials/1", encode(&secret()));
-    expected.put(b"c/map", encode(core.map()));
-    expected.put(b"c/answer/\0\0\0\0\0\0\0\x02", encode(&(Uuid([3; 16]), &attached.reply)));
-    assert_eq!(attached.stores, expected);
-
-    let detached = core.handle(0, admin(4, AdminRequest::DetachTier { fs, name }), false);
-    let mut expected = Batch::default();
-    expected.delete(b"c/credentials/1");
-    expected.put(b"c/map", encode(core.map()));
-    expected.put(b"c/answer/\0\0\0\0\0\0\0\x03", encode(&(Uuid([4; 16]), &detached.reply)));
-    assert_eq!(detached.stores, expected);
-
-    let expired = core.tick(crate::SESSION_TIMEOUT_MS + 1);
-    assert!(!expired.is_empty() && expired.writes.iter().all(|(key, _)| key.starts_with(b"c/")), "{expired:?}");
+fn drain(id: u8, drain: bool) -> ClusterRequest {
+    admin(id, AdminRequest::DrainHost { name: "h".into(), drain })
 }
 
 #[test]
-fn level_1_refuses_newer_changes() {
-    let update = AdminRequest::UpdateTier { fs: "scratch".into(), name: "cold".into(), options: Vec::new() };
-    let outcome = load(&released()).handle(0, admin(3, update), false);
-    assert!(outcome.stores.is_empty());
-    assert!(refusal(outcome.reply).contains("forebay cluster upgrade finish"));
+fn level_1_writes_the_bytes_of_release_0_1_0() {
+    let mut core = load(&released());
+    assert_eq!(core.level(), Level::ONE);
+    assert!(core.tick(0).is_empty());
+
+    let answered = core.handle(0, drain(3, false), false);
+    let mut expected = Batch::default();
+    expected.put(b"c/answer/\0\0\0\0\0\0\0\x02", encode(&(Uuid([3; 16]), &answered.reply)));
+    assert_eq!(answered.stores, expected);
+
+    let mut expired = core.tick(crate::SESSION_TIMEOUT_MS + 1);
+    // That release never reads the event log.
+    expired.writes.retain(|(key, _)| !key.starts_with(b"v/c/event/"));
+    let mut expected = Batch::default();
+    expected.delete(b"c/session/\0\0\0\0\0\0\0\x04");
+    expected.delete(b"c/session/\0\0\0\0\0\0\0\x05");
+    expected.put(b"c/map", encode(core.map()));
+    assert_eq!(expired, expected);
 }
 
 #[test]
@@ -156,22 +131,23 @@ fn finish_needs_every_host_and_is_one_batch_that_can_be_repeated() {
     // The next leader migrates what it has written since it began to lead, too.
     let mut core = load(&kv);
     assert_eq!(core.level(), Level::ONE);
-    apply(&mut core, &kv, ClusterRequest::CloseSession { session: SessionId(4) });
+    let before = apply(&mut core, &kv, drain(5, false));
     core.note_prepared([map().hosts[0].id]);
     let done = ClusterReply::Done { epoch: map().epoch.next() };
     assert_eq!(apply(&mut core, &kv, finish(3)), done);
-    assert_eq!(keys(&kv, b"c/"), ["next-session"]);
+    assert_eq!(keys(&kv, b"c/"), ["level", "next-session"]);
     assert_eq!(EVENTS.load(&kv, parse_number).unwrap().len(), 1);
-    assert_all_is_there(&kv, &["node5"]);
+    assert_all_is_there(&kv, &["node4", "node5"]);
 
     let mut next = load(&kv);
-    assert_eq!(next.level(), Level::TWO);
+    assert_eq!(next.level(), Level::NEWEST);
+    assert_eq!(apply(&mut next, &kv, drain(5, false)), before);
     assert_eq!(apply(&mut next, &kv, finish(4)), done);
 }
 
 #[test]
 fn a_new_cluster_has_the_level_of_its_first_batch() {
-    for level in [Level::ONE, Level::TWO, Level::THREE] {
+    for level in (1..=Level::NEWEST.0).map(Level) {
         let kv = MemoryKv::new();
         kv.write(Cluster::first_batch_at(level, &map()), Durability::Flushed).unwrap();
         assert_eq!(load(&kv).level(), level);
@@ -180,7 +156,7 @@ fn a_new_cluster_has_the_level_of_its_first_batch() {
 }
 
 fn with_map_extension(tag: Tag) -> (MemoryKv, Extensions) {
-    let (kv, mut batch, mut extensions) = (MemoryKv::new(), Batch::default(), Extensions::default());
+    let (kv, mut batch, mut extensions) = (MemoryKv::new(), Cluster::first_batch(&map()), Extensions::default());
     extensions.set(tag, Bytes::from_static(b"later"));
     MAP.rewrite(&mut batch, b"", &map(), &extensions);
     kv.write(batch, Durability::Flushed).unwrap();

@@ -21,11 +21,11 @@ pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 pub const DORMANT_TIMEOUT_MS: u64 = 2 * 3_600_000;
 
 /// Prefix of a record for each kept session, by id: one byte, which is 1 while it is dormant, and its grant of space
-/// in 8 bytes. Written from level 4 on.
+/// in 8 bytes.
 const KEPT_PREFIX: &[u8] = b"c/kept-session/";
 /// Key of the next session id.
 const NEXT_KEY: &[u8] = b"c/next-session";
-/// Prefix of an empty record for each session of a storage host, by id. Written from level 2 on.
+/// Prefix of an empty record for each session of a storage host, by id.
 const OF_HOST_PREFIX: &[u8] = b"c/host-session/";
 /// Live sessions, by id.
 pub(crate) const SESSIONS: Table<Stored> = Table::new("session", b"c/session/");
@@ -45,8 +45,6 @@ struct Live {
     is_heard: bool,
     /// The protocol version of its client, once that has reached this leader.
     protocol: Option<u16>,
-    /// Whether this leader has opened it. Its client then does not have it before `protocol` is known.
-    is_opened_here: bool,
     /// Whether it is known to belong to a storage host.
     is_of_host: bool,
     persistence: Persistence,
@@ -62,10 +60,6 @@ enum Persistence {
 }
 
 impl Live {
-    fn may_be_older_than(&self, version: u16) -> bool {
-        self.protocol.map_or(!self.is_opened_here, |known| known < version)
-    }
-
     fn deadline_ms(&self) -> u64 {
         self.renewed_ms + if self.persistence == Persistence::Dormant { DORMANT_TIMEOUT_MS } else { SESSION_TIMEOUT_MS }
     }
@@ -117,7 +111,6 @@ impl Sessions {
                     renewed_ms: now_ms,
                     is_heard: false,
                     protocol: None,
-                    is_opened_here: false,
                     is_of_host,
                     persistence,
                     granted_bytes,
@@ -146,7 +139,6 @@ impl Sessions {
                 renewed_ms: now_ms,
                 is_heard: true,
                 protocol: None,
-                is_opened_here: true,
                 is_of_host: false,
                 persistence: Persistence::Plain,
                 granted_bytes: 0,
@@ -230,12 +222,6 @@ impl Sessions {
         all.into_iter().for_each(|id| self.close(id, stores));
     }
 
-    /// The clients that use the cluster key, except storage hosts, with their protocol versions as far as known.
-    pub fn key_clients(&self) -> impl Iterator<Item = (&str, Option<u16>)> {
-        let all = self.active().filter(|(id, live)| id.credential() == 0 && !live.is_of_host);
-        all.map(|(_, live)| (live.stored.client.as_str(), live.protocol))
-    }
-
     /// Ends all sessions, and never gives out the next `skipped` ids.
     pub fn close_all(&mut self, skipped: u64, stores: &mut Batch) {
         let all: Vec<SessionId> = self.live.keys().copied().collect();
@@ -297,17 +283,6 @@ impl Sessions {
         self.active().filter_map(|(id, session)| Some((*id, session.protocol?))).collect()
     }
 
-    /// Whether a session speaks an older protocol, or has not reached this leader yet.
-    pub fn may_have_older_than(&self, version: u16) -> bool {
-        self.active().any(|(_, session)| session.may_be_older_than(version))
-    }
-
-    /// The name of a stager's session that speaks a protocol without drive classes, or has not reached this leader yet.
-    pub fn older_stager(&self) -> Option<&str> {
-        let older = self.active().filter(|(_, it)| it.may_be_older_than(forebay_wire::compat::V21));
-        older.map(|(_, session)| session.stored.client.as_str()).find(|client| client.starts_with("stagerd@"))
-    }
-
     /// Moves every record to its versioned key.
     pub fn migrate(&self, stores: &mut Batch) {
         self.live.iter().for_each(|(id, session)| SESSIONS.put_migrated(stores, &id.0.to_be_bytes(), &session.stored));
@@ -317,7 +292,3 @@ impl Sessions {
         self.live.values().map(|session| session.deadline_ms() + 1).min()
     }
 }
-
-#[cfg(test)]
-#[path = "sessions_tests.rs"]
-mod tests;

@@ -30,7 +30,7 @@ pub(crate) const SNAPSHOTS: Table<SnapshotEntry> = Table::new("snapshot", b"c/sn
 pub(crate) const HOLDS: Table<(FsId, u32)> = Table::new("snapshot hold", b"c/snapshot-hold/");
 /// Running clones and restores, by id.
 pub(crate) const COPIES: Table<CopyJob> = Table::new("snapshot copy", b"c/snapshot-copy/");
-/// The capacity that a filesystem had before it was first lowered after a snapshot, by snapshot. Written from level 4 on.
+/// The capacity that a filesystem had before it was first lowered after a snapshot, by snapshot.
 const CAPACITIES: Table<(FsId, u64)> = Table::new("capacity of a snapshot", b"c/snapshot-capacity/");
 /// The most jobs that are listed for one snapshot.
 const LISTED_JOBS: usize = 8;

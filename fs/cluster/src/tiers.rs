@@ -12,7 +12,6 @@ use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{FsId, TierId};
 use forebay_wire::access::site_tier;
 use forebay_wire::cluster::{AttachTier, ClusterError, ClusterReply, TierCredentials};
-use forebay_wire::level::Level;
 use forebay_wire::map::TierEntry;
 use forebay_wire::store::{Encryption, SCHEMES, StoreOption, StoreSettings};
 
@@ -234,12 +233,10 @@ impl Cluster {
         self.tiers.credentials.remove(&tier.id);
         self.access.remove_user_keys(tier.id, stores);
         CREDENTIALS.delete(stores, &record_id(tier.id));
-        if self.level() >= Level::TWO {
-            self.tiers.settings.remove(&tier.id);
-            SETTINGS.delete(stores, &record_id(tier.id));
-            DETACHED.put(stores, &record_id(tier.id), &tier);
-            self.tiers.detached.insert(tier.id, tier);
-        }
+        self.tiers.settings.remove(&tier.id);
+        SETTINGS.delete(stores, &record_id(tier.id));
+        DETACHED.put(stores, &record_id(tier.id), &tier);
+        self.tiers.detached.insert(tier.id, tier);
     }
 }
 

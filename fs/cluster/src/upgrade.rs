@@ -2,6 +2,9 @@
 //!
 //! The level is 1 while the map is stored as release 0.1.0 stored it, and 2 once the map has its versioned key. A higher
 //! level has a key of its own. One log entry raises it, so every replica changes level at the same place in the log.
+//!
+//! Below [`Level::SERVING`] the group accepts only the requests that [`forebay_wire::compat`] lists for the upgrade, so
+//! only [`Cluster::tick`] and [`Cluster::recover`] have branches for older levels.
 
 use std::collections::BTreeSet;
 
@@ -45,12 +48,13 @@ impl Cluster {
     /// Like [`Self::first_batch`], for a cluster that starts at `level`.
     #[must_use]
     pub fn first_batch_at(level: Level, map: &forebay_wire::map::ClusterMap) -> Batch {
-        let mut batch = form_at(level, Self::first_batch(map));
+        let mut batch = Batch::default();
+        MAP.put(&mut batch, b"", map);
         put_level(&mut batch, level);
         if level >= Level::THREE {
             crate::access::put_first_state(&mut batch);
         }
-        batch
+        form_at(level, batch)
     }
 
     /// The cluster's level.
@@ -90,7 +94,6 @@ impl Cluster {
             return invalid(format!("host {} is not ready for level {level}: run the command again", host.name));
         }
         if self.level() == Level::ONE {
-            self.events.is_off = false;
             self.sessions.migrate(stores);
             self.answers.migrate(stores);
             self.tiers.migrate(stores);
@@ -103,3 +106,7 @@ impl Cluster {
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
 }
+
+#[cfg(test)]
+#[path = "upgrade_tests.rs"]
+mod tests;

@@ -44,8 +44,12 @@ impl World {
     }
 
     pub fn of(map: &ClusterMap) -> Self {
+        Self::at(Level::NEWEST, map)
+    }
+
+    pub fn at(level: Level, map: &ClusterMap) -> Self {
         let kv = MemoryKv::new();
-        kv.write(Cluster::first_batch_at(Level::NEWEST, map), Durability::Flushed).unwrap();
+        kv.write(Cluster::first_batch_at(level, map), Durability::Flushed).unwrap();
         let cluster = Cluster::load(0, &kv).unwrap().unwrap();
         let mut world = Self { cluster, kv, now_ms: 0, ids: 0, slot_bytes: BTreeMap::new(), down: BTreeSet::new() };
         world.settle();

@@ -9,7 +9,6 @@ use forebay_types::FsId;
 use forebay_types::size::print_size;
 use forebay_wire::access::{FsGroup, GroupDefaults, NewFilesystem, Organization, Ownership, ROOT, ROOT_NAME};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
-use forebay_wire::level::Level;
 use forebay_wire::map::FsEntry;
 
 use super::{Access, Exports, STATE, invalid};
@@ -206,7 +205,7 @@ impl Cluster {
         }
         let before = exports.ownership.capacity_bytes.replace(bytes).unwrap_or(0);
         self.access.need_capacity(exports.ownership, Some(exports.fs))?;
-        if bytes < before && self.level() >= Level::FOUR {
+        if bytes < before {
             self.snapshots.note_capacity(exports.fs, before, stores);
         }
         self.access.put_exports(exports, stores);
@@ -223,8 +222,8 @@ impl Cluster {
         let fs = self.new_filesystem_id(&new.name)?;
         let (organization, group) = self.access.owner_of_new(&new, own)?;
         let defaults = group.map(|group| group.defaults).unwrap_or_default();
-        let capacity_bytes = new.capacity_bytes.filter(|_| organization != ROOT || self.level() >= Level::FOUR);
-        let ownership = Ownership { organization, group: group.map(|group| group.id), capacity_bytes };
+        let ownership =
+            Ownership { organization, group: group.map(|group| group.id), capacity_bytes: new.capacity_bytes };
         self.access.need_capacity(ownership, None)?;
         if (new.encrypt || defaults.encrypt) != new.key.is_some() {
             return invalid("the group's encryption setting has just changed: try again".into());

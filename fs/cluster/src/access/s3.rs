@@ -8,7 +8,6 @@ use forebay_wire::access::{
     Bucket, BucketModes, ROOT, S3Catalog, S3Change, S3Key, check_bucket_name, check_scope, split_scope,
 };
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::level::Level;
 use forebay_wire::store::Secret;
 
 use super::invalid;
@@ -154,7 +153,6 @@ impl Cluster {
                 self.access.s3.buckets.insert(bucket.name.clone(), record);
             }
             S3Change::AddBucketWithModes(bucket, modes) => {
-                self.level().require(Level::FOUR, "a bucket with modes")?;
                 if modes.file.max(modes.directory) > Some(0o777) {
                     return invalid("a bucket's modes have only permission bits: give at most 777".into());
                 }
@@ -208,9 +206,6 @@ impl Cluster {
 
     fn check_key(&self, key: &S3Key) -> Result<(), ClusterError> {
         key.buckets.iter().try_for_each(|scope| check_scope(scope)).or_else(invalid)?;
-        if key.buckets.iter().any(|scope| scope.contains('/')) {
-            self.level().require(Level::FOUR, "a key for a prefix")?;
-        }
         if key.uid == 0 {
             return invalid("an S3 key cannot act as root: give the user who owns the files".into());
         }
