@@ -34,7 +34,7 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use self::version::{ctime_ns, etag_of, has_same_size, is_copy};
 pub(crate) use self::version::{has_ctime, with_ctime};
-pub use self::version::{is_same_file, released_etag, with_owner};
+pub use self::version::{is_same_file, with_owner};
 pub use self::walk::{Entry, First};
 use crate::{ObjectMeta, name};
 

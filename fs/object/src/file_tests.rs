@@ -349,7 +349,7 @@ async fn reads_survive_a_copy_or_restore_but_not_a_replacement() {
 async fn private_file_in_the_place_of_an_old_import_is_read_only_for_its_owner() {
     let (dir, tier) = tier();
     shell(dir.path(), "echo a >mine; echo b >secret; chmod 600 secret; touch -d @1500000000.123456789 mine secret");
-    let released = released_etag(&tier.head("mine").await.unwrap().etag).to_owned();
+    let released = Vec::from_iter(tier.head("mine").await.unwrap().etag.split('-').take(3)).join("-");
     shell(dir.path(), "mv secret mine");
     let owner = nix::unistd::geteuid().as_raw();
     for etag in [released.clone(), with_owner(&released, owner + 1).unwrap()] {

@@ -1,8 +1,8 @@
 //! Tests a directory tier on a filesystem that lacks `RENAME_NOREPLACE`, as network filesystems do.
 
 use bytes::Bytes;
+use forebay_memory_fs::Disk;
 use forebay_object::{PutMode, Tier};
-use forebay_testbed::Disk;
 use forebay_wire::cluster::TierCredentials;
 use futures::stream::{self, StreamExt, TryStreamExt};
 

@@ -2,9 +2,13 @@
 //!
 //! Every call returns immediately, with the errno that a local filesystem would give. It therefore isolates the
 //! session's behaviour in tests, and gives benchmarks an upper bound for any filesystem behind FUSE.
+//!
+//! [`Disk`] is a second, simpler filesystem, which can lose power.
 #![forbid(unsafe_code)]
 
 mod adapter;
+mod disk;
+mod medium;
 mod wire;
 
 use std::collections::{BTreeMap, HashMap};
@@ -14,6 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nix::errno::Errno;
 
 pub use adapter::{FuseAdapter, HANGS, NEVER_CLOSED};
+pub use disk::{Corruption, Disk};
 
 /// The result of a filesystem call.
 pub type Answer<T> = Result<T, Errno>;

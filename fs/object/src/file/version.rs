@@ -82,12 +82,6 @@ pub(crate) fn has_ctime(etag: &str, ctime_ns: Option<i128>) -> bool {
     agree(etag.split_once(CTIME).map(|(_, time)| time), ctime_ns.map(|time| format!("{time:x}")).as_deref())
 }
 
-/// Shortens the ETag of a directory tier's file to the one that release 0.1.0 computes for it.
-#[must_use]
-pub fn released_etag(etag: &str) -> &str {
-    etag.match_indices('-').nth(2).map_or(etag, |(end, _)| &etag[..end])
-}
-
 /// Whether two ETags of a directory tier name the same unchanged file. False for the ETags of object stores.
 #[must_use]
 pub fn is_same_file(a: &str, b: &str) -> bool {

@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use super::mock::{error, ok};
 use super::*;
+use forebay_s3_server::{error, ok};
 
 const EXPIRED: &str = "2001-01-01T00:00:00Z";
 const VALID: &str = "2101-01-01T00:00:00Z";

@@ -1,9 +1,6 @@
 //! Object stores that differ from Amazon's, fail, or hand out credentials, played by a mock on 127.0.0.1.
 
 mod credentials;
-mod exports;
-mod imports;
-mod mock;
 mod reads;
 mod trials;
 mod writes;
@@ -12,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_object::{ObjectMeta, PutMode, Tier};
+use forebay_s3_server::Mock;
 use forebay_types::ByteRange;
 use forebay_wire::store::{Endpoint, Secret, StoreAuth, StoreSettings};
 use forebay_wire::tier::TierError;
 use futures::stream::{self, TryStreamExt};
-
-use self::mock::Mock;
 
 /// Three parts.
 const LARGE: usize = 17 * 1024 * 1024;

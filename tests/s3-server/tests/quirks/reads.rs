@@ -1,7 +1,7 @@
 //! Listings and reads.
 
-use super::mock::{PAGE, error};
 use super::*;
+use forebay_s3_server::{PAGE, error};
 
 #[tokio::test]
 async fn odd_keys_and_markers_are_listed_as_they_are() {

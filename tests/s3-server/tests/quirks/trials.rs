@@ -1,7 +1,7 @@
 //! The trial of a store before it is attached.
 
-use super::mock::{Bucket, Response, error, ok};
 use super::*;
+use forebay_s3_server::{Bucket, Response, error, ok};
 
 /// Returns the endpoints and features that do not work.
 async fn lacking(mock: &Mock) -> Result<Vec<String>, TierError> {

@@ -6,8 +6,8 @@ use forebay_object::{PutOptions, UserMetadata};
 use forebay_wire::store::Encryption;
 use futures::stream::StreamExt;
 
-use super::mock::{Request, Response, error};
 use super::*;
+use forebay_s3_server::{Request, Response, error};
 
 fn is_part(request: &Request, number: &str) -> bool {
     request.query.get("partNumber").is_some_and(|part| part == number)

@@ -1,12 +1,11 @@
 //! A cluster imports from a bucket with directory markers, odd keys and the manifest of an earlier release.
 
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_s3_server::Mock;
 use forebay_testbed::{FILESYSTEM, Plan, Testbed};
 use forebay_types::{Cred, FileKind, TierId};
 use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
 use forebay_wire::tier::{TaskSpec, TierError};
-
-use crate::mock::Mock;
 
 /// The manifest of `env/`, whose `Tool` is the first object of the bucket.
 const RELEASED: &str = r#"{"version": 1, "label": "c/7 attempt 0",

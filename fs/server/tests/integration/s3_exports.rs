@@ -1,19 +1,19 @@
 //! Three large hosts upload the parts of one file together.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
-use forebay_net::{call_cluster, call_tier};
-use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed, directories};
+use forebay_net::call_tier;
+use forebay_s3_server::{Mock, Request, error};
+use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed, directories, until};
 use forebay_types::{Cred, InodeId, TaskId};
-use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, ClusterRequest, TierCredentials};
-use forebay_wire::level::Level;
-use forebay_wire::tier::{Conflict, Progress, TaskSpec, TierReply, TierRequest};
-
-use super::mock::{Request, error};
-use super::*;
+use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
+use forebay_wire::tier::{Conflict, Progress, TaskSpec, TierError, TierReply, TierRequest};
 
 const PART: usize = 8 << 20;
+const LONG: Duration = Duration::from_secs(60);
 const KEY: &str = "out/large";
 /// That of a host with 256 GiB.
 const RECALL_BYTES: u64 = 512 << 20;
@@ -37,16 +37,7 @@ impl Export {
     /// Writes a file in which each part begins with its number. The last part has only that byte.
     async fn of_parts(parts: usize) -> Self {
         let (mock, bed) = (Mock::start(1), Testbed::start(Plan { recall_bytes: RECALL_BYTES, ..Plan::THREE }).await);
-        bed.cluster("admin").administer(AdminRequest::FinishUpgrade(Level::FOUR)).await.unwrap();
         let fs = bed.mount("tester").await;
-        for address in bed.addresses() {
-            let peer = fs.cluster().peer(address);
-            until("the host knows the level", async || {
-                let reply = call_cluster(&peer, &ClusterRequest::HostLevel, TIMEOUT).await;
-                matches!(reply, Ok(ClusterReply::HostLevel(level)) if level.cluster >= Level::FOUR)
-            })
-            .await;
-        }
         let attach = AttachTier {
             fs: FILESYSTEM.into(),
             name: "cold".into(),
@@ -93,7 +84,7 @@ impl Export {
     }
 
     async fn until_received(&self, parts: usize) {
-        until("the parts have arrived", async || {
+        until("the parts have arrived", LONG, async || {
             let state = self.mock.state();
             let numbers: BTreeSet<_> = state.requests.iter().filter_map(|it| it.query.get("partNumber")).collect();
             numbers.len() == parts
@@ -124,7 +115,7 @@ impl Export {
     }
 
     async fn until_no_upload_is_left(&self) {
-        until("no upload is left", async || self.mock.state().bucket.uploads.is_empty()).await;
+        until("no upload is left", LONG, async || self.mock.state().bucket.uploads.is_empty()).await;
     }
 }
 
@@ -149,7 +140,8 @@ async fn the_parts_of_a_dead_host_are_redone_in_the_same_upload() {
     let poll = TierRequest::Poll { task: export.task, wait_ms: 0, version: 0 };
     let first_has_task = matches!(call_tier(&peer, &poll, TIMEOUT).await.unwrap(), TierReply::Progress(_));
     export.bed.kill(usize::from(first_has_task));
-    until("a part is sent again", async || export.mock.count(|it| it.query.contains_key("partNumber")) > 17).await;
+    until("a part is sent again", LONG, async || export.mock.count(|it| it.query.contains_key("partNumber")) > 17)
+        .await;
     export.assert_delivered(1).await;
 }
 
