@@ -161,11 +161,8 @@ async fn lacks_its_data(work: &Work, id: TierId, store: &Tier) -> Result<bool, T
                 keys.push(file.key);
             }
         };
-        match fs.checker().cold_files(note).await {
-            // A shard's leader runs release 0.1.0.
-            Err(error) if error.is_unsupported() => Ok(Vec::new()),
-            scanned => scanned.map(|()| keys),
-        }
+        fs.checker().cold_files(note).await?;
+        Ok(keys)
     };
     let keys = work.on_fs("", sample).await?;
     for key in &keys {

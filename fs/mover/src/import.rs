@@ -18,7 +18,6 @@ use forebay_tier::import::{Existing, directory_mode, existing, extents, file_mod
 use forebay_tier::name;
 use forebay_tier::progress::Account;
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId, TierId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime};
 use forebay_wire::tier::{Staging, TierError};
 use futures::future::{BoxFuture, FutureExt, join_all};
@@ -31,7 +30,6 @@ use super::recall::{check, recorded};
 pub(crate) use super::scan::SourceFile as ImportEntry;
 use super::scan::{self, Contents, Filter, Request, SourceLink};
 use super::task::Work;
-use super::tiers::released_etag;
 use super::transfer::Subject;
 use super::{lock, spread};
 
@@ -81,9 +79,7 @@ pub(crate) async fn run(work: &Work, staging: Staging) -> Result<(), TierError> 
     let attempt = || {
         work.task.change(Account::start_over);
         let list = move |queue: spread::Queue<ImportEntry>| async move {
-            let level = work.stores.cluster().level();
-            let request =
-                Request { tier, user, filter, level, queue: Some(&queue), needs_data: true, step: &|| Ok(()) };
+            let request = Request { tier, user, filter, queue: Some(&queue), needs_data: true, step: &|| Ok(()) };
             let contents = scan::run(request, prefix).await?;
             *lock(scanned) = contents;
             Ok(())
@@ -174,11 +170,7 @@ impl Target<'_> {
     async fn file(self, batch: &Creates, file: &ImportEntry) -> Result<(), TierError> {
         let (Import { tier, uid, gid, sealed, .. }, (directory, name)) = (*self.how, name::split(&file.path));
         let (parent, mode) = (self.directory(directory).await?, file_mode(self.how.mode, file.mode));
-        let etag = match self.work.stores.cluster().level() {
-            Level::ONE => released_etag(&self.work.tier(tier).await?, &file.etag),
-            _ => file.etag.as_str(),
-        };
-        let extents = extents(tier, &file.key, etag, file.size_bytes);
+        let extents = extents(tier, &file.key, &file.etag, file.size_bytes);
         let content = NewContent { uid, gid, mtime: file.mtime, size: file.size_bytes, sealed, extents };
         if !batch.create(self.work, parent, name.as_bytes(), mode, content.clone()).await {
             let made = self
@@ -191,7 +183,7 @@ impl Target<'_> {
             }
         }
         let Some(blake3) = file.blake3.clone().filter(|_| file.size_bytes > 0) else { return Ok(()) };
-        let expected = Expected { etag: etag.to_owned(), blake3, damaged: false };
+        let expected = Expected { etag: file.etag.clone(), blake3, damaged: false };
         match self.record_hash(parent, &file.path, &expected).await {
             Err(error) if is_gone(&error) => Ok(()),
             recorded => recorded,

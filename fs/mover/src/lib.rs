@@ -362,11 +362,6 @@ async fn run_with_lease(work: &Work, id: TaskId, spec: TaskSpec) -> Result<(), T
 }
 
 async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
-    if spec.level() > work.stores.cluster().level() {
-        let level = work.stores.cluster().current_level().await.map_err(|error| error::filesystem("", error))?;
-        let allowed = level.require(spec.level(), "this task");
-        allowed.map_err(|refusal| TierError::Invalid { reason: refusal.to_string() })?;
-    }
     match spec {
         TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude } => {
             let staging =

@@ -190,8 +190,7 @@ async fn see(stores: &Arc<Stores>, look: &ProbeListing) -> Result<TierReply, Tie
     if *generations {
         return checkpoint::list(&tier, prefix, user, &step).await.map(TierReply::Generations);
     }
-    let level = stores.cluster().level();
-    let request = Request { tier: &tier, level, user, filter: &filter, queue: None, needs_data, step: &step };
+    let request = Request { tier: &tier, user, filter: &filter, queue: None, needs_data, step: &step };
     scan::run(request, prefix).await.map(reply)
 }
 

@@ -19,7 +19,7 @@ use forebay_client::{Filesystem, Written};
 use forebay_tier::origin::{self, Origin, Tracked};
 use forebay_tier::recall::{Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, limits};
-use forebay_wire::dataset::Donor;
+use forebay_wire::tier::Donor;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};

@@ -11,7 +11,6 @@ use forebay_client::ClientError;
 use forebay_tier::evict::key;
 use forebay_types::{ByteRange, ObjectRef, TierId};
 use forebay_wire::access::site_tier;
-use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::tier::{ImportInUse, TierError};
 use futures::future::{FutureExt, try_join_all};
@@ -82,10 +81,6 @@ pub(crate) async fn save_needed(
 async fn in_use(work: &Work, session: &OwnSession, digests: &[u64]) -> Result<Vec<ImportInUse>, TierError> {
     let fs = session.get(work).await?;
     match fs.checker().imports_in_use(digests, true).await {
-        Err(failure) if failure.is_unsupported() => {
-            let reason = "objects can be replaced only once every storage host is upgraded".to_owned();
-            Err(TierError::Unavailable { url: "the destination".to_owned(), reason })
-        }
         Err(failure) => {
             if matches!(failure, ClientError::SessionEnded) {
                 session.forget(fs.session()).await;
@@ -106,8 +101,6 @@ async fn save(work: &Work, object: &ObjectRef) -> Result<(), TierError> {
         _ => {}
     }
     let saving = async {
-        let level = work.stores.cluster().current_level().await.map_err(|failure| error::filesystem("", failure))?;
-        level.require(Level::THREE, "that").map_err(|refusal| TierError::Invalid { reason: refusal.to_string() })?;
         identity::ensure(&work.stores, site_tier(object.tier)).await?;
         let _turn = work.stores.up.acquire(object.tier, len).await;
         let read = |n: u64| {

@@ -18,7 +18,6 @@ use forebay_tier::clash::Clashes;
 use forebay_tier::exports::{Directory, Exports, Link, is_manifest_name};
 use forebay_tier::import::Selection;
 use forebay_tier::{metadata, name};
-use forebay_wire::level::Level;
 use forebay_wire::tier::{LeftOutReason, LinkScope, TierError, TierUser};
 use futures::stream::{self, BoxStream, StreamExt};
 
@@ -48,8 +47,6 @@ pub(crate) struct Request<'a> {
     pub queue: Option<&'a Queue<SourceFile>>,
     /// Whether an archived object is an error.
     pub needs_data: bool,
-    /// The cluster's level, which says what callers can decode.
-    pub level: Level,
     /// Called for each entry that is examined. The scan ends if it fails.
     pub step: &'a (dyn Fn() -> Result<(), TierError> + Sync),
 }
@@ -275,7 +272,7 @@ impl Scan<'_> {
         if let Err(error) = usable {
             return self.contents.refuse(&path, error);
         }
-        if self.request.level >= Level::FOUR && self.exports.is_earlier(&object.key) {
+        if self.exports.is_earlier(&object.key) {
             self.contents.leave_out(LeftOutReason::Earlier, &path);
         }
         self.release(&path).await;

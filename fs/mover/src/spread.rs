@@ -17,8 +17,6 @@ use forebay_client::Cluster;
 use forebay_tier::progress::ShareCounts;
 use forebay_tier::share::{HostLoads, SharePacker};
 use forebay_types::{HostId, TaskId, TierId};
-use forebay_wire::compat::V20;
-use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::tier::{Progress, ShareKind, ShareSpec, TaskState, TierError};
 use futures::future::{BoxFuture, FutureExt};
@@ -38,8 +36,6 @@ const AHEAD: usize = 1024;
 const STUCK: Duration = Duration::from_secs(15);
 /// Moves of a stuck share. Each move repeats the share's work, so they must end if the store itself is at fault.
 const STUCK_MOVES: u32 = 2;
-/// How long the choice of a host waits for a connection that tells its protocol version.
-const VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings of a task whose files can be moved on any host.
 pub(crate) trait Job: Serialize + DeserializeOwned + Send + Sync {
@@ -138,18 +134,8 @@ fn decode<T: DeserializeOwned>(text: &str) -> Result<T, TierError> {
     serde_json::from_str(text).map_err(|error| TierError::Invalid { reason: format!("unreadable share: {error}") })
 }
 
-/// The hosts that are up, except those that are too old for shares. There can be such hosts only at level 1.
-async fn candidates(cluster: &Cluster, map: &ClusterMap) -> Vec<HostId> {
-    let mut checks = Vec::new();
-    for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
-        let (id, peer) = (host.id, (cluster.level() < Level::THREE).then(|| cluster.peer(&host.address)));
-        checks.push(async move {
-            let Some(peer) = peer else { return Some(id) };
-            let is_old = peer.version(VERSION_TIMEOUT).await.is_ok_and(|version| version < V20);
-            (!is_old).then_some(id)
-        });
-    }
-    futures::future::join_all(checks).await.into_iter().flatten().collect()
+fn hosts_up(map: &ClusterMap) -> Vec<HostId> {
+    map.hosts.iter().filter(|host| host.state == HostState::Up).map(|host| host.id).collect()
 }
 
 pub(crate) fn new_id() -> Result<TaskId, TierError> {
@@ -169,7 +155,7 @@ async fn dispatch<J: Job>(
         return Ok(());
     }
     let map = work.retry(|| work.stores.map()).await?;
-    let hosts = candidates(work.stores.cluster(), &map).await.len().max(1);
+    let hosts = hosts_up(&map).len().max(1);
     let [a, b, c, d, ..] = new_id()?.0;
     let loads = Mutex::new(HostLoads::new(u32::from_le_bytes([a, b, c, d])));
     let spread = &Spread { work, loads, started: Instant::now(), hosts };
@@ -228,7 +214,7 @@ impl Spread<'_> {
 
     async fn attempt(&self, spec: &ShareSpec, history: &Mutex<History>) -> Result<String, TierError> {
         let (map, id) = (self.work.stores.map().await?, new_id()?);
-        let hosts = candidates(self.work.stores.cluster(), &map).await;
+        let hosts = hosts_up(&map);
         let chosen = lock(&self.loads).assign(self.now_ms(), hosts.into_iter());
         let Some(host) = map.hosts.iter().find(|host| Some(host.id) == chosen) else {
             return Err(TierError::Unavailable { url: "the cluster".into(), reason: "no host is up".into() });

@@ -92,7 +92,6 @@ impl Tiers {
         match self.cluster.ask(&ClusterRequest::StoreSettings { tier: id }).await {
             Ok(ClusterReply::StoreSettings(settings)) => self.unwrap_secrets(id, *settings).await.map_err(explain),
             Ok(_) => Err(explain(ClientError::UnexpectedReply { what: "StoreSettings" })),
-            Err(error) if error.is_unsupported() => self.basic_settings(id).await.map_err(explain),
             Err(error) => Err(explain(error)),
         }
     }
@@ -108,16 +107,6 @@ impl Tiers {
             unwrapped.ok_or_else(|| TierError::Invalid { reason: reason() })?;
         }
         Ok(settings)
-    }
-
-    /// The settings of a tier while the cluster group's leader runs release 0.1.0, which has no others.
-    async fn basic_settings(&self, id: TierId) -> Result<StoreSettings, ClientError> {
-        let map = self.cluster.current_map().await?;
-        let entry = map.tiers.iter().find(|tier| tier.id == id).ok_or(TierError::NoTier { tier: id })?;
-        match self.cluster.ask(&ClusterRequest::TierCredentials { tier: id }).await? {
-            ClusterReply::Credentials(keys) => Ok(StoreSettings::basic(&entry.endpoint, &entry.region, &keys)),
-            _ => Err(ClientError::UnexpectedReply { what: "TierCredentials" }),
-        }
     }
 
     /// Returns those of the attached tiers and of the users' tiers `of_users` for which `wanted` holds. It skips one that
@@ -193,9 +182,4 @@ impl Mover {
             });
         }
     }
-}
-
-/// Returns an object's ETag in the form that release 0.1.0 computes, and so needs in extents.
-pub(crate) fn released_etag<'a>(tier: &Tier, etag: &'a str) -> &'a str {
-    if tier.url("").starts_with("file:") { forebay_object::file::released_etag(etag) } else { etag }
 }

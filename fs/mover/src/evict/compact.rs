@@ -61,15 +61,12 @@ pub(crate) async fn compact(work: &Work, dry_run: bool) -> Result<(), TierError>
 
 async fn check_allowed(work: &Work) -> Result<(), TierError> {
     let details = work.retry_on_fs("", |fs| async move { fs.cluster().details().await }).await?;
-    let reason = if details.has_older_clients {
-        // Such a client does not fetch extents again when their object is gone.
-        "older clients are connected: upgrade those that 'forebay cluster upgrade status' lists"
-    } else if details.paused.contains(&BackgroundWork::Rewrite) {
-        "rewrites are paused: run 'forebay cluster set --resume rewrite', and then this command, which continues"
-    } else {
-        return Ok(());
-    };
-    Err(TierError::Invalid { reason: reason.to_owned() })
+    if details.paused.contains(&BackgroundWork::Rewrite) {
+        let reason =
+            "rewrites are paused: run 'forebay cluster set --resume rewrite', and then this command, which continues";
+        return Err(TierError::Invalid { reason: reason.to_owned() });
+    }
+    Ok(())
 }
 
 /// Writes one new object. An old one that cannot be read stays as it is.

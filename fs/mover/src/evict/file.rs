@@ -9,7 +9,6 @@ use forebay_tier::evict::{Copy, Part, copy, hot_bytes, key, plan};
 use forebay_tier::origin::Origin;
 use forebay_tier::pieces::pieces;
 use forebay_types::Extent;
-use forebay_wire::level::Level;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::StreamExt;
@@ -33,8 +32,6 @@ struct Eviction<'a, 'w> {
     evictor: &'a Evictor<'w>,
     subject: Subject<'a>,
     fs: Filesystem,
-    /// The file's version when its extents were read.
-    version: u64,
     /// The file's source object, if that object is unchanged.
     origin: Option<(Origin, Tier, Copy)>,
     known: &'a OriginTracker,
@@ -59,8 +56,7 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
             let copy = if known.is_at(&attr) { Copy::Known } else { copy(&attr, Some(origin)) };
             (origin.clone(), tier.clone(), copy)
         });
-        let eviction =
-            Eviction { evictor, subject, fs: fs.clone(), version: attr.version, origin, known: &known, counted };
+        let eviction = Eviction { evictor, subject, fs: fs.clone(), origin, known: &known, counted };
         if !each_part(&plan(&extents), |part| Box::pin(eviction.part(part))).await?.is_empty() {
             looks += 1;
             if looks >= MAX_ATTEMPTS {
@@ -163,10 +159,6 @@ impl Eviction<'_, '_> {
         let (Evictor { work, tier, session, .. }, len) = (self.evictor, part.range.len);
         let _turn = work.stores.up.acquire(*tier, len).await;
         let data = self.subject.bytes(pieces(&part.expect, part.range, PIECE_BYTES));
-        if work.stores.cluster().level() < Level::TWO {
-            let place = (self.subject.ino, self.version, part.range.offset);
-            return NewObject::upload_plain(work, session, *tier, place, data, len).await;
-        }
         NewObject::upload(work, session, *tier, data, len).await
     }
 }

@@ -8,7 +8,7 @@ use forebay_crypto::DataKey;
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::evict::{Part, key};
-use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, Location, ObjectRef, TierId, limits};
+use forebay_types::{Attr, ByteRange, Errno, Extent, Location, ObjectRef, TierId, limits};
 use forebay_wire::access::site_tier;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
@@ -17,7 +17,6 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use super::session::OwnSession;
 use crate::stores::Stores;
 use crate::task::Work;
-use crate::tiers::released_etag;
 use crate::transfer::Subject;
 use crate::{error, identity, replaced};
 
@@ -209,50 +208,13 @@ impl<'a> NewObject<'a> {
         identity::ensure(&work.stores, tier_id).await?;
         let object = ObjectRef { tier: tier_id, key, etag: String::new(), object_bytes: len, offset: 0 };
         let object = write_verified(&tier, object, &keys, data).await?;
-        Self { tier, object, writer, session }.in_real_tier(work).await
-    }
-
-    /// Checks the tier's identity again, because its filesystem may have been unmounted before the write began.
-    async fn in_real_tier(self, work: &Work) -> Result<Self, TierError> {
-        match identity::ensure(&work.stores, self.object.tier).await {
-            Ok(()) => Ok(self),
-            Err(error) => {
-                self.discard().await;
-                Err(error)
-            }
-        }
-    }
-
-    /// Uploads data as release 0.1.0 did, which cannot read checksums. The key names the file's inode number, its
-    /// version and the offset of the data.
-    pub async fn upload_plain(
-        work: &Work,
-        session: &'a OwnSession,
-        tier_id: TierId,
-        (ino, version, offset): (InodeId, u64, u64),
-        data: BoxStream<'_, Result<Bytes, TierError>>,
-        len: u64,
-    ) -> Result<Self, TierError> {
-        let tier = work.tier(tier_id).await?;
-        let writer = session.get(work).await?;
-        if writer.is_encrypted() {
-            return Self::upload(work, session, tier_id, data, len).await;
-        }
-        let random = Cluster::new_task_id().map_err(|error| error::filesystem("", error))?;
-        identity::ensure(&work.stores, tier_id).await?;
-        let key = key::new_legacy(work.fs, ino, version, offset, random);
-        let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
-        let put = tier.put_with_modes(&key, data, Some(len), PutMode::Overwrite, None, private).await?;
-        let etag = released_etag(&tier, &put.etag).to_owned();
-        let object = ObjectRef { tier: tier_id, key, etag, object_bytes: len, offset: 0 };
         let new = Self { tier, object, writer, session };
-        if put.size_bytes != len {
-            let reason = format!("it has {} bytes instead of {len}", put.size_bytes);
-            let error = TierError::Verify { url: new.tier.url(&new.object.key), reason };
+        // The tier's filesystem may have been unmounted before the write began.
+        if let Err(error) = identity::ensure(&work.stores, tier_id).await {
             new.discard().await;
             return Err(error);
         }
-        new.in_real_tier(work).await
+        Ok(new)
     }
 
     /// Points a part of a file at the object's data from `offset` on. Returns `None` if the file's extents have changed.

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use forebay_tier::evict::{PACK_BYTES, PACK_FILES, PACKED_MAX_BYTES, Part, plan};
 use forebay_tier::pieces::pieces;
 use forebay_types::InodeId;
-use forebay_wire::level::Level;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -43,8 +42,7 @@ impl<'a> Queue<'a> {
 
 /// Whether a whole small file is to be evicted, and has no source object that it could go back to.
 pub(super) async fn takes(work: &Work, item: &Item<'_>) -> bool {
-    let has_packs = work.stores.cluster().level() >= Level::TWO;
-    if !has_packs || item.attr.size > PACKED_MAX_BYTES || item.range.len != item.attr.size {
+    if item.attr.size > PACKED_MAX_BYTES || item.range.len != item.attr.size {
         return false;
     }
     if !item.attr.xattrs {

@@ -10,7 +10,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use forebay_net::{NetError, call_tier};
+use forebay_net::call_tier;
 use forebay_wire::map::HostState;
 use forebay_wire::tier::{ExportClaim, TaskState, TierError, TierReply, TierRequest};
 use futures::future::join_all;
@@ -107,8 +107,7 @@ async fn is_free_elsewhere(work: &Work, claim: &ExportClaim) -> Result<bool, Tie
     for (host, reply) in join_all(asking).await {
         match reply {
             Ok(TierReply::ExportFound(true)) => return Ok(false),
-            // The exports of earlier releases make no claims.
-            Ok(TierReply::ExportFound(false)) | Err(NetError::Unsupported { .. }) => {}
+            Ok(TierReply::ExportFound(false)) => {}
             _ if host.state == HostState::Down => {}
             _ => {
                 let reason = format!("it must confirm that it is not exporting to {}", claim.url);

@@ -11,7 +11,6 @@ use forebay_tier::manifest::FileEntry;
 use forebay_tier::pieces::pieces;
 use forebay_tier::{metadata, share};
 use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, TierId};
-use forebay_wire::level::Level;
 use forebay_wire::tier::{TierError, TierUser};
 use futures::future::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -29,8 +28,7 @@ pub(crate) struct Upload {
     pub tier: TierId,
     pub as_user: Option<TierUser>,
     pub overwrites: bool,
-    /// For [`Tier::as_writer`]. Earlier releases send none.
-    #[serde(default)]
+    /// For [`Tier::as_writer`].
     pub writer: Option<u64>,
 }
 
@@ -139,7 +137,7 @@ impl Copying<'_> {
     ) -> Result<Option<(Attr, ObjectMeta, String)>, TierError> {
         let (file, stores) = (self.file, &self.subject.work.stores);
         let may_be_stored = file.is_unchanged || file.same_as.is_some();
-        if file.size_bytes <= share::BYTES_MAX || may_be_stored || stores.cluster().level() < Level::FOUR {
+        if file.size_bytes <= share::BYTES_MAX || may_be_stored {
             return Ok(None);
         }
         let Ok(_permit) = stores.spread_uploads.try_acquire() else { return Ok(None) };

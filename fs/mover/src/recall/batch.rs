@@ -10,7 +10,6 @@ use bytes::Bytes;
 use forebay_client::SmallFile;
 use forebay_tier::origin::{self, Origin, Tracked};
 use forebay_types::{ByteRange, Errno, Extent, LifetimeClass, Location, limits};
-use forebay_wire::level::Level;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
@@ -25,9 +24,6 @@ const ROUNDS: u32 = 2;
 
 /// Recalls files of one shard that fit one stripe. Returns those that are still to be recalled.
 pub(super) async fn recall<'a>(work: &Work, files: Vec<RecallItem<'a>>) -> Vec<RecallItem<'a>> {
-    if work.stores.cluster().level() < Level::TWO {
-        return files;
-    }
     // A file with several names is exchanged only once.
     let mut seen = BTreeSet::new();
     let (mut batch, mut left): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| seen.insert(file.ino));

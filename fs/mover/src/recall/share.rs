@@ -8,11 +8,10 @@ use forebay_tier::expected::Expected;
 use forebay_tier::name;
 use forebay_tier::origin::{self, Origin};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, Location};
-use forebay_wire::dataset::{DONORS_XATTR, Donor};
-use forebay_wire::level::Level;
 use forebay_wire::map::DriveClass;
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
+use forebay_wire::tier::{DONORS_XATTR, Donor};
 
 use super::{check, recorded};
 use crate::error::is_gone;
@@ -35,7 +34,7 @@ pub(super) async fn donors(work: &Work, root: &Attr) -> Result<Vec<Donor>, TierE
 
 /// Shares a donor's copy of an entirely cold file. Returns whether the file is hot now.
 pub(super) async fn from_donors(subject: Subject<'_>, size: u64, donors: &[Donor]) -> bool {
-    if donors.is_empty() || subject.work.stores.cluster().level() < Level::TWO {
+    if donors.is_empty() {
         return false;
     }
     attempt(subject, size, donors).await.unwrap_or_else(|error| {

@@ -5,7 +5,7 @@
 //! That of an encrypted filesystem is `.2`.
 //! Release 0.1.0 wrote plain data to `.forebay-evicted/<filesystem>/<inode>/<version>-<offset>-<random>`.
 
-use forebay_types::{FsId, InodeId, SessionId, TierId, Uuid};
+use forebay_types::{FsId, SessionId, TierId, Uuid};
 use forebay_wire::access::site_tier;
 
 use crate::name::{self, EVICTED_PREFIX};
@@ -38,12 +38,6 @@ pub fn new(directory: &str, session: SessionId, random: Uuid) -> String {
 #[must_use]
 pub fn new_encrypted(directory: &str, session: SessionId, random: Uuid) -> String {
     new(directory, session, random).trim_end_matches(SUFFIX).to_owned() + ENCRYPTED_SUFFIX
-}
-
-/// Returns the key of a new object with plain data, as release 0.1.0 wrote it.
-#[must_use]
-pub fn new_legacy(fs: FsId, ino: InodeId, version: u64, offset: u64, random: Uuid) -> String {
-    format!("{}/{}/{version}-{offset}-{:016x}", legacy_directory(fs), ino.0, u128::from_be_bytes(random.0) as u64)
 }
 
 /// Returns the session that wrote an object, or `None` unless [`new`] made the key for this directory.

@@ -30,7 +30,6 @@ fn only_new_evicted_objects_have_checksums() {
 
 #[test]
 fn a_plain_object_has_the_key_of_release_0_1_0() {
-    let key = new_legacy(FsId(3), InodeId(77), 5, 4096, Uuid([1; 16]));
-    assert_eq!(key, ".forebay-evicted/3/77/5-4096-0101010101010101");
-    assert!(is_legacy(FsId(3), &key) && !has_checksums(&key));
+    let key = ".forebay-evicted/3/77/5-4096-0101010101010101";
+    assert!(is_legacy(FsId(3), key) && !has_checksums(key));
 }
