@@ -18,7 +18,6 @@ use forebay_net::{ClusterKey, PeerInfo, Rejection};
 use forebay_types::{Epoch, Errno};
 use forebay_wire::access::{AccessPolicy, AuthMode, Denial, PublicKey};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 use forebay_wire::stats;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -140,7 +139,7 @@ impl Member {
     pub(crate) async fn follow_access(&self, epoch: Epoch, sent: Instant) {
         if self.access.policy().epoch() >= epoch {
             self.access.confirmed.send_replace(Some(sent));
-        } else if self.client.level() >= Level::THREE {
+        } else {
             self.refresh_access().await;
         }
     }
@@ -200,8 +199,6 @@ impl Member {
     pub(crate) async fn find_credential(&self, key: PublicKey) -> Result<u32, Rejection> {
         match self.access.find(key) {
             Err(Rejection::Unknown | Rejection::NotReady) if self.refresh_access().await => self.access.find(key),
-            // Before level 3 there are no credentials, and no policy.
-            Err(Rejection::NotReady) if self.client.level() < Level::THREE => Err(Rejection::Unknown),
             Err(Rejection::Unknown) => Err(Rejection::NotReady),
             found => found,
         }

@@ -13,6 +13,7 @@ use forebay_types::{Epoch, Errno, HostId, Uuid};
 use forebay_wire::access::PublicKey;
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, Identity};
+use forebay_wire::compat;
 use forebay_wire::frame::Service;
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use forebay_wire::level::Level;
@@ -21,10 +22,11 @@ use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply, MetaRequest};
 use forebay_wire::raft::{RaftReply, RaftRequest};
 use forebay_wire::stats::Operation;
 use forebay_wire::tier::{TierError, TierReply, TierRequest};
+use serde::de::DeserializeOwned;
 
 use crate::access::{Refusal, Request};
 use crate::host::identity::KnownDrive;
-use crate::host::{Inner, Member};
+use crate::host::{Inner, Member, gate};
 
 #[async_trait::async_trait]
 impl Handler for Inner {
@@ -80,13 +82,19 @@ impl From<Refusal> for MetaError {
 }
 
 impl Inner {
-    /// The reason for refusing a request that cannot be decoded. The connection stays open.
-    fn unsupported(&self, error: &forebay_wire::DecodeError) -> String {
-        format!("this request is unsupported by host {} ({error}): upgrade that host", self.config.name)
+    /// Decodes a request and checks it against the cluster's level. A refusal leaves the connection open.
+    async fn accept<R: compat::Request + DeserializeOwned>(&self, body: &[u8]) -> Result<R, String> {
+        let request: R = forebay_wire::decode(body).map_err(|error| {
+            format!("this request is unsupported by host {} ({error}): upgrade that host", self.config.name)
+        })?;
+        if let Some(client) = self.client() {
+            gate::check(client, request.level()).await.map_err(|refusal| refusal.to_string())?;
+        }
+        Ok(request)
     }
 
     async fn cluster(&self, peer: &PeerInfo, body: &[u8], payload: Bytes, deadline: Duration) -> (Vec<u8>, Bytes) {
-        let reply = match forebay_wire::decode::<ClusterRequest>(body) {
+        let reply = match self.accept::<ClusterRequest>(body).await {
             Ok(ClusterRequest::Relay { to, request }) => {
                 return self.relay(peer, (&to, request), payload, deadline).await;
             }
@@ -97,9 +105,9 @@ impl Inner {
                 self.answer_credential(peer, request).await.unwrap_or_else(ClusterReply::Error)
             }
             Ok(request) => self.answer_cluster(peer, request).await,
-            Err(error) => ClusterReply::Error(ClusterError::Invalid { reason: self.unsupported(&error) }),
+            Err(reason) => ClusterReply::Error(ClusterError::Invalid { reason }),
         };
-        (forebay_wire::encode(&reply.for_version(peer.version)), Bytes::new())
+        (forebay_wire::encode(&reply), Bytes::new())
     }
 
     async fn answer_credential(&self, peer: &PeerInfo, request: ClusterRequest) -> Result<ClusterReply, ClusterError> {
@@ -144,7 +152,7 @@ impl Inner {
                 Ok(epoch) => ClusterReply::Done { epoch },
                 Err(error) => ClusterReply::Error(error),
             },
-            // The command of release 0.1.0 may be forming a cluster with hosts of that release.
+            // The command of the previous release may be forming a cluster with hosts of that release.
             ClusterRequest::Form { map, you } => {
                 match self.join(*map, you, Some(Level::of_protocol(peer.version))).await {
                     Ok(epoch) => ClusterReply::Done { epoch },
@@ -197,7 +205,7 @@ impl Inner {
     }
 
     async fn meta(&self, peer: &PeerInfo, body: &[u8], deadline: Duration) -> Vec<u8> {
-        let answer: MetaAnswer = match (forebay_wire::decode::<MetaRequest>(body), self.member()) {
+        let answer: MetaAnswer = match (self.accept::<MetaRequest>(body).await, self.member()) {
             (Ok(request), Some(member)) => {
                 let started = Instant::now();
                 let answer = match member.authorize(peer, Request::Meta(&request)).await {
@@ -211,26 +219,26 @@ impl Inner {
                 let shard = request.shard;
                 MetaReply::Error(MetaError::NotServed { shard, epoch: Epoch::default(), leader: None }).into()
             }
-            (Err(error), _) => MetaReply::Error(MetaError::Storage { reason: self.unsupported(&error) }).into(),
+            (Err(reason), _) => MetaReply::Error(MetaError::Storage { reason }).into(),
         };
         forebay_wire::encode(&answer)
     }
 
     async fn lease(&self, peer: &PeerInfo, body: &[u8], deadline: Duration) -> Vec<u8> {
         let refused = |reason: String| LeaseReply::Refused { reason };
-        let reply = match (forebay_wire::decode::<LeaseRequest>(body), self.member()) {
+        let reply = match (self.accept::<LeaseRequest>(body).await, self.member()) {
             (Ok(request), Some(member)) => match member.authorize(peer, Request::Lease(&request)).await {
                 Ok(()) => member.metadata.lease(request, deadline).await,
                 Err(refusal) => refused(refusal.to_string()),
             },
             (Ok(_), None) => refused(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => refused(self.unsupported(&error)),
+            (Err(reason), _) => refused(reason),
         };
         forebay_wire::encode(&reply)
     }
 
     async fn lock(&self, peer: &PeerInfo, body: &[u8], deadline: Duration) -> Vec<u8> {
-        let reply = match (forebay_wire::decode::<LockRequest>(body), self.member()) {
+        let reply = match (self.accept::<LockRequest>(body).await, self.member()) {
             (Ok(request), Some(member)) => match member.authorize(peer, Request::Lock(&request)).await {
                 Ok(()) => member.metadata.lock(request, deadline).await,
                 Err(refusal) => LockReply::Error(refusal.into()),
@@ -239,28 +247,28 @@ impl Inner {
                 let shard = request.shard;
                 LockReply::Error(MetaError::NotServed { shard, epoch: Epoch::default(), leader: None })
             }
-            (Err(error), _) => LockReply::Error(MetaError::Storage { reason: self.unsupported(&error) }),
+            (Err(reason), _) => LockReply::Error(MetaError::Storage { reason }),
         };
         forebay_wire::encode(&reply)
     }
 
     async fn raft(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let refused = |reason: String| RaftReply::Refused { reason };
-        let reply = match (forebay_wire::decode::<RaftRequest>(body), self.member()) {
+        let reply = match (self.accept::<RaftRequest>(body).await, self.member()) {
             (Ok(_), _) if caller(peer) != Caller::Host => refused("only storage hosts may send this request".into()),
             (Ok(request), Some(member)) => match member.check_peer(peer) {
                 Ok(()) => member.metadata.raft(&peer.name, request).await,
                 Err(reason) => refused(reason),
             },
             (Ok(_), None) => refused(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => refused(self.unsupported(&error)),
+            (Err(reason), _) => refused(reason),
         };
         forebay_wire::encode(&reply)
     }
 
     async fn chunk(&self, peer: &PeerInfo, body: &[u8], payload: Bytes) -> (Vec<u8>, Bytes) {
         let invalid = |reason: String| (ChunkReply::Error(ChunkError::Invalid { reason }), Bytes::new());
-        let (reply, payload) = match (forebay_wire::decode::<ChunkRequest>(body), self.member()) {
+        let (reply, payload) = match (self.accept::<ChunkRequest>(body).await, self.member()) {
             (Ok(_), Some(member)) if member.is_lost(peer) => invalid(Member::lost_refusal(peer)),
             (Ok(request), Some(member)) => {
                 let (started, received) = (Instant::now(), payload.len());
@@ -288,23 +296,21 @@ impl Inner {
                 (reply, payload)
             }
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => invalid(self.unsupported(&error)),
+            (Err(reason), _) => invalid(reason),
         };
         (forebay_wire::encode(&reply), payload)
     }
 
     async fn tier(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let invalid = |reason: String| TierReply::Error(TierError::Invalid { reason });
-        let reply = match (forebay_wire::decode::<TierRequest>(body), self.member()) {
+        let reply = match (self.accept::<TierRequest>(body).await, self.member()) {
             (Ok(TierRequest::MoveData(request)), Some(member)) if caller(peer) == Caller::Host => {
                 let rewriter = crate::rewrite::Rewriter::new(member, self.counters.clone(), &self.config.name);
                 Box::pin(rewriter.move_data(*request)).await.map_or_else(TierReply::Error, TierReply::DataMoved)
             }
-            (Ok(request), Some(member)) => {
-                member.answer_tier(peer, request).await.unwrap_or_else(TierReply::Error).for_version(peer.version)
-            }
+            (Ok(request), Some(member)) => member.answer_tier(peer, request).await.unwrap_or_else(TierReply::Error),
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => invalid(self.unsupported(&error)),
+            (Err(reason), _) => invalid(reason),
         };
         forebay_wire::encode(&reply)
     }
@@ -363,17 +369,9 @@ impl Member {
         {
             return ClusterReply::Error(error);
         }
-        let reply = self.group.handle(request, caller(peer)).await.for_version(peer.version);
-        match &reply {
-            &ClusterReply::EncryptedSession { session, .. } if peer.version < forebay_wire::compat::V20 => {
-                self.group.handle(ClusterRequest::CloseSession { session }, Caller::Host).await;
-                let reason = "the filesystem is encrypted, which this release cannot read: upgrade the client".into();
-                return ClusterReply::Error(ClusterError::Invalid { reason });
-            }
-            ClusterReply::Error(ClusterError::Denied(denial)) => {
-                self.audit(peer, None, format!("was refused: {denial}"))
-            }
-            _ => {}
+        let reply = self.group.handle(request, caller(peer)).await;
+        if let ClusterReply::Error(ClusterError::Denied(denial)) = &reply {
+            self.audit(peer, None, format!("was refused: {denial}"));
         }
         self.note_reply(peer, &reply).await;
         if let ClusterReply::Filesystem { fs, .. } = reply {

@@ -1,6 +1,7 @@
 //! A host's lifecycle: start, join a cluster, serve, stop.
 
 pub(crate) mod clock;
+pub(crate) mod gate;
 pub(crate) mod identity;
 pub(crate) mod memory;
 pub(crate) mod new_store;
@@ -25,6 +26,7 @@ use forebay_wire::cluster::ClusterError;
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::stats::HostStats;
+use futures::future::{BoxFuture, FutureExt};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -234,6 +236,11 @@ impl Host {
         self.inner.member()?.metadata.read_applied(shard, |_| work())
     }
 
+    /// Forms a cluster that starts at `level`, as an earlier release would, for tests.
+    pub async fn form_at(&self, level: Level, map: ClusterMap, you: HostId) -> Result<Epoch, ClusterError> {
+        self.inner.join(map, you, Some(level)).await
+    }
+
     /// Steps this host's wall clock by `secs`, for tests. The machine's clock is not changed.
     pub fn step_clock(&self, secs: i64) {
         self.inner.clock.step_wall(secs);
@@ -313,6 +320,11 @@ impl Inner {
     /// Returns the host's member state, if it has joined a cluster.
     pub fn member(&self) -> Option<Arc<Member>> {
         self.member.get().cloned()
+    }
+
+    /// Returns the host's client of its cluster, if it has joined one.
+    pub fn client(&self) -> Option<&Client> {
+        self.member.get().map(|member| &member.client)
     }
 
     /// Joins a cluster. Joining the same cluster again is a no-op. If the cluster is `new`, with that level, the host
@@ -440,15 +452,11 @@ impl Inner {
             links: Default::default(),
             load: Default::default(),
             scrubs,
-            receipt_key: receipt_key.clone(),
+            receipt_key,
             is_suspended: tokio::sync::Mutex::new(false),
             capacities,
         });
         self.spawn_background(&member, taken_over, to_split);
-        let follow = follow_drives(member.clone(), self.known_drives.subscribe());
-        self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(follow);
-        let rebuilder = Rebuilder::new(member.clone(), receipt_key);
-        self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(rebuilder.run());
         tracing::info!(host = self.config.name, cluster = map.name, epoch = %map.epoch, "member of a cluster");
         // Set only once: `join` holds the `forming` lock, and `start` calls this before serving requests.
         let _ = self.member.set(member);
@@ -463,36 +471,45 @@ impl Inner {
     ) {
         let mut tasks = self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         tasks.spawn(member.clone().beat());
-        tasks.spawn(member.clone().report_reserved());
         tasks.spawn(member.clone().follow_level());
-        tasks.spawn(member.clone().follow_keys());
-        tasks.spawn(member.clone().collect_garbage());
-        tasks.spawn(member.clone().reconcile());
-        tasks.spawn(member.clone().report_damage());
-        tasks.spawn(member.clone().watch_headers());
-        tasks.spawn(member.clone().watch_links());
-        tasks.spawn(nudge::run());
-        tasks.spawn(Scrubber::new(member.clone()).run());
-        tasks.spawn(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run());
-        tasks.spawn(Rewriter::new(member.clone(), self.counters.clone(), &self.config.name).run());
-        tasks.spawn(crate::tiering::run(member.clone(), self.config.name.clone()));
-        tasks.spawn(crate::purge::run(member.clone(), self.config.name.clone()));
-        tasks.spawn(member.clone().share_quotas());
-        tasks.spawn(member.clone().sweep_hints());
         tasks.spawn(member.group.clone().run());
-        tasks.spawn(crate::cluster::snapshots::run(member.clone()));
-        tasks.spawn(member.metadata.clone().lapse());
+        tasks.spawn(follow_drives(member.clone(), self.known_drives.subscribe()));
+        tasks.spawn(nudge::run());
+        let mut when_serving = |task: BoxFuture<'static, ()>| {
+            let client = member.client.clone();
+            tasks.spawn(async move {
+                gate::until_serving(&client).await;
+                task.await;
+            });
+        };
+        when_serving(member.clone().report_reserved().boxed());
+        when_serving(member.clone().follow_keys().boxed());
+        when_serving(member.clone().collect_garbage().boxed());
+        when_serving(member.clone().reconcile().boxed());
+        when_serving(member.clone().report_damage().boxed());
+        when_serving(member.clone().watch_headers().boxed());
+        when_serving(member.clone().watch_links().boxed());
+        when_serving(Rebuilder::new(member.clone(), member.receipt_key.clone()).run().boxed());
+        when_serving(Scrubber::new(member.clone()).run().boxed());
+        when_serving(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run().boxed());
+        when_serving(Rewriter::new(member.clone(), self.counters.clone(), &self.config.name).run().boxed());
+        when_serving(crate::tiering::run(member.clone(), self.config.name.clone()).boxed());
+        when_serving(crate::purge::run(member.clone(), self.config.name.clone()).boxed());
+        when_serving(member.clone().share_quotas().boxed());
+        when_serving(member.clone().sweep_hints().boxed());
+        when_serving(crate::cluster::snapshots::run(member.clone()).boxed());
+        when_serving(member.metadata.clone().lapse().boxed());
         let metadata = member.metadata.clone();
-        tasks.spawn(async move {
+        when_serving(Box::pin(async move {
             let mut splitting = JoinSet::new();
             while let Some((shard, fs, dir)) = to_split.recv().await {
                 while splitting.try_join_next().is_some() {}
                 let metadata = metadata.clone();
                 splitting.spawn(async move { metadata.split(shard, fs, dir).await });
             }
-        });
+        }));
         let (group, metadata) = (member.group.clone(), member.metadata.clone());
-        tasks.spawn(async move {
+        when_serving(Box::pin(async move {
             let mut settling = JoinSet::new();
             while let Some(shard) = taken_over.recv().await {
                 while settling.try_join_next().is_some() {}
@@ -501,7 +518,7 @@ impl Inner {
                     settling.spawn(make_roots(group.clone(), metadata.clone()));
                 }
             }
-        });
+        }));
     }
 }
 

@@ -105,7 +105,7 @@ pub(crate) struct Metadata {
     split_above: u64,
     clock: Arc<Clock>,
     map: SharedMap,
-    client: forebay_client::Cluster,
+    pub client: forebay_client::Cluster,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
     pub degraded_commits: degraded_commits::DegradedCommits,
@@ -113,8 +113,6 @@ pub(crate) struct Metadata {
     import_scans: evicted_objects::Scans<forebay_wire::tier::ImportInUse>,
     failure: Arc<OnceLock<String>>,
     backup_rounds: backup_rounds::BackupRounds,
-    /// The highest id of a filesystem that is known to be older than cluster level 3.
-    last_untagged_fs: std::sync::atomic::AtomicU32,
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
     pulse: Arc<LatencyStats>,
@@ -239,7 +237,6 @@ impl Metadata {
             import_scans: evicted_objects::Scans::new(),
             failure,
             backup_rounds: backup_rounds::BackupRounds::new(setup.client),
-            last_untagged_fs: 0.into(),
             splitting: Mutex::default(),
             pulse,
         }))
@@ -355,7 +352,7 @@ impl Metadata {
 
     /// Proposes an input in `term` without waiting for the result.
     fn put_into_log(&self, shard: ShardId, term: u64, input: Input) {
-        let (queue, input) = (self.drivers.of(shard).clone(), input.for_level(self.client.level()));
+        let queue = self.drivers.of(shard).clone();
         tokio::spawn(async move {
             let input = Box::new(input);
             // If the term has ended, the input is obsolete.

@@ -18,7 +18,6 @@ use forebay_meta::{FragmentedFile, Input};
 use forebay_mover::Stores;
 use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
 use forebay_wire::details::BackgroundWork;
-use forebay_wire::level::Level;
 use forebay_wire::map::DriveClass;
 use futures::StreamExt;
 
@@ -196,10 +195,8 @@ impl Packer {
     async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<u64, ClientError> {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
         self.member.wait_for_pack_rate(bytes, false).await;
-        if self.member.client.level() >= Level::FOUR {
-            let stripes = part.expect.iter().filter_map(|extent| extent.location.stripe()).map(|at| at.stripe);
-            fs.mover().mark_moved(stripes.collect(), [ino.shard()].into()).await?;
-        }
+        let stripes = part.expect.iter().filter_map(|extent| extent.location.stripe()).map(|at| at.stripe);
+        fs.mover().mark_moved(stripes.collect(), [ino.shard()].into()).await?;
         let begun = Instant::now();
         let attr = fs.mover().repack(ino, class, part).await?;
         // Reading a part takes one request per extent, so record the latency per extent.

@@ -35,7 +35,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after such a survey is at least this many times its duration.
 const SURVEY_PAUSE_FACTOR: u32 = 50;
-/// How old the cluster group's word may be that no older client has a session.
+/// How old the cluster group's list of oversized groups may be.
 const DETAILS_AGE: Duration = Duration::from_secs(2);
 /// Writers are short of space when a drive has less than this fraction free.
 const SHORT_PART: u64 = 8;
@@ -94,7 +94,7 @@ impl Rewriter {
         }
     }
 
-    /// What stripes should be like now. `None` while the cluster cannot write, or is below level 4.
+    /// What stripes should be like now. `None` while the cluster cannot write.
     async fn goal(&self) -> Option<Goal> {
         let (details, map) = (self.member.details(DETAILS_AGE).await?, self.member.map.get());
         let is_short_of_space = self.member.is_short_of_space().await;
@@ -162,7 +162,6 @@ impl Rewriter {
             let is_urgent = batch.reason == Reason::Sparse && batch.to == DriveClass::Hot && now.is_short_of_space;
             if self.member.metadata.leads(shard).is_none()
                 || now.details.paused.contains(&BackgroundWork::Rewrite)
-                || (now.details.has_older_clients && batch.is_in_snapshot())
                 || (should_wait && !is_urgent)
             {
                 return false;

@@ -15,7 +15,6 @@ use forebay_mover::Stores;
 use forebay_tier::evict::policy::{Policy, Pressure, REPORT_XATTR, Report, XATTR};
 use forebay_types::{Cred, FsId, InodeId, SessionId, ShardId};
 use forebay_wire::details::{BackgroundWork, DriveSpace};
-use forebay_wire::level::Level;
 use forebay_wire::map::DriveClass;
 use forebay_wire::meta::{MetaReply, ReadOp, XattrWhen};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest, WarmStep};
@@ -96,7 +95,7 @@ async fn apply_policies(member: &Member, stores: &Stores) {
     let (mut led, mut pressures, mut schedules) = (None, <[Pressure; 2]>::default(), BTreeMap::<FsId, Schedule>::new());
     loop {
         sleep(INTERVAL).await;
-        let term = member.metadata.leads(SHARD).filter(|_| member.client.level() >= Level::TWO);
+        let term = member.metadata.leads(SHARD);
         let current = if term.is_some() { policies(member) } else { Vec::new() };
         if std::mem::replace(&mut led, term) != term && !current.is_empty() {
             pressures.iter_mut().for_each(|pressure| pressure.took_over(member.clock.millis()));
@@ -233,7 +232,7 @@ async fn collect(member: &Member) {
     let mut last = BTreeMap::<FsId, (Instant, Duration)>::new();
     loop {
         sleep(INTERVAL).await;
-        if member.metadata.leads(SHARD).is_none() || member.client.level() < Level::TWO {
+        if member.metadata.leads(SHARD).is_none() {
             last.clear();
             continue;
         }

@@ -6,9 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod directories;
-mod disk;
 pub mod files;
-mod medium;
 mod panics;
 mod sound;
 mod wires;
@@ -28,10 +26,11 @@ use forebay_types::{Compression, Epoch, Geometry, TierId, Uuid, limits};
 use forebay_wire::cluster::{
     AdminRequest, AttachTier, ClusterReply, ClusterRequest, ClusterStatus, Formation, FormingHost, TierCredentials,
 };
+use forebay_wire::level::Level;
 use forebay_wire::map::Settings;
 use tokio::time::Instant;
 
-pub use disk::{Corruption, Disk};
+pub use forebay_memory_fs::{Corruption, Disk};
 use panics::PanicCheck;
 use wires::Wires;
 
@@ -81,6 +80,8 @@ impl Plan {
         split_above: limits::NAMES_PER_DIRECTORY_PART,
         recall_bytes: HostMemory::SMALL.recall_bytes,
     };
+    /// Three hosts with as many shards as [`Self::SIX`], for tests of metadata.
+    pub const EIGHT_SHARDS: Self = Self { shards: 8, metadata_threads: 1, ..Self::THREE };
     /// Six hosts with 4+2, as in the demo.
     pub const SIX: Self =
         Self { hosts: 6, geometry: Geometry { data: 4, parity: 2 }, shards: 8, metadata_threads: 1, ..Self::THREE };
@@ -124,7 +125,18 @@ impl Testbed {
         Self::start_in(plan, Some(disk), None).await
     }
 
+    /// Starts the hosts, and forms a cluster at `level` that has no filesystem yet.
+    pub async fn form_at(plan: Plan, level: Level) -> Self {
+        Self::form_in(plan, None, None, level).await
+    }
+
     async fn start_in(plan: Plan, disk: Option<&Disk>, wires: Option<Wires>) -> Self {
+        let bed = Self::form_in(plan, disk, wires, Level::NEWEST).await;
+        bed.create_filesystem().await;
+        bed
+    }
+
+    async fn form_in(plan: Plan, disk: Option<&Disk>, wires: Option<Wires>, level: Level) -> Self {
         let own = disk.is_none().then(|| tempfile::tempdir().expect("a temporary folder"));
         let dir = disk.map(Disk::path).or(own.as_ref().map(|own| own.path())).expect("one of both").to_owned();
         let key = ClusterKey::generate().expect("random numbers");
@@ -145,11 +157,15 @@ impl Testbed {
         for _ in 0..plan.hosts {
             forming.push(bed.start_host().await);
         }
-        bed.form(forming).await;
-        let request = AdminRequest::CreateFs { name: FILESYSTEM.into(), compression: Compression::default() };
-        let reply = bed.cluster("maker").administer(request).await.expect("the cluster group answers");
-        assert!(matches!(reply, ClusterReply::Filesystem { .. }), "cannot create the filesystem: {reply:?}");
+        bed.form(forming, level).await;
         bed
+    }
+
+    /// Creates [`FILESYSTEM`].
+    pub async fn create_filesystem(&self) {
+        let request = AdminRequest::CreateFs { name: FILESYSTEM.into(), compression: Compression::default() };
+        let reply = self.cluster("maker").administer(request).await.expect("the cluster group answers");
+        assert!(matches!(reply, ClusterReply::Filesystem { .. }), "cannot create the filesystem: {reply:?}");
     }
 
     async fn start_host(&mut self) -> FormingHost {
@@ -179,11 +195,16 @@ impl Testbed {
         assert!(matches!(reply, ClusterReply::Done { .. }), "{} does not join: {reply:?}", host.name);
     }
 
-    async fn form(&self, hosts: Vec<FormingHost>) {
+    async fn form(&self, hosts: Vec<FormingHost>, level: Level) {
         let Plan { geometry, shards, .. } = self.plan;
         let formation = Formation { name: "test".into(), cluster: Uuid([7; 16]), geometry, shards, hosts };
         let map = forebay_cluster::form(&formation).expect("hosts that fit the plan");
-        for host in &map.hosts {
+        for (host, running) in map.hosts.iter().zip(self.hosts.iter().flatten()) {
+            // A request forms the level of its protocol version.
+            if level < Level::NEWEST {
+                running.form_at(level, map.clone(), host.id).await.expect("a host that is in no cluster");
+                continue;
+            }
             let reply =
                 self.call(&host.address, ClusterRequest::Form { map: Box::new(map.clone()), you: host.id }).await;
             assert!(matches!(reply, ClusterReply::Done { .. }), "{} does not join: {reply:?}", host.name);

@@ -17,7 +17,7 @@ use forebay_wire::meta::dedup::{DedupOp, DedupRead};
 use forebay_wire::meta::{FsckRead, MetaCall, MetaRequest, MutateOp, QuotaChange, ReadOp, SnapshotRead};
 use forebay_wire::snapshot::SnapshotNote;
 use forebay_wire::tier::{TaskSpec, TierRequest, WarmStep};
-use forebay_wire::{dataset, xattr};
+use forebay_wire::xattr;
 
 /// A request of any service that credentials may use. They cannot use that of Raft.
 #[derive(Clone, Copy, Debug)]
@@ -421,7 +421,8 @@ impl<'a> Principal<'a> {
     }
 
     fn xattr(&self, fs: FsId, name: &[u8]) -> Verdict {
-        const OF_STAGER: [&str; 4] = [frozen::XATTR, xattr::RESERVATION, xattr::RESERVED_BYTES, dataset::DONORS_XATTR];
+        const OF_STAGER: [&str; 4] =
+            [frozen::XATTR, xattr::RESERVATION, xattr::RESERVED_BYTES, forebay_wire::tier::DONORS_XATTR];
         const STAGER_PREFIXES: [&str; 2] = [xattr::HOLD_PREFIX, xattr::STAGER_PREFIX];
         if !xattr::is_reserved(name) {
             return Ok(());

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use forebay_types::Epoch;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::{BackgroundWork, ClusterDetails};
-use forebay_wire::level::Level;
 
 use crate::host::Member;
 
@@ -14,11 +13,11 @@ use crate::host::Member;
 pub(crate) type KnownDetails = tokio::sync::Mutex<Option<(Epoch, Instant, Arc<ClusterDetails>)>>;
 
 impl Member {
-    /// The details as of this host's map, and at most `age` old. `None` below level 4, and if the group does not reply.
+    /// The details as of this host's map, and at most `age` old. `None` if the group does not reply.
     pub(crate) async fn details(&self, age: Duration) -> Option<Arc<ClusterDetails>> {
         let (mut known, epoch, asked) = (self.details.lock().await, self.map.epoch(), Instant::now());
         let is_current = known.as_ref().is_some_and(|(of, at, _)| *of == epoch && at.elapsed() < age);
-        if !is_current && self.client.level() >= Level::FOUR {
+        if !is_current {
             let Ok(ClusterReply::Details(details)) = self.call_group(ClusterRequest::Details).await else {
                 return None;
             };

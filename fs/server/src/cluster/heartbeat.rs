@@ -9,7 +9,6 @@ use forebay_env::Durability;
 use forebay_net::call_cluster;
 use forebay_types::ShardId;
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, Heartbeat};
-use forebay_wire::level::Level;
 
 use crate::host::Member;
 use crate::host::identity;
@@ -47,7 +46,6 @@ impl Member {
             // A new leader of the group knows of no reservation, so those are repeated.
             let is_due = shards != reported || shards.iter().any(|(_, bytes)| *bytes > 0);
             if is_due
-                && self.client.level() >= Level::FOUR
                 && let Ok(ClusterReply::Done { .. }) =
                     self.call_group(ClusterRequest::ReportReserved(shards.clone())).await
             {

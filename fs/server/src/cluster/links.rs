@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use forebay_net::{NetError, call_cluster};
+use forebay_net::call_cluster;
 use forebay_types::{Epoch, HostId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::map::HostState;
@@ -68,7 +68,7 @@ impl Member {
             for (id, before, reply) in futures::future::join_all(calls).await {
                 match reply {
                     Ok(ClusterReply::HostReport(report)) => drop(found.insert(id, report.findings.damage)),
-                    Ok(_) | Err(NetError::Unsupported { .. }) => {}
+                    Ok(_) => {}
                     Err(_) => drop(failures.insert(id, before.unwrap_or(0).saturating_add(1))),
                 }
             }

@@ -180,7 +180,7 @@ impl QuotaDistributor {
 
     /// Whether a snapshot has the directory. `snapshots` keeps their list for the rest of the round.
     async fn is_restorable(&mut self, dir: InodeId, snapshots: &mut Option<Vec<FsId>>) -> Result<bool, ClientError> {
-        if snapshots.is_none() && self.fs.cluster().level() >= forebay_wire::level::Level::TWO {
+        if snapshots.is_none() {
             *snapshots =
                 Some(self.fs.cluster().snapshots(self.fs.id()).await?.snapshots.iter().map(|it| it.id).collect());
         }

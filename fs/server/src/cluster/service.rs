@@ -71,10 +71,13 @@ impl ClusterGroup {
             // The coordinator's read waits for the lock, and so for the commit.
             self.catalog_changed.notify_one();
         }
-        match self.keep(&mut led, outcome.stores).await {
-            Ok(()) => outcome.reply,
-            Err(error) => ClusterReply::Error(error),
+        let level = core.level();
+        if let Err(error) = self.keep(&mut led, outcome.stores).await {
+            return ClusterReply::Error(error);
         }
+        // The reply may lead to proposals on this host, which need the level.
+        self.metadata.client.learn_level(level);
+        outcome.reply
     }
 
     /// Gives the state machine information that it does not store. Does nothing unless this host is the leader.

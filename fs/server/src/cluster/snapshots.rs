@@ -14,7 +14,6 @@ use forebay_meta::{CutDriver, CutProgress, HOST_SESSION, Input, host_mutation};
 use forebay_tier::evict::policy::{REPORT_XATTR, XATTR};
 use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{
     MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, ReadOp, SnapshotOp, SnapshotRead, SnapshotReply,
     XattrWhen,
@@ -134,7 +133,7 @@ async fn perform(member: Arc<Member>, work: Work) -> (Work, SnapshotNote) {
         Work::Copy { into, id, snapshot, is_clone } => {
             copy(&member, into, (id, snapshot), Source::Required).await;
             if is_clone {
-                // Below level 3 the clone has got its source's policy, which names a tier of the source.
+                // A copy that began below level 3 has brought the source's policy, which names a tier of the source.
                 for name in [XATTR, REPORT_XATTR] {
                     change_root(&member, into, MutateOp::RemoveXattr { ino: InodeId::ROOT, name: name.into() }).await;
                 }
@@ -160,11 +159,7 @@ enum Source {
 
 async fn copy(member: &Member, into: FsId, (id, snapshot): (FsId, FsId), source: Source) {
     finish_everywhere(member, into, SnapshotOp::Pause { id, step: 0, pause: Pause::Everything }).await;
-    let op = match member.client.level() {
-        level if level >= Level::FOUR || source == Source::Optional => SnapshotOp::CopyAndRecord { id, snapshot },
-        level if level >= Level::THREE => SnapshotOp::CopyFiles { id, snapshot },
-        _ => SnapshotOp::Copy { id, snapshot },
-    };
+    let op = SnapshotOp::CopyAndRecord { id, snapshot };
     join_all(Vec::from_iter(shards(member).into_iter().map(|shard| finish(member, shard, into, op, source)))).await;
     finish_everywhere(member, into, SnapshotOp::Resume { id }).await;
 }

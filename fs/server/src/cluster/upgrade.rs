@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use forebay_cluster::Caller;
 use forebay_env::{Batch, Durability, Kv, KvError};
-use forebay_net::{NetError, PeerInfo, Role, call_cluster};
+use forebay_net::{PeerInfo, Role, call_cluster};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::level::{HostLevel, Level};
 use forebay_wire::map::{HostEntry, HostState};
@@ -53,19 +53,25 @@ impl Inner {
 }
 
 impl Member {
-    /// Background task that stores the cluster's level until that is the newest. It also migrates the store of a host
-    /// that joins a cluster.
+    /// Background task that learns and stores the cluster's level until that is the newest. It also migrates the store of a
+    /// host that joins a cluster.
     pub(crate) async fn follow_level(self: Arc<Self>) {
+        let (mut is_waiting, mut can_store) = (false, true);
         loop {
-            let Ok(level) = self.client.current_level().await else {
-                tokio::time::sleep(FOLLOW_EVERY).await;
-                continue;
-            };
-            if let Err(error) = self.store_level(level).await {
-                return tracing::error!(%error, "cannot store the cluster's level; the next start tries again");
-            }
-            if level >= Level::NEWEST {
-                return;
+            if let Ok(level) = self.client.current_level().await {
+                let serving = level.require(Level::SERVING, "serving");
+                match (std::mem::replace(&mut is_waiting, serving.is_err()), serving) {
+                    (false, Err(refusal)) => tracing::warn!("{refusal}"),
+                    (true, Ok(())) => tracing::info!("the upgrade is finished: serving"),
+                    _ => {}
+                }
+                if can_store && let Err(error) = self.store_level(level).await {
+                    tracing::error!(%error, "cannot store the cluster's level; the next start tries again");
+                    can_store = false;
+                }
+                if level >= Level::NEWEST {
+                    return;
+                }
             }
             tokio::time::sleep(FOLLOW_EVERY).await;
         }
@@ -103,15 +109,10 @@ impl Member {
             ClusterRequest::AdminAs { request: AdminRequest::FinishUpgrade(level), .. } => {
                 self.prepare_hosts(*level).await
             }
-            ClusterRequest::AdminAs { request: AdminRequest::AddHost(host), .. }
-                if self.client.level() > Level::ONE =>
-            {
+            ClusterRequest::AdminAs { request: AdminRequest::AddHost(host), .. } => {
                 let peer = self.client.peer(&host.address);
                 // A host that does not reply is refused by `check_peer` later.
                 match call_cluster(&peer, &ClusterRequest::HostLevel, NEW_HOST_TIMEOUT).await {
-                    Err(NetError::Unsupported { .. }) => {
-                        Err(ClusterError::Invalid { reason: self.too_old(&host.name) })
-                    }
                     Ok(ClusterReply::HostLevel(found)) if found.supported < self.client.level() => {
                         Err(ClusterError::Invalid { reason: self.too_old(&host.name) })
                     }
@@ -122,16 +123,13 @@ impl Member {
         }
     }
 
-    /// Notes what the state machine's reply to `peer` says about levels.
+    /// Notes the protocol version of a session that the state machine's reply has opened or renewed.
     pub(crate) async fn note_reply(&self, peer: &PeerInfo, reply: &ClusterReply) {
-        match reply {
-            ClusterReply::Session { session, .. }
-            | ClusterReply::EncryptedSession { session, .. }
-            | ClusterReply::DedupSession { session, .. } => {
-                self.group.inform(|core| core.note_protocol(*session, peer.version)).await;
-            }
-            ClusterReply::Level(status) => self.client.learn_level(status.level),
-            _ => {}
+        if let ClusterReply::Session { session, .. }
+        | ClusterReply::EncryptedSession { session, .. }
+        | ClusterReply::DedupSession { session, .. } = reply
+        {
+            self.group.inform(|core| core.note_protocol(*session, peer.version)).await;
         }
     }
 
@@ -182,7 +180,7 @@ impl Member {
         }
         match call_cluster(&self.client.peer(&host.address), request, HOST_TIMEOUT).await {
             Ok(ClusterReply::HostLevel(found)) if found.supported >= level => None,
-            Ok(ClusterReply::HostLevel(_)) | Err(NetError::Unsupported { .. }) => {
+            Ok(ClusterReply::HostLevel(_)) => {
                 Some(format!("host {name} runs an older release, which does not support level {level}: upgrade it"))
             }
             Ok(ClusterReply::Error(error)) => Some(format!("host {name} failed: {error}")),

@@ -44,7 +44,7 @@ async fn survey(config: &HostConfig) -> anyhow::Result<Survey> {
     let cluster = Cluster::new(seeds, config.key.clone(), Role::Host, config.name.as_str(), options);
     let found = async { anyhow::Ok((cluster.current_map().await?, cluster.current_level().await?)) };
     let (map, level) = tokio::time::timeout(TIMEOUT, found).await.context("the cluster does not respond")??;
-    ensure!(level >= Level::FOUR, "the cluster's upgrade is not finished");
+    level.require(Level::SERVING, "a new store")?;
     let me = map.host_named(&config.name).context("the cluster has no host of this name")?.id;
     let mut drives = config.drives.iter().filter_map(|spec| drive::inspect(&spec.path).ok());
     let is_mine = |uuid| map.drives.iter().any(|drive| (drive.host, drive.uuid) == (me, uuid));

@@ -18,8 +18,8 @@ use crate::host::HostError;
 use crate::host::identity;
 use crate::scrub;
 
-/// The newest format. It rises whenever an older program could not read everything written.
-pub(crate) const FORMAT: u32 = 4;
+/// The newest format.
+pub(crate) const FORMAT: u32 = Level::NEWEST.0;
 const RELEASED_FORMAT: u32 = 1;
 const FORMAT_KEY: &[u8] = b"h/format";
 /// The highest level that the host has seen its cluster at, as 4 big-endian bytes. Absent for level 1.

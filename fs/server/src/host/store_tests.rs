@@ -85,8 +85,8 @@ fn a_new_store_can_join_a_cluster_of_any_level() {
 
 #[test]
 fn a_newer_or_damaged_format_is_refused_and_no_file_changes() {
-    let newer = "has format 5, and this forebayd reads formats up to 4";
-    for (value, expected) in [(5_u32.to_be_bytes().to_vec(), newer), (vec![2], "is damaged")] {
+    let newer = "has format 6, and this forebayd reads formats up to 5";
+    for (value, expected) in [(6_u32.to_be_bytes().to_vec(), newer), (vec![2], "is damaged")] {
         let dir = host_with(&[("h/format", value)]);
         let store = dir.path().join("meta");
         let before = files(&store);

@@ -10,7 +10,6 @@ use forebay_net::call_cluster;
 use forebay_tier::secrets;
 use forebay_wire::access::{AccessChange, AccessPolicy, FsAccess, NewFilesystem, WrappedKey};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
-use forebay_wire::level::Level;
 use forebay_wire::map::HostState;
 use forebay_wire::store::StoreOption;
 use futures::future::join_all;
@@ -21,12 +20,8 @@ use crate::host::Member;
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Member {
-    /// The policy that the next change applies to; empty before level 3. Fails unless this host leads the cluster group.
+    /// The policy that the next change applies to. Fails unless this host leads the cluster group.
     async fn current_policy(&self) -> Result<AccessPolicy, ClusterError> {
-        let level = self.ask_group(ClusterRequest::Level { sessions: false }).await?;
-        if !matches!(level, ClusterReply::Level(status) if status.level >= Level::THREE) {
-            return Ok(AccessPolicy::default());
-        }
         match self.ask_group(ClusterRequest::AccessPolicy { known: None }).await? {
             ClusterReply::AccessPolicy(Some(policy)) => Ok(*policy),
             _ => Err(ClusterError::Storage { reason: "the cluster group has no access policy".into() }),

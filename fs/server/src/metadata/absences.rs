@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use forebay_meta::Input;
 use forebay_types::SessionId;
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaError, MetaReply};
 
 use crate::metadata::{Metadata, ReplicaHandle, read_lock};
@@ -13,9 +12,6 @@ use crate::metadata::{Metadata, ReplicaHandle, read_lock};
 impl Metadata {
     /// Lets the sessions leave that have been silent for long enough.
     pub(super) fn release_absent(self: &Arc<Self>, served: &Arc<ReplicaHandle>) {
-        if self.client.level() < Level::FOUR {
-            return;
-        }
         served.leases.with(|leader_state| {
             let (table, now) = (&mut leader_state.leader_leases.table, self.clock.nanos());
             for session in leader_state.absences.due(now, |session| table.is_silent(session, now)) {

@@ -37,7 +37,9 @@ impl Metadata {
         let MetaRequest { shard, number, mut call, .. } = request;
         let Some(served) = self.table.get(shard) else { return self.not_served(shard, None).into() };
         let answer = async {
-            if let Err(error) = self.admit(&mut call).await {
+            if let MetaCall::Mutate(mutation) = &mut call
+                && let Err(error) = super::admission::admit(&mut mutation.op)
+            {
                 return MetaAnswer::from(MetaReply::Error(error));
             }
             match call {

@@ -16,7 +16,6 @@ use forebay_meta::Input;
 use forebay_net::call_chunk;
 use forebay_types::{DriveId, Epoch, Geometry, PgId, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest};
-use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
@@ -131,7 +130,7 @@ fn unreadable(map: &ClusterMap, chunks: &[Chunk], unconfirmed: &BTreeMap<Chunk, 
         & &stripes_short_of(map, chunks, |chunk| !unconfirmed.contains_key(chunk), |geometry| geometry.data.into())
 }
 
-/// Whether the client still has a stripe's data. Those of release 0.3.0 and earlier drop it when they log the commit.
+/// Whether the client still has a stripe's data. For a logged commit, the log's last operation lists those stripes.
 fn can_be_written_again(op: &MutateOp, stripe: StripeId) -> bool {
     let MutateOp::Logged { ops } = op else { return true };
     matches!(ops.last().map(|last| &last.op), Some(MutateOp::Rewritable { stripes }) if stripes.contains(&stripe))
@@ -192,7 +191,7 @@ impl Metadata {
             None => true,
         });
         unconfirmed.retain(|chunk, _| !refused.contains(&chunk.0));
-        if !unconfirmed.is_empty() && self.client.level() >= Level::FOUR {
+        if !unconfirmed.is_empty() {
             tracing::info!(%shard, chunks = unconfirmed.len(), "drives do not confirm the chunks of a commit");
             let chunks = unconfirmed.into_keys().map(|(stripe, index, _)| (stripe, index)).collect();
             if self.submit(shard, Input::Unconfirmed { chunks }).await != MetaReply::Done {

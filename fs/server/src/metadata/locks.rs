@@ -134,7 +134,7 @@ impl Metadata {
             if let Some(then) = then {
                 self.put_into_log(shard, term, then);
             }
-            if let Some(first) = first.map(|first| first.for_level(self.client.level())) {
+            if let Some(first) = first {
                 let recorded = timeout_at(until, self.submit_holding(shard, term, first, ())).await;
                 if recorded != Ok(MetaReply::Done) {
                     break reply;

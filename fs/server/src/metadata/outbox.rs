@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use super::driver::Work;
 use super::{ReplicaHandle, read_lock};
 use crate::host::clock::Clock;
+use crate::host::gate;
 
 /// Timeout of one RPC.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,6 +83,11 @@ async fn run(
     from: &ReplicaHandle,
     mut txn_driver: TxnDriver,
 ) -> Option<Progress> {
+    // Until then the driver would drop the result.
+    while !gate::is_serving(client) {
+        queue.upgrade()?;
+        tokio::time::sleep(gate::POLL_INTERVAL).await;
+    }
     loop {
         let ask = |(number, shard, call)| async move {
             let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };

@@ -12,7 +12,6 @@ use forebay_meta::{
 };
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
 use forebay_wire::cluster::ReplicaStatus;
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, TxnId};
 use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
@@ -219,7 +218,8 @@ impl Replica {
     /// Prepares an input and proposes it.
     pub fn propose(
         &mut self,
-        (clock, placement, level): (&Clock, &MapPlacement, Level),
+        clock: &Clock,
+        placement: &MapPlacement,
         term: Option<u64>,
         mut input: Input,
         waiter: Waiter,
@@ -241,19 +241,16 @@ impl Replica {
         let mut opens = self.served.opens();
         let prepared = read_lock(&self.served.shard).prepare(clock.wall(), placement, &mut opens, input);
         let entry = match prepared {
-            // Release 0.1.0 cannot read an entry with extensions.
-            Ok(entry) if level == Level::ONE => Entry { split_above: None, ..entry },
             // This host proposes a split only above the threshold, or for a smaller directory that is contended.
-            Ok(entry) if level >= Level::THREE => {
-                let quiet_accesses = level >= Level::FOUR
-                    && matches!(&entry.input, Input::Mutate(it) if matches!(it.op, MutateOp::AccessedAll { .. }));
+            Ok(entry) => {
+                let quiet_accesses =
+                    matches!(&entry.input, Input::Mutate(it) if matches!(it.op, MutateOp::AccessedAll { .. }));
                 Entry {
                     split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR),
                     quiet_accesses,
                     ..entry
                 }
             }
-            Ok(entry) => entry,
             Err(error) => return answer(waiter, MetaReply::Error(error)),
         };
         match self.group.propose(entry.encode()) {

@@ -65,8 +65,7 @@ impl Rewriter {
 
     async fn move_batch(&self, request: &DataMove, batch: &Batch) -> Result<(), TierError> {
         let again = || TierError::Filesystem { path: request.shard.to_string(), errno: Errno::Again };
-        let goal = self.goal().await.filter(|it| !(it.details.has_older_clients && batch.is_in_snapshot()));
-        let goal = goal.ok_or_else(again)?;
+        let goal = self.goal().await.ok_or_else(again)?;
         if batch.to == DriveClass::Warm {
             self.check_warm_drives(&goal, batch.bytes()).await?;
         }

@@ -45,8 +45,6 @@ pub(super) enum Reason {
 pub(super) struct Left {
     /// By [`Reason`].
     pub bytes: [u64; 3],
-    /// The part that waits for older clients.
-    pub held_bytes: u64,
 }
 
 impl Left {
@@ -59,8 +57,7 @@ impl Left {
     }
 
     pub fn plus(self, other: Self) -> Self {
-        let bytes = std::array::from_fn(|reason| self.bytes[reason] + other.bytes[reason]);
-        Self { bytes, held_bytes: self.held_bytes + other.held_bytes }
+        Self { bytes: std::array::from_fn(|reason| self.bytes[reason] + other.bytes[reason]) }
     }
 }
 
@@ -100,8 +97,7 @@ impl Goal {
 
     /// Whether a stripe's runs can be copied to a class of drives now.
     fn allows(&self, source: &Source, to: DriveClass, is_in_service: &dyn Fn(FsId) -> bool) -> bool {
-        !(self.details.has_older_clients && source.is_in_snapshot())
-            && source.shape.geometry.parity <= self.geometry(to).parity
+        source.shape.geometry.parity <= self.geometry(to).parity
             && source.runs.iter().all(|run| u64::from(run.len) <= capacity(self.geometry(to)))
             && source.references.iter().all(|reference| is_in_service(reference.fs))
     }
@@ -169,10 +165,6 @@ impl Source {
     fn bytes(&self) -> u64 {
         self.runs.iter().map(|run| u64::from(run.len)).sum()
     }
-
-    fn is_in_snapshot(&self) -> bool {
-        self.references.iter().any(|reference| reference.is_in_snapshot)
-    }
 }
 
 /// Stripes whose runs are copied together.
@@ -209,10 +201,6 @@ impl Batch {
     pub fn shards(&self) -> BTreeSet<ShardId> {
         let users = self.sources.iter().flat_map(|source| &source.references).map(|reference| reference.ino.shard());
         users.chain(self.stripes().map(|stripe| stripe.shard())).collect()
-    }
-
-    pub fn is_in_snapshot(&self) -> bool {
-        self.sources.iter().any(Source::is_in_snapshot)
     }
 
     /// Whether the new stripes are clearly smaller than the old ones, padding included.
@@ -261,11 +249,9 @@ pub(super) fn plan(
         // While hosts are down, only compaction is worth a narrow stripe.
         let convertible = misplacement.filter(|_| goal.writable == goal.code);
         let reason = convertible.or((is_sparse && is_unchanged).then_some(Reason::Sparse));
-        let is_held = goal.details.has_older_clients && source.is_in_snapshot();
         let to = goal.home(shape.stripe).filter(|to| goal.allows(&source, *to, is_in_service));
         if let Some(reason) = misplacement {
             left.add(reason, source.bytes());
-            left.held_bytes += if is_held { source.bytes() } else { 0 };
         }
         if let Some((reason, to)) = reason.zip(to) {
             kinds.add(reason, to, source);

@@ -78,10 +78,9 @@ fn no_data_loses_parity_or_a_reader() {
     let sparse = [stripe(1, &[(0, 100)])];
     assert_eq!(bytes(&planned(&sparse, &Goal { writable: Geometry { data: 1, parity: 1 }, ..goal() })), 0);
     assert_eq!(bytes(&plan(sparse.to_vec(), &goal(), false, &|_| false)), 0);
-    let details =
-        Arc::new(ClusterDetails { oversized_groups: [PgId(1)].into(), has_older_clients: true, ..Default::default() });
-    let held = planned(&sparse, &Goal { details, ..goal() });
-    assert_eq!((bytes(&held), held.left), (0, Left { bytes: [0, 0, 100 << 10], held_bytes: 100 << 10 }));
+    let details = Arc::new(ClusterDetails { oversized_groups: [PgId(1)].into(), ..Default::default() });
+    let waiting = plan(sparse.to_vec(), &Goal { details, ..goal() }, false, &|_| false);
+    assert_eq!((bytes(&waiting), waiting.left), (0, Left { bytes: [0, 0, 100 << 10] }));
 }
 
 /// The ranges, in KiB, that a move of the files 1 and 2 copies, and whether data of theirs stays.

@@ -58,9 +58,9 @@ impl Rewrites {
     }
 
     /// The host's counters.
-    pub fn counts(&self) -> [(&'static str, u64); 7] {
+    pub fn counts(&self) -> [(&'static str, u64); 6] {
         let mut state = self.state();
-        let Left { bytes, held_bytes } = state.left.values().fold(Left::default(), |sum, left| sum.plus(*left));
+        let Left { bytes } = state.left.values().fold(Left::default(), |sum, left| sum.plus(*left));
         if bytes == [0; 3] {
             state.failing_since = None;
         }
@@ -71,7 +71,6 @@ impl Rewrites {
             (stats::REWRITE_CODE_BYTES, bytes[Reason::Code as usize]),
             (stats::REWRITE_PLACEMENT_BYTES, bytes[Reason::Placement as usize]),
             (stats::REWRITE_CLASS_BYTES, state.moving_bytes),
-            (stats::REWRITE_HELD_BYTES, held_bytes),
             (stats::REWRITE_BYTES_PER_SEC, recent_bytes / seconds),
             (stats::REWRITE_STALLED, state.failing_since.is_some_and(|since| since.elapsed() > STALLED_AFTER).into()),
         ]
@@ -97,11 +96,11 @@ impl Rewrites {
         self.state().left.retain(|shard, _| led.contains(shard));
     }
 
-    /// Records what the stripes' records show to be due. They do not show what is sparse or held.
+    /// Records what the stripes' records show to be due. They do not show what is sparse.
     pub(super) fn set_counted(&self, shard: ShardId, mut due: Left) {
         let mut state = self.state();
         let known = state.left.entry(shard).or_default();
-        (due.bytes[Reason::Sparse as usize], due.held_bytes) = (known.bytes[Reason::Sparse as usize], known.held_bytes);
+        due.bytes[Reason::Sparse as usize] = known.bytes[Reason::Sparse as usize];
         *known = due;
     }
 

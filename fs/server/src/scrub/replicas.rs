@@ -6,7 +6,6 @@ use forebay_client::Cluster;
 use forebay_meta::Input;
 use forebay_net::call_raft;
 use forebay_types::{HostId, ShardId};
-use forebay_wire::level::Level;
 use forebay_wire::map::HostState;
 use forebay_wire::meta::MetaReply;
 use forebay_wire::raft::{DigestState, RaftReply, RaftRequest};
@@ -72,9 +71,7 @@ async fn wait_for(
 impl Scrubber {
     pub(super) async fn compare_replicas(&mut self, shard: ShardId) {
         let member = self.member.clone();
-        let Some(random) = Cluster::new_task_id().ok().filter(|_| member.client.level() >= Level::THREE) else {
-            return;
-        };
+        let Ok(random) = Cluster::new_task_id() else { return };
         let id = u128::from_be_bytes(random.0) as u64;
         if member.metadata.submit(shard, Input::Digest { id }).await != MetaReply::Done {
             return;

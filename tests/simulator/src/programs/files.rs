@@ -189,7 +189,7 @@ impl Program<'_> {
         let becomes = |bytes: Vec<u8>| [Change::Contents(file.number, bytes.into())];
         let len = 1 + below(if one_in(20) { REQUEST_BYTES } else { pick(&[100, 4096, 40_000, 200_000]) });
         let at = pick(&[0, old.len(), below(old.len()), below(old.len() + 50_000) & !4095]);
-        let writer = (Writer::default(), Some(Author::new(USER.uid, 1)));
+        let writer = Writer { author: Some(Author::new(USER.uid, 1)), ..ino.into() };
         match below(12) {
             kind if kind == 0 || old.len() > FILE_MAX_BYTES => {
                 let truncate = fs.truncate(&USER, ino, SetAttr { size: Some(at as u64), ..SetAttr::default() });
@@ -209,15 +209,14 @@ impl Program<'_> {
             3..5 => {
                 let data = data(len);
                 let changes = becomes(overwritten(&old, old.len(), &data));
-                let end = change(&format!("append {len} to {name}"), &changes, fs.append_by(writer, ino, data)).await?;
+                let end = change(&format!("append {len} to {name}"), &changes, fs.append(writer, data)).await?;
                 assert_eq!(end, old.len() as u64, "{name} has the wrong end");
                 Ok(())
             }
             _ => {
                 let data = data(len);
                 let changes = becomes(overwritten(&old, at, &data));
-                change(&format!("write {len} at {at} of {name}"), &changes, fs.write_by(writer, ino, at as u64, data))
-                    .await
+                change(&format!("write {len} at {at} of {name}"), &changes, fs.write(writer, at as u64, data)).await
             }
         }
     }

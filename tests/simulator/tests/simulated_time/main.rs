@@ -8,6 +8,7 @@ mod growth;
 mod hosts;
 mod killed_clients;
 mod late_commits;
+mod levels;
 mod old_drives;
 mod packing;
 mod purge;

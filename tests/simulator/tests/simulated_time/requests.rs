@@ -264,8 +264,8 @@ fn strided_writers_take_a_few_lease_entries_each() {
         join_all(nodes.iter().map(async |node| node.open(&ROOT, ino, false, true).await.unwrap())).await;
         let write = async |rank: u64, records: std::ops::Range<u64>| {
             for offset in records.map(|record| (record * 64 + rank) * RECORD) {
-                let (writer, data) = (Writer { id: rank, unprivileged: false }, vec![rank as u8; RECORD as usize]);
-                nodes[rank as usize % 8].write_as(writer, ino, offset, data.into()).await.unwrap();
+                let (writer, data) = (Writer { id: rank, ..ino.into() }, vec![rank as u8; RECORD as usize]);
+                nodes[rank as usize % 8].write(writer, offset, data.into()).await.unwrap();
             }
         };
         join_all((0..64).map(|rank| write(rank, 0..10))).await;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use forebay_meta::{Input, parts_of};
 use forebay_types::{FsId, InodeId, ShardId};
-use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaError, MetaReply};
 
 use super::claims::Claimant;
@@ -18,10 +17,7 @@ impl Metadata {
     /// Has a directory split before it reaches the usual size, if one shard cannot keep up with its writers.
     pub(super) fn split_if_contended(&self, served: &ReplicaHandle, fs: FsId, dir: InodeId) {
         let now = self.clock.nanos();
-        // Hosts of release 0.2.0 ignore the threshold in the log entry.
-        if self.client.level() < Level::THREE
-            || !served.leases.with(|leader_state| leader_state.leader_leases.table.proposes_split((fs, dir), now))
-        {
+        if !served.leases.with(|leader_state| leader_state.leader_leases.table.proposes_split((fs, dir), now)) {
             return;
         }
         let attr = read_lock(&served.shard).attr(fs, dir).ok().flatten();
