@@ -26,7 +26,7 @@ fn errno<T>(result: Result<T, forebay_client::ClientError>) -> Option<Errno> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_visible_to_another_client_at_once() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let ino = file(&one, b"f").await;
     other.open(&ROOT, ino, true, true).await.unwrap();
@@ -58,7 +58,7 @@ async fn begin_reading(fs: &Filesystem, ino: InodeId) -> impl Future<Output = By
 /// The reader's task gets its extents, and runs again only after both clients have appended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_read_sees_no_hole_before_a_later_local_append() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let ino = file(&one, b"log").await;
     other.open(&ROOT, ino, true, true).await.unwrap();
@@ -80,7 +80,7 @@ async fn slow_read_sees_no_hole_before_a_later_local_append() {
 /// The reader's task sees buffered data, and asks for the extents only after another client has emptied the file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_read_sees_no_hole_after_a_remote_truncation() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let ino = file(&one, b"log").await;
     one.append(ino, "stored ".into()).await.unwrap();
@@ -97,7 +97,7 @@ async fn slow_read_sees_no_hole_after_a_remote_truncation() {
 /// Writes under range leases outdate every attempt of a read, so it must make them wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_end_and_see_no_holes_while_both_clients_keep_writing() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let clients = [world.mount("one").await, world.mount("other").await];
     let ino = file(&clients[0], b"log").await;
     clients[1].open(&ROOT, ino, true, true).await.unwrap();
@@ -132,7 +132,7 @@ async fn reads_end_and_see_no_holes_while_both_clients_keep_writing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_revocation_waits_for_the_flush_in_flight() {
     const BYTES: usize = 1 << 20;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
     for round in 0..40 {
         // Use a new file each time, because a contended file gets no write-back.
@@ -148,7 +148,7 @@ async fn second_revocation_waits_for_the_flush_in_flight() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeatedly_replaced_file_is_always_readable() {
     const REPLACED: u32 = 200;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
     let root = writer.root();
     make(&writer, root, "said", "0".into()).await;
@@ -175,7 +175,7 @@ async fn repeatedly_replaced_file_is_always_readable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn namespace_changes_are_visible_to_another_client() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
     for round in 0..20 {
@@ -202,7 +202,7 @@ async fn namespace_changes_are_visible_to_another_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_of_three_clients_neither_overlap_nor_get_lost() {
     const EACH: usize = 40;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let fs = world.mount("maker").await;
     let ino = file(&fs, b"log").await;
     let mut writers = JoinSet::new();
@@ -233,7 +233,7 @@ async fn appends_of_three_clients_neither_overlap_nor_get_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_clients_write_disjoint_ranges_of_one_file() {
     const PART: usize = 3000;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let fs = world.mount("maker").await;
     let ino = file(&fs, b"shared").await;
     let mut writers = JoinSet::new();
@@ -265,7 +265,7 @@ async fn three_clients_write_disjoint_ranges_of_one_file() {
 fn dead_client_blocks_others_only_until_its_lease_expires() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let (own, dying) = (runtime(), runtime());
-    let world = own.block_on(Testbed::start(Plan::SIX));
+    let world = own.block_on(Testbed::start(Plan::EIGHT_SHARDS));
     let ino = dying.block_on(async {
         let fs = world.mount("dying").await;
         let ino = file(&fs, b"f").await;
@@ -310,7 +310,7 @@ async fn coherence_outlives_leaders() {
 /// Dirty data beyond the new size must be kept until the shard has accepted the truncation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncation_that_fails_loses_nothing() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let stranger = Cred { uid: 7, gid: 7, groups: Vec::new() };
     for size in [0, 4] {
@@ -326,7 +326,7 @@ async fn a_truncation_that_fails_loses_nothing() {
 /// A concurrent reader must never see zeros, or the data from before the last write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_during_truncation_sees_the_old_or_new_file() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let one = world.mount("one").await;
     let ino = file(&one, b"f").await;
     for _ in 0..50 {
@@ -347,7 +347,7 @@ async fn read_during_truncation_sees_the_old_or_new_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contended_file_is_leased_only_for_the_page_cache() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let (ino, mut refused) = (file(&one, b"f").await, 0);
     for n in 0..10 {
@@ -363,7 +363,7 @@ async fn contended_file_is_leased_only_for_the_page_cache() {
 /// Otherwise a client that enters a tree just after its creator has unmounted would wait for a heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_has_unmounted_has_no_leases() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
     one.create(&ROOT, dir, b"f", NewNode::File, 0o644, true).await.unwrap();
@@ -395,7 +395,7 @@ async fn interleave(writers: [&Filesystem; 2], ino: InodeId, first: usize) -> Ve
 /// Each of these holds a lock that a flush might need while it waits for both clients' range leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn range_holders_can_open_and_truncate_at_the_same_time() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let (ino, cred) = (file(&one, b"f").await, ROOT);
     other.open(&cred, ino, true, true).await.unwrap();

@@ -37,8 +37,8 @@ async fn write(fs: &Filesystem, dir: InodeId, name: &str, pieces: &[(Option<u32>
     let (ino, mut offset) =
         (fs.create_open(&ROOT, dir, name.as_bytes(), 0o666.into(), true).await.unwrap().attr.ino, 0);
     for (uid, data) in pieces {
-        let by = (Writer::default(), uid.map(|uid| Author::new(uid, 0)));
-        fs.write_by(by, ino, offset, (*data).clone()).await.unwrap();
+        let writer = Writer { author: uid.map(|uid| Author::new(uid, 0)), ..ino.into() };
+        fs.write(writer, offset, (*data).clone()).await.unwrap();
         offset += data.len() as u64;
     }
     fs.close(ino).await.unwrap();

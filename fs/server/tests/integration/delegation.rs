@@ -18,7 +18,7 @@ fn content(n: usize) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn local_operations_are_visible_to_other_clients() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     for n in 0..FILES {
@@ -62,7 +62,7 @@ async fn local_operations_are_visible_to_other_clients() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_alternating_in_a_directory_always_agree() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let mut expected = Vec::new();
@@ -90,7 +90,7 @@ async fn clients_alternating_in_a_directory_always_agree() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creators_get_time_slices_of_a_directory() {
     const EACH: u32 = 3000;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let asked = || one.cluster().answers() + other.cluster().answers();
@@ -122,7 +122,7 @@ async fn access(fs: &Filesystem, ino: InodeId) -> Timestamp {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn access_times_are_sent_lazily() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let mut files = Vec::new();
@@ -155,7 +155,7 @@ async fn access_times_are_sent_lazily() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_file_survives_unlink_by_another_client() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let made = one.create_open(&ROOT, dir, b"f", 0o600.into(), true).await.unwrap().attr.ino;
@@ -179,7 +179,7 @@ async fn open_file_survives_unlink_by_another_client() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rmdir_sees_entries_that_are_still_local() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     make(&one, dir, "f", content(1)).await;
@@ -200,7 +200,7 @@ async fn rmdir_sees_entries_that_are_still_local() {
 /// The same for a subdirectory on its parent's shard, where the operation needs no cross-shard transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn same_shard_rmdir_and_rename_revoke_the_delegation() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     make(&one, dir, "first", content(1)).await;
@@ -222,7 +222,7 @@ async fn same_shard_rmdir_and_rename_revoke_the_delegation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_crash_keeps_synced_operations_and_their_order() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     for n in 0..50 {
@@ -275,7 +275,7 @@ async fn leader_failure_loses_no_local_operations() {
 /// A long poll that waits for its full time leaves a lease at most 6.5 s, so more than that takes an explicit renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_is_renewed_while_dentries_are_handed_out() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let one = world.mount_delegating("one").await;
     let dir = directory(&one, b"d").await;
     make(&one, dir, "f", content(1)).await;

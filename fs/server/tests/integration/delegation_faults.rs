@@ -81,7 +81,7 @@ async fn forge_release(fs: &Filesystem, dir: InodeId, (peer, numbers): LeaderCon
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_log_operation_fails_sync_and_the_shard_wins() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     make_first_delegated(&one, dir).await;
@@ -109,7 +109,7 @@ async fn rejected_log_operation_fails_sync_and_the_shard_wins() {
 /// The log is flushed in the background after a while, when there is no caller to return the error to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn background_log_rejection_fails_the_next_sync() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let one = world.mount_delegating("one").await;
     let dir = directory(&one, b"d").await;
     make_first_delegated(&one, dir).await;
@@ -123,7 +123,7 @@ async fn background_log_rejection_fails_the_next_sync() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delegation_lost_in_the_background_is_replayed() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let mut tries = 0;
     let dir = loop {
@@ -154,7 +154,7 @@ async fn delegation_lost_in_the_background_is_replayed() {
 async fn full_delegation_cache_evicts_files_and_keeps_the_directory() {
     const FILES: usize = 200;
     const LIMIT: usize = 256 << 10;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let options = ClientOptions { mirror_limit_bytes: LIMIT, ..ClientOptions::default() };
     let one = world.mount_delegating_with("one", options).await;
     let other = world.mount("other").await;
@@ -187,7 +187,7 @@ async fn full_delegation_cache_evicts_files_and_keeps_the_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_beyond_the_lease_limit_leave_the_delegation_cache() {
     const FILES: usize = 120;
-    let world = Testbed::start(Plan { most_leases: 30, ..Plan::SIX }).await;
+    let world = Testbed::start(Plan { most_leases: 30, ..Plan::EIGHT_SHARDS }).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let content = |n: usize| Bytes::from(vec![n as u8; 2000]);
@@ -211,7 +211,7 @@ async fn files_beyond_the_lease_limit_leave_the_delegation_cache() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_in_directories_beyond_the_lease_limit_are_kept() {
     const DIRECTORIES: usize = 60;
-    let world = Testbed::start(Plan { most_leases: 30, ..Plan::SIX }).await;
+    let world = Testbed::start(Plan { most_leases: 30, ..Plan::EIGHT_SHARDS }).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let top = directory(&one, b"d").await;
     for n in 0..DIRECTORIES {
@@ -233,7 +233,7 @@ async fn operations_in_directories_beyond_the_lease_limit_are_kept() {
 /// The next client to get the directory finds these files with all the data written to them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_to_files_beyond_the_lease_limit_are_visible_at_once() {
-    let world = Testbed::start(Plan { most_leases: 30, ..Plan::SIX }).await;
+    let world = Testbed::start(Plan { most_leases: 30, ..Plan::EIGHT_SHARDS }).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let mut open = Vec::new();
@@ -255,7 +255,7 @@ async fn writes_to_files_beyond_the_lease_limit_are_visible_at_once() {
 /// A cancelled server fallback must not leave the directory frozen, or an entry that only the client or the shard has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_server_fallback_stays_consistent() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let mut given_up = 0;

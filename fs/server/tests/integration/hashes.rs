@@ -13,9 +13,9 @@ use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_tier::origin::{self, Origin};
 use forebay_tier::share::BYTES_MAX;
 use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, TierId};
-use forebay_wire::dataset::{DONORS_XATTR, Donor};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState};
+use forebay_wire::tier::{DONORS_XATTR, Donor};
 
 const ROOT: Cred = Cred::ROOT;
 const LARGE: usize = BYTES_MAX as usize + 9_000_001;

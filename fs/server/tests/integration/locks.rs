@@ -43,7 +43,7 @@ fn waits(fs: &Arc<Filesystem>, ino: InodeId, lock: FileLock) -> JoinHandle<Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_excludes_other_clients_and_passes_to_waiters() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (Arc::new(world.mount("one").await), Arc::new(world.mount("other").await));
     let ino = file(&one, b"f").await;
     one.lock(ino, alone(1), true).await.unwrap();
@@ -72,7 +72,7 @@ async fn lock_excludes_other_clients_and_passes_to_waiters() {
 /// A new leader would not wait for such a session to reclaim its locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_without_leases_gets_no_locks() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let one = world.mount("one").await;
     let own = world.mount_delegating_with("own", ClientOptions { leases: false, ..ClientOptions::default() }).await;
     let ino = file(&one, b"f").await;
@@ -83,7 +83,7 @@ async fn session_without_leases_gets_no_locks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flock_and_fcntl_locks_are_independent() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let flock = |owner, mode| whole(LockKind::Flock, owner, mode);
     let ino = file(&one, b"f").await;
@@ -101,7 +101,7 @@ async fn flock_and_fcntl_locks_are_independent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deadlock_across_clients_is_detected() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (Arc::new(world.mount("one").await), Arc::new(world.mount("other").await));
     let ino = file(&one, b"f").await;
     let byte = |owner, byte| FileLock { first: byte, last: byte, ..alone(owner) };
@@ -120,7 +120,7 @@ async fn deadlock_across_clients_is_detected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_waiter_leaves_no_lock() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (Arc::new(world.mount("one").await), Arc::new(world.mount("other").await));
     let ino = file(&one, b"f").await;
     one.lock(ino, alone(1), true).await.unwrap();
@@ -152,7 +152,7 @@ async fn cancelled_waiter_leaves_no_lock() {
 fn dead_clients_locks_expire_with_its_lease() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let (own, dying) = (runtime(), runtime());
-    let world = own.block_on(Testbed::start(Plan::SIX));
+    let world = own.block_on(Testbed::start(Plan::EIGHT_SHARDS));
     let ino = dying.block_on(async {
         let fs = world.mount("dying").await;
         let ino = file(&fs, b"f").await;
@@ -174,7 +174,7 @@ fn stalled_client_learns_which_locks_it_lost() {
     let own = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     // This runtime runs only inside `block_on`, so the client stalls at all other times.
     let still = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let world = own.block_on(Testbed::start(Plan::SIX));
+    let world = own.block_on(Testbed::start(Plan::EIGHT_SHARDS));
     let (fs, wanted, kept) = still.block_on(async {
         let fs = world.mount("still").await;
         let (wanted, kept) = (file(&fs, b"wanted").await, file(&fs, b"kept").await);
@@ -263,7 +263,7 @@ async fn locks_outlive_leaders() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_counter_under_a_lock_loses_no_count() {
     const EACH: u32 = 20;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let fs = world.mount("maker").await;
     let ino = file(&fs, b"counter").await;
     fs.write(ino, 0, "000000".into()).await.unwrap();

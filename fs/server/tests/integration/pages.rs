@@ -48,7 +48,7 @@ async fn is_there(world: &Testbed, ino: InodeId, content: &Bytes) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_write_back_is_throttled_at_the_dirty_limit() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let fs = world.mount_delegating_with("one", options()).await;
     let dir = directory(&fs, b"d").await;
     let ino = fs.create_open(&ROOT, dir, b"f", 0o644.into(), true).await.unwrap().attr.ino;
@@ -60,7 +60,7 @@ async fn page_write_back_is_throttled_at_the_dirty_limit() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clients_over_the_dirty_limit_do_not_deadlock() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let one = world.mount_delegating_with("one", options()).await;
     let other = world.mount_delegating_with("other", options()).await;
     let dir = directory(&one, b"d").await;

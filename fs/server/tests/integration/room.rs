@@ -37,7 +37,7 @@ async fn make_files(fs: &Filesystem, dir: InodeId, count: usize) -> Vec<InodeId>
 /// A client that creates very many files in one directory must not spend its time releasing the same leases repeatedly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn creator_of_many_files_keeps_the_newest_leases() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) =
         (world.mount_delegating_with("one", with_lease_limit(MAX_LEASES)).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -56,7 +56,7 @@ async fn creator_of_many_files_keeps_the_newest_leases() {
 /// operations under the new delegation would then be rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_limit_of_zero_loses_nothing() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, other) = (world.mount_delegating_with("one", with_lease_limit(0)).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
     let made = make_files(&one, dir, 200).await;
@@ -68,7 +68,7 @@ async fn lease_limit_of_zero_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_only_client_evicts_leases_too() {
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, looker) = (
         world.mount_delegating("one").await,
         world.mount_delegating_with("looker", with_lease_limit(MAX_LEASES)).await,
@@ -87,7 +87,7 @@ async fn read_only_client_evicts_leases_too() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_listing_stays_within_the_lease_limit() {
     const PAGE: u32 = 10;
-    let world = Testbed::start(Plan::SIX).await;
+    let world = Testbed::start(Plan::EIGHT_SHARDS).await;
     let (one, looker) = (
         world.mount_delegating("one").await,
         world.mount_delegating_with("looker", with_lease_limit(MAX_LEASES)).await,
