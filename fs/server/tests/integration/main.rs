@@ -32,6 +32,8 @@ mod power;
 mod quota;
 mod rebuild;
 mod room;
+mod s3_exports;
+mod s3_imports;
 mod scrub;
 mod shared_stripes;
 mod snapshot_reads;
