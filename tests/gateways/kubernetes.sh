@@ -22,7 +22,7 @@ import_image() {
     mkdir -p image/root/bin
     cp /bin/busybox image/root/bin
     chroot image/root /bin/busybox --install -s /bin
-    cp "$(command -v forebay-client)" image/root/bin
+    cp "$(command -v forebay)" image/root/bin/forebay-client
     ldd image/root/bin/forebay-client | grep -o '/[^ ]*' | xargs cp --parents --dereference -t image/root
     mkdir image/root/tmp
     tar -C image/root -cf image/layer.tar .

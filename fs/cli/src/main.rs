@@ -2,11 +2,14 @@
 //!
 //! Each top-level command has its own module. A command prints text, or one JSON value with `--json`, on standard
 //! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
+//!
+//! Started under the name of one of the [`daemons`], this program is that daemon.
 
 mod access;
 mod admin;
 mod block;
 mod cluster;
+mod daemons;
 mod dataset;
 mod dev;
 mod diags;
@@ -128,6 +131,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    if let Some(code) = daemons::run_if_named() {
+        return code;
+    }
     forebay_program::write_manuals_if_requested::<Arguments>();
     let arguments = Arguments::try_parse().unwrap_or_else(|error| forebay_program::console::exit_for_usage(&error));
     // The other commands handle no file data, and also run on older processors.
@@ -137,14 +143,7 @@ fn main() -> ExitCode {
     if matches!(arguments.command, Command::Admin(_) | Command::Block(_) | Command::Dev(_)) {
         forebay_program::panics::abort_on_panic(None);
     }
-    let filter = tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG");
-    let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(|| forebay_program::console::Log)
-        .with_ansi(false)
-        .without_time()
-        .init();
+    daemons::log("warn", &[]).without_time().init();
     let output = Output::new(arguments.json);
     let code = run(arguments, &output).unwrap_or_else(|error| output.fail(&error));
     ExitCode::from(output.finish(code))

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
-use forebay_directive::StagingRequest;
+use forebay_directive::Directives;
 use forebay_directive::grammar::{MAGIC, VERBS};
 use forebay_mount::{MountOptions, MountSource};
 use forebay_site_config::SiteConfig;
@@ -87,20 +87,16 @@ fn directive_examples_parse() {
     let scripts: Vec<_> = blocks(&["sh", "bash"]).into_iter().filter(|block| block.contains(MAGIC)).collect();
     assert!(scripts.len() > 4, "only {} job scripts were found", scripts.len());
     for script in scripts {
-        let parsed = StagingRequest::parse(&script, "").unwrap_or_else(|error| panic!("{error}\n{script}"));
+        let parsed = Directives::parse(&script, "").unwrap_or_else(|error| panic!("{error}\n{script}"));
         let lines: Vec<&str> = script.lines().filter(|line| line.starts_with(MAGIC)).collect();
         assert!(!parsed.is_empty(), "no directive takes effect:\n{script}");
-        assert_eq!(
-            StagingRequest::parse(&lines.join("\n"), ""),
-            Ok(parsed),
-            "a directive follows a command:\n{script}"
-        );
+        assert_eq!(Directives::parse(&lines.join("\n"), ""), Ok(parsed), "a directive follows a command:\n{script}");
     }
     let words = shell_commands().concat();
     let options: Vec<&str> = words.iter().filter_map(|word| word.strip_prefix("--forebay=")).collect();
     assert!(!options.is_empty());
     for option in options {
-        StagingRequest::parse("", option).unwrap_or_else(|error| panic!("{option}: {error}"));
+        Directives::parse("", option).unwrap_or_else(|error| panic!("{option}: {error}"));
     }
 }
 

@@ -18,7 +18,6 @@ use forebay_direct::Sizing;
 use forebay_net::{ClusterKey, NetError, Role};
 use forebay_types::{Cred, Errno, FileKind};
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::level::Level;
 use nix::libc::ENOTCONN;
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::runtime::Runtime;
@@ -28,7 +27,7 @@ use tokio::time::{Instant, timeout};
 use crate::datasets::DatasetMount;
 use crate::fuse::{FuseSession, convert};
 use crate::node::Listener;
-use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, mounts, restart, takeover};
+use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, mounts, program, restart, takeover};
 use running::End;
 pub(crate) use running::{Mount, Signals};
 
@@ -195,9 +194,7 @@ async fn serve(
     key: ClusterKey,
     ready: impl FnOnce(),
 ) -> Result<(), MountError> {
-    // Now, because an upgrade may unlink the file later.
-    let program =
-        std::env::current_exe().map_err(|source| MountError::Start { what: "forebay-client".into(), source })?;
+    let program = program::path().map_err(|source| MountError::Start { what: program::NAME.into(), source })?;
     let name = client_name(&request.options);
     let cluster = reach(request, key, &name).await?;
     cluster.use_rdma(request.options.rdma).await.map_err(cluster_error)?;
@@ -213,9 +210,6 @@ async fn serve(
         if fs.is_encrypted() && request.options.passthrough.is_some() {
             let reason = "would keep clear copies of an encrypted filesystem's files: use cache= instead".into();
             return Err(MountError::Option { option: "passthrough".into(), reason });
-        }
-        if request.options.export {
-            cluster.require_level(Level::THREE, "the mount option export").await.map_err(cluster_error)?;
         }
         fs.load_key().await.map_err(cluster_error)?;
         fs.reopen_ended_sessions(&name).await.map_err(cluster_error)?;

@@ -7,14 +7,14 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use nix::unistd::{dup2_stdout, getpid, getsid, setsid};
 
 use crate::daemon::MountRequest;
-use crate::{MountError, daemon, mounts};
+use crate::{MountError, daemon, mounts, program};
 
 /// The daemon's report of a successful mount.
 const READY: &str = "mounted\n";
@@ -35,10 +35,9 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
         what: format!("log {} (mount option log=FILE names another)", log.display()),
         source,
     };
-    let no_program = |source| MountError::Start { what: "forebay-client".into(), source };
-    let program = std::env::current_exe().map_err(no_program)?;
-    let what = program.display().to_string();
-    let mut child = Command::new(&program)
+    let failed = |source| MountError::Start { what: program::NAME.into(), source };
+    let mut child = program::command()
+        .map_err(failed)?
         .arg(REPORT_OPTION)
         .arg(&request.source.text)
         .arg(&mountpoint)
@@ -48,9 +47,9 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
         .stdout(Stdio::piped())
         .stderr(open.map_err(log_failed)?)
         .spawn()
-        .map_err(|source| MountError::Start { what: what.clone(), source })?;
+        .map_err(failed)?;
     let wait_limit = request.options.timeout + GRACE;
-    let report = wait_report(&mut child, wait_limit).map_err(|source| MountError::Start { what, source })?;
+    let report = wait_report(&mut child, wait_limit).map_err(failed)?;
     match report {
         Some(text) if text == READY => Ok(()),
         Some(text) if text.trim().is_empty() => {

@@ -36,6 +36,7 @@ pub mod mounts;
 pub mod node;
 mod options;
 mod passthrough;
+pub mod program;
 pub mod remount;
 pub mod restart;
 mod samba;

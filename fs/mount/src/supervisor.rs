@@ -4,9 +4,7 @@
 //! given the mount to another supervisor's. A container that exited then would be started again, and take the mount back.
 
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -17,7 +15,7 @@ use nix::unistd::Pid;
 
 use crate::daemon::MountRequest;
 use crate::restart::relay::{HANDED_OVER, Heir};
-use crate::{MountError, daemon, launch, mounts, restart};
+use crate::{MountError, daemon, launch, mounts, program, restart};
 
 /// The option that marks the daemon.
 const SUPERVISED_OPTION: &str = "--supervised";
@@ -35,9 +33,7 @@ pub fn run(mountpoint: &Path, ready_file: &Path) -> io::Result<u8> {
     nix::sys::prctl::set_name(c"forebay-parent")?;
     let signals = Signal::SIGTERM | Signal::SIGINT | Signal::SIGCHLD;
     signals.thread_block()?;
-    let mut arguments = std::env::args_os();
-    let mut daemon = Command::new(std::env::current_exe()?);
-    daemon.arg0(arguments.next().unwrap_or_default()).arg(SUPERVISED_OPTION).args(arguments).spawn()?;
+    program::command()?.arg(SUPERVISED_OPTION).args(std::env::args_os().skip(1)).spawn()?;
     let (mut code, mut is_stopping) = (32, false);
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {

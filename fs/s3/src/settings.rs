@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use forebay_net::ClusterKey;
 use forebay_net::https::Certificate;
-use forebay_site_config::{Additions, S3, SiteConfig};
+use forebay_site_config::SiteConfig;
 
 /// Serve directories of Forebay filesystems as S3 buckets.
 ///
@@ -71,10 +71,8 @@ pub struct Settings {
 impl Settings {
     pub fn of(given: Arguments) -> anyhow::Result<Self> {
         let path = given.site.clone().unwrap_or_else(SiteConfig::default_path);
-        let (site, mut s3) = match given.site.is_some() || path.exists() {
-            true => (Some(SiteConfig::load(&path)?), Additions::load(&path)?.s3),
-            false => (None, S3::default()),
-        };
+        let site = (given.site.is_some() || path.exists()).then(|| SiteConfig::load(&path)).transpose()?;
+        let mut s3 = site.as_ref().map(|site| site.s3.clone()).unwrap_or_default();
         s3.plain_http =
             given.plain_http || (s3.plain_http && given.certificate.is_none() && given.private_key.is_none());
         s3.listen = given.listen.map_or(s3.listen, |address| address.to_string());

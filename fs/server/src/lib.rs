@@ -24,6 +24,7 @@ pub mod master_key;
 mod metadata;
 mod monitoring;
 mod packer;
+pub mod program;
 mod purge;
 mod rebuild;
 mod relay;

@@ -4,6 +4,7 @@ pub mod bootstrap;
 pub mod container_binds;
 pub mod doctor;
 pub mod failover;
+pub mod finish_install;
 pub mod init;
 pub mod install;
 mod program;

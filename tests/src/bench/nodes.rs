@@ -111,8 +111,8 @@ fn job(ours: &Ours, name: &str, nodes: u32) -> Result<Vec<Cost>, LabError> {
     let (at, folder) = (&ours.at, ours.at.lab.shared().join(name));
     fs::create_dir(&folder).context(|| format!("create {}", folder.display()))?;
     let source = format!("{}/{}", at.cluster.addresses().join(","), at.cluster.filesystem());
-    let program =
-        own_program(at.client(0), PROGRAM)?.args([&source, KEY, &nodes.to_string(), &format!("{SHARED}/{name}")]);
+    let arguments = ["job", &source, KEY, &nodes.to_string(), &format!("{SHARED}/{name}")];
+    let program = own_program(at.client(0), PROGRAM)?.args(arguments);
     std::thread::scope(|scope| {
         let program = scope.spawn(|| program.deadline(DEADLINE).run());
         let appears =

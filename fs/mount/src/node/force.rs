@@ -115,7 +115,7 @@ pub(crate) fn daemons(entry: &MountEntry) -> Vec<i32> {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let has = |wanted: &[u8]| line.split(|byte| *byte == 0).any(|argument| argument == wanted);
-        name.trim() == "forebay-client" && has(mountpoint) && has(entry.source.as_bytes())
+        name.trim() == crate::program::NAME && has(mountpoint) && has(entry.source.as_bytes())
     };
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str().and_then(|pid| pid.parse().ok()));

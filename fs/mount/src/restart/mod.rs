@@ -30,3 +30,9 @@ pub(crate) use request::{Call, Request, socket_of};
 pub use request::{Restarted, restart};
 pub(crate) use successor::inherit;
 pub use successor::resume;
+
+/// Whether another client has started this process, to try it or to hand it a mount.
+pub(crate) fn is_in_progress() -> bool {
+    let first = std::env::args_os().nth(1).unwrap_or_default();
+    std::env::var_os(exec::VARIABLE).is_some() || first.to_string_lossy().starts_with(program::CHECK_OPTION)
+}

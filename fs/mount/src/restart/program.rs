@@ -14,7 +14,7 @@ use crate::MountError;
 use crate::daemon::{self, Mount, MountRequest};
 
 /// Its value is the version of the state that the running program saves.
-const CHECK_OPTION: &str = "--check-restart";
+pub(super) const CHECK_OPTION: &str = "--check-restart";
 /// What a program that can take over prints. An exit code alone could come from any program.
 const READY: &str = "ready to take over";
 /// Longer than a mount waits for an unreachable cluster.
@@ -78,7 +78,7 @@ impl Program {
         let said = String::from_utf8_lossy(&output.stderr);
         Err(refused(match said.lines().next() {
             Some(line) if !line.contains(CHECK_OPTION) => line.trim_start_matches("forebay-client: ").into(),
-            _ => format!("it is not a working forebay-client of release 0.4.0 or later ({})", output.status),
+            _ => format!("it is not a working forebay-client ({})", output.status),
         }))
     }
 

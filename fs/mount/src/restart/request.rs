@@ -35,7 +35,6 @@ pub(crate) struct Request {
 
 /// A mount that a new program serves.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-#[non_exhaustive]
 pub struct Restarted {
     /// The mountpoint.
     pub mountpoint: String,
@@ -79,7 +78,7 @@ fn restart_one(mount: MountEntry, request: &Request) -> Result<Restarted, Restar
         Ok(Err(text)) => Err(RestartError::Refused { mountpoint, text }),
         Err(cause) => {
             let remedy = match cause.kind() {
-                ErrorKind::NotFound => "a client before 0.4.0, or in a container, needs an unmount and a new mount",
+                ErrorKind::NotFound => "a client in a container needs an unmount and a new mount",
                 ErrorKind::PermissionDenied => "only root can restart it",
                 ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => {
                     "the client has ended; see its log, and mount again unless a new client has taken over"

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::SavedSession;
+use forebay_control::node::{IoLimit, PathBytes};
 pub(super) use forebay_direct::monotonic_ns as now_ns;
 use forebay_types::{Attr, Cred, Errno, FsId, InodeId};
-use forebay_wire::node::{IoLimit, PathBytes};
 use forebay_wire::stored::{self, Extensions, FormatError};
 use serde::{Deserialize, Serialize};
 

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::RawFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,7 +42,7 @@ pub fn resume(request: &MountRequest, handover: io::Result<Handover>, ready: imp
     daemon::set_up_process(&request.options);
     let prepared = catch_unwind(AssertUnwindSafe(|| {
         let mut inherited = handover.copy_descriptors().map_err(failed)?;
-        let saved = state::decode(&inherited.read_state(handover.state).map_err(failed)?)?;
+        let saved = read_state(&mut inherited, handover.state)?;
         // There is no other program left to serve the mount.
         let is_last = handover.failure.is_some() || handover.is_takeover();
         connect(request, is_last).map(|(runtime, cluster)| (runtime, cluster, saved, inherited))
@@ -73,7 +74,7 @@ pub(crate) fn inherit(
     };
     daemon::set_up_process(&request.options);
     super::check(request, state::VERSION)?;
-    let ((runtime, cluster), program) = (connect(request, false)?, std::env::current_exe().map_err(failed)?);
+    let ((runtime, cluster), program) = (connect(request, false)?, crate::program::path().map_err(failed)?);
     daemon::run_on(runtime, async move {
         let signals = Signals::new()?;
         let (offer, mut inherited) = match Offer::request(mount, heir) {
@@ -81,7 +82,7 @@ pub(crate) fn inherit(
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             offered => offered.map_err(refused)?,
         };
-        let saved = inherited.read_state(offer.state).map_err(failed).and_then(|bytes| Ok(state::decode(&bytes)?));
+        let saved = read_state(&mut inherited, offer.state);
         let answered = offer.answer(saved.as_ref().map(drop).map_err(ToString::to_string));
         let saved = saved?;
         answered.map_err(refused)?;
@@ -91,6 +92,13 @@ pub(crate) fn inherit(
         ready();
         mount.serve(signals).await
     })
+}
+
+/// Returns the previous program's state, if this one can continue from it.
+fn read_state(inherited: &mut Inherited, number: RawFd) -> Result<Saved, MountError> {
+    let saved = state::decode(&inherited.read_state(number).map_err(failed)?)?;
+    saved.session.check_level().map_err(daemon::cluster_error)?;
+    Ok(saved)
 }
 
 fn connect(request: &MountRequest, may_lack_rdma: bool) -> Result<(Runtime, Cluster), MountError> {

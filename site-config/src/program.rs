@@ -2,8 +2,6 @@
 //!
 //! Exit codes: 0 success, 1 a check of `doctor`, `failover` or `check-removal` failed, 2 usage error or invalid `site.toml`.
 
-mod command;
-
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand, ValueEnum};
 use forebay_program::console;
-use forebay_site_config::generate::SitePolicy;
-use forebay_site_config::{Additions, SiteConfig, SiteError, differences, generate};
 
-use crate::command::{bootstrap, doctor, failover, init, install, removal, slurm};
+use crate::command::{bootstrap, container_binds, doctor, failover, finish_install, init, install, removal, slurm};
+use crate::generate::SitePolicy;
+use crate::{SiteConfig, SiteError, differences, generate};
 
 /// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
@@ -28,6 +26,10 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
+    /// After `cargo install`: build the SPANK plugin and the libraries, and install everything where the packages would.
+    ///
+    /// It needs git, Cargo and Slurm's headers, and starts no service.
+    FinishInstall(finish_install::Arguments),
     /// Write a starting site.toml that lists every other key as a comment. An existing file is never replaced.
     Init(init::Arguments),
     /// Put the generated files for this host in place. Shows the changes first, and asks.
@@ -161,9 +163,11 @@ enum Artifact {
     HelmValues,
 }
 
-fn main() -> ExitCode {
+/// Runs the program.
+pub fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     let outcome = match Arguments::try_parse().unwrap_or_else(|error| console::exit_for_usage(&error)).command {
+        Task::FinishInstall(arguments) => finish_install::run(&arguments),
         Task::Init(arguments) => init::run(&arguments),
         Task::Install(arguments) => install::run(&arguments),
         Task::Bootstrap(arguments) => bootstrap::run(&arguments),
@@ -203,7 +207,7 @@ fn main() -> ExitCode {
 static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
 
 /// Writes to standard output. A broken pipe is not an error.
-fn print(text: &str) -> anyhow::Result<()> {
+pub(crate) fn print(text: &str) -> anyhow::Result<()> {
     HAS_PRINTED.store(true, Ordering::Relaxed);
     console::write_stdout(text).map(drop).context("standard output")
 }
@@ -214,8 +218,6 @@ fn warnings(config: &SiteConfig) -> Vec<String> {
 
 fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path);
-    let added = Additions::load(path).map(|additions| additions.differences()).unwrap_or_default();
-    let differences = |config: &SiteConfig| [differences(config), added.clone()].concat();
     if json {
         let report = match &config {
             Ok(config) => {
@@ -249,8 +251,8 @@ fn examine(path: &Path, roles: Vec<doctor::Role>, json: bool) -> anyhow::Result<
 }
 
 fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json: bool) -> anyhow::Result<()> {
-    let (config, additions) = (SiteConfig::load(path)?, Additions::load(path)?);
-    let (shares, missing) = (&additions.share, |reason| anyhow::anyhow!("{}: {reason}", path.display()));
+    let config = SiteConfig::load(path)?;
+    let (shares, missing) = (&config.share, |reason| anyhow::anyhow!("{}: {reason}", path.display()));
     if dir.is_some() && !matches!(what, Artifact::Systemd | Artifact::Prometheus | Artifact::Grafana) {
         bail!("--dir applies only to systemd, prometheus and grafana; redirect other output with > FILE");
     }
@@ -269,16 +271,16 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::BurstBufferConf => vec![("burst_buffer.conf".to_owned(), generate::burst_buffer_conf())],
         Artifact::Apptainer => vec![(
             "apptainer.conf".to_owned(),
-            generate::apptainer(&config) + &command::container_binds::apptainer(&config, path),
+            generate::apptainer(&config) + &container_binds::apptainer(&config, path),
         )],
         Artifact::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
         Artifact::Prometheus if !config.metrics.enabled => {
             bail!("{}: no daemon serves metrics; set enabled = true in [metrics]", path.display())
         }
-        Artifact::Prometheus => generate::prometheus_with_gateways(&config, &additions),
-        Artifact::Haproxy => vec![("haproxy.cfg".to_owned(), generate::haproxy(&additions).map_err(missing)?)],
+        Artifact::Prometheus => generate::prometheus(&config),
+        Artifact::Haproxy => vec![("haproxy.cfg".to_owned(), generate::haproxy(&config).map_err(missing)?)],
         Artifact::Keepalived => {
-            vec![("keepalived.conf".to_owned(), generate::keepalived(&config, &additions).map_err(missing)?)]
+            vec![("keepalived.conf".to_owned(), generate::keepalived(&config).map_err(missing)?)]
         }
         Artifact::Exports | Artifact::NfsConf if !shares.iter().any(|share| share.has_nfs()) => {
             return Err(missing("no [[share]] has the protocol nfs"));
@@ -295,7 +297,7 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
             let site = std::path::absolute(path).context("the path of site.toml")?;
             let mut units = generate::systemd(&config, &site.to_string_lossy());
             // The other units of a gateway replace or extend some, so only `install` writes them.
-            let of_gateways = generate::gateway_units(&config, &additions, &site.to_string_lossy());
+            let of_gateways = generate::gateway_units(&config, &site.to_string_lossy());
             units.extend(of_gateways.into_iter().filter(|unit| unit.name == "forebay-s3.service"));
             units.push(generate::block_unit(&config));
             let titled = |unit: generate::Unit| {

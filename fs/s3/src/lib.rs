@@ -25,33 +25,22 @@ mod usage;
 mod users;
 mod xml;
 
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
-use clap::Parser;
 use forebay_net::metrics::MetricsListener;
-use forebay_program::console;
-use forebay_program::processor::{self, Library};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 use crate::gateway::Gateway;
-use crate::settings::{Arguments, Settings};
+pub use crate::settings::Arguments;
+use crate::settings::Settings;
 
-fn main() -> ExitCode {
-    forebay_program::write_manuals_if_requested::<Arguments>();
-    let arguments = Arguments::try_parse().unwrap_or_else(|error| console::exit_for_usage(&error));
-    processor::require("forebay-s3", &[Library::ErasureCoding], 1);
-    forebay_program::panics::abort_on_panic(None);
-    console::exit_code("forebay-s3", run(arguments).err().as_deref().map(|error| error as _))
-}
+/// Log filters that `FOREBAY_LOG` cannot override. `s3s` logs each 404 as an error, and the signatures of requests at the
+/// level debug.
+pub const LOG_FILTERS: &[&str] = &["s3s=off", "access=info"];
 
-fn run(arguments: Arguments) -> anyhow::Result<()> {
-    // `s3s` logs each 404 as an error, and the signatures of requests at the level debug.
-    let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    let filter = filter.add_directive("s3s=off".parse()?).add_directive("access=info".parse()?);
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| console::Log).with_ansi(false).init();
+/// Serves until a signal stops the gateway.
+pub fn run(arguments: Arguments) -> anyhow::Result<()> {
     let settings = Settings::of(arguments)?;
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(serve(settings))
 }

@@ -9,10 +9,9 @@ use clap::Parser;
 use forebay_direct::Sizing;
 use forebay_net::metrics::MetricsListener;
 use forebay_net::{ClusterKey, RdmaMode};
-use forebay_program::processor::{self, Library};
-use forebay_server::{DriveSpec, Host, HostConfig, HostMemory};
 use forebay_types::limits;
-use tracing_subscriber::EnvFilter;
+
+use crate::{DriveSpec, Host, HostConfig, HostMemory};
 
 /// The pause between attempts to start again after the metadata disk was full.
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
@@ -23,7 +22,7 @@ const RESTART_PAUSE: Duration = Duration::from_secs(5);
 /// unusable, the others are still served.
 #[derive(Parser)]
 #[command(name = "forebayd", version = forebay_program::version(), max_term_width = 100)]
-struct Arguments {
+pub struct Arguments {
     /// Directory for metadata and the host's identity. Each forebayd needs its own.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -37,7 +36,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE", default_value = "/etc/forebay/cluster.key", overrides_with = "key")]
     key: PathBuf,
     /// File with the master key or its key service. Only encrypted filesystems need it.
-    #[arg(long, value_name = "FILE", default_value = forebay_server::master_key::DEFAULT_PATH)]
+    #[arg(long, value_name = "FILE", default_value = crate::master_key::DEFAULT_PATH)]
     master_key: PathBuf,
     /// A drive: PATH:SIZE for a file, such as /data/d1:64GiB, or a block device. Repeat for each drive.
     #[arg(long = "drive", value_name = "PATH[:SIZE]")]
@@ -62,6 +61,14 @@ struct Arguments {
     metrics: Option<SocketAddr>,
 }
 
+impl Arguments {
+    /// The file that describes the host's last panic.
+    #[must_use]
+    pub fn panic_record(&self) -> PathBuf {
+        self.dir.join(crate::PANIC_RECORD)
+    }
+}
+
 fn names_or_never(text: &str) -> Result<u64, String> {
     match text {
         "never" => Ok(u64::MAX),
@@ -72,22 +79,9 @@ fn names_or_never(text: &str) -> Result<u64, String> {
     }
 }
 
-fn main() -> std::process::ExitCode {
-    forebay_program::console::exit_code("forebayd", start_and_serve().err().as_deref().map(|error| error as _))
-}
-
-fn start_and_serve() -> anyhow::Result<()> {
-    forebay_program::write_manuals_if_requested::<Arguments>();
+/// Serves until a signal stops the host.
+pub fn run(arguments: Arguments) -> anyhow::Result<()> {
     forebay_direct::keep_freed_memory();
-    let arguments = Arguments::parse();
-    processor::require("forebayd", &[Library::ErasureCoding, Library::RocksDb], 1);
-    let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(|| forebay_program::console::Log)
-        .with_ansi(false)
-        .init();
-    forebay_program::panics::abort_on_panic(Some(arguments.dir.join(forebay_server::PANIC_RECORD)));
     let name = match arguments.name {
         Some(name) => name,
         None => host_name().context("the machine's host name cannot be read: give --name")?,
@@ -151,9 +145,9 @@ async fn serve(
             _ = interrupt.recv() => {}
         }
     });
-    forebay_server::replace_if_needed(config).await;
+    crate::replace_if_needed(config).await;
     let host = match Host::start_with_rdma(config.clone(), rdma).await {
-        Err(error) if forebay_server::mark_if_damaged(&config.dir, &error.to_string()) => {
+        Err(error) if crate::mark_if_damaged(&config.dir, &error.to_string()) => {
             tracing::warn!(%error, "the metadata store is damaged: restarting");
             return Ok(Ending::Damaged);
         }

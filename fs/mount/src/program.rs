@@ -6,17 +6,20 @@
 //! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted). Linked as `/sbin/umount.fuse.forebay`, it flushes a mount
 //! before umount(8) removes it.
 
+use std::io;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use forebay_mount::daemon::MountRequest;
-use forebay_mount::{
-    MountError, MountOptions, MountSource, daemon, guard, launch, remount, restart, supervisor, umount,
-};
 use forebay_program::console;
 use forebay_program::processor::{self, Library};
-use tracing_subscriber::EnvFilter;
+
+use crate::daemon::MountRequest;
+use crate::{MountError, MountOptions, MountSource, daemon, guard, launch, remount, restart, supervisor, umount};
+
+/// The name of the link to `forebay`, and of the daemon's process.
+pub(crate) const NAME: &str = "forebay-client";
 
 /// Mount a Forebay filesystem and serve it
 ///
@@ -68,10 +71,34 @@ struct Arguments {
     check_restart: Option<u8>,
 }
 
-fn main() -> ExitCode {
+/// Whether a process that was started under `name` is meant to be the client. In a restart any name will do, because the
+/// administrator chooses the file, and the arguments are those of the first program.
+#[must_use]
+pub fn is_meant(name: &str) -> bool {
+    [NAME, "forebay-guard", "mount.", "umount."].iter().any(|start| name.starts_with(start))
+        || restart::is_in_progress()
+}
+
+/// Returns the path that a restart executes by default. It is the link beside this program, if there is one: after a
+/// downgrade, only the file of that name is a client. Call it early, because an upgrade may unlink this program.
+pub(crate) fn path() -> io::Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let link = own.with_file_name(NAME);
+    Ok(if own.ends_with("forebay") && link.exists() { link } else { own })
+}
+
+/// Returns a command that starts this program as a client.
+pub(crate) fn command() -> io::Result<Command> {
+    let own = std::env::current_exe()?;
+    let mut command = Command::new(&own);
+    command.arg0(own.with_file_name(NAME));
+    Ok(command)
+}
+
+/// Runs the client, its guard, or a helper of mount(8) or umount(8).
+pub fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     if let Some(daemon) = guard::daemon_to_guard() {
-        start_logging();
         let ended = guard::run(daemon).inspect_err(|error| tracing::error!(%error, "the client's guard cannot run"));
         return ExitCode::from(u8::from(ended.is_err()));
     }
@@ -81,6 +108,10 @@ fn main() -> ExitCode {
         return ExitCode::from(32);
     }
     let handover = restart::Handover::from_environment();
+    // A handover names the process itself, and in a takeover only once it has a guard.
+    if handover.is_none() {
+        forebay_program::show_name();
+    }
     forebay_direct::keep_freed_memory();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
@@ -90,8 +121,7 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::from(error.use_stderr()));
         }
     };
-    processor::require("forebay-client", &[Library::ErasureCoding], 32);
-    start_logging();
+    processor::require(NAME, &[Library::ErasureCoding], 32);
     let ended = match arguments.supervise.as_ref().filter(|_| !arguments.supervised) {
         Some(ready_file) => supervisor::run(&arguments.mountpoint, ready_file)
             .map_err(|source| MountError::Start { what: "--supervise".into(), source }),
@@ -109,16 +139,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn start_logging() {
-    let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(|| forebay_program::console::Log)
-        .with_ansi(false)
-        .init();
-}
-
-fn run(arguments: &Arguments, handover: Option<std::io::Result<restart::Handover>>) -> Result<(), MountError> {
+fn run(arguments: &Arguments, handover: Option<io::Result<restart::Handover>>) -> Result<(), MountError> {
     let list = arguments.options.join(",");
     if remount::is_requested(&list) {
         remount::run(&arguments.mountpoint, &list, arguments.sloppy, arguments.fake)?;

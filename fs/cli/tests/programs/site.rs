@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 fn example() -> PathBuf {
     // Read at run time, because two checkouts that share a build directory also share the compiled test.
     let of_crate = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this");
-    PathBuf::from(of_crate).join("site.example.toml")
+    PathBuf::from(of_crate).join("../../site-config/site.example.toml")
 }
 
 fn site(arguments: &[&str], file: Option<&PathBuf>) -> Output {
@@ -46,7 +46,7 @@ fn check_lists_differences() {
     let out = site(&["check", "--json"], Some(&example()));
     let report: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
     assert_eq!(report["ok"], true);
-    assert_eq!(report["differences"].as_array().unwrap().len(), 3);
+    assert_eq!(report["differences"].as_array().unwrap().len(), 4);
 }
 
 #[test]

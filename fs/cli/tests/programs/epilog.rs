@@ -1,16 +1,14 @@
 //! Runs the Epilog binary as slurmd does, against a fake daemon.
 
-#[path = "../../prolog/hook/tests/fake_daemon/mod.rs"]
-mod fake_daemon;
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use fake_daemon::{Calls, line, listen};
+use forebay_control::node::{Fault, FaultClass, JobState, NodeReply, NodeRequest};
 use forebay_hook::{MAX_REPLY_BYTES, StateDir};
-use forebay_wire::node::{Fault, FaultClass, JobState, NodeReply, NodeRequest};
 use tempfile::TempDir;
+
+use crate::fake_daemon::{Calls, line, listen};
 
 struct Node {
     dir: TempDir,

@@ -7,24 +7,24 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use clap::Parser;
+use forebay_control::remote::Munge;
 use forebay_net::ClusterKey;
 use forebay_net::metrics::MetricsListener;
-use forebay_program::processor::{self, Library};
 use forebay_site_config::SiteConfig;
-use forebay_stager::audit::Audit;
-use forebay_stager::daemon::Daemon;
-use forebay_stager::forebay_fs::ForebayFs;
-use forebay_stager::journal::Journal;
-use forebay_stager::node_faults::NodeFaults;
-use forebay_stager::path_rules::PathRules;
-use forebay_stager::purge::Purging;
-use forebay_stager::remote::Munge;
-use forebay_stager::server::Server;
-use forebay_stager::settings::Settings;
-use forebay_stager::slurm::SlurmCommands;
-use forebay_stager::workspaces::Workspaces;
 use forebay_storage::kv::RocksKv;
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::audit::Audit;
+use crate::daemon::Daemon;
+use crate::forebay_fs::ForebayFs;
+use crate::journal::Journal;
+use crate::node_faults::NodeFaults;
+use crate::path_rules::PathRules;
+use crate::purge::Purging;
+use crate::server::Server;
+use crate::settings::Settings;
+use crate::slurm::SlurmCommands;
+use crate::workspaces::Workspaces;
 
 /// Stages Slurm jobs' data between the cold tiers and Forebay.
 ///
@@ -34,7 +34,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// restored, or another stager has taken over; 2 wrong usage.
 #[derive(Parser)]
 #[command(name = "forebay-stagerd", version = forebay_program::version())]
-struct Arguments {
+pub struct Arguments {
     /// The site's configuration.
     #[arg(long, default_value_os_t = SiteConfig::default_path())]
     config: PathBuf,
@@ -63,9 +63,8 @@ fn termination() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-async fn run(arguments: Arguments) -> anyhow::Result<()> {
+async fn start(arguments: Arguments) -> anyhow::Result<()> {
     let config = SiteConfig::load(&arguments.config)?;
-    let limits = forebay_site_config::Additions::load(&arguments.config)?;
     let socket = arguments.socket.unwrap_or_else(|| config.socket.stagerd.clone());
     Server::check_free(&socket)?;
     let path = &config.store.journal;
@@ -77,7 +76,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let fs = connect(&config).await?;
     let active = async {
         fs.take_lease(&config.cluster.name, forebay_program::service::notify_ready).await;
-        serve((&arguments.config, &config), limits, &socket, Journal::new(Arc::new(kv)), &fs).await
+        serve((&arguments.config, &config), &socket, Journal::new(Arc::new(kv)), &fs).await
     };
     let ended = tokio::select! {
         ended = active => ended,
@@ -92,14 +91,13 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 /// Does the work of the active stager, until it fails.
 async fn serve(
     (file, config): (&Path, &SiteConfig),
-    limits: forebay_site_config::Additions,
     socket: &Path,
     journal: Journal,
     fs: &Arc<ForebayFs>,
 ) -> anyhow::Result<()> {
     let mut settings = Settings::of(config);
     settings.policy.local_time = true;
-    settings.policy.max_keep_s = limits.max_job_keep().0;
+    settings.policy.max_keep_s = config.job_keep.max.0;
     let slurm = Arc::new(
         SlurmCommands::new(config.slurm.squeue.clone(), config.slurm.scontrol.clone(), config.slurm.conf.clone())
             .recording_beside(&config.store.journal)
@@ -118,13 +116,11 @@ async fn serve(
     let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone())?;
     let purging = Purging::start(config, fs.clone(), slurm.clone());
     let workspaces =
-        Workspaces::start(config, limits.workspace, fs.clone(), slurm, (handle.clone(), daemon.performer()));
+        Workspaces::start(config, config.workspace.clone(), fs.clone(), slurm, (handle.clone(), daemon.performer()));
     let daemon = daemon.with_audit(Audit::start(fs.clone()));
     if let Some(address) = config.metrics.at(config.metrics.stager_port) {
         match MetricsListener::bind(address).await {
-            Ok(listener) => {
-                drop(tokio::spawn(forebay_stager::metrics::serve(listener, handle.clone(), fs.throughput())))
-            }
+            Ok(listener) => drop(tokio::spawn(crate::metrics::serve(listener, handle.clone(), fs.throughput()))),
             Err(error) => tracing::error!("[metrics] stager_port: {error}"),
         }
     }
@@ -133,7 +129,7 @@ async fn serve(
         .with_node_faults(node_faults)
         .with_workspaces(workspaces)
         .with_purging(purging)
-        .with_s3_keys(forebay_stager::s3_keys::UserKeys::new(&limits.s3, fs.clone()))
+        .with_s3_keys(crate::s3_keys::UserKeys::new(&config.s3, fs.clone()))
         .with_journal(&config.store.journal)
         .with_site(file, config)
         .with_path_rules(failures);
@@ -151,22 +147,7 @@ async fn serve(
     daemon.run(std::future::pending()).await.context("the journal cannot be written: nothing is staged until it can")
 }
 
-fn main() -> std::process::ExitCode {
-    forebay_program::console::exit_code("forebay-stagerd", start_and_serve().err().as_deref().map(|error| error as _))
-}
-
-fn start_and_serve() -> anyhow::Result<()> {
-    forebay_program::write_manuals_if_requested::<Arguments>();
-    tracing_subscriber::fmt()
-        .with_env_filter(
-            tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG")
-                .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info")),
-        )
-        .with_writer(|| forebay_program::console::Log)
-        .with_ansi(false)
-        .init();
-    let arguments = Arguments::parse();
-    processor::require("forebay-stagerd", &[Library::ErasureCoding, Library::RocksDb], 1);
-    forebay_program::panics::abort_on_panic(None);
-    tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?.block_on(run(arguments))
+/// Stands by or serves, until a signal stops the stager.
+pub fn run(arguments: Arguments) -> anyhow::Result<()> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?.block_on(start(arguments))
 }

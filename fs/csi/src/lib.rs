@@ -17,16 +17,12 @@ mod proto {
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 use forebay_net::metrics::MetricsListener;
-use forebay_program::console;
-use forebay_program::processor::{self, Library};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 use crate::controller::Controller;
 use crate::grpc::{Plugin, Server};
@@ -35,7 +31,7 @@ use crate::node::Node;
 /// Give Kubernetes volumes in a Forebay filesystem. The Helm chart runs this program.
 #[derive(Parser)]
 #[command(name = "forebay-csi", version = forebay_program::version(), max_term_width = 100)]
-struct Arguments {
+pub struct Arguments {
     #[command(subcommand)]
     role: Role,
 }
@@ -80,17 +76,8 @@ fn socket(text: &str) -> Result<PathBuf, String> {
     path.map(PathBuf::from).ok_or_else(|| "write it as in unix:///csi/csi.sock".into())
 }
 
-fn main() -> ExitCode {
-    forebay_program::write_manuals_if_requested::<Arguments>();
-    let arguments = Arguments::try_parse().unwrap_or_else(|error| console::exit_for_usage(&error));
-    processor::require("forebay-csi", &[Library::ErasureCoding], 1);
-    forebay_program::panics::abort_on_panic(None);
-    console::exit_code("forebay-csi", run(arguments.role).err().as_deref().map(|error| error as _))
-}
-
-fn run(role: Role) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| console::Log).with_ansi(false).init();
+/// Serves until a signal stops the plugin.
+pub fn run(Arguments { role }: Arguments) -> anyhow::Result<()> {
     let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let ended = runtime.block_on(async {

@@ -20,7 +20,8 @@ use forebay_hook::{Deadline, Settings};
 
 const DEFAULT_BUDGET: Duration = Duration::from_secs(15);
 
-fn main() -> ExitCode {
+/// Runs the program `forebay-prolog`.
+pub fn main() -> ExitCode {
     forebay_program::print_version_if_requested("forebay-prolog");
     let (settings, problems) = Settings::load(std::env::args_os().skip(1), ("node", "prolog_budget"), DEFAULT_BUDGET);
     for problem in problems {

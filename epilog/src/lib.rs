@@ -20,7 +20,8 @@ use forebay_hook::{Deadline, Settings};
 
 const DEFAULT_BUDGET: Duration = Duration::from_secs(20);
 
-fn main() -> ExitCode {
+/// Runs the program `forebay-epilog`.
+pub fn main() -> ExitCode {
     forebay_program::print_version_if_requested("forebay-epilog");
     let (settings, problems) = Settings::load(std::env::args_os().skip(1), ("flush", "epilog_budget"), DEFAULT_BUDGET);
     for problem in problems {

@@ -1,18 +1,16 @@
 //! Runs the Prolog binary as slurmd does, against a fake daemon.
 
-#[path = "../hook/tests/fake_daemon/mod.rs"]
-mod fake_daemon;
-
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use fake_daemon::{Calls, line, listen};
+use forebay_control::node::{Fault, FaultClass, JobState, NodeReply, NodeRequest};
 use forebay_hook::{CLIENT_AWAY, CLIENT_LATE, CLIENT_REPLY, HOOK_ENV, MAX_REPLY_BYTES, StateDir};
-use forebay_wire::node::{Fault, FaultClass, JobState, NodeReply, NodeRequest};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
 use tempfile::TempDir;
+
+use crate::fake_daemon::{Calls, line, listen};
 
 const ENV: &[(&str, &str)] = &[
     ("SLURMD_NODENAME", "n1"),

@@ -1,0 +1,3 @@
+//! `forebay-epilog`. It belongs to this package so that one `cargo install` gives every program.
+
+use forebay_epilog::main;

@@ -1,0 +1,6 @@
+//! Stands in for the link `forebay-stagerd`.
+
+#[path = "../link.rs"]
+mod link;
+
+use link::main;
