@@ -1,4 +1,4 @@
-"""What the checks of all releases share: unpacking a stored state, and comparing it with its manifest.
+"""What the checks of all releases share: unpacking a stored state, upgrading it, and comparing it with its manifest.
 
 tests/tests/release/stores.rs runs the checks as root in namespaces of their own. docs/internals/formats.md describes
 the archives.
@@ -11,6 +11,7 @@ import json
 import os
 import pwd
 import stat
+import subprocess
 import sys
 import tempfile
 import time
@@ -19,13 +20,25 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from cluster import COLD, MOUNTS, PANIC, Cluster, CommandError, forebay, run
+from cluster import (
+    COLD,
+    MOUNTS,
+    PANIC,
+    WAIT_SECONDS,
+    Cluster,
+    CommandError,
+    client_command,
+    forebay,
+    run,
+)
 
 # The attributes that a copy of a file does not keep.
 NOT_COPIED = ("ino", "ctime_ns")
 # Where every user can load the library that sets the clock.
 CLOCK = Path("/run/clock.so")
 DAY = 24 * 3600
+NEWEST_LEVEL = 5
+FINISH = "cluster upgrade finish"
 
 Tree = dict[str, dict[str, Any]]
 
@@ -55,14 +68,81 @@ def expect_data(path: Path, checksum: str) -> None:
     expect(str(path), checksum, sha256(path.read_bytes()))
 
 
-def expect_refusal(arguments: str, reason: str) -> None:
+def refusal(*words: str) -> str:
+    """What a command that must fail has printed."""
     try:
-        forebay(arguments)
+        output = run(*words)
     except CommandError as error:
-        said = str(error)
-    else:
-        said = "success"
+        return error.output
+    raise AssertionError(f"{' '.join(words)} has succeeded: {output}")
+
+
+def expect_refusal(arguments: str, reason: str) -> None:
+    said = refusal("forebay", "--json", *arguments.split())
     assert reason in said, f"{arguments}: {said}"
+
+
+def expect_level(cluster: Cluster, level: int) -> None:
+    hosts = [{"level": NEWEST_LEVEL, "store_level": level}] * len(cluster.drives)
+    expect("the upgrade", {"level": level, "hosts": hosts}, forebay("cluster upgrade status"))
+
+
+def wait_hosts_reply(cluster: Cluster) -> None:
+    """Waits until exactly the hosts that run report their versions."""
+
+    def replying() -> set[str]:
+        return {host["name"] for host in forebay("cluster upgrade status")["hosts"] if host["version"]}
+
+    cluster.wait("the hosts reply", lambda: replying() == cluster.drives.keys() & cluster.daemons.keys())
+
+
+def expect_no_service(cluster: Cluster, level: int) -> None:
+    name = cluster.filesystems[0]
+    commands = [["forebay", *line.split()] for line in ("fs create new", f"fsck {name}", "events")]
+    for command in (*commands, client_command("refused", name, cluster.keys.get(name, "cluster"))):
+        said = refusal(*command)
+        assert f"level {level}" in said and f"forebay {FINISH}" in said, f"{command}: {said}"
+
+
+def kill_during_finish(cluster: Cluster, host: str) -> None:
+    """Kills the host as soon as its write-ahead log has the new format, which is mostly before it has replied."""
+    log = max(Path(host, "meta").glob("*.log"))
+    with log.open("rb") as records:
+        records.seek(0, os.SEEK_END)
+        command = ["forebay", *FINISH.split()]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as finishing:
+            written = b""
+            while b"h/format" not in written and finishing.poll() is None:
+                written += records.read()
+            cluster.kill(host)
+            said = finishing.communicate(timeout=WAIT_SECONDS)[0]
+        assert b"h/format" in written + records.read(), f"{host} has not converted its store: {said}"
+    assert PANIC not in said, said
+    print(f"{host} was killed during finish: {said.strip()}")
+
+
+def finish(cluster: Cluster) -> None:
+    """Finishes the upgrade, and waits until the hosts serve."""
+    wait_hosts_reply(cluster)
+    expect("finish", {"level": NEWEST_LEVEL}, forebay(FINISH))
+    expect("a second finish", {"level": NEWEST_LEVEL, "changed": False}, forebay(FINISH))
+    cluster.start_hosts()
+    expect_level(cluster, NEWEST_LEVEL)
+    assert any(f"level {NEWEST_LEVEL}" in event["text"] for event in forebay("events")), "the upgrade has no event"
+
+
+def upgrade_stopped(cluster: Cluster, level: int, killed: str) -> None:
+    """Starts the three hosts of a store that is too old to be served, and upgrades it."""
+    cluster.launch_hosts("h1", "h2")
+    wait_hosts_reply(cluster)
+    expect_refusal(FINISH, "host h3")
+    cluster.launch_hosts("h3")
+    wait_hosts_reply(cluster)
+    expect_no_service(cluster, level)
+    expect_level(cluster, level)
+    kill_during_finish(cluster, killed)
+    cluster.launch_hosts(killed)
+    finish(cluster)
 
 
 def restore_cold_tier(entries: list[dict[str, Any]]) -> None:
@@ -130,6 +210,12 @@ def check_trees(cluster: Cluster, when: str, trees: dict[str, Tree], ignored: tu
             # A mount makes up the inode numbers in a snapshot.
             check_tree(f"{when}: {top}", MOUNTS / top, released, (*ignored, "ino") if ".snapshots" in top else ignored)
     print(f"{when}: {sum(map(len, trees.values()))} entries are as released")
+
+
+def check_upload(name: str, locator: str, released: Tree, options: str = "") -> None:
+    folder = Path.cwd() / f"upload-{name}"
+    forebay(f"snapshot extract {locator} {folder} {options}")
+    check_tree(f"the upload {name}", folder, released, NOT_COPIED)
 
 
 def owner_here(owner: str) -> str:

@@ -6,7 +6,18 @@ import random
 from pathlib import Path
 from typing import Any
 
-from check import attributes, below, expect, expect_refusal, main, owner_here, sha256
+from check import (
+    NEWEST_LEVEL,
+    attributes,
+    below,
+    expect,
+    expect_level,
+    expect_refusal,
+    main,
+    owner_here,
+    sha256,
+    upgrade_stopped,
+)
 from cluster import COLD, MOUNTS, Cluster, forebay, job, set_jobs
 
 SCRATCH = MOUNTS / "scratch"
@@ -78,51 +89,23 @@ def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:
     print("the running job's results were delivered")
 
 
-def expect_level(level: int) -> None:
-    host = {"level": 4, "store_level": level}
-    expect("the upgrade", {"level": level, "hosts": [host] * 3}, forebay("cluster upgrade status"))
-
-
-def evict(name: str) -> list[Path]:
-    """Writes and evicts a file. Returns the objects that this has created."""
-    before = set(COLD.rglob("*"))
-    expect("a file to evict", None, write(SCRATCH / name, NEW_DATA))
-    forebay(f"fs evict scratch /{name}")
-    return [path for path in set(COLD.rglob("*")) - before if path.is_file() and path.suffix != ".id"]
-
-
-def check_level_1() -> None:
-    """New features are refused, or do what the release did."""
-    expect_level(1)
-    for arguments in ("events", "fs tier collect scratch"):
-        expect_refusal(arguments, "forebay cluster upgrade finish")
-    expect("plain objects", [sha256(NEW_DATA)], [sha256(path.read_bytes()) for path in evict("evicted-1")])
+def check_new_formats() -> None:
+    """The release's filesystem and tier take frozen directories and objects with checksums."""
     (SCRATCH / "dataset").mkdir()
-    try:
-        os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
-    except OSError as error:
-        expect("freezing at level 1", errno.EIO, error.errno)
-    else:
-        raise AssertionError("a directory was frozen at level 1")
-
-
-def check_finish(cluster: Cluster) -> None:
-    """The mounts stay in use while the level rises."""
-    cluster.wait("h1 may stop", lambda: forebay("cluster host ok-to-stop h1")["ok"])
-    for changed in (True, False):
-        expect("finish", {"level": 4, "changed": changed}, forebay("cluster upgrade finish"))
-    expect_level(4)
-    assert any("level 4" in event["text"] for event in forebay("events")), "the upgrade has no event"
     os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
-    expect("objects with checksums", [".1"], [path.suffix for path in evict("evicted-2")])
+    before = set(COLD.rglob("*"))
+    expect("a file to evict", None, write(SCRATCH / "evicted", NEW_DATA))
+    forebay("fs evict scratch /evicted")
+    objects = [path for path in set(COLD.rglob("*")) - before if path.is_file() and path.suffix != ".id"]
+    expect("objects with checksums", [".1"], [path.suffix for path in objects])
 
 
 def check(manifest: dict[str, Any]) -> None:
     files = manifest["files"]
-    cluster = Cluster(drives={"h1": 2, "h2": 1, "h3": 1}, filesystems=("scratch", "packed"))
+    cluster = Cluster(drives={"h1": [48, 48], "h2": [48], "h3": [48]}, filesystems=("scratch", "packed"))
 
     # h3 was stopped early, so it catches up from log entries that the release wrote.
-    cluster.start_hosts()
+    upgrade_stopped(cluster, 1, killed="h1")
     check_settings(manifest)
     check_usage(manifest)
     expect("the release's last scrub", {"clean": True}, forebay("scrub --status"))
@@ -133,28 +116,23 @@ def check(manifest: dict[str, Any]) -> None:
         check_files("with all hosts", files)
         check_writes(files)
         check_jobs(cluster, manifest)
-        check_level_1()
+        check_new_formats()
+    cluster.wait("h1 may stop", lambda: forebay("cluster host ok-to-stop h1")["ok"])
 
     # Now reads need parity, and every shard needs the replica that caught up.
     cluster.stop("h1")
     with cluster.mounted():
         check_files("without h1", files)
     expect_refusal("cluster host ok-to-stop h2", "host h1 is down")
-    expect_refusal("cluster upgrade finish", "host h1")
 
-    # The second start reads what this release wrote at level 1, and the third the migrated records.
+    # The second start reads the migrated records.
     cluster.stop("h2", "h3")
     cluster.start_hosts()
-    expect_level(1)
-    with cluster.mounted():
-        check_finish(cluster)
-    cluster.stop("h1", "h2", "h3")
-    cluster.start_hosts()
-    expect_level(4)
+    expect_level(cluster, NEWEST_LEVEL)
     check_settings(manifest)
     with cluster.mounted():
-        check_files("after the upgrade", files)
-        for name in ("new", "evicted-1", "evicted-2"):
+        check_files("after a restart", files)
+        for name in ("new", "evicted"):
             expect(f"the file {name}", sha256(NEW_DATA), sha256((SCRATCH / name).read_bytes()))
     cluster.fsck()
 

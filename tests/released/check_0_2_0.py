@@ -14,28 +14,23 @@ from typing import Any
 
 from check import (
     NOT_COPIED,
-    Tree,
     check_tree,
     check_trees,
+    check_upload,
     expect,
     expect_data,
     expect_refusal,
     main,
     unpack,
+    upgrade_stopped,
 )
 from cluster import COLD, MOUNTS, Cluster, CommandError, forebay, job, set_jobs
 from s3 import Services
 
 SCRATCH = MOUNTS / "scratch"
-DRIVES = {"h1": 1, "h2": 1, "h3": 1}
+DRIVES = {"h1": [48], "h2": [48], "h3": [48]}
 FILESYSTEMS = ("scratch", "clone", "burst")
 ACCESS = f'access = [{{ tier = "file://{COLD}", read = ["dataset/"], write = ["out/"] }}]'
-
-
-def check_upload(name: str, locator: str, trees: dict[str, Tree]) -> None:
-    folder = Path.cwd() / f"upload-{name}"
-    forebay(f"snapshot extract {locator} {folder}")
-    check_tree(f"the upload {name}", folder, trees[f"scratch/.snapshots/{name}"], NOT_COPIED)
 
 
 def settings() -> dict[str, Any]:
@@ -54,9 +49,9 @@ def settings() -> dict[str, Any]:
 
 
 def check_stored(cluster: Cluster, manifest: dict[str, Any]) -> None:
-    """Starts the hosts and reads all that they store. h3 was stopped early, and catches up from the release's log."""
+    """Upgrades the hosts and reads all their data. h3 was stopped early, and catches up from the release's log."""
     services = Services()
-    cluster.start_hosts()
+    upgrade_stopped(cluster, 2, killed="h2")
     expect("settings", manifest["settings"], settings())
     expect("events", manifest["events"], forebay("events --limit 1000")[: len(manifest["events"])])
     expect("garbage", {**manifest["garbage"], "dry_run": False}, forebay("fs tier collect scratch"))
@@ -112,7 +107,7 @@ def check_snapshot_changes(cluster: Cluster, manifest: dict[str, Any]) -> None:
     trees, uploads = dict(manifest["trees"]), manifest["uploads"]
     late = forebay("fs snapshot upload scratch late")
     forebay(f"snapshot delete {uploads['first']}")
-    check_upload("late", late["locator"], trees)
+    check_upload("late", late["locator"], trees["scratch/.snapshots/late"])
 
     again = forebay(f"fs download again {uploads['second']}")
     assert again["id"] > manifest["deleted"], f"the id of a deleted filesystem is used again: {again}"
@@ -134,7 +129,7 @@ def check(manifest: dict[str, Any]) -> None:
     # Uploads are readable without a cluster.
     expect("uploads", manifest["upload_list"], forebay(f"snapshot list {uploads['first']}"))
     for name, locator in uploads.items():
-        check_upload(name, locator, trees)
+        check_upload(name, locator, trees[f"scratch/.snapshots/{name}"])
 
     check_stored(cluster, manifest)
     with cluster.mounted("scratch"):
@@ -161,10 +156,9 @@ def check_tables(manifest: dict[str, Any]) -> None:
         assert tables > 10 * logs, f"{folder} has {tables} bytes in tables and {logs} in write-ahead logs"
     cluster = Cluster(DRIVES, FILESYSTEMS, ACCESS)
     check_stored(cluster, manifest)
-    expect("finish", {"level": 4, "changed": True}, forebay("cluster upgrade finish"))
     cluster.stop("h1", "h2", "h3")
     cluster.start_hosts()
-    check_trees(cluster, "at level 4", manifest["trees"], ("ctime_ns",))
+    check_trees(cluster, "after a restart", manifest["trees"], ("ctime_ns",))
     expect("a scrub that compares the replicas", {"clean": True}, forebay("scrub"))
 
 

@@ -1,6 +1,6 @@
 """check_0_3_0.py ARCHIVE: opens the state of release 0.3.0 with the programs in PATH, and builds on it.
 
-The cluster is at level 3 and under `enforce`.
+The cluster is under `enforce`.
 """
 
 import contextlib
@@ -14,24 +14,31 @@ from typing import Any
 
 from check import (
     NOT_COPIED,
-    Tree,
     check_tree,
     check_trees,
+    check_upload,
     expect,
     expect_data,
     expect_refusal,
     main,
     sha256,
+    upgrade_stopped,
 )
 from cluster import (
-    BASE,
+    ALICE,
+    BOB,
     COLD,
     MOUNTS,
+    ROOT,
+    STRANGER,
     WAIT_SECONDS,
     Cluster,
     CommandError,
+    as_user,
     client_command,
+    exit_code,
     forebay,
+    forebay_as_alice,
     job,
     listens,
     run,
@@ -40,10 +47,9 @@ from cluster import (
 from s3 import GATEWAY_PORT, Client, Services
 
 SCRATCH, COPIES = MOUNTS / "scratch", MOUNTS / "copies"
-DRIVES = {"h1": 1, "h2": 1, "h3": 1}
+DRIVES = {"h1": [96], "h2": [96], "h3": [96]}
 FILESYSTEMS = ("scratch", "clone", "burst", "copies", "sealed")
 CREDENTIALS = {"scratch": "nodes", "clone": "nodes", "burst": "nodes", "copies": "bio-nodes"}
-ROOT, ALICE, BOB, STRANGER = 0, 2001, 2002, 2003
 ADMIN_PORT = 7400
 ADMIN = f"""[admin]
 listen = "127.0.0.1:{ADMIN_PORT}"
@@ -54,31 +60,9 @@ state = "{Path.cwd()}/admin"
 """
 
 
-def as_user(uid: int) -> list[str]:
-    return ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
-
-
-def exit_code(*words: str) -> int:
-    try:
-        run(*words)
-    except CommandError as error:
-        return error.code
-    return 0
-
-
 def readers(path: Path, *uids: int) -> list[int]:
     """Those of the users who can read the file."""
     return [uid for uid in uids if exit_code(*as_user(uid), "sha256sum", str(path)) == 0]
-
-
-def forebay_as_alice(arguments: str) -> Any:
-    return json.loads(run(*as_user(ALICE), "forebay", "--site", f"{BASE}/site.toml", "--json", *arguments.split()))
-
-
-def check_upload(name: str, locator: str, master_key: str, released: Tree) -> None:
-    folder = Path.cwd() / f"upload-{name}"
-    forebay(f"snapshot extract {locator} {folder} --master-key {master_key}")
-    check_tree(f"the upload {name}", folder, released, NOT_COPIED)
 
 
 def settings() -> dict[str, Any]:
@@ -100,8 +84,8 @@ def settings() -> dict[str, Any]:
 
 
 def check_stored(cluster: Cluster, services: Services, manifest: dict[str, Any]) -> None:
-    """Starts the hosts and reads all that they store. h3 was stopped early, and catches up from the release's log."""
-    cluster.start_hosts()
+    """Upgrades the hosts and reads all their data. h3 was stopped early, and catches up from the release's log."""
+    upgrade_stopped(cluster, 3, killed="h3")
     expect("settings", manifest["settings"], settings())
     for key, events in manifest["events"].items():
         expect(f"events for {key}.key", events, forebay(f"--key {key}.key events --limit 1000")[: len(events)])
@@ -162,8 +146,7 @@ def check_block_image(checksum: str) -> None:
 
 
 def check_s3(cluster: Cluster, released: dict[str, Any]) -> None:
-    cluster.start("s3", "forebay-s3", "--key=gateway.key", f"--listen=127.0.0.1:{GATEWAY_PORT}", "--plain-http")
-    cluster.wait("the gateway listens", lambda: listens(GATEWAY_PORT))
+    cluster.start_gateway(GATEWAY_PORT)
     clients = {name: Client(key["id"], key["secret"]) for name, key in released["keys"].items()}
     alice, objects = clients["alice"], released["objects"]
     expect("objects", objects, {target: alice.describe(target) for target in objects})
@@ -230,7 +213,7 @@ def check_new_master_key(cluster: Cluster, manifest: dict[str, Any]) -> None:
         check_tree("a new download", MOUNTS / "again", trees["scratch/.snapshots/first"], NOT_COPIED)
     forebay("fs snapshot create scratch late")
     late = forebay("fs snapshot upload scratch late --tier cold")
-    check_upload("late", late["locator"], "next.key", trees["scratch"])
+    check_upload("late", late["locator"], trees["scratch"], "--master-key next.key")
 
     forebay("fs snapshot restore scratch first --yes")
     forebay("fs snapshot delete scratch first")
@@ -244,14 +227,13 @@ def check_new_master_key(cluster: Cluster, manifest: dict[str, Any]) -> None:
 
 def check(manifest: dict[str, Any]) -> None:
     trees, uploads = manifest["trees"], manifest["uploads"]
-    cluster = Cluster(DRIVES, FILESYSTEMS, ADMIN, drive_mib=96, host_option="--master-key=master.key", keys=CREDENTIALS)
-    shutil.copy("site.toml", BASE)
+    cluster = Cluster(DRIVES, FILESYSTEMS, ADMIN, host_option="--master-key=master.key", keys=CREDENTIALS)
     services = Services()
 
     # Uploads are readable without a cluster.
     expect("uploads", manifest["upload_list"], forebay(f"snapshot list {uploads['first']}"))
     for name, master_key in (("first", "old-master.key"), ("second", "master.key")):
-        check_upload(name, uploads[name], master_key, trees[f"scratch/.snapshots/{name}"])
+        check_upload(name, uploads[name], trees[f"scratch/.snapshots/{name}"], f"--master-key {master_key}")
 
     check_stored(cluster, services, manifest)
     check_export_rules(cluster)
@@ -264,8 +246,6 @@ def check(manifest: dict[str, Any]) -> None:
             check_block_image(trees["copies"]["image"]["sha256"])
         check_s3(cluster, manifest["s3"])
         check_stager(cluster, services, manifest["stager"])
-
-    expect("finish", {"level": 4, "changed": True}, forebay("cluster upgrade finish"))
 
     # Now reads need parity, and every shard needs the replica that caught up.
     cluster.stop("h1")

@@ -1,4 +1,4 @@
-"""The three hosts, mounts and stager that an archived state belongs to.
+"""The hosts, mounts and stager that an archived state belongs to.
 
 The state fixes the hosts' addresses and the paths below /run/released. Everything else is relative to the current
 directory, and the programs come from PATH. Processes that are left end with the test's node.
@@ -6,6 +6,7 @@ directory, and the programs come from PATH. Processes that are left end with the
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import time
@@ -17,8 +18,9 @@ from typing import Any
 BASE = Path("/run/released")
 COLD = BASE / "cold"
 MOUNTS = BASE / "mnt"
-PORTS = {"h1": 7441, "h2": 7442, "h3": 7443}
-ADDRESSES = [f"127.0.0.1:{port}" for port in PORTS.values()]
+PORTS = {f"h{number}": 7440 + number for number in range(1, 6)}
+ADDRESSES = [f"127.0.0.1:{PORTS[name]}" for name in ("h1", "h2", "h3")]
+ROOT, ALICE, BOB, STRANGER = 0, 2001, 2002, 2003
 WAIT_SECONDS = 90
 PANIC = "panicked at"
 
@@ -29,6 +31,7 @@ class CommandError(Exception):
     def __init__(self, done: subprocess.CompletedProcess[str]) -> None:
         super().__init__(f"{' '.join(done.args)} ended with {done.returncode}: {done.stdout}{done.stderr}")
         self.code = done.returncode
+        self.output = done.stdout + done.stderr
 
 
 def run(*words: str) -> str:
@@ -41,6 +44,22 @@ def run(*words: str) -> str:
 
 def forebay(arguments: str) -> Any:
     return json.loads(run("forebay", "--json", *arguments.split()))
+
+
+def exit_code(*words: str) -> int:
+    try:
+        run(*words)
+    except CommandError as error:
+        return error.code
+    return 0
+
+
+def as_user(uid: int, groups: str = "--clear-groups") -> list[str]:
+    return ["setpriv", f"--reuid={uid}", f"--regid={uid}", groups]
+
+
+def forebay_as_alice(arguments: str) -> Any:
+    return json.loads(run(*as_user(ALICE), "forebay", "--site", f"{BASE}/site.toml", "--json", *arguments.split()))
 
 
 def job(number: str) -> Any:
@@ -65,18 +84,19 @@ class Cluster:
 
     def __init__(
         self,
-        drives: dict[str, int],
+        drives: dict[str, list[int]],
         filesystems: tuple[str, ...],
         more_settings: str = "",
         *,
-        drive_mib: int = 48,
         host_option: str = "--split-above=64",
         keys: dict[str, str] | None = None,
     ) -> None:
-        """`keys` names the credential of each filesystem that is not mounted with the cluster key."""
+        """`drives` has the sizes of each host's --drive options, in MiB.
+
+        `keys` names the credential of each filesystem that is not mounted with the cluster key.
+        """
         self.drives = drives
         self.filesystems = filesystems
-        self.drive_mib = drive_mib
         self.host_option = host_option
         self.keys = keys or {}
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
@@ -92,6 +112,8 @@ node = {{ mount = "{MOUNTS}/scratch" }}
 {more_settings}
 """
         )
+        # Users cannot reach the current directory.
+        shutil.copy("site.toml", BASE)
         os.environ["FOREBAY_SITE"] = str(here / "site.toml")
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
@@ -106,6 +128,11 @@ node = {{ mount = "{MOUNTS}/scratch" }}
         for name, daemon in stopping.items():
             assert daemon.wait(WAIT_SECONDS) == 0, f"{name} stopped with {daemon.returncode}"
 
+    def kill(self, name: str) -> None:
+        daemon = self.daemons.pop(name)
+        daemon.kill()
+        daemon.wait(WAIT_SECONDS)
+
     def wait(self, what: str, condition: Callable[[], object]) -> None:
         deadline, problem = time.monotonic() + WAIT_SECONDS, "not so"
         while time.monotonic() < deadline:
@@ -119,14 +146,22 @@ node = {{ mount = "{MOUNTS}/scratch" }}
             time.sleep(0.2)
         raise TimeoutError(f"{what}: {problem}")
 
-    def start_hosts(self) -> None:
-        """Returns when every drive works and every replica has applied its leader's log."""
-        for (name, count), address in zip(self.drives.items(), ADDRESSES, strict=True):
-            drives = [f"--drive={name}/drive{n}:{self.drive_mib}MiB" for n in range(count)]
-            options = [f"--dir={name}", f"--name={name}", f"--listen={address}", "--key=cluster.key"]
+    def launch_hosts(self, *names: str) -> None:
+        """Returns when these hosts listen."""
+        for name in names:
+            drives = [f"--drive={name}/drive{n}:{size}MiB" for n, size in enumerate(self.drives[name])]
+            options = [f"--dir={name}", f"--name={name}", f"--listen=127.0.0.1:{PORTS[name]}", "--key=cluster.key"]
             self.start(name, "forebayd", self.host_option, *options, *drives)
-        self.wait("the hosts listen", lambda: all(map(listens, PORTS.values())))
-        self.wait("the replicas have caught up", lambda: is_healthy(sum(self.drives.values())))
+        self.wait("the hosts listen", lambda: all(listens(PORTS[name]) for name in names))
+
+    def start_hosts(self) -> None:
+        """Starts the stopped hosts. Returns when every drive works and every replica has applied its leader's log."""
+        self.launch_hosts(*(name for name in self.drives if name not in self.daemons))
+        self.wait("the replicas have caught up", lambda: is_healthy(sum(map(len, self.drives.values()))))
+
+    def start_gateway(self, port: int) -> None:
+        self.start("s3", "forebay-s3", "--key=gateway.key", f"--listen=127.0.0.1:{port}", "--plain-http")
+        self.wait("the gateway listens", lambda: listens(port))
 
     def fsck(self) -> None:
         for name in self.filesystems:
@@ -182,11 +217,13 @@ def listens(port: int) -> bool:
     return True
 
 
-def is_healthy(drives: int) -> bool:
+def is_healthy(hot_drives: int) -> bool:
     status = forebay("status")
     for shard in status["shards"]:
         applied = [replica["applied"] for replica in shard["applied_by"]]
         if not shard["leader"] or len(applied) != len(shard["replicas"]) or min(applied) != max(applied):
             return False
-    working = [drive for drive in status["drives"] if drive["active"] and not drive["failure"]]
-    return len(working) == len(status["drives"]) == drives and all(host["up"] for host in status["hosts"])
+    drives = status["drives"]
+    are_working = all(drive["active"] and not drive["failure"] for drive in drives)
+    are_listed = sum(drive["class"] == "hot" for drive in drives) == hot_drives
+    return are_working and are_listed and all(host["up"] for host in status["hosts"])

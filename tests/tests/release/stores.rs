@@ -41,10 +41,20 @@ fn the_sst_files_of_release_0_2_0_are_readable() {
 }
 
 #[test]
+fn a_dead_host_of_an_old_cluster_is_replaced_before_its_upgrade_finishes() {
+    check("check_dead_host.py", &["0.2.0.tar.zst"]);
+}
+
+#[test]
 fn the_state_of_release_0_3_0_is_complete() {
     paths::require("openssl", "openssl").unwrap();
     if !std::path::Path::new("/dev/loop-control").exists() {
         forebay_skip::skipped("loop-device", "this kernel has no loop devices, so the image is only read as a file");
     }
     check("check_0_3_0.py", &["0.3.0.tar.zst"]);
+}
+
+#[test]
+fn the_state_of_release_0_4_0_is_complete() {
+    check("check_0_4_0.py", &["0.4.0.tar.zst"]);
 }
