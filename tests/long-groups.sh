@@ -47,15 +47,16 @@ install_apptainer() {
     [ -e "$home/bin/apptainer" ] || micromamba create -q -y -p "$home" -c conda-forge apptainer=1.4.5 >&2
 }
 
-# Makes a folder like that of the test build, but with the programs that ship, and prints its path.
+# Makes a folder like that of the test build, but with the programs and links that ship, and prints its path.
 optimised_programs() {
-    local release folder=$CARGO_TARGET_DIR/optimised
+    local name release folder=$CARGO_TARGET_DIR/optimised
     # The same text as in tests/fresh-install, so that neither compiles the programs again.
     release=$(FOREBAY_COMMIT=fresh-install site-config/packaging/compile) || return
     rm -rf "$folder"
     mkdir "$folder"
     find "$CARGO_TARGET_DIR/debug" -mindepth 1 -maxdepth 1 ! -name '.*' ! -name build ! -name incremental -exec cp -alt "$folder" {} +
-    cp -lft "$folder" "$release"/forebay{,d,-site,-client,-stagerd,-prolog,-epilog,-s3,-csi} "$release"/lib{forebay_verbs,forebay_bypass,spank_forebay}.so || return
+    cp -lft "$folder" "$release"/forebay{,-site,-prolog,-epilog} "$release"/lib{forebay_verbs,forebay_bypass,spank_forebay}.so || return
+    for name in forebay{d,-client,-stagerd,-s3,-csi}; do ln -sf forebay "$folder/$name"; done
     echo "$folder"
 }
 

@@ -9,7 +9,7 @@ mkdir -p $work/cold $common/{root/.ssh,etc/{slurm,apt/apt.conf.d,systemd/system}
 
 # block LANGUAGE: that code block of the manual's section.
 block() {
-    sed -n '/^## Install a site with Ansible/,/^## Install the packages/p' docs/install/install.md |
+    sed -n '/^## Install a site with Ansible/,/^## Install with Cargo/p' docs/install/install.md |
         awk -v fence="\`\`\`$1" '$0 == fence { on = 1; next } /^```/ { on = 0 } on'
 }
 block sh >$common/root/install.sh

@@ -32,6 +32,8 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/lib/systemd/system/forebayd@.service",
         "/usr/lib/systemd/system/forebay-local.service",
         "/usr/share/man/man1/forebay-cluster-create.1.gz",
+        "/usr/share/man/man1/forebayd.1.gz",
+        "/usr/share/man/man8/forebay-s3.8.gz",
         "/usr/share/bash-completion/completions/forebay-site",
         "/usr/lib/systemd/system/forebay-s3.service",
         "/usr/lib/systemd/system/forebay-block@.service",
@@ -56,7 +58,18 @@ fn every_program_names_its_commit_and_protocol() {
 
 #[test]
 fn debian_packages_are_complete() {
-    assert_complete(&build("deb"), "for package in *.deb; do dpkg-deb --contents $package; done");
+    let folder = build("deb");
+    assert_complete(&folder, "for package in *.deb; do dpkg-deb --contents $package; done");
+    let unpack = "for package in *.deb; do dpkg-deb --extract $package root; done";
+    run(Command::new("sh").args(["-ec", unpack]).current_dir(folder.path()));
+    for name in ["forebayd", "forebay-client", "forebay-stagerd", "forebay-s3", "forebay-csi"] {
+        let link = folder.path().join("root/usr/bin").join(name);
+        assert_eq!(link.read_link().unwrap().as_os_str(), "forebay");
+        assert!(run(Command::new(link).arg("--version")).starts_with(&format!("{name} ")));
+    }
+    let shared =
+        "for package in *.deb; do dpkg-deb --fsys-tarfile $package | tar -t; done | grep -v /$ | sort | uniq -d";
+    assert_eq!(run(Command::new("sh").args(["-ec", shared]).current_dir(folder.path())), "", "files in two packages");
 }
 
 #[test]
