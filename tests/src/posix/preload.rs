@@ -54,13 +54,13 @@ macro_rules! preloaded_tests {
 pub enum Header {
     /// The header of this build.
     Current,
-    /// The header of a release, in `tests/released/include`.
-    Released(&'static str),
+    /// The header that every release has shipped, in `tests/released/include`.
+    Released,
 }
 
 impl Header {
-    /// Every version. Release 0.1.0 had no C API.
-    pub const ALL: [Self; 3] = [Self::Current, Self::Released("0.2.0"), Self::Released("0.3.0")];
+    /// Every version.
+    pub const ALL: [Self; 2] = [Self::Current, Self::Released];
 }
 
 /// Compiles a C file of the workspace against the library. Returns the program's path inside the lab's nodes.
@@ -75,7 +75,7 @@ pub fn compile_with(lab: &Lab, source: &str, header: Header) -> Result<String, L
     let stem = Path::new(source).file_stem().unwrap_or_default().to_string_lossy();
     let (name, include) = match header {
         Header::Current => (stem.into_owned(), root.join("fs/bypass/include")),
-        Header::Released(release) => (format!("{stem}-{release}"), root.join("tests/released/include").join(release)),
+        Header::Released => (format!("{stem}-released"), root.join("tests/released/include")),
     };
     let mut cc = Command::new(paths::require("cc", "build-essential")?);
     cc.args(["-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(include);

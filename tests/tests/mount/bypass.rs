@@ -192,8 +192,7 @@ fn a_large_read_of_the_c_api_returns_the_files_bytes(at: &Mounted) {
 /// If a struct grew, the library would write past an older program's variable, which that program may not notice.
 fn every_header_has_the_same_layout(at: &Mounted) {
     let layout = |header| at.run(PLAIN, &compile_with(&at.lab, "tests/bypass/layout.c", header).unwrap()).unwrap();
-    let [current, released @ ..] = Header::ALL.map(layout);
-    released.iter().for_each(|layout| assert_eq!(*layout, current));
+    assert_eq!(layout(Header::Released), layout(Header::Current));
 }
 
 fn the_examples_work(at: &Mounted) {

@@ -1,4 +1,4 @@
-//! The bypass library of each release works with the current client, as it must in an older container image.
+//! The bypass library of the previous release works with the current client, as it must in an older container image.
 
 use forebay_tests::demo::dataset::Numbers;
 use forebay_tests::mounted::staged::DATASET_MOUNT;
@@ -13,8 +13,8 @@ const OLD: usize = 0;
 const OTHER: usize = 1;
 
 /// Starts two clients with a frozen dataset, and mounts the release's library over this build's on the first.
-fn start(release: &str) -> Mounted {
-    let library = built_release(release).join(LIBRARY);
+fn start() -> Mounted {
+    let library = built_release().join(LIBRARY);
     let settings = ClusterSettings { shards: 2, ..ClusterSettings::small() };
     let at = Mounted::start(2, &settings).unwrap();
     std::fs::copy(library, at.lab.shared().join(LIBRARY)).unwrap();
@@ -50,8 +50,8 @@ fn check_checkpoint(at: &Mounted) {
     assert_eq!(at.run(OTHER, "sha256sum <state").unwrap(), sum);
 }
 
-fn check_c_api(at: &Mounted, release: &'static str) {
-    let compile = |source: &str| compile_with(&at.lab, source, Header::Released(release)).unwrap();
+fn check_c_api(at: &Mounted) {
+    let compile = |source: &str| compile_with(&at.lab, source, Header::Released).unwrap();
     run(at, &compile("tests/bypass/calls.c"));
     let output = run(at, &format!("{} api $SET/large 1500", compile("tests/bypass/random_reads.c")));
     assert_eq!(serde_json::from_str::<Value>(&output).unwrap()["channel_bytes"], 1500 * 4096, "{output}");
@@ -65,24 +65,15 @@ fn check_small_reads(at: &Mounted) {
 }
 
 #[test]
-fn long_the_library_of_0_2_0_works_with_this_client() {
-    let at = start("0.2.0");
+fn long_the_library_of_the_previous_release_works_with_this_client() {
+    let at = start();
     check_checkpoint(&at);
-    check_c_api(&at, "0.2.0");
-    check_small_reads(&at);
-}
-
-#[test]
-fn long_the_library_of_0_3_0_works_with_this_client() {
-    let at = start("0.3.0");
-    check_checkpoint(&at);
-    // These scripts expect `fwrite` and large buffered reads to bypass, which they do since 0.3.0.
     at.run(OTHER, "mkdir writes; echo old >writes/existing").unwrap();
     run(&at, "cd writes; python3 -B /run/lab/shared/writes.py");
     run(&at, "cd $SET; python3 -B /run/lab/shared/large_reads.py $SOURCE");
     let sparse = format!("for name in large other; do dd if={}/set/$name of=$name bs=1M seek=4M; done", paths::COLD);
     at.run(OTHER, &format!("{sparse}; sync -f .")).unwrap();
     run(&at, "python3 -B /run/lab/shared/large_reads.py $SOURCE; rm large other");
-    check_c_api(&at, "0.3.0");
+    check_c_api(&at);
     check_small_reads(&at);
 }

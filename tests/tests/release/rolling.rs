@@ -1,4 +1,4 @@
-//! A rolling upgrade from the real programs of each release, with a rollback, under load.
+//! A rolling upgrade from the real programs of the previous release, with a rollback, under load.
 //!
 //! `tests/released/build` makes those programs. A node "installs" them by mounting them over this build's, so that the
 //! harness, `mount` and the daemon's recipe all run them under their usual paths.
@@ -8,53 +8,54 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use forebay_tests::cluster::{DIR, KEY, PORT};
+use forebay_tests::mounted::resends_requests;
 use forebay_tests::node::Output;
 use forebay_tests::wait::{self, Seen};
-use forebay_tests::{Cluster, ClusterSettings, Lab, LabError, Mounted, Node, Slurm, SlurmSettings, User, paths};
+use forebay_tests::{
+    Cluster, ClusterSettings, Lab, LabError, Mounted, Node, Slurm, SlurmSettings, User, paths, script,
+};
 use serde_json::{Value, json};
 
 use crate::load::Load;
 
 const SOON: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
-/// Where the nodes see the old programs, below `/run/lab`.
-const RELEASE: &str = "release";
-/// The cluster level and protocol version of this build.
-const NEWEST_LEVEL: u32 = 4;
-const NEWEST_PROTOCOL: u16 = 21;
+/// Where the nodes see the programs of each build, below `/run/lab`.
+const OLD_PROGRAMS: &str = "old";
+const NEW_PROGRAMS: &str = "new";
 /// With 3+1 and three metadata replicas, these can spare one host and not two.
 const HOSTS: [&str; 4] = ["s1", "s2", "s3", "s4"];
 
-#[derive(Clone, Copy, Debug)]
-struct Release {
-    name: &'static str,
-    /// The version that its programs report.
-    reports: &'static str,
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Build {
+    version: &'static str,
     /// The highest cluster level that it supports, at which it creates a cluster.
     level: u32,
     protocol: u16,
-    /// Whether the cluster runs under `enforce`, with credentials on its nodes.
-    enforces: bool,
 }
 
-/// The folder with the programs and the bypass library of a release.
-pub fn built_release(name: &str) -> PathBuf {
-    paths::build_dir().join(format!("release-{name}")).canonicalize().expect("run tests/released/build first")
+const OLD: Build = Build { version: "0.4.0", level: 4, protocol: 21 };
+const NEW: Build = Build { version: env!("CARGO_PKG_VERSION"), level: 5, protocol: 22 };
+
+/// The folder with the programs and the bypass library of the previous release.
+pub fn built_release() -> PathBuf {
+    paths::build_dir().join(format!("release-{}", OLD.version)).canonicalize().expect("run tests/released/build first")
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Build {
-    Old(Release),
-    New,
-}
-
-/// Replaces a node's programs with those of the other build.
+/// Replaces a node's programs with those of the other build. The old ones are separate files where this build has
+/// links, so they need a folder of their own.
 fn install(node: &Node, build: Build) -> Result<(), LabError> {
-    let change = match build {
-        Build::Old(_) => format!("mount --bind /run/lab/{RELEASE}/$name"),
-        Build::New => "umount --lazy".to_owned(),
+    let bin = paths::BIN;
+    let script = if build == OLD {
+        format!(
+            "mount -t tmpfs -o mode=755 tmpfs {bin}; cd {bin}; ln -s /run/lab/{NEW_PROGRAMS}/* .
+            for name in forebayd forebay forebay-client; do
+                rm $name; touch $name; mount --bind /run/lab/{OLD_PROGRAMS}/$name $name
+            done"
+        )
+    } else {
+        format!("umount --lazy {bin}")
     };
-    let script = format!("for name in forebayd forebay forebay-client; do {change} {}/$name; done", paths::BIN);
     node.shell(&User::root(), &script).map(drop)
 }
 
@@ -75,15 +76,41 @@ impl Drop for LogEnds {
     }
 }
 
-/// Runs this build's `forebay` on the controller.
+/// Runs the `forebay` of a build on the controller.
+fn forebay_of(at: &Mounted, build: Build, line: &str) -> Output {
+    let folder = if build == OLD { OLD_PROGRAMS } else { NEW_PROGRAMS };
+    let command = at.lab.node("ctl").command(format!("/run/lab/{folder}/forebay")).deadline(SOON);
+    command.args(["--hosts", &at.cluster.addresses().join(","), "--key", KEY]).args(line.split(' ')).output().unwrap()
+}
+
+fn ask_with(at: &Mounted, build: Build, line: &str) -> Value {
+    let output = forebay_of(at, build, &format!("--json {line}"));
+    assert!(output.status.success(), "forebay {line}, of {}: {output:?}", build.version);
+    serde_json::from_str(&output.stdout).unwrap()
+}
+
 fn forebay(at: &Mounted, line: &str) -> Output {
-    at.cluster.forebay(&at.lab.node("ctl")).unwrap().args(line.split(' ')).output().unwrap()
+    forebay_of(at, NEW, line)
 }
 
 fn ask(at: &Mounted, line: &str) -> Value {
-    let output = forebay(at, &format!("--json {line}"));
-    assert!(output.status.success(), "forebay {line}: {output:?}");
-    serde_json::from_str(&output.stdout).unwrap()
+    ask_with(at, NEW, line)
+}
+
+/// Checks that the `forebay` of a build administers the cluster, with a filesystem `name` that it deletes again.
+fn assert_commands_work(at: &Mounted, build: Build, name: &str) {
+    let ask = |line: &str| ask_with(at, build, line);
+    ask(&format!("fs create {name} --capacity 64MiB"));
+    ask(&format!("fs snapshot create {name} empty"));
+    assert_eq!(ask(&format!("fs snapshot list {name}"))[0]["name"], "empty");
+    assert_eq!(ask(&format!("fs show {name}"))["capacity_bytes"], 64 << 20);
+    assert_eq!(ask("status")["hosts"].as_array().unwrap().len(), HOSTS.len());
+    assert!(ask("events --limit 1000").to_string().contains(name));
+    for line in ["stats", "cluster drive list", "cluster upgrade status", "credential list", &format!("fsck {name}")] {
+        ask(line);
+    }
+    ask(&format!("fs snapshot delete {name} empty"));
+    ask(&format!("fs delete {name} --yes"));
 }
 
 /// Waits until `cluster upgrade status` satisfies `wanted`.
@@ -95,10 +122,9 @@ fn wait_upgrade(at: &Mounted, what: &str, wanted: impl Fn(&Value) -> bool) -> Va
     wait::until_every(POLL, what, SOON, look).unwrap()
 }
 
-/// Waits until the first `upgraded` hosts report this build and the others the release, whose level the cluster keeps.
-fn wait_hosts(at: &Mounted, release: Release, upgraded: usize) {
-    let new = json!([env!("CARGO_PKG_VERSION"), NEWEST_LEVEL, NEWEST_PROTOCOL]);
-    let old = json!([release.reports, release.level, release.protocol]);
+/// Waits until the first `upgraded` hosts report this build and the others the old one, whose level the cluster keeps.
+fn wait_hosts(at: &Mounted, upgraded: usize) {
+    let [new, old] = [NEW, OLD].map(|build| json!([build.version, build.level, build.protocol]));
     let reports = |status: &Value| {
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
         HOSTS.iter().enumerate().all(|(place, name)| {
@@ -107,10 +133,8 @@ fn wait_hosts(at: &Mounted, release: Release, upgraded: usize) {
         })
     };
     let status = wait_upgrade(at, &format!("{upgraded} hosts report {new} and the others {old}"), reports);
-    assert_eq!(status["level"], release.level);
-    if release.enforces {
-        assert_eq!(ask(at, "cluster auth status")["mode"], "enforce");
-    }
+    assert_eq!(status["level"], OLD.level);
+    assert_eq!(ask(at, "cluster auth status")["mode"], "enforce");
 }
 
 /// Stops a host as soon as `ok-to-stop` allows it.
@@ -128,10 +152,7 @@ fn stop(at: &mut Mounted, host: &str) {
 fn start(at: &mut Mounted, host: &str, build: Build) {
     at.cluster.restart(&[host]).unwrap();
     let running = std::fs::metadata(format!("/proc/{}/exe", at.cluster.daemon(host).pid())).unwrap();
-    let program = match build {
-        Build::Old(release) => built_release(release.name).join("forebayd"),
-        Build::New => paths::built("forebayd").unwrap(),
-    };
+    let program = if build == OLD { built_release().join("forebayd") } else { paths::built("forebay").unwrap() };
     let wanted = std::fs::metadata(program).unwrap();
     assert_eq!((running.dev(), running.ino()), (wanted.dev(), wanted.ino()), "the program of {host}");
 }
@@ -152,29 +173,21 @@ fn roll(at: &mut Mounted, load: &Load, hosts: &[&str], build: Build) {
     }
 }
 
-/// Checks that `finish` converts no store. If there is a level to rise to, it must be refused because of `older`.
-fn assert_finish_changes_nothing(at: &Mounted, release: Release, older: &str) {
-    if release.level < NEWEST_LEVEL {
-        let said = forebay(at, "cluster upgrade finish");
-        assert!(
-            !said.status.success() && said.stderr.contains(older) && said.stderr.contains("older release"),
-            "{said:?}"
-        );
-    } else {
-        assert_eq!(ask(at, "cluster upgrade finish")["changed"], false);
-    }
+/// Checks that `finish` is refused because of the host `older`, and converts no store.
+fn assert_finish_changes_nothing(at: &Mounted, older: &str) {
+    let said = forebay(at, "cluster upgrade finish");
+    assert!(!said.status.success() && said.stderr.contains(older) && said.stderr.contains("older release"), "{said:?}");
     let status = ask(at, "cluster upgrade status");
-    assert!(status["level"] == release.level && status["can_finish"] == false, "{status}");
-    assert!(status["hosts"].as_array().unwrap().iter().all(|host| host["store_level"] == release.level), "{status}");
+    assert!(status["level"] == OLD.level && status["can_finish"] == false, "{status}");
+    assert!(status["hosts"].as_array().unwrap().iter().all(|host| host["store_level"] == OLD.level), "{status}");
 }
 
 /// Checks that the old `forebayd` does not start on the store of a stopped host.
-fn assert_store_refused(node: &Node, release: Release) {
-    let old = node.command(format!("/run/lab/{RELEASE}/forebayd")).args(["--dir", DIR, "--key", KEY]);
+fn assert_store_refused(node: &Node) {
+    let old = node.command(format!("/run/lab/{OLD_PROGRAMS}/forebayd")).args(["--dir", DIR, "--key", KEY]);
     let old = old.args(["--name", node.name(), "--listen", &format!("{}:{PORT}", node.address())]);
     let said = old.args(["--drive", &format!("{}/drive0:2048MiB", paths::DISK)]).output().unwrap();
-    let reason = if release.level == 1 { "key-value store".to_owned() } else { format!("has format {NEWEST_LEVEL}") };
-    assert!(said.status.code() == Some(1) && said.stderr.contains(&reason), "{said:?}");
+    assert!(said.status.code() == Some(1) && said.stderr.contains(&format!("has format {}", NEW.level)), "{said:?}");
     assert!(!said.stderr.contains("listening"), "{said:?}");
 }
 
@@ -192,20 +205,20 @@ assert taking.returncode == 0
 os.pwrite(fd, b"later.", 0)
 "#;
 
-/// Checks that a snapshot has the buffered writes of an old client. That of 0.1.0 knows nothing of snapshots.
+/// Checks that a snapshot has the buffered writes of an old client.
 fn assert_snapshot_flushes_old_client(at: &Mounted) {
     let (old, hosts) = (at.client(0), at.cluster.addresses().join(","));
-    std::fs::copy(paths::built("forebay").unwrap(), old.disk().join("forebay")).unwrap();
-    // The node's own key may be a credential, which cannot take snapshots.
+    // The node's own key is a credential, which cannot take snapshots.
     std::fs::copy(at.cluster.hosts()[0].disk().join("cluster.key"), old.disk().join("cluster.key")).unwrap();
     let key = format!("{}/cluster.key", paths::DISK);
-    let script = old.command("python3").args(["-c", WRITE_AROUND_SNAPSHOT, &format!("{}/forebay", paths::DISK)]);
+    let script =
+        old.command("python3").args(["-c", WRITE_AROUND_SNAPSHOT, &format!("/run/lab/{NEW_PROGRAMS}/forebay")]);
     let create = ["--hosts", &hosts, "--key", &key, "fs", "snapshot", "create", at.cluster.filesystem(), "mixed"];
     script.args(create).run().unwrap();
     assert_eq!(at.run(1, "cat ../.snapshots/mixed/alice/unsynced/f unsynced/f").unwrap(), "beforelater.");
 }
 
-/// Recalls a part of a file that has a hash, and then the rest. The log entry that new hosts use for that needs level 4.
+/// Recalls a part of a file that has a hash, and then the rest. The old hosts must later read what that has stored.
 fn assert_new_hosts_recall_a_range(at: &Mounted) {
     let (name, cold, data) = (at.cluster.filesystem(), paths::COLD, format!("{}/exported", paths::SHARED));
     ask(at, &format!("fs tier attach {name} cold file://{cold}"));
@@ -224,24 +237,20 @@ fn assert_new_hosts_recall_a_range(at: &Mounted) {
 }
 
 /// Creates a cluster and mounts it on two compute nodes, all with the old programs.
-fn old_cluster(release: Release) -> (Mounted, Slurm) {
-    let programs = built_release(release.name);
-    let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).node("c1").bind(RELEASE, programs).start().unwrap();
-    if release.protocol < NEWEST_PROTOCOL {
-        // An old host logs each first attempt of a new program, which then dials again in the old protocol.
-        lab.expect_logged(&["connection refused*protocol version"]);
-    }
+fn old_cluster() -> (Mounted, Slurm) {
+    let builder = Lab::builder().bind(OLD_PROGRAMS, built_release()).bind(NEW_PROGRAMS, paths::build_dir());
+    let lab = builder.slurm_nodes(2).storage_hosts(4).node("c1").start().unwrap();
+    // An old host logs each first attempt of a new program, which then dials again in the old protocol.
+    lab.expect_logged(&["connection refused*protocol version"]);
     lab.expect_logged(&["this host stalled"]);
     for name in HOSTS.into_iter().chain(["n1", "n2"]) {
-        install(&lab.node(name), Build::Old(release)).unwrap();
+        install(&lab.node(name), OLD).unwrap();
     }
     let settings = ClusterSettings { code: "3+1".to_owned(), hosts: 4, shards: 4, ..ClusterSettings::default() };
     let mut cluster = Cluster::start(&lab, &settings).unwrap();
     // The controller is the administrator's machine, so it gets the cluster key before there are credentials.
     cluster.equip(&lab.node("ctl")).unwrap();
-    if release.enforces {
-        cluster.secure().unwrap();
-    }
+    cluster.secure().unwrap();
     cluster.mount(&lab.node("n1")).unwrap();
     cluster.mount(&lab.node("n2")).unwrap();
     let slurm = Slurm::start(&lab, &SlurmSettings::default()).unwrap();
@@ -249,69 +258,93 @@ fn old_cluster(release: Release) -> (Mounted, Slurm) {
 }
 
 /// The old programs must be able to read all that the new ones stored, also in the cluster's map.
-fn roll_back(at: &mut Mounted, load: &Load, release: Release) {
-    let has_snapshots = release.level >= 2;
+fn roll_back(at: &mut Mounted, load: &Load) {
     ask(at, "fs create second");
-    let early = forebay(at, "fs snapshot create second early");
-    assert_eq!(early.status.success(), has_snapshots, "{early:?}");
-    assert!(has_snapshots || early.stderr.contains("cluster upgrade finish"), "{early:?}");
+    ask(at, "fs snapshot create second early");
     load.wait_progress().unwrap();
-    roll(at, load, &HOSTS, Build::Old(release));
-    wait_hosts(at, release, 0);
-    let status = at.cluster.ask(&["status"]).unwrap();
-    assert!(status["filesystems"].as_array().unwrap().iter().any(|fs| fs["name"] == "second"), "{status}");
-    if has_snapshots {
-        assert_eq!(at.cluster.ask(&["fs", "snapshot", "list", "second"]).unwrap()[0]["name"], "early");
+    roll(at, load, &HOSTS, OLD);
+    wait_hosts(at, 0);
+    assert_eq!(ask_with(at, OLD, "fs snapshot list second")[0]["name"], "early");
+}
+
+/// Waits until the upgrade is finished, and exactly these of the three nodes are listed with an older client.
+fn wait_older_clients(at: &Mounted, wanted: &[&str]) {
+    wait_upgrade(at, &format!("the upgrade is finished, and the older clients are {wanted:?}"), |status| {
+        let older = status["older_sessions"].as_array().cloned().unwrap_or_default();
+        let is_listed = |name: &&str| older.iter().any(|session| session["client"] == *name);
+        status["finished"] == true && ["n1", "n2", "c1"].into_iter().filter(is_listed).eq(wanted.iter().copied())
+    });
+}
+
+/// Replaces the old client's file with a link, as a package does, and restarts it. Scripts find a client by its name.
+const RESTART: &str = r#"
+cd $bin; umount --lazy forebay forebay-client; mount --bind $new/forebay forebay; ln -sf forebay forebay-client; cd /
+client=$(field "j['pid']" local status)
+restarted() { forebay local restart 2>/tmp/refusal || { grep 'try again when' /tmp/refusal || fail "$(</tmp/refusal)"; false; }; }
+has_one_guard() { test $(pgrep -cx -r R,S,D forebay-guard) = 1; }
+for from in old new; do
+    within 60 restarted; within 10 has_one_guard
+    test /proc/$client/exe -ef $new/forebay; test $(</proc/$client/comm) = forebay-client
+done"#;
+
+/// Hands the busiest mount from the old client to this build's, which must then also outlive a kill.
+fn restart_old_client(at: &Mounted, load: &Load) {
+    let run = |script: &str| {
+        script::run(&at.cluster, at.client(0), script, SOON).unwrap_or_else(|error| panic!("{error}"));
+        load.wait_progress().unwrap();
+    };
+    run(&format!("bin={} new=/run/lab/{NEW_PROGRAMS}{RESTART}", paths::BIN));
+    wait_older_clients(at, &["n2"]);
+    if resends_requests() {
+        at.lab.expect_logged(&["took over the mount"]);
+        let pid = &at.local_status(0).unwrap()["pid"];
+        run(&format!("kill -KILL {pid}; within 10 test ! -e /proc/{pid}/exe; stat -f $M"));
     }
 }
 
-fn upgrade_from(release: Release) {
-    let (mut at, slurm) = old_cluster(release);
+#[test]
+fn long_rolling_upgrade_from_the_previous_release_and_rollback_fail_no_io() {
+    let (mut at, slurm) = old_cluster();
     let _logs = LogEnds(at.lab.logs());
     let mut load = Load::start(&at, slurm).unwrap();
     load.wait_progress().unwrap();
-    wait_hosts(&at, release, 0);
-    assert_finish_changes_nothing(&at, release, "s1");
+    wait_hosts(&at, 0);
+    assert_commands_work(&at, NEW, "on-old-hosts");
+    assert_finish_changes_nothing(&at, "s1");
 
     // A new client joins the mixed cluster, and works until the end.
-    roll(&mut at, &load, &HOSTS[..2], Build::New);
+    roll(&mut at, &load, &HOSTS[..2], NEW);
     let new_client = at.lab.node("c1");
     at.cluster.mount(&new_client).unwrap();
     at.clients.push(new_client);
     load.add(&at, 1).unwrap();
-    roll(&mut at, &load, &HOSTS[2..3], Build::New);
-    wait_hosts(&at, release, 3);
-    assert_finish_changes_nothing(&at, release, "s4");
-    roll(&mut at, &load, &HOSTS[3..], Build::New);
-    wait_hosts(&at, release, 4);
+    roll(&mut at, &load, &HOSTS[2..3], NEW);
+    wait_hosts(&at, 3);
+    assert_finish_changes_nothing(&at, "s4");
+    roll(&mut at, &load, &HOSTS[3..], NEW);
+    wait_hosts(&at, 4);
+    assert_commands_work(&at, OLD, "on-new-hosts");
     assert_new_hosts_recall_a_range(&at);
 
-    roll_back(&mut at, &load, release);
-    roll(&mut at, &load, &HOSTS, Build::New);
-    wait_hosts(&at, release, 4);
-    let (level_rises, protocol_rises) = (release.level < NEWEST_LEVEL, release.protocol < NEWEST_PROTOCOL);
-    wait_upgrade(&at, &format!("can_finish is {level_rises}"), |status| status["can_finish"] == level_rises);
-    assert_eq!(ask(&at, "cluster upgrade finish")["level"], NEWEST_LEVEL);
-    wait_upgrade(&at, "the upgrade is finished, with the old mounts still there", |status| {
-        let older = status["older_sessions"].as_array().cloned().unwrap_or_default();
-        let listed = |name: &str| older.iter().any(|session| session["client"] == name);
-        status["finished"] == true && ["n1", "n2", "c1"].map(listed) == [protocol_rises, protocol_rises, false]
-    });
+    roll_back(&mut at, &load);
+    roll(&mut at, &load, &HOSTS, NEW);
+    wait_hosts(&at, 4);
+    wait_upgrade(&at, "the upgrade can be finished", |status| status["can_finish"] == true);
+    assert_eq!(ask(&at, "cluster upgrade finish")["level"], NEW.level);
+    wait_older_clients(&at, &["n1", "n2"]);
+    assert_commands_work(&at, OLD, "after-finish");
     assert_snapshot_flushes_old_client(&at);
-    load.wait_progress().unwrap();
+    restart_old_client(&at, &load);
 
-    // Only a new level ends the chance to roll back.
-    if level_rises {
-        stop(&mut at, "s1");
-        assert_store_refused(&at.lab.node("s1"), release);
-        start(&mut at, "s1", Build::New);
-        load.wait_progress().unwrap();
-    } else {
-        roll(&mut at, &load, &HOSTS[..1], Build::Old(release));
-    }
+    // The new level ends the chance to roll back.
+    stop(&mut at, "s1");
+    assert_store_refused(&at.lab.node("s1"));
+    start(&mut at, "s1", NEW);
+    load.wait_progress().unwrap();
 
     // After a remount, the old and the new client read everything from the hosts.
     let verify = load.end().unwrap();
+    install(at.client(0), OLD).unwrap();
     for place in 0..at.clients.len() {
         at.remount(place).unwrap();
         at.run(place, &verify).unwrap();
@@ -331,19 +364,4 @@ fn assert_old_client_reads_shared_blocks(at: &Mounted) {
     at.remount(1).unwrap();
     assert_eq!(ask(at, &format!("fs show {name}"))["deduplicated_bytes"], 5000 << 10);
     at.run(0, &format!("cmp copies/f {}/data", paths::SHARED)).unwrap();
-}
-
-#[test]
-fn long_rolling_upgrade_from_0_1_0_and_rollback_fail_no_io() {
-    upgrade_from(Release { name: "0.1.0", reports: "0.1.0", level: 1, protocol: 18, enforces: false });
-}
-
-#[test]
-fn long_rolling_upgrade_from_0_2_0_and_rollback_fail_no_io() {
-    upgrade_from(Release { name: "0.2.0", reports: "0.1.0", level: 2, protocol: 19, enforces: false });
-}
-
-#[test]
-fn long_rolling_upgrade_from_0_3_0_under_enforce_and_rollback_fail_no_io() {
-    upgrade_from(Release { name: "0.3.0", reports: "0.3.0", level: 3, protocol: 20, enforces: true });
 }
