@@ -7,16 +7,20 @@ FOREBAY_CACHE="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/forebay"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$FOREBAY_CACHE/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-auto}"
 
-PACKAGES=(
+DEMO_PACKAGES=(
     build-essential pkg-config protobuf-compiler clang libclang-dev libslurm-dev        # to build
     libibverbs-dev librdmacm-dev                                      # ... the verbs library
     slurmctld slurmd slurm-client munge fuse3 iproute2                # to run Slurm and mounts in namespaces
-    git python3 python3-venv sqlite3 fio attr acl lua5.3 rsync make postgresql  # what the tests run on a mount
+    git python3 attr acl lua5.3 rsync make                            # what runs on a mount
+    curl                                                              # to call the REST API
+    openssl                                                           # to make the certificate of an S3 server
+)
+PACKAGES=(
+    "${DEMO_PACKAGES[@]}"
+    python3-venv sqlite3 fio postgresql                               # what the tests run on a mount
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several
     time                                                              # to measure what squeue costs
     shellcheck zstd                                                   # to check scripts; to unpack the released store
-    curl                                                              # to call the REST API
-    openssl                                                           # to make the certificate of an S3 server
 )
 
 # Exit code of tests/slurm-release for a release that cannot be downloaded.
