@@ -251,7 +251,7 @@ attach; noise $M/file 200K; fb fs evict demo /file; killed=$(own_sessions)
 exec 3<$M/file; rm $M/file; sync $M; pkill -KILL -x forebay-guard; pkill -KILL -x forebay-client; umount -l $M
 has_chunks() { says "^$1" field 'any(host["chunks"] for host in j["hosts"])' status; }
 within 100 has_chunks False; fb fs tier detach demo cold; within 30 has_chunks True
-forebay-expire $HOSTS $KEY $killed; within 100 has_chunks False
+forebay-nodes expire $HOSTS $KEY $killed; within 100 has_chunks False
 "#;
     run(&at, script);
 }

@@ -8,7 +8,7 @@ use forebay_tests::{Mounted, paths};
 use crate::scenario::{run, start};
 
 const FUNCTIONS: &str = r#"
-real=$(readlink -f $(which forebay-client))
+real=$(which forebay-client)
 restart() { forebay local restart "$@"; }
 # wrapper NAME ON-CHECK ON-START: a program that runs shell code and then the real client.
 wrapper() {
@@ -52,7 +52,7 @@ fn only_a_working_program_takes_over_and_the_mount_ends_as_before() {
             wrapper upgraded : "touch $disk/new-program-ran"
             test "$(field "j['mounts'][0]['program']" local restart)" = $T/upgraded; test -e $disk/new-program-ran
             works upgraded
-            inherited() {{ ls -l /proc/$client/fd | grep -cE '/dev/fuse|memfd|forebay-client$'; }}
+            inherited() {{ ls -l /proc/$client/fd | grep -cE '/dev/fuse|memfd|/forebay$'; }}
             before=$(inherited); restart $M; test $(inherited) = $before
             mount -o remount,noexec $M; refused 'cannot be set' mount -o remount,timeo=7 $M
 

@@ -17,5 +17,6 @@ mod posix_programs;
 mod quotas;
 mod races;
 mod random_operations;
+mod scattered_writes;
 mod training;
 mod two_nodes;

@@ -80,7 +80,7 @@ fb fs tier policy clear demo
 rm -rf $M/data $M/job $M/.forebay
 umount $M
 # A killed client looks like a paused one, so the removed files that it may have open stay until its session ends.
-forebay-expire $HOSTS $KEY $(<$T/killed)
+forebay-nodes expire $HOSTS $KEY $(<$T/killed)
 has_no_chunks() { test $(field 'sum(host["chunks"] for host in j["hosts"])' status) = 0; }
 within 200 has_no_chunks
 fb fsck demo

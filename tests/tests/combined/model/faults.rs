@@ -19,7 +19,7 @@ free, slots = {it["id"]: it["free_bytes"] for it in drives}, sum(groups, [])
 well = [it["free_bytes"] for it in drives if it["health"] == "well"]
 in_groups = sum(len(group) * min(free[it] // slots.count(it) for it in group) for group in groups)
 print(sum(free.values()) - min(in_groups, len(well) * min(well)) >> 20)
-' "$(forebay-groups $HOSTS $KEY)"; }"#;
+' "$(forebay-nodes groups $HOSTS $KEY)"; }"#;
 
 impl Run {
     /// Writes new files on both nodes, without a sync, until three writes have failed with `full`.
@@ -76,11 +76,11 @@ impl Run {
     pub(super) fn fill_drives(&mut self) {
         let dir = self.directory();
         // A killed client looks like a paused one, so it keeps its grant until its session ends.
-        self.shell(0, "if [ -e $T/killed ]; then forebay-expire $HOSTS $KEY $(<$T/killed); fi");
+        self.shell(0, "if [ -e $T/killed ]; then forebay-nodes expire $HOSTS $KEY $(<$T/killed); fi");
         // `uneven` fails until every host has reported its drives to a new leader.
         let reserve = "reserve() { local spare; spare=$(uneven) && \
             fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - spare))M $M/ballast; }";
-        let fill = r#"(within 60 reserve) || fail "$(df -BM $M; forebay-groups $HOSTS $KEY; fb status -v)""#;
+        let fill = r#"(within 60 reserve) || fail "$(df -BM $M; forebay-nodes groups $HOSTS $KEY; fb status -v)""#;
         println!("{}", self.shell(0, &format!("{UNEVEN}; {reserve}; {fill}; echo drives differ by $(uneven) MiB")));
         self.shell(0, "mkdir $M/rest; setfattr -n trusted.forebay.hold.fill -v 1 $M/rest; fill $M/rest; rm $M/rest/[12]; sync $M/rest");
         self.write_until(&dir, ErrorKind::StorageFull);
