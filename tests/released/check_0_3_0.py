@@ -8,6 +8,8 @@ import json
 import os
 import shutil
 import ssl
+import threading
+import time
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
@@ -83,9 +85,19 @@ def settings() -> dict[str, Any]:
     }
 
 
+def pause_compaction() -> None:
+    """Succeeds as soon as the hosts serve. 10 s later they would move the release's blocks, whose hints then die."""
+    while exit_code("forebay", "cluster", "set", "--pause", "rewrite") != 0:
+        time.sleep(0.5)
+
+
 def check_stored(cluster: Cluster, services: Services, manifest: dict[str, Any]) -> None:
     """Upgrades the hosts and reads all their data. h3 was stopped early, and catches up from the release's log."""
+    pausing = threading.Thread(target=pause_compaction, daemon=True)
+    pausing.start()
     upgrade_stopped(cluster, 3, killed="h3")
+    pausing.join(WAIT_SECONDS)
+    assert not pausing.is_alive(), "compaction cannot be paused"
     expect("settings", manifest["settings"], settings())
     for key, events in manifest["events"].items():
         expect(f"events for {key}.key", events, forebay(f"--key {key}.key events --limit 1000")[: len(events)])
@@ -240,6 +252,7 @@ def check(manifest: dict[str, Any]) -> None:
     check_organization(cluster, manifest["token"])
     for name in ("scratch", "copies"):
         check_deduplication(cluster, name)
+    forebay("cluster set --resume rewrite")
     with cluster.mounted("scratch", "copies"):
         # Without loop devices, stores.rs reports this part as not tested.
         if Path("/dev/loop-control").exists():

@@ -60,7 +60,8 @@ impl Group {
     }
 
     fn snapshot(&mut self, fs: FsId) -> FsId {
-        let taken = self.administer(AdminRequest::Snapshot(SnapshotAdmin::Create { fs, name: "s".into() }));
+        let name = format!("s{}", self.requests);
+        let taken = self.administer(AdminRequest::Snapshot(SnapshotAdmin::Create { fs, name }));
         let Ok(ClusterReply::Snapshot { id }) = taken else { panic!("{taken:?}") };
         self.ask(ClusterRequest::SnapshotNote(SnapshotNote::Taken { id }), Caller::Host).unwrap();
         id

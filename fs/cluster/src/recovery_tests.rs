@@ -1,6 +1,7 @@
 use forebay_env::{Durability, Kv, MemoryKv};
 use forebay_types::{Geometry, LogPosition, SessionId};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, Formation, FormingHost};
+use forebay_wire::snapshot::SnapshotNote;
 
 use super::*;
 
@@ -105,7 +106,10 @@ fn a_lossy_recovery_ends_all_sessions_and_skips_their_ids() {
 
     let plan = plan(load().map(), &[survivor(1, 6, 90)]).unwrap();
     kv.write(load().recover(&plan.order_for(HostId(1))), Durability::Flushed).unwrap();
-    assert_eq!(*load().map(), plan.map);
+    // The filesystem opens again once its shards have caught up.
+    let caught_up = SnapshotNote::Copied { id: load().snapshots.list(None).copies[0].id };
+    kv.write(load().handle(0, ClusterRequest::SnapshotNote(caught_up), true).stores, Durability::Flushed).unwrap();
+    assert_eq!(*load().map(), ClusterMap { epoch: plan.map.epoch.next().next(), ..plan.map });
     assert!(matches!(ask(ClusterRequest::RenewSession { session: old }), ClusterReply::Error(_)));
     assert!(open() > SessionId(old.0 + 1000));
 }
