@@ -157,7 +157,11 @@ fn judge(report: &ClusterStatus, status: &LevelStatus, hosts: Vec<HostVersion>) 
     let older = hosts.iter().find(|host| host.level.is_some_and(|level| level < Level::NEWEST.0));
     let next_step = match (silent, older) {
         _ if finished && older_sessions.is_empty() => "none: the upgrade is finished".into(),
-        _ if finished => "the upgrade is finished; upgrade the older clients when their nodes are idle".into(),
+        _ if finished => {
+            "the upgrade is finished; install this release where the older clients run, and restart them: \
+                          'forebay local restart' does that for a mount while its jobs run"
+                .into()
+        }
         // A rolling upgrade would not keep the cluster in service: each restarted host would refuse its clients.
         (_, Some(HostVersion { name, .. })) if !is_serving => format!(
             "a rolling upgrade needs cluster level {}: finish the last upgrade with the hosts' previous release, or \

@@ -47,9 +47,9 @@ pub struct Filesystem {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) names: Arc<NamespaceReader>,
     pub(crate) space: Arc<SpaceMeter>,
-    reader: Arc<Reader>,
     pub(crate) keeper: Arc<LeaseKeeper>,
     pub(crate) export: Option<tokio::sync::watch::Sender<crate::ExportStatus>>,
+    reader: Arc<Reader>,
     name: Arc<str>,
     background: Arc<Background>,
 }

@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use nix::libc::{ENOTCONN, ENOTTY};
+use nix::libc::ENOTCONN;
 
 use crate::mounts;
 use crate::node::force::real_path;
@@ -71,7 +71,6 @@ fn sync_one(mountpoint: PathBuf) -> Result<PathBuf, SyncError> {
     });
     let Err(source) = flushed else { return Ok(mountpoint) };
     let remedy = match source.raw_os_error() {
-        Some(ENOTTY) => "its client is of an older release, so use 'forebay local umount' and mount again",
         Some(ENOTCONN) => "its client has died, so unmount it and mount again",
         _ => "see 'forebay status' and the client's log",
     };
@@ -93,9 +92,11 @@ pub fn helper_arguments() -> Option<Vec<OsString>> {
 pub fn run_helper(arguments: &[OsString]) -> io::Error {
     let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
     if let Some(mountpoint) = arguments.first().map(Path::new).filter(|_| !["-l", "-f", "-N"].into_iter().any(has))
+        // umount(8) gives a path, and answers a flag such as `--version` itself.
+        && !mountpoint.as_os_str().as_encoded_bytes().starts_with(b"-")
         && let Err(error) = File::open(mountpoint).and_then(|root| Ok(forebay_fuse::flush::request(&root)?))
-        // A dead client has nothing to flush, and one of an older release cannot be asked.
-        && !matches!(error.raw_os_error(), Some(ENOTCONN | ENOTTY))
+        // A dead client has nothing to flush.
+        && error.raw_os_error() != Some(ENOTCONN)
     {
         let mountpoint = mountpoint.display();
         forebay_program::message!("umount: cannot flush {mountpoint}: {error}; data may be lost, see the client's log");

@@ -57,7 +57,8 @@ pub fn check_storage(config: &SiteConfig, file: &Path, report: &mut Report) -> V
     let status: Value = match printed.and_then(|json| serde_json::from_str(&json).map_err(|error| error.to_string())) {
         Ok(status) => status,
         Err(error) => {
-            let remedy = "start forebayd on the storage hosts, or correct [storage] and [paths] bin in site.toml";
+            let remedy = "unless that names a remedy, start forebayd on the storage hosts, \
+                          or correct [storage] and [paths] bin in site.toml";
             report.fail("storage", format!("forebay status failed: {error}"), remedy);
             return Vec::new();
         }
