@@ -65,12 +65,20 @@ pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
 
 /// Like [`encode`], but appends to `bytes`.
 #[must_use]
+#[inline(never)] // So that the crates above share one copy for each type.
 pub fn encode_after<T: serde::Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
     postcard::serialize_with_flavor(value, bytes).expect("wire types are plain data")
 }
 
+/// The length of what [`encode`] returns.
+#[must_use]
+pub fn encoded_bytes<T: serde::Serialize>(value: &T) -> usize {
+    postcard::serialized_size(value).expect("wire types are plain data")
+}
+
 /// Decodes the value at the start of `bytes`, and returns it with the bytes that follow. The error is a cause for
 /// people: postcard's own messages are the names of its variants.
+#[inline(never)] // As for `encode_after`.
 fn take<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), &'static str> {
     use postcard::{DecodeError as Bad, DeserializerError::Decode};
     postcard::take_from_bytes(bytes).map_err(|error| match error {
