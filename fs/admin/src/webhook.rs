@@ -2,7 +2,7 @@
 //!
 //! The URL often contains a secret, so no message of this module includes it.
 
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -200,10 +200,8 @@ fn read_url(path: &Path) -> Result<String, String> {
     if found.permissions().mode() & 0o007 != 0 {
         return Err("all users have access to it; run chmod 600 on it".into());
     }
-    let mut bytes = Vec::new();
-    std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)).map_err(failed)?;
-    let text = String::from_utf8(bytes).unwrap_or_default();
-    let url = text.trim_start_matches('\u{feff}').trim();
+    let text = forebay_program::input::read_text(path, 1).map_err(failed)?;
+    let url = text.trim();
     Ok(if url.contains(char::is_whitespace) { String::new() } else { url.into() })
 }
 

@@ -11,7 +11,7 @@
 mod transit;
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use forebay_crypto::{DataKey, KEY_BYTES, from_hex};
 use forebay_types::to_hex;
@@ -43,15 +43,7 @@ enum Entry {
 #[derive(Clone, Debug)]
 pub struct MasterKey(pub PathBuf);
 
-fn read_text(path: &Path) -> std::io::Result<String> {
-    let bytes = forebay_program::input::read_limited(path, 1)?;
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
-}
-
 fn parse(text: &str) -> Result<Vec<Entry>, String> {
-    if text.contains('\0') {
-        return Err("it is not UTF-8 text: save it as UTF-8".into());
-    }
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
@@ -81,7 +73,7 @@ impl MasterKey {
 
     async fn entries(&self) -> Result<Vec<Entry>, MasterKeyError> {
         let path = self.0.clone();
-        let read = move || match (std::fs::metadata(&path), read_text(&path)) {
+        let read = move || match (std::fs::metadata(&path), forebay_program::input::read_text(&path, 1)) {
             (Err(error), _) if error.kind() == std::io::ErrorKind::NotFound => {
                 Err("it does not exist: copy it from a \
                 storage host, or for the first encrypted filesystem write one with 'forebay cluster keygen'"

@@ -1,6 +1,6 @@
 use super::*;
 
-fn write(dir: &Path, text: &str) -> MasterKey {
+fn write(dir: &std::path::Path, text: &str) -> MasterKey {
     let path = dir.join("master.key");
     std::fs::write(&path, text).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();

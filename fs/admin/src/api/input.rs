@@ -12,7 +12,9 @@ pub struct Input(pub Vec<(&'static Field, Vec<String>)>);
 impl Input {
     /// Reads the body or the query string, whichever the route's method uses.
     pub fn read(route: &Route, query: Vec<(String, String)>, body: &[u8]) -> Result<Self, Problem> {
-        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body).trim_ascii();
+        let body =
+            forebay_program::input::text(body).map_err(|error| Problem::invalid(format!("the body: {error}")))?;
+        let body = body.trim_ascii();
         let method = route.method.name();
         let mut given: Map<String, Value> = match route.method.has_body() {
             true if !query.is_empty() => {
@@ -21,7 +23,7 @@ impl Input {
                 )));
             }
             true if body.is_empty() => Map::new(),
-            true => serde_json::from_slice(body).map_err(|error| {
+            true => serde_json::from_str(body).map_err(|error| {
                 let (line, column) = (error.line(), error.column());
                 Problem::invalid(format!("the body is not a JSON object: see line {line}, column {column}"))
             })?,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use forebay_program::input::read_limited;
+use forebay_program::input::read_text;
 use forebay_site_config::{Ldap, LdapRole};
 use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
 use tokio_rustls::rustls::pki_types::CertificateDer;
@@ -75,8 +75,8 @@ fn read_password(path: &Path) -> anyhow::Result<String> {
         "other users can access [ldap] bind_password_file: chmod 600 {}",
         path.display()
     );
-    let text = String::from_utf8(read_limited(path, 1).with_context(failed)?).with_context(failed)?;
-    let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    let text = read_text(path, 1).with_context(failed)?;
+    let password = text.trim_end_matches(['\r', '\n']);
     anyhow::ensure!(!password.is_empty(), "[ldap] bind_password_file {} is empty: write the password", path.display());
     Ok(password.to_owned())
 }
@@ -87,9 +87,9 @@ impl Directory {
         if path.as_os_str().is_empty() {
             return Ok(settings);
         }
-        let pem = read_limited(path, 1).with_context(|| format!("cannot read [ldap] ca_file {}", path.display()))?;
+        let pem = read_text(path, 1).with_context(|| format!("cannot read [ldap] ca_file {}", path.display()))?;
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
         anyhow::ensure!(!roots.is_empty(), "[ldap] ca_file {} has no PEM certificate", path.display());
         let provider = Arc::new(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

@@ -146,9 +146,9 @@ impl SignIn {
             return Err(Problem::new(StatusCode::NOT_FOUND, "this site has no [ldap] in site.toml: use a token"));
         };
         // The parser's message could show the password.
-        let login = serde_json::from_slice::<Login>(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body));
+        let login = forebay_program::input::text(body).ok().and_then(|body| serde_json::from_str(&body).ok());
         let Login { user, password } =
-            login.map_err(|_| Problem::invalid("send a JSON object with 'user' and 'password'"))?;
+            login.ok_or_else(|| Problem::invalid("send a JSON object with 'user' and 'password'"))?;
         let user = user.trim().to_lowercase();
         if !(1..=USER_BYTES).contains(&user.len()) || user.contains(char::is_control) {
             return Err(Problem::invalid(format!("field 'user' must have 1 to {USER_BYTES} bytes of text")));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use forebay_client::{ClientError, Cluster};
-use forebay_program::input::read_limited;
+use forebay_program::input::read_text;
 use forebay_wire::cluster::ClusterError;
 use serde::{Deserialize, Serialize};
 
@@ -139,11 +139,11 @@ impl Tokens {
     /// Returns all tokens.
     pub fn list(&self) -> anyhow::Result<Vec<Token>> {
         let path = self.path.display();
-        let text = match read_limited(&self.path, 16).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
+        let text = match read_text(&self.path, 16) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             read => read.with_context(|| format!("cannot read the tokens file {path}"))?,
         };
-        match text.trim_start_matches('\u{feff}').trim() {
+        match text.trim() {
             "" => Ok(Vec::new()),
             text => serde_json::from_str(text)
                 .with_context(|| format!("the tokens file {path} is damaged; delete it and create the tokens again")),

@@ -10,8 +10,6 @@ use reqwest::header::{HeaderValue, LOCATION};
 use reqwest::{Certificate, Client, Url};
 use serde_json::{Value, json};
 
-use super::read_text;
-
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The most of a reply that is read.
 const REPLY_BYTES: usize = 64 << 10;
@@ -26,7 +24,7 @@ pub(super) struct Transit {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    read_text(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    forebay_program::input::read_text(path, 1).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 impl Transit {

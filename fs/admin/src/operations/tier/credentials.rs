@@ -4,6 +4,7 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use forebay_directive::lookalike::Lookalike;
 use forebay_wire::store::{Secret, StoreAuth};
 
 use super::profiles::{self, Profile};
@@ -50,11 +51,14 @@ pub fn read_text(path: &Path, is_secret: bool) -> Result<String, String> {
     if bytes.len() as u64 > FILE_MAX_BYTES {
         return Err(format!("is larger than {} KiB", FILE_MAX_BYTES >> 10));
     }
-    Ok(profiles::decode(&bytes))
+    forebay_program::input::text(&bytes).map_err(|error| format!("cannot be read: {error}"))
 }
 
 /// Parses a credentials file. `provider` is the one that the administrator has opted into, with its endpoint.
 pub fn parse(text: &str, profile: Option<&str>, provider: Option<(Provider, &str)>) -> Result<Credentials, String> {
+    if text.trim_end().replace("\r\n", "").contains('\r') {
+        return Err("has lines that end with CR alone: save it with LF or CRLF".to_owned());
+    }
     let profile = profiles::select(text, profile)?;
     let owned = |names: &[&str]| profile.get(names).map(str::to_owned);
     let auth = match provider {
@@ -70,7 +74,8 @@ pub fn parse(text: &str, profile: Option<&str>, provider: Option<(Provider, &str
     Ok(Credentials {
         auth,
         region: owned(&["region", "defaultregion"]),
-        endpoint: owned(&["endpointurls3", "endpointurl", "endpoint", "blobendpoint"]).or_else(in_azure_cloud),
+        endpoint: owned(&["endpointurls3", "s3endpointurl", "endpointurl", "endpoint", "blobendpoint"])
+            .or_else(in_azure_cloud),
         account,
     })
 }
@@ -95,6 +100,9 @@ fn fixed(profile: &Profile) -> Result<StoreAuth, String> {
     }
     match (access_key, secret_key) {
         (Some(access_key), Some(secret_key)) => {
+            if let Some(found) = access_key.0.chars().chain(secret_key.0.chars()).find_map(Lookalike::of) {
+                return Err(format!("has a key with {found}: paste the key again as plain text"));
+            }
             let session_token = secret(&["sessiontoken", "securitytoken", "accesstoken", "token"]).unwrap_or_default();
             Ok(StoreAuth::Keys { access_key, secret_key, session_token })
         }

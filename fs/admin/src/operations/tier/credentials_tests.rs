@@ -8,7 +8,8 @@ fn keys(access_key: &str, token: &str) -> StoreAuth {
 }
 
 fn auth(bytes: &[u8], profile: Option<&str>) -> Result<StoreAuth, String> {
-    parse(&profiles::decode(bytes), profile, None).map(|credentials| credentials.auth)
+    let text = forebay_program::input::text(bytes).map_err(|error| error.to_string())?;
+    parse(&text, profile, None).map(|credentials| credentials.auth)
 }
 
 #[test]
@@ -16,7 +17,7 @@ fn key_pairs_are_read_in_the_forms_that_tools_and_editors_write() {
     for form in [
         "access_key=id\nsecret_key=HUSH",
         "\u{feff}access_key=id\r\nsecret_key=HUSH\r\n",
-        "access_key=id\rsecret_key=HUSH\r",
+        "$Env:AWS_ACCESS_KEY_ID=\"id\"\r\n$Env:AWS_SECRET_ACCESS_KEY=\"HUSH\"\r\n",
         "# cold\naccess_key = id # rotated in May\n; old\n\tsecret_key =\u{a0}HUSH ; ok\n",
         "access_key=\"id\" # quoted\nsecret_key='HUSH'\n",
         "access_key=\u{201c}id\u{201d}\nsecret_key=\u{2018}HUSH\u{2019}\n",
@@ -27,13 +28,18 @@ fn key_pairs_are_read_in_the_forms_that_tools_and_editors_write() {
         "---\naccess-key: id\nsecret-key: \"HUSH\"\n",
         "\u{feff}Access key ID,Secret access key\r\nid,HUSH\r\n",
         "User name;Access key ID;Secret access key\n\"cold\";\"id\";\"HUSH\"\n;;\n",
+        "User name,Password,Access key ID,Secret access key\ncold,\"a,b\"\"c\nd\",id,HUSH\n",
+        "Keys of the cold tier\t\n\t\nAccess key ID\tSecret access key\nid\tHUSH\n",
         r#"{"AccessKey": {"UserName": "cold", "AccessKeyId": "id", "SecretAccessKey": "HUSH"}}"#,
         r#"{"user_id": "cold", "type": "rgw", "keys": [{"access_key": "id", "secret_key": "HUSH"}]}"#,
         r#"{"url": "http://console", "accessKey": "id", "secretKey": "HUSH"}"#,
     ] {
         let text = form.replace("HUSH", SECRET);
         assert_eq!(auth(text.as_bytes(), None), Ok(keys("id", "")), "{form}");
-        let wide: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let wide: Vec<u8> = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'))
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
         assert_eq!(auth(&wide, None), Ok(keys("id", "")), "UTF-16: {form}");
     }
 }
@@ -86,6 +92,12 @@ fn errors_name_the_cause_and_repeat_no_secret() {
     for (text, expected) in [
         ("", "is empty"),
         ("access_key=id\nhush\n", "no '=' in line 2"),
+        ("access_key=id\rsecret_key=hush\r", "CR alone"),
+        ("access_key=id\nsecret_key=hush\u{200b}", "a zero-width space"),
+        ("a\0=\0", "not UTF-8"),
+        ("[default\nsecret_key=hush", "line 1"),
+        ("Password,Access key ID,Secret access key\na,hush,id,hush\n", "row 1 has another number of cells"),
+        ("User name,Access key ID,Secret access key\nu,a,hush\nu,b,hush\n", "row 2 repeats a user"),
         ("id:hush\n", "lacks access_key=... and secret_key"),
         ("access_key=hush\nsecret_key=\n", "lacks secret_key"),
         ("secret_key=hush\n", "lacks access_key"),

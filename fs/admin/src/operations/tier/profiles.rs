@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use configparser::ini::Ini;
 use serde_json::Value;
 
 /// The values of one profile. Names are in lower case, without punctuation and without an `aws` in front.
@@ -22,22 +23,11 @@ impl Profile {
     }
 }
 
-/// Decodes a file as editors on any system save it.
-pub fn decode(bytes: &[u8]) -> String {
-    let whole_units = &bytes[..bytes.len() & !1];
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => String::from_utf16le_lossy(whole_units),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => String::from_utf16be_lossy(whole_units),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{feff}', '\u{200b}', '\u{1a}'], "")
-}
-
 /// Returns the profile called `wanted`, or else the default one or the only one.
 pub fn select(text: &str, wanted: Option<&str>) -> Result<Profile, String> {
     let mut profiles = match text.trim_start().starts_with('{') {
         true => BTreeMap::from([(DEFAULT.to_owned(), json(text)?)]),
-        false => csv(text).map_or_else(|| ini(text), Ok)?,
+        false => csv(text).unwrap_or_else(|| ini(text))?,
     };
     let services: BTreeMap<_, _> = profiles.extract_if(.., |name, _| name.starts_with(SERVICES)).collect();
     let names = profiles.keys().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ");
@@ -82,57 +72,78 @@ fn json(text: &str) -> Result<Profile, String> {
 }
 
 /// Reads the table that the AWS console offers for download. Each row is a profile, named after its user.
-fn csv(text: &str) -> Option<BTreeMap<String, Profile>> {
-    let mut lines = text.lines().filter(|line| line.contains(char::is_alphanumeric));
-    let is_header =
-        |line: &&str| line.to_ascii_lowercase().contains("secret access key") && !line.contains(['=', ':', '#']);
-    let header = lines.find(is_header)?;
-    let separator = [',', ';', '\t', '|'].into_iter().find(|separator| header.contains(*separator))?;
-    let mut profiles = BTreeMap::new();
-    for (row, line) in lines.enumerate() {
-        let mut profile = Profile::default();
-        header.split(separator).zip(line.split(separator)).for_each(|(name, cell)| profile.set(name, unquoted(cell)));
-        profiles.insert(profile.get(&["username"]).map_or_else(|| (row + 1).to_string(), str::to_owned), profile);
-    }
-    Some(profiles)
+fn csv(text: &str) -> Option<Result<BTreeMap<String, Profile>, String>> {
+    // A spreadsheet saves with the separator of its language, and only the right one yields this column.
+    b",;\t".iter().find_map(|&separator| {
+        let mut reader = csv::ReaderBuilder::new();
+        reader.delimiter(separator).has_headers(false).flexible(true).trim(csv::Trim::All);
+        let rows = reader.from_reader(text.as_bytes()).into_records().flatten();
+        let mut rows = rows.filter(|row| !row.as_slice().is_empty());
+        let header = rows.find(|row| row.iter().any(|cell| cell.eq_ignore_ascii_case("secret access key")))?;
+        let mut profiles = BTreeMap::new();
+        for (number, row) in (1..).zip(rows) {
+            let mut profile = Profile::default();
+            header.iter().zip(&row).for_each(|(name, cell)| profile.set(name, cell));
+            let user = profile.get(&["username"]).map_or_else(|| number.to_string(), str::to_owned);
+            let fault = match row.len() == header.len() {
+                false => "has another number of cells than the header: put a cell with a separator in quotes",
+                true if profiles.insert(user, profile).is_some() => "repeats a user: leave only one of their keys",
+                true => continue,
+            };
+            return Some(Err(format!("has a table whose row {number} {fault}")));
+        }
+        Some(Ok(profiles))
+    })
 }
 
 /// Reads `name = value` lines, with optional `[profile]` headers, as in INI, shell and YAML files.
 fn ini(text: &str) -> Result<BTreeMap<String, Profile>, String> {
-    let (mut profiles, mut section) = (BTreeMap::<String, Profile>::new(), DEFAULT.to_owned());
-    let mut service = "";
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with(['#', ';']) || line == "---" {
-            continue;
-        }
-        if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            let name = unquoted(name.trim().strip_prefix("profile ").unwrap_or(name));
-            section = if name.eq_ignore_ascii_case(DEFAULT) { DEFAULT } else { name }.to_owned();
-            continue;
-        }
-        let commands = ["export ", "set ", "$Env:", "$env:", "SET "];
-        let line = commands.iter().find_map(|command| line.strip_prefix(command)).unwrap_or(line);
-        let Some((name, value)) = line.split_once(['=', ':']) else {
-            return Err(format!("has no '=' in line {number}: write access_key=... and secret_key=..."));
+    let mut profiles = BTreeMap::<String, Profile>::new();
+    for (section, name, value) in entries(text)? {
+        let Some(value) = value else {
+            let line = text.lines().take_while(|line| line.trim() != name).count() + 1;
+            return Err(format!("has no '=' in line {line}: write access_key=... and secret_key=..."));
         };
-        let profile = profiles.entry(section.clone()).or_default();
-        let lower = name.trim().to_ascii_lowercase();
-        if section.starts_with(SERVICES) {
-            match value.trim() {
-                "" => service = name,
-                _ => profile.set(&format!("{service}{name}"), unquoted(value)),
-            }
-        } else if lower == "credential_process" {
-            profile.set(name, value.trim());
+        let section = unquoted(section.strip_prefix("profile ").unwrap_or(&section));
+        let section = if section.eq_ignore_ascii_case(DEFAULT) { DEFAULT } else { section };
+        let profile = profiles.entry(section.to_owned()).or_default();
+        let commands = ["export ", "set ", "SET "];
+        let name = commands.iter().find_map(|command| name.strip_prefix(command)).unwrap_or(&name);
+        let lower = name.to_ascii_lowercase();
+        if lower == "credential_process" {
+            profile.set(name, &value);
         } else if lower.replace('_', "").ends_with("connectionstring") {
-            connection_string(profile, unquoted(value));
-        } else if line.contains(";AccountKey=") || line.contains(";SharedAccessSignature=") {
-            connection_string(profile, line);
+            connection_string(profile, unquoted(&value));
+        } else if value.contains(";AccountKey=") || value.contains(";SharedAccessSignature=") {
+            connection_string(profile, &format!("{name}={value}"));
         } else {
-            profile.set(name, unquoted(value));
+            profile.set(name, unquoted(&value));
         }
     }
     Ok(profiles)
+}
+
+/// Returns the section, name and value of each entry. AWS indents the settings of a service below its empty entry, and
+/// their names start with that entry's.
+fn entries(text: &str) -> Result<Vec<(String, String, Option<String>)>, String> {
+    let mut settings = Ini::new_cs().defaults();
+    (settings.multiline, settings.enable_inline_comments) = (true, false);
+    // The colon of PowerShell's prefix would end the name.
+    let sections = Ini::new_from_defaults(settings).read(text.replace("$Env:", "").replace("$env:", ""));
+    let mut all = Vec::new();
+    for (section, found) in sections.map_err(|error| format!("is not in the INI format: {error}"))? {
+        for (name, value) in found.into_iter().filter(|(name, _)| name != "---") {
+            let (first, indented) = value.as_deref().and_then(|value| value.split_once('\n')).unzip();
+            if let Some(indented) = indented {
+                let service = if first == Some("") { name.as_str() } else { "" };
+                let below = entries(indented)?.into_iter();
+                all.extend(below.map(|(_, name, value)| (section.clone(), format!("{service}{name}"), value)));
+            }
+            all.push((section.clone(), name, first.map(str::to_owned).or(value)));
+        }
+    }
+    all.sort();
+    Ok(all)
 }
 
 fn connection_string(profile: &mut Profile, text: &str) {
