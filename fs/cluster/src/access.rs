@@ -20,6 +20,7 @@ use forebay_wire::access::{
     Ownership, PolicyVersion, PublicKey, ROOT, WrappedKey,
 };
 use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::level::Level;
 use forebay_wire::meta::dedup::DedupMode;
 use serde::{Deserialize, Serialize};
 
@@ -82,8 +83,10 @@ fn invalid<T>(reason: String) -> Result<T, ClusterError> {
 }
 
 /// Adds the record of a cluster that starts at level 3 or later.
-pub(crate) fn put_first_state(stores: &mut Batch) {
-    STATE.put(stores, b"", &State { is_key_private: true, ..State::default() });
+pub(crate) fn put_first_state(level: Level, stores: &mut Batch) {
+    // Below level 5, hosts of the previous release must write the same record.
+    let mode = if level >= Level::FIVE { AuthMode::CLOSED } else { AuthMode::Open };
+    STATE.put(stores, b"", &State { mode, is_key_private: true, ..State::default() });
 }
 
 impl Access {
@@ -149,6 +152,14 @@ impl Access {
     /// Records that a client has opened a session with the cluster key.
     pub fn note_key_use(&mut self, client: &str, stores: &mut Batch) {
         if !COMMANDS.iter().any(|name| client.starts_with(name)) && std::mem::take(&mut self.state.is_key_private) {
+            STATE.put(stores, b"", &self.state);
+        }
+    }
+
+    /// Ends the clear text that was the default below level 5.
+    pub fn close_network(&mut self, stores: &mut Batch) {
+        if self.state.mode == AuthMode::Open {
+            self.state.mode = AuthMode::CLOSED;
             STATE.put(stores, b"", &self.state);
         }
     }
@@ -312,18 +323,16 @@ impl Cluster {
         id
     }
 
+    /// `Enforce` also ends a move to credentials, whatever the mode was: it records the keys that nodes have had.
     fn set_mode(&mut self, mode: AuthMode, keys: Vec<String>, stores: &mut Batch) {
-        if mode == self.access.state.mode {
-            return;
+        let mut state = State { mode, ..self.access.state.clone() };
+        if mode != AuthMode::Open && !std::mem::replace(&mut state.is_key_private, true) {
+            state.shared_keys = keys;
         }
-        if self.access.state.mode == AuthMode::Open {
-            let state = &mut self.access.state;
-            if !std::mem::replace(&mut state.is_key_private, true) {
-                state.shared_keys = keys;
-            }
+        if state != self.access.state {
+            STATE.put(stores, b"", &state);
+            self.access.state = state;
         }
-        self.access.state.mode = mode;
-        STATE.put(stores, b"", &self.access.state);
     }
 }
 

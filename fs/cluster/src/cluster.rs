@@ -345,6 +345,10 @@ impl Cluster {
                 (known != self.map.epoch).then(|| Box::new(self.s3_catalog(caller, secrets))),
             )),
             ClusterRequest::BucketModes => Ok(ClusterReply::BucketModes(self.bucket_modes(caller))),
+            ClusterRequest::Mounts(fs) => {
+                let entry = self.map.filesystems.iter().find(|entry| entry.id == fs);
+                Ok(ClusterReply::Mounts(self.sessions.mounts(now_ms, entry.map_or("", |entry| entry.given_name()))))
+            }
             ClusterRequest::Details => Ok(ClusterReply::Details(Box::new(self.details()))),
             ClusterRequest::Space => Ok(ClusterReply::Space(DriveSpace::of(&self.map, self.drives.values().flatten()))),
             ClusterRequest::WarmSpace => Ok(ClusterReply::Space(DriveSpace::of_class(

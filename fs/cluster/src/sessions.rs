@@ -64,6 +64,12 @@ impl Live {
         self.renewed_ms + if self.persistence == Persistence::Dormant { DORMANT_TIMEOUT_MS } else { SESSION_TIMEOUT_MS }
     }
 
+    fn is_late(&self, now_ms: u64) -> bool {
+        !self.is_heard
+            || self.persistence == Persistence::Dormant
+            || now_ms > self.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
+    }
+
     fn set_persistence(&mut self, id: SessionId, persistence: Persistence, stores: &mut Batch) {
         if std::mem::replace(&mut self.persistence, persistence) != persistence {
             self.store_kept(id, stores);
@@ -267,12 +273,13 @@ impl Sessions {
     /// The clients of the mounts that have missed a renewal or have not reached this leader, and may still return.
     pub fn absent(&self, now_ms: u64) -> impl Iterator<Item = &str> {
         let kept = self.live.values().filter(|live| live.persistence != Persistence::Plain);
-        let is_late = move |live: &&Live| {
-            !live.is_heard
-                || live.persistence == Persistence::Dormant
-                || now_ms > live.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
-        };
-        kept.filter(is_late).map(|live| live.stored.client.as_str())
+        kept.filter(move |live| live.is_late(now_ms)).map(|live| live.stored.client.as_str())
+    }
+
+    /// The mounts of a filesystem, each with its client and whether it is [absent](Self::absent).
+    pub fn mounts(&self, now_ms: u64, fs: &str) -> Vec<(SessionId, String, bool)> {
+        let kept = self.live.iter().filter(|(_, live)| live.persistence != Persistence::Plain && live.stored.fs == fs);
+        kept.map(|(id, live)| (*id, live.stored.client.clone(), live.is_late(now_ms))).collect()
     }
 
     pub fn note_protocol(&mut self, id: SessionId, version: u16) {

@@ -52,7 +52,7 @@ impl Cluster {
         MAP.put(&mut batch, b"", map);
         put_level(&mut batch, level);
         if level >= Level::THREE {
-            crate::access::put_first_state(&mut batch);
+            crate::access::put_first_state(level, &mut batch);
         }
         form_at(level, batch)
     }
@@ -98,6 +98,9 @@ impl Cluster {
             self.answers.migrate(stores);
             self.tiers.migrate(stores);
             MAP.delete(stores, b"");
+        }
+        if self.level() < Level::FIVE && level >= Level::FIVE {
+            self.access.close_network(stores);
         }
         // A host that is prepared for this level is not prepared for the next.
         self.upgrade = Upgrade { level, prepared: BTreeSet::new() };

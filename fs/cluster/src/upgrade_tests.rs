@@ -1,4 +1,5 @@
 use forebay_types::{Compression, Uuid};
+use forebay_wire::access::{AccessChange, AuthMode};
 use forebay_wire::cluster::{AdminRequest, ClusterRequest};
 use forebay_wire::compat::Request;
 
@@ -55,6 +56,24 @@ fn finish_raises_every_level_to_the_newest_and_the_same_leader_serves() {
         let stored = Cluster::load(0, &world.kv).unwrap().unwrap();
         assert_eq!((stored.level(), stored.map()), (Level::NEWEST, world.map()));
         assert_eq!(world.kv.get(b"c/map").unwrap(), None);
+    }
+}
+
+#[test]
+fn a_new_cluster_and_finish_close_the_network_and_keep_what_was_declared() {
+    let mode = |world: &World| Cluster::load(0, &world.kv).unwrap().unwrap().access_policy(None).unwrap().mode;
+    assert_eq!(mode(&world_at(Level::NEWEST)), AuthMode::CLOSED);
+    for level in levels_below(Level::FIVE) {
+        let mut world = world_at(level);
+        assert_eq!(mode(&world), AuthMode::Open);
+        finish(&mut world).unwrap();
+        assert_eq!(mode(&world), AuthMode::CLOSED);
+    }
+    for (level, declared) in [(Level::FOUR, AuthMode::Enforce { rdma_plain: true }), (Level::FIVE, AuthMode::Open)] {
+        let mut world = world_at(level);
+        world.ask(AdminRequest::Access(AccessChange::SetMode { mode: declared, keys: Vec::new() })).unwrap();
+        finish(&mut world).unwrap();
+        assert_eq!(mode(&world), declared);
     }
 }
 

@@ -3,18 +3,22 @@
 //! Every replica keeps the history in memory, so a new leader has it too. It is not replicated state: the leader logs
 //! its decision. Where the history does not reach back far enough, an inode's change time decides for the whole inode.
 //! Reading, evicting and defragmenting a file are no changes.
+//!
+//! The replayed operations ran before those changes, and the client checked their permissions then. So the leader also
+//! gives each the credentials that no later change of a mode, an ACL or an owner can refuse.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
 
 use forebay_env::Kv;
-use forebay_types::{ByteRange, Extent, FsId, InodeId, SessionId, Timestamp};
-use forebay_wire::meta::{MutateOp, Mutation, NewNode, Overlap, Replay, ReplayedOp};
+use forebay_types::{ByteRange, Cred, Extent, FsId, InodeId, Location, SessionId, Timestamp, limits};
+use forebay_wire::meta::{LoggedOp, MutateOp, Mutation, NewNode, Overlap, Replay, ReplayedOp};
 
+use crate::namespace::access::SETGID;
 use crate::namespace::acl;
 use crate::{Input, Shard, ShardError};
 
-/// Changes kept for each shard, of 64 bytes each.
+/// Changes kept for each shard, of 72 bytes each.
 const KEPT: usize = 1 << 14;
 /// The most inodes whose change time is remembered for replays in progress.
 const MAX_EARLIER: usize = 1 << 17;
@@ -22,13 +26,18 @@ const MAX_EARLIER: usize = 1 << 17;
 /// Attributes count as bytes past the largest file: first the mode, the user, the group and the default ACL.
 const ATTRIBUTES: u64 = 1 << 63;
 const MODE: u64 = ATTRIBUTES;
+const USER: u64 = ATTRIBUTES + 1;
 const GROUP: u64 = ATTRIBUTES + 2;
 const DEFAULT_ACL: u64 = ATTRIBUTES + 3;
+/// The group that a directory gives to new inodes: its own if it has the set-group-id bit, and otherwise none.
+const GIVEN_GROUP: u64 = ATTRIBUTES + 4;
 /// Each other extended attribute has one of the bytes from here on, by the hash of its name.
-const XATTRS: u64 = ATTRIBUTES + 4;
+const XATTRS: u64 = ATTRIBUTES + 5;
 const DATA: ByteRange = ByteRange { offset: 0, len: ATTRIBUTES };
 
 type Inode = (FsId, InodeId);
+/// The changes with which a replay can conflict.
+type Others = BTreeMap<InodeId, Vec<Change>>;
 
 /// A change of `count` records of one length at equal distances, as the ranks of a parallel program make them.
 #[derive(Clone, Copy, Debug)]
@@ -39,9 +48,24 @@ struct Change {
     first: ByteRange,
     stride: u64,
     count: u64,
+    /// Whether it is an append that a replay has moved. `first` is where its client had put it.
+    is_moved: bool,
 }
 
 impl Change {
+    fn new(inode: Inode, session: SessionId, at_ms: i64, first: ByteRange) -> Self {
+        Self { inode, session, at_ms, first, stride: 0, count: 1, is_moved: false }
+    }
+
+    fn touches(self, attribute: u64) -> bool {
+        self.within(byte(attribute)).next().is_some()
+    }
+
+    /// The bytes that it may have changed. Only the shard's rows tell where a moved append has landed.
+    fn widened(self) -> Self {
+        if self.is_moved { Self { first: ByteRange::between(self.first.offset, DATA.end()), ..self } } else { self }
+    }
+
     /// Adds a range that continues the change. Returns false if it does not.
     fn extend(&mut self, range: ByteRange) -> bool {
         if self.count == 1 && range.offset == self.first.end() {
@@ -67,9 +91,12 @@ impl Change {
     }
 }
 
+fn byte(offset: u64) -> ByteRange {
+    ByteRange { offset, len: 1 }
+}
+
 /// Calls `visit` with everything of existing inodes that an operation changes, except names and times.
 fn each_change(op: &MutateOp, visit: &mut dyn FnMut(InodeId, ByteRange)) {
-    let byte = |offset| ByteRange { offset, len: 1 };
     match op {
         MutateOp::Commit { ino, extents, .. } => extents.iter().for_each(|extent| visit(*ino, extent.range)),
         MutateOp::CommitAll { files, .. } => {
@@ -105,7 +132,7 @@ fn each_change(op: &MutateOp, visit: &mut dyn FnMut(InodeId, ByteRange)) {
             ops.iter().for_each(|logged| each_change(&logged.op, &mut visit_older));
         }
         MutateOp::Replay(replay) => {
-            let applied = replay.ops.iter().filter(|it| it.overlap != Overlap::Whole);
+            let applied = replay.ops.iter().filter(|it| matches!(it.overlap, Overlap::None | Overlap::Partial));
             applied.for_each(|it| each_change(&it.logged.op, visit));
         }
         _ => {}
@@ -118,10 +145,46 @@ fn changes_of(input: &Input, at_ms: i64) -> Vec<Change> {
     each_change(&mutation.op, &mut |ino, range| {
         let (inode, range) = ((mutation.fs, ino), ByteRange::new(range.offset, range.len));
         if !changes.last_mut().is_some_and(|last| last.inode == inode && last.extend(range)) {
-            changes.push(Change { inode, session: mutation.id.session, at_ms, first: range, stride: 0, count: 1 });
+            changes.push(Change::new(inode, mutation.id.session, at_ms, range));
         }
     });
+    if let MutateOp::Replay(replay) = &mutation.op {
+        changes.extend(replay.ops.iter().filter_map(|it| moved(it, (mutation.fs, mutation.id.session), at_ms)));
+    }
     changes
+}
+
+/// The change of an operation that is moved to its file's end.
+fn moved(replayed: &ReplayedOp, (fs, session): (FsId, SessionId), at_ms: i64) -> Option<Change> {
+    let (MutateOp::Commit { ino, extents, .. }, Overlap::Appended) = (&replayed.logged.op, replayed.overlap) else {
+        return None;
+    };
+    let range = ByteRange::between(extents.first()?.range.offset, extents.last()?.range.end());
+    Some(Change { is_moved: true, ..Change::new((fs, *ino), session, at_ms, range) })
+}
+
+/// The groups that the directories whose mode or group an input sets give to new inodes, before it is applied.
+#[derive(Debug)]
+pub struct GivenGroups(Vec<(Change, Option<u32>)>);
+
+impl GivenGroups {
+    /// Reads them from the shard.
+    #[must_use]
+    pub fn before<K: Kv>(shard: &Shard<K>, input: &Input) -> Self {
+        let Input::Mutate(mutation) = input else { return Self(Vec::new()) };
+        let mut groups = Vec::new();
+        each_change(&mutation.op, &mut |ino, range| {
+            if range == byte(MODE) || range == byte(GROUP) {
+                let change = Change::new((mutation.fs, ino), mutation.id.session, 0, byte(GIVEN_GROUP));
+                groups.push((change, given_group(shard, change.inode)));
+            }
+        });
+        Self(groups)
+    }
+}
+
+fn given_group<K: Kv>(shard: &Shard<K>, (fs, ino): Inode) -> Option<u32> {
+    shard.attr(fs, ino).ok().flatten().filter(|attr| attr.mode & SETGID != 0).map(|attr| attr.gid)
 }
 
 /// A replica's recent changes. Times are those of its host's monotonic clock.
@@ -143,8 +206,10 @@ impl ChangeHistory {
     }
 
     /// Records an input that was applied without an error.
-    pub fn record(&mut self, input: &Input, now_ms: i64) {
-        for change in changes_of(input, now_ms) {
+    pub fn record<K: Kv>(&mut self, shard: &Shard<K>, input: &Input, before: GivenGroups, now_ms: i64) {
+        let regrouped = before.0.into_iter().filter(|(change, group)| given_group(shard, change.inode) != *group);
+        let regrouped = regrouped.map(|(change, _)| Change { at_ms: now_ms, ..change });
+        for change in changes_of(input, now_ms).into_iter().chain(regrouped) {
             if self.changes.len() == KEPT
                 && let Some(Change { inode, session, at_ms, .. }) = self.changes.pop_front()
             {
@@ -168,11 +233,19 @@ impl ChangeHistory {
         let (fs, session) = (mutation.fs, mutation.id.session);
         let MutateOp::Replay(Replay { since_ms, ops }) = &mut mutation.op else { return Ok(()) };
         let inodes: BTreeSet<InodeId> = ops.iter().flat_map(ReplayedOp::inodes).collect();
-        let mut others: BTreeMap<InodeId, Vec<Change>> = BTreeMap::new();
+        let is_near = |change: &Change| change.inode.0 == fs && inodes.contains(&change.inode.1);
         let recent = self.changes.iter().rev().take_while(|change| change.at_ms >= *since_ms).copied();
-        for change in recent.chain(in_flight.flat_map(|input| changes_of(input, now_ms))) {
-            if change.session != session && change.inode.0 == fs && inodes.contains(&change.inode.1) {
-                others.entry(change.inode.1).or_default().push(change);
+        let recent = Vec::from_iter(recent.filter(is_near));
+        let stored = Vec::from_iter(recent.iter().copied().filter(|it| it.is_moved && it.session == session));
+        let pending = Vec::from_iter(in_flight.flat_map(|input| changes_of(input, now_ms)).filter(is_near));
+        // The group that a directory will give is not known until the entry is applied.
+        let regrouped = pending.iter().filter(|change| change.touches(MODE) || change.touches(GROUP));
+        let regrouped = regrouped.map(|it| Change::new(it.inode, it.session, now_ms, byte(GIVEN_GROUP)));
+        let mut others = Others::new();
+        for change in recent.into_iter().chain(pending.iter().copied()).chain(regrouped) {
+            // After a moved append, its own session's later offsets are wrong too.
+            if change.session != session || change.is_moved {
+                others.entry(change.inode.1).or_default().push(change.widened());
             }
         }
         // A directory's change time also moves with its entries, so only recorded changes count here.
@@ -187,35 +260,77 @@ impl ChangeHistory {
             let at_ms = *self.earlier.entry((inode, session)).or_insert(changed_ms.min(self.complete_after_ms));
             if at_ms >= *since_ms {
                 let first = ByteRange::between(0, u64::MAX);
-                others.insert(inode.1, vec![Change { inode, session, at_ms, first, stride: 0, count: 1 }]);
+                others.insert(inode.1, vec![Change::new(inode, session, at_ms, first)]);
             }
         }
+        let mut room = limits::EXTENTS_PER_MESSAGE;
         for (replayed, is_restricted) in ops.iter_mut().zip(restricted) {
-            replayed.overlap = if is_restricted { Overlap::Partial } else { overlap(replayed, &others) };
+            if replayed.overlap == Overlap::Appended {
+                omit_stored(&mut replayed.logged.op, &stored);
+            }
+            replayed.overlap = if is_restricted { Overlap::Partial } else { overlap(replayed, &others, &mut room) };
+            if let Some(change) = moved(replayed, (fs, session), now_ms) {
+                others.entry(change.inode.1).or_default().push(change.widened());
+            }
+            keep_rights(replayed, &others, |ino| {
+                shard.view(wall).inode(fs, ino).ok().flatten().is_some_and(|inode| inode.frozen)
+            });
         }
         Ok(())
     }
 }
 
-/// Leaves a new inode to its owner alone if another session has changed what it inherits from its directory: the group,
-/// the set-group-id bit or the default ACL. Its mode was chosen for other users. Returns whether it has lost permissions.
-fn restrict_heir(op: &mut MutateOp, others: &BTreeMap<InodeId, Vec<Change>>) -> bool {
+fn has_changed(others: &Others, ino: InodeId, attributes: &[u64]) -> bool {
+    others.get(&ino).into_iter().flatten().any(|change| attributes.iter().any(|at| change.touches(*at)))
+}
+
+/// Lets an operation pass the checks that it passed when it ran. A frozen inode still refuses it.
+fn keep_rights(replayed: &mut ReplayedOp, others: &Others, is_frozen: impl Fn(InodeId) -> bool) {
+    // Only the superuser passes the checks of ownership, which a new owner or sticky bit can fail.
+    let may_need_root = replayed.inodes().any(|ino| has_changed(others, ino, &[MODE, USER]));
+    let gets_root = may_need_root && !replayed.inodes().any(is_frozen);
+    let LoggedOp { cred, op, .. } = &mut replayed.logged;
+    if let MutateOp::SetAttr { ino, set } = op {
+        // A later `chown` would have cleared the set-id bits.
+        if has_changed(others, *ino, &[USER]) {
+            set.mode = set.mode.map(|mode| mode & !0o6000);
+        }
+        set.drop_privileges |= gets_root && cred.uid != 0 && set.size.is_some();
+    }
+    if cred.uid != 0 {
+        let makes_inode = matches!(op, MutateOp::Create { .. } | MutateOp::Mkdir { .. });
+        *cred = if gets_root && !makes_inode { Cred::ROOT } else { std::mem::take(cred).checked_by_kernel() };
+    }
+}
+
+/// Takes the data out of an append that an earlier replay has `stored`. A client that has missed the reply sends it again.
+fn omit_stored(op: &mut MutateOp, stored: &[Change]) {
+    if let MutateOp::Commit { ino, extents, size_at_least, .. } = op
+        && crate::data::extents::check(extents).is_ok()
+    {
+        let ranges = |range| stored.iter().filter(|it| it.inode.1 == *ino).flat_map(|it| it.within(range)).collect();
+        *extents = extents.iter().flat_map(|it| outside(it, ranges(it.range))).collect();
+        *size_at_least = extents.last().map_or(0, |last| last.range.end());
+    }
+}
+
+/// Leaves a new inode to its owner alone if another session has changed what it inherits from its directory: the group
+/// or the default ACL. Its mode was chosen for other users. Returns whether it has lost permissions.
+fn restrict_heir(op: &mut MutateOp, others: &Others) -> bool {
     if matches!(op, MutateOp::Create { node: NewNode::Symlink(_), .. }) {
         return false;
     }
     let (MutateOp::Create { parent, mode, .. } | MutateOp::Mkdir { parent, mode, .. }) = op else { return false };
-    let touches = |change: &Change, at| change.within(ByteRange { offset: at, len: 1 }).next().is_some();
-    let mut changes = others.get(parent).into_iter().flatten();
-    let restricts = mode.mode & 0o077 != 0
-        && changes.any(|change| [MODE, GROUP, DEFAULT_ACL].into_iter().any(|at| touches(change, at)));
+    let restricts = mode.mode & 0o077 != 0 && has_changed(others, *parent, &[GIVEN_GROUP, DEFAULT_ACL]);
     if restricts {
         mode.mode &= !0o077;
     }
     restricts
 }
 
-/// Compares an operation with the other sessions' changes. A commit loses the bytes that they have changed.
-fn overlap(replayed: &mut ReplayedOp, others: &BTreeMap<InodeId, Vec<Change>>) -> Overlap {
+/// Compares an operation with the other sessions' changes. A commit loses the bytes that they have changed, unless it
+/// appends. The log entry has `room` for so many more extents.
+fn overlap(replayed: &mut ReplayedOp, others: &Others, room: &mut usize) -> Overlap {
     let changed = |ino: InodeId, range: ByteRange| {
         let range = ByteRange::new(range.offset, range.len);
         others.get(&ino).into_iter().flatten().flat_map(move |change| change.within(range))
@@ -225,7 +340,17 @@ fn overlap(replayed: &mut ReplayedOp, others: &BTreeMap<InodeId, Vec<Change>>) -
     match &mut replayed.logged.op {
         _ if !overlaps => Overlap::None,
         MutateOp::Commit { ino, extents, size_at_least, .. } if crate::data::extents::check(extents).is_ok() => {
-            *extents = extents.iter().flat_map(|it| outside(it, changed(*ino, it.range).collect())).collect();
+            if replayed.overlap == Overlap::Appended {
+                return Overlap::Appended;
+            }
+            let (before, most) = (extents.len(), extents.len() + *room);
+            let parts = extents.iter().flat_map(|it| outside(it, changed(*ino, it.range).collect()));
+            *extents = parts.take(most + 1).collect();
+            if extents.len() > most {
+                // The entry could not be replicated. An empty extent is refused as invalid, and a flush then sends less.
+                *extents = vec![Extent { range: ByteRange::default(), location: Location::Hole }];
+            }
+            *room -= extents.len().saturating_sub(before);
             *size_at_least = extents.last().map_or(0, |last| last.range.end());
             if extents.is_empty() { Overlap::Whole } else { Overlap::Partial }
         }

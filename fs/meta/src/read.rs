@@ -4,9 +4,7 @@ mod subtrees;
 
 use bytes::Bytes;
 use forebay_env::{Key, Kv, Pair};
-use forebay_types::{
-    ByteRange, Cred, Errno, Extent, FileKind, FsId, InodeId, Location, Owner, SessionId, Statfs, Timestamp, limits,
-};
+use forebay_types::{ByteRange, Cred, Errno, FileKind, FsId, InodeId, Owner, SessionId, Statfs, Timestamp, limits};
 use forebay_wire::grant::Charge;
 use forebay_wire::meta::{CachedEntries, Delegated, DirEntry, MetaError, MetaReply, OpenedFile, ReadOp};
 
@@ -25,7 +23,7 @@ use crate::shard::{Shard, has_extents};
 use crate::snapshot::{self, View};
 use crate::tx::Tx;
 
-/// The maximum bytes of inline data in one reply.
+/// The maximum bytes of inline data and of object names in one reply.
 pub(crate) const INLINE_PER_REPLY: u64 = 1 << 20;
 /// Opening a file for reading returns its whole extent map if it has at most this many extents.
 const EXTENTS_WITH_OPEN: u64 = 16;
@@ -416,8 +414,7 @@ impl Reader<'_> {
             let inode = self.tx.inode(self.fs, ino)?.filter(|inode| inode.extents <= EXTENTS_WITH_OPEN);
             let Some(inode) = inode.filter(is_free) else { continue };
             let extents = extents::all(&self.tx, self.fs, &inode.attr, limits::EXTENTS_PER_MESSAGE)?;
-            let is_inline = |extent: &&Extent| matches!(extent.location, Location::Inline(_));
-            inline += extents.iter().filter(is_inline).map(|extent| extent.range.len).sum::<u64>();
+            inline += extents.iter().map(|extent| extent.location.carried_bytes()).sum::<u64>();
             if inline > INLINE_PER_REPLY {
                 break;
             }
@@ -447,9 +444,7 @@ impl Reader<'_> {
         let mut inline = 0;
         let mut extents = Vec::with_capacity(found.len());
         for extent in found.into_iter().filter_map(|extent| extent.clip(range)) {
-            if matches!(extent.location, Location::Inline(_)) {
-                inline += extent.range.len;
-            }
+            inline += extent.location.carried_bytes();
             if inline > INLINE_PER_REPLY {
                 covered_to = extent.range.offset;
                 break;

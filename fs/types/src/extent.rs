@@ -206,6 +206,16 @@ impl Location {
         }
     }
 
+    /// The bytes that this adds to a message besides a few numbers: inline data, or the name of an object.
+    #[must_use]
+    pub fn carried_bytes(&self) -> u64 {
+        match self {
+            Self::Inline(bytes) => bytes.len() as u64,
+            Self::Object(object) => (object.key.len() + object.etag.len()) as u64,
+            Self::Hole | Self::Stripe(_) | Self::Compressed(_) => 0,
+        }
+    }
+
     /// Bytes that compression saves, before parity, for an extent of `len` bytes at this location.
     #[must_use]
     pub fn saved_bytes(&self, len: u64) -> u64 {

@@ -119,10 +119,11 @@ impl ExportRule {
     }
 }
 
-/// How the hosts treat connections that use the cluster key.
+/// What may cross the network in clear text. Everything but chunks always uses TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub enum AuthMode {
-    /// They need no TLS.
+    /// The network is trusted with chunks, over TCP and RDMA. Below level 5 this is the default instead of an
+    /// administrator's declaration, and hosts of the previous release then encrypt nothing for the cluster key.
     #[default]
     Open,
     /// Every connection uses TLS.
@@ -130,6 +131,11 @@ pub enum AuthMode {
         /// Whether chunks may still travel over RDMA, which is not encrypted.
         rdma_plain: bool,
     },
+}
+
+impl AuthMode {
+    /// Nothing is clear. A cluster starts with this, and has it after an upgrade from [`Self::Open`].
+    pub const CLOSED: Self = Self::Enforce { rdma_plain: false };
 }
 
 /// What decides the access to one filesystem.
@@ -179,7 +185,7 @@ pub type PolicyVersion = (Epoch, FsId);
 pub struct AccessPolicy {
     /// `None` until the host has fetched a policy.
     pub version: Option<PolicyVersion>,
-    /// Whether TLS is required.
+    /// What may cross the network in clear text.
     pub mode: AuthMode,
     /// In order of id, revoked ones included.
     pub credentials: Vec<Credential>,

@@ -251,6 +251,8 @@ pub enum ClusterRequest {
     WarmSpace,
     /// Get the modes of the buckets that have some. Returns [`ClusterReply::BucketModes`].
     BucketModes,
+    /// List the sessions of a filesystem's mounts, the dormant ones too. Returns [`ClusterReply::Mounts`].
+    Mounts(FsId),
 }
 
 /// An administrative change to the cluster.
@@ -532,6 +534,8 @@ pub enum ClusterReply {
     Space(Option<DriveSpace>),
     /// Reply to [`ClusterRequest::BucketModes`], by bucket.
     BucketModes(std::collections::BTreeMap<String, crate::access::BucketModes>),
+    /// Reply to [`ClusterRequest::Mounts`]: each session, its client, and whether it has missed a renewal.
+    Mounts(Vec<(SessionId, String, bool)>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

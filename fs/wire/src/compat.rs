@@ -64,6 +64,7 @@ impl Request for ClusterRequest {
             | Self::PrepareLevel(_)
             | Self::Join { .. }
             | Self::Recover(_) => Level::ONE,
+            Self::Mounts(_) => Level::NEWEST,
             _ => Level::SERVING,
         }
     }
@@ -105,6 +106,18 @@ impl Request for MutateOp {
     fn level(&self) -> Level {
         match self {
             Self::Logged { ops } => highest(ops.iter().map(|logged| &logged.op)),
+            Self::Replay(replay) if replay.ops.iter().any(|it| it.overlap == crate::meta::Overlap::Appended) => {
+                Level::NEWEST
+            }
+            _ => Level::SERVING,
+        }
+    }
+}
+
+impl Request for ReadOp {
+    fn level(&self) -> Level {
+        match self {
+            Self::Snapshot(crate::meta::SnapshotRead::Unsent { .. }) => Level::NEWEST,
             _ => Level::SERVING,
         }
     }
@@ -131,5 +144,4 @@ impl Request for TierRequest {
 impl Request for ChunkRequest {}
 impl Request for LockRequest {}
 impl Request for PeerAction {}
-impl Request for ReadOp {}
 impl Request for TaskSpec {}

@@ -17,6 +17,10 @@ const PERMISSIONS_BIT: u64 = 1 << 63;
 /// the shard.
 pub const QUOTA_GRANTS: InodeId = InodeId(PERMISSIONS_BIT);
 
+/// No lease has this key. A session releases it once it has given up the locks of every file that was closed by then.
+/// A client that does not know it releases it at once, like any lease that it does not have.
+pub const CLOSED_FILES: InodeId = InodeId(u64::MAX << forebay_types::limits::SHARD_BITS);
+
 /// The key of the *permissions lease* of a directory, which covers its owner, mode, ACLs and link count. Creating and
 /// removing files does not revoke it. It is granted, revoked and released like a shared lease on an inode of this number.
 #[must_use]

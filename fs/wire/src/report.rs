@@ -31,6 +31,8 @@ pub struct StagerHealth {
     pub filesystem_error: Option<String>,
     /// Why it does not listen for commands from other hosts, although it should.
     pub network_error: Option<String>,
+    /// Why its last mail to a user cannot have arrived.
+    pub mail_error: Option<String>,
     /// Whether its `site.toml` now has other access rules than those that it applies.
     pub access_rules_changed: bool,
     /// The size of the filesystem that holds its journal; 0 if it is unknown.

@@ -109,7 +109,8 @@ pub enum TierRequest {
         /// When to write it.
         step: IdentityStep,
     },
-    /// [`Self::ReadCold`] for a credential. The host reads the object only if the file has those bytes at that place.
+    /// [`Self::ReadCold`] that is compared with the file's hashes. For a credential, the host reads the object only if
+    /// the file has those bytes at that place.
     ReadColdOf {
         /// The filesystem or the snapshot.
         fs: FsId,

@@ -4,11 +4,13 @@
 
 use forebay_types::frozen;
 
-/// The start of every such name.
+/// The start of every such name but [`HASHES`].
 pub const PREFIX: &str = "trusted.forebay.";
 /// The object that a file was imported from.
 pub const ORIGIN: &str = "trusted.forebay.origin";
-/// The hash that a manifest has for that object.
+/// The hashes of that object. The name lacks [`PREFIX`], so that clones and restores take them along with the extents.
+pub const HASHES: &str = "trusted.forebay-hashes";
+/// The name of [`HASHES`] below cluster level 5.
 pub const EXPECTED: &str = "trusted.forebay.expected";
 /// The start of a hold's name. The rest names the holder.
 pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
@@ -37,7 +39,7 @@ pub fn origin_for_next_version(record: &[u8], version: u64) -> Option<Vec<u8>> {
 /// Whether an attribute holds Forebay's own state.
 #[must_use]
 pub fn is_internal(name: &[u8]) -> bool {
-    name.starts_with(PREFIX.as_bytes())
+    name.starts_with(PREFIX.as_bytes()) || name == HASHES.as_bytes()
 }
 
 /// Whether only Forebay may change an attribute. An administrator may set holds and freeze directories by hand.
@@ -50,11 +52,15 @@ pub fn is_read_only(name: &[u8]) -> bool {
 /// others describe their file. Applying a log entry depends on this, so it must never change.
 #[must_use]
 pub fn is_setting(name: &[u8]) -> bool {
-    is_internal(name) && name != ORIGIN.as_bytes() && name != frozen::XATTR.as_bytes()
+    name.starts_with(PREFIX.as_bytes()) && name != ORIGIN.as_bytes() && name != frozen::XATTR.as_bytes()
 }
 
 /// The start of the names of the stager's own records.
 pub const STAGER_PREFIX: &str = "trusted.forebay-";
+
+/// The record of a workspace, on its directory. It is outside [`PREFIX`], so that it goes with its directory through a
+/// restore, a clone and an upload.
+pub const WORKSPACE: &str = "trusted.forebay-workspace";
 
 /// Whether an attribute is Forebay's own, which a node's credential cannot change.
 #[must_use]

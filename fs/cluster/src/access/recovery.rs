@@ -2,7 +2,7 @@
 
 use forebay_env::Batch;
 use forebay_types::FsId;
-use forebay_wire::access::{Credential, WrappedKey};
+use forebay_wire::access::{AuthMode, Credential, WrappedKey};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 
@@ -46,6 +46,10 @@ impl Cluster {
             self.access.put_credential(Credential { revoked_s: SUSPENDED, ..credential }, stores);
         }
         self.access.s3.suspend_keys(stores);
+        // The trust in the network may have been withdrawn.
+        if self.level() >= Level::FIVE {
+            self.access.state.mode = AuthMode::CLOSED;
+        }
         self.access.state.last_owner += SKIPPED_OWNERS;
         STATE.put(stores, b"", &self.access.state);
     }

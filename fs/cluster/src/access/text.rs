@@ -23,7 +23,7 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             format!("exported {owner} to {whom}{from}{}", if rule.read_only { ", read-only" } else { "" })
         }
         C::RemoveRule { owner, id } => format!("removed export rule {id} of {owner}"),
-        C::SetMode { mode: AuthMode::Open, .. } => "allowed connections without TLS".into(),
+        C::SetMode { mode: AuthMode::Open, .. } => "declared the network trusted with file data".into(),
         C::SetMode { mode: AuthMode::Enforce { rdma_plain }, .. } => {
             format!("required TLS on every connection{}", if *rdma_plain { ", except RDMA links" } else { "" })
         }

@@ -141,9 +141,10 @@ fn erase(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extent: &Extent, tally: &
 }
 
 fn cut_out(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, range: ByteRange, tally: &mut Tally) -> Result<(), Fault> {
+    let ino = inode.attr.ino;
+    let mut page = overlapping(tx, fs, ino, range, PAGE)?;
     loop {
-        let page = overlapping(tx, fs, inode.attr.ino, range, PAGE)?;
-        let last = page.len() < PAGE;
+        let next = page.last().filter(|_| page.len() >= PAGE).map(|last| last.range.offset + 1);
         for extent in page {
             erase(tx, fs, inode, &extent, tally);
             for rest in [ByteRange::between(0, range.offset), ByteRange::between(range.end(), u64::MAX)] {
@@ -152,9 +153,10 @@ fn cut_out(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, range: ByteRange, tally
                 }
             }
         }
-        if last {
-            return Ok(());
-        }
+        let Some(next) = next else { return Ok(()) };
+        // A search from the range's start would pass over all erased extents again for each page.
+        let rows = tx.scan(&(tx.keys.extent(fs, ino, next), tx.keys.extent(fs, ino, range.end())), PAGE)?;
+        page = rows.iter().map(|(key, value)| parse(key, value)).collect::<Result<_, _>>()?;
     }
 }
 

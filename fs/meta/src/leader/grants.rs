@@ -106,6 +106,10 @@ pub fn finish_read<K: Kv>(
         ReadOp::Snapshot(SnapshotRead::Flush { id }) if by.cred.uid == 0 => {
             return Ok(table.flushed(by.fs, *id, now).then(|| MetaReply::Done.into()));
         }
+        ReadOp::Snapshot(SnapshotRead::Unsent { inodes }) if by.cred.uid == 0 => {
+            let sessions = forebay_wire::meta::SnapshotReply::Unsent(table.unsent(by.fs, inodes.as_deref(), now));
+            return Ok(Some(MetaReply::Snapshot(Box::new(sessions)).into()));
+        }
         ReadOp::Close { ino, .. } => table.revoke_ranges((by.fs, *ino), by.session, now),
         _ => {}
     }

@@ -26,6 +26,7 @@
 //! Invariants: an exclusive lease excludes all other sessions' leases on the inode. No session sees a change while
 //! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
+mod closes;
 mod eviction;
 mod flush;
 mod holders;
@@ -37,6 +38,7 @@ mod revocation;
 mod short_ttl;
 mod taken;
 mod time_slices;
+mod unsent;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -97,6 +99,7 @@ pub struct LeaseTable {
     inodes: BTreeMap<Inode, Leases>,
     shared: SharedFiles,
     flushes: BTreeMap<FsId, Flush>,
+    unsent: BTreeMap<SessionId, unsent::Unsent>,
     /// Sessions that may hold an earlier leader's leases and have not confirmed a registration with this one. They are
     /// waited for until `awaited_until`.
     awaited: BTreeSet<SessionId>,
@@ -134,6 +137,7 @@ struct Member {
     /// The number of the last revocation queued in `revokes`.
     told: u64,
     revokes: VecDeque<Revoke>,
+    closes: closes::Questions,
     inodes: BTreeSet<Inode>,
 }
 

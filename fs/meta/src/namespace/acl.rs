@@ -56,6 +56,46 @@ pub fn plain_mode(mode: u16, acl: &[u8]) -> u16 {
     mode & !0o077 | u16::from(group) << 3 | u16::from(other)
 }
 
+/// Returns the mode for a copy that has another group. Its group has members of both classes, and so have its others.
+#[must_use]
+pub fn mode_in_other_group(mode: u16) -> u16 {
+    let common = mode >> 3 & mode & 0o007;
+    mode & !0o077 | common << 3 | common
+}
+
+/// Returns what remains of the access ACL `wanted` for an inode with this mode and ACL, if no entry may gain a
+/// permission but the owner's. All are attribute values, and empty for no ACL. One without a mask acts as `chmod` does.
+pub fn narrowed_acl(mode: u16, now: &[u8], wanted: &[u8]) -> Result<Bytes, Errno> {
+    let mut plain = Acl::default();
+    plain.chmod(mode);
+    let mut now = decode(now)?.unwrap_or(plain);
+    let wanted =
+        decode(wanted)?.unwrap_or(Acl { owner: now.owner, group: now.group, other: now.other, ..Acl::default() });
+    if wanted.is_mode() {
+        now.chmod(wanted.mode() & (mode | 0o700));
+        return Ok(encode(&now));
+    }
+    let of_any_group = now.groups.iter().fold(now.group, |all, (_, perm)| all | perm);
+    // `fallback` is what a user may get who loses the entry.
+    let within = |wanted: &[(u32, Perm)], now: &[(u32, Perm)], fallback: Perm| {
+        let narrow = |&(id, perm): &(u32, Perm)| match now.iter().find(|(known, _)| *known == id) {
+            Some((_, had)) => Some((id, perm & had)),
+            // A new entry can only refuse.
+            None => (perm == 0).then_some((id, 0)),
+        };
+        let refuses = |(id, had): &&(u32, Perm)| fallback & !had != 0 && wanted.iter().all(|(kept, _)| kept != id);
+        wanted.iter().filter_map(narrow).chain(now.iter().filter(refuses).map(|(id, _)| (*id, 0))).collect()
+    };
+    Ok(encode(&Acl {
+        owner: wanted.owner,
+        users: within(&wanted.users, &now.users, of_any_group | now.other),
+        group: wanted.group & now.group,
+        groups: within(&wanted.groups, &now.groups, now.other),
+        mask: wanted.mask.map(|wanted| wanted & now.mask.unwrap_or(now.group)),
+        other: wanted.other & now.other,
+    }))
+}
+
 /// Decodes an attribute value. Returns `None` for a value without entries, which removes the ACL.
 pub(crate) fn decode(value: &[u8]) -> Result<Option<Acl>, Errno> {
     let Some((version, entries)) = value.split_first_chunk::<4>() else {

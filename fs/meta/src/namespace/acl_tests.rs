@@ -64,3 +64,19 @@ proptest! {
         let _ = decode(&bytes);
     }
 }
+
+#[test]
+fn a_narrowed_list_admits_nobody_new_and_keeps_its_names_through_a_change_of_mode() {
+    let list = |users: &[(u32, Perm)], group, mask, other| {
+        encode(&Acl { owner: 7, users: users.to_vec(), group, groups: Vec::new(), mask, other })
+    };
+    let (open, shared) = (list(&[], 5, None, 5), list(&[(1, 7), (2, 5)], 0, Some(7), 0));
+    assert_eq!(narrowed_acl(0o700, &[], &open), Ok(list(&[], 0, None, 0)));
+    assert_eq!(narrowed_acl(0o700, &[], &shared), Ok(list(&[], 0, Some(0), 0)));
+    assert_eq!(narrowed_acl(0o770, &shared, &open), Ok(list(&[(1, 7), (2, 5)], 0, Some(5), 0)));
+    assert_eq!(narrowed_acl(0o770, &shared, &[]), Ok(list(&[(1, 7), (2, 5)], 0, Some(0), 0)));
+    let other = list(&[(2, 7), (3, 7), (4, 0)], 7, Some(7), 7);
+    assert_eq!(narrowed_acl(0o770, &shared, &other), Ok(list(&[(2, 5), (4, 0)], 0, Some(7), 0)));
+    let (with_reader, without) = (list(&[(1, 5)], 7, Some(7), 0), list(&[], 7, Some(7), 0));
+    assert_eq!(narrowed_acl(0o770, &with_reader, &without), Ok(list(&[(1, 0)], 7, Some(7), 0)));
+}

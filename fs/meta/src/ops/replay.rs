@@ -4,7 +4,7 @@
 //! its [history](crate::history).
 
 use forebay_types::{Errno, InodeId, limits};
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, ReplayedOp};
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, ReplayedOp};
 
 use crate::error::Fault;
 use crate::namespace::dir;
@@ -71,5 +71,23 @@ fn one(tx: &mut Tx<'_>, m: &Mutation, ReplayedOp { logged, named, overlap }: &Re
     if *overlap == Overlap::Whole || moved != named.moved || victim.is_some_and(|ino| Some(ino) != named.victim) {
         return Err(Errno::Stale.into());
     }
+    if *overlap == Overlap::Appended {
+        let moved = at_end(tx, m, logged.clone())?;
+        return logged::one(tx, m, &moved);
+    }
     logged::one(tx, m, logged)
+}
+
+/// Moves the data of a commit to the end of its file.
+fn at_end(tx: &Tx<'_>, m: &Mutation, mut logged: LoggedOp) -> Result<LoggedOp, Fault> {
+    let MutateOp::Commit { ino, extents, size_at_least, .. } = &mut logged.op else {
+        return Err(Errno::Invalid.into());
+    };
+    *size_at_least = dir::need_inode(tx, m.fs, *ino)?.attr.size;
+    for extent in extents {
+        extent.range.offset = *size_at_least;
+        let end = size_at_least.checked_add(extent.range.len).filter(|end| *end <= limits::FILE_SIZE_MAX);
+        *size_at_least = end.ok_or(Errno::TooBig)?;
+    }
+    Ok(logged)
 }

@@ -74,6 +74,12 @@ impl CutDriver {
         MetaCall::Mutate(unnumbered(fs, MutateOp::Snapshot(op)))
     }
 
+    /// Whether these replies end the flush, so that the next round pauses the filesystem.
+    #[must_use]
+    pub fn ends_flush(&self, replies: &[Option<MetaReply>]) -> bool {
+        self.phase == Phase::Flush && replies.iter().all(|reply| matches!(reply, Some(MetaReply::Done)))
+    }
+
     /// Ends a round. `replies` has an element for each shard, in order, which is `None` if it did not answer.
     pub fn advance(&mut self, now_ms: u64, replies: &[Option<MetaReply>]) -> CutProgress {
         let by_shard = || (0..=u16::MAX).map(ShardId).zip(replies);

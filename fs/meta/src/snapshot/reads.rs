@@ -94,7 +94,10 @@ pub(crate) fn read_live(tx: &Tx<'_>, fs: FsId, cred: &Cred, read: &SnapshotRead)
             SnapshotReply::Ids(state.cuts.iter().map(|cut| cut.id).chain(state.pause.map(|_| state.last)).collect())
         }
         SnapshotRead::Copies => copies(tx, fs)?,
-        SnapshotRead::Shared { .. } | SnapshotRead::Inodes { .. } => return Err(Errno::Invalid.into()),
+        // Only the leader's table of leases knows what is unsent.
+        SnapshotRead::Shared { .. } | SnapshotRead::Inodes { .. } | SnapshotRead::Unsent { .. } => {
+            return Err(Errno::Invalid.into());
+        }
     };
     Ok(MetaReply::Snapshot(Box::new(reply)))
 }

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, Extent, InodeId, Location, SessionId, ShardId};
-use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Named, NewNode, ReadOp, Replay, ReplayedOp, SetAttr};
+use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Named, NewNode, Overlap, ReadOp, Replay, ReplayedOp, SetAttr};
 
 use super::delegation::set_acl;
-use super::world::{FS, World};
+use super::world::{FS, World, make};
 use crate::namespace::acl;
-use crate::{ChangeHistory, Input};
+use crate::{ChangeHistory, GivenGroups, Input};
 
 const SHARD: ShardId = ShardId(0);
 const ABSENT: SessionId = SessionId(20);
@@ -36,15 +36,25 @@ impl Outage {
     fn run(&mut self, session: SessionId, op: MutateOp) -> MetaReply {
         let (mut mutation, now) = (self.world.mutation(session, &Cred::ROOT, op), (self.now_ms(), self.world.now));
         self.history.check(&self.world.hosts[0].shard, &mut mutation, std::iter::empty(), now).unwrap();
+        let input = Input::Mutate(Box::new(mutation.clone()));
+        let groups = GivenGroups::before(&self.world.hosts[0].shard, &input);
         let reply = self.world.send(SHARD, &mutation);
-        self.history.record(&Input::Mutate(Box::new(mutation)), self.now_ms());
+        self.history.record(&self.world.hosts[0].shard, &input, groups, now.0);
         reply
     }
 
     /// Replays an operation, and returns whether it has conflicted.
     fn conflicts(&mut self, op: MutateOp) -> bool {
+        self.conflicts_as(Cred::ROOT, Overlap::None, op)
+    }
+
+    fn append(&mut self, offset: u64, text: &'static str) {
+        assert!(!self.conflicts_as(Cred::ROOT, Overlap::Appended, self.write(&[offset], text)));
+    }
+
+    fn conflicts_as(&mut self, cred: Cred, overlap: Overlap, op: MutateOp) -> bool {
         let named = Named { moved: None, victim: op.victim().map(|_| self.file) };
-        let ops = vec![ReplayedOp::new(LoggedOp { now: self.world.now, ino: None, cred: Cred::ROOT, op }, named)];
+        let ops = vec![ReplayedOp { logged: LoggedOp { now: self.world.now, ino: None, cred, op }, named, overlap }];
         match self.run(ABSENT, MutateOp::Replay(Replay { since_ms: self.since_ms, ops })) {
             MetaReply::Logged { failed, .. } => !failed.is_empty(),
             other => panic!("{other:?}"),
@@ -98,6 +108,53 @@ fn a_write_loses_exactly_the_bytes_that_another_session_has_changed() {
     at.run(OTHER, at.set(SetAttr { size: Some(4), ..SetAttr::default() }));
     assert!(at.conflicts(at.write(&[20], "late")));
     assert_eq!(at.world.attr(at.file).size, 4);
+}
+
+#[test]
+fn appends_move_to_the_end_whole_in_order_and_once() {
+    let mut at = Outage::begin();
+    at.run(OTHER, at.write(&[0], "B"));
+    at.append(0, "one");
+    at.append(3, "two");
+    // The client has missed a reply.
+    at.append(3, "twothree");
+    assert_eq!(at.text(), "Bonetwothree");
+    // The offsets that it knows now belong to other bytes.
+    assert!(at.conflicts(at.write(&[4], "x")));
+    at.run(OTHER, at.set(SetAttr { size: Some(0), ..SetAttr::default() }));
+    at.append(11, "four");
+    assert_eq!((at.text(), at.world.attr(at.file).size), ("four".into(), 4));
+}
+
+#[test]
+fn an_append_that_was_stored_before_the_outage_is_not_repeated() {
+    let mut at = Outage::begin();
+    at.run(ABSENT, at.write(&[0], "one"));
+    at.run(OTHER, at.write(&[3], "B"));
+    at.append(0, "one");
+    assert_eq!(at.text(), "oneB");
+}
+
+#[test]
+fn later_modes_and_owners_refuse_nothing() {
+    let alice = Cred { uid: 7, gid: 7, groups: Vec::new() };
+    let mode = |mode| SetAttr { mode: Some(mode), ..SetAttr::default() };
+    let owner = |uid| SetAttr { uid: Some(uid), ..SetAttr::default() };
+    for later in [mode(0o555), mode(0o1700), owner(8)] {
+        let mut at = Outage::begin();
+        for (ino, set) in [(InodeId::ROOT, owner(7)), (at.file, owner(7))] {
+            at.run(ABSENT, MutateOp::SetAttr { ino, set });
+        }
+        at.run(OTHER, MutateOp::SetAttr { ino: InodeId::ROOT, set: later });
+        at.run(OTHER, at.set(owner(8)));
+        assert!(!at.conflicts_as(alice.clone(), Overlap::None, make(InodeId::ROOT, "new", NewNode::File, 0o644)));
+        let (new, _) = at.world.hosts[0].shard.find(FS, InodeId::ROOT, b"new").unwrap().unwrap();
+        assert_eq!((at.world.attr(new).uid, at.world.attr(new).mode), (7, 0o644));
+        // She gets no program that runs as the new owner.
+        assert!(!at.conflicts_as(alice.clone(), Overlap::None, at.set(mode(0o4755))));
+        assert_eq!(at.world.attr(at.file).mode, 0o755);
+        assert!(!at.conflicts_as(alice.clone(), Overlap::None, unlink()));
+    }
 }
 
 #[test]
@@ -156,7 +213,8 @@ fn a_new_inode_is_left_to_its_owner_if_it_would_inherit_other_permissions() {
     let set = |set| MutateOp::SetAttr { ino: InodeId::ROOT, set };
     for (later, expected) in [
         (set(SetAttr { uid: Some(5), ..SetAttr::default() }), (false, 0o750)),
-        (set(SetAttr { gid: Some(5), ..SetAttr::default() }), (true, 0o700)),
+        (set(SetAttr { gid: Some(5), ..SetAttr::default() }), (false, 0o750)),
+        (set(SetAttr { mode: Some(0o555), ..SetAttr::default() }), (false, 0o750)),
         (set(SetAttr { mode: Some(0o2755), ..SetAttr::default() }), (true, 0o700)),
         (set_acl(InodeId::ROOT, acl::DEFAULT), (true, 0o700)),
     ] {

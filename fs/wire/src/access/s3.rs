@@ -138,7 +138,7 @@ pub enum S3Change {
 pub enum OwnS3Keys {
     /// Create one.
     Create {
-        /// Its secret. The caller chooses it, because replies over the network are not encrypted.
+        /// Its secret. The caller chooses it, so that no reply holds a secret.
         secret: Secret,
         /// As [`S3Key::buckets`].
         buckets: Vec<String>,

@@ -44,6 +44,9 @@ pub enum Overlap {
     Partial,
     /// All of it. It is not applied.
     Whole,
+    /// A commit of appended data, which is applied at the file's end. The client marks every such commit, and the leader
+    /// takes the mark off if the data can stay where it is.
+    Appended,
 }
 
 impl ReplayedOp {

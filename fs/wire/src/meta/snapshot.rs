@@ -3,7 +3,7 @@
 //! These calls are for the superuser, and need no session. Every operation is safe to repeat at any later time.
 
 use bytes::Bytes;
-use forebay_types::{Attr, Extent, FsId, InodeId, StripeId};
+use forebay_types::{Attr, Extent, FsId, InodeId, SessionId, StripeId};
 use serde::{Deserialize, Serialize};
 
 /// What a shard refuses with [`MetaError::Busy`](super::MetaError::Busy) while a filesystem is paused.
@@ -96,6 +96,12 @@ pub enum SnapshotRead {
     Ids,
     /// List the clone and the restores that have written a live filesystem. Returns [`SnapshotReply::Copies`].
     Copies,
+    /// List the sessions that have lost their leases, and may still have changes to send. Returns
+    /// [`SnapshotReply::Unsent`].
+    Unsent {
+        /// The inodes in question; `None` for all of the filesystem.
+        inodes: Option<Vec<InodeId>>,
+    },
 }
 
 /// A reply about snapshots.
@@ -128,6 +134,8 @@ pub enum SnapshotReply {
         /// The shard has nothing left to do for a copy with a lower id.
         finished_below: FsId,
     },
+    /// Sessions with unsent changes. Some may have ended, or belong to another filesystem.
+    Unsent(Vec<SessionId>),
 }
 
 /// Bytes of extent versions that only one snapshot sees.

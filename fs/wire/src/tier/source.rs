@@ -121,7 +121,7 @@ impl fmt::Display for LeftOut {
             LeftOutReason::LinkTarget => "targets of symlinks that lead out of the source",
             LeftOutReason::Special => "pipes, sockets or devices",
             LeftOutReason::Excluded => "not selected by the patterns",
-            LeftOutReason::Earlier => "from the last delivery, but staged from an earlier one",
+            LeftOutReason::Earlier => "left by an earlier delivery, and not in the last",
             LeftOutReason::Manifest => "Forebay's manifests and markers",
         };
         let names: Vec<String> = self.names.iter().map(|name| format!("{name:?}")).collect();

@@ -47,7 +47,7 @@ struct Revoking {
 
 impl LeaseTable {
     /// Whether the shard has every change to `fs` that a session had buffered at the first call with this snapshot `id`,
-    /// except those of silent sessions. If not, call again when the table changes.
+    /// except those that are [unsent](Self::unsent). If not, call again when the table changes.
     ///
     /// The flush for a higher id also serves a lower one, since it began later.
     pub fn flushed(&mut self, fs: FsId, id: FsId, now: Nanos) -> bool {
@@ -92,12 +92,12 @@ impl LeaseTable {
         }
         match &mut state.stage {
             Stage::Asked(_) => false,
-            Stage::Revoking(revoking) => self.revoke_writes(fs, session, revoking, now),
+            Stage::Revoking(revoking) => self.revoke_writes(session, revoking, now),
         }
     }
 
     /// Downgrades a session's exclusive leases and revokes its range leases. Returns whether all passes have ended.
-    fn revoke_writes(&mut self, fs: FsId, session: SessionId, revoking: &mut Revoking, now: Nanos) -> bool {
+    fn revoke_writes(&mut self, session: SessionId, revoking: &mut Revoking, now: Nanos) -> bool {
         loop {
             while revoking.unanswered.pop_front_if(|inode| !self.awaits_write_back(*inode, session)).is_some() {}
             if revoking.unanswered.len() < REVOKED_AT_ONCE
@@ -117,7 +117,7 @@ impl LeaseTable {
                 return true;
             }
             revoking.passes_begun += 1;
-            revoking.left = self.written_by(fs, session);
+            revoking.left = self.written_by(session);
         }
     }
 
@@ -125,13 +125,6 @@ impl LeaseTable {
     fn awaits_write_back(&self, inode: Inode, session: SessionId) -> bool {
         self.writes_behind(inode, session) && self.is_being_revoked(inode, session)
             || self.shared.is_being_revoked(inode, session)
-    }
-
-    /// The inodes of a filesystem on which a session holds an exclusive or range lease.
-    fn written_by(&self, fs: FsId, session: SessionId) -> Vec<Inode> {
-        let held = self.members.get(&session).into_iter().flat_map(|member| member.inodes.range(inodes_of(fs)));
-        let ranged = self.shared.holders_in(fs).filter(|(_, holder)| *holder == session).map(|(inode, _)| inode);
-        held.copied().filter(|inode| self.writes_behind(*inode, session)).chain(ranged).collect()
     }
 
     /// Handles a session's answer to the revocation of [`InodeId::FLUSH`] with this number.
@@ -146,6 +139,7 @@ impl LeaseTable {
             flush.sessions.remove(&session);
         } else {
             state.stage = Stage::Revoking(Revoking::default());
+            self.note_unsent(session, self.written_by(session));
         }
     }
 }

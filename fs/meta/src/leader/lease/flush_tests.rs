@@ -147,3 +147,45 @@ fn silent_session_is_waited_for_one_lease_period_and_keeps_its_ranges() {
     assert!(table.flushed(FS, ID, LEASE_NS));
     assert!(!table.is_member(A) && table.holds_ranges(inode(0), A));
 }
+
+#[test]
+fn silent_writer_counts_until_it_has_confirmed_a_flush() {
+    for mut table in [with_exclusive(1), with_range()] {
+        assert!(table.flushed(FS, ID, LEASE_NS));
+        assert_eq!(table.unsent(FS, None, LEASE_NS), [A]);
+        assert_eq!(table.unsent(FS, Some(&[inode(0).1]), LEASE_NS), [A]);
+        assert!(table.unsent(FS, Some(&[inode(1).1]), LEASE_NS).is_empty());
+        assert!(table.unsent(FsId(2), None, LEASE_NS).is_empty());
+        table.end_session(A);
+        table.introduce(A, 2, &[], LEASE_NS).unwrap();
+        for (now, answer) in [(LEASE_NS, Some(LeaseMode::Shared)), (2 * LEASE_NS, FLUSHED)] {
+            assert_eq!(table.unsent(FS, None, now), [A]);
+            let [revoke] = poll(&mut table, A)[..] else { panic!("it is asked once") };
+            table.give(A, (revoke.fs, revoke.ino), answer, revoke.number);
+        }
+        assert!(table.unsent(FS, None, 2 * LEASE_NS).is_empty());
+    }
+}
+
+#[test]
+fn failed_flush_counts_as_unsent_and_a_silent_reader_does_not() {
+    let mut table = with_exclusive(1);
+    assert!(table.share(inode(1), B, 0).is_some());
+    assert!(!table.flushed(FS, ID, 0));
+    answer_flush(&mut table, Some(LeaseMode::Shared));
+    assert_eq!(table.unsent(FS, None, 0), [A]);
+    assert_eq!(table.expire(LEASE_NS), [A, B]);
+    assert_eq!(table.unsent(FS, None, LEASE_NS), [A]);
+}
+
+#[test]
+fn new_leader_suspects_the_sessions_that_it_has_not_seen_flush() {
+    let mut table = LeaseTable::new(2, [A], 0).with_earlier_sessions(&[A, B]);
+    table.introduce(A, 1, &[], 0).unwrap();
+    table.settle_unsent(LEASE_NS);
+    assert!(poll(&mut table, A).is_empty());
+    table.settle_unsent(3 * LEASE_NS);
+    let revoke = poll(&mut table, A)[0];
+    table.give(A, (revoke.fs, revoke.ino), FLUSHED, revoke.number);
+    assert_eq!(table.unsent(FS, Some(&[inode(0).1]), 3 * LEASE_NS), [B]);
+}

@@ -90,7 +90,21 @@ impl LeaseTable {
         }
     }
 
+    /// Takes a session's leases without its consent, so it may keep changes that they covered.
     pub(super) fn drop_member(&mut self, session: SessionId) {
+        if self.is_member(session) {
+            self.note_unsent(session, self.written_by(session));
+            self.remove_member(session);
+        }
+    }
+
+    /// The inodes on which a session holds an exclusive or range lease.
+    pub(super) fn written_by(&self, session: SessionId) -> Vec<Inode> {
+        let held = self.members.get(&session).into_iter().flat_map(|member| &member.inodes);
+        held.copied().filter(|inode| self.writes_behind(*inode, session)).chain(self.shared.held_by(session)).collect()
+    }
+
+    pub(super) fn remove_member(&mut self, session: SessionId) {
         let Some(member) = self.members.remove(&session) else { return };
         self.note_session(session);
         member.inodes.into_iter().for_each(|inode| self.set_holder(inode, session, None));

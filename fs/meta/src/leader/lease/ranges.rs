@@ -110,6 +110,11 @@ impl SharedFiles {
         files.flat_map(|(inode, file)| file.holders.keys().map(move |session| (*inode, *session)))
     }
 
+    /// The files in which a session holds ranges.
+    pub(super) fn held_by(&self, session: SessionId) -> impl Iterator<Item = Inode> {
+        self.files.iter().filter(move |(_, file)| file.holders.contains_key(&session)).map(|(inode, _)| *inode)
+    }
+
     /// Whether the session's range lease on a file is being revoked.
     pub(super) fn is_being_revoked(&self, inode: Inode, session: SessionId) -> bool {
         self.holder(inode, session).is_some_and(|holder| holder.revocation.is_some())
@@ -132,8 +137,7 @@ impl LeaseTable {
 
     /// Drops all range leases of a session.
     pub(super) fn remove_ranges_of(&mut self, session: SessionId) {
-        let held = self.shared.files.iter().filter(|(_, file)| file.holders.contains_key(&session));
-        for inode in held.map(|(inode, _)| *inode).collect::<Vec<Inode>>() {
+        for inode in Vec::from_iter(self.shared.held_by(session)) {
             self.remove_ranges(inode, session);
         }
     }
@@ -256,8 +260,8 @@ impl LeaseTable {
 
     /// Takes a file's ranges from a silent session, which must then register again and so learns of the loss.
     fn drop_silent(&mut self, inode: Inode, session: SessionId) {
-        self.remove_ranges(inode, session);
         self.drop_member(session);
+        self.remove_ranges(inode, session);
     }
 
     /// Replaces the range leases of a session that has just registered with those on `kept`. A registration does not

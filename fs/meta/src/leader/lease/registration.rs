@@ -73,7 +73,7 @@ impl LeaseTable {
         let [ranges, kept] = [ranges, kept].map(|all| all.iter().map(|claim| claim.inode).collect::<Vec<Inode>>());
         let asked: Vec<(Inode, PendingRevocation)> =
             kept.iter().filter_map(|inode| Some((*inode, self.revocation(*inode, session)?))).collect();
-        self.drop_member(session);
+        self.remove_member(session);
         self.introductions += 1;
         let member = Member {
             number: self.introductions,
@@ -83,6 +83,7 @@ impl LeaseTable {
             takes_leases: true,
             told: 0,
             revokes: VecDeque::new(),
+            closes: super::closes::Questions::default(),
             inodes: BTreeSet::new(),
         };
         self.members.insert(session, member);
@@ -98,6 +99,7 @@ impl LeaseTable {
         if let Some(member) = self.members.get_mut(&session) {
             member.takes_leases = false;
         }
+        self.forget_unsent(session);
         Some(number)
     }
 

@@ -1,7 +1,7 @@
 //! Revocation and release of leases.
 
 use forebay_types::{InodeId, LeaseMode, SessionId};
-use forebay_wire::lease::Revoke;
+use forebay_wire::lease::{CLOSED_FILES, Revoke};
 
 use super::time_slices::HandoverCredit;
 use super::{CONTENTION_NS, COOL_DOWN_NS, Holder, Inode, LeaseTable, Leases, Member, Nanos};
@@ -51,7 +51,7 @@ impl Leases {
 
 impl Member {
     /// Queues a revocation for the session and returns its number.
-    fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
+    pub(super) fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
         self.told += 1;
         self.revokes.push_back(Revoke { fs, ino, mode, keep, number: self.told });
         self.told
@@ -65,9 +65,15 @@ impl LeaseTable {
     /// A session that only downgrades after a full revocation is *held up*: changes may be applied, but are not
     /// revealed until it has released the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
+        if inode == super::unsent::REQUEST {
+            return self.unsent_answered(session, keep, number);
+        }
         if let (fs, InodeId::FLUSH) = inode {
             self.note_inode(inode);
             return self.flush_answered(fs, session, keep, number);
+        }
+        if let (fs, CLOSED_FILES) = inode {
+            return self.closes_answered(fs, session, number);
         }
         self.give_ranges(session, inode, keep, number);
         let Some(holder) = self.holder(inode, session) else { return };

@@ -179,6 +179,14 @@ impl SessionLocks {
         }
     }
 
+    /// The session of each lock that would make a call fail, or that it would report. A wait has none.
+    #[must_use]
+    pub fn holders_in_the_way(&self, by: &LockCaller, call: &LockCall) -> Vec<SessionId> {
+        let (LockCall::Try { ino, lock } | LockCall::Test { ino, lock }) = call else { return Vec::new() };
+        let lock = FileLock { session: by.session, ..*lock };
+        self.table.conflicting((by.fs, *ino), lock).map(|held| held.session).collect()
+    }
+
     /// Executes a call. Repeating a call that is waiting is harmless. `is_silent` says whether a session has been
     /// silent for longer than the lease time.
     pub fn call(

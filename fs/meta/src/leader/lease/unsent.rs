@@ -1,0 +1,102 @@
+//! Remembers which sessions may have changes that the shard lacks, though no lease covers them any more.
+//!
+//! A session that loses its leases keeps its work, and replays it when it returns. Until it has confirmed a flush, a
+//! snapshot or an export of those inodes could lack files that were closed long before.
+
+use std::collections::BTreeSet;
+
+use forebay_types::{FsId, InodeId, LeaseMode, SessionId};
+
+use super::{Inode, LeaseTable, Nanos};
+
+/// How long a session that has returned may take before it is asked to flush, if nobody waits for it.
+const ASK_AFTER_NS: Nanos = 30_000_000_000;
+/// The pause after a failed flush.
+const RETRY_NS: Nanos = 1_000_000_000;
+/// The revocation that asks for the flush. A session has only one filesystem, which a new leader does not know.
+pub(super) const REQUEST: Inode = (FsId(0), InodeId::FLUSH);
+
+/// What a session may not have sent.
+#[derive(Default, Debug)]
+pub(super) struct Unsent {
+    inodes: BTreeSet<Inode>,
+    /// Whether it may be anything, because only an earlier leader knew its leases.
+    is_unknown: bool,
+    /// The registration and the number of the unanswered request to flush.
+    asked: Option<(u64, u64)>,
+    failed_at: Option<Nanos>,
+}
+
+impl Unsent {
+    fn concerns(&self, fs: FsId, inodes: Option<&[InodeId]>) -> bool {
+        self.is_unknown
+            || match inodes {
+                Some(inodes) => inodes.iter().any(|ino| self.inodes.contains(&(fs, *ino))),
+                None => self.inodes.range(super::flush::inodes_of(fs)).next().is_some(),
+            }
+    }
+}
+
+impl LeaseTable {
+    /// Notes the sessions that have used the shard under earlier leaders, and have not ended.
+    #[must_use]
+    pub fn with_earlier_sessions(mut self, sessions: &[SessionId]) -> Self {
+        self.unsent.extend(sessions.iter().map(|session| (*session, Unsent { is_unknown: true, ..Unsent::default() })));
+        self
+    }
+
+    /// The sessions that may have unsent changes to these inodes, or to any of `fs`. Those that can be reached are asked
+    /// to flush. Sessions of other filesystems may be among them.
+    pub fn unsent(&mut self, fs: FsId, inodes: Option<&[InodeId]>, now: Nanos) -> Vec<SessionId> {
+        let found = self.unsent.iter().filter(|(_, unsent)| unsent.concerns(fs, inodes));
+        let found = Vec::from_iter(found.map(|(session, _)| *session));
+        found.iter().for_each(|session| self.ask_for_unsent(*session, 0, now));
+        found
+    }
+
+    /// Asks the sessions that returned a while ago to confirm their flush, so that a later silence does not count.
+    pub fn settle_unsent(&mut self, now: Nanos) {
+        for session in Vec::from_iter(self.unsent.keys().copied()) {
+            self.ask_for_unsent(session, ASK_AFTER_NS, now);
+        }
+    }
+
+    /// Forgets a session that has ended for good.
+    pub fn forget_unsent(&mut self, session: SessionId) {
+        self.unsent.remove(&session);
+    }
+
+    pub(super) fn note_unsent(&mut self, session: SessionId, inodes: Vec<Inode>) {
+        if !inodes.is_empty() {
+            let unsent = self.unsent.entry(session).or_default();
+            unsent.inodes.extend(inodes);
+            unsent.asked = None;
+        }
+    }
+
+    fn ask_for_unsent(&mut self, session: SessionId, after: Nanos, now: Nanos) {
+        let (Some(member), Some(unsent)) = (self.members.get(&session), self.unsent.get(&session)) else { return };
+        let registration = member.number;
+        let is_due = now >= member.registered_at + after
+            && unsent.asked.is_none_or(|(asked, _)| asked != registration)
+            && unsent.failed_at.is_none_or(|at| now >= at + after.max(RETRY_NS));
+        if is_due
+            && let Some(number) =
+                self.queue_revocation(session, REQUEST, (LeaseMode::Exclusive, Some(LeaseMode::Shared)))
+            && let Some(unsent) = self.unsent.get_mut(&session)
+        {
+            // It counts as failed until the answer says otherwise.
+            (unsent.asked, unsent.failed_at) = (Some((registration, number)), Some(now));
+        }
+    }
+
+    /// Handles the answer to the [`REQUEST`] with this number.
+    pub(super) fn unsent_answered(&mut self, session: SessionId, keep: Option<LeaseMode>, number: u64) {
+        let (Some(member), Some(unsent)) = (self.members.get(&session), self.unsent.get_mut(&session)) else { return };
+        if unsent.asked.take_if(|asked| *asked == (member.number, number)).is_some()
+            && keep == Some(LeaseMode::Exclusive)
+        {
+            self.unsent.remove(&session);
+        }
+    }
+}
