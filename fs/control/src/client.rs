@@ -140,7 +140,7 @@ impl StagerClient {
             (Err(local), Some(route)) => {
                 let both = |error| std::io::Error::other(format!("{local}; nor over the network: {error}"));
                 if let Some(keys) = request.secret_mut() {
-                    keys.0 = route.munge.encrypt(&keys.0).map_err(both)?;
+                    keys.0 = route.munge.encrypt(0, &keys.0).map_err(both)?;
                 }
                 return route.exchange(line_of(request)?.as_bytes(), wait_limit, REPLY_MAX_BYTES).map_err(both);
             }

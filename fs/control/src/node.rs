@@ -339,7 +339,7 @@ pub struct PathReport {
     pub bytes: PathBytes,
     /// Why a path is not in use, by its name: `dataset_mount`, `channel` or `rdma`.
     pub unused: BTreeMap<String, String>,
-    /// Why the job's data could not be stored when it closed a file, if that has happened.
+    /// Why a read, a write or a close has failed in the job, if one has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub close_error: Option<String>,
     /// The acknowledged work that the node has lost in the job, if any.

@@ -1,14 +1,17 @@
-//! Requests over the network, authenticated by munge.
+//! Requests over the network, authenticated by munge, and encrypted.
 //!
 //! ```text
-//! stager: CHALLENGE
-//! caller: credential(CHALLENGE, REQUEST)   REQUEST
+//! stager: CHALLENGE, which names the stager's user
+//! caller: credential(CHALLENGE, REQUEST; KEY)   REQUEST
 //! stager: credential(the caller's credential, REPLY)   REPLY
 //! ```
 //!
 //! Each item is one line. A credential's payload is a digest of the two items, so it is good for one request on one
-//! connection. The caller accepts a reply only from root or from its own user. As in Slurm, nothing is encrypted,
-//! except users' S3 keys: those are the payload of a further credential, which only root can decode.
+//! connection. The caller accepts a reply only from root or from its own user. Its credential also carries the
+//! [`ExchangeKey`] of REQUEST and REPLY, and only the stager's user can decode it.
+//!
+//! A stager of the previous release names no user, and a caller of that release sends no key. Their lines are clear,
+//! so secrets are always the payload of a further credential, which only root can decode.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -16,12 +19,15 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use forebay_program::console::printable;
 
 /// Maximum length of a challenge or credential, in bytes.
 pub const CREDENTIAL_MAX_BYTES: u64 = 4096;
 /// Stands in for the credential of a reply that refuses a caller who is not authenticated.
 pub const UNSIGNED: &[u8] = b"unsigned\n";
+/// What precedes the stager's uid in a challenge.
+const READER_MARK: &str = " uid=";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long without a greeting, the next host is tried as well.
 const NEXT_HOST_AFTER: Duration = Duration::from_millis(500);
@@ -52,16 +58,92 @@ pub fn binding(before: &[u8], message: &[u8]) -> String {
     format!("forebay-stager:{}", hasher.finalize().to_hex())
 }
 
+fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Returns 128 random bits in hexadecimal.
 pub(crate) fn random_hex() -> io::Result<String> {
-    let mut bytes = [0; 16];
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
+    Ok(format!("{:032x}", u128::from_le_bytes(random()?)))
 }
 
 /// Returns a fresh challenge line.
 pub fn challenge() -> io::Result<Vec<u8>> {
-    Ok(format!("forebay-stagerd {}\n", random_hex()?).into_bytes())
+    Ok(format!("forebay-stagerd {}{READER_MARK}{}\n", random_hex()?, nix::unistd::geteuid()).into_bytes())
+}
+
+/// The user for whom a caller encrypts; `None` for a stager of the previous release.
+fn reader_of(challenge: &[u8]) -> io::Result<Option<u32>> {
+    let challenge = String::from_utf8_lossy(challenge);
+    let Some((_, uid)) = challenge.trim_end().split_once(READER_MARK) else { return Ok(None) };
+    uid.parse().ok().filter(|uid| is_trusted(*uid)).map(Some).ok_or_else(untrusted)
+}
+
+fn is_trusted(uid: u32) -> bool {
+    uid == 0 || uid == nix::unistd::geteuid().as_raw()
+}
+
+fn untrusted() -> io::Error {
+    io::Error::other("the reply is not from a stager that runs as root")
+}
+
+/// One of the two lines that an [`ExchangeKey`] encrypts.
+#[derive(Clone, Copy, Debug)]
+pub enum Part {
+    /// The caller's.
+    Request,
+    /// The stager's.
+    Reply,
+}
+
+/// The random key of one exchange. The cipher is BLAKE3's keyed output stream, which keeps a library of ciphers out of
+/// Slurm's processes. It only hides: the credentials authenticate the encrypted lines.
+pub struct ExchangeKey([u8; blake3::KEY_LEN]);
+
+impl ExchangeKey {
+    /// Splits the payload of a caller's credential into its [`binding`] and its key.
+    #[must_use]
+    pub fn split(payload: &str) -> (&str, Option<Self>) {
+        let parts =
+            payload.split_once(' ').and_then(|(binding, key)| Some((binding, blake3::Hash::from_hex(key).ok()?)));
+        parts.map_or((payload, None), |(binding, key)| (binding, Some(Self(key.into()))))
+    }
+
+    fn join(&self, binding: &str) -> String {
+        format!("{binding} {}", blake3::Hash::from(self.0).to_hex())
+    }
+
+    /// The length of the encrypted line of a text of `bytes`, at most.
+    #[must_use]
+    pub const fn line_bytes(bytes: u64) -> u64 {
+        bytes.div_ceil(3) * 4 + 1
+    }
+
+    fn apply(&self, part: Part, text: &mut [u8]) {
+        let mut stream = blake3::Hasher::new_keyed(&self.0).update(&[part as u8]).finalize_xof();
+        let mut mask = [0; 4096];
+        for piece in text.chunks_mut(mask.len()) {
+            stream.fill(&mut mask);
+            piece.iter_mut().zip(&mask).for_each(|(byte, mask)| *byte ^= mask);
+        }
+    }
+
+    /// Returns the encrypted line. A key must encrypt only one text for each part.
+    #[must_use]
+    pub fn encrypt(&self, part: Part, mut text: Vec<u8>) -> Vec<u8> {
+        self.apply(part, &mut text);
+        (BASE64_STANDARD.encode(text) + "\n").into_bytes()
+    }
+
+    /// Returns the text of a line that a credential has authenticated.
+    pub fn decrypt(&self, part: Part, line: &[u8]) -> io::Result<Vec<u8>> {
+        let mut text =
+            BASE64_STANDARD.decode(line.trim_ascii_end()).map_err(|error| io::Error::other(error.to_string()))?;
+        self.apply(part, &mut text);
+        Ok(text)
+    }
 }
 
 impl Munge {
@@ -93,9 +175,10 @@ impl Munge {
         self.run("munge", &[], payload.as_bytes())
     }
 
-    /// Returns a credential whose payload only root can read.
-    pub(crate) fn encrypt(&self, payload: &str) -> io::Result<String> {
-        Ok(String::from_utf8_lossy(&self.run("munge", &["--restrict-uid=0"], payload.as_bytes())?).into_owned())
+    /// Returns a credential line whose payload only the user `reader` can read.
+    pub(crate) fn encrypt(&self, reader: u32, payload: &str) -> io::Result<String> {
+        let credential = self.run("munge", &[&format!("--restrict-uid={reader}")], payload.as_bytes())?;
+        String::from_utf8(credential).map_err(io::Error::other)
     }
 
     /// Validates a credential. munged refuses one that has expired or that it has seen before.
@@ -213,19 +296,29 @@ impl Route {
             if line.ends_with(b"\n") { Ok(line) } else { Err(io::Error::other("it closed the connection")) }
         };
         let challenge = line(CREDENTIAL_MAX_BYTES, CONNECT_TIMEOUT)?;
-        let credential = self.munge.sign(&binding(&challenge, call))?;
-        (&stream).write_all(&[credential.as_slice(), call].concat())?;
+        let (key, credential, call) = match reader_of(&challenge)? {
+            Some(reader) => {
+                let key = ExchangeKey(random()?);
+                let call = key.encrypt(Part::Request, call.to_vec());
+                let credential = self.munge.encrypt(reader, &key.join(&binding(&challenge, &call)))?;
+                (Some(key), credential.into_bytes(), call)
+            }
+            None => (None, self.munge.sign(&binding(&challenge, call))?, call.to_vec()),
+        };
+        (&stream).write_all(&[credential.as_slice(), &call].concat())?;
         let signature = line(CREDENTIAL_MAX_BYTES, timeout)?;
-        let reply = line(most, WRITE_TIMEOUT)?;
+        let reply = line(ExchangeKey::line_bytes(most), WRITE_TIMEOUT)?;
         if signature == UNSIGNED {
             return Err(io::Error::other(printable(String::from_utf8_lossy(&reply).trim())));
         }
         let signed = self.munge.verify(&signature)?;
-        let is_trusted = signed.uid == 0 || signed.uid == nix::unistd::geteuid().as_raw();
-        if !is_trusted || signed.payload != binding(&credential, &reply) {
-            return Err(io::Error::other("the reply is not from a stager that runs as root"));
+        if !is_trusted(signed.uid) || signed.payload != binding(&credential, &reply) {
+            return Err(untrusted());
         }
-        Ok(reply)
+        match key {
+            Some(key) => key.decrypt(Part::Reply, &reply),
+            None => Ok(reply),
+        }
     }
 }
 

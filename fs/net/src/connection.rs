@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{AuthFailure, NetError};
 use crate::frame_io::{Frame, FrameReader, ReadError, check};
-use crate::handshake::{self, Connected, Endpoint, Role};
+use crate::handshake::{self, Connected, Endpoint, Purpose, Role};
 use crate::in_place::Landing;
 use crate::key::ClusterKey;
 use crate::peer::Peer;
@@ -63,7 +63,8 @@ impl Connector {
         self.transport.traffic()
     }
 
-    /// Whether its peers use neither RDMA nor, so far, TLS, so that they can [receive in place](crate::get_chunk_in_place).
+    /// Whether its peers move chunks with neither RDMA nor TLS, so that they can
+    /// [receive in place](crate::get_chunk_in_place). The latest connection for chunks decides.
     #[must_use]
     pub fn is_plain_tcp(&self) -> bool {
         self.transport.is_plain_tcp()
@@ -91,8 +92,13 @@ impl Connector {
     ///
     /// If the host refuses the current key, the other keys are tried in turn, each with a deadline of its own.
     pub async fn connect(&self, address: &str) -> Result<Connection, NetError> {
+        self.connect_for(Purpose::General, address).await
+    }
+
+    pub(crate) async fn connect_for(&self, purpose: Purpose, address: &str) -> Result<Connection, NetError> {
         for (n, key) in self.key.each().into_iter().enumerate() {
-            match self.connect_with(address, &UsedKey { key, held: self.key.clone(), is_fallback: n > 0 }).await {
+            let used = UsedKey { key, held: self.key.clone(), is_fallback: n > 0 };
+            match self.connect_with(purpose, address, &used).await {
                 Err(NetError::Auth { failure: AuthFailure::Refused, .. }) => {}
                 result => return result,
             }
@@ -100,36 +106,61 @@ impl Connector {
         Err(NetError::Auth { peer: address.to_owned(), failure: AuthFailure::Refused })
     }
 
-    async fn connect_with(&self, address: &str, used: &UsedKey) -> Result<Connection, NetError> {
-        let not_sent = |reason: String| NetError::NotSent { peer: address.to_owned(), reason };
+    async fn open_socket(&self, address: &str) -> Result<TcpStream, NetError> {
+        let not_sent =
+            |error: std::io::Error| NetError::NotSent { peer: address.to_owned(), reason: error.to_string() };
+        let stream = TcpStream::connect(address).await.map_err(not_sent)?;
+        socket::configure(&stream).map_err(not_sent)?;
+        #[cfg(feature = "simulation")]
+        if let (Some(tell), Ok(local)) = (crate::simulation::ON_CONNECT.get(), stream.local_addr()) {
+            tell(local, address, &self.us);
+        }
+        Ok(stream)
+    }
+
+    async fn dial(
+        &self,
+        purpose: Purpose,
+        address: &str,
+        key: &ClusterKey,
+        version: u16,
+    ) -> Result<Connected, NetError> {
+        let stream = self.open_socket(address).await?;
+        match Box::pin(tls::connect(stream, key, (&self.us, purpose), address, version)).await {
+            Ok(connected) => Ok(connected),
+            Err(tls::Failure::Other(error)) => Err(error),
+            Err(tls::Failure::NoTls(error)) => match self.open_socket(address).await {
+                Ok(mut stream) => Err(handshake::probe(&mut stream, address).await.unwrap_or(error)),
+                Err(_) => Err(error),
+            },
+        }
+    }
+
+    async fn connect_with(&self, purpose: Purpose, address: &str, used: &UsedKey) -> Result<Connection, NetError> {
         let is_credential = self.key.is_credential();
-        let dial = |version: u16, uses_tls: bool| async move {
-            let mut stream = TcpStream::connect(address).await.map_err(|e| not_sent(e.to_string()))?;
-            socket::configure(&stream).map_err(|e| not_sent(e.to_string()))?;
-            if uses_tls {
-                self.transport.note_tls();
-                let key = if is_credential { &self.key } else { &used.key };
-                return Box::pin(tls::connect(stream, key, &self.us, address, version)).await;
-            }
-            let them = handshake::connect(&mut stream, &used.key, &self.us, address, version).await?;
-            Ok(Connected::plain(stream, them, version, &used.key))
-        };
+        let key = if is_credential { &self.key } else { &used.key };
         let begin = async {
-            let (mut version, mut uses_tls, mut has_learned) = (VERSION, is_credential, !is_credential);
+            let (mut version, mut has_learned) = (VERSION, !is_credential);
             loop {
-                match dial(version, uses_tls).await {
-                    Err(NetError::Version { theirs: handshake::TLS_REQUIRED, .. }) if !uses_tls => uses_tls = true,
+                match self.dial(purpose, address, key, version).await {
                     Err(NetError::Version { theirs, .. }) if theirs < version && compat::is_supported(theirs) => {
                         version = theirs;
                     }
                     // The credential now knows the host's current key. The old one cannot be retired while it is in use.
                     Ok(connected) if !connected.is_current_key && !has_learned => has_learned = true,
-                    result => return result.map(|connected| Connection::start(connected, address, used.clone())),
+                    result => return result,
                 }
             }
         };
-        let late = |_| not_sent(format!("no connection within {} s", handshake::DEADLINE.as_secs()));
-        timeout(handshake::DEADLINE, begin).await.map_err(late)?
+        let late = |_| NetError::NotSent {
+            peer: address.to_owned(),
+            reason: format!("no connection within {} s", handshake::DEADLINE.as_secs()),
+        };
+        let connected = timeout(handshake::DEADLINE, begin).await.map_err(late)??;
+        if purpose == Purpose::Chunks {
+            self.transport.note_clear(connected.is_clear);
+        }
+        Ok(Connection::start(connected, purpose, address, used.clone()))
     }
 }
 
@@ -158,6 +189,7 @@ pub struct Connection {
     shared: Arc<Shared>,
     them: Endpoint,
     version: u16,
+    purpose: Purpose,
     used: UsedKey,
     link_key: ClusterKey,
     next_id: AtomicU64,
@@ -209,7 +241,7 @@ impl OutgoingFrame for Queued {
 }
 
 impl Connection {
-    fn start(connected: Connected, address: &str, used: UsedKey) -> Self {
+    fn start(connected: Connected, purpose: Purpose, address: &str, used: UsedKey) -> Self {
         let Connected { halves: (read, write), them, version, link_key, .. } = connected;
         let send_queue = Arc::new(SendQueue::new(write));
         let ended = watch::Sender::new(false);
@@ -218,7 +250,7 @@ impl Connection {
         let writer = tokio::spawn(write_requests(send_queue.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
         let (next_id, permits) = (AtomicU64::new(1), Semaphore::new(IN_FLIGHT));
-        Self { shared, them, version, used, link_key, next_id, send_queue, permits, tasks }
+        Self { shared, them, version, purpose, used, link_key, next_id, send_queue, permits, tasks }
     }
 
     /// The peer's identity.
@@ -239,6 +271,18 @@ impl Connection {
             return Err(NetError::Unsupported { peer: self.shared.address.clone(), theirs: self.version, needs });
         }
         Ok(())
+    }
+
+    /// Makes a frame, unless the connection is not for its service: it may be clear.
+    fn frame(
+        &self,
+        (service, kind, id): (Service, Kind, u64),
+        deadline: Duration,
+        body: Vec<u8>,
+        payload: Bytes,
+    ) -> Result<Frame, FrameError> {
+        self.purpose.admit(service)?;
+        Frame::new(self.version, service, kind, id, deadline, body, payload)
     }
 
     /// Whether requests can still be sent.
@@ -274,7 +318,7 @@ impl Connection {
     /// Queues a one-way message after all earlier ones. Returns false if it could not be queued. It may be lost if the
     /// connection fails.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
-        let frame = Frame::new(self.version, service, Kind::Notice, 0, Duration::ZERO, body, Bytes::new());
+        let frame = self.frame((service, Kind::Notice, 0), Duration::ZERO, body, Bytes::new());
         let permits = self.is_open() && self.send_queue.backlog() < IN_FLIGHT;
         frame.is_ok_and(|frame| permits && self.send_queue.put(Queued { id: None, frame, shared: self.shared.clone() }))
     }
@@ -333,7 +377,7 @@ impl Connection {
         } else {
             SendQueue::put
         };
-        let frame = Frame::new(self.version, service, kind, id, left, body, payload).map_err(refuse)?;
+        let frame = self.frame((service, kind, id), left, body, payload).map_err(refuse)?;
         let mut waiter = self.shared.register(id, landing)?;
         if !put(&self.send_queue, Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");

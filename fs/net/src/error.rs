@@ -80,12 +80,9 @@ pub(crate) fn version_remedy(theirs: u16) -> &'static str {
 /// Which side of a handshake rejected the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AuthFailure {
-    /// The peer refused our proof.
+    /// The peer has another cluster key.
     #[error("refused our cluster key: is the key file the cluster's?")]
     Refused,
-    /// The peer accepted our proof, and its own is wrong.
-    #[error("did not prove that it has our cluster key: is the address a host of this cluster?")]
-    Impostor,
     /// The host does not know the credential.
     #[error("does not know this credential: an administrator creates one with 'forebay credential create'")]
     UnknownCredential,

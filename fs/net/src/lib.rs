@@ -1,18 +1,19 @@
-//! Authenticated, framed connections over TCP, and chunk transfers over RDMA.
+//! Encrypted, framed connections over TCP, and chunk transfers over RDMA.
 //!
 //! Carries a request for a [`forebay_wire::frame::Service`] from a caller to a [`Handler`] and the reply back, with
 //! many requests in flight on one connection. Every failure says whether the request may have been executed
 //! ([`NetError`]). A caller holds a [`Peer`] for each address; a host runs one [`Server`].
 //!
-//! A connection starts with the [`handshake`] or with TLS, followed by frames ([`forebay_wire::frame`]) in both
+//! A connection starts with TLS and the [`handshake`], followed by frames ([`forebay_wire::frame`]) in both
 //! directions: requests from the side that connected, and replies, in any order, from the other.
 //!
 //! Chunk reads and writes ([`call_chunk`]) prefer an RDMA link after [`Connector::use_rdma`], and are repeated over
 //! TCP if it fails.
 //!
-//! Invariants: no request is read from or sent to a peer that has not proved the cluster key or a credential. Every
-//! wait has a deadline, and every queue is bounded. Any unexpected input closes the connection. This crate knows the
-//! services' names but nothing of what they do.
+//! Invariants: no request is read from or sent to a peer that has not proved the cluster key or a credential. Only
+//! chunks ever travel in clear text, and only where the host says so ([`ClearChunks`]). Every wait has a deadline, and
+//! every queue is bounded. Any unexpected input closes the connection. This crate knows the services' names but nothing
+//! of what they do.
 #![forbid(unsafe_code)]
 
 mod address;
@@ -48,4 +49,4 @@ pub use in_place::{Destination, SharedMemory};
 pub use key::{ClusterKey, KeyError, KeyFile};
 pub use peer::Peer;
 pub use rdma::{ChunkTraffic, RdmaMode, RdmaPort, RdmaRequired, ServedChunks};
-pub use server::{Handler, PeerInfo, Rejection, Server, ServerLimits};
+pub use server::{ClearChunks, Handler, PeerInfo, Rejection, Server, ServerLimits};

@@ -8,16 +8,19 @@ use bytes::Bytes;
 use forebay_wire::VERSION;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::frame::{HEADER_BYTES, Header, Kind, Service};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
 
-use crate::{AuthFailure, ClusterKey, Connector, Handler, NetError, PeerInfo, Role, Server, call_cluster};
+use crate::handshake::{Connected, Purpose};
+use crate::stream::{ReadHalf, WriteHalf};
+use crate::{ClusterKey, Connector, Endpoint, Handler, NetError, PeerInfo, Role, Server, call_cluster, socket, tls};
+
+type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
 const LONG: Duration = Duration::from_secs(60);
 const PREFIX: &[u8; 10] = b"forebay\n\x15\x00";
-const NONCE: [u8; 32] = [9; 32];
 /// Role, name length and name.
-const CLIENT: &[u8] = b"\x02\x03old";
 const HOST: &[u8] = b"\x01\x03old";
 
 fn key() -> ClusterKey {
@@ -28,52 +31,73 @@ fn connector() -> Connector {
     Connector::new(key(), Role::Client, "new")
 }
 
-fn proof(side: u8, parts: &[&[u8]]) -> [u8; 32] {
-    let key = key().derive("forebay 2026 network handshake proof");
-    *blake3::keyed_hash(&key, &[&[side, 21, 0][..], &parts.concat()].concat()).as_bytes()
+/// A listener for [`accept`], and its address.
+pub(crate) async fn listener() -> (socket::TcpListener, String) {
+    let listener = socket::TcpListener::bind("127.0.0.1:0".parse::<std::net::SocketAddr>().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
 }
 
-async fn read(stream: &mut TcpStream, len: usize) -> Vec<u8> {
+/// Does a host's handshake, and leaves the frames to the test.
+pub(crate) async fn accept(listener: &socket::TcpListener, key: &ClusterKey) -> (ReadHalf, WriteHalf) {
+    let us = Endpoint { role: Role::Host, name: "host1".into() };
+    tls::accept(listener.accept().await.unwrap().0, key, &us, &TellsVersion).await.unwrap().halves
+}
+
+/// Does a client's handshake, and leaves the frames to the test.
+pub(crate) async fn dial(
+    address: &str,
+    key: &ClusterKey,
+    purpose: Purpose,
+    version: u16,
+) -> Result<Connected, NetError> {
+    let us = Endpoint { role: Role::Client, name: "node1".into() };
+    let stream = socket::TcpStream::connect(address).await.unwrap();
+    let connected = tls::connect(stream, key, (&us, purpose), address, version).await;
+    connected.map_err(|(tls::Failure::NoTls(error) | tls::Failure::Other(error))| error)
+}
+
+async fn read(stream: &mut (impl AsyncRead + Unpin), len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     stream.read_exact(&mut bytes).await.unwrap();
     bytes
 }
 
-async fn read_endpoint(stream: &mut TcpStream) -> Vec<u8> {
+async fn read_endpoint(stream: &mut TlsStream) -> Vec<u8> {
     let head = read(stream, 2).await;
     let name = read(stream, head[1].into()).await;
     [head, name].concat()
 }
 
 /// The release's accepting side. Returns `None` if it refuses the version.
-async fn old_accept(listener: &TcpListener) -> Option<TcpStream> {
-    let (mut stream, _) = listener.accept().await.unwrap();
-    let hello = read(&mut stream, 42).await;
+async fn old_accept(listener: &TcpListener) -> Option<TlsStream> {
+    let acceptor = TlsAcceptor::from(tls::keys::server_config(&key().private_key()).unwrap());
+    let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+    let (prefix, theirs) = (read(&mut stream, 10).await, read_endpoint(&mut stream).await);
+    let is_accepted = prefix == PREFIX;
     stream.write_all(PREFIX).await.unwrap();
-    if hello[..10] != *PREFIX {
-        return None;
+    if is_accepted {
+        assert_eq!(theirs, b"\x02\x03new");
+        stream.write_all(&[&[1][..], HOST, &[1], &key().public_key()].concat()).await.unwrap();
     }
-    stream.write_all(&NONCE).await.unwrap();
-    let theirs = read_endpoint(&mut stream).await;
-    assert_eq!(read(&mut stream, 32).await, proof(b'C', &[&hello[10..], &NONCE, &theirs]));
-    let ours = proof(b'A', &[&hello[10..], &NONCE, &theirs, HOST]);
-    stream.write_all(&[&[1][..], HOST, &ours].concat()).await.unwrap();
-    Some(stream)
+    stream.flush().await.unwrap();
+    is_accepted.then_some(stream)
 }
 
 /// Refuses one connection for its version, and accepts the next.
-async fn old_host(listener: &TcpListener) -> TcpStream {
+async fn old_host(listener: &TcpListener) -> TlsStream {
     assert!(old_accept(listener).await.is_none(), "the newest version is tried first");
     old_accept(listener).await.expect("the second attempt has version 21")
 }
 
-async fn send(stream: &mut TcpStream, kind: Kind, request_id: u64, body: &[u8]) {
+async fn send(stream: &mut (impl AsyncWriteExt + Unpin), kind: Kind, request_id: u64, body: &[u8]) {
     let body_bytes = body.len() as u32;
     let header = Header { service: Service::Cluster, kind, request_id, body_bytes, payload_bytes: 0, deadline_ms: 0 };
     stream.write_all(&[&header.encode(21, body)[..], body].concat()).await.unwrap();
+    stream.flush().await.unwrap();
 }
 
-async fn receive(stream: &mut TcpStream) -> (Header, Vec<u8>) {
+async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> (Header, Vec<u8>) {
     let raw: [u8; HEADER_BYTES] = read(stream, HEADER_BYTES).await.try_into().unwrap();
     assert_eq!(raw[..4], *b"fb\x15\x00");
     let header = Header::decode(21, &raw).unwrap();
@@ -103,20 +127,18 @@ async fn listen() -> (TcpListener, String) {
 }
 
 #[tokio::test]
-async fn an_old_client_is_answered_in_its_version() {
+async fn an_old_client_is_sent_to_tls_and_answered_in_its_version() {
     let server = new_host().await;
     let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
-    stream.write_all(&[&PREFIX[..], &NONCE].concat()).await.unwrap();
-    assert_eq!(read(&mut stream, 10).await, PREFIX);
-    let nonce = read(&mut stream, 32).await;
-    stream.write_all(&[CLIENT, &proof(b'C', &[&NONCE, &nonce, CLIENT])].concat()).await.unwrap();
-    assert_eq!(read(&mut stream, 1).await, [1]);
-    let theirs = read_endpoint(&mut stream).await;
-    assert_eq!(theirs, b"\x01\x03new");
-    assert_eq!(read(&mut stream, 32).await, proof(b'A', &[&NONCE, &nonce, CLIENT, &theirs]));
+    stream.write_all(&[&PREFIX[..], &[9; 32]].concat()).await.unwrap();
+    let mut told = Vec::new();
+    stream.read_to_end(&mut told).await.unwrap();
+    assert_eq!(told, b"forebay\n\xff\xff");
 
-    send(&mut stream, Kind::Request, 5, b"x").await;
-    let (header, body) = receive(&mut stream).await;
+    let connected = dial(&server.local_addr().to_string(), &key(), Purpose::General, 21).await.unwrap();
+    let (mut from, mut to) = connected.halves;
+    send(&mut to, Kind::Request, 5, b"x").await;
+    let (header, body) = receive(&mut from).await;
     assert_eq!((header.kind, header.request_id, body), (Kind::Reply, 5, vec![21, 0]));
 
     // Another client of the same host has its own version.
@@ -149,6 +171,14 @@ async fn an_old_host_gets_only_requests_that_it_knows() {
 }
 
 #[tokio::test]
+async fn an_old_host_is_not_asked_for_a_connection_for_chunks() {
+    let ((listener, address), connector) = (listen().await, connector());
+    let (connected, _stream) = tokio::join!(connector.connect_for(Purpose::Chunks, &address), old_host(&listener));
+    assert_eq!(connected.unwrap().version(), 21);
+    assert!(!connector.is_plain_tcp());
+}
+
+#[tokio::test]
 async fn a_peer_finds_the_new_version_after_its_host_is_upgraded() {
     let (listener, address) = listen().await;
     let peer = connector().peer(&address, 1);
@@ -159,31 +189,16 @@ async fn a_peer_finds_the_new_version_after_its_host_is_upgraded() {
     assert!(call_cluster(&peer, &ClusterRequest::Identify, LONG).await.is_err_and(|error| error.is_transient()));
 
     let server = new_host().await;
-    let upgraded = tokio::spawn(relay(listener, server, false));
+    let upgraded = tokio::spawn(relay(listener, server));
     assert_eq!(peer.version(LONG).await, Ok(VERSION));
     upgraded.abort();
 }
 
-/// Passes one connection on to `server`. With `downgrade`, the server sees version 21 and the connector its own.
-async fn relay(listener: TcpListener, server: Server, downgrade: bool) {
+/// Passes one connection on to `server`.
+async fn relay(listener: TcpListener, server: Server) {
     let (mut near, _) = listener.accept().await.unwrap();
     let mut far = TcpStream::connect(server.local_addr()).await.unwrap();
-    if downgrade {
-        let hello = read(&mut near, 42).await;
-        far.write_all(&[&PREFIX[..], &hello[10..]].concat()).await.unwrap();
-        assert_eq!(read(&mut far, 10).await, PREFIX);
-        near.write_all(&hello[..10]).await.unwrap();
-    }
     let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
-}
-
-#[tokio::test]
-async fn a_version_that_changes_in_transit_fails_the_proof() {
-    let (listener, address) = listen().await;
-    let relay = tokio::spawn(relay(listener, new_host().await, true));
-    let error = connector().connect(&address).await.unwrap_err();
-    assert_eq!(error, NetError::Auth { peer: address, failure: AuthFailure::Refused });
-    relay.abort();
 }
 
 #[tokio::test]
@@ -191,6 +206,8 @@ async fn hosts_outside_the_range_are_refused_with_both_versions_and_the_remedy()
     for theirs in [18, 19, 20, VERSION + 1] {
         let ((listener, address), connector) = (listen().await, connector());
         let host = async {
+            // A host without TLS takes it for another protocol.
+            drop(listener.accept().await.unwrap());
             let (mut stream, _) = listener.accept().await.unwrap();
             read(&mut stream, 42).await;
             stream.write_all(&[&PREFIX[..8], &theirs.to_le_bytes()].concat()).await.unwrap();

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::connection::{Answer, Connection, Connector};
 use crate::error::NetError;
+use crate::handshake::Purpose;
 use crate::in_place::LandingGuard;
 use crate::rdma::{Attempt, Route};
 
@@ -34,9 +35,10 @@ pub struct Peer {
 struct Shared {
     connector: Connector,
     address: String,
-    /// One connection each. Chunk requests use all but the first, round-robin, and everything else uses the first. A
-    /// single lane carries both.
+    /// One connection each. Chunk requests use the `chunk_lanes` after the first, round-robin. Relayed ones use the
+    /// last, which stays under TLS, and everything else uses the first. A single lane carries all.
     lanes: Vec<Lane>,
+    chunk_lanes: usize,
     turn: AtomicUsize,
     route: Arc<Route>,
     /// The host that passes requests on while this one cannot be reached.
@@ -62,10 +64,12 @@ enum State {
 
 impl Peer {
     pub(crate) fn new(connector: Connector, address: String, lanes: usize) -> Self {
-        let route = Route::new(connector.clone(), address.clone(), lanes.saturating_sub(1).max(1));
-        let lanes = (0..lanes.max(1)).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
+        let chunk_lanes = lanes.saturating_sub(1);
+        let route = Route::new(connector.clone(), address.clone(), chunk_lanes.max(1));
+        let lanes = if chunk_lanes == 0 { 1 } else { chunk_lanes + 2 };
+        let lanes = (0..lanes).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
         let (turn, relay) = (AtomicUsize::new(0), Mutex::default());
-        Self { shared: Arc::new(Shared { connector, address, lanes, turn, route, relay }) }
+        Self { shared: Arc::new(Shared { connector, address, lanes, chunk_lanes, turn, route, relay }) }
     }
 
     pub(crate) fn route(&self) -> &Arc<Route> {
@@ -195,11 +199,16 @@ impl Peer {
     }
 
     fn lane(&self, service: Service) -> usize {
-        let bulk = self.shared.lanes.len() - 1;
+        let bulk = self.shared.chunk_lanes;
         if service != Service::Chunk || bulk == 0 {
             return 0;
         }
         1 + self.shared.turn.fetch_add(1, Ordering::Relaxed) % bulk
+    }
+
+    /// The lane of a request that encloses one for `service`.
+    fn relay_lane(&self, service: Service) -> usize {
+        if service == Service::Chunk { self.shared.lanes.len() - 1 } else { 0 }
     }
 
     async fn connection_within(&self, lane: usize, deadline: Duration) -> Result<Arc<Connection>, NetError> {
@@ -236,7 +245,8 @@ impl Peer {
         let (done, attempt) = watch::channel(());
         let shared = self.shared.clone();
         tokio::spawn(async move {
-            let result = shared.connector.connect(&shared.address).await;
+            let purpose = if (1..=shared.chunk_lanes).contains(&lane) { Purpose::Chunks } else { Purpose::General };
+            let result = shared.connector.connect_for(purpose, &shared.address).await;
             let result = result.map(Arc::new);
             let release = result.as_ref().ok().map(|made| release_with_old_key(Arc::downgrade(&shared), lane, made));
             *shared.lanes[lane].lock() = match result {

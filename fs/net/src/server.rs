@@ -12,6 +12,7 @@ mod handler;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,9 +22,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-pub use self::handler::{Handler, PeerInfo, Rejection};
+pub use self::handler::{ClearChunks, Handler, PeerInfo, Rejection};
 use crate::frame_io::{FRAMES_PER_WRITE, Frame, FrameReader, ReadError, write_frames};
-use crate::handshake::{self, Accepted, Endpoint, Refusal, Role};
+use crate::handshake::{self, Accepted, Endpoint, Purpose, Refusal, Role};
 use crate::key::ClusterKey;
 use crate::rdma::RdmaPort;
 use crate::socket::{TcpListener, TcpStream};
@@ -188,7 +189,7 @@ async fn accept_one(listener: &TcpListener, shared: &Shared) -> (TcpStream, Sock
     }
 }
 
-/// Does the handshake that the peer's first byte announces.
+/// Does the handshake, unless the peer's first byte is not that of TLS.
 async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Accepted, Refusal> {
     socket::configure(&stream)?;
     let mut first = [0];
@@ -196,16 +197,12 @@ async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Accepted, Refus
     if first == [tls::FIRST_BYTE] {
         return Box::pin(tls::accept(stream, &shared.key, &shared.us, &*shared.handler)).await;
     }
-    match handshake::accept(&mut stream, &shared.key, &shared.us, shared.handler.requires_tls()).await {
-        Ok(proved) => Ok(Accepted::plain(stream, proved)),
-        Err(refusal) => {
-            // Send a FIN and drain, so that the peer reads the refusal before the close.
-            let (read, write) = stream.into_split();
-            drop(write);
-            socket::drain(read, LINGER).await;
-            Err(refusal)
-        }
-    }
+    let refusal = handshake::refuse_clear(&mut stream).await?;
+    // Send a FIN and drain, so that the peer reads the refusal before the close.
+    let (read, write) = stream.into_split();
+    drop(write);
+    socket::drain(read, LINGER).await;
+    Err(refusal)
 }
 
 /// Does the handshake, then serves.
@@ -255,6 +252,25 @@ struct ConnectionState {
     link_key: ClusterKey,
     /// Dropping it ends the RDMA links that were offered on this connection.
     open: watch::Sender<()>,
+    /// Whether an RDMA link may have been offered on it.
+    has_links: AtomicBool,
+    purpose: Purpose,
+    /// Whether it has left TLS.
+    is_clear: bool,
+}
+
+impl ConnectionState {
+    /// Returns when the peer must connect again, because chunks are now to be protected in another way.
+    async fn until_protection_changes(&self) {
+        let is_outdated = |clear: &ClearChunks| {
+            (self.purpose == Purpose::Chunks && clear.over_tcp != self.is_clear)
+                || (self.has_links.load(SeqCst) && !clear.over_rdma)
+        };
+        let has_changed = self.shared.handler.clear_chunks().wait_for(is_outdated).await.is_ok();
+        if !has_changed {
+            std::future::pending().await
+        }
+    }
 }
 
 /// Serves a connection from `addr` to this host's address `reached`.
@@ -264,8 +280,8 @@ async fn serve(
     shared: Arc<Shared>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let Accepted { halves: (read, write), them, version, key, link_key, credential, is_encrypted } = accepted;
-    let peer = Arc::new(PeerInfo { role: them.role, name: them.name, addr, version, credential, is_encrypted });
+    let Accepted { halves: (read, write), them, version, key, link_key, credential, purpose, is_clear } = accepted;
+    let peer = Arc::new(PeerInfo { role: them.role, name: them.name, addr, version, credential });
     let (retired, keys_changed) = (shared.key.retired(&key, &peer.name), shared.key.changed());
     let (answers, outgoing) = mpsc::channel(shared.limits.requests_per_connection);
     let broken = Arc::new(Notify::new());
@@ -273,7 +289,8 @@ async fn serve(
     writer.spawn(write_replies(outgoing, write, broken.clone()));
     let mut handlers = JoinSet::new();
     let mut from = FrameReader::new(read, peer.version);
-    let line = ConnectionState { peer, shared, answers, broken, reached, link_key, open: watch::Sender::new(()) };
+    let (open, has_links) = (watch::Sender::new(()), AtomicBool::new(false));
+    let line = ConnectionState { peer, shared, answers, broken, reached, link_key, open, has_links, purpose, is_clear };
     let intact = tokio::select! {
         () = stopped(&mut stopping) => true,
         () = retired => {
@@ -291,6 +308,7 @@ async fn serve(
             tracing::debug!(addr = %line.peer.addr, name = line.peer.name, reason, "connection closed");
             true
         }
+        () = line.until_protection_changes() => true,
         () = line.broken.notified() => false,
         end = read_requests(&mut from, &line, &mut handlers) => end.map_err(|e| tell(&line.peer, &e)).is_ok(),
     };
@@ -327,6 +345,7 @@ async fn read_requests(
         let request = requests.clone().acquire_owned().await.expect("never closed");
         let Some(pending) = from.header().await? else { return Ok(()) };
         let header = pending.header;
+        line.purpose.admit(header.service)?;
         if header.kind == Kind::Reply {
             return Err(FrameError::Field { field: "kind", value: header.kind as u64 }.into());
         }
@@ -365,11 +384,14 @@ async fn offer_link(
     permits: RequestPermits,
     handlers: &mut JoinSet<()>,
 ) -> Result<(), FrameError> {
-    let (offer, ticket) = if line.shared.handler.refuses_rdma() {
-        let reason = "RDMA is not encrypted; 'forebay cluster auth enforce --rdma-plain' allows it".to_owned();
-        (Offer::Unavailable { reason }, None)
-    } else {
+    let is_allowed = line.shared.handler.clear_chunks().borrow().over_rdma;
+    let (offer, ticket) = if is_allowed {
+        line.has_links.store(true, SeqCst);
         line.shared.rdma.offer(line.reached, line.link_key.clone())
+    } else {
+        let reason = "RDMA carries file data in clear text; if the fabric is trusted, an administrator allows that with \
+                      'forebay cluster auth enforce --rdma-plain'";
+        (Offer::Unavailable { reason: reason.to_owned() }, None)
     };
     if let Some(ticket) = ticket {
         handlers.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), line.open.subscribe()));

@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 use super::*;
+use crate::lib_tests::{accept, dial, listener};
 use crate::{AuthFailure, Connector, NetError};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -149,9 +150,7 @@ async fn a_damaged_request_closes_the_connection() {
     let echo = Echo::new();
     let (_server, addr) = start_default(echo.clone()).await;
     for damage in [0, 10, 17, 29, HEADER_BYTES] {
-        let mut stream = TcpStream::connect(&addr).await.unwrap();
-        let us = Endpoint { role: Role::Client, name: "node1".into() };
-        handshake::connect(&mut stream, &key(), &us, &addr, VERSION).await.unwrap();
+        let (mut from, mut stream) = dial(&addr, &key(), Purpose::General, VERSION).await.unwrap().halves;
         let header = Header {
             service: Service::Meta,
             kind: Kind::Request,
@@ -166,7 +165,7 @@ async fn a_damaged_request_closes_the_connection() {
         // If the length is what is corrupt, the server notices only at the end of the stream.
         stream.shutdown().await.unwrap();
         let mut told = Vec::new();
-        let _ = timeout(LONG, stream.read_to_end(&mut told)).await.expect("closed");
+        let _ = timeout(LONG, from.read_to_end(&mut told)).await.expect("closed");
         assert!(told.is_empty(), "byte {damage}");
     }
     assert_eq!(echo.most.load(Ordering::SeqCst), 0);
@@ -174,16 +173,14 @@ async fn a_damaged_request_closes_the_connection() {
 
 #[tokio::test]
 async fn corrupt_reply_fails_all_calls_as_unknown() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap().to_string();
+    let (listener, addr) = listener().await;
     let liar = async {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        let us = Endpoint { role: Role::Host, name: "host1".into() };
-        handshake::accept(&mut stream, &key(), &us, false).await.unwrap();
+        let (mut from, mut to) = accept(&listener, &key()).await;
         let mut request = [0; HEADER_BYTES + 1];
-        stream.read_exact(&mut request).await.unwrap();
-        stream.write_all(&[0x55; HEADER_BYTES]).await.unwrap();
-        stream
+        from.read_exact(&mut request).await.unwrap();
+        to.write_all(&[0x55; HEADER_BYTES]).await.unwrap();
+        to.flush().await.unwrap();
+        (from, to)
     };
     let peer = client().peer(&addr, 1);
     let call = || peer.call(Service::Meta, b"x".to_vec(), Bytes::new(), LONG);
@@ -298,9 +295,7 @@ async fn unread_replies_stall_only_their_own_peer() {
     let limits = ServerLimits { requests_per_connection: 8, ..ServerLimits::default() };
     let server = start(echo.clone(), limits).await;
     let addr = server.local_addr().to_string();
-    let mut stream = TcpStream::connect(&addr).await.unwrap();
-    let us = Endpoint { role: Role::Client, name: "node1".into() };
-    handshake::connect(&mut stream, &key(), &us, &addr, VERSION).await.unwrap();
+    let (_unread, mut stream) = dial(&addr, &key(), Purpose::General, VERSION).await.unwrap().halves;
     let payload = vec![0; limits::PAYLOAD_MAX_BYTES];
     let header = Header {
         service: Service::Chunk,

@@ -10,10 +10,15 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{self, tcp};
 
+use crate::Endpoint;
 pub use crate::socket::DEAD_AFTER;
 
 /// Once this is set, all connections of this process use it.
 pub static NETWORK: OnceLock<&dyn Network> = OnceLock::new();
+
+/// Once this is set, it gets the local address, the target and the caller of each real connection before its first
+/// byte. TLS hides the caller from a test's forwarder.
+pub static ON_CONNECT: OnceLock<fn(SocketAddr, &str, &Endpoint)> = OnceLock::new();
 
 /// A simulated network.
 pub trait Network: Send + Sync {

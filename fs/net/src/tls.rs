@@ -1,4 +1,4 @@
-//! The handshake of an encrypted connection: mutual TLS 1.3 with raw Ed25519 keys, and then a greeting.
+//! The handshake of a connection: mutual TLS 1.3 with raw Ed25519 keys, and then a greeting.
 //!
 //! ```text
 //! connector → acceptor   "forebay\n"  version (2)  role (1)  name length (1)  name
@@ -6,13 +6,16 @@
 //!                        and if that is 1:  role (1)  name length (1)  name  count (1)  the host's public keys (32 each)
 //! ```
 //!
+//! A connector adds 128 to its role if it will send only chunk requests. On a trusted network it then gets the verdict 4
+//! in place of 1, and the frames follow in clear text. Neither side has anything else in flight at that point.
+//!
 //! A holder of the cluster key derives its key pair from it. A credential has a pair of its own, and lists the hosts'
 //! public keys. There is no certificate authority, no expiry and no resumption.
 //!
 //! During a rotation a host has several pairs. The connector names the public keys that it trusts in its ALPN list, and
 //! the host proves the first of its own among them. The greeting lists all, so that a credential learns the next one.
 
-mod keys;
+pub(crate) mod keys;
 
 use std::io;
 
@@ -26,7 +29,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 pub(crate) use self::keys::public_key;
 use crate::error::{AuthFailure, NetError};
-use crate::handshake::{self, Accepted, Connected, Endpoint, Refusal, Role};
+use crate::handshake::{self, Accepted, Connected, Endpoint, Purpose, Refusal, Role};
 use crate::key::ClusterKey;
 use crate::server::{Handler, Rejection};
 use crate::socket::TcpStream;
@@ -41,6 +44,7 @@ const UNKNOWN: u8 = 0;
 const ACCEPTED: u8 = 1;
 const REVOKED: u8 = 2;
 const NOT_READY: u8 = 3;
+const ACCEPTED_CLEAR: u8 = 4;
 
 fn link_key(session: &Connection) -> io::Result<ClusterKey> {
     session.export_keying_material([0; 32], LINK_LABEL, None).map(ClusterKey::from_bytes).map_err(io::Error::other)
@@ -55,14 +59,28 @@ fn is_untrusted_key(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
 }
 
+/// Why the connecting side has failed.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// The peer has broken off TLS itself, which it may not speak.
+    NoTls(NetError),
+    Other(NetError),
+}
+
+impl From<NetError> for Failure {
+    fn from(error: NetError) -> Self {
+        Self::Other(error)
+    }
+}
+
 /// Runs the connecting side in `version`, with a credential or with one cluster key. The caller must apply a timeout.
 pub(crate) async fn connect(
     stream: TcpStream,
     key: &ClusterKey,
-    us: &Endpoint,
+    (us, purpose): (&Endpoint, Purpose),
     peer: &str,
     version: u16,
-) -> Result<Connected, NetError> {
+) -> Result<Connected, Failure> {
     let not_sent = |reason: String| NetError::NotSent { peer: peer.to_owned(), reason };
     let lost = |error: io::Error| not_sent(format!("connection lost in the TLS handshake: {error}"));
     let fail = |of_credential| {
@@ -74,25 +92,26 @@ pub(crate) async fn connect(
     );
     // An address as the name makes the connector send none.
     let name = ServerName::from(std::net::IpAddr::from([0; 4]));
-    let mut stream = connector
-        .connect(name, stream)
-        .await
-        .map_err(|error| if is_untrusted_key(&error) { fail(AuthFailure::UnknownHost) } else { lost(error) })?;
-    send(&mut stream, &[&handshake::prefix(version), &handshake::encode_endpoint(us)]).await.map_err(lost)?;
+    let mut stream = connector.connect(name, stream).await.map_err(|error| match is_untrusted_key(&error) {
+        true => Failure::Other(fail(AuthFailure::UnknownHost)),
+        false => Failure::NoTls(lost(error)),
+    })?;
+    // The previous release knows no purposes.
+    let purpose = if version < VERSION { Purpose::General } else { purpose };
+    send(&mut stream, &[&handshake::prefix(version), &handshake::encode_endpoint(us, purpose)]).await.map_err(lost)?;
     handshake::expect_version(handshake::read_version(&mut stream).await.map_err(lost)?, version, peer)?;
-    match stream.read_u8().await.map_err(lost)? {
-        ACCEPTED => {}
-        UNKNOWN => return Err(fail(AuthFailure::UnknownCredential)),
-        REVOKED => return Err(fail(AuthFailure::Revoked)),
+    let is_clear = match stream.read_u8().await.map_err(lost)? {
+        ACCEPTED => Ok(false),
+        ACCEPTED_CLEAR if purpose == Purpose::Chunks => Ok(true),
+        UNKNOWN => Err(fail(AuthFailure::UnknownCredential)),
+        REVOKED => Err(fail(AuthFailure::Revoked)),
         NOT_READY => {
-            return Err(not_sent(
-                "the host cannot check credentials, because it has not heard from the cluster group".into(),
-            ));
+            Err(not_sent("the host cannot check credentials, because it has not heard from the cluster group".into()))
         }
-        _ => return Err(handshake::foreign(peer)),
-    }
+        _ => Err(handshake::foreign(peer)),
+    }?;
     let them = handshake::read_endpoint(&mut stream).await.map_err(lost)?;
-    let them = handshake::decode_endpoint(&them).ok_or_else(|| handshake::foreign(peer))?;
+    let (them, _) = handshake::decode_endpoint(&them).ok_or_else(|| handshake::foreign(peer))?;
     let mut host_keys = vec![PublicKey::default(); stream.read_u8().await.map_err(lost)?.into()];
     stream.read_exact(host_keys.as_flattened_mut()).await.map_err(lost)?;
     let (stream, session) = stream.into_inner();
@@ -100,7 +119,8 @@ pub(crate) async fn connect(
     let is_current_key = keys::of_peer(&session).as_ref() == host_keys.first();
     key.learn_host_keys(host_keys).await;
     let link_key = link_key(&session).map_err(lost)?;
-    Ok(Connected { halves: split(stream, Some(session)), them, version, link_key, is_current_key })
+    let halves = split(stream, (!is_clear).then_some(session));
+    Ok(Connected { halves, them, version, link_key, is_current_key, is_clear })
 }
 
 /// Runs the accepting side. The caller must apply a timeout.
@@ -126,7 +146,7 @@ pub(crate) async fn accept(
         send(&mut stream, &[&handshake::prefix(VERSION)]).await?;
         return Err(Refusal::Version { theirs: version });
     }
-    let mut them = handshake::decode_endpoint(&them).ok_or(Refusal::Endpoint)?;
+    let (mut them, purpose) = handshake::decode_endpoint(&them).ok_or(Refusal::Endpoint)?;
     let theirs = keys::of_peer(stream.get_ref().1).ok_or(Refusal::Endpoint)?;
     let credential =
         if theirs == key.public_key() { Ok(None) } else { handler.find_credential(theirs).await.map(Some) };
@@ -145,12 +165,15 @@ pub(crate) async fn accept(
     if credential.is_some() {
         them.role = Role::Client;
     }
-    let (prefix, us, count) = (handshake::prefix(version), handshake::encode_endpoint(us), [public_keys.len() as u8]);
-    send(&mut stream, &[&prefix, &[ACCEPTED], &us, &count, public_keys.as_flattened()]).await?;
+    let is_clear = purpose == Purpose::Chunks && handler.clear_chunks().borrow().over_tcp;
+    let verdict = if is_clear { ACCEPTED_CLEAR } else { ACCEPTED };
+    let (us, count) = (handshake::encode_endpoint(us, Purpose::General), [public_keys.len() as u8]);
+    send(&mut stream, &[&handshake::prefix(version), &[verdict], &us, &count, public_keys.as_flattened()]).await?;
     let (stream, session) = stream.into_inner();
     let session = Connection::from(session);
     let link_key = link_key(&session)?;
-    Ok(Accepted { halves: split(stream, Some(session)), them, version, key, link_key, credential, is_encrypted: true })
+    let halves = split(stream, (!is_clear).then_some(session));
+    Ok(Accepted { halves, them, version, key, link_key, credential, purpose, is_clear })
 }
 
 #[cfg(test)]

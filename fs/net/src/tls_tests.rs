@@ -2,12 +2,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_wire::frame::Service;
+use forebay_wire::frame::{Header, Kind, Service};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::{Connector, PeerInfo, Server};
+use crate::lib_tests::dial;
+use crate::{ClearChunks, Connector, PeerInfo, Server};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -19,27 +21,40 @@ fn key() -> ClusterKey {
 struct Echo {
     known: PublicKey,
     verdict: Result<u32, Rejection>,
-    requires_tls: bool,
+    clear: watch::Receiver<ClearChunks>,
 }
 
 #[async_trait::async_trait]
 impl Handler for Echo {
     async fn handle(&self, peer: &PeerInfo, _: Service, _: Bytes, payload: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
-        (format!("{:?} {:?} {}", peer.role, peer.credential, peer.is_encrypted).into(), payload)
+        (format!("{:?} {:?}", peer.role, peer.credential).into(), payload)
     }
 
     async fn find_credential(&self, key: PublicKey) -> Result<u32, Rejection> {
         if key == self.known { self.verdict } else { Err(Rejection::Unknown) }
     }
 
-    fn requires_tls(&self) -> bool {
-        self.requires_tls
+    fn clear_chunks(&self) -> watch::Receiver<ClearChunks> {
+        self.clear.clone()
     }
 }
 
-async fn serve(key: ClusterKey, known: &ClusterKey, verdict: Result<u32, Rejection>, requires_tls: bool) -> Server {
-    let echo = Arc::new(Echo { known: known.public_key(), verdict, requires_tls });
+fn trust(is_trusted: bool) -> ClearChunks {
+    ClearChunks { over_tcp: is_trusted, over_rdma: is_trusted }
+}
+
+async fn serve(key: ClusterKey, known: &ClusterKey, verdict: Result<u32, Rejection>) -> Server {
+    let echo = Arc::new(Echo { known: known.public_key(), verdict, clear: watch::channel(trust(false)).1 });
     Server::bind("127.0.0.1:0".parse().unwrap(), key, "host", echo).await.unwrap()
+}
+
+/// A host that knows `known`, and whose trust in the network the test changes.
+async fn serve_trusting(known: &ClusterKey) -> (Server, String, watch::Sender<ClearChunks>) {
+    let (trusted, clear) = watch::channel(trust(true));
+    let echo = Arc::new(Echo { known: known.public_key(), verdict: Ok(1), clear });
+    let server = Server::bind("127.0.0.1:0".parse().unwrap(), key(), "host", echo).await.unwrap();
+    let address = server.local_addr().to_string();
+    (server, address, trusted)
 }
 
 async fn identity(server: &Server, key: &ClusterKey) -> Result<String, NetError> {
@@ -50,19 +65,17 @@ async fn identity(server: &Server, key: &ClusterKey) -> Result<String, NetError>
 }
 
 #[tokio::test]
-async fn a_credential_is_never_a_host_and_the_cluster_key_uses_tls_when_it_must() {
+async fn a_credential_is_never_a_host() {
     let credential = key().new_credential("node").unwrap();
-    for requires_tls in [false, true] {
-        let server = serve(key(), &credential, Ok(5), requires_tls).await;
-        assert_eq!(identity(&server, &credential).await.unwrap(), "Client Some(5) true");
-        assert_eq!(identity(&server, &key()).await.unwrap(), format!("Host None {requires_tls}"));
-    }
+    let server = serve(key(), &credential, Ok(5)).await;
+    assert_eq!(identity(&server, &credential).await.unwrap(), "Client Some(5)");
+    assert_eq!(identity(&server, &key()).await.unwrap(), "Host None");
 }
 
 #[tokio::test]
 async fn each_wrong_key_gets_its_own_error() {
     let (credential, other_cluster) = (key().new_credential("node").unwrap(), ClusterKey::from_bytes([8; 32]));
-    let server = serve(key(), &credential, Err(Rejection::Revoked), true).await;
+    let server = serve(key(), &credential, Err(Rejection::Revoked)).await;
     for (caller, expected) in [
         (credential.clone(), AuthFailure::Revoked),
         (key().new_credential("unknown").unwrap(), AuthFailure::UnknownCredential),
@@ -72,31 +85,16 @@ async fn each_wrong_key_gets_its_own_error() {
         let error = identity(&server, &caller).await.unwrap_err();
         assert!(matches!(error, NetError::Auth { failure, .. } if failure == expected), "{error}");
     }
-    let waiting = serve(key(), &credential, Err(Rejection::NotReady), true).await;
+    let waiting = serve(key(), &credential, Err(Rejection::NotReady)).await;
     assert!(identity(&waiting, &credential).await.unwrap_err().is_transient());
 }
 
 #[tokio::test]
-async fn a_host_that_requires_tls_says_so_only_to_clients_that_it_supports() {
-    let server = serve(key(), &key(), Ok(1), true).await;
-    let oldest = compat::OLDEST_VERSION;
-    for (offered, answered) in [(oldest - 1, VERSION), (oldest, handshake::TLS_REQUIRED)] {
-        let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
-        stream.write_all(&[&handshake::prefix(offered)[..], &[9; 32]].concat()).await.unwrap();
-        let mut reply = Vec::new();
-        stream.read_to_end(&mut reply).await.unwrap();
-        assert_eq!(reply, handshake::prefix(answered));
-    }
-}
-
-#[tokio::test]
 async fn tls_is_accepted_in_the_previous_version_and_refused_in_an_older_one() {
-    let server = serve(key(), &key(), Ok(1), true).await;
-    let (us, oldest) = (Endpoint { role: Role::Client, name: "old".into() }, compat::OLDEST_VERSION);
-    let dial = async |version| {
-        let stream = crate::socket::TcpStream::connect(server.local_addr().to_string().as_str()).await.unwrap();
-        connect(stream, &key(), &us, "host", version).await.map(|connected| connected.version)
-    };
+    let server = serve(key(), &key(), Ok(1)).await;
+    let (address, oldest) = (server.local_addr().to_string(), compat::OLDEST_VERSION);
+    let dial =
+        async |version| dial(&address, &key(), Purpose::General, version).await.map(|connected| connected.version);
     assert_eq!(dial(oldest).await, Ok(oldest));
     assert!(matches!(dial(oldest - 1).await, Err(NetError::Version { theirs: VERSION, .. })));
 }
@@ -119,7 +117,7 @@ async fn relay(listener: TcpListener, to: std::net::SocketAddr, seen: Arc<Mutex<
 async fn payloads_of_every_size_pass_a_relay_that_sees_none_of_them() {
     const MARKER: &[u8] = b"plain marker ";
     let credential = key().new_credential("node").unwrap();
-    let (server, seen) = (serve(key(), &credential, Ok(1), false).await, Arc::new(Mutex::default()));
+    let (server, seen) = (serve(key(), &credential, Ok(1)).await, Arc::new(Mutex::default()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let calls = async {
@@ -147,13 +145,84 @@ async fn payloads_of_every_size_pass_a_relay_that_sees_none_of_them() {
     assert!(seen.len() > 48 << 20 && !seen.windows(MARKER.len()).any(|window| window == MARKER));
 }
 
+/// Whether a relay sees the caller's name, and a request's body and payload, on a connection to `server`.
+async fn seen_of(server: &Server, key: &ClusterKey, purpose: Purpose, service: Service) -> [bool; 3] {
+    const WORDS: [&str; 3] = ["name of the caller", "body of the request", "payload of the request"];
+    let (listener, seen) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::default()));
+    let address = listener.local_addr().unwrap().to_string();
+    let call = async {
+        let connector = Connector::new(key.clone(), Role::Client, WORDS[0]);
+        let connection = connector.connect_for(purpose, &address).await.unwrap();
+        assert_eq!(connection.call(service, WORDS[1].into(), WORDS[2].into(), LONG).await.unwrap().payload, WORDS[2]);
+    };
+    tokio::select! {
+        () = call => {}
+        () = relay(listener, server.local_addr(), seen.clone()) => panic!("the connection has ended"),
+    }
+    let seen = seen.lock().unwrap();
+    WORDS.map(|word| seen.windows(word.len()).any(|window| window == word.as_bytes()))
+}
+
+#[tokio::test]
+async fn only_chunks_on_a_trusted_network_are_clear() {
+    let credential = key().new_credential("node").unwrap();
+    let (server, _, trusted) = serve_trusting(&credential).await;
+    for is_trusted in [true, false] {
+        trusted.send_replace(trust(is_trusted));
+        for key in [&key(), &credential] {
+            assert_eq!(seen_of(&server, key, Purpose::Chunks, Service::Chunk).await, [false, is_trusted, is_trusted]);
+            assert_eq!(seen_of(&server, key, Purpose::General, Service::Meta).await, [false; 3]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn neither_end_lets_a_clear_connection_carry_another_service() {
+    let (_server, address, _trusted) = serve_trusting(&key()).await;
+    let connector = Connector::new(key(), Role::Host, "caller");
+    let connection = connector.connect_for(Purpose::Chunks, &address).await.unwrap();
+    for service in Service::ALL.into_iter().filter(|service| *service != Service::Chunk) {
+        let error = connection.call(service, Vec::new(), Bytes::new(), LONG).await.unwrap_err();
+        assert!(matches!(error, NetError::Frame { .. }) && !connection.tell(service, Vec::new()), "{error}");
+
+        let Connected { halves: (mut from, mut to), is_clear, .. } =
+            dial(&address, &key(), Purpose::Chunks, VERSION).await.unwrap();
+        let header =
+            Header { service, kind: Kind::Request, request_id: 1, body_bytes: 0, payload_bytes: 0, deadline_ms: 9 };
+        to.write_all(&header.encode(VERSION, b"")).await.unwrap();
+        let mut told = Vec::new();
+        let _ = tokio::time::timeout(LONG, from.read_to_end(&mut told)).await.expect("closed");
+        assert!(is_clear && told.is_empty(), "{service:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_change_of_trust_closes_only_the_connections_for_chunks_and_those_with_links() {
+    let (_server, address, trusted) = serve_trusting(&key()).await;
+    let connector = Connector::new(key(), Role::Client, "caller");
+    let (general, linked) = (connector.connect(&address).await.unwrap(), connector.connect(&address).await.unwrap());
+    linked.request_offer(LONG).await.unwrap();
+    for is_trusted in [true, false] {
+        let chunks = connector.connect_for(Purpose::Chunks, &address).await.unwrap();
+        assert_eq!(connector.is_plain_tcp(), is_trusted);
+        trusted.send_replace(trust(!is_trusted));
+        tokio::time::timeout(LONG, chunks.closed()).await.unwrap();
+        tokio::time::timeout(LONG, linked.closed()).await.unwrap();
+        if is_trusted {
+            let refusal = general.request_offer(LONG).await.unwrap().body;
+            assert!(String::from_utf8_lossy(&refusal).contains("'forebay cluster auth enforce --rdma-plain'"));
+        }
+    }
+    general.call(Service::Meta, Vec::new(), Bytes::new(), LONG).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_credential_learns_the_next_host_key_and_forgets_the_retired_one() {
     let dir = tempfile::tempdir().unwrap();
     let (path, new) = (dir.path().join("node.key"), ClusterKey::from_bytes([8; 32]));
     key().new_credential("node").unwrap().save(&path).unwrap();
     let (credential, held) = (ClusterKey::load(&path).unwrap(), key());
-    let server = serve(held.clone(), &credential, Ok(1), true).await;
+    let server = serve(held.clone(), &credential, Ok(1)).await;
     for keys in [vec![[8; 32], [7; 32]], vec![[8; 32]]] {
         held.replace(keys);
         let connector = Connector::new(credential.clone(), Role::Client, "caller");
@@ -168,7 +237,7 @@ async fn a_credential_learns_the_next_host_key_and_forgets_the_retired_one() {
         }
     };
     tokio::time::timeout(LONG, saved).await.unwrap();
-    let impostor = serve(key(), &credential, Ok(1), true).await;
+    let impostor = serve(key(), &credential, Ok(1)).await;
     let error = identity(&impostor, &credential).await.unwrap_err();
     assert!(matches!(error, NetError::Auth { failure: AuthFailure::UnknownHost, .. }), "{error}");
 }
@@ -176,7 +245,7 @@ async fn a_credential_learns_the_next_host_key_and_forgets_the_retired_one() {
 #[tokio::test]
 async fn a_credential_that_has_not_connected_again_still_counts_as_using_the_old_key() {
     let (credential, held) = (key().new_credential("node").unwrap(), key());
-    let server = serve(held.clone(), &credential, Ok(1), true).await;
+    let server = serve(held.clone(), &credential, Ok(1)).await;
     let connector = Connector::new(credential, Role::Client, "idle");
     let connection = connector.connect(&server.local_addr().to_string()).await.unwrap();
     connection.call(Service::Cluster, Vec::new(), Bytes::new(), LONG).await.unwrap();
@@ -192,7 +261,7 @@ async fn a_credential_that_cannot_save_the_new_key_keeps_the_old_one_in_use() {
     key().new_credential("gateway").unwrap().save(&path).unwrap();
     let (credential, held) = (ClusterKey::load(&path).unwrap(), key());
     drop(dir);
-    let server = serve(held.clone(), &credential, Ok(1), true).await;
+    let server = serve(held.clone(), &credential, Ok(1)).await;
     held.replace(vec![[8; 32], [7; 32]]);
     let connector = Connector::new(credential.clone(), Role::Client, "gateway");
     let connection = connector.connect(&server.local_addr().to_string()).await.unwrap();

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use forebay_cluster::Table;
 use forebay_env::{Batch, Durability, Kv, KvError};
-use forebay_net::{ClusterKey, PeerInfo, Rejection};
+use forebay_net::{ClearChunks, ClusterKey, PeerInfo, Rejection};
 use forebay_types::{Epoch, Errno};
 use forebay_wire::access::{AccessPolicy, AuthMode, Denial, PublicKey};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::level::Level;
 use forebay_wire::stats;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -51,6 +52,8 @@ impl std::fmt::Display for Refusal {
 /// The policy, and how recent it is.
 pub(crate) struct Access {
     policy: watch::Sender<Arc<AccessPolicy>>,
+    /// What the mode allows.
+    pub clear: watch::Sender<ClearChunks>,
     /// When the cluster group last confirmed the policy.
     confirmed: watch::Sender<Option<Instant>>,
     /// When the latest fetch began, and whether it succeeded. Locked during a fetch.
@@ -62,7 +65,10 @@ pub(crate) struct Access {
 impl Access {
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let policy = AccessPolicy { mode: MODE.get(kv, b"")?.unwrap_or_default().0, ..AccessPolicy::default() };
+        // A host that has never had a policy finds `Open` too, so that allows nothing until a fetch confirms it.
+        let over_rdma = policy.mode == AuthMode::Enforce { rdma_plain: true };
         Ok(Self {
+            clear: watch::Sender::new(ClearChunks { over_tcp: false, over_rdma }),
             policy: watch::Sender::new(Arc::new(policy)),
             confirmed: watch::Sender::new(None),
             fetched: tokio::sync::Mutex::default(),
@@ -75,12 +81,15 @@ impl Access {
         self.policy.borrow().clone()
     }
 
-    pub fn requires_tls(&self) -> bool {
-        self.policy.borrow().mode != AuthMode::Open
+    pub fn refuses_rdma(&self) -> bool {
+        !self.clear.borrow().over_rdma
     }
 
-    pub fn refuses_rdma(&self) -> bool {
-        self.policy.borrow().mode == AuthMode::Enforce { rdma_plain: false }
+    /// What the policy allows, if the cluster had `level` before it was fetched. Below level 5, `Open` is only the
+    /// default: it keeps RDMA working during an upgrade, but nobody has declared the network trusted.
+    fn allowed_at(&self, level: Level) -> ClearChunks {
+        let mode = self.policy.borrow().mode;
+        ClearChunks { over_tcp: mode == AuthMode::Open && level >= Level::FIVE, over_rdma: mode != AuthMode::CLOSED }
     }
 
     fn trusted_until(&self) -> Option<Instant> {
@@ -97,21 +106,10 @@ impl Access {
 
     /// Returns, with the reason, when a peer must be disconnected.
     pub async fn until_expelled(&self, peer: &PeerInfo) -> &'static str {
-        let (mut policies, mut may_have_links) = (self.policy.subscribe(), false);
+        let Some(id) = peer.credential else { return std::future::pending().await };
+        let mut policies = self.policy.subscribe();
         loop {
             let policy = policies.borrow_and_update().clone();
-            if !peer.is_encrypted && policy.mode != AuthMode::Open {
-                return "TLS is now required";
-            }
-            if may_have_links && self.refuses_rdma() {
-                return "RDMA is no longer allowed";
-            }
-            may_have_links |= !self.refuses_rdma();
-            let Some(id) = peer.credential else {
-                // The sender is in `self`.
-                let _ = policies.changed().await;
-                continue;
-            };
             if policy.credential(id).is_none_or(|credential| credential.revoked_s.is_some()) {
                 return "its credential has been revoked";
             }
@@ -129,7 +127,7 @@ impl Access {
         [
             (forebay_cluster::SUSPENDED_CREDENTIALS, suspended as u64),
             (stats::DENIED_REQUESTS, self.denied.load(Relaxed)),
-            (stats::SHARED_CLUSTER_KEYS, if self.requires_tls() { shared as u64 } else { 0 }),
+            (stats::SHARED_CLUSTER_KEYS, shared as u64),
         ]
     }
 }
@@ -137,7 +135,8 @@ impl Access {
 impl Member {
     /// Acts on the epoch in the reply to a heartbeat that was sent at `sent`.
     pub(crate) async fn follow_access(&self, epoch: Epoch, sent: Instant) {
-        if self.access.policy().epoch() >= epoch {
+        let allowed = self.access.allowed_at(self.client.level());
+        if self.access.policy().epoch() >= epoch && *self.access.clear.borrow() == allowed {
             self.access.confirmed.send_replace(Some(sent));
         } else {
             self.refresh_access().await;
@@ -154,10 +153,14 @@ impl Member {
             Some((began, _)) => tokio::time::sleep_until(began + FETCH_EVERY).await,
             None => {}
         }
-        let began = Instant::now();
+        let (began, level) = (Instant::now(), self.client.level());
         let result = self.fetch_access().await;
         match &result {
-            Ok(()) => drop(self.access.confirmed.send_replace(Some(began))),
+            Ok(()) => {
+                let allowed = self.access.allowed_at(level);
+                self.access.clear.send_if_modified(|clear| std::mem::replace(clear, allowed) != allowed);
+                self.access.confirmed.send_replace(Some(began));
+            }
             Err(reason) => tracing::debug!(reason, "cannot fetch the access policy"),
         }
         *fetched = Some((began, result.is_ok()));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use forebay_cluster::Caller;
 use forebay_drive::DriveSpec;
 use forebay_drive::Superblock;
-use forebay_net::{Handler, PeerInfo, Rejection, Role};
+use forebay_net::{ClearChunks, Handler, PeerInfo, Rejection, Role};
 use forebay_storage::drive;
 use forebay_types::{Epoch, Errno, HostId, Uuid};
 use forebay_wire::access::PublicKey;
@@ -57,12 +57,8 @@ impl Handler for Inner {
         self.member().ok_or(Rejection::NotReady)?.find_credential(key).await
     }
 
-    fn requires_tls(&self) -> bool {
-        self.access.requires_tls()
-    }
-
-    fn refuses_rdma(&self) -> bool {
-        self.access.refuses_rdma()
+    fn clear_chunks(&self) -> tokio::sync::watch::Receiver<ClearChunks> {
+        self.access.clear.subscribe()
     }
 
     async fn until_expelled(&self, peer: &PeerInfo) -> &'static str {

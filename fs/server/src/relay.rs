@@ -17,7 +17,7 @@ fn refusal(reason: impl ToString) -> (Vec<u8>, Bytes) {
 }
 
 /// The service of a request that may be relayed. Only a mount's requests may, and none that carries a secret, because
-/// the connection between the hosts may be less protected than the client's.
+/// a relaying host of the previous release may pass it on in clear text.
 fn service_of(request: &Enclosed) -> Option<Service> {
     use ClusterRequest as C;
     Service::ALL.into_iter().find(|service| *service as u8 == request.service).filter(|service| match service {
@@ -80,7 +80,7 @@ impl Inner {
         if let Some(Err(reason)) = self.member().map(|member| member.check_peer(relay)) {
             return refusal(reason);
         }
-        let client = PeerInfo { role: Role::Client, name, addr, version, credential, is_encrypted: relay.is_encrypted };
+        let client = PeerInfo { role: Role::Client, name, addr, version, credential };
         let (body, payload) = self.handle(&client, service, request.body, payload, deadline).await;
         (forebay_wire::encode(&ClusterReply::Relayed(body.into())), payload)
     }

@@ -36,8 +36,8 @@ struct Loaded {
 }
 
 fn read([certificate, key]: &[(PathBuf, &str); 2]) -> Result<CertifiedKey, CertificateError> {
-    let read = |(path, setting): &(PathBuf, &str)| match forebay_program::input::read_limited(path, 1) {
-        Ok(bytes) => Ok(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec()),
+    let read = |(path, setting): &(PathBuf, &str)| match forebay_program::input::read_text(path, 1) {
+        Ok(text) => Ok(text.into_bytes()),
         Err(error) => Err(CertificateError(format!("cannot read {}, which is {setting}: {error}", path.display()))),
     };
     let (certificate_path, key_path) = (certificate.0.display(), key.0.display());

@@ -57,9 +57,9 @@ pub(super) fn host_line(key: &PublicKey) -> String {
 }
 
 /// Parses a file. Returns `None` if it is not a credential at all.
-pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Option<Stored>, KeyError> {
-    let text = String::from_utf8_lossy(text).to_lowercase();
-    let lines = text.trim_start_matches('\u{feff}').lines().map(|line| line.split('#').next().unwrap_or_default());
+pub(super) fn parse(path: &Path, text: &str) -> Result<Option<Stored>, KeyError> {
+    let text = text.to_lowercase();
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
     let lines: Vec<Vec<&str>> = lines.map(|line| line.split_whitespace().collect()).collect();
     if !lines.iter().any(|words| matches!(words.first(), Some(&("credential" | "private" | "host")))) {
         return Ok(None);

@@ -45,5 +45,7 @@ fn a_running_program_keeps_its_identity_and_a_rotation_needs_the_cluster_key() {
 #[test]
 fn mutated_files_do_no_harm() {
     let text = format!("credential nodes # note\nprivate {}\n{}\n", to_hex(&[1; 32]), host_line(&[2; 32]));
-    forebay_golden::check_mutations(&[text.as_bytes()], &|text| matches!(parse(Path::new("key"), text), Ok(Some(_))));
+    forebay_golden::check_mutations(&[text.as_bytes()], &|bytes| {
+        str::from_utf8(bytes).is_ok_and(|text| matches!(parse(Path::new("key"), text), Ok(Some(_))))
+    });
 }

@@ -102,21 +102,21 @@ pub(super) fn read(path: &Path) -> Result<Vec<Secret>, KeyError> {
     }
 }
 
-pub(super) fn keys_in(path: &Path, text: &[u8]) -> Result<Vec<Secret>, KeyError> {
+pub(super) fn keys_in(path: &Path, text: &str) -> Result<Vec<Secret>, KeyError> {
     parse(text).ok_or_else(|| KeyError::Format { path: path.to_owned() })
 }
 
 /// Reads a file that others cannot access.
-pub(super) fn read_text(path: &Path) -> Result<Vec<u8>, KeyError> {
+pub(super) fn read_text(path: &Path) -> Result<String, KeyError> {
     let io = |source| KeyError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.mode() & 0o7777;
     if mode & FOREIGN_BITS != 0 {
         return Err(KeyError::Mode { path: path.to_owned(), mode });
     }
-    let mut text = Vec::new();
-    file.take(READ_LIMIT).read_to_end(&mut text).map_err(io)?;
-    Ok(text)
+    let mut bytes = Vec::new();
+    file.take(READ_LIMIT).read_to_end(&mut bytes).map_err(io)?;
+    forebay_program::input::text(&bytes).map_err(|error| io(error.into()))
 }
 
 pub(super) fn text_of(keys: &[Secret]) -> String {
@@ -133,10 +133,9 @@ pub(super) fn create(path: &Path, text: &str) -> Result<(), KeyError> {
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| sync_folder(path)).map_err(io)
 }
 
-fn parse(text: &[u8]) -> Option<Vec<Secret>> {
-    let text = std::str::from_utf8(text).ok()?;
+fn parse(text: &str) -> Option<Vec<Secret>> {
     let mut keys = Vec::new();
-    for line in text.strip_prefix('\u{feff}').unwrap_or(text).split_whitespace() {
+    for line in text.split_whitespace() {
         let key = parse_key(line.as_bytes())?;
         if !keys.contains(&key) {
             keys.push(key);

@@ -37,7 +37,7 @@ impl Peer {
         }
     }
 
-    /// Passes a client's request on to this host. It takes a connection for chunks, so that it delays no Raft message.
+    /// Passes a client's request on to this host. It takes a connection of its own, so that it delays no Raft message.
     pub async fn forward(
         &self,
         (origin, request): (Origin, Enclosed),
@@ -45,7 +45,7 @@ impl Peer {
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let body = forebay_wire::encode(&ClusterRequest::Relayed { origin, request });
-        self.call_on((self.lane(Service::Chunk), OLDEST_VERSION), Service::Cluster, body, payload, deadline).await
+        self.call_on((self.relay_lane(Service::Chunk), OLDEST_VERSION), Service::Cluster, body, payload, deadline).await
     }
 
     pub(super) async fn call_through(
@@ -59,7 +59,8 @@ impl Peer {
     ) -> Result<Answer, NetError> {
         let request = Enclosed { service: service as u8, body: body.into() };
         let body = forebay_wire::encode(&ClusterRequest::Relay { to: self.address().into(), request });
-        let answer = relay.call_on((relay.lane(service), needs), Service::Cluster, body, payload, deadline).await?;
+        let answer =
+            relay.call_on((relay.relay_lane(service), needs), Service::Cluster, body, payload, deadline).await?;
         let reason = match forebay_wire::decode(&answer.body) {
             Ok(ClusterReply::Relayed(body)) => return Ok(Answer { body, payload: answer.payload }),
             Ok(ClusterReply::Error(error)) => error.to_string(),

@@ -174,11 +174,11 @@ impl Bed {
 
     pub async fn check_only_a_fresh_offer_with_the_right_key_is_accepted(&self) {
         let (connection, at, nonce) = self.offer().await;
-        let wrong_key = ClusterKey::from_bytes([4; 32]);
-        assert!(matches!(self.dial(at, nonce, &wrong_key).await, Err(VerbsError::Rejected)));
-        assert!(matches!(self.dial(at, [0; 12], &key()).await, Err(VerbsError::Rejected)), "never offered");
-        let mut pair = self.dial(at, nonce, &key()).await.unwrap();
-        assert!(matches!(self.dial(at, nonce, &key()).await, Err(VerbsError::Rejected)), "used twice");
+        let link_key = connection.link_key().clone();
+        assert!(matches!(self.dial(at, nonce, &key()).await, Err(VerbsError::Rejected)), "not the connection's key");
+        assert!(matches!(self.dial(at, [0; 12], &link_key).await, Err(VerbsError::Rejected)), "never offered");
+        let mut pair = self.dial(at, nonce, &link_key).await.unwrap();
+        assert!(matches!(self.dial(at, nonce, &link_key).await, Err(VerbsError::Rejected)), "used twice");
         drop(connection);
         ends(&mut *pair).await;
     }
@@ -187,8 +187,8 @@ impl Bed {
         let handled = self.patterns.handled.load(Ordering::SeqCst);
         let wrong_key: fn(Remote) -> Option<Remote> = |good| Some(Remote { key: good.key ^ 0x5a5a00, ..good });
         for spoil in [wrong_key, |good| Some(Remote { len: u32::MAX, ..good }), |_| None] {
-            let (_connection, at, nonce) = self.offer().await;
-            let mut pair = self.dial(at, nonce, &key()).await.unwrap();
+            let (connection, at, nonce) = self.offer().await;
+            let mut pair = self.dial(at, nonce, connection.link_key()).await.unwrap();
             let (_source, good) = pair.registered(pattern(1, CHUNK)).unwrap();
             let body: Bytes = forebay_wire::encode(&(1_u64, CHUNK, 0_usize)).into();
             let request = |from| Request { id: 0, deadline_ms: 1, body, payload: Payload::Remote(from), target: None };

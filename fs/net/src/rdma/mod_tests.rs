@@ -173,11 +173,11 @@ async fn an_idle_link_closes_and_the_next_call_opens_another() {
 #[tokio::test]
 async fn an_offer_expires() {
     let (_fake, bed) = start(Timing { offer: Duration::from_millis(1), ..patient() }).await;
-    let (_connection, at, nonce) = bed.offer().await;
+    let (connection, at, nonce) = bed.offer().await;
     // On this single thread, the host's earlier timer fires first.
     tokio::time::sleep(Duration::from_millis(20)).await;
     tokio::task::yield_now().await;
-    assert!(matches!(bed.dial(at, nonce, &key()).await, Err(VerbsError::Rejected)));
+    assert!(matches!(bed.dial(at, nonce, connection.link_key()).await, Err(VerbsError::Rejected)));
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
 //! The private data with which both ends of an RDMA connection prove that they are those of a TCP connection.
-//! The key is the cluster key or, under TLS, one that is exported from that connection's session.
+//! The key is exported from that connection's TLS session.
 //!
 //! Any user of a compute node can open a verbs device, so reaching a host's RDMA port proves nothing. The private data
 //! is the host's nonce (12 bytes), the caller's nonce (12) and a keyed BLAKE3 hash (32) of the sender's side and both.

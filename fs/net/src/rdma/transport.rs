@@ -41,8 +41,8 @@ pub(crate) struct Transport {
     failures: Mutex<BTreeMap<String, String>>,
     tcp_bytes: AtomicU64,
     rdma_bytes: AtomicU64,
-    /// Whether any connection has used TLS.
-    has_tls: AtomicBool,
+    /// Whether the latest connection for chunks has left TLS.
+    is_clear: AtomicBool,
 }
 
 impl Transport {
@@ -107,12 +107,12 @@ impl Transport {
         }
     }
 
-    pub fn note_tls(&self) {
-        self.has_tls.store(true, Ordering::Relaxed);
+    pub fn note_clear(&self, is_clear: bool) {
+        self.is_clear.store(is_clear, Ordering::Relaxed);
     }
 
     pub fn is_plain_tcp(&self) -> bool {
-        self.rdma.get().is_none() && !self.has_tls.load(Ordering::Relaxed)
+        self.rdma.get().is_none() && self.is_clear.load(Ordering::Relaxed)
     }
 
     pub fn count_tcp(&self, bytes: usize) {

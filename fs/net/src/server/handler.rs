@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_wire::access::PublicKey;
 use forebay_wire::frame::Service;
+use tokio::sync::watch;
 
 use crate::handshake::Role;
 
@@ -22,8 +23,15 @@ pub struct PeerInfo {
     pub version: u16,
     /// The id of the credential that it has proved; `None` if it has proved the cluster key.
     pub credential: Option<u32>,
-    /// Whether its connection uses TLS.
-    pub is_encrypted: bool,
+}
+
+/// Where a host lets chunks travel in clear text. Nothing else ever does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClearChunks {
+    /// On the connections that carry only chunks.
+    pub over_tcp: bool,
+    /// On RDMA links. They have no encryption, so they are refused otherwise.
+    pub over_rdma: bool,
 }
 
 /// Why a public key is not accepted.
@@ -40,7 +48,7 @@ pub enum Rejection {
     NotReady,
 }
 
-/// Handles a server's requests. By default it admits only holders of the cluster key, with or without TLS.
+/// Handles a server's requests. By default it admits only holders of the cluster key.
 #[async_trait::async_trait]
 pub trait Handler: Send + Sync + 'static {
     /// Returns the encoded reply and its bulk data. The caller waits for `deadline` from now. If the handler panics or
@@ -59,14 +67,10 @@ pub trait Handler: Send + Sync + 'static {
         Err(Rejection::Unknown)
     }
 
-    /// Whether connections without TLS are refused.
-    fn requires_tls(&self) -> bool {
-        false
-    }
-
-    /// Whether RDMA links are refused, because they are not encrypted.
-    fn refuses_rdma(&self) -> bool {
-        false
+    /// Where chunks may be clear. The server closes the connections that a change affects. By default that is only on
+    /// the RDMA port that the server was given, if any.
+    fn clear_chunks(&self) -> watch::Receiver<ClearChunks> {
+        watch::channel(ClearChunks { over_tcp: false, over_rdma: true }).1
     }
 
     /// Returns, with the reason, when a peer's connection and links must be closed.

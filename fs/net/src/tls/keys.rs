@@ -62,7 +62,7 @@ pub(super) fn client_config(
 }
 
 /// The settings of a host. It must look up the connector's key after the handshake.
-pub(super) fn server_config(private_key: &[u8; 32]) -> io::Result<Arc<ServerConfig>> {
+pub(crate) fn server_config(private_key: &[u8; 32]) -> io::Result<Arc<ServerConfig>> {
     let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&version::TLS13])
         .map_err(io::Error::other)?

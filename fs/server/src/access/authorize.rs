@@ -229,6 +229,7 @@ impl<'a> Principal<'a> {
             C::Activity(_) | C::RecordEvent { .. } | C::AccessPolicy { .. } if self.is_admin() => Ok(()),
             C::AccessPolicy { .. } => self.stager(self.exports(), "inspect the cluster").map(drop),
             C::Activity(_) => self.stager(self.exports(), "read the I/O of jobs").map(drop),
+            C::Mounts(fs) => self.stager_of(*fs, "list mounts").map(drop),
             C::RecordEvent { .. } => self.stager(self.exports(), "record events").map(drop),
             C::SnapshotNote(SnapshotNote::Hold { id, .. } | SnapshotNote::Release { id, .. }) => {
                 self.stager_of(*id, "hold snapshots").map(drop)
@@ -395,6 +396,7 @@ impl<'a> Principal<'a> {
             }
             R::Fsck(FsckRead::Writers { .. }) => (false, false),
             R::Fsck(FsckRead::FileUse { .. }) if self.stager_of(fs, "scan").is_ok() => (false, false),
+            R::Snapshot(SnapshotRead::Unsent { .. }) if self.stager_of(fs, "scan").is_ok() => (false, false),
             R::Fsck(_) | R::Snapshot(_) => return self.never("scan a filesystem's inodes"),
             R::Above { .. } | R::Movable { .. } => return self.never("act as a storage host"),
         };
@@ -438,7 +440,10 @@ impl<'a> Principal<'a> {
         let writable = || self.writable(id).map(|export| export.fs);
         match op {
             M::EndSession { session } => self.own(*session).and(self.readable(id).map(drop)),
-            M::Mkdir { .. }
+            // Otherwise the purge would take the files that are only read through a read-only rule.
+            M::AccessedAll { .. } if !id.is_snapshot() => self.readable(id).map(drop),
+            M::AccessedAll { .. }
+            | M::Mkdir { .. }
             | M::CreateTree { .. }
             | M::Tmpfile { .. }
             | M::Unlink { .. }
@@ -450,7 +455,6 @@ impl<'a> Principal<'a> {
             | M::Reserve { .. }
             | M::CopyRange { .. }
             | M::Accessed { .. }
-            | M::AccessedAll { .. }
             | M::ReserveInodes { .. }
             | M::Rewritable { .. }
             | M::AllocateStripes { .. }

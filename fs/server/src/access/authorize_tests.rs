@@ -118,7 +118,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
         ("read", "Open ReadSorted Dedup Charge ListSubtrees"),
-        ("mutate", "EndSession"),
+        ("mutate", "EndSession AccessedAll"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
     ];
@@ -132,7 +132,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "mutate",
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
         ),
-        ("mutate", "CopyRange Accessed AccessedAll ReserveInodes AllocateStripes AllocateTaggedStripes GiveUpStripes"),
+        ("mutate", "CopyRange Accessed ReserveInodes AllocateStripes AllocateTaggedStripes GiveUpStripes"),
         ("mutate", "Commit CommitAll Rewritable Share Dedup"),
     ];
     check(&writes, CredentialRole::Node, &[rule(false)]);
@@ -142,7 +142,8 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     // A rule for all credentials.
     check(&[], CredentialRole::Stager, &[ExportRule::default()]);
     let staging = [
-        ("cluster", "Activity RecordEvent SnapshotNote AccessPolicy"),
+        ("cluster", "Activity RecordEvent SnapshotNote AccessPolicy Mounts"),
+        ("read", "Snapshot"),
         ("access", "SetUserKeys"),
         ("note", "Hold Release"),
         ("mutate", "Quota"),

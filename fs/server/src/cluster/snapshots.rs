@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_client::ClientError;
 use forebay_cluster::Caller;
 use forebay_cluster::recovery::PARTIAL_RESTORE_XATTR;
 use forebay_meta::{CutDriver, CutProgress, HOST_SESSION, Input, host_mutation};
@@ -33,6 +34,8 @@ const SHARD: ShardId = ShardId(0);
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call is retried before it counts as unanswered.
 const RETRY_FOR: Duration = Duration::from_secs(1);
+/// Long enough for a shard to get a new leader, and for that to wait for the leases of the old one.
+const FAILOVER: Duration = Duration::from_secs(30);
 /// The pause before the next page, or before asking again whether transactions have ended.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// The pause after a shard has refused a step.
@@ -232,6 +235,11 @@ async fn cut(member: &Member, fs: FsId, id: FsId) -> SnapshotNote {
             calls.push(ask(member, shard, driver.call()));
         }
         let replies = join_all(calls).await;
+        if driver.ends_flush(&replies)
+            && let Err(error) = member.client.await_unsent(fs, "the filesystem", None, || unsent(member, fs)).await
+        {
+            return SnapshotNote::Failed { id, reason: error.to_string() };
+        }
         match driver.advance(member.clock.millis(), &replies) {
             CutProgress::Next { after_ms: 0 } => {}
             CutProgress::Next { after_ms } => sleep(Duration::from_millis(after_ms)).await,
@@ -239,6 +247,22 @@ async fn cut(member: &Member, fs: FsId, id: FsId) -> SnapshotNote {
             CutProgress::Failed(reason) => return SnapshotNote::Failed { id, reason },
         }
     }
+}
+
+/// Asks every shard which sessions the flush has not reached.
+async fn unsent(member: &Member, fs: FsId) -> Result<Vec<MetaReply>, ClientError> {
+    let mut calls = Vec::new();
+    for shard in shards(member) {
+        let op = ReadOp::Snapshot(SnapshotRead::Unsent { inodes: None });
+        let call = MetaCall::Read { fs, session: HOST_SESSION, cred: Cred::ROOT, op };
+        let (request, until) = (MetaRequest { shard, epoch: Epoch(0), number: 0, call }, Instant::now() + FAILOVER);
+        calls.push(async move {
+            let reply = call_until_answered(&member.client, request, move || Instant::now() < until).await;
+            let reason = format!("{shard} did not say whether all nodes have flushed");
+            reply.ok_or(ClientError::TimedOut { timeout_ms: FAILOVER.as_millis() as u64, reason })
+        });
+    }
+    join_all(calls).await.into_iter().collect()
 }
 
 fn shards(member: &Member) -> Vec<ShardId> {

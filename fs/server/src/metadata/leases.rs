@@ -145,12 +145,12 @@ impl SharedLeaderState {
         };
         // A session that has left has no leases, but may return with locks.
         all.retain(|session| *session != HOST_SESSION);
+        let table = LeaseTable::new(term, joined.clone(), now_ns).with_earlier_sessions(&all);
         let mut new = LeaderState { locks: ShardLocks::new(all, displaced), searches, ..LeaderState::default() };
         for session in &joined {
             new.absences.admit(*session);
         }
-        new.leader_leases =
-            LeaderLeases::new(LeaseTable::new(term, joined, now_ns).with_limit(self.account.limit).with_news());
+        new.leader_leases = LeaderLeases::new(table.with_limit(self.account.limit).with_news());
         std::mem::replace(&mut *self.lock(), new).waiters.wake_all();
         Ok(())
     }
@@ -180,6 +180,7 @@ impl SharedLeaderState {
     pub fn end_session(&self, session: SessionId) {
         self.with(|leader_state| {
             leader_state.leader_leases.table.end_session(session);
+            leader_state.leader_leases.table.forget_unsent(session);
             leader_state.locks.end_session(session);
             leader_state.quota_grants.end_session(session);
             leader_state.absences.remove(session);
@@ -200,6 +201,7 @@ impl SharedLeaderState {
             late.push(session);
         }
         leader_state.leader_leases.drop_settled(now_ns);
+        leader_state.leader_leases.table.settle_unsent(now_ns);
         let first = first.map(|first| (leader_state.leader_leases.table.term(), first));
         self.spread_news(leader_state);
         // A flush for a snapshot also waits for sessions to fall silent, which is no event.

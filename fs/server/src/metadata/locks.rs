@@ -11,7 +11,10 @@ use forebay_wire::meta::{MetaError, MetaReply};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::Metadata;
+use super::{Metadata, ReplicaHandle};
+
+/// How long a request that does not wait gives the holder of a lock to report its closed files.
+const CLOSES_WAIT: Duration = Duration::from_secs(1);
 
 /// A shard's file locks, and the requests that wait for them.
 #[derive(Default)]
@@ -93,6 +96,20 @@ impl ShardLocks {
 }
 
 impl Metadata {
+    /// Waits until a call would meet no lock of a file whose `close` has returned.
+    async fn until_closes_known(&self, served: &ReplicaHandle, by: &LockCaller, call: &LockCall) {
+        let mut inquiry = Default::default();
+        loop {
+            let now_ns = self.clock.nanos();
+            let known = served.leases.with_or_wait(now_ns, |state| {
+                let holders = state.locks.book.holders_in_the_way(by, call);
+                state.leader_leases.table.are_closes_known(by.fs, &holders, &mut inquiry, now_ns).then_some(())
+            });
+            let Err(wakeup) = known else { return };
+            wakeup.wait(&self.clock).await;
+        }
+    }
+
     /// Handles a request to the lock service.
     pub async fn lock(&self, request: LockRequest, deadline: Duration) -> LockReply {
         let LockRequest { shard, fs, session, number, op, answered_below, call } = request;
@@ -109,6 +126,7 @@ impl Metadata {
             _ => None,
         };
         let until = Instant::now() + wait.map_or(deadline, |(_, wait)| wait.min(deadline));
+        let _ = tokio::time::timeout(CLOSES_WAIT.min(deadline), self.until_closes_known(&served, &by, &call)).await;
         let reply = loop {
             let (outcome, over, term) = served.leases.with(|leader_state| {
                 let term = leader_state.leader_leases.table.term();

@@ -362,6 +362,7 @@ impl Replica {
             Some(proposed) => (proposed.entry, proposed.waiter, true),
             None => (Entry::decode(bytes)?, None, false),
         };
+        let groups = forebay_meta::GivenGroups::before(&read_lock(&self.served.shard), &entry.input);
         let Applied { reply, effects, changed, .. } = match self.leading {
             None => self.shard_mut().apply(at, &entry)?,
             // No read may run between applying the entry and revoking the leases.
@@ -369,7 +370,7 @@ impl Replica {
         };
         // Without a reply, a transaction makes the change shortly.
         if let Some(history) = self.history.as_mut().filter(|_| !changed.is_empty() || reply.is_none()) {
-            history.record(&entry.input, millis(now_ns));
+            history.record(&read_lock(&self.served.shard), &entry.input, groups, millis(now_ns));
         }
         if let (Some(_), Input::Mutate(mutation)) = (self.leading, &entry.input)
             && let MutateOp::Quota(change) = &mutation.op

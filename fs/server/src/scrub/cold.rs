@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use forebay_meta::ColdExtent;
 use forebay_mover::paths;
-use forebay_mover::{Stores, read_object};
+use forebay_mover::{Stores, read_for_file, read_object};
 use forebay_object::file::with_owner;
 use forebay_tier::evict::key;
 use forebay_types::{FsId, InodeId, ObjectRef, ShardId, TierId};
@@ -44,6 +44,10 @@ async fn check(stores: &Arc<Stores>, extent: &ColdExtent, owner: Option<u32>, re
         {
             piece.etag = etag;
             read_object(stores, &piece, piece_bytes).await?;
+        } else if let Err(changed @ TierError::Changed { .. }) = read {
+            // The file's hashes may show that only the ETag has changed.
+            let verified = read_for_file(stores, Some((extent.fs, extent.ino)), &piece, piece_bytes).boxed().await;
+            verified.map_err(|error| if error.is_transient() { error } else { changed })?;
         } else {
             read?;
         }
