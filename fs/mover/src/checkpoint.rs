@@ -238,10 +238,13 @@ pub(crate) async fn verify(work: &Work, Staging { into, tier, prefix, as_user, .
     Ok(())
 }
 
-/// The hash of the file at `path` below a directory; empty if there is none.
+/// The hash of the file at `path` below a directory; empty if there is none, or its object is damaged.
 async fn digest_at(work: &Work, at: InodeId, path: &str) -> Result<String, TierError> {
     let Some(file) = find(work, at, path).await? else { return Ok(String::new()) };
-    current_digest(work, path, file).await
+    match current_digest(work, path, file).await {
+        Err(error) if expected::is_damaged(&error) => Ok(String::new()),
+        digest => digest,
+    }
 }
 
 async fn find(work: &Work, mut at: InodeId, path: &str) -> Result<Option<InodeId>, TierError> {

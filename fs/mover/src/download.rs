@@ -12,9 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
 use forebay_object::Tier;
+use forebay_tier::evict::RUNS_PER_EXCHANGE;
 use forebay_tier::progress::Account;
 use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Kind, Locator, Manifest, Node, Object, SOURCE_XATTR, Tree};
-use forebay_types::{ByteRange, Compression, Cred, Errno, Extent, InodeId, Location, ObjectRef, TierId, limits};
+use forebay_types::{ByteRange, Compression, Cred, Errno, Extent, InodeId, Location, ObjectRef, TierId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime, XattrWhen};
 use forebay_wire::tier::TierError;
@@ -334,7 +335,7 @@ impl Builder<'_> {
             Kind::CharDevice => Some(NewNode::CharDevice(inode.rdev)),
             Kind::BlockDevice => Some(NewNode::BlockDevice(inode.rdev)),
         };
-        let (first, rest) = extents.split_at(extents.len().min(limits::EXTENTS_PER_EXCHANGE));
+        let (first, rest) = extents.split_at(extents.len().min(RUNS_PER_EXCHANGE));
         let made = match special {
             Some(special) => fs.create(&root, parent, name, special, inode.mode, false).await?,
             None => {
@@ -344,13 +345,16 @@ impl Builder<'_> {
             }
         };
         let ino = made.attr.ino;
-        for extent in rest {
-            let hole = vec![Extent { range: extent.range, location: Location::Hole }];
-            match fs.mover().exchange(ino, hole, extent.clone().into(), None).await {
-                // An earlier attempt has filled the hole, unless the file is new.
-                Err(ClientError::Posix(Errno::Again)) if !made.created => {}
-                exchanged => exchanged.map(drop)?,
-            }
+        // An earlier attempt has filled the holes up to some point, unless the file is new.
+        let mut filled_to = 0;
+        if !made.created && !rest.is_empty() {
+            let (_, found) = fs.mover().extents_of(ino, ByteRange::new(0, inode.size)).await?;
+            filled_to = found.last().map_or(0, |last| last.range.end());
+        }
+        let rest = &rest[rest.partition_point(|extent| extent.range.end() <= filled_to)..];
+        for extents in rest.chunks(RUNS_PER_EXCHANGE) {
+            let holes = extents.iter().map(|extent| Extent { range: extent.range, location: Location::Hole }).collect();
+            fs.mover().exchange(ino, holes, extents.to_vec().into(), None).await?;
         }
         for (parent, name) in &names[1..] {
             match fs.link(&root, ino, self.directories[parent], name).await {

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use forebay_object::{ObjectMeta, PutMode, Tier};
 use forebay_tier::export::{Digest, Keys, READ_BACK_MAX_BYTES, set_aside};
 use forebay_tier::import::Selection;
-use forebay_tier::manifest::{Attributes, Author, FileEntry, Manifest, SymlinkEntry};
+use forebay_tier::manifest::{Attributes, Author, FileEntries, FileEntry, Manifest, SymlinkEntry};
 use forebay_tier::name;
 use forebay_types::{Attr, ByteRange, Cred, FileKind, InodeId, TierId};
 use forebay_wire::tier::{Conflict, Delivery, ExportClaim, LeftOutReason, TierError, TierUser};
@@ -74,6 +74,11 @@ impl ExportTarget {
         let (mut digest, uid) = (Digest::default(), self.as_user.as_ref().map(|user| user.uid));
         digest.update(format!("{uid:?} {:?} {:?}", self.id, self.prefix).as_bytes());
         u64::from_str_radix(&digest.text()[..16], 16).ok()
+    }
+
+    /// Whether it is an output of a job. The stager has seen to that job's nodes, and its user may accept what one lacks.
+    fn is_of_job(&self) -> bool {
+        !self.id.is_empty() && !self.id.starts_with("workspace ")
     }
 
     /// Returns the path of a result below the destination.
@@ -147,8 +152,18 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     let url = format!("{}{slash}", tier.url(&keys.file("")).trim_end_matches('/'));
     work.task.set_destination(url.clone());
     let overwrites = to.conflict == Conflict::Overwrite;
-    let claim = ExportClaim { url, overwrites, is_job_output: !to.id.is_empty() };
+    let claim = ExportClaim { url: url.clone(), overwrites, is_job_output: !to.id.is_empty() };
     Box::pin(turns::wait(work, claim, to.tag == Delivery::COMMAND_TAG)).await?;
+    let mut survey = Box::pin(source.survey()).await?;
+    if !to.is_of_job() {
+        let (shown, inodes) = (if path.is_empty() { "the source" } else { path }, &survey.inodes);
+        let wait = |fs: forebay_client::Filesystem| async move { Box::pin(fs.await_unsent(shown, inodes, None)).await };
+        let has_waited = work.retry_on_fs(shown, wait).await?;
+        if has_waited {
+            survey = Box::pin(source.survey()).await?;
+        }
+    }
+    let largest_bytes = survey.largest_bytes.unwrap_or(0);
     let (outline, unchanged, outdated, open) = Default::default();
     let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, open, readers: 0o044.into() };
     let may_follow = matches!(to.series, Series::Copy) && to.conflict == Conflict::Fail;
@@ -159,7 +174,7 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     if !taken.is_empty() {
         source.each(&|path, item| Box::pin(export.check_free(&taken, path, item))).await?;
     }
-    let files = Mutex::new(Vec::new());
+    let files = Mutex::new(FileEntries::default());
     // Ends with the export.
     let session = OwnSession::default();
     let mut replaced: Vec<String> = own.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect();
@@ -173,25 +188,31 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     if let Some(earlier) = &earlier {
         export.prepare_update(source, earlier, &session).await?;
     }
-    let before = Box::pin(export.announce(source, &destination, earlier.is_some())).await?;
+    let before = Box::pin(export.announce(source, &destination, earlier.is_some(), survey)).await?;
     let mut copied = Ok(());
     if !work.task.has_failures() {
-        Box::pin(export.outdate_neighbours(&destination, &replaced)).await?;
+        Box::pin(export.outdate_neighbours(&destination, source.kind() == FileKind::Directory, &replaced)).await?;
+        if to.conflict == Conflict::Fail && !Box::pin(destination.creates_atomically(largest_bytes)).await {
+            let turn = turns::wait(work, turns::to_create(&url), to.tag == Delivery::COMMAND_TAG);
+            Box::pin(destination.while_begun(turn)).await?;
+        }
         let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites, writer: to.writer() };
         let walk = |queue: Queue<UploadFile>| async move {
             let queue = &queue;
             source.each(&|path, item| Box::pin(export.visit(queue, path, item))).await
         };
-        copied = spread::run(work, how, &|file: Uploaded| lock(&files).push(file), walk).await;
+        let collect = |file: Uploaded| lock(&files).push(file);
+        copied = destination.while_begun(Box::pin(spread::run(work, how, &collect, walk))).await;
     }
     let mut outline = std::mem::take(&mut *lock(&export.outline));
     if let Some(directory) = tier.directory() {
         Box::pin(outline.remove_partial_files(work, &directory, keys)).await?;
     }
+    let files = std::mem::take(&mut lock(&files).files);
     if copied.is_err() || work.task.has_failures() {
+        Box::pin(export.give_up(&destination, &before, files)).await;
         return copied;
     }
-    let files = std::mem::take(&mut *lock(&files));
     let open = std::mem::take(&mut *lock(&export.open));
     let mut manifest = Manifest { id: to.id.clone(), files, open, ..Manifest::new(&to.label) };
     outline.describe(&mut manifest);
@@ -293,7 +314,7 @@ impl Export<'_> {
         let same_as = match &self.to.series {
             Series::Generation(prefix, files) => files
                 .get(&shown)
-                .filter(|old| (old.size, old.mtime, old.mode) == (attr.size, attr.mtime, attr.mode))
+                .filter(|old| (old.size, old.mtime, old.mode) == (attr.size, attr.mtime, mode))
                 .map(|old| FileEntry { path: format!("{prefix}{shown}"), ..old.clone() }),
             _ => None,
         };

@@ -26,7 +26,8 @@ use tokio::sync::OnceCell;
 
 use super::creates::Creates;
 use super::error::is_gone;
-use super::recall::{check, recorded};
+use super::imported::record;
+use super::recall::recorded;
 pub(crate) use super::scan::SourceFile as ImportEntry;
 use super::scan::{self, Contents, Filter, Request, SourceLink};
 use super::task::Work;
@@ -183,21 +184,22 @@ impl Target<'_> {
             }
         }
         let Some(blake3) = file.blake3.clone().filter(|_| file.size_bytes > 0) else { return Ok(()) };
-        let expected = Expected { etag: file.etag.clone(), blake3, damaged: false };
+        let expected =
+            Expected { key: Some(file.key.clone()), etag: file.etag.clone(), blake3, blocks: file.blocks.clone() };
         match self.record_hash(parent, &file.path, &expected).await {
             Err(error) if is_gone(&error) => Ok(()),
             recorded => recorded,
         }
     }
 
-    /// Gives a file its manifest's hash. One with hot data stays as it is, because a change would void its origin record.
+    /// Gives a file its manifest's hashes. One with hot data stays as it is, because a change would void its origin.
     async fn record_hash(self, parent: InodeId, path: &str, expected: &Expected) -> Result<(), TierError> {
         let lookup =
             |fs: Filesystem| async move { fs.lookup(&Cred::ROOT, parent, name::split(path).1.as_bytes()).await };
         let attr = self.work.on_fs(path, lookup).await?;
         let subject = Subject { work: self.work, path, ino: attr.ino };
-        if attr.cold_bytes == attr.size && check::expected(subject, &attr).await?.is_none() {
-            check::expect(subject, expected).await?;
+        if attr.cold_bytes == attr.size && record::of(subject, &attr).await?.is_none() {
+            record::write(subject, expected).await?;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@
 //!
 //! * Data is read through the extents that were listed, never from the file's current contents, so an exchange never
 //!   changes what the file contains.
+//! * Cold data is verified before it is used ([`imported`], and the checksums of evicted objects).
 //! * An object that an extent may be pinned to is saved before it is replaced ([`replaced`]).
 //! * A task that could undo later changes stops once it has been started on another host ([`lease`]).
 //! * A host's in-flight work is bounded.
@@ -30,6 +31,7 @@ mod evict;
 mod export;
 mod identity;
 mod import;
+mod imported;
 mod lease;
 mod limiter;
 mod overlap;
@@ -71,6 +73,7 @@ use tokio::task::JoinSet;
 
 pub use self::evict::read_object;
 use self::evict::read_verified;
+pub use self::imported::read_for_file;
 use self::lease::Lease;
 use self::probe::{Probes, Source};
 use self::spread::Shares;
@@ -192,8 +195,12 @@ impl Mover {
                 TierRequest::Share { share, step } => {
                     return self.share(share, step).await.unwrap_or_else(TierReply::Error);
                 }
-                TierRequest::ReadCold { object, len } | TierRequest::ReadColdOf { object, len, .. } => {
-                    let read = evict::read_for_client(&self.stores, &object, len).await;
+                TierRequest::ReadCold { object, len } => {
+                    let read = evict::read_for_client(&self.stores, None, &object, len).await;
+                    return read.map_or_else(TierReply::Error, TierReply::Data);
+                }
+                TierRequest::ReadColdOf { fs, ino, object, len, .. } => {
+                    let read = evict::read_for_client(&self.stores, Some((fs, ino)), &object, len).await;
                     return read.map_or_else(TierReply::Error, TierReply::Data);
                 }
                 TierRequest::Store(request) => {

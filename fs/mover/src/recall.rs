@@ -2,11 +2,10 @@
 //!
 //! The task's host walks the tree and spreads the cold files over the hosts, a large file in [`pieces`]. Small files
 //! that are entirely cold are recalled a stripe at a time ([`batch`]). A file whose object is hot in another dataset
-//! shares that copy ([`share`]). Data on warm drives comes back first ([`promote`]). A file is compared with the hash in
-//! its manifest ([`check`]).
+//! shares that copy ([`share`]). Data on warm drives comes back first ([`promote`]). A recall that reads all of an
+//! object keeps its hashes in the file's [`record`].
 
 mod batch;
-pub(crate) mod check;
 mod pieces;
 mod promote;
 mod share;
@@ -16,20 +15,27 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_client::{Filesystem, Written};
+use forebay_tier::expected::Expected;
+use forebay_tier::export::Digest;
+use forebay_tier::hashes::{BLOCK_MIN_BYTES, Hashes, Seen};
 use forebay_tier::origin::{self, Origin, Tracked};
-use forebay_tier::recall::{Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
-use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, limits};
+use forebay_tier::recall::{
+    PART_MAX_BYTES, Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe,
+    verified_part_bytes,
+};
+use forebay_types::{
+    Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, ObjectRef, limits,
+};
 use forebay_wire::tier::Donor;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
-use self::check::{Check, Checked, PieceHashes};
 use self::pieces::LargeFiles;
 pub(crate) use self::pieces::PieceDone;
 use super::error::is_gone;
-use super::evict::read_cold;
+use super::imported::record;
 use super::lock;
 use super::spread::{self, Queue};
 use super::task::{FileProgress, Work};
@@ -42,6 +48,9 @@ const CONCURRENT_FILES: usize = 64;
 const CONCURRENT_PARTS: usize = 16;
 /// Concurrency limit for looking for donors, and for the files that one batch has left over.
 const CONCURRENCY: usize = 16;
+/// A file up to this size that several recalls have made hot is hashed by the last one. A larger one would keep its
+/// reader waiting, and is hashed by its eviction.
+const HASHED_MAX_BYTES: u64 = 256 << 20;
 
 /// The settings of a recall.
 #[derive(Serialize, Deserialize)]
@@ -59,9 +68,6 @@ pub(crate) struct ColdRange {
     is_whole: bool,
     /// For a piece of a large file: the file's number in the task.
     piece_of: Option<usize>,
-    /// For a piece: the range whose hash the task's host needs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    hashed: Option<ByteRange>,
 }
 
 /// A range that this host has counted and is recalling.
@@ -70,9 +76,8 @@ struct RecallItem<'a> {
     ino: InodeId,
     range: ByteRange,
     piece_of: Option<usize>,
-    hashed: Option<ByteRange>,
-    /// Whether the file has been compared with its hash already.
-    is_checked: bool,
+    /// What it has read of an imported object that has no hashes yet.
+    seen: Mutex<Option<Seen>>,
     exchanges: AtomicU64,
     counted: FileProgress<'a>,
 }
@@ -94,7 +99,7 @@ pub(crate) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
         let visit = |found: Found| enqueue(work, found, range, donors, large, queue).boxed();
         walk::each(work, attr, WalkOptions::ROOT, visit).await
     };
-    let walked = spread::run(work, Recall { donors: donors.clone() }, &|piece| large.done(&piece), produce).await;
+    let walked = spread::run(work, Recall { donors: donors.clone() }, &|piece| large.done(piece), produce).await;
     large.finish(work).await;
     walked
 }
@@ -116,8 +121,14 @@ async fn enqueue<'a>(
     if attr.cold_bytes == 0 {
         return work.found(range.len).finish();
     }
+    let range = match work.retry(|| with_whole_blocks(Subject { work, path: &path, ino: attr.ino }, &attr, range)).await
+    {
+        Ok(range) => range,
+        Err(error) if is_gone(&error) => return,
+        Err(error) => return work.failed(error),
+    };
     let is_whole = attr.cold_bytes == attr.size && range.len == attr.size;
-    let file = ColdRange { path, ino: attr.ino, range, is_whole, piece_of: None, hashed: None };
+    let file = ColdRange { path, ino: attr.ino, range, is_whole, piece_of: None };
     if range.len <= forebay_tier::share::BYTES_MAX {
         return queue.push(file).await;
     }
@@ -130,6 +141,16 @@ async fn enqueue<'a>(
     }
 }
 
+/// Extends a range to the large blocks of hashes that it touches. Each is read in full to verify any part of it, and a
+/// reader's next recall would do that again on another host.
+async fn with_whole_blocks(subject: Subject<'_>, attr: &Attr, range: ByteRange) -> Result<ByteRange, TierError> {
+    if range.is_empty() || range.len == attr.size || attr.size <= 2 * PART_MAX_BYTES {
+        return Ok(range);
+    }
+    let hashes = record::of(subject, attr).await?.and_then(|it| Hashes::decode(attr.size, &it.blake3, &it.blocks));
+    Ok(hashes.filter(|it| !it.is_one_block() && it.block_bytes() > PART_MAX_BYTES).map_or(range, |it| it.cover(range)))
+}
+
 /// Recalls the ranges of one share on this host.
 pub(crate) async fn ranges(work: &Work, recall: &Recall, ranges: Vec<ColdRange>) -> Vec<PieceDone> {
     let geometry = match work.retry(|| work.stores.geometry()).await {
@@ -140,10 +161,10 @@ pub(crate) async fn ranges(work: &Work, recall: &Recall, ranges: Vec<ColdRange>)
         }
     };
     let mut sharing = Vec::new();
-    for ColdRange { path, ino, range, is_whole, piece_of, hashed } in ranges {
+    for ColdRange { path, ino, range, is_whole, piece_of } in ranges {
         let counted = if piece_of.is_some() { work.found_piece(range.len) } else { work.found(range.len) };
         let file =
-            RecallItem { path, ino, range, piece_of, hashed, is_checked: false, exchanges: AtomicU64::new(0), counted };
+            RecallItem { path, ino, range, piece_of, seen: Mutex::default(), exchanges: AtomicU64::new(0), counted };
         let unless_shared = async move {
             if is_whole && share::from_donors(file.subject(work), range.len, &recall.donors).await {
                 file.counted.finish();
@@ -194,16 +215,12 @@ async fn recall_batch<'a>(work: &'a Work, files: Vec<RecallItem<'a>>) -> Option<
 
 /// Recalls a range into stripes of its own. A failure counts for the task, unless the file is gone.
 async fn recall_file<'a>(work: &'a Work, file: RecallItem<'a>) -> Option<PieceDone> {
-    let recall = || async {
-        attempt(work, &file).await?;
-        let Some(piece) = file.hashed else { return Ok(None) };
-        Ok(Some((piece.offset, check::hash_piece(file.subject(work), piece).await?)))
-    };
-    match (work.retry(recall).await, file.piece_of) {
-        (Ok(_), None) => file.counted.finish(),
-        (Ok(hash), Some(number)) => {
+    match (work.retry(|| attempt(work, &file).boxed()).await, file.piece_of) {
+        (Ok(()), None) => file.counted.finish(),
+        (Ok(()), Some(number)) => {
             file.counted.set(file.range.len);
-            return Some(PieceDone { file: number, exchanges: file.exchanges.load(Ordering::Relaxed), hash });
+            let (exchanges, seen) = (file.exchanges.load(Ordering::Relaxed), lock(&file.seen).take());
+            return Some(PieceDone { file: number, exchanges, seen });
         }
         (Err(error), _) if is_gone(&error) => {}
         (Err(error), _) => work.failed(error),
@@ -215,46 +232,45 @@ async fn recall_file<'a>(work: &'a Work, file: RecallItem<'a>) -> Option<PieceDo
 async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
     let (subject, range, counted) = (file.subject(work), file.range, &file.counted);
     let fs = subject.work.filesystem().await?;
-    let part_bytes = part_bytes(subject.work.stores.geometry().await?);
+    let (geometry, is_piece) = (subject.work.stores.geometry().await?, file.piece_of.is_some());
     let mut at = range.offset;
     let mut left = RemainingRanges::all_of(range);
-    let mut known: Option<OriginTracker> = None;
+    let (mut known, mut lacks_hashes): (Option<OriginTracker>, _) = (None, false);
     while at < range.end() {
         let window = window(range, at);
         let (attr, extents) = subject.look(window).await?;
         let to_do = left.among(&extents);
-        let mut parts = plan(&to_do, part_bytes);
         counted.set(at - range.offset + (window.len - cold_bytes(&to_do).min(window.len)));
-        let expected = if file.is_checked || parts.is_empty() { None } else { check::expected(subject, &attr).await? };
-        // Data that a user has added and evicted does not come last, because it does not name the imported object.
-        parts.sort_by_key(|part| expected.as_ref().is_some_and(|it| it.describes(part)));
-        if let Some((last, others)) = parts.split_last() {
+        if cold_bytes(&to_do) > 0 {
             let known = match &known {
                 Some(known) => known,
                 None => known.insert(OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?)),
             };
-            let (expected, is_piece) = (expected.filter(|it| it.describes(last)), file.piece_of.is_some());
-            // For a file that is recalled in pieces, the task's host has done this.
-            if let Some(damaged) = expected.clone().filter(|it| it.damaged && !is_piece) {
-                Check::new(subject, damaged, last).object(known).await?;
-                (at, left) = (range.offset, RemainingRanges::all_of(range));
-                continue;
+            let (mut expected, mut part_bytes) = (None, part_bytes(geometry));
+            if let Some(object) = record::first_object(&to_do) {
+                expected = record::of(subject, &attr).await?;
+                // With only a hash of the whole object, one read saves the one that would find those of its blocks.
+                let has_one_hash = match &expected {
+                    Some(expected) => expected.blocks.is_empty(),
+                    None => work.tier(object.tier).await?.is_object_store(),
+                };
+                let size = object.object_bytes;
+                let is_one_part = has_one_hash && size <= PART_MAX_BYTES && to_do.iter().any(|it| it.range.len == size);
+                // The task's host counts a piece's exchanges, and expects no other change.
+                if !is_one_part && !is_piece {
+                    expected = record::by_block(subject, expected, object, known).boxed().await?;
+                }
+                let block_bytes = expected.as_ref().and_then(|it| it.hashes_of(object)).map(|it| it.block_bytes());
+                part_bytes = match is_one_part {
+                    true => size.max(part_bytes),
+                    false => verified_part_bytes(geometry, block_bytes.unwrap_or(BLOCK_MIN_BYTES)),
+                };
+                lacks_hashes = expected.is_none();
             }
-            let expected = expected.filter(|it| it.describes_all(&attr, last));
-            let guard = if expected.is_some() { Guard::NotLast } else { Guard::None };
-            let expected = expected.filter(|_| check::is_due(&attr, &to_do, last, is_piece));
-            let check = expected.map(|expected| Check::new(subject, expected, last));
-            let unchecked = if check.is_some() { others } else { &parts };
-            let mut overtaken = each_part_up_to(CONCURRENT_PARTS, unchecked, |part| {
-                Box::pin(fetch(subject, &fs, part, known, file, guard))
-            })
-            .await?;
-            if let Some(check) = &check
-                && fetch(subject, &fs, last, known, file, Guard::Check(check)).await? == Moved::LookAgain
-            {
-                overtaken.push(last);
-            }
-            left.tried(parts.len(), overtaken.iter().map(|part| part.range).collect());
+            let (parts, expected) = (plan(&to_do, part_bytes), expected.as_ref());
+            let fetch = |part| fetch(subject, &fs, part, known, file, expected).boxed();
+            let overtaken = each_part_up_to(CONCURRENT_PARTS, &parts, fetch).await?;
+            left.tried(parts.len(), &overtaken);
             if left.idle_passes() >= MAX_ATTEMPTS {
                 return Err(subject.again());
             }
@@ -268,21 +284,25 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
         at = subject.after(window, &extents, range).await?;
         left = RemainingRanges::all_of(ByteRange::between(at, range.end()));
     }
-    match known {
-        Some(known) if file.piece_of.is_none() => known.record(&subject).await,
-        _ => Ok(()),
+    let Some(known) = known.filter(|_| !is_piece) else { return Ok(()) };
+    let seen = lock(&file.seen).clone().filter(|_| lacks_hashes);
+    if let Some(seen) = seen {
+        match (seen.finish(), known.origin().filter(|origin| origin.size <= HASHED_MAX_BYTES)) {
+            (Some(hashes), _) => drop(record::keep(subject, &seen.object, &hashes, &known).await?),
+            (None, Some(origin)) => record::learn(subject, &origin, &known, false).boxed().await?,
+            (None, None) => {}
+        }
     }
+    known.record(&subject).await
 }
 
-/// What keeps the recall of a part from making a file hot without a comparison with its hash.
-#[derive(Clone, Copy)]
-enum Guard<'a> {
-    /// The file needs no comparison.
-    None,
-    /// The part must not be the file's last cold one, which a concurrent recall can make it.
-    NotLast,
-    /// The file must have its hash.
-    Check(&'a Check<'a>),
+/// The [`Origin::blake3`] for data that was read from an object, if that is all of it.
+fn hash_if_whole(object: &ObjectRef, data: &[u8]) -> Option<String> {
+    (data.len() as u64 == object.object_bytes).then(|| {
+        let mut digest = Digest::default();
+        digest.update(data);
+        digest.text()
+    })
 }
 
 /// Recalls a part.
@@ -292,32 +312,33 @@ async fn fetch(
     part: &Part,
     known: &OriginTracker,
     file: &RecallItem<'_>,
-    guard: Guard<'_>,
+    expected: Option<&Expected>,
 ) -> Result<Moved, TierError> {
     let stores = &subject.work.stores;
-    let (_memory, slot) = stores.down.acquire(part.object.tier, part.range.len).await;
-    let data = read_cold(subject, part.range, &part.object).await?;
+    let (_memory, slot) = stores.down.acquire(part.object.tier, part.bytes()).await;
+    let data = subject.read(expected, &part.expect).await?;
     drop(slot);
-    if let Guard::Check(check) = guard
-        && check.file(Some((part.range, &data)), &PieceHashes::new(), known).boxed().await? == Checked::Discarded
-    {
-        return Err(subject.again());
+    let mut blake3 = None;
+    if let ([data], None, Some(object)) = (&data[..], expected, record::first_object(&part.expect)) {
+        blake3 = hash_if_whole(object, data);
+        if blake3.is_none() {
+            let seen = Seen::of_part(object, data);
+            lock(&file.seen).get_or_insert_with(|| Seen::new(object)).add(seen);
+        }
     }
     let _writing = stores.writes.acquire().await;
-    let written = fs.mover().write_recalled(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
+    let pieces = part.ranges().map(|range| range.offset).zip(data).collect();
+    let written = fs.mover().write_recalled(subject.ino, LifetimeClass::Dataset, pieces).await;
     let written = match written {
         Ok(written) => written,
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),
     };
-    let left = known.next();
-    let exchanged = match guard {
-        Guard::NotLast => subject.exchange_unless_last(fs, part.expect.clone(), written, left.as_ref()).await?,
-        Guard::None | Guard::Check(_) => subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await?,
-    };
+    let left = known.next().map(|left| Origin { blake3, ..left });
+    let exchanged = subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await?;
     let Some(attr) = exchanged else { return Ok(Moved::LookAgain) };
     known.exchanged(&attr, left.as_ref());
     file.exchanges.fetch_add(1, Ordering::Relaxed);
-    file.counted.add(part.range.len, part.range.len);
+    file.counted.add(part.bytes(), part.bytes());
     Ok(Moved::Done)
 }
 
@@ -346,6 +367,10 @@ impl OriginTracker {
 
     pub fn from(origin: Option<Origin>) -> Self {
         Self(Mutex::new(origin.map(Tracked::new)))
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        lock(&self.0).as_ref().map(|tracked| tracked.origin().clone())
     }
 
     /// Returns the origin record to write with the next exchange. Once the file has had a change that is not a known

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn exchanges_after_a_write_leave_no_valid_origin_record() {
-    let origin = Origin { tier: TierId(1), key: "k".into(), etag: "e".into(), size: 9, version: 10 };
+    let origin = Origin { tier: TierId(1), key: "k".into(), etag: "e".into(), size: 9, blake3: None, version: 10 };
     let tracker = OriginTracker::from(Some(origin));
     let exchanged = |version| lock(&tracker.0).as_mut().unwrap().exchanged(version, None);
     assert_eq!(tracker.next().unwrap().version, 11);

@@ -15,7 +15,7 @@ use std::collections::{HashMap, VecDeque};
 use forebay_object::file::Entry;
 use forebay_object::{ObjectMeta, Tier};
 use forebay_tier::clash::Clashes;
-use forebay_tier::exports::{Directory, Exports, Link, is_manifest_name};
+use forebay_tier::exports::{Directory, Exports, Link, MANIFEST, is_manifest_name};
 use forebay_tier::import::Selection;
 use forebay_tier::{metadata, name};
 use forebay_wire::tier::{LeftOutReason, LinkScope, TierError, TierUser};
@@ -72,6 +72,8 @@ struct Scan<'a> {
     contents: Contents,
     /// What the manifests of the current tree say.
     exports: Exports,
+    /// The other users who have an unfinished delivery above the current tree, each with the error for their files.
+    unfinished: Vec<(u32, TierError)>,
     clashes: Clashes<SourceFile>,
     /// The key of the source's directory.
     source: String,
@@ -88,6 +90,7 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
         selection: Selection::parse(&filter.include, &filter.exclude)?,
         contents: Contents::new(filter),
         exports: Exports::default(),
+        unfinished: Vec::new(),
         clashes: Clashes::default(),
         source: String::new(),
         staged: HashMap::new(),
@@ -103,6 +106,11 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
     {
         // A single object is taken whatever the patterns are.
         scan.check(&object)?;
+        scan.need_delivered(&object)?;
+        if scan.is_earlier(&object) {
+            let reason = format!("{}: the last delivery there lacks it (exclude={MANIFEST} takes it)", tier.url(&key));
+            return Err(TierError::Invalid { reason });
+        }
         let file = scan.source_file(object, name::split(prefix).1.to_owned());
         scan.contents.single(&file.path);
         scan.emit(file).await;
@@ -112,7 +120,7 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
     scan.staged.insert(key.clone(), String::new());
     scan.tree(&Tree { key, path: String::new() }).await?;
     while let Some(tree) = scan.waiting.pop_front() {
-        scan.exports = manifests::above(request, &tree.key).await?;
+        (scan.exports, scan.unfinished) = manifests::above(request, &tree.key).await?;
         scan.tree(&tree).await?;
     }
     scan.contents.finish()
@@ -261,6 +269,7 @@ impl Scan<'_> {
         } else if self.is_marker(&object).await? {
             self.contents.leave_out(LeftOutReason::Manifest, &path);
         } else if self.selects(&path) {
+            self.need_delivered(&object)?;
             self.file(object, path).await;
         }
         Ok(())
@@ -268,12 +277,12 @@ impl Scan<'_> {
 
     /// Takes a selected object.
     async fn file(&mut self, object: ObjectMeta, path: String) {
+        if self.is_earlier(&object) {
+            return self.contents.leave_out(LeftOutReason::Earlier, &path);
+        }
         let usable = name::components(&path, &self.request.tier.url(&object.key)).and_then(|_| self.check(&object));
         if let Err(error) = usable {
             return self.contents.refuse(&path, error);
-        }
-        if self.exports.is_earlier(&object.key) {
-            self.contents.leave_out(LeftOutReason::Earlier, &path);
         }
         self.release(&path).await;
         let file = self.source_file(object, path.clone());
@@ -325,10 +334,12 @@ impl Scan<'_> {
     fn source_file(&self, object: ObjectMeta, path: String) -> SourceFile {
         let recorded = self.exports.file(&object.key, &object.etag);
         let mode = recorded.map(|(mode, _)| mode).or_else(|| metadata::mode(&object.metadata));
+        let mode = mode.map(|mode| mode & object.mode_limit());
         let mtime = recorded.map(|(_, mtime)| mtime).or_else(|| metadata::mtime(&object.metadata));
         let (etag, blake3) = (object.source_etag(), self.exports.blake3(&object.key, &object.etag));
+        let blocks = blake3.as_ref().map(|blake3| self.exports.blocks(blake3)).unwrap_or_default();
         let ObjectMeta { key, size_bytes, .. } = object;
-        SourceFile { path, key, etag, size_bytes, mode, mtime: mtime.unwrap_or(object.mtime), blake3 }
+        SourceFile { path, key, etag, size_bytes, mode, mtime: mtime.unwrap_or(object.mtime), blake3, blocks }
     }
 
     /// Passes on the files that are known not to be directories too, now that the listing is at `path`.

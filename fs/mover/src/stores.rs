@@ -48,6 +48,7 @@ pub struct Stores {
     pub(crate) export_claims: super::export::turns::Claims,
     /// The last evicted object that has failed its checksums.
     pub(crate) damage: std::sync::Mutex<Option<String>>,
+    pub(crate) hashes: super::imported::Cache,
     pub(crate) directory_checks: super::same_directory::Checks,
     started: Instant,
 }
@@ -88,6 +89,7 @@ impl Stores {
             compactions: std::sync::Mutex::default(),
             export_claims: Default::default(),
             damage: std::sync::Mutex::default(),
+            hashes: Default::default(),
             directory_checks: Default::default(),
             started: Instant::now(),
         }

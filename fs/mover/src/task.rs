@@ -102,6 +102,11 @@ impl Task {
         lock(&self.account).take_first_error()
     }
 
+    /// Whether the first file that has failed found another writer's object in its way.
+    pub fn has_conflict(&self) -> bool {
+        matches!(lock(&self.account).first_error(), Some(TierError::Exists { .. }))
+    }
+
     /// Whether any file has failed.
     pub fn has_failures(&self) -> bool {
         lock(&self.account).first_error().is_some()

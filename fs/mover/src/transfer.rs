@@ -1,15 +1,20 @@
 //! Helpers for transfers: reading data by extent, and moving the parts of a file concurrently.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, Written};
+use forebay_client::{Filesystem, Written};
+use forebay_tier::expected::Expected;
 use forebay_tier::origin::{self, Origin};
-use forebay_types::{Attr, ByteRange, Extent, FsId, InodeId, Location};
+use forebay_tier::pieces::{Gathered, SMALL_BYTES, gather};
+use forebay_types::{Attr, ByteRange, Extent, FsId, InodeId, Location, limits};
 use forebay_wire::tier::TierError;
 use futures::future::{BoxFuture, FutureExt};
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use tokio::sync::OnceCell;
 
+use super::imported::record;
 use super::stores::is_stale_map;
 use super::task::Work;
 
@@ -72,16 +77,53 @@ impl<'a> Subject<'a> {
     }
 
     /// Reads the data of one extent.
-    async fn fetch(self, piece: Extent) -> Result<Bytes, TierError> {
+    async fn fetch(self, record: Option<&Expected>, piece: Extent) -> Result<Bytes, TierError> {
         match &piece.location {
-            Location::Object(object) => super::evict::read_cold(self, piece.range, object).await,
+            Location::Object(object) => super::evict::read_cold(self, record, piece.range, object).await,
             _ => self.work.on_fs(self.path, |fs| async move { fs.mover().read_extent(&piece).await }).await,
         }
     }
 
-    /// Streams the data of the extents, in order.
+    /// Returns the data of each extent. Small ones that are stored close together share a request. `record` is the
+    /// file's, as read after the extents.
+    pub async fn read(self, record: Option<&Expected>, extents: &[Extent]) -> Result<Vec<Bytes>, TierError> {
+        let fetch = |read: Gathered| {
+            async move { self.fetch(record, read.source.clone()).await.map(|data| (read, data)) }.boxed()
+        };
+        let mut reads = stream::iter(gather(extents, true)).map(fetch).buffer_unordered(READ_AHEAD).boxed();
+        let mut found = vec![Bytes::new(); extents.len()];
+        while let Some((read, data)) = reads.try_next().await? {
+            // A short read would shift all later data.
+            if data.len() as u64 != read.source.range.len {
+                return Err(self.again());
+            }
+            for (index, bytes) in read.split(&data) {
+                // A small slice would keep all that was read to verify it.
+                found[index] = if (bytes.len() as u64) < SMALL_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
+            }
+        }
+        Ok(found)
+    }
+
+    /// Streams the data of the extents, in order. Small ones come joined.
     pub fn bytes(self, pieces: Vec<Extent>) -> BoxStream<'a, Result<Bytes, TierError>> {
-        stream::iter(pieces).map(move |piece| self.fetch(piece).boxed()).buffered(READ_AHEAD).boxed()
+        let (is_imported, found) =
+            (record::first_object(&pieces).is_some(), Arc::new(OnceCell::<Option<Expected>>::new()));
+        let read = move |batch: Vec<Extent>| {
+            let found = found.clone();
+            let reading = async move {
+                let record = match is_imported {
+                    true => found.get_or_try_init(|| record::read(self).boxed()).await?.as_ref(),
+                    false => None,
+                };
+                match &batch[..] {
+                    [only] => self.fetch(record, only.clone()).await,
+                    _ => self.read(record, &batch).await.map(|data| Bytes::from(data.concat())),
+                }
+            };
+            reading.boxed()
+        };
+        stream::iter(batches(pieces)).map(read).buffered(READ_AHEAD).boxed()
     }
 
     /// Exchanges extents, and writes `left` as the file's origin record. Returns `None` if the extent map has changed.
@@ -92,31 +134,32 @@ impl<'a> Subject<'a> {
         replace: Written,
         left: Option<&Origin>,
     ) -> Result<Option<Attr>, TierError> {
-        self.exchanged(fs, fs.mover().exchange(self.ino, expect, replace, self.record(left)).await).await
-    }
-
-    /// [`Self::exchange`] that also returns `None` if the file would have no cold data left.
-    pub async fn exchange_unless_last(
-        &self,
-        fs: &Filesystem,
-        expect: Vec<Extent>,
-        replace: Written,
-        left: Option<&Origin>,
-    ) -> Result<Option<Attr>, TierError> {
-        self.exchanged(fs, fs.mover().exchange_unless_last(self.ino, expect, replace, self.record(left)).await).await
-    }
-
-    fn record(&self, left: Option<&Origin>) -> Option<(Bytes, Bytes)> {
-        left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode_for(self.file()).into()))
-    }
-
-    async fn exchanged(&self, fs: &Filesystem, result: Result<Attr, ClientError>) -> Result<Option<Attr>, TierError> {
-        match result {
+        let record = left.map(|left| (origin::XATTR.into(), left.encode_for(self.file()).into()));
+        match fs.mover().exchange(self.ino, expect, replace, record).await {
             Ok(attr) => Ok(Some(attr)),
             Err(error) if is_stale_map(&error) => Ok(None),
             Err(error) => Err(self.work.explain(fs, self.path, error).await),
         }
     }
+}
+
+/// Joins consecutive small pieces, up to about [`PIECE_BYTES`].
+fn batches(pieces: Vec<Extent>) -> Vec<Vec<Extent>> {
+    let (mut batches, mut room): (Vec<Vec<Extent>>, u64) = (Vec::new(), 0);
+    for piece in pieces {
+        let (len, is_small) = (piece.range.len, piece.range.len < SMALL_BYTES);
+        match batches.last_mut().filter(|batch| is_small && len <= room && batch.len() < limits::EXTENTS_PER_EXCHANGE) {
+            Some(batch) => {
+                batch.push(piece);
+                room -= len;
+            }
+            None => {
+                batches.push(vec![piece]);
+                room = if is_small { PIECE_BYTES - len } else { 0 };
+            }
+        }
+    }
+    batches
 }
 
 /// Returns the window of `range` that starts at `at`.

@@ -136,9 +136,7 @@ pub(crate) async fn copy_mode(work: &Work, cred: &Cred, path: &str, attr: &Attr)
         }
     }
     if attr.kind == FileKind::Directory && cred.uid != 0 && attr.gid != cred.gid {
-        // The copy's group has members of both classes, and so have its others.
-        let common = mode >> 3 & mode & 0o007;
-        mode = mode & !0o077 | common << 3 | common;
+        mode = forebay_meta::mode_in_other_group(mode);
     }
     Ok(mode)
 }

@@ -13,6 +13,7 @@
 mod access;
 mod identity;
 mod link;
+mod modes;
 mod partial;
 mod path;
 mod put;
@@ -34,12 +35,13 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use self::version::{ctime_ns, etag_of, has_same_size, is_copy};
 pub(crate) use self::version::{has_ctime, with_ctime};
-pub use self::version::{is_same_file, with_owner};
+pub use self::version::{has_same_owner, is_same_file, with_owner};
 pub use self::walk::{Entry, First};
 use crate::{ObjectMeta, name};
 
 /// Name prefix of the temporary files of writes in progress.
 pub const TEMP_PREFIX: &str = ".forebay-part.";
+const MODE_LIMIT: &str = "forebay-mode-limit";
 /// Timeout for each operation on the directory, because a network filesystem can hang forever.
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -134,7 +136,8 @@ impl FileTier {
     pub(crate) async fn head(self: Arc<Self>, key: &str) -> Result<ObjectMeta, TierError> {
         let owned = key.to_owned();
         self.block(key, move |tier| {
-            let found = tier.open_file(&owned).and_then(|(file, dir)| object(owned.clone(), &file.metadata()?, &dir));
+            let describe = |(file, dir)| object(owned.clone(), &file, &dir, tier.user.as_ref());
+            let found = tier.open_file(&owned).and_then(describe);
             found.map_err(|e| tier.explain(&owned, &e))
         })
         .await
@@ -240,10 +243,21 @@ impl FileTier {
     }
 }
 
-/// Builds an object's metadata from that of a file in `dir`. The user metadata has the file's `mode`, in octal.
-fn object(key: String, meta: &std::fs::Metadata, dir: &OwnedFd) -> io::Result<ObjectMeta> {
+impl ObjectMeta {
+    /// The permission bits that a copy may have. The mode of a file with an ACL has more: its group's are the mask.
+    #[must_use]
+    pub fn mode_limit(&self) -> u16 {
+        self.metadata.get(MODE_LIMIT).and_then(|bits| u16::from_str_radix(bits, 8).ok()).unwrap_or(0o777)
+    }
+}
+
+/// Builds an object's metadata from that of a file in `dir`. The user metadata has the file's `mode`, and the
+/// [limit](ObjectMeta::mode_limit) for a copy that `user` makes, in octal.
+fn object(key: String, file: &std::fs::File, dir: &OwnedFd, user: Option<&TierUser>) -> io::Result<ObjectMeta> {
+    let meta = &file.metadata()?;
     let mtime = Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 };
-    let metadata = [("mode".to_owned(), format!("{:o}", meta.mode()))].into();
+    let bits = [("mode", meta.mode()), (MODE_LIMIT, modes::copy_mode(file, meta, user)?.into())];
+    let metadata = bits.map(|(name, bits)| (name.to_owned(), format!("{bits:o}"))).into();
     let (etag, ctime_ns) = (etag_of(meta, dir)?, Some(ctime_ns(meta)));
     Ok(ObjectMeta { key, size_bytes: meta.len(), etag, mtime, ctime_ns, metadata, archived: false })
 }

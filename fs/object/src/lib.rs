@@ -32,7 +32,7 @@ use futures::Stream;
 use futures::stream::{BoxStream, StreamExt};
 
 use crate::file::FileTier;
-use crate::remote::{RemoteTier, SpreadUpload};
+use crate::remote::{Checksum, RemoteTier, SpreadUpload};
 
 /// User-defined metadata of an object. Values are printable ASCII. Only names of `a-z` and `0-9` survive every store:
 /// Azure refuses a hyphen, and Ceph turns an underscore into one.
@@ -308,6 +308,20 @@ impl Tier {
         }
     }
 
+    /// Returns an object store's own checksum of an object, which must still have this `etag`. With the object's
+    /// `size_bytes`, the same request also returns all its data.
+    pub async fn get_with_checksum(
+        &self,
+        key: &str,
+        etag: &str,
+        size_bytes: Option<u64>,
+    ) -> Result<(Bytes, Option<Checksum>), TierError> {
+        match &self.store {
+            Store::File(_) => Ok((self.get_range(key, etag, ByteRange::new(0, size_bytes.unwrap_or(0))).await?, None)),
+            Store::Remote(tier) => tier.get_with_checksum(key, etag, size_bytes).await,
+        }
+    }
+
     /// Like [`Self::put_with`], with default permissions and no user-defined metadata.
     pub async fn put<S>(
         &self,
@@ -340,11 +354,20 @@ impl Tier {
         self.put_with(key, data, options).await
     }
 
+    /// Whether only one of two simultaneous writers can create an object of `size_bytes`. To find out, it may send the
+    /// caller's existing object `key` again, which has the contents `data`.
+    pub async fn creates_atomically(&self, key: &str, data: Bytes, size_bytes: u64) -> bool {
+        match &self.store {
+            Store::File(_) => true,
+            Store::Remote(tier) => tier.creates_atomically(key, data, size_bytes).await,
+        }
+    }
+
     /// Writes the object `key` from `data`, and returns its metadata with the ETag of this very write. An error in
     /// `data` aborts the write and leaves nothing behind.
     ///
-    /// In an object store, [`PutMode::Create`] is atomic up to [`remote::SINGLE_PUT_BYTES`] if the store has conditional
-    /// writes. Otherwise the key is checked just before the object is written or completed.
+    /// Unless the tier [creates atomically](Self::creates_atomically), [`PutMode::Create`] only checks the key just before
+    /// the object is written or completed.
     pub async fn put_with<S>(&self, key: &str, data: S, options: PutOptions) -> Result<ObjectMeta, TierError>
     where
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,

@@ -8,6 +8,7 @@
 mod azure;
 mod backend;
 mod balance;
+mod checksum;
 mod connection;
 mod fault;
 mod journal;
@@ -35,6 +36,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Attribute, GetOptions, GetRange, GetResult, ObjectStoreExt};
 
+pub use self::checksum::{Checksum, Comparison};
 use self::connection::{Connection, Retry};
 use self::fault::{Cause, Fault};
 use self::journal::Journal;
@@ -179,6 +181,30 @@ impl RemoteTier {
         let object = unchanged(object)?;
         let data = found.bytes().await.map_err(|error| self.explain(key, error.into()))?;
         if data.len() as u64 == range.len { Ok((data, object)) } else { Err(beyond_end()) }
+    }
+
+    pub(crate) async fn get_with_checksum(
+        &self,
+        key: &str,
+        etag: &str,
+        size_bytes: Option<u64>,
+    ) -> Result<(Bytes, Option<Checksum>), TierError> {
+        let path = &self.path(key)?;
+        let found = self.request(Retry::Brief, |backend| async move {
+            let range = size_bytes.map(|end| GetRange::Bounded(0..end));
+            let options = GetOptions { head: range.is_none(), range, ..GetOptions::default() };
+            Ok(backend.checksums.as_ref().unwrap_or(&backend.api).get_opts(path, options).await?)
+        });
+        let found: GetResult = found.await.map_err(|fault| self.explain(key, fault))?;
+        let now = object(key, &found).etag;
+        if !crate::same_etag(&now, etag) {
+            return Err(TierError::Changed { url: self.url(key), expected: etag.to_owned(), found: now });
+        }
+        let checksum = found.extensions.get::<Checksum>().cloned();
+        if size_bytes.is_none() {
+            return Ok((Bytes::new(), checksum));
+        }
+        Ok((found.bytes().await.map_err(|error| self.explain(key, error.into()))?, checksum))
     }
 
     pub(crate) async fn copy(&self, from: &str, key: &str) -> Result<ObjectMeta, TierError> {

@@ -1,30 +1,38 @@
-//! The hash that a manifest has for the object of an imported file. An import records it, and a recall compares it.
+//! The record of an imported file that says what its object must contain. It comes from a manifest, or from the first
+//! read of the whole object. Every later read is compared with it.
 
-use forebay_types::Attr;
+use forebay_types::ObjectRef;
 use forebay_wire::tier::TierError;
 use serde::{Deserialize, Serialize};
 
-use crate::recall::Part;
-
-/// Extended attribute that holds an [`Expected`].
-pub const XATTR: &str = forebay_wire::xattr::EXPECTED;
+use crate::hashes::Hashes;
 
 const DIFFERS: &str = "its bytes differ from the hash in its manifest";
 
 /// What an object must contain.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Expected {
-    /// The version of the object, as the file's extents name it.
+    /// The object's key. Release 0.4.0 recorded none.
+    #[serde(default)]
+    pub key: Option<String>,
+    /// Its version, as the file's extents name it.
     pub etag: String,
-    /// BLAKE3 of its contents, in hexadecimal.
+    /// [`Hashes::blake3`].
     pub blake3: String,
-    /// Whether the object had other contents when it was last read.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub damaged: bool,
+    /// [`Hashes::blocks_text`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub blocks: String,
 }
 
 impl Expected {
-    /// Decodes a record. Returns `None` if it is unreadable.
+    /// The record of an object with these hashes.
+    #[must_use]
+    pub fn new(object: &ObjectRef, hashes: &Hashes) -> Self {
+        let (key, etag) = (Some(object.key.clone()), object.etag.clone());
+        Self { key, etag, blake3: hashes.blake3(), blocks: hashes.blocks_text() }
+    }
+
+    /// Decodes a record, or an [`Origin`](crate::origin::Origin) that has a hash. Returns `None` for anything else.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
@@ -36,27 +44,27 @@ impl Expected {
         serde_json::to_vec(self).expect("strings always serialize")
     }
 
-    /// Whether a cold part of a file maps this object at the same offset.
+    /// Whether the record is about this object.
     #[must_use]
-    pub fn describes(&self, part: &Part) -> bool {
-        part.object.etag == self.etag && part.object.offset == part.range.offset
+    pub fn describes(&self, object: &ObjectRef) -> bool {
+        object.etag == self.etag && self.key.as_ref().is_none_or(|key| *key == object.key)
     }
 
-    /// Whether a file that has this part may still begin with all of the object.
+    /// The hashes of an object, if the record is about it.
     #[must_use]
-    pub fn describes_all(&self, file: &Attr, part: &Part) -> bool {
-        self.describes(part) && part.object.object_bytes <= file.size
+    pub fn hashes_of(&self, object: &ObjectRef) -> Option<Hashes> {
+        self.describes(object).then(|| Hashes::decode(object.object_bytes, &self.blake3, &self.blocks))?
     }
 }
 
 /// The error for an object that differs from its hash.
 #[must_use]
 pub fn damaged(url: String) -> TierError {
-    TierError::Verify { url, reason: DIFFERS.to_owned() }
+    TierError::Verify { url, reason: format!("{DIFFERS}, in its store or of an earlier read") }
 }
 
 /// Whether [`damaged`] has made an error.
 #[must_use]
 pub fn is_damaged(error: &TierError) -> bool {
-    matches!(error, TierError::Verify { reason, .. } if reason == DIFFERS)
+    matches!(error, TierError::Verify { reason, .. } if reason.starts_with(DIFFERS))
 }

@@ -1,6 +1,5 @@
 //! Export policy: read permission, content hashes and destination keys.
 
-use blake3::hazmat::{self, HasherExt, Mode};
 use forebay_types::{Attr, FileKind};
 use forebay_wire::tier::TierUser;
 
@@ -38,55 +37,6 @@ impl Digest {
     pub fn text(&self) -> String {
         self.0.finalize().to_hex().to_string()
     }
-}
-
-/// An incremental hash of one part of a file: a subtree of the file's BLAKE3 tree. All parts but the last must have the
-/// same size, a power of two of at least 1 KiB, and none may be empty.
-#[derive(Clone, Debug)]
-pub struct PartDigest(blake3::Hasher);
-
-/// The result of a [`PartDigest`].
-pub type PartHash = [u8; 32];
-
-impl PartDigest {
-    /// Begins the part at `offset` of its file.
-    #[must_use]
-    pub fn at(offset: u64) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        hasher.set_input_offset(offset);
-        Self(hasher)
-    }
-
-    /// Adds `bytes` to the hash.
-    pub fn update(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
-    }
-
-    /// The hash of the whole part.
-    #[must_use]
-    pub fn finish(&self) -> PartHash {
-        self.0.finalize_non_root()
-    }
-}
-
-/// [`Digest::text`] of a file, from the hashes of its parts in order. `None` if there are fewer than two.
-#[must_use]
-pub fn digest_of_parts(parts: &[PartHash]) -> Option<String> {
-    let (left, right) = children(parts)?;
-    Some(hazmat::merge_subtrees_root(&left, &right, Mode::Hash).to_hex().to_string())
-}
-
-/// The hashes of the two subtrees that hold `parts`. The left one is the largest complete tree that leaves a part over.
-fn children(parts: &[PartHash]) -> Option<(PartHash, PartHash)> {
-    if parts.len() < 2 {
-        return None;
-    }
-    let subtree = |parts: &[PartHash]| match children(parts) {
-        Some((left, right)) => hazmat::merge_subtrees_non_root(&left, &right, Mode::Hash),
-        None => parts[0],
-    };
-    let (left, right) = parts.split_at(parts.len().next_power_of_two() / 2);
-    Some((subtree(left), subtree(right)))
 }
 
 /// Whether `user` may read a file, based on its owner, group and mode. The operator (`None`) and root always may.

@@ -90,21 +90,3 @@ fn results_with_reserved_names_are_renamed_uniquely() {
     }
     assert_eq!(set_aside(".earlier", ["", ""]), ".earlier");
 }
-
-#[test]
-fn the_hashes_of_parts_give_the_hash_of_the_file() {
-    let data = Vec::from_iter(0..=250u8).repeat(160);
-    for part_bytes in [1024usize, 4096] {
-        for len in (1..=9usize).flat_map(|parts| [1usize, 1023, part_bytes].map(|last| parts * part_bytes + last)) {
-            let data = &data[..len.min(data.len())];
-            let mut hashes = Vec::new();
-            for (index, part) in data.chunks(part_bytes).enumerate() {
-                let mut digest = PartDigest::at((index * part_bytes) as u64);
-                digest.update(part);
-                hashes.push(digest.finish());
-            }
-            assert_eq!(digest_of_parts(&hashes), Some(blake3::hash(data).to_hex().to_string()), "{len}");
-            assert_eq!(digest_of_parts(&hashes[..1]), None);
-        }
-    }
-}

@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use forebay_types::Timestamp;
 
+use crate::hashes::TEXT_MAX_BYTES;
 use crate::manifest::{Attributes, Author, FileEntry, Manifest, Marker, Reader, Record, SymlinkEntry};
 use crate::{link, name};
 
@@ -67,8 +68,21 @@ fn file_id(key: &str, etag: &str) -> FileId {
     (hash(key), hash(etag.trim_matches('"').split('-').take(3).collect::<Vec<_>>()))
 }
 
+/// The [`file_id`] for hashes. A copy of a directory tier's file has another inode, but they apply to it too if it has
+/// the same size and a time that no program has rounded.
+fn contents_id(key: &str, etag: &str) -> FileId {
+    let fields: Vec<&str> = etag.split('-').collect();
+    match fields[..] {
+        [time, size, _, ..] if u64::from_str_radix(time, 16).is_ok_and(|ns| ns % 1_000_000 != 0) => {
+            (hash(key), hash((time, size)))
+        }
+        _ => file_id(key, etag),
+    }
+}
+
 /// The owner in the ETag of a directory tier's file.
-fn owner(etag: &str) -> Option<u32> {
+#[must_use]
+pub fn owner(etag: &str) -> Option<u32> {
     u32::from_str_radix(etag.split('-').nth(3)?, 16).ok()
 }
 
@@ -78,14 +92,27 @@ pub struct Exports {
     files: BTreeMap<FileId, Option<(u16, Timestamp)>>,
     /// The hash of each file, and the owner that the file must have for it to apply.
     hashes: BTreeMap<FileId, (Option<u32>, blake3::Hash)>,
+    /// The hashes of the blocks of large files, by the hash of the whole.
+    blocks: HashMap<String, String>,
     /// The directory and size of each marker that a manifest implies.
     markers: HashSet<(u64, u64)>,
-    /// Hashes of the keys that only earlier deliveries had.
-    earlier: HashSet<u64>,
+    /// What only earlier deliveries had, by the hash of its key.
+    earlier: HashMap<u64, Leftover>,
     /// The symlinks that exist only in manifests.
     pub links: BTreeMap<String, Link>,
     /// The directories that manifests describe.
     pub directories: BTreeMap<String, Directory>,
+}
+
+/// An object that an earlier delivery has left.
+#[derive(Debug)]
+struct Leftover {
+    id: FileId,
+    mtime: Timestamp,
+    /// When its manifest was written.
+    listed_at: Timestamp,
+    /// The owner that the object must have for this to apply.
+    owner: Option<u32>,
 }
 
 /// A manifest that is being read.
@@ -97,10 +124,15 @@ pub struct Loading {
     totals: (u64, u64),
     files: Vec<(FileId, (u16, Timestamp))>,
     hashes: Vec<(FileId, blake3::Hash)>,
+    blocks: Vec<(String, String)>,
     links: Vec<SymlinkEntry>,
     empty: Vec<(String, u16)>,
     attributes: Vec<Attributes>,
-    earlier: Vec<u64>,
+    earlier: Vec<(FileId, Timestamp)>,
+    /// Whether an entry of `unfinished` is in the source.
+    is_source_unfinished: bool,
+    /// When the manifest was written.
+    pub written_at: Timestamp,
 }
 
 impl Loading {
@@ -109,15 +141,44 @@ impl Loading {
     pub fn new(key: &str, source: &str) -> Self {
         let (reader, totals, files, hashes, links, empty, attributes, earlier) = Default::default();
         let (key, source) = (key.to_owned(), name::trim(source).to_owned());
-        Self { key, source, reader, totals, files, hashes, links, empty, attributes, earlier }
+        let (blocks, is_source_unfinished, written_at) = Default::default();
+        Self {
+            key,
+            source,
+            blocks,
+            reader,
+            totals,
+            files,
+            hashes,
+            links,
+            empty,
+            attributes,
+            earlier,
+            is_source_unfinished,
+            written_at,
+        }
     }
 
     /// Reads the next piece. Returns false if the text is not a manifest, so that the rest need not be fetched.
     pub fn feed(&mut self, piece: &[u8]) -> bool {
-        let Self { key, source, reader, totals, files, hashes, links, empty, attributes, earlier } = self;
+        let Self {
+            key,
+            source,
+            blocks,
+            reader,
+            totals,
+            files,
+            hashes,
+            links,
+            empty,
+            attributes,
+            earlier,
+            is_source_unfinished,
+            ..
+        } = self;
         let key_of = |path: &str| Some(name::join(name::split(key).0, path)).filter(|key| name::within(source, key));
         let hash_of = |file: &FileEntry| {
-            Some((file_id(&key_of(&file.path)?, &file.etag), blake3::Hash::from_hex(&file.blake3).ok()?))
+            Some((contents_id(&key_of(&file.path)?, &file.etag), blake3::Hash::from_hex(&file.blake3).ok()?))
         };
         reader.feed(piece, |record| match record {
             Record::File(file) => {
@@ -125,12 +186,16 @@ impl Loading {
                 let known = key_of(&file.path).filter(|_| is_valid(file.mtime));
                 files.extend(known.map(|key| (file_id(&key, &file.etag), (file.mode, file.mtime))));
                 hashes.extend(hash_of(&file));
+                if (1..=TEXT_MAX_BYTES).contains(&file.blocks.len()) && key_of(&file.path).is_some() {
+                    blocks.push((file.blake3, file.blocks));
+                }
             }
             Record::Directory(directory) => empty.extend(key_of(&directory.path).map(|key| (key, directory.mode))),
             Record::Earlier(file) => {
-                earlier.extend(key_of(&file.path).map(hash));
+                earlier.extend(key_of(&file.path).map(|key| (file_id(&key, &file.etag), file.mtime)));
                 hashes.extend(hash_of(&file));
             }
+            Record::Unfinished(path) => *is_source_unfinished |= key_of(name::trim(&path)).is_some(),
             Record::Symlink(link) => links.push(link),
             Record::Attributes(entry) => {
                 let known = key_of(&entry.path).filter(|_| is_valid(entry.mtime));
@@ -140,10 +205,17 @@ impl Loading {
         !reader.is_invalid()
     }
 
-    /// The label of the delivery, if it has begun to write and has not finished.
+    /// The label of the delivery, if it has begun to write to the source and has not finished.
     #[must_use]
     pub fn unfinished(&self) -> Option<String> {
-        Manifest::decode(self.reader.header()).filter(|it| it.unfinished.is_some()).map(|it| it.label)
+        let (header, (directory, own_name)) = (self.reader.header(), name::split(&self.key));
+        if let Some(manifest) = Manifest::decode(header) {
+            let is_concerned = self.is_source_unfinished || name::within(&self.source, directory);
+            return (manifest.unfinished.is_some() && is_concerned).then_some(manifest.label);
+        }
+        // A version's claim covers its whole directory. The manifest of a later release has more keys.
+        let author = serde_json::from_slice::<Author>(header).ok().filter(|_| own_name == MANIFEST)?;
+        (author.claim().trim_ascii() == header.trim_ascii()).then_some(author.label)
     }
 }
 
@@ -152,6 +224,12 @@ fn is_valid(time: Timestamp) -> bool {
 }
 
 impl Exports {
+    fn add_earlier(&mut self, loaded: &Loading, owner: Option<u32>) {
+        let leftover =
+            |&(id, mtime): &(FileId, Timestamp)| (id.0, Leftover { id, mtime, listed_at: loaded.written_at, owner });
+        self.earlier.extend(loaded.earlier.iter().map(leftover));
+    }
+
     /// Adds a manifest that has been read to its end. Returns false if no export wrote it, so that it is data.
     pub fn add(&mut self, loaded: Loading, is_directory_tier: bool) -> bool {
         let Some(manifest) = Manifest::decode(loaded.reader.header()) else {
@@ -160,8 +238,9 @@ impl Exports {
         };
         let (directory, own_name) = name::split(&loaded.key);
         let (files, bytes) = loaded.totals;
-        self.earlier.extend(loaded.earlier);
+        self.add_earlier(&loaded, None);
         self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (None, hash))));
+        self.blocks.extend(loaded.blocks);
         let named = (own_name != MANIFEST).then(|| own_name.to_owned());
         let marker = Marker { files, bytes, manifest: named, ..manifest.marker() };
         self.markers.insert((hash(directory), marker.encode().len() as u64));
@@ -194,13 +273,15 @@ impl Exports {
         true
     }
 
-    /// Adds only the hashes of a manifest in a directory tier, for the files that have the same owner. `etag` is the
+    /// Adds only the hashes and the leftovers of a manifest in a directory tier, for the files that have the same owner. `etag` is the
     /// manifest's own.
     pub fn add_owned_hashes(&mut self, loaded: Loading, etag: &str) {
         if Manifest::decode(loaded.reader.header()).is_some()
             && let Some(owner) = owner(etag)
         {
+            self.add_earlier(&loaded, Some(owner));
             self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (Some(owner), hash))));
+            self.blocks.extend(loaded.blocks);
         }
     }
 
@@ -210,8 +291,14 @@ impl Exports {
         if self.hashes.is_empty() {
             return None;
         }
-        let (needed, hash) = self.hashes.get(&file_id(key, etag))?;
+        let (needed, hash) = self.hashes.get(&contents_id(key, etag))?;
         (needed.is_none() || *needed == owner(etag)).then(|| hash.to_hex().to_string())
+    }
+
+    /// Returns the [`FileEntry::blocks`] of a file with this [hash](Self::blake3). Empty if none are recorded.
+    #[must_use]
+    pub fn blocks(&self, blake3: &str) -> String {
+        self.blocks.get(blake3).cloned().unwrap_or_default()
     }
 
     /// Whether a manifest lists `key` as a file, which makes it data whatever its name is.
@@ -221,10 +308,14 @@ impl Exports {
         self.files.range((key, 0)..=(key, u64::MAX)).next().is_some()
     }
 
-    /// Whether only an earlier delivery than the last had `key`.
+    /// Whether only an earlier delivery than the last had this object. One that was put there afterwards is not meant.
     #[must_use]
-    pub fn is_earlier(&self, key: &str) -> bool {
-        self.earlier.contains(&hash(key)) && !self.lists(key)
+    pub fn is_earlier(&self, key: &str, etag: &str, mtime: Timestamp) -> bool {
+        self.earlier.get(&hash(key)).is_some_and(|old| {
+            (old.id == file_id(key, etag) || mtime == old.mtime || mtime <= old.listed_at)
+                && (old.owner.is_none() || old.owner == owner(etag))
+                && !self.lists(key)
+        })
     }
 
     /// Returns the recorded mode and modification time of this version of an object.

@@ -37,6 +37,7 @@ fn a_hash_applies_to_its_version_and_from_above_only_to_its_owners_files() {
     let text = RELEASED.replace("\"00\"", &format!("{hash:?}"));
     let inside = load(text.as_bytes(), "env", 100, true).unwrap();
     assert_eq!([inside.blake3(key, "1-2-3-7"), inside.blake3(key, "9-2-3-7")], [Some(hash.clone()), None]);
+    assert_eq!(inside.blake3(key, "1-2-4-7"), Some(hash.clone()), "a copy of the file");
 
     let (mut above, mut loading) = (Exports::default(), Loading::new("env/_forebay_manifest.json", "env/sub"));
     assert!(loading.feed(text.as_bytes()));
@@ -77,4 +78,37 @@ fn other_text_is_data() {
     assert!(load(&claim, "", 50, false).is_some());
     assert!(is_manifest_name("a/_forebay_manifest.job-7.json") && !is_manifest_name("_forebay_manifest.json.earlier"));
     assert!(is_marker_name("a/_FOREBAY_SUCCESS.job-7.2") && !is_marker_name("_FOREBAY_SUCCESS.txt"));
+}
+
+#[test]
+fn an_unfinished_delivery_concerns_its_place_and_what_it_writes_below() {
+    let label = |text: &[u8], source| {
+        let mut loading = Loading::new("a/env/_forebay_manifest.json", source);
+        assert!(text.chunks(3).all(|piece| loading.feed(piece)));
+        loading.unfinished()
+    };
+    let paths = ["sub/", "sub/de\"]ep/", "old/file"].map(String::from).into();
+    let text = Manifest { unfinished: Some(paths), ..Manifest::new("c/7") }.encode();
+    for source in ["", "a", "a/env/", "a/env/sub", "a/env/sub/de\"]ep", "a/env/old", "a/env/old/file"] {
+        assert_eq!(label(&text, source).as_deref(), Some("c/7"), "{source}");
+    }
+    for source in ["a/env/other", "a/env/sub/other", "a/env/su"] {
+        assert_eq!(label(&text, source), None, "{source}");
+    }
+    let claim = Author { label: "c/7".into(), id: "a".into() }.claim();
+    assert_eq!(label(&claim, "a/env/sub").as_deref(), Some("c/7"));
+    assert_eq!(label(RELEASED.as_bytes(), ""), None);
+    assert_eq!(label(br#"{"version": 2, "label": "c/7"}"#, ""), None);
+}
+
+#[test]
+fn a_leftover_is_told_from_an_object_that_was_put_there_later() {
+    let at = |secs| Timestamp { secs, nanos: 0 };
+    let mut manifest = Manifest::decode(RELEASED.as_bytes()).unwrap();
+    manifest.earlier = std::mem::take(&mut manifest.files);
+    let (mut exports, mut loading) = (Exports::default(), Loading::new("env/_forebay_manifest.json", "env"));
+    loading.written_at = at(20);
+    assert!(loading.feed(&manifest.encode()) && exports.add(loading, false));
+    let is_earlier = |etag, secs| exports.is_earlier("env/bin/t\"}]", etag, at(secs));
+    assert!(is_earlier("e", 30) && is_earlier("copy", 20) && !is_earlier("new", 30));
 }

@@ -58,7 +58,7 @@ fn existing_distinguishes_the_same_object_from_others() {
     let wanted = (tier, "k", "e", 10);
     let file = attr(FileKind::Regular, 10);
     let cold = |key: &str, etag: &str| extents(tier, key, etag, 10);
-    let origin = |etag: &str| Origin { tier, key: "k".into(), etag: etag.into(), size: 10, version: 4 };
+    let origin = |etag: &str| Origin { tier, key: "k".into(), etag: etag.into(), size: 10, blake3: None, version: 4 };
     assert_eq!(existing(&file, &cold("k", "e"), None, wanted), Existing::Same);
     assert_eq!(existing(&file, &cold("k", "f"), None, wanted), Existing::Changed("f".into()));
     assert_eq!(existing(&file, &cold("other", "e"), None, wanted), Existing::Foreign);

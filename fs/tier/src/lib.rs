@@ -4,6 +4,7 @@
 //! * [`exports`] and [`metadata`] restore what an object cannot hold: modes, times, symlinks and empty directories.
 //! * [`recall`] and [`evict`] plan which parts of a file to fetch or free.
 //! * [`origin`] tracks whether a file still equals its cold copy, and [`hold`] whether it is protected from eviction.
+//! * [`hashes`] and [`expected`] say what an imported object must contain.
 //! * [`export`], [`link`], [`manifest`] and [`pieces`] decide what an export reads and writes.
 //! * [`progress`], [`table`], [`backoff`] and [`refusal`] track tasks and their retries.
 //! * [`share`] divides a large task between hosts, and [`concurrency`] limits the requests to a store.
@@ -13,8 +14,7 @@
 //! Invariants:
 //!
 //! * Every plan is computed from the current state, so a restarted task resumes where it stopped.
-//! * A part is contiguous both in the file and in its source, and lists exactly the extents that must still be there
-//!   when it is exchanged.
+//! * A part lists exactly the extents that must still be there when it is exchanged. Small ones need not be adjacent.
 #![forbid(unsafe_code)]
 
 pub mod backoff;
@@ -26,6 +26,7 @@ pub mod export;
 pub mod exports;
 pub mod fence;
 pub mod glob;
+pub mod hashes;
 pub mod hold;
 pub mod import;
 pub mod link;

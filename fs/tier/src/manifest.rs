@@ -11,11 +11,16 @@ use forebay_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::reader::{Reader, Record};
+use crate::hashes::Hashes;
 
 /// Version of the format.
 pub const VERSION: u32 = 1;
+/// A running delivery renews its unfinished manifest, so readers do not wait for one that is older than this.
+pub const ABANDONED_AFTER_SECS: u64 = 600;
 /// Maximum size of a manifest that is read back, in bytes.
 pub const READ_MAX_BYTES: u64 = 256 << 20;
+/// The most text that the hashes of blocks add to a manifest.
+const BLOCKS_MAX_BYTES: usize = 16 << 20;
 
 /// The list of everything that an export copied.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -45,7 +50,8 @@ pub struct Manifest {
     /// Files that earlier deliveries to this place had, and this one lacks. Their objects are still there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<FileEntry>,
-    /// Set while a delivery writes these paths. The place may then mix two deliveries, and has no marker.
+    /// Set from a delivery's first write to its last, so the place may lack files or mix two deliveries. It has the files
+    /// that the delivery has taken over, or else its directories, with a final `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<Vec<String>>,
     /// The files that were copied before their writers had finished, such as logs.
@@ -66,7 +72,7 @@ pub struct Attributes {
 }
 
 /// An exported file.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct FileEntry {
     /// Path below the export's root, and key below its prefix.
     pub path: String,
@@ -76,11 +82,47 @@ pub struct FileEntry {
     pub etag: String,
     /// BLAKE3 of the contents, in hexadecimal.
     pub blake3: String,
+    /// [`Hashes::blocks_text`] of the contents.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub blocks: String,
     /// Permission bits.
     #[serde(with = "octal")]
     pub mode: u16,
     /// Modification time.
     pub mtime: Timestamp,
+}
+
+/// Collects the files of a manifest. Whenever their hashes by block take too much room, all blocks become twice as large.
+/// The result does not depend on the order of the files.
+#[derive(Debug, Default)]
+pub struct FileEntries {
+    /// The files so far.
+    pub files: Vec<FileEntry>,
+    doublings: u32,
+    blocks_bytes: usize,
+}
+
+impl FileEntries {
+    /// Adds a file.
+    pub fn push(&mut self, mut file: FileEntry) {
+        (0..self.doublings).for_each(|_| file.double_blocks());
+        self.blocks_bytes += file.blocks.len();
+        self.files.push(file);
+        while self.blocks_bytes > BLOCKS_MAX_BYTES {
+            self.doublings += 1;
+            self.files.iter_mut().for_each(FileEntry::double_blocks);
+            self.blocks_bytes = self.files.iter().map(|file| file.blocks.len()).sum();
+        }
+    }
+}
+
+impl FileEntry {
+    fn double_blocks(&mut self) {
+        if !self.blocks.is_empty() {
+            let hashes = Hashes::decode(self.size, &self.blake3, &self.blocks);
+            self.blocks = hashes.map(|hashes| hashes.coarser().blocks_text()).unwrap_or_default();
+        }
+    }
 }
 
 /// An empty directory.
@@ -151,11 +193,12 @@ impl Author {
 
 impl Manifest {
     /// Whether this export, run in overwrite mode, makes the manifest `old` obsolete: it has replaced one of the files
-    /// in `old`, or `old` lists none.
+    /// in `old`, or `old` is finished and lists none.
     #[must_use]
     pub fn outdates(&self, old: &Self) -> bool {
         let paths: HashSet<&str> = self.files.iter().map(|file| file.path.as_str()).collect();
-        old.files.is_empty() || old.files.iter().any(|file| paths.contains(file.path.as_str()))
+        (old.files.is_empty() && old.unfinished.is_none())
+            || old.files.iter().any(|file| paths.contains(file.path.as_str()))
     }
 
     /// Creates an empty manifest.
@@ -172,6 +215,8 @@ impl Manifest {
         self.symlinks.sort_by(|a, b| a.path.cmp(&b.path));
         self.special_files.sort();
         self.open.sort();
+        // They would add up over the deliveries.
+        self.earlier.iter_mut().for_each(|file| file.blocks.clear());
         self.earlier.sort_by(|a, b| a.path.cmp(&b.path));
         self.attributes.sort_by(|a, b| a.path.cmp(&b.path));
         text(self)

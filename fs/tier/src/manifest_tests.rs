@@ -6,9 +6,24 @@ fn file(path: &str, size: u64) -> FileEntry {
         size,
         etag: "\"e\"".into(),
         blake3: "00ff".into(),
+        blocks: String::new(),
         mode: 0o640,
         mtime: Timestamp { secs: 1_700_000_000, nanos: 5 },
     }
+}
+
+#[test]
+fn the_hashes_of_many_huge_files_stay_within_what_every_release_reads() {
+    let (size, count) = (1 << 50, 400);
+    let hashes = Hashes::of_parts(size, vec![[7; 32]; 1024]).unwrap();
+    let huge = FileEntry { blake3: hashes.blake3(), blocks: hashes.blocks_text(), ..file(&"n".repeat(4095), size) };
+    let (mut reader, mut found) = (Reader::default(), Vec::new());
+    reader.feed(&Manifest { files: vec![huge.clone()], ..Manifest::new("") }.encode(), |record| found.push(record));
+    assert_eq!(found, [Record::File(huge.clone())]);
+
+    let mut entries = FileEntries::default();
+    (0..count).for_each(|_| entries.push(huge.clone()));
+    assert!(entries.files == vec![FileEntry { blocks: hashes.coarser().blocks_text(), ..huge }; count]);
 }
 
 #[test]

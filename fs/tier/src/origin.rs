@@ -24,6 +24,9 @@ pub struct Origin {
     pub etag: String,
     /// Its size in bytes, which was the file's.
     pub size: u64,
+    /// Its BLAKE3, if a recall has read it at once. That saves a small file a commit for a record of its hashes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blake3: Option<String>,
     /// Version of the file's inode at which the file equalled the object, byte for byte.
     pub version: u64,
 }
@@ -86,6 +89,7 @@ impl Origin {
             key: object.key.clone(),
             etag: object.etag.clone(),
             size: attr.size,
+            blake3: None,
             version: attr.version,
         })
     }
@@ -96,16 +100,16 @@ impl Origin {
         self.version != 0 && self.version == attr.version && self.size == attr.size
     }
 
-    /// Returns the extent location of the object's data at `offset`.
+    /// Returns the reference to the object's data at `offset`.
+    #[must_use]
+    pub fn object(&self, offset: u64) -> ObjectRef {
+        ObjectRef { tier: self.tier, key: self.key.clone(), etag: self.etag.clone(), object_bytes: self.size, offset }
+    }
+
+    /// [`Self::object`] as the location of an extent.
     #[must_use]
     pub fn location(&self, offset: u64) -> Location {
-        Location::Object(ObjectRef {
-            tier: self.tier,
-            key: self.key.clone(),
-            etag: self.etag.clone(),
-            object_bytes: self.size,
-            offset,
-        })
+        Location::Object(self.object(offset))
     }
 }
 

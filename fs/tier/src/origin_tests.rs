@@ -91,14 +91,14 @@ fn final_record_is_needed_only_after_concurrent_exchanges() {
 
 #[test]
 fn golden_origin() {
-    let origin = Origin { tier: TierId(2), key: "a/b".into(), etag: "\"x\"".into(), size: 5, version: 9 };
+    let origin = Origin { tier: TierId(2), key: "a/b".into(), etag: "\"x\"".into(), size: 5, blake3: None, version: 9 };
     let text = r#"{"tier":2,"key":"a/b","etag":"\"x\"","size":5,"version":9}"#;
     assert_eq!(String::from_utf8(origin.encode()).unwrap(), text);
 }
 
 #[test]
 fn a_record_is_valid_only_on_its_own_file() {
-    let origin = Origin { tier: TierId(1), key: "k".into(), etag: "e".into(), size: 9, version: 4 };
+    let origin = Origin { tier: TierId(1), key: "k".into(), etag: "e".into(), size: 9, blake3: None, version: 4 };
     let file = (FsId(1), InodeId(1025));
     let record = origin.encode_for(file);
     assert_eq!(Origin::decode_for(&record, file), Some(origin.clone()));
@@ -111,8 +111,10 @@ fn a_record_is_valid_only_on_its_own_file() {
 #[test]
 fn a_shard_can_carry_a_record_over_to_the_next_version() {
     let key = r#"x,"version":7,"file":"#.to_owned();
-    let (origin, file) =
-        (Origin { tier: TierId(1), key, etag: "e".into(), size: 7, version: 7 }, (FsId(1), InodeId(2)));
+    let (origin, file) = (
+        Origin { tier: TierId(1), key, etag: "e".into(), size: 7, blake3: Some("ab".into()), version: 7 },
+        (FsId(1), InodeId(2)),
+    );
     let next = |record: &[u8], version| forebay_wire::xattr::origin_for_next_version(record, version);
     assert_eq!(next(&origin.encode_for(file), 7), Some(Origin { version: 8, ..origin.clone() }.encode_for(file)));
     assert_eq!((next(&origin.encode_for(file), 6), next(&origin.encode(), 7)), (None, None));

@@ -1,3 +1,4 @@
+use forebay_types::{Geometry, ObjectRef, StripeRef};
 use proptest::prelude::*;
 
 use super::*;
@@ -15,7 +16,7 @@ proptest! {
             .map(|&(gap, len)| {
                 let range = ByteRange::new(at + gap, len);
                 at = range.end();
-                Extent { range, location: Location::Inline(bytes::Bytes::from(vec![1; len as usize])) }
+                Extent { range, location: Location::Inline(Bytes::from(vec![1; len as usize])) }
             })
             .collect();
         let range = ByteRange::new(range.0, range.1);
@@ -28,5 +29,49 @@ proptest! {
             next = piece.range.end();
         }
         prop_assert_eq!(next, range.end());
+    }
+}
+
+/// An extent in one of two stripes or two objects.
+fn stored(range: ByteRange, container: u8, offset: u32) -> Extent {
+    let (stripe, geometry) = (StripeId(container.into()), Geometry { data: 4, parity: 2 });
+    let (key, etag) = (container.to_string(), "e".to_owned());
+    let location = match container {
+        0 | 1 => Location::Stripe(StripeRef { stripe, geometry, chunk_bytes: 256 << 10, offset }),
+        _ => Location::Object(ObjectRef { tier: TierId(1), key, etag, object_bytes: 1 << 20, offset: offset.into() }),
+    };
+    Extent { range, location }
+}
+
+fn read(extent: &Extent) -> Bytes {
+    let (salt, offset) = match &extent.location {
+        Location::Stripe(at) => (at.stripe.0 as u64, u64::from(at.offset)),
+        Location::Object(at) => (at.key.parse().unwrap(), at.offset),
+        other => panic!("{other:?}"),
+    };
+    (offset..offset + extent.range.len).map(|at| ((at + 61 * salt) % 251) as u8).collect()
+}
+
+#[test]
+fn interleaved_fragments_take_one_read_for_each_container() {
+    let fragment = |n: u32| stored(ByteRange::new(u64::from(n) * 10, 10), (n % 4) as u8, n * 10);
+    let extents: Vec<Extent> = (0..4000).map(fragment).collect();
+    assert_eq!(gather(&extents, true).len(), 4);
+    assert_eq!(gather(&extents, false).len(), 2 + 2000);
+}
+
+proptest! {
+    #[test]
+    fn gathered_reads_return_each_extent_once(shape in prop::collection::vec((0u8..4, 0u32..60_000, 1u64..300), 0..24)) {
+        let extent = |(n, &(container, offset, len)): (u64, &(u8, u32, u64))| {
+            stored(ByteRange::new(n * 300, len), container, offset)
+        };
+        let extents: Vec<Extent> = (0..).zip(&shape).map(extent).collect();
+        let mut found = Vec::new();
+        for gathered in gather(&extents, true) {
+            found.extend(gathered.split(&read(&gathered.source)));
+        }
+        found.sort_unstable();
+        prop_assert_eq!(found, extents.iter().map(read).enumerate().collect::<Vec<_>>());
     }
 }

@@ -1,32 +1,57 @@
 //! Plans recalls: which parts of a file to fetch.
 //!
 //! Only extents that are still cold are fetched, so an interrupted recall resumes with the rest. A part's length is a
-//! multiple of the stripe size, except where the cold data ends, so that it fills whole stripes.
+//! multiple of the stripe size, except where the cold data ends, so that it fills whole stripes. The small pieces that
+//! scattered writes leave of an object share a part.
 
 mod batch;
+
+use std::collections::BTreeMap;
 
 pub use batch::{StripeQueue, shares_stripe};
 use forebay_types::{ByteRange, Extent, Geometry, Location, ObjectRef, limits};
 
+use crate::pieces::SMALL_BYTES;
+
 /// Target size of a part, in bytes: large enough to keep a store busy, small enough to hold several in memory.
 pub const PART_AIM_BYTES: u64 = 4 << 20;
+/// The size to which a part may grow so that it holds whole blocks of hashes.
+pub const PART_MAX_BYTES: u64 = 16 << 20;
 
-/// A unit of recall: one read from the cold tier and one extent exchange.
+/// A unit of recall: data of one object, and one extent exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// The range of the file.
+    /// The range of the file in which its extents lie. Other data may lie between them.
     pub range: ByteRange,
     /// The source object, with the offset of the part's first byte.
     pub object: ObjectRef,
-    /// The extents that `range` must still have when it is exchanged.
+    /// The extents that the file must still have when they are exchanged, in order.
     pub expect: Vec<Extent>,
 }
 
 impl Part {
-    /// The range to read from the object.
+    /// The size of its data.
     #[must_use]
-    pub fn object_range(&self) -> ByteRange {
-        ByteRange::new(self.object.offset, self.range.len)
+    pub fn bytes(&self) -> u64 {
+        cold_bytes(&self.expect)
+    }
+
+    /// The ranges of the file that it recalls.
+    pub fn ranges(&self) -> impl Iterator<Item = ByteRange> {
+        self.expect.iter().map(|extent| extent.range)
+    }
+
+    /// How much of the next extent of its object it takes, if it has `room` for more data.
+    fn takes(&self, next: &Extent, room: u64) -> u64 {
+        let count = self.expect.len() + 1;
+        if count > limits::EXTENTS_PER_EXCHANGE
+            || count as u64 * next.location.carried_bytes() > limits::INLINE_BYTES_PER_EXCHANGE
+        {
+            return 0;
+        }
+        // After a gap, a large extent begins a part, so that its stripes and blocks stay aligned.
+        let joins = self.range.end() == next.range.offset || next.range.len < SMALL_BYTES;
+        if joins { room.min(next.range.len) } else { 0 }
     }
 }
 
@@ -37,41 +62,40 @@ pub fn part_bytes(geometry: Geometry) -> u64 {
     (PART_AIM_BYTES / stripe).max(1) * stripe
 }
 
+/// [`part_bytes`] for an object that is verified in blocks, so that none is fetched twice unless it exceeds a part. Parts
+/// fill whole stripes too, if that leaves them small enough.
+#[must_use]
+pub fn verified_part_bytes(geometry: Geometry, block_bytes: u64) -> u64 {
+    let stripe = u64::from(geometry.data.max(1)) * limits::CHUNK_MAX_BYTES as u64;
+    let common = (1..=PART_MAX_BYTES / block_bytes).map(|blocks| blocks * block_bytes).find(|it| it % stripe == 0);
+    let unit = common.unwrap_or(block_bytes.min(PART_MAX_BYTES));
+    (PART_AIM_BYTES / unit).max(1) * unit
+}
+
 /// Splits the cold data in the sorted `extents` into parts, each at most `part_bytes` of one object.
 #[must_use]
 pub fn plan(extents: &[Extent], part_bytes: u64) -> Vec<Part> {
-    let mut runs: Vec<Part> = Vec::new();
+    let (mut parts, part_bytes) = (Vec::<Part>::new(), part_bytes.max(1));
+    // The last part of each object, and its room.
+    let mut open: BTreeMap<_, (usize, u64)> = BTreeMap::new();
     for extent in extents {
         let Location::Object(object) = &extent.location else { continue };
-        match runs.last_mut() {
-            Some(run) if continues(run, extent, object) => {
-                run.range.len += extent.range.len;
-                run.expect.push(extent.clone());
+        let (at, room) = open.entry((object.tier, &object.key, &object.etag)).or_insert((usize::MAX, 0));
+        let mut rest = extent.range;
+        while let Some(next) = extent.clip(rest) {
+            let mut len = parts.get(*at).map_or(0, |part| part.takes(&next, *room));
+            if len == 0 {
+                (*at, *room, len) = (parts.len(), part_bytes, rest.len.min(part_bytes));
+                let offset = object.offset + (rest.offset - extent.range.offset);
+                parts.push(Part { range: rest, object: ObjectRef { offset, ..object.clone() }, expect: Vec::new() });
             }
-            _ => runs.push(Part { range: extent.range, object: object.clone(), expect: vec![extent.clone()] }),
+            let (part, taken) = (&mut parts[*at], ByteRange::new(rest.offset, len));
+            part.expect.extend(next.clip(taken));
+            part.range = ByteRange::between(part.range.offset, taken.end());
+            (*room, rest) = (*room - len, ByteRange::between(taken.end(), rest.end()));
         }
     }
-    runs.iter().flat_map(|run| cut(run, part_bytes)).collect()
-}
-
-fn continues(run: &Part, extent: &Extent, object: &ObjectRef) -> bool {
-    let same = run.object.tier == object.tier && run.object.key == object.key && run.object.etag == object.etag;
-    same && run.range.end() == extent.range.offset
-        && run.object_range().end() == object.offset
-        && run.expect.len() < limits::EXTENTS_PER_MESSAGE / 4
-}
-
-fn cut(run: &Part, part_bytes: u64) -> impl Iterator<Item = Part> {
-    let part_bytes = part_bytes.max(1);
-    (0..run.range.len.div_ceil(part_bytes)).map(move |n| {
-        let skip = n * part_bytes;
-        let range = ByteRange::new(run.range.offset + skip, part_bytes.min(run.range.len - skip));
-        Part {
-            range,
-            object: ObjectRef { offset: run.object.offset + skip, ..run.object.clone() },
-            expect: run.expect.iter().filter_map(|extent| extent.clip(range)).collect(),
-        }
-    })
+    parts
 }
 
 /// The ranges that a recall still has to fetch. A range that was recalled once is finished, even if it is evicted
@@ -101,11 +125,11 @@ impl RemainingRanges {
         left
     }
 
-    /// Records a pass over `tried` parts. `overtaken` are the ranges whose extents had changed; only they remain to do.
-    pub fn tried(&mut self, tried: usize, mut overtaken: Vec<ByteRange>) {
+    /// Records a pass over `tried` parts. `overtaken` are those whose extents had changed; only they remain to do.
+    pub fn tried(&mut self, tried: usize, overtaken: &[&Part]) {
         self.idle_passes = if overtaken.len() < tried { 0 } else { self.idle_passes + 1 };
-        overtaken.sort_unstable_by_key(|range| range.offset);
-        self.ranges = overtaken;
+        self.ranges = overtaken.iter().flat_map(|part| part.ranges()).collect();
+        self.ranges.sort_unstable_by_key(|range| range.offset);
     }
 
     /// Whether no range is left.

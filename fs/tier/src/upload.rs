@@ -34,8 +34,6 @@ pub const DOWNLOAD_XATTR: &str = "trusted.forebay.download";
 pub const SOURCE_XATTR: &str = "trusted.forebay.source-upload";
 /// Appended to [`DOWNLOAD_XATTR`] before the root opens to users. A repeated download then changes only the root.
 pub const DOWNLOADED: &str = " complete";
-/// Attributes with this prefix describe the state of one cluster, and are neither uploaded nor restored.
-const PRIVATE_XATTRS: &[u8] = forebay_wire::xattr::PREFIX.as_bytes();
 
 /// Why the contents of an upload are invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -1,20 +1,21 @@
 //! Evicts one file: points its extents back at its source object, or uploads its parts to objects of their own.
 //!
-//! The file's version or a byte comparison establishes that data still equals the source.
+//! The file's version or a byte comparison establishes that data still equals the source. The file keeps the source's
+//! hashes, so that a read notices any later change of it.
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_object::Tier;
-use forebay_tier::evict::{Copy, Part, copy, hot_bytes, key, plan};
+use forebay_tier::evict::{Copy, Part, copy, hot_bytes, key, objects, plan};
 use forebay_tier::origin::Origin;
-use forebay_tier::pieces::pieces;
-use forebay_types::Extent;
+use forebay_types::Attr;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::StreamExt;
 
 use super::objects::NewObject;
 use super::{Evictor, Item};
+use crate::imported::record;
 use crate::recall::{OriginTracker, recorded};
 use crate::task::{FileProgress, Work};
 use crate::transfer::{MAX_ATTEMPTS, Moved, PIECE_BYTES, Subject, each_part, window};
@@ -45,6 +46,9 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
     let origin = source(evictor, subject).await?;
     let known =
         OriginTracker::from(origin.as_ref().map(|(origin, _)| origin.clone()).filter(|origin| origin.version != 0));
+    if let Some((origin, _)) = &origin {
+        record::learn(subject, origin, &known, true).boxed().await?;
+    }
     let mut at = range.offset;
     let mut looks = 0;
     let mut cold = false;
@@ -57,7 +61,7 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
             (origin.clone(), tier.clone(), copy)
         });
         let eviction = Eviction { evictor, subject, fs: fs.clone(), origin, known: &known, counted };
-        if !each_part(&plan(&extents), |part| Box::pin(eviction.part(part))).await?.is_empty() {
+        if !each_part(&objects(plan(&extents)), |parts| Box::pin(eviction.parts(parts))).await?.is_empty() {
             looks += 1;
             if looks >= MAX_ATTEMPTS {
                 return Err(subject.again());
@@ -108,24 +112,41 @@ async fn still_there(work: &Work, origin: Origin) -> Result<Option<(Origin, Tier
 }
 
 impl Eviction<'_, '_> {
-    async fn part(&self, part: &Part) -> Result<Moved, TierError> {
-        let (attr, moved) = if let Some(origin) = self.equal_source(part).await? {
-            let replace = Extent { range: part.range, location: origin.location(part.range.offset) };
-            (self.subject.exchange(&self.fs, part.expect.clone(), replace.into(), None).await?, 0)
-        } else {
-            let object = self.upload(part).await?;
-            // Keep the object on an error: the exchange may have succeeded, and the extent map would then reference it.
-            let attr = object.exchange(self.subject, part, 0).await?;
-            if attr.is_none() {
+    /// Evicts parts that fit into one object.
+    async fn parts(&self, parts: &[Part]) -> Result<Moved, TierError> {
+        let (mut done, mut changed) = (0, Vec::new());
+        for part in parts {
+            let Some(origin) = self.equal_source(part).await? else {
+                changed.push(part);
+                continue;
+            };
+            let replace = part.moved_to(|range| origin.location(range.offset));
+            if let Some(attr) = self.subject.exchange(&self.fs, part.expect.clone(), replace.into(), None).await? {
+                self.exchanged(part, &attr, 0);
+                done += 1;
+            }
+        }
+        if !changed.is_empty() {
+            let (object, mut offset, done_before) = (self.upload(&changed).await?, 0, done);
+            for part in changed {
+                // Keep the object on an error: the exchange may have succeeded, and the file would then reference it.
+                if let Some(attr) = object.exchange(self.subject, part, offset).await? {
+                    self.exchanged(part, &attr, part.bytes());
+                    done += 1;
+                }
+                offset += part.bytes();
+            }
+            if done == done_before {
                 object.discard().await;
             }
-            (attr, part.range.len)
-        };
-        let Some(attr) = attr else { return Ok(Moved::LookAgain) };
-        self.known.exchanged(&attr, None);
-        self.counted.add(part.range.len, moved);
+        }
+        Ok(if done == parts.len() { Moved::Done } else { Moved::LookAgain })
+    }
+
+    fn exchanged(&self, part: &Part, attr: &Attr, moved_bytes: u64) {
+        self.known.exchanged(attr, None);
+        self.counted.add(part.bytes(), moved_bytes);
         self.evictor.freed(part);
-        Ok(Moved::Done)
     }
 
     /// Returns the file's source, if it has the part's data.
@@ -139,8 +160,8 @@ impl Eviction<'_, '_> {
 
     /// Whether a part's hot data equals the origin's.
     async fn equals(&self, part: &Part, origin: &Origin, tier: &Tier) -> Result<bool, TierError> {
-        let _turn = self.subject.work.stores.up.acquire(origin.tier, part.range.len.min(PIECE_BYTES)).await;
-        for piece in pieces(&part.expect, part.range, PIECE_BYTES) {
+        let _turn = self.subject.work.stores.up.acquire(origin.tier, part.bytes().min(PIECE_BYTES)).await;
+        for piece in Vec::from_iter(part.pieces(PIECE_BYTES)) {
             let range = piece.range;
             let cold = match tier.get_range(&origin.key, &origin.etag, range).await {
                 Ok(cold) => cold,
@@ -155,10 +176,11 @@ impl Eviction<'_, '_> {
         Ok(true)
     }
 
-    async fn upload(&self, part: &Part) -> Result<NewObject<'_>, TierError> {
-        let (Evictor { work, tier, session, .. }, len) = (self.evictor, part.range.len);
+    async fn upload(&self, parts: &[&Part]) -> Result<NewObject<'_>, TierError> {
+        let (Evictor { work, tier, session, .. }, len) =
+            (self.evictor, parts.iter().map(|part| part.bytes()).sum::<u64>());
         let _turn = work.stores.up.acquire(*tier, len).await;
-        let data = self.subject.bytes(pieces(&part.expect, part.range, PIECE_BYTES));
+        let data = self.subject.bytes(parts.iter().flat_map(|part| part.pieces(PIECE_BYTES)).collect());
         NewObject::upload(work, session, *tier, data, len).await
     }
 }

@@ -8,7 +8,8 @@ use forebay_crypto::DataKey;
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::evict::{Part, key};
-use forebay_types::{Attr, ByteRange, Errno, Extent, Location, ObjectRef, TierId, limits};
+use forebay_tier::expected::Expected;
+use forebay_types::{Attr, ByteRange, Errno, Extent, FsId, InodeId, Location, ObjectRef, TierId, limits};
 use forebay_wire::access::site_tier;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
@@ -18,7 +19,7 @@ use super::session::OwnSession;
 use crate::stores::Stores;
 use crate::task::Work;
 use crate::transfer::Subject;
-use crate::{error, identity, replaced};
+use crate::{error, identity, imported, replaced};
 
 /// A new object is read back in requests of this size, and this many at a time.
 const READ_BACK_BYTES: u64 = 4 << 20;
@@ -27,14 +28,21 @@ const CONCURRENT_READS: usize = 2;
 const READS: u32 = 3;
 
 /// Reads `range` of a file from `object`, whose offset is that of the range's first byte.
-pub(crate) async fn read_cold(subject: Subject<'_>, range: ByteRange, object: &ObjectRef) -> Result<Bytes, TierError> {
+pub(crate) async fn read_cold(
+    subject: Subject<'_>,
+    record: Option<&Expected>,
+    range: ByteRange,
+    object: &ObjectRef,
+) -> Result<Bytes, TierError> {
     let stores = &subject.work.stores;
-    match read_object(stores, object, range.len).await {
+    match imported::read(stores, record, object, range.len).await {
         Err(changed @ TierError::Changed { .. }) if forebay_object::file::with_owner(&object.etag, 0).is_some() => {
             let (attr, _) = subject.look(range).await?;
             let etag = forebay_object::file::with_owner(&object.etag, attr.uid).unwrap_or_default();
             let owned = ObjectRef { etag, ..object.clone() };
-            read_object(stores, &owned, range.len)
+            let record = record.filter(|it| it.describes(object)).cloned();
+            let record = record.map(|it| Expected { etag: owned.etag.clone(), ..it });
+            imported::read(stores, record.as_ref(), &owned, range.len)
                 .await
                 .map_err(|error| if error.is_transient() { error } else { changed })
         }
@@ -49,17 +57,22 @@ pub(crate) async fn read_cold(subject: Subject<'_>, range: ByteRange, object: &O
 }
 
 /// Reads cold data for a client that cannot recall it, because it belongs to a snapshot.
-pub(crate) async fn read_for_client(stores: &Arc<Stores>, object: &ObjectRef, len: u32) -> Result<Bytes, TierError> {
+pub(crate) async fn read_for_client(
+    stores: &Arc<Stores>,
+    file: Option<(FsId, InodeId)>,
+    object: &ObjectRef,
+    len: u32,
+) -> Result<Bytes, TierError> {
     if len > limits::COLD_READ_BYTES || object.offset.saturating_add(u64::from(len)) > object.object_bytes {
         let reason = format!("a read of {len} bytes at {} is too long for {}", object.offset, object.key);
         return Err(TierError::Invalid { reason });
     }
     let _turn = stores.down.acquire(object.tier, u64::from(len)).await;
-    read_object(stores, object, u64::from(len)).await
+    imported::read_for_file(stores, file, object, u64::from(len)).await
 }
 
-/// Reads `len` bytes from the object's offset on. An imported object that an export has replaced is read from its copy.
-/// The error is transient if the object is missing only because this host lacks the tier.
+/// Reads `len` bytes from the object's offset on. An imported object is not verified, and is read from its copy if an
+/// export has replaced it. The error is transient if the object is missing only because this host lacks the tier.
 pub async fn read_object(stores: &Arc<Stores>, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
     let read = read_any_copy(stores, object, len).await;
     if let Err(TierError::Missing { .. }) = &read {
@@ -219,8 +232,7 @@ impl<'a> NewObject<'a> {
 
     /// Points a part of a file at the object's data from `offset` on. Returns `None` if the file's extents have changed.
     pub async fn exchange(&self, subject: Subject<'_>, part: &Part, offset: u64) -> Result<Option<Attr>, TierError> {
-        let replace =
-            Extent { range: part.range, location: Location::Object(ObjectRef { offset, ..self.object.clone() }) };
+        let replace = part.packed_in(&self.object, offset);
         match self.writer.mover().exchange(subject.ino, part.expect.clone(), replace.into(), None).await {
             Ok(attr) => Ok(Some(attr)),
             Err(ClientError::Posix(Errno::Again)) => Ok(None),

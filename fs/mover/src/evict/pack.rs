@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use forebay_tier::evict::{PACK_BYTES, PACK_FILES, PACKED_MAX_BYTES, Part, plan};
-use forebay_tier::pieces::pieces;
 use forebay_types::InodeId;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
@@ -88,7 +87,7 @@ async fn attempt(evictor: &Evictor<'_>, files: &[Item<'_>]) -> Result<Vec<bool>,
     for (at, hot) in found.into_iter().enumerate() {
         let Some((parts, bytes)) = hot else { continue };
         let offset = len;
-        len += parts.iter().map(|part| part.range.len).sum::<u64>();
+        len += parts.iter().map(Part::bytes).sum::<u64>();
         data.extend(bytes.into_iter().map(Ok));
         placed.push((at, parts, offset));
     }
@@ -112,15 +111,11 @@ async fn attempt(evictor: &Evictor<'_>, files: &[Item<'_>]) -> Result<Vec<bool>,
 async fn read(work: &Work, item: &Item<'_>) -> Result<HotData, TierError> {
     let subject = item.subject(work);
     let parts = plan(&subject.look(item.range).await?.1);
-    let wanted = parts.iter().flat_map(|part| pieces(&part.expect, part.range, PIECE_BYTES)).collect();
+    let wanted = parts.iter().flat_map(|part| part.pieces(PIECE_BYTES)).collect();
     let data: Vec<Bytes> = subject.bytes(wanted).try_collect().await?;
     // A short read would shift the data of all later files.
     let read_bytes: u64 = data.iter().map(|piece| piece.len() as u64).sum();
-    if read_bytes == parts.iter().map(|part| part.range.len).sum::<u64>() {
-        Ok((parts, data))
-    } else {
-        Err(subject.again())
-    }
+    if read_bytes == parts.iter().map(Part::bytes).sum::<u64>() { Ok((parts, data)) } else { Err(subject.again()) }
 }
 
 /// Points a file's parts at their data, which begins at `offset` in the object. Returns whether all succeeded.
@@ -135,9 +130,9 @@ async fn exchange(
         if !matches!(object.exchange(item.subject(evictor.work), &part, offset).await, Ok(Some(_))) {
             return false;
         }
-        item.counted.add(part.range.len, part.range.len);
+        item.counted.add(part.bytes(), part.bytes());
         evictor.freed(&part);
-        offset += part.range.len;
+        offset += part.bytes();
     }
     true
 }

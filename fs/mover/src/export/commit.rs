@@ -5,11 +5,13 @@
 //! there.
 
 use std::collections::HashSet;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::export::{Digest, Keys, is_directory, suffixes, with_suffix};
-use forebay_tier::manifest::{Manifest, Marker, READ_MAX_BYTES};
+use forebay_tier::manifest::{ABANDONED_AFTER_SECS, Manifest, Marker, READ_MAX_BYTES};
 use forebay_types::{ByteRange, FileKind};
 use forebay_wire::tier::{Conflict, TierError};
 use futures::stream::{self, StreamExt};
@@ -28,6 +30,8 @@ pub(super) struct Destination<'a> {
     manifest: String,
     /// The mode of the exported directory; `None` for a single file.
     directory_mode: Option<u16>,
+    /// The name, the text and the permission bits of the unfinished manifest that this export has written.
+    begun: OnceLock<(String, Bytes, u16)>,
 }
 
 impl<'a> Destination<'a> {
@@ -43,7 +47,7 @@ impl<'a> Destination<'a> {
         let (kind, directory_mode) = (source.kind(), source.directory_mode());
         let at = |suffix: &str| {
             let keys = Keys::for_output(kind, name, &to.prefix, suffix);
-            Self { work, tier, to, keys, manifest: to.manifest.clone(), directory_mode }
+            Self { work, tier, to, keys, manifest: to.manifest.clone(), directory_mode, begun: OnceLock::new() }
         };
         if to.conflict != Conflict::Version {
             let destination = at("");
@@ -116,7 +120,8 @@ impl<'a> Destination<'a> {
         for suffix in suffixes(&self.to.tag).into_iter().take(2) {
             let name = with_suffix(&self.manifest, &suffix);
             match self.work.retry(|| self.read(&name)).await {
-                Ok(None) => break,
+                // The plain name is free again if its export has failed without writing.
+                Ok(None) => {}
                 Ok(Some(text)) if self.to.author().wrote(&text) => return Ok(Manifest::decode(&text)),
                 Ok(Some(_)) | Err(TierError::Forbidden { .. }) => {}
                 Err(error) => return Err(error),
@@ -145,7 +150,12 @@ impl<'a> Destination<'a> {
                 Err(TierError::Forbidden { .. }) => break,
                 text => text?,
             };
-            let Some(text) = text else { break };
+            let Some(text) = text else {
+                if suffix.is_empty() {
+                    continue;
+                }
+                break;
+            };
             if let Some(manifest) = Manifest::decode(&text).filter(|_| is_wanted(&text)) {
                 let key = self.keys.beside(&name);
                 let bits = forebay_tier::metadata::mode(&self.work.retry(|| self.tier.head(&key)).await?.metadata);
@@ -158,7 +168,13 @@ impl<'a> Destination<'a> {
     /// The directory with this key prefix, for reading and changing what other exports have left there.
     pub fn at(&self, directory: &str) -> Self {
         let keys = Keys::for_output(FileKind::Directory, "", directory, "");
-        Self { keys, manifest: forebay_tier::exports::MANIFEST.to_owned(), directory_mode: None, ..*self }
+        Self {
+            keys,
+            manifest: forebay_tier::exports::MANIFEST.to_owned(),
+            directory_mode: None,
+            begun: OnceLock::new(),
+            ..*self
+        }
     }
 
     /// Removes the marker of the manifest `name`.
@@ -185,10 +201,67 @@ impl<'a> Destination<'a> {
     /// Writes an unfinished manifest, in place of the one called `replaces` if that is given.
     pub async fn begin(&self, mut manifest: Manifest, replaces: Option<&str>, bits: u16) -> Result<(), TierError> {
         let text = Bytes::from(manifest.encode());
-        match replaces {
-            Some(name) => self.work.retry(|| self.put(name, &text, PutMode::Overwrite, bits)).await,
-            None => self.publish(&self.manifest, &text, bits, &manifest, &|_| false).await.map(drop),
+        let is_junk = |old: &[u8]| {
+            self.to.conflict == Conflict::Overwrite && (self.to.tag.is_empty() || Manifest::decode(old).is_none())
+        };
+        let name = match replaces {
+            Some(name) => {
+                self.work.retry(|| self.put(name, &text, PutMode::Overwrite, bits)).await.map(|()| name.to_owned())?
+            }
+            None => self.publish((&self.manifest, None), &text, bits, &manifest, &is_junk).await?,
+        };
+        self.begun.get_or_init(|| (name, text, bits));
+        Ok(())
+    }
+
+    /// The unfinished manifest that this export has written.
+    pub fn begun(&self) -> Option<Manifest> {
+        Manifest::decode(&self.begun.get()?.1)
+    }
+
+    /// Whether the store keeps two writers from creating the same object of this size.
+    pub async fn creates_atomically(&self, size_bytes: u64) -> bool {
+        // Only an object of its own can be used for the test.
+        let Some((name, text, _)) = self.begun.get() else { return true };
+        self.tier.creates_atomically(&self.keys.beside(name), text.clone(), size_bytes).await
+    }
+
+    /// Awaits `copying`, and renews the unfinished manifest or the claim meanwhile, so that readers go on waiting.
+    pub async fn while_begun<T>(&self, copying: impl Future<Output = T>) -> T {
+        let claim = (self.manifest.clone(), Bytes::from(self.to.author().claim()), 0o644);
+        let claim = (self.to.conflict == Conflict::Version).then_some(&claim);
+        let Some((name, text, bits)) = self.begun.get().or(claim) else { return copying.await };
+        let (ended, mut has_ended) = tokio::sync::oneshot::channel::<()>();
+        let copy = async {
+            let _until_copied = ended;
+            copying.await
+        };
+        // A write is never cut off, or it could land after the finished manifest.
+        let renew = async {
+            while tokio::time::timeout(Duration::from_secs(ABANDONED_AFTER_SECS / 3), &mut has_ended).await.is_err() {
+                if self.read(name).await.is_ok_and(|found| found.as_ref() == Some(text))
+                    && let Err(error) = self.put(name, text, PutMode::Overwrite, *bits).await
+                {
+                    tracing::debug!(%error, "cannot renew an unfinished manifest");
+                }
+            }
+        };
+        futures::join!(copy, renew).0
+    }
+
+    /// After a failure, replaces the unfinished manifest with `manifest`, or removes it.
+    pub async fn amend(&self, manifest: Option<Manifest>, bits: u16) -> Result<(), TierError> {
+        let Some((name, text, _)) = self.begun.get() else { return Ok(()) };
+        if self.read(name).await?.as_ref() != Some(text) {
+            return Ok(());
         }
+        if manifest.is_none() && self.tier.delete(vec![self.keys.beside(name)]).await.is_ok() {
+            return Ok(());
+        }
+        // A key that may not delete leaves a manifest of nothing, which holds up no reader.
+        let mut manifest =
+            manifest.unwrap_or_else(|| Manifest { id: self.to.id.clone(), ..Manifest::new(&self.to.label) });
+        self.put(name, &manifest.encode().into(), PutMode::Overwrite, bits).await
     }
 
     /// Writes the manifest with the permission bits `bits`, then the marker.
@@ -200,30 +273,31 @@ impl<'a> Destination<'a> {
             let outdated = |old: &[u8]| {
                 overwrites && (untagged || Manifest::decode(old).is_none_or(|old| manifest.outdates(&old)))
             };
-            let name = self.publish(&self.manifest, &text, bits, &manifest, &outdated).await?;
+            let begun = self.begun.get().map(|(name, ..)| name.clone());
+            let name = self.publish((&self.manifest, begun), &text, bits, &manifest, &outdated).await?;
             marker.manifest = (name != self.to.manifest).then_some(name);
         }
         if !self.to.marker.is_empty() && manifest.unfinished.is_none() {
             // A marker belongs to the manifest that it names.
             let outdated =
                 |old: &[u8]| untagged || Marker::decode(old).map_or(overwrites, |old| old.manifest == marker.manifest);
-            self.publish(&self.to.marker, &marker.encode().into(), 0o644, &manifest, &outdated).await?;
+            self.publish((&self.to.marker, None), &marker.encode().into(), 0o644, &manifest, &outdated).await?;
         }
         Ok(())
     }
 
     /// Writes `text` under the first variant of `name` that is free, this export's own or `outdated`, and not one of the
-    /// `results`. Returns that name.
+    /// `results`. It tries the name `first` before them. Returns the name that it has used.
     async fn publish(
         &self,
-        name: &str,
+        (name, first): (&str, Option<String>),
         text: &Bytes,
         bits: u16,
         results: &Manifest,
         outdated: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<String, TierError> {
-        for suffix in suffixes(&self.to.tag) {
-            let name = with_suffix(name, &suffix);
+        let (plain, variants) = (name, suffixes(&self.to.tag));
+        for name in Vec::from_iter(first.into_iter().chain(variants.iter().map(|suffix| with_suffix(plain, suffix)))) {
             if results.files.iter().any(|file| file.path == name) {
                 continue;
             }
@@ -232,11 +306,13 @@ impl<'a> Destination<'a> {
                 Ok(Some(old)) if self.to.author().wrote(&old) || outdated(&old) => PutMode::Overwrite,
                 Ok(Some(_)) => continue,
                 // Another user's private manifest has the name.
-                Err(TierError::Forbidden { .. }) if suffix.is_empty() => continue,
+                Err(TierError::Forbidden { .. }) if name == plain => continue,
                 Err(error) => return Err(error),
             };
             match self.work.retry(|| self.put(&name, text, mode, bits)).await {
                 Ok(()) => return Ok(name),
+                // In a store without conditions, the reading back is what finds the other writer.
+                Err(TierError::Changed { .. }) if mode == PutMode::Create => {}
                 Err(TierError::Exists { .. }) => {}
                 Err(error) => return Err(error),
             }

@@ -89,14 +89,21 @@ impl Export<'_> {
     }
 
     /// Withdraws the markers of the deliveries that list any of the `replaced` keys.
-    pub(super) async fn outdate_neighbours(&self, to: &Destination<'_>, replaced: &[String]) -> Result<(), TierError> {
+    pub(super) async fn outdate_neighbours(
+        &self,
+        to: &Destination<'_>,
+        is_directory: bool,
+        replaced: &[String],
+    ) -> Result<(), TierError> {
         let keys: HashSet<&String> = replaced.iter().collect();
         for (place, (name, mut manifest, bits)) in self.neighbours(to, replaced.iter().collect()).await? {
             let listed = manifest.files.len();
             manifest.files.retain(|it| !keys.contains(&place.keys.file(&it.path)));
             if manifest.files.len() < listed && !keys.contains(&place.keys.beside(&name)) {
-                // A reader is warned of what is left.
-                manifest.earlier.append(&mut manifest.files);
+                // A directory replaces the deliveries inside it. One above it keeps its other files.
+                if is_directory && forebay_tier::name::within(&to.keys.beside(""), &place.keys.beside("")) {
+                    manifest.earlier.append(&mut manifest.files);
+                }
                 let outdate = async {
                     place.withdraw_marker(&name).await?;
                     place.begin(manifest, Some(&name), bits).await

@@ -2,7 +2,7 @@
 //!
 //! The file's host begins a multipart upload, gives its parts out as shares ([`crate::spread`]), and completes or aborts
 //! it. Every part is read from the same version of the file, so a part that is sent twice has the same bytes. A sender
-//! also hashes its part, and those hashes give the file's.
+//! also hashes its part, and those are the hashes of the file's blocks.
 //!
 //! The file's host holds no memory or request slot meanwhile, because the parts may be waiting for them.
 
@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use forebay_object::{ObjectMeta, PutOptions, Tier};
-use forebay_tier::export::{PartDigest, PartHash, digest_of_parts};
+use forebay_tier::hashes::{Hashes, PartHash, hash_part};
 use forebay_tier::pieces::pieces;
 use forebay_types::{Attr, ByteRange, TierId};
 use forebay_wire::tier::TierError;
-use futures::stream::StreamExt;
+use futures::stream::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
 use crate::lock;
@@ -61,13 +61,13 @@ pub(crate) struct SentPart {
 }
 
 impl LargeFile<'_> {
-    /// Writes the object. Returns it and the file's hash.
+    /// Writes the object. Returns it and the file's hashes.
     pub async fn upload(
         &self,
         tier: &Tier,
         options: &PutOptions,
         counted: &FileProgress<'_>,
-    ) -> Result<(ObjectMeta, String), TierError> {
+    ) -> Result<(ObjectMeta, Hashes), TierError> {
         let (work, key, size_bytes, part_bytes) = (self.subject.work, self.key, self.attr.size, self.part_bytes);
         let upload = work.retry(|| tier.begin_spread(key, options)).await?;
         let (sent, failed) = (Mutex::new(Vec::<SentPart>::new()), Arc::new(AtomicBool::new(false)));
@@ -96,7 +96,7 @@ impl LargeFile<'_> {
         };
         spread::run(work, job, &collect, cut).await?;
         let sent = std::mem::take(&mut *lock(&sent));
-        let Some((receipts, digest)) = assemble(sent, count) else {
+        let Some((receipts, hashes)) = assemble(sent, count, size_bytes) else {
             return Err(TierError::Verify { url: tier.url(key), reason: "a part has not been sent".to_owned() });
         };
         // A part's extents may come in several pages, and only the first is known to be of this version.
@@ -104,19 +104,19 @@ impl LargeFile<'_> {
         if now.version != self.attr.version {
             return Err(self.subject.again());
         }
-        Ok((upload.complete(receipts, size_bytes).await?, digest))
+        Ok((upload.complete(receipts, size_bytes).await?, hashes))
     }
 }
 
-/// Returns the receipts in order and the file's hash, if each of `count` parts has been sent.
-fn assemble(mut sent: Vec<SentPart>, count: usize) -> Option<(Vec<String>, String)> {
+/// Returns the receipts in order and the file's hashes, if each of `count` parts has been sent.
+fn assemble(mut sent: Vec<SentPart>, count: usize, size_bytes: u64) -> Option<(Vec<String>, Hashes)> {
     sent.sort_by_key(|sent| sent.part.index);
     if !sent.iter().map(|sent| sent.part.index).eq(0..count) {
         return None;
     }
     let (receipts, hashes): (Vec<String>, Vec<PartHash>) =
         sent.into_iter().map(|sent| (sent.receipt, sent.hash)).unzip();
-    Some((receipts, digest_of_parts(&hashes)?))
+    Some((receipts, Hashes::of_parts(size_bytes, hashes)?))
 }
 
 impl Parts {
@@ -139,15 +139,10 @@ impl Parts {
         if now.version != self.attr.version {
             return Err(TierError::Verify { url: tier.url(&self.key), reason: "its file has changed".to_owned() });
         }
-        let (mut digest, mut data) = (PartDigest::at(part.range.offset), Vec::new());
-        let mut reads = subject.bytes(pieces(&extents, part.range, PIECE_BYTES));
-        while let Some(bytes) = reads.next().await {
-            let bytes = bytes?;
-            digest.update(&bytes);
-            data.push(bytes);
-        }
+        let data: Vec<_> = subject.bytes(pieces(&extents, part.range, PIECE_BYTES)).try_collect().await?;
+        let hash = hash_part(part.range.offset, &data);
         let receipt = tier.put_part(&self.key, &self.upload_id, part.index, data).await?;
         work.task.change(|account| account.moved(part.range.len));
-        Ok(SentPart { part, receipt, hash: digest.finish() })
+        Ok(SentPart { part, receipt, hash })
     }
 }

@@ -9,7 +9,7 @@
 //! Every lookup is made with the user's credentials, and none outside the view.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
@@ -21,10 +21,11 @@ use forebay_wire::view_path::{Entry, Resolver, Step, Target, Trail};
 use futures::future::BoxFuture;
 
 use crate::lock;
-use crate::task::Work;
+use crate::task::{Task, Work};
 use crate::walk::{self, Found, WalkOptions};
 
 /// A job's view.
+#[derive(Clone)]
 pub(crate) struct View {
     pub ino: InodeId,
     /// The path at which the job saw the view.
@@ -54,6 +55,18 @@ pub(crate) enum Item {
     Excluded,
     /// A pipe, socket or device.
     Special,
+}
+
+/// What an export knows of its source before it writes.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub inodes: Vec<InodeId>,
+    /// Their paths, with a final `/`.
+    pub directories: Vec<String>,
+    /// The size of the largest file; `None` without files.
+    pub largest_bytes: Option<u64>,
+    /// The permission bits of those who may list every directory.
+    pub readers: u16,
 }
 
 /// Called with the path of each entry below the export's root.
@@ -181,6 +194,34 @@ impl<'a> Source<'a> {
     /// Returns the mode of the root if it is a directory.
     pub fn directory_mode(&self) -> Option<u16> {
         (self.kind() == FileKind::Directory).then_some(self.root.attr.mode)
+    }
+
+    /// Walks the source without recording failures, which the copy will meet again.
+    pub(super) async fn survey(&self) -> Result<Survey, TierError> {
+        let work = Work::new(Arc::new(Task::new(0)), self.work.stores.clone(), self.work.fs);
+        let (cred, view, root) = (self.cred.clone(), self.view.clone(), self.root.clone());
+        let survey =
+            Mutex::new(Survey { inodes: vec![root.attr.ino], readers: 0o044 & root.attr.mode, ..Survey::default() });
+        let source = Source { work: &work, cred, view, root, selection: self.selection.clone() };
+        source
+            .each(&|path, item| {
+                let mut survey = lock(&survey);
+                match item {
+                    Item::File(attr, _) => {
+                        survey.inodes.push(attr.ino);
+                        survey.largest_bytes = survey.largest_bytes.max(Some(attr.size));
+                    }
+                    Item::Directory { attr, .. } => {
+                        survey.inodes.push(attr.ino);
+                        survey.readers &= attr.mode;
+                        survey.directories.push(format!("{path}/"));
+                    }
+                    Item::Link { .. } | Item::Excluded | Item::Special => {}
+                }
+                Box::pin(async { Ok(()) })
+            })
+            .await?;
+        Ok(std::mem::take(&mut *lock(&survey)))
     }
 
     /// Visits every entry. The failure of an entry is recorded in the task, and the others are still visited.

@@ -46,8 +46,8 @@ impl Claims {
         is_free
     }
 
-    fn withdraw(&self, task: &Arc<Task>) {
-        lock(&self.0).retain(|(owner, _)| !Arc::ptr_eq(owner, task));
+    fn withdraw(&self, task: &Arc<Task>, claim: &ExportClaim) {
+        lock(&self.0).retain(|(owner, own)| !Arc::ptr_eq(owner, task) || own != claim);
     }
 }
 
@@ -63,6 +63,12 @@ fn collide(a: &ExportClaim, b: &ExportClaim) -> bool {
     (a.overwrites || b.overwrites)
         && !(a.is_job_output && b.is_job_output)
         && (is_within(&a.url, &b.url) || is_within(&b.url, &a.url))
+}
+
+/// The second claim of an export to a store that cannot keep two writers from creating one key. It collides with every
+/// such claim at, above or below `url`, and with no first claim.
+pub(super) fn to_create(url: &str) -> ExportClaim {
+    ExportClaim { url: format!("new objects in {url}"), overwrites: true, is_job_output: false }
 }
 
 /// Waits until the task has its claim. With `reports_wait`, its progress shows meanwhile that another export has the
@@ -83,7 +89,7 @@ pub(super) async fn wait(work: &Work, claim: ExportClaim, reports_wait: bool) ->
             }
             Err(error) => Some(error),
         };
-        claims.withdraw(&work.task);
+        claims.withdraw(&work.task, &claim);
         _retrying = reason.map(|reason| work.task.retrying(reason));
         // No host reports the end of a claim. The delay is random, so that two exports do not keep finding each other.
         tokio::time::sleep(RETRY_AFTER + JITTER * spread::new_id()?.0[0].into()).await;

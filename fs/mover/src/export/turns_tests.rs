@@ -35,9 +35,9 @@ fn a_claim_lasts_until_it_is_withdrawn_or_its_task_ends() {
     let (first, second) = (Arc::new(Task::new(0)), Arc::new(Task::new(0)));
     assert!(claims.add(&first, &place));
     assert!(!claims.add(&second, &place));
-    claims.withdraw(&second);
+    claims.withdraw(&second, &place);
     assert!(claims.collide_with(&place));
-    claims.withdraw(&first);
+    claims.withdraw(&first, &place);
     assert!(claims.add(&second, &place));
     second.end(Outcome::Cancelled);
     assert!(!claims.collide_with(&place));

@@ -1,18 +1,20 @@
-//! Keeps a place from looking complete while an export changes what an earlier one has delivered there.
+//! Keeps a place from looking complete while an export writes there.
 //!
-//! Before the first object changes, the marker goes and the manifest lists the paths that are about to be written. A
-//! reader then knows of the mixture, and the next copy knows that those objects are its own.
+//! Before the first object changes, the marker goes and the manifest is marked as unfinished, so readers wait. An export
+//! that follows another lists the paths that it is about to write, and the next copy knows that those objects are its own.
+//! A first one has not looked for other writers' objects, so it lists only its directories.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
-use forebay_tier::manifest::Manifest;
+use forebay_tier::exports::is_manifest_name;
+use forebay_tier::manifest::{FileEntry, Manifest};
 use forebay_types::{Attr, FileKind};
 use forebay_wire::tier::{Conflict, TierError};
 
 use super::commit::Destination;
-use super::source::{Item, Source};
+use super::source::{Item, Source, Survey};
 use super::upload::current_digest;
 use super::{Export, Series, cred_of, digest_of, readers_of};
 use crate::{lock, walk};
@@ -24,25 +26,40 @@ impl Export<'_> {
         source: &Source<'_>,
         to: &Destination<'_>,
         has_earlier: bool,
+        survey: Survey,
     ) -> Result<Manifest, TierError> {
         let (is_copy, overwrites) = (matches!(self.to.series, Series::Copy), self.to.conflict == Conflict::Overwrite);
-        let mut found = if (has_earlier || overwrites) && !self.to.manifest.is_empty() {
+        // One file appears at once, a version has its claim, and readers look for no manifest of another name.
+        let is_gradual = source.kind() == FileKind::Directory
+            && self.to.conflict != Conflict::Version
+            && is_manifest_name(&self.to.manifest);
+        let mut found = if (has_earlier || overwrites || is_gradual) && !self.to.manifest.is_empty() {
             to.manifests().await?
         } else {
             Vec::new()
         };
-        if found.is_empty() && !is_copy {
-            return Ok(Manifest::default());
+        let has_no_files = |old: &Manifest| old.files.is_empty() && old.unfinished.is_some();
+        if !is_copy && (found.is_empty() || (!overwrites && has_no_files(&found[0].1))) {
+            return self.announce_first(source, to, found.pop(), is_gradual.then_some(survey)).await;
         }
         let paths = self.paths_to_write(source, found.first().map(|(_, manifest, _)| manifest)).await?;
         let meets = |old: &Manifest| {
+            // What a failed first delivery has written is in `earlier`.
             old.files
                 .iter()
+                .chain(old.earlier.iter().filter(|_| old.unfinished.is_some()))
                 .map(|file| &file.path)
                 .chain(old.unfinished.iter().flatten())
                 .any(|path| paths.contains(path))
         };
-        found.retain(|(_, old, _)| old.id == self.to.id || meets(old));
+        // Only the outputs of jobs do not take turns, so any other delivery that is unfinished has stopped.
+        let is_void = |old: &Manifest| {
+            old.files.is_empty() && (old.unfinished.is_none() || old.id.is_empty() || self.to.id.is_empty())
+        };
+        found.retain(|(_, old, _)| old.id == self.to.id || meets(old) || (is_gradual && is_void(old)));
+        if found.is_empty() && !is_copy {
+            return self.announce_first(source, to, None, is_gradual.then_some(survey)).await;
+        }
         let mut before = Manifest { id: self.to.id.clone(), ..Manifest::new(&self.to.label) };
         if let Some((_, old, bits)) = found.first() {
             self.readers.fetch_and(*bits, Ordering::Relaxed);
@@ -53,7 +70,7 @@ impl Export<'_> {
                 before.earlier.iter_mut().for_each(|file| file.etag.clear());
             }
         }
-        if paths.is_empty() || self.work.task.has_failures() || (found.is_empty() && !is_copy) {
+        if paths.is_empty() || self.work.task.has_failures() {
             return Ok(before);
         }
         for (name, ..) in &found {
@@ -63,6 +80,49 @@ impl Export<'_> {
         let unfinished = Manifest { unfinished: Some(begun.into_iter().collect()), ..before.clone() };
         let bits = 0o600 | self.readers.load(Ordering::Relaxed);
         to.begin(unfinished, found.first().map(|(name, ..)| name.as_str()), bits).await.map(|()| before)
+    }
+
+    /// [`Self::announce`] for a place that has no finished delivery of this output. `own` is the manifest of an earlier
+    /// try. Without a `survey` nothing is written.
+    async fn announce_first(
+        &self,
+        source: &Source<'_>,
+        to: &Destination<'_>,
+        own: Option<(String, Manifest, u16)>,
+        survey: Option<Survey>,
+    ) -> Result<Manifest, TierError> {
+        let fresh = || Manifest { id: self.to.id.clone(), ..Manifest::new(&self.to.label) };
+        let (name, before, bits) =
+            own.map_or_else(|| (None, fresh(), 0o644), |(name, old, bits)| (Some(name), old, bits));
+        if let Some(survey) = survey.filter(|it| it.largest_bytes.is_some() && !self.work.task.has_failures()) {
+            let mut paths = BTreeSet::from_iter(before.unfinished.iter().flatten().cloned());
+            paths.extend(survey.directories.iter().map(|path| self.to.place(path)));
+            let unfinished = Manifest { unfinished: Some(Vec::from_iter(paths)), ..before.clone() };
+            let readers = readers_of(bits & survey.readers, &Vec::from_iter(source.directory_mode()));
+            to.begin(unfinished, name.as_deref(), 0o600 | readers).await?;
+        }
+        Ok(before)
+    }
+
+    /// After a failure, records what has been `written`, so that a later delivery knows those objects as leftovers. A
+    /// place that has never had anything of this output is left as it was.
+    pub(super) async fn give_up(&self, to: &Destination<'_>, before: &Manifest, written: Vec<FileEntry>) {
+        let Some(mut manifest) = to.begun() else { return };
+        let is_untouched = written.is_empty() && before.files.is_empty() && before.unfinished.is_none();
+        let paths: HashSet<&str> = written.iter().map(|file| file.path.as_str()).collect();
+        if self.work.task.has_conflict() {
+            // Another writer has come first, and a retry must not take its object for this export's own.
+            let own = HashSet::<&String>::from_iter(before.unfinished.iter().flatten());
+            let stays = |path: &String| path.ends_with('/') || paths.contains(path.as_str()) || own.contains(path);
+            manifest.unfinished.iter_mut().for_each(|begun| begun.retain(stays));
+        }
+        manifest.earlier.retain(|file| !paths.contains(file.path.as_str()));
+        let listed: HashSet<String> = manifest.files.iter().map(|file| file.path.clone()).collect();
+        manifest.earlier.extend(written.into_iter().filter(|file| !listed.contains(&file.path)));
+        let manifest = Some(manifest).filter(|it| !is_untouched || !it.earlier.is_empty());
+        if let Err(error) = to.amend(manifest, 0o600 | self.readers.load(Ordering::Relaxed)).await {
+            tracing::info!(%error, "cannot record what a failed export has written");
+        }
     }
 
     /// The paths whose objects will be created or replaced. Another writer's object that is in the way fails the task.
@@ -114,6 +174,12 @@ pub(super) fn carry_over(new: &mut Manifest, mut before: Manifest, kind: FileKin
     before.open.retain(|path| !written.contains(path.as_str()));
     new.earlier = before.earlier;
     if kind == FileKind::Directory {
+        // An interrupted delivery may have written these, and has not recorded how.
+        let known: HashSet<&String> = new.earlier.iter().chain(&before.files).map(|file| &file.path).collect();
+        let begun =
+            before.unfinished.into_iter().flatten().filter(|path| !path.ends_with('/') && !known.contains(path));
+        let unknown = Vec::from_iter(begun.map(|path| FileEntry { path, ..FileEntry::default() }));
+        new.earlier.extend(unknown);
         return new.earlier.append(&mut before.files);
     }
     new.files.append(&mut before.files);

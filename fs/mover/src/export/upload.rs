@@ -6,7 +6,8 @@ use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_object::file::is_same_file;
 use forebay_object::{Modes, ObjectMeta, PutMode, PutOptions, Tier, same_etag};
-use forebay_tier::export::{Digest, READ_BACK_MAX_BYTES, may_read};
+use forebay_tier::export::{READ_BACK_MAX_BYTES, may_read};
+use forebay_tier::hashes::{BlockDigest, Hashes};
 use forebay_tier::manifest::FileEntry;
 use forebay_tier::pieces::pieces;
 use forebay_tier::{metadata, share};
@@ -67,15 +68,15 @@ pub(crate) async fn upload(work: &Work, how: &Upload, file: &UploadFile) -> Resu
     let subject = Subject { work, path: &file.shown, ino: file.attr.ino };
     let copy = Copying { tier: &tier, how, file, subject };
     copy.check_readable().await?;
-    work.retry(|| crate::recall::check::need_sound_source(subject, &file.attr).boxed()).await?;
-    let (attr, object, blake3) = match copy.attempt_spread(&counted).boxed().await {
+    let (attr, object, hashes) = match copy.attempt_spread(&counted).boxed().await {
         Ok(Some(copied)) => copied,
         Err(error) if !error.is_transient() => return Err(error),
         Ok(None) | Err(_) => work.retry(|| copy.attempt(&counted)).await?,
     };
     counted.finish();
     let (path, size, etag) = (file.shown.clone(), object.size_bytes, object.etag);
-    Ok(FileEntry { path, size, etag, blake3, mode: attr.mode, mtime: attr.mtime })
+    let (blake3, blocks) = (hashes.blake3(), hashes.blocks_text());
+    Ok(FileEntry { path, size, etag, blake3, blocks, mode: file.mode, mtime: attr.mtime })
 }
 
 /// A copy in progress.
@@ -134,7 +135,7 @@ impl Copying<'_> {
     async fn attempt_spread(
         &self,
         counted: &FileProgress<'_>,
-    ) -> Result<Option<(Attr, ObjectMeta, String)>, TierError> {
+    ) -> Result<Option<(Attr, ObjectMeta, Hashes)>, TierError> {
         let (file, stores) = (self.file, &self.subject.work.stores);
         let may_be_stored = file.is_unchanged || file.same_as.is_some();
         if file.size_bytes <= share::BYTES_MAX || may_be_stored {
@@ -149,7 +150,7 @@ impl Copying<'_> {
         let written = large.upload(self.tier, &self.put_options(&attr), counted).await;
         counted.keep();
         match written {
-            Ok((put, digest)) => self.confirm(attr, put, digest).await.map(Some),
+            Ok((put, hashes)) => self.confirm(attr, put, hashes).await.map(Some),
             Err(error) => {
                 tracing::debug!(%error, "the hosts have not uploaded a file together, so one sends it");
                 Ok(None)
@@ -157,8 +158,8 @@ impl Copying<'_> {
         }
     }
 
-    /// Copies the file as it is now, and verifies the copy. Returns its attributes, its object and its hash.
-    async fn attempt(&self, counted: &FileProgress<'_>) -> Result<(Attr, ObjectMeta, String), TierError> {
+    /// Copies the file as it is now, and verifies the copy. Returns its attributes, its object and its hashes.
+    async fn attempt(&self, counted: &FileProgress<'_>) -> Result<(Attr, ObjectMeta, Hashes), TierError> {
         let UploadFile { size_bytes, key, .. } = self.file;
         let _turn = self.subject.work.stores.up.acquire(self.how.tier, *size_bytes).await;
         counted.set(0);
@@ -169,14 +170,15 @@ impl Copying<'_> {
         }
         let options = self.put_options(&attr);
         if let Some(old) = self.file.same_as.as_ref().filter(|old| old.size > 0)
-            && digest_of_file(self.subject, attr).await? == old.blake3
+            && let hashes = hashes_of_file(self.subject, attr).await?
+            && hashes.blake3() == old.blake3
         {
             match self.copy_in_store(old, options.modes.clone()).await {
-                Ok(copy) => return Ok((attr, copy, old.blake3.clone())),
+                Ok(copy) => return Ok((attr, copy, hashes)),
                 Err(error) => tracing::debug!(%error, "the store has not copied an unchanged file, so it is sent"),
             }
         }
-        let digest = Mutex::new(Digest::default());
+        let digest = Mutex::new(BlockDigest::new(ByteRange::new(0, attr.size)));
         let data = contents(self.subject, attr)
             .inspect_ok(|bytes| {
                 lock(&digest).update(bytes);
@@ -188,8 +190,8 @@ impl Copying<'_> {
             put => put?,
         };
         counted.add(0, attr.size);
-        let digest = lock(&digest).text();
-        self.confirm(attr, put, digest).await
+        let hashes = lock(&digest).finish();
+        self.confirm(attr, put, hashes).await
     }
 
     /// Verifies an object that has just been written. Returns like [`Self::attempt`].
@@ -197,14 +199,14 @@ impl Copying<'_> {
         &self,
         attr: Attr,
         put: ObjectMeta,
-        digest: String,
-    ) -> Result<(Attr, ObjectMeta, String), TierError> {
-        match self.verify(&put, attr.size, &digest).await {
+        hashes: Hashes,
+    ) -> Result<(Attr, ObjectMeta, Hashes), TierError> {
+        match self.verify(&put, attr.size, &hashes.blake3()).await {
             // A share of a host that was taken for dead may have written the same file.
             Err(TierError::Changed { url, .. }) => {
                 self.accept(attr, TierError::Verify { url, reason: "another writer has replaced it".to_owned() }).await
             }
-            verified => verified.map(|()| (attr, put, digest)),
+            verified => verified.map(|()| (attr, put, hashes)),
         }
     }
 
@@ -250,7 +252,7 @@ impl Copying<'_> {
 
     /// Accepts an existing object if it has the file's contents, which means that an earlier attempt wrote it. Returns
     /// `refusal` otherwise.
-    async fn accept(&self, attr: Attr, refusal: TierError) -> Result<(Attr, ObjectMeta, String), TierError> {
+    async fn accept(&self, attr: Attr, refusal: TierError) -> Result<(Attr, ObjectMeta, Hashes), TierError> {
         let there = match self.tier.head(&self.file.key).await {
             // A directory, a symlink or another user's private file has the name.
             Err(TierError::Missing { .. } | TierError::Forbidden { .. }) => return Err(refusal),
@@ -259,11 +261,11 @@ impl Copying<'_> {
         if there.size_bytes != attr.size {
             return Err(refusal);
         }
-        let digest = digest_of_file(self.subject, attr).await?;
-        if digest_of(self.tier, &there).await? != digest {
+        let hashes = hashes_of_file(self.subject, attr).await?;
+        if digest_of(self.tier, &there).await? != hashes.blake3() {
             return Err(refusal);
         }
-        Ok((attr, there, digest))
+        Ok((attr, there, hashes))
     }
 }
 
@@ -291,16 +293,16 @@ fn contents<'a>(subject: Subject<'a>, attr: Attr) -> BoxStream<'a, Result<Bytes,
     .boxed()
 }
 
-/// BLAKE3 of a file, in hexadecimal.
-pub(crate) async fn digest_of_file(subject: Subject<'_>, attr: Attr) -> Result<String, TierError> {
-    let (mut digest, mut data) = (Digest::default(), contents(subject, attr));
+/// The hashes of a file at the version in `attr`.
+pub(crate) async fn hashes_of_file(subject: Subject<'_>, attr: Attr) -> Result<Hashes, TierError> {
+    let (mut digest, mut data) = (BlockDigest::new(ByteRange::new(0, attr.size)), contents(subject, attr));
     while let Some(bytes) = data.next().await {
         digest.update(&bytes?);
     }
-    Ok(digest.text())
+    Ok(digest.finish())
 }
 
-/// [`digest_of_file`] of the current version, with retries.
+/// BLAKE3 of a file's current version, in hexadecimal, with retries.
 pub(crate) async fn current_digest(work: &Work, path: &str, ino: InodeId) -> Result<String, TierError> {
     digest_of_start(work, path, ino, u64::MAX).await
 }
@@ -310,7 +312,7 @@ pub(super) async fn digest_of_start(work: &Work, path: &str, ino: InodeId, bytes
     let subject = Subject { work, path, ino };
     work.retry(|| async move {
         let attr = subject.look(ByteRange::new(0, 1)).await?.0;
-        digest_of_file(subject, Attr { size: attr.size.min(bytes), ..attr }).await
+        hashes_of_file(subject, Attr { size: attr.size.min(bytes), ..attr }).await.map(|hashes| hashes.blake3())
     })
     .await
 }

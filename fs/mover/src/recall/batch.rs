@@ -14,8 +14,9 @@ use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
-use super::{RecallItem, check};
+use super::{RecallItem, hash_if_whole};
 use crate::evict::read_cold;
+use crate::imported::record;
 use crate::task::Work;
 use crate::transfer::Subject;
 
@@ -77,25 +78,24 @@ async fn fetch_all(work: &Work, files: &[RecallItem<'_>]) -> Vec<Option<SmallFil
 }
 
 /// Reads a file's object. Returns `None` unless `whole` is still all of the file, and one cold extent, or if `stop`
-/// is set first, or if the data may be damaged.
+/// is set first.
 async fn fetch(subject: Subject<'_>, whole: ByteRange, stop: &AtomicBool) -> Result<Option<SmallFile>, TierError> {
     let (attr, expect) = subject.look(whole).await?;
     let [Extent { range, location: Location::Object(object) }] = expect.as_slice() else { return Ok(None) };
     if *range != whole || attr.size != whole.len {
         return Ok(None);
     }
+    let expected = record::of(subject, &attr).await?;
     let slot = subject.work.stores.down.slot(object.tier).await;
     if stop.load(Ordering::Relaxed) {
         slot.unused();
         return Ok(None);
     }
-    let data = read_cold(subject, whole, object).await?;
+    let data = read_cold(subject, expected.as_ref(), whole, object).await?;
     drop(slot);
-    if check::expected(subject, &attr).await?.is_some_and(|it| it.damaged || it.blake3 != check::digest(&data)) {
-        return Ok(None);
-    }
+    let blake3 = if expected.is_none() { hash_if_whole(object, &data) } else { None };
     // A single exchange moves the whole file, so the record that it leaves is the final one.
-    let record = Origin::of_cold(&attr, &expect).map(|origin| Tracked::new(origin).next());
+    let record = Origin::of_cold(&attr, &expect).map(|origin| Tracked::new(Origin { blake3, ..origin }).next());
     let xattr =
         record.map(|record| (Bytes::from_static(origin::XATTR.as_bytes()), record.encode_for(subject.file()).into()));
     Ok((data.len() as u64 == whole.len).then_some(SmallFile { ino: subject.ino, expect, data, xattr }))

@@ -13,8 +13,9 @@ use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
 use forebay_wire::tier::{DONORS_XATTR, Donor};
 
-use super::{check, recorded};
+use super::recorded;
 use crate::error::is_gone;
+use crate::imported;
 use crate::task::Work;
 use crate::transfer::{Subject, window};
 
@@ -47,7 +48,7 @@ async fn attempt(subject: Subject<'_>, size: u64, donors: &[Donor]) -> Result<bo
     let (attr, extents) = subject.look(ByteRange::new(0, size)).await?;
     // Nothing checks the file's version when the extents are replaced, so its data must be unable to change.
     let Some(wanted) = Origin::of_cold(&attr, &extents).filter(|_| attr.sealed) else { return Ok(false) };
-    let expected = check::expected(subject, &attr).await?;
+    let expected = imported::record::of(subject, &attr).await?;
     for donor in donors {
         match hot_copy(subject, donor, &wanted, expected.as_ref()).await {
             Ok(Some(ino)) => return share(subject, ino, wanted).await,
@@ -79,11 +80,13 @@ async fn hot_copy(
         (ino, usable) = (attr.ino, Some(attr).filter(|it| it.sealed && it.size == wanted.size && it.cold_bytes == 0));
     }
     let (Some(attr), copy) = (usable, Subject { ino, ..subject }) else { return Ok(None) };
-    if expected.is_some() && check::expected(copy, &attr).await?.as_ref() != expected {
+    if let Some(expected) = expected
+        && imported::record::of(copy, &attr).await?.is_none_or(|it| it.blake3 != expected.blake3)
+    {
         return Ok(None);
     }
     let origin = recorded(&copy).await?;
-    Ok(origin.filter(|origin| *origin == Origin { version: origin.version, ..wanted.clone() }).map(|_| ino))
+    Ok(origin.filter(|origin| origin.object(0) == wanted.object(0)).map(|_| ino))
 }
 
 async fn share(subject: Subject<'_>, donor: InodeId, origin: Origin) -> Result<bool, TierError> {

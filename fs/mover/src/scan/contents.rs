@@ -28,6 +28,9 @@ pub(crate) struct SourceFile {
     /// The hash that a manifest has for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blake3: Option<String>,
+    /// The hashes that it has for its blocks.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub blocks: String,
 }
 
 /// A symlink to create.

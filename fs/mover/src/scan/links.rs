@@ -44,7 +44,7 @@ impl Scan<'_> {
     /// the manifests above it.
     pub(super) async fn enter(&mut self, source: &str) -> Result<String, TierError> {
         let tier = self.request.tier;
-        self.exports = manifests::above(self.request, source).await?;
+        (self.exports, self.unfinished) = manifests::above(self.request, source).await?;
         let recorded = self.exports.links.remove(source);
         let key = match (tier.directory(), recorded) {
             _ if self.request.filter.links.is_none() => None,
@@ -53,7 +53,7 @@ impl Scan<'_> {
             (None, _) => None,
         };
         let Some(key) = key.filter(|key| key != source && self.may_follow(key)) else { return Ok(source.to_owned()) };
-        self.exports = manifests::above(self.request, &key).await?;
+        (self.exports, self.unfinished) = manifests::above(self.request, &key).await?;
         Ok(key)
     }
 

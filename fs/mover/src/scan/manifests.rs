@@ -1,8 +1,8 @@
 //! Reads the manifests in and above a source, and tells them and their markers from data.
 
 use forebay_object::{ObjectMeta, Tier};
-use forebay_tier::exports::{Exports, Loading, MANIFEST, is_marker_name};
-use forebay_tier::manifest::Marker;
+use forebay_tier::exports::{Exports, Loading, MANIFEST, is_marker_name, owner};
+use forebay_tier::manifest::{ABANDONED_AFTER_SECS, Marker};
 use forebay_tier::name;
 use forebay_types::ByteRange;
 use forebay_wire::tier::{LeftOutReason, TierError};
@@ -16,37 +16,55 @@ const PIECE_BYTES: u64 = 4 << 20;
 const CONCURRENCY: usize = 16;
 
 /// Reads the manifests of the exports that the key `source` may be a part of.
-pub(super) async fn above(Request { tier, queue, .. }: Request<'_>, source: &str) -> Result<Exports, TierError> {
-    let mut exports = Exports::default();
+/// Also returns the errors for the objects of each owner who has an unfinished delivery there.
+pub(super) async fn above(request: Request<'_>, source: &str) -> Result<(Exports, Vec<(u32, TierError)>), TierError> {
+    let (Request { tier, user, filter, .. }, mut exports, mut unfinished) = (request, Exports::default(), Vec::new());
     // On a directory tier, a user who can write above a source must not be able to add names to it, or to fail it. So
-    // such a manifest gives only the hashes of its owner's files, which only an import needs.
+    // such a manifest speaks only of its owner's files.
     let only_hashes = !tier.is_object_store();
-    if source.is_empty() || (only_hashes && queue.is_none()) {
-        return Ok(exports);
+    if source.is_empty() {
+        return Ok((exports, unfinished));
     }
+    let uid = user.map(|user| user.uid);
+    let other_owner = move |manifest: &ObjectMeta| {
+        owner(&manifest.etag).filter(|owner| only_hashes && *owner != 0 && Some(*owner) != uid)
+    };
     let mut reading = Vec::new();
     for directory in name::with_parents(source).skip(1).chain([""]) {
         let key = name::join(directory, MANIFEST);
         let load = async move {
             let manifest = tier.head(&key).await?;
-            read(tier, &manifest, source).await.map(|loaded| (loaded, manifest.etag))
+            match read(tier, &manifest, source).await {
+                Err(_) if other_owner(&manifest).is_some() => Err(TierError::Missing { url: tier.url(&key) }),
+                loaded => loaded.map(|loaded| (loaded, manifest)),
+            }
         };
         reading.push(load.boxed());
     }
     for loaded in join_all(reading).await.into_iter().rev() {
+        if let Ok((loaded, manifest)) = &loaded
+            && !filter.ignores_deliveries()
+            && let Err(error) = need_finished(tier, manifest, loaded)
+        {
+            match other_owner(manifest) {
+                Some(other) => unfinished.push((other, error)),
+                None => return Err(error),
+            }
+        }
         match loaded {
-            Ok((loaded, etag)) if only_hashes => exports.add_owned_hashes(loaded, &etag),
+            Ok((loaded, manifest)) if only_hashes => exports.add_owned_hashes(loaded, &manifest.etag),
             Ok((loaded, _)) => _ = exports.add(loaded, false),
-            Err(error) if error.is_transient() && !only_hashes => return Err(error),
+            Err(error) if error.is_transient() => return Err(error),
             // There is none, or the credentials do not reach above the source.
             Err(_) => {}
         }
     }
-    Ok(exports)
+    Ok((exports, unfinished))
 }
 
 async fn read(tier: &Tier, manifest: &ObjectMeta, source: &str) -> Result<Loading, TierError> {
     let (mut loading, mut at) = (Loading::new(&manifest.key, source), 0);
+    loading.written_at = manifest.mtime;
     while at < manifest.size_bytes {
         let range = ByteRange::new(at, PIECE_BYTES.min(manifest.size_bytes - at));
         if !loading.feed(&tier.get_range(&manifest.key, &manifest.etag, range).await.map_err(replaced)?) {
@@ -67,22 +85,40 @@ fn replaced(error: TierError) -> TierError {
     }
 }
 
-/// Fails if a manifest says that its place may mix two deliveries.
-fn need_finished(tier: &Tier, manifest: &ObjectMeta, loaded: &Loading, path: &str) -> Result<(), TierError> {
-    /// For this long, a reader waits for the delivery.
-    const RUNNING_SECS: u64 = 600;
+/// Fails if a manifest says that the source may lack files, or mix two deliveries.
+fn need_finished(tier: &Tier, manifest: &ObjectMeta, loaded: &Loading) -> Result<(), TierError> {
     let Some(label) = loaded.unfinished() else { return Ok(()) };
     let url = tier.url(name::split(&manifest.key).0);
     let reason = format!(
-        "the delivery of {label:?} has not finished, so old and new files may be mixed (exclude={path} accepts that)"
+        "the delivery of {label:?} has not finished, so files may be missing or old (repeat it, or delete {}; \
+         exclude={MANIFEST} takes the files as they are)",
+        name::split(&manifest.key).1
     );
-    match forebay_client::wall_clock().secs.abs_diff(manifest.mtime.secs) < RUNNING_SECS {
+    match forebay_client::wall_clock().secs.abs_diff(manifest.mtime.secs) < ABANDONED_AFTER_SECS {
         true => Err(TierError::Unavailable { url, reason }),
         false => Err(TierError::Invalid { reason: format!("{url}: {reason}") }),
     }
 }
 
+impl super::Filter {
+    /// Whether the user asks for the files as they are. A pattern that matches manifests by chance does not.
+    pub(super) fn ignores_deliveries(&self) -> bool {
+        self.exclude.iter().any(|pattern| pattern.contains("_forebay_manifest"))
+    }
+}
+
 impl Scan<'_> {
+    /// Fails if the object's owner has an unfinished delivery above the source.
+    pub(super) fn need_delivered(&self, object: &ObjectMeta) -> Result<(), TierError> {
+        let found = self.unfinished.iter().find(|(uid, _)| owner(&object.etag) == Some(*uid));
+        found.map_or(Ok(()), |(_, error)| Err(error.clone()))
+    }
+
+    /// Whether an object is to be left out, because only an earlier delivery had it.
+    pub(super) fn is_earlier(&self, object: &ObjectMeta) -> bool {
+        self.exports.is_earlier(&object.key, &object.etag, object.mtime) && !self.request.filter.ignores_deliveries()
+    }
+
     /// Examines objects that are named like manifests. Those that no export wrote are data.
     pub(super) async fn manifests(&mut self, tree: &Tree, mut found: Vec<ObjectMeta>) -> Result<(), TierError> {
         let tier = self.request.tier;
@@ -99,8 +135,8 @@ impl Scan<'_> {
                 let is_own = match loaded {
                     _ if self.exports.lists(&object.key) => false,
                     Ok(loaded) => {
-                        if !self.selection.excludes(&path) {
-                            need_finished(tier, object, &loaded, &path)?;
+                        if self.selection.enters(name::split(&path).0) && !self.request.filter.ignores_deliveries() {
+                            need_finished(tier, object, &loaded)?;
                         }
                         self.exports.add(loaded, !tier.is_object_store())
                     }

@@ -1,5 +1,5 @@
 //! Permission checks on behalf of a user. A daemon that runs as root acts as the user and leaves them to the kernel. An
-//! unprivileged daemon checks owner, group and mode itself, and ignores ACL entries for named users and groups.
+//! unprivileged daemon checks owner, group and mode itself, and an ACL can then only take rights away.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -10,6 +10,7 @@ use forebay_wire::tier::{TierError, TierUser};
 
 use super::FileTier;
 use super::identity::can_assume;
+use super::modes::copy_mode;
 use super::path::{is_link, open_file_in, readable};
 use super::put::try_create;
 use crate::name;
@@ -22,8 +23,8 @@ pub(super) const WRITE: u32 = 2;
 pub(super) const SEARCH: u32 = 1;
 const STICKY: u32 = 0o1000;
 
-/// Whether the owner, group and mode in `meta` give `user` all of `wanted`.
-fn allowed(meta: &Metadata, user: &TierUser, wanted: u32) -> bool {
+/// Whether the owner and group in `meta`, with the bits `mode`, give `user` all of `wanted`.
+fn allowed(meta: &Metadata, mode: u16, user: &TierUser, wanted: u32) -> bool {
     let shift = if user.uid == meta.uid() {
         6
     } else if user.gid == meta.gid() || user.groups.contains(&meta.gid()) {
@@ -31,7 +32,7 @@ fn allowed(meta: &Metadata, user: &TierUser, wanted: u32) -> bool {
     } else {
         0
     };
-    user.uid == 0 || meta.mode() >> shift & wanted == wanted
+    user.uid == 0 || u32::from(mode) >> shift & wanted == wanted
 }
 
 pub(super) fn metadata(file: &impl AsFd) -> io::Result<Metadata> {
@@ -46,7 +47,7 @@ pub(super) fn may(file: &impl AsFd, user: Option<&TierUser>, wanted: u32) -> io:
         return if wanted == READ | SEARCH { readable(file).map(drop) } else { Ok(()) };
     }
     let meta = metadata(file)?;
-    if allowed(&meta, user, wanted) {
+    if allowed(&meta, copy_mode(file, &meta, None)?, user, wanted) {
         return Ok(());
     }
     let what = match wanted {

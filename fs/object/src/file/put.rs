@@ -259,5 +259,5 @@ fn end(mut part: Part, key: &str, mode: PutMode) -> io::Result<ObjectMeta> {
         }
     }
     sync(&part.dir)?;
-    object(key.to_owned(), &part.file.metadata()?, &part.dir)
+    object(key.to_owned(), &part.file, &part.dir, part.user.as_ref())
 }

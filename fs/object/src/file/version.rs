@@ -109,6 +109,12 @@ pub fn with_owner(etag: &str, uid: u32) -> Option<String> {
     Version::parse(etag).filter(|version| version.owner.is_none()).map(|_| format!("{etag}-{uid:x}"))
 }
 
+/// Whether two ETags have the same owner.
+#[must_use]
+pub fn has_same_owner(a: &str, b: &str) -> bool {
+    Version::parse(a).zip(Version::parse(b)).is_some_and(|(a, b)| a.owner.is_some() && a.owner == b.owner)
+}
+
 /// Whether two ETags have the same size.
 pub(super) fn has_same_size(a: &str, b: &str) -> bool {
     Version::parse(a).zip(Version::parse(b)).is_some_and(|(a, b)| a.size == b.size)

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 
 use super::access::{READ, SEARCH, may};
 use super::identity::assume;
+use super::modes::copy_mode;
 use super::path::{is_link, open_file_in, readable, step};
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, name};
@@ -38,7 +39,7 @@ pub enum Entry {
     Directory {
         /// Its key.
         key: String,
-        /// Its permission bits.
+        /// The permission bits that a copy may have.
         mode: u16,
         /// Its modification time.
         mtime: Timestamp,
@@ -201,14 +202,14 @@ fn inspect(dir: &OwnedFd, name: &str, key: String, kind: Option<Type>, user: Opt
         Some(Type::File) | None => {
             let file = open_file_in(dir, name)?;
             may(&file, user, READ)?;
-            (Entry::Object(object(key, &file.metadata()?, dir)?), None)
+            (Entry::Object(object(key, &file, dir, user)?), None)
         }
         Some(Type::Directory) => {
             let dir = step(dir, name)?;
             may(&dir, user, READ | SEARCH)?;
-            readable(&dir)?;
-            let stat = fstat(&dir)?;
-            (Entry::Directory { key, mode: (stat.st_mode & 0o777) as u16, mtime: mtime(&stat) }, Some(dir))
+            let opened = std::fs::File::from(readable(&dir)?);
+            let mode = copy_mode(&opened, &opened.metadata()?, user)?;
+            (Entry::Directory { key, mode, mtime: mtime(&fstat(&dir)?) }, Some(dir))
         }
         Some(Type::Symlink) => {
             let stat = fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;

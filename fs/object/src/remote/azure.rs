@@ -2,7 +2,7 @@
 //! retries, and it deletes only in batches, which Azurite fails under a SAS token.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use http::header::{CONTENT_LENGTH, ETAG};
+use http::header::{CONTENT_LENGTH, ETAG, IF_NONE_MATCH};
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::HttpRequestBody;
 use object_store::multipart::PartId;
@@ -26,14 +26,23 @@ fn malformed() -> Fault {
 }
 
 impl BlobRequests {
-    /// Makes the blocks a blob, and returns its ETag.
-    pub async fn commit(&self, path: &Path, blocks: &[PartId], metadata: &UserMetadata) -> Result<String, Fault> {
+    /// Makes the blocks a blob, and returns its ETag. With `creates`, it fails if the blob exists.
+    pub async fn commit(
+        &self,
+        path: &Path,
+        blocks: &[PartId],
+        metadata: &UserMetadata,
+        creates: bool,
+    ) -> Result<String, Fault> {
         let mut body = String::from("<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>");
         for block in blocks {
             body += &format!("<Latest>{}</Latest>", BASE64_STANDARD.encode(&block.content_id));
         }
         body += "</BlockList>";
         let mut request = http::Request::put(format!("{}?comp=blocklist", self.url(path)?));
+        if creates {
+            request = request.header(IF_NONE_MATCH, "*");
+        }
         for (name, value) in metadata {
             request = request.header(format!("x-ms-meta-{name}"), value);
         }

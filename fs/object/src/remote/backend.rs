@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use forebay_wire::store::{Encryption, StoreAuth, StoreSettings};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
 use super::azure::BlobRequests;
 use super::fault::{Cause, Fault};
@@ -32,6 +33,10 @@ pub(super) struct Backend {
     /// The endpoint's URL.
     pub url: String,
     pub api: Box<dyn Api>,
+    /// For S3: completes an upload only if its key is free, which `object_store` has no call for.
+    pub creating: Option<Box<dyn MultipartStore>>,
+    /// For S3, which sends an object's checksum only if asked. Asking can need further rights, so `api` does not.
+    pub checksums: Option<Box<dyn Api>>,
     /// For Azure: completes uploads and deletes blobs.
     pub azure: Option<BlobRequests>,
 }
@@ -57,13 +62,23 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
     let anonymous = settings.auth == StoreAuth::Anonymous;
     let urls = endpoint_urls(root.kind, settings)?;
     let mut backends = Vec::new();
-    let mut add = |url, api: Box<dyn Api>, azure| backends.push(Arc::new(Backend { url, api, azure }));
+    let mut add = |url, api: Box<dyn Api>, creating: Option<Box<dyn MultipartStore>>, checksums, azure| {
+        backends.push(Arc::new(Backend { url, api, creating, checksums, azure }));
+    };
     match root.kind {
         Kind::S3 => {
-            let builder = s3(root, settings, provider::aws(settings)?)?.with_http_connector(transport);
+            let builder = s3(root, settings, provider::aws(settings)?)?;
             for url in urls {
                 let endpoint = if settings.virtual_host { virtual_host(&url, &root.bucket)? } else { url.clone() };
-                add(url, Box::new(builder.clone().with_endpoint(endpoint).build()?), None);
+                let client = |transport: Transport| {
+                    builder.clone().with_endpoint(&endpoint).with_http_connector(transport).build()
+                };
+                let creating = client(transport.on_condition("if-none-match", "*"))?;
+                let mode = (HeaderName::from_static("x-amz-checksum-mode"), HeaderValue::from_static("ENABLED"));
+                let asking = ClientOptions::new().with_default_headers(HeaderMap::from_iter([mode]));
+                let asking = builder.clone().with_client_options(asking).with_endpoint(&endpoint);
+                let checksums: Box<dyn Api> = Box::new(asking.with_http_connector(transport.clone()).build()?);
+                add(url, Box::new(client(transport.clone())?), Some(Box::new(creating)), Some(checksums), None);
             }
         }
         Kind::Azure => {
@@ -79,7 +94,7 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                 let api = Box::new(builder.clone().with_endpoint(url.clone()).build()?);
                 let (container_url, account) = (format!("{url}/{}", root.bucket), settings.account.clone());
                 let (credentials, transport) = (credentials.clone(), transport.clone());
-                add(url, api, Some(BlobRequests { container_url, account, credentials, transport }));
+                add(url, api, None, None, Some(BlobRequests { container_url, account, credentials, transport }));
             }
         }
         Kind::Gcs => {
@@ -93,7 +108,7 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                 .with_http_connector(transport);
             for url in urls {
                 let api = Box::new(builder.clone().with_base_url(&url).build()?);
-                add(url, api, None);
+                add(url, api, None, None, None);
             }
         }
     }

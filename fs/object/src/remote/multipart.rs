@@ -129,25 +129,34 @@ impl Upload {
     async fn finish(self, creates: bool) -> Result<String, TierError> {
         let (tier, key) = (self.tier.clone(), self.record.key.clone());
         let explain = |fault| tier.explain(&key, fault);
-        // A transient error here must not cost the parts.
+        // Not every store checks the condition. A transient error here must not cost the parts.
         if creates && tier.exists(&self.path, Retry::Persistent).await.map_err(explain)? {
             return Err(TierError::Exists { url: tier.url(&key) });
         }
-        self.complete().await.map_err(explain)
+        self.complete(creates).await.map_err(explain)
     }
 
     /// Assembles the parts, and returns the object's ETag.
-    async fn complete(mut self) -> Result<String, Fault> {
+    async fn complete(mut self, creates: bool) -> Result<String, Fault> {
         self.parts.sort_by_key(|(index, _)| *index);
         let parts: &Vec<PartId> = &self.parts.drain(..).map(|(_, part)| part).collect();
         let (path, id, metadata) = (&self.path, &self.record.upload_id, &self.metadata);
-        let completed = self.tier.request(Retry::Persistent, |backend| async move {
-            match &backend.azure {
-                Some(azure) => azure.commit(path, parts, metadata).await,
-                None => Ok(backend.api.complete_multipart(path, id, parts.clone()).await?.e_tag.unwrap_or_default()),
-            }
-        });
-        let etag = match completed.await {
+        let send = |conditional: bool| {
+            self.tier.request(Retry::Persistent, move |backend| async move {
+                let completed = match (&backend.azure, backend.creating.as_ref().filter(|_| conditional)) {
+                    (Some(azure), _) => return azure.commit(path, parts, metadata, conditional).await,
+                    (None, Some(creating)) => creating.complete_multipart(path, id, parts.clone()).await,
+                    (None, None) => backend.api.complete_multipart(path, id, parts.clone()).await,
+                };
+                Ok(completed?.e_tag.unwrap_or_default())
+            })
+        };
+        let mut completed = send(creates).await;
+        // A status of 400 also means that the parts are wrong, which no second request mends.
+        if creates && completed.as_ref().is_err_and(|it| it.refuses_condition() && !it.text.contains("InvalidPart")) {
+            completed = send(false).await;
+        }
+        let etag = match completed {
             Ok(etag) => etag,
             Err(fault) => self.own_object().await.ok_or_else(|| vanished_is_transient(fault))?,
         };

@@ -17,6 +17,7 @@ use object_store::client::{
 use object_store::{Certificate, ClientOptions};
 use tokio::time::timeout;
 
+use super::checksum::Checksum;
 use super::fault::{Cause, Fault};
 use super::xml::Element;
 use super::{lock, settings};
@@ -54,6 +55,8 @@ pub(super) struct Transport {
     secrets: Arc<[Secret]>,
     is_provider: bool,
     accepts_gzip: bool,
+    /// A header to add to each request, and its value.
+    condition: Option<(&'static str, &'static str)>,
 }
 
 impl Transport {
@@ -70,6 +73,7 @@ impl Transport {
             secrets: settings::secrets(settings),
             is_provider: false,
             accepts_gzip,
+            condition: None,
         })
     }
 
@@ -81,7 +85,13 @@ impl Transport {
             secrets: Arc::new([]),
             is_provider: true,
             accepts_gzip: false,
+            condition: None,
         })
+    }
+
+    /// Returns a transport on the same connections that adds a condition to each request. No store needs it signed.
+    pub fn on_condition(&self, header: &'static str, value: &'static str) -> Self {
+        Self { condition: Some((header, value)), ..self.clone() }
     }
 
     /// Sends a request, and returns the response if it is a success.
@@ -93,6 +103,9 @@ impl Transport {
         let reads_object = [Method::GET, Method::HEAD].contains(request.method()) && request.uri().query().is_none();
         if self.accepts_gzip && reads_object {
             request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+        if let Some((header, value)) = self.condition {
+            request.headers_mut().insert(header, HeaderValue::from_static(value));
         }
         let range = requested_range(request.headers());
         let token = request.headers().get("x-amz-security-token").cloned();
@@ -192,6 +205,9 @@ impl HttpService for Transport {
         let offline = class.is_some_and(|class| class.to_str().is_ok_and(is_archive_class));
         if offline || parts.headers.contains_key("x-amz-archive-status") {
             parts.extensions.insert(ArchiveClass);
+        }
+        if let Some(checksum) = Checksum::of_response(&parts.headers) {
+            parts.extensions.insert(checksum);
         }
         Ok(HttpResponse::from_parts(parts, body.into()))
     }

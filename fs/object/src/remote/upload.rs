@@ -120,6 +120,22 @@ impl RemoteTier {
         }
     }
 
+    /// See [`crate::Tier::creates_atomically`].
+    pub(crate) async fn creates_atomically(&self, key: &str, data: Bytes, size_bytes: u64) -> bool {
+        let known = || lock(&self.connection().conditions).known();
+        match (self.root.kind, self.path(key)) {
+            (Kind::Azure, _) => true,
+            // Google's multipart uploads take no conditions.
+            (Kind::Gcs, _) => size_bytes <= SINGLE_PUT_BYTES as u64,
+            (Kind::S3, Ok(path)) if known().is_none() => {
+                let object = SmallObject { path: &path, data: data.into(), metadata: &UserMetadata::new() };
+                self.test_condition(&object, String::new()).await;
+                known() == Some(Conditional::Enforced)
+            }
+            (Kind::S3, _) => known() == Some(Conditional::Enforced),
+        }
+    }
+
     /// Writes an object unless its key exists, and returns its ETag.
     pub(super) async fn create(&self, object: &SmallObject<'_>) -> Result<String, Fault> {
         if self.root.kind != Kind::S3 {

@@ -13,6 +13,7 @@ use forebay_wire::access::{AccessChange, AuthMode, CredentialRole, ExportRule};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk, PutChunk};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Mutation, SharedBytes};
 use forebay_wire::snapshot::SnapshotAdmin;
 use forebay_wire::tier::{TaskSpec, TierError, TierReply, TierRequest};
@@ -214,6 +215,37 @@ async fn a_credential_reads_cold_data_snapshots_and_clones_under_a_read_only_rul
     assert!(read(&clone, InodeId::ROOT, "hot").await == pattern(BYTES, 1));
     let (reply, _) = ask_drive(&second, &first_extent(&clone, hot).await, Some(vec![0; 4096].into())).await;
     assert!(matches!(reply, ChunkReply::Error(ChunkError::Invalid { .. })), "{reply:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mount_outlives_finish_and_its_chunks_are_clear_only_while_the_network_is_declared_trusted() {
+    let bed = Testbed::form_at(Plan::THREE, Level::FOUR).await;
+    bed.create_filesystem().await;
+    let fs = bed.mount("node").await;
+    let expect = async |name: &str, is_clear: bool| {
+        make(&fs, InodeId::ROOT, name, pattern(BYTES, 1)).await;
+        assert!(read(&bed.mount("reader").await, InodeId::ROOT, name).await == pattern(BYTES, 1));
+        for address in bed.addresses() {
+            let is_as_wanted = async || {
+                let connector = forebay_net::Connector::new(bed.key().clone(), Role::Client, "asker");
+                let reply = call_chunk(&connector.peer(address, 2), &ChunkRequest::Stats, Bytes::new(), TIMEOUT).await;
+                reply.is_ok() && connector.is_plain_tcp() == is_clear
+            };
+            match is_clear {
+                // The host may not know the level yet.
+                true => until("chunks are clear", TIMEOUT, is_as_wanted).await,
+                false => assert!(is_as_wanted().await, "{name}"),
+            }
+        }
+    };
+    expect("before", false).await;
+    bed.cluster("admin").administer(AdminRequest::FinishUpgrade(Level::NEWEST)).await.unwrap();
+    expect("finished", false).await;
+    assert_eq!(bed.cluster("admin").access_policy().await.unwrap().mode, AuthMode::CLOSED);
+    for (name, mode) in [("trusted", AuthMode::Open), ("closed", AuthMode::CLOSED)] {
+        change(&bed, AccessChange::SetMode { mode, keys: Vec::new() }).await;
+        expect(name, mode == AuthMode::Open).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,20 +1,23 @@
-//! A recall compares each file with the hash in its manifest, so an object that is damaged behind its ETag is refused.
+//! Every read of an imported object is compared with the hashes of its manifest, its store or an earlier read.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_s3_server::Mock;
 use forebay_testbed::directories::directory;
 use forebay_testbed::files::pattern;
-use forebay_testbed::{Plan, Testbed};
+use forebay_testbed::{FILESYSTEM, Plan, Testbed};
 use forebay_tier::expected::is_damaged;
 use forebay_tier::exports::{MANIFEST, MARKER};
+use forebay_tier::manifest::Manifest;
 use forebay_tier::origin::{self, Origin};
 use forebay_tier::share::BYTES_MAX;
-use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, TierId};
+use forebay_types::{Attr, ByteRange, Cred, Errno, FsId, InodeId, TierId};
+use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
 use forebay_wire::meta::XattrWhen;
-use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState};
+use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState, TierError};
 use forebay_wire::tier::{DONORS_XATTR, Donor};
 
 const ROOT: Cred = Cred::ROOT;
@@ -80,9 +83,31 @@ impl World {
         self.fs.lookup(&ROOT, dir, name(size).as_bytes()).await.unwrap()
     }
 
-    /// Inverts one byte of an object and keeps its modification time. A second call repairs the object.
+    async fn evict(&self, root: InodeId) {
+        let ended = self.run(TaskSpec::Evict { fs: self.fs.id(), root, range: None, tier: self.tier }).await;
+        assert_eq!((ended.state, ended.moved_bytes), (TaskState::Done, 0));
+    }
+
+    async fn snapshot(&self, name: &str) -> FsId {
+        self.fs.cluster().create_snapshot(self.fs.id(), name).await.unwrap().id
+    }
+
+    /// Reads a page of a file, live or in a snapshot.
+    async fn page(&self, snapshot: Option<FsId>, ino: InodeId, at: usize) -> Result<Vec<u8>, ClientError> {
+        if let Some(id) = snapshot {
+            return Ok(self.fs.snapshot(id).read(ino, at as u64, 4096).await?.concat());
+        }
+        self.fs.open(&ROOT, ino, true, false).await.unwrap();
+        Ok(self.fs.read(ino, at as u64, 4096).await?.to_vec())
+    }
+
     fn flip(&self, size: usize, at: usize) {
-        let path = self.cold.join("out").join(name(size));
+        self.flip_in("out", size, at);
+    }
+
+    /// Inverts one byte of an object and keeps its modification time. A second call repairs the object.
+    fn flip_in(&self, prefix: &str, size: usize, at: usize) {
+        let path = self.cold.join(prefix).join(name(size));
         let (file, mut byte) = (std::fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
         let modified = file.metadata().unwrap().modified().unwrap();
         file.read_exact_at(&mut byte, at as u64).unwrap();
@@ -103,6 +128,12 @@ fn assert_damaged(ended: &Progress) {
     assert!(matches!(&ended.state, TaskState::Failed(error) if is_damaged(error)), "{ended:?}");
 }
 
+#[track_caller]
+fn assert_refused(read: Result<Vec<u8>, ClientError>) {
+    let read = read.map(|data| data.len());
+    assert!(matches!(&read, Err(ClientError::Tier(error)) if is_damaged(error)), "{read:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_objects_stay_cold_until_they_are_repaired() {
     let (damaged, sound) = ([5000, 20_000, 300_000, 9_000_000, LARGE], [0, 5001, 5002, 20_001, 20_002, 9_000_001]);
@@ -110,16 +141,15 @@ async fn damaged_objects_stay_cold_until_they_are_repaired() {
     damaged.iter().for_each(|size| world.flip(*size, size / 3));
     let dir = world.import("input", "out/", true).await;
 
-    // The second recall finds the files marked.
     for _ in 0..2 {
         let ended = world.recall(dir, None).await;
         assert_damaged(&ended);
         assert_eq!(ended.done_files, sound.len() as u64);
         for size in damaged {
-            assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64);
+            assert_ne!(world.attr(dir, size).await.cold_bytes, 0);
         }
     }
-    assert_damaged(&world.recall(world.attr(dir, LARGE).await.ino, Some(ByteRange::new(0, 4096))).await);
+    assert_damaged(&world.recall(world.attr(dir, LARGE).await.ino, Some(ByteRange::new(LARGE as u64 / 3, 1))).await);
 
     damaged.iter().for_each(|size| world.flip(*size, size / 3));
     let ended = world.recall(dir, None).await;
@@ -134,64 +164,129 @@ async fn damaged_objects_stay_cold_until_they_are_repaired() {
     let large = world.attr(dir, LARGE).await;
     let record = world.fs.getxattr(&ROOT, large.ino, origin::XATTR.as_bytes()).await.unwrap();
     assert!(Origin::decode(&record).unwrap().holds_for(&large), "eviction would have to compare the data");
-    let evict = TaskSpec::Evict { fs: world.fs.id(), root: dir, range: None, tier: world.tier };
-    assert_eq!(world.run(evict).await.state, TaskState::Done);
+    world.evict(dir).await;
     for size in [9_000_000, LARGE] {
         world.flip(size, size - 1);
         assert_damaged(&world.recall(world.attr(dir, size).await.ino, None).await);
-        assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64);
+        assert_ne!(world.attr(dir, size).await.cold_bytes, 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_does_not_reach_the_end_of_a_damaged_file() {
-    let sizes = [5000, 30_000_000];
+async fn no_part_of_a_file_a_snapshot_or_a_clone_has_a_wrong_byte() {
+    let sizes = [5000, 20_000_000];
     let world = World::new(&sizes).await;
+    let path = world.cold.join("out").join(MANIFEST);
+    for release in ["this", "earlier"] {
+        let mut files = Vec::new();
+        for size in sizes {
+            // The manifest is above this source.
+            let dir = world.import(&format!("{release}{size}"), &format!("out/{}", name(size)), false).await;
+            files.push((size, world.attr(dir, size).await.ino));
+        }
+        let snapshot = world.snapshot(release).await;
+        world.fs.cluster().clone_snapshot(snapshot, release).await.unwrap();
+        let clone = Filesystem::mount(world.fs.cluster(), release, "tester").await.unwrap();
+        for (size, ino) in files {
+            world.flip(size, 1000);
+            assert_refused(world.page(None, ino, 0).await);
+            assert_refused(world.page(Some(snapshot), ino, 0).await);
+            clone.open(&ROOT, ino, true, false).await.unwrap();
+            assert_refused(clone.read(ino, 0, 4096).await.map(Vec::from));
+            let at = size - 4096;
+            if size > 1 << 20 && release == "this" {
+                assert!(world.page(Some(snapshot), ino, at).await.unwrap() == content(size)[at..], "another block");
+            }
+            world.flip(size, 1000);
+            for view in [Some(snapshot), None] {
+                assert!(world.page(view, ino, at).await.unwrap() == content(size)[at..]);
+            }
+            if size > 1 << 20 {
+                world.flip(size, 1000);
+                assert_refused(world.page(Some(snapshot), ino, 0).await);
+                assert_refused(world.page(None, ino, 0).await);
+                world.flip(size, 1000);
+            }
+        }
+        // Earlier releases wrote one hash for a whole file.
+        let mut manifest = Manifest::decode(&std::fs::read(&path).unwrap()).unwrap();
+        manifest.files.iter_mut().for_each(|file| file.blocks.clear());
+        std::fs::write(&path, manifest.encode()).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_source_without_a_manifest_must_keep_the_bytes_of_its_first_read() {
+    let (recalled, read) = ([5000, 20_001, 20_002, 300_000, 9_000_000, LARGE], 20_000_000);
+    let world = World::new(&[]).await;
+    let sizes = [&recalled[..], &[read]].concat();
+    sizes.iter().for_each(|size| std::fs::write(world.cold.join("set").join(name(*size)), content(*size)).unwrap());
+    let dir = world.import("input", "set/", false).await;
+    let before = world.snapshot("before").await;
+    for at in [read - 1, 0] {
+        world.page(None, world.attr(dir, read).await.ino, at).await.unwrap();
+    }
+    assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+    // This copy is never evicted.
+    let hot = world.import("hot", "set/f300000", false).await;
+    let (hot, unread) = (world.attr(hot, 300_000).await.ino, world.snapshot("unread").await);
+    world.page(None, hot, 0).await.unwrap();
+    world.evict(dir).await;
     for size in sizes {
-        world.flip(size, 100);
-        // The manifest is above this source.
-        let dir = world.import(&name(size), &format!("out/{}", name(size)), false).await;
-        let ino = world.attr(dir, size).await.ino;
-        world.fs.open(&ROOT, ino, true, false).await.unwrap();
-        for _ in 0..2 {
-            let read = world.fs.read_all(ino, 128 << 20).await.map(|data| data.len());
-            assert!(matches!(&read, Err(ClientError::Tier(error)) if is_damaged(error)), "{read:?}");
+        world.flip_in("set", size, 1000);
+        for view in [None, Some(before)] {
+            assert_refused(world.page(view, world.attr(dir, size).await.ino, 0).await);
         }
     }
+    assert_refused(world.page(Some(unread), hot, 0).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recalls_of_ranges_do_not_make_a_damaged_file_hot() {
-    let world = World::new(&[9_000_000, LARGE]).await;
-    // Several recalls at once, and one that is spread over the hosts.
-    for (size, ranges) in [(9_000_000, 4), (LARGE, 1)] {
-        let dir = world.import(&name(size), &format!("out/{}", name(size)), true).await;
-        let (ino, end) = (world.attr(dir, size).await.ino, size as u64 - 4096);
-        assert_eq!(world.recall(ino, Some(ByteRange::new(end, 4096))).await.state, TaskState::Done);
-        world.flip(size, 100);
-        let range = |n: u64| ByteRange::between(end * n / ranges, end * (n + 1) / ranges);
-        let ended = futures::future::join_all((0..ranges).map(|n| world.recall(ino, Some(range(n))))).await;
-        assert_damaged(ended.iter().find(|it| it.state != TaskState::Done).expect("a recall fails"));
+async fn a_stores_checksum_is_checked_and_a_verified_object_survives_a_new_etag() {
+    let (mock, world) = (Mock::start(1), World::new(&[]).await);
+    let attach = AttachTier {
+        fs: FILESYSTEM.into(),
+        name: "bucket".into(),
+        url: "s3://b".into(),
+        endpoint: mock.endpoints[0].clone(),
+        region: String::new(),
+        credentials: TierCredentials { access_key: "dummy".into(), secret_key: "dummy".into() },
+    };
+    let reply = world.fs.cluster().administer(AdminRequest::AttachTier(attach)).await;
+    let Ok(ClusterReply::Tier { tier, .. }) = reply else { panic!("{reply:?}") };
+    let world = World { tier, ..world };
+    // The CRC-32 of that many zeros. Like Amazon's, this store sends it only when asked, and only for a whole object.
+    for (size, crc) in [(5000, "2OUOqA=="), (20_000_000, "I/VT/Q==")] {
+        mock.quirk(move |request, bucket| {
+            let mut response = bucket.answer(&request);
+            if request.header("x-amz-checksum-mode") == "ENABLED" && response.body.len() == size {
+                response.headers.insert("x-amz-checksum-crc32".into(), crc.into());
+            }
+            response
+        });
+        let key = format!("set/{}", name(size));
+        let set_byte = |byte| mock.state().bucket.objects.get_mut(&key).unwrap().data[1000] = byte;
+        mock.put(&key, &"\0".repeat(size));
+        let dir = world.import(&name(size), &key, false).await;
+        let (ino, snapshot) = (world.attr(dir, size).await.ino, world.snapshot(&name(size)).await);
+        set_byte(1);
+        assert_refused(world.page(Some(snapshot), ino, 0).await);
+        assert_refused(world.page(None, ino, 0).await);
         assert_damaged(&world.recall(dir, None).await);
-        world.flip(size, 100);
+        set_byte(0);
         assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
-        world.assert_hot_and_right(dir, size).await;
-    }
-}
+        set_byte(1);
+        assert_refused(world.page(Some(snapshot), ino, 0).await);
+        set_byte(0);
+        world.evict(dir).await;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_that_were_read_wrongly_once_are_fetched_again() {
-    let sizes = [9_000_000, LARGE];
-    let world = World::new(&sizes).await;
-    let dir = world.import("input", "out/", false).await;
-    for size in sizes {
-        let ino = world.attr(dir, size).await.ino;
-        world.flip(size, 100);
-        assert_eq!(world.recall(ino, Some(ByteRange::new(0, 1 << 20))).await.state, TaskState::Done);
-        world.flip(size, 100);
-        let ended = world.recall(ino, None).await;
-        assert_eq!((ended.state, ended.done_files, ended.done_bytes), (TaskState::Done, 1, size as u64));
-        world.assert_hot_and_right(dir, size).await;
+        mock.put(&key, &"\u{1}".repeat(size));
+        let changed = world.page(None, ino, 0).await.map(|data| data.len());
+        assert!(matches!(changed, Err(ClientError::Tier(TierError::Changed { .. }))), "{changed:?}");
+        mock.put(&key, &"\0".repeat(size));
+        for view in [Some(snapshot), None] {
+            assert!(world.page(view, ino, 0).await.unwrap() == [0; 4096]);
+        }
     }
 }
 
@@ -215,6 +310,25 @@ async fn a_users_write_is_no_damage_and_survives_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recalls_of_ranges_do_not_make_a_damaged_file_hot() {
+    let world = World::new(&[9_000_000, LARGE]).await;
+    // Several recalls at once, and one that is spread over the hosts.
+    for (size, ranges) in [(9_000_000, 4), (LARGE, 1)] {
+        let dir = world.import(&name(size), &format!("out/{}", name(size)), true).await;
+        let (ino, end) = (world.attr(dir, size).await.ino, size as u64 - 4096);
+        assert_eq!(world.recall(ino, Some(ByteRange::new(end, 4096))).await.state, TaskState::Done);
+        world.flip(size, 100);
+        let range = |n: u64| ByteRange::between(end * n / ranges, end * (n + 1) / ranges);
+        let ended = futures::future::join_all((0..ranges).map(|n| world.recall(ino, Some(range(n))))).await;
+        assert_damaged(ended.iter().find(|it| it.state != TaskState::Done).expect("a recall fails"));
+        assert_damaged(&world.recall(dir, None).await);
+        world.flip(size, 100);
+        assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+        world.assert_hot_and_right(dir, size).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_append_does_not_end_the_check() {
     let sizes = [300_000, LARGE];
     let world = World::new(&sizes).await;
@@ -235,7 +349,7 @@ async fn an_append_does_not_end_the_check() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_evicted_append_does_not_end_the_check() {
-    let sizes = [300_000, LARGE];
+    let sizes = [300_000, 9_000_000];
     let world = World::new(&sizes).await;
     let dir = world.import("input", "out/", false).await;
     for size in sizes {
@@ -274,27 +388,6 @@ async fn unchecked_data_is_neither_shared_nor_exported() {
     assert_eq!(world.export(dir, "again").await.state, TaskState::Done);
     assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
     assert_eq!(copy().await.unwrap(), size as u64);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_bytes_of_a_partial_read_are_not_exported_after_a_repair() {
-    let size = 9_000_000;
-    let world = World::new(&[size]).await;
-    for (name_of_copy, fails_first) in [("failed", true), ("repaired", false)] {
-        let dir = world.import(name_of_copy, "out/", false).await;
-        let ino = world.attr(dir, size).await.ino;
-        world.flip(size, 100);
-        assert_eq!(world.recall(ino, Some(ByteRange::new(0, 1 << 20))).await.state, TaskState::Done);
-        if fails_first {
-            assert_damaged(&world.export(dir, name_of_copy).await);
-            assert_eq!(world.attr(dir, size).await.cold_bytes, size as u64);
-        }
-        world.flip(size, 100);
-        assert_eq!(world.export(dir, name_of_copy).await.state, TaskState::Done);
-        assert!(std::fs::read(world.cold.join(name_of_copy).join(name(size))).unwrap() == content(size));
-        assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
-        world.assert_hot_and_right(dir, size).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

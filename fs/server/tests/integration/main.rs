@@ -17,6 +17,7 @@ mod compression;
 mod dedup;
 mod delegation;
 mod delegation_faults;
+mod deliveries;
 mod drives;
 mod eviction;
 mod fsck;

@@ -63,7 +63,7 @@ async fn a_snapshot_keeps_names_attributes_data_and_holes() {
     assert_eq!(reader.seek(ino, 300 * MIB, false).await.unwrap_err().errno(), Errno::NoDevice);
     let extents = reader.extents(ino, ByteRange::new(0, u64::MAX)).await.unwrap();
     assert_eq!(extents.iter().map(|extent| extent.range.len).sum::<u64>(), 600_000);
-    assert!(reader.read_extents(&extents, ByteRange::new(200 * MIB, 300_000)).await.unwrap() == data);
+    assert!(reader.read_extents(ino, &extents, ByteRange::new(200 * MIB, 300_000)).await.unwrap() == data);
     assert!(fs.snapshot_space().await.unwrap()[&id] >= 600_000);
 
     fs.cluster().delete_snapshot(id, false).await.unwrap();

@@ -19,6 +19,8 @@ pub enum Record {
     Attributes(Attributes),
     /// A file that only an earlier delivery had.
     Earlier(FileEntry),
+    /// An entry of `unfinished`.
+    Unfinished(String),
 }
 
 /// Splits the JSON text of a manifest into the entries of its lists and the rest.
@@ -39,14 +41,15 @@ impl Reader {
     /// Reads the next piece of the text, and passes each complete entry to `take`.
     pub fn feed(&mut self, piece: &[u8], mut take: impl FnMut(Record)) {
         for &byte in piece {
-            let before = self.depth;
+            let (before, was_in_string) = (self.depth, self.in_string);
             self.scan(byte);
-            if before.max(self.depth) > 2 {
+            let is_path = before == 2 && (was_in_string || self.in_string) && self.key == b"unfinished";
+            if is_path || before.max(self.depth) > 2 {
                 self.entry.push(byte);
             } else if before.min(self.depth) < 2 {
                 self.header.push(byte);
             }
-            if (before, self.depth) == (3, 2) {
+            if (before, self.depth) == (3, 2) || (is_path && !self.in_string) {
                 match self.record() {
                     Ok(Some(record)) => take(record),
                     Ok(None) => {}
@@ -99,6 +102,7 @@ impl Reader {
         Ok(Some(match self.key.as_slice() {
             b"files" => Record::File(serde_json::from_slice(&self.entry)?),
             b"earlier" => Record::Earlier(serde_json::from_slice(&self.entry)?),
+            b"unfinished" => Record::Unfinished(serde_json::from_slice(&self.entry)?),
             b"directories" => Record::Directory(serde_json::from_slice(&self.entry)?),
             b"symlinks" => Record::Symlink(serde_json::from_slice(&self.entry)?),
             b"attributes" => Record::Attributes(serde_json::from_slice(&self.entry)?),

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use forebay_types::{Attr, ByteRange, Extent, FileKind, InodeId, Location, limits};
 use forebay_wire::meta::DirEntry;
+use forebay_wire::xattr;
 
 use super::record::{ATIME, DATA, ENTRY, INODE, XATTR};
-use super::{Data, Entry, Hex, Inode, Object, PRIVATE_XATTRS, Parts, Record, SPAN_BYTES, Value, Xattr, hash};
+use super::{Data, Entry, Hex, Inode, Object, Parts, Record, SPAN_BYTES, Value, Xattr, hash};
 
 /// Returns an inode's `id`. Ids ascend when the shards are read one after the other.
 #[must_use]
@@ -35,7 +36,8 @@ pub fn describe(attr: &Attr, target: &[u8], mut xattrs: Vec<(Vec<u8>, Vec<u8>)>,
         target: Hex(if attr.kind == FileKind::Symlink { target.to_vec() } else { Vec::new() }),
     };
     let mut parts = Parts::from([((INODE, 0), Value::Inode(inode)), ((ATIME, 0), Value::Atime(attr.atime.into()))]);
-    xattrs.retain(|(name, _)| !name.starts_with(PRIVATE_XATTRS));
+    // These describe the state of one cluster.
+    xattrs.retain(|(name, _)| !xattr::is_internal(name));
     xattrs.sort();
     for (rank, (name, value)) in xattrs.into_iter().enumerate() {
         parts.insert((XATTR, rank as u64), Value::Xattr(Xattr { name: Hex(name), value: Hex(value) }));

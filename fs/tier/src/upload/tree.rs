@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_types::limits;
 
 use super::record::{ATIME, DATA, ENTRY, INODE, XATTR};
-use super::{Data, Entry, Inode, Kind, Malformed, PRIVATE_XATTRS, Parts, SPAN_BYTES, Time, Value, Xattr};
+use super::{Data, Entry, Inode, Kind, Malformed, Parts, SPAN_BYTES, Time, Value, Xattr};
 
 /// An inode whose values are consistent.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,7 +42,7 @@ impl Node {
         let (mut xattrs, mut entries, mut data, mut end) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for ((part, at), value) in parts {
             match (part, value) {
-                (XATTR, Value::Xattr(xattr)) if !xattr.name.0.starts_with(PRIVATE_XATTRS) => xattrs.push(xattr),
+                (XATTR, Value::Xattr(xattr)) if !forebay_wire::xattr::is_internal(&xattr.name.0) => xattrs.push(xattr),
                 (ENTRY, Value::Entry(entry)) if inode.kind == Kind::Directory => entries.push(entry),
                 (DATA, Value::Data(piece)) if inode.kind == Kind::File => {
                     let is_inside = (1..=SPAN_BYTES).contains(&piece.len)
