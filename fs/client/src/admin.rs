@@ -9,3 +9,4 @@ pub(crate) mod quota;
 pub(crate) mod repair;
 pub(crate) mod snapshots;
 pub(crate) mod task;
+pub(crate) mod unsent;

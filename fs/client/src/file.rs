@@ -1,6 +1,6 @@
 //! Per-file client state: dirty data, cached extents and open counts.
 
-mod handle;
+pub(crate) mod fence;
 pub(crate) mod locks;
 pub(crate) mod opens;
 pub(crate) mod shape;
@@ -92,18 +92,37 @@ pub(crate) struct Touch {
     /// Whether an unprivileged caller wrote, which clears the set-id bits.
     pub drop_privileges: bool,
     pub authors: Authors,
+    /// From where on the data is appended records that no other write has touched. A [replay](crate::replay) may move them.
+    pub appended_from: Option<u64>,
+    /// The end of the last byte that was written at a given offset.
+    pub written_to: u64,
 }
 
 impl Touch {
     /// The changes of a write that happens now.
     pub fn by(author: Option<Author>) -> Self {
-        Self { at: Some(wall_clock()), drop_privileges: false, authors: author.map_or(Authors::Unknown, Authors::One) }
+        Self { at: Some(wall_clock()), authors: author.map_or(Authors::Unknown, Authors::One), ..Self::default() }
+    }
+
+    /// These changes, and a write of these bytes.
+    pub fn with_write(self, range: ByteRange, appends: bool) -> Self {
+        let (appended_from, written_to) = if appends { (Some(range.offset), 0) } else { (None, range.end()) };
+        self.and(Self { appended_from, written_to, ..Self::default() })
     }
 
     /// Merges two sets of changes.
     pub fn and(self, other: Self) -> Self {
         let drop_privileges = self.drop_privileges || other.drop_privileges;
-        Self { at: self.at.max(other.at), drop_privileges, authors: other.authors.and(self.authors) }
+        let (at, authors) = (self.at.max(other.at), other.authors.and(self.authors));
+        let written_to = self.written_to.max(other.written_to);
+        let appends = self.appended_from.into_iter().chain(other.appended_from);
+        Self {
+            at,
+            drop_privileges,
+            authors,
+            appended_from: appends.filter(|from| *from >= written_to).min(),
+            written_to,
+        }
     }
 }
 
@@ -166,6 +185,12 @@ impl FileState {
             all.write(at, piece.clone());
         }
         all
+    }
+
+    /// Where a background flush that could stop at `end` does. Another node may append after any commit, so that must not
+    /// end inside a record.
+    pub fn end_of_records(&self, end: u64) -> u64 {
+        if self.touch.appended_from.is_some_and(|from| from < end) { crate::write_back::TO_END } else { end }
     }
 
     /// Whether `error` comes from a quota or from the filesystem's capacity, and not from full drives.
@@ -262,6 +287,9 @@ impl FileState {
 pub(crate) struct Files {
     by_ino: ByInode<Mutex<FxHashMap<InodeId, Arc<File>>>>,
     dirty_bytes: AtomicU64,
+    /// The memory that dirty data took besides its bytes, at the last tick of the write-back timer. Tiny writes take
+    /// hundreds of times their size.
+    pub overhead_bytes: AtomicU64,
     /// When a write-back after `close` last failed.
     failed_behind: Mutex<Option<Instant>>,
     /// Closed files that are queued for write-back.
@@ -270,6 +298,8 @@ pub(crate) struct Files {
     pub space_grant: DriveGrant,
     pub quota_grants: QuotaGrants,
     pub losses: Losses,
+    /// The files whose [`MergeQueue`] is not empty.
+    pub merging: Mutex<std::collections::BTreeSet<InodeId>>,
 }
 
 impl Files {

@@ -140,6 +140,7 @@ pub(crate) struct WriteEntry {
     pub offset: u64,
     pub at: Option<Timestamp>,
     pub drop_privileges: bool,
+    pub appends: bool,
     pub has_range_lease: bool,
     pub request: Option<u64>,
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use forebay_cache::WriteBuffer;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, limits};
 use forebay_wire::meta::dedup::DedupMode;
-use forebay_wire::meta::{FileExchange, MutateOp, NewContent, NewNode};
+use forebay_wire::meta::{MutateOp, NewContent, NewNode};
 
 pub use exchange_all::SmallFile;
 
@@ -116,42 +116,38 @@ impl MoverOps<'_> {
         file_offset: u64,
         data: Bytes,
     ) -> Result<Written, ClientError> {
-        self.fs.write_back.admit_move(data.len()).await?;
-        let mut buffer = WriteBuffer::default();
-        buffer.write(file_offset, data);
-        let map = self.fs.shards.cluster.map().await?;
-        let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let mut ready = Written::default();
-        self.fs
-            .write_back
-            .write_parts(ino, class, self.fs.write_back.pack(&buffer, full))
-            .await?
-            .into_iter()
-            .for_each(|part| ready.extend(part));
-        // What did not fit a narrow stripe comes last.
-        ready.extents.sort_by_key(|extent| extent.range.offset);
-        Ok(ready)
+        self.write_pieces(ino, class, vec![(file_offset, data)], false).await
     }
 
-    /// [`Self::write_stripes`] for data from a cold tier, which is deduplicated unless that is done by user: any user
-    /// who could once write the file may have chosen the data.
+    /// [`Self::write_stripes`] for data from a cold tier, each piece with its offset. It is deduplicated unless that is
+    /// done by user: any user who could once write the file may have chosen the data.
     pub async fn write_recalled(
         self,
         ino: InodeId,
         class: LifetimeClass,
-        file_offset: u64,
-        data: Bytes,
+        pieces: Vec<(u64, Bytes)>,
     ) -> Result<Written, ClientError> {
-        if !self.deduplicates_recalls() {
-            return self.write_stripes(ino, class, file_offset, data).await;
-        }
-        self.fs.write_back.admit_move(data.len()).await?;
-        let mut buffer = WriteBuffer::default();
-        buffer.write(file_offset, data);
+        self.write_pieces(ino, class, pieces, self.deduplicates_recalls()).await
+    }
+
+    async fn write_pieces(
+        self,
+        ino: InodeId,
+        class: LifetimeClass,
+        pieces: Vec<(u64, Bytes)>,
+        deduplicates: bool,
+    ) -> Result<Written, ClientError> {
+        let (write_back, mut buffer) = (&self.fs.write_back, WriteBuffer::default());
+        pieces.into_iter().for_each(|(offset, data)| buffer.write(offset, data));
+        write_back.admit_move(buffer.bytes() as usize).await?;
         let full = usize::from(self.fs.shards.cluster.map().await?.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let parts = self.fs.write_back.write_new_blocks(ino, class, (None, &buffer), full).await?;
+        let parts = match deduplicates {
+            true => write_back.write_new_blocks(ino, class, (None, &buffer), full).await?,
+            false => write_back.write_parts(ino, class, write_back.pack(&buffer, full)).await?,
+        };
         let mut ready = Written::default();
         parts.into_iter().for_each(|part| ready.extend(part));
+        // What did not fit a narrow stripe comes last.
         ready.extents.sort_by_key(|extent| extent.range.offset);
         Ok(ready)
     }
@@ -172,29 +168,6 @@ impl MoverOps<'_> {
     ) -> Result<Attr, ClientError> {
         let Written { extents, receipts, stripes, claims } = replace;
         let op = MutateOp::Exchange { ino, expect, replace: extents, receipts, xattr };
-        self.commit_exchange(ino, op, stripes, claims).await
-    }
-
-    /// [`Self::exchange`] that also fails with [`Errno::Again`] if the file would have no cold data left.
-    pub async fn exchange_unless_last(
-        self,
-        ino: InodeId,
-        expect: Vec<Extent>,
-        replace: Written,
-        xattr: Option<(Bytes, Bytes)>,
-    ) -> Result<Attr, ClientError> {
-        let Written { extents, receipts, stripes, claims } = replace;
-        let file = FileExchange { ino, expect, replace: extents, xattr };
-        self.commit_exchange(ino, MutateOp::ExchangeUnlessLast { file, receipts }, stripes, claims).await
-    }
-
-    async fn commit_exchange(
-        self,
-        ino: InodeId,
-        op: MutateOp,
-        stripes: Vec<UncommittedStripe>,
-        claims: Vec<Claim>,
-    ) -> Result<Attr, ClientError> {
         let reply = match self.fs.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
             // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
             Err(ClientError::NotDurable { .. }) => {

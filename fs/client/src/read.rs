@@ -213,32 +213,30 @@ impl Reader {
     async fn read_through(
         &self,
         file: &File,
-        parts: Vec<Extent>,
+        mut parts: Vec<Extent>,
         known: &KnownExtents,
     ) -> Result<Option<Vec<Extent>>, ClientError> {
-        let (mut read, mut attempts) = (Vec::new(), RetryBudget::new(self.shards.cluster.options().timeout));
-        for Extent { range, mut location } in parts {
-            if let Location::Object(object) = &location {
-                location = match self
-                    .fetcher
-                    .fetch_cold((object, Some((file.ino, range.offset))), range.len, &mut attempts)
-                    .await
-                {
-                    Ok(pieces) => Location::Inline(joined(pieces)),
-                    Err(error) => {
-                        // A compaction of the object changes no version.
-                        let now = self.fetcher.fetch_extents(file.ino, range).await?;
-                        if now.attr == known.attr && now.parts(range).eq(known.parts(range)) {
-                            return Err(error);
-                        }
-                        file.lock().known.clear();
-                        return Ok(None);
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
+        for read in self.fetcher.gather(&parts) {
+            let Extent { range, location: Location::Object(object) } = &read.source else { continue };
+            match self.fetcher.fetch_cold((object, Some((file.ino, range.offset))), range.len, &mut attempts).await {
+                Ok(pieces) => {
+                    read.split(&joined(pieces))
+                        .for_each(|(index, data)| parts[index].location = Location::Inline(data));
+                }
+                Err(error) => {
+                    // A compaction of the object changes no version.
+                    let now = self.fetcher.fetch_extents(file.ino, read.span).await?;
+                    let told = ByteRange::between(read.span.offset, read.span.end().min(now.range.end()));
+                    if now.attr == known.attr && now.parts(told).eq(known.parts(told)) {
+                        return Err(error);
                     }
-                };
+                    file.lock().known.clear();
+                    return Ok(None);
+                }
             }
-            read.push(Extent { range, location });
         }
-        Ok(Some(read))
+        Ok(Some(parts))
     }
 
     /// Recalls `fetched`, which includes the cold range that a reader is waiting for. Returns false if the hot tier has

@@ -2,12 +2,14 @@
 //!
 //! The operation log and the dirty data go out as usual, but each request is turned into a [`Replay`]. That needs no
 //! lease. The shard drops what another client has changed since the leases ended, and that is a [loss](crate::loss).
+//! Appended data is never dropped for that reason: the shard moves it to the file's end.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
 use forebay_types::{Cred, Errno, InodeId, ShardId, limits};
-use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Named, Replay, ReplayedOp};
+use forebay_wire::level::Level;
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, Replay, ReplayedOp};
 
 use crate::journal::{Entry, Subject};
 use crate::leases::Leases;
@@ -21,6 +23,9 @@ const MARGIN_MS: i64 = 3_000;
 const DRIFT: i64 = 5_000;
 /// Before any change.
 const UNKNOWN_MS: i64 = -(1 << 50);
+/// Commits appended data. It has the rights of root, like every commit, and tells the appends apart in the operation log
+/// and the journal, which keep each operation's credentials.
+pub(crate) const APPENDER: Cred = Cred { uid: 0, gid: u32::MAX, groups: Vec::new() };
 
 #[derive(Default)]
 struct Contact {
@@ -28,7 +33,7 @@ struct Contact {
     registered_at: u64,
     /// The last registration that came after the leases had expired.
     returned_at: Option<u64>,
-    /// The files whose locks were lost while the log waits for its replay.
+    /// The [subjects](subject) of the work under lost locks, while the log waits for its replay.
     lost_locks: HashSet<InodeId>,
 }
 
@@ -48,6 +53,11 @@ impl Contacts {
             contact.expiry
         })
     }
+}
+
+/// The inode that an operation creates, renames, removes or changes.
+pub(crate) fn subject(ReplayedOp { logged, named, .. }: &ReplayedOp) -> Option<InodeId> {
+    logged.ino.or(named.moved).or(named.victim).or_else(|| logged.op.inodes().first().copied())
 }
 
 fn millis(nanos: u64) -> i64 {
@@ -89,7 +99,7 @@ impl Leases {
 }
 
 impl Shards {
-    /// Keeps the logged writes to files whose locks were lost out of the shard's current replay, if there is one.
+    /// Keeps the logged operations on these [subjects](subject) out of the shard's current replay, if there is one.
     pub(crate) fn withhold_from_replay(&self, shard: ShardId, files: impl IntoIterator<Item = InodeId>) {
         let replays = self.leases.delegations.look(|mirrors| mirrors.replays(shard));
         self.leases.contacts.with(shard, |it| {
@@ -104,11 +114,12 @@ impl Shards {
     }
 
     /// Turns a batch or a commit into a replay for the current registration, if its leases have ended.
-    pub(crate) fn prepare_replay(&self, shard: ShardId, fence: Option<Fence<'_>>, op: &mut MutateOp) {
+    pub(crate) fn prepare_replay(&self, shard: ShardId, fence: Option<Fence<'_>>, mutation: &mut Mutation) {
+        let Mutation { cred, op, .. } = mutation;
         let as_replayed = || match &*op {
             MutateOp::Replay(replay) => replay.ops.clone(),
             commit => {
-                let logged = LoggedOp { now: wall_clock(), ino: None, cred: Cred::ROOT, op: commit.clone() };
+                let logged = LoggedOp { now: wall_clock(), ino: None, cred: cred.clone(), op: commit.clone() };
                 vec![ReplayedOp::new(logged, Named::default())]
             }
         };
@@ -118,10 +129,19 @@ impl Shards {
             None => None,
         };
         if let Some((since_ms, mut ops)) = replay {
-            for ReplayedOp { logged, named, .. } in &mut ops {
+            for replayed in &mut ops {
                 let is_lost = |ino: &InodeId| self.leases.contacts.with(shard, |it| it.lost_locks.contains(ino));
-                // The reply names operations by position, so this one stays. It moves nothing, so the shard refuses it.
-                named.moved = named.moved.or(crate::loss::changed_file(&logged.op).filter(is_lost));
+                let withheld = subject(replayed).filter(is_lost);
+                let ReplayedOp { logged, named, overlap } = replayed;
+                let appends = logged.cred == APPENDER && matches!(logged.op, MutateOp::Commit { .. });
+                if appends && self.cluster.level() >= Level::NEWEST {
+                    *overlap = Overlap::Appended;
+                }
+                // The reply names operations by position, so this one stays. The shard refuses it, because it moves
+                // something else than it says.
+                if withheld.is_some() {
+                    named.moved = withheld.filter(|_| !matches!(logged.op, MutateOp::Rename { .. }));
+                }
             }
             if matches!(fence, Some(Fence::Batch { .. })) {
                 let last = self.log().mark_rewritable(ops.iter_mut().map(|it| &mut it.logged));

@@ -308,6 +308,9 @@ impl Shards {
                 // A shard checks the session of a mutation only, and would serve a read from a restored filesystem.
                 self.session.until_open(&attempts).await?;
                 let map = self.cluster.map().await?;
+                if matches!(request.call, MetaCall::Mutate(_)) {
+                    self.until_losses_known(&attempts).await?;
+                }
                 request.epoch = map.epoch;
                 let Some(host) = self.cluster.leader(&map, shard) else {
                     return Err(ClientError::Posix(Errno::Stale));
@@ -330,7 +333,7 @@ impl Shards {
                     }
                     MetaCall::Mutate(mutation) => {
                         self.check_handle(&mutation.op)?;
-                        self.prepare_replay(shard, fence, &mut mutation.op);
+                        self.prepare_replay(shard, fence, mutation);
                     }
                     _ => {}
                 }

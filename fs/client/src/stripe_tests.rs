@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use forebay_net::{ClusterKey, Handler, PeerInfo, Role, Server};
+use forebay_net::{ClearChunks, ClusterKey, Handler, PeerInfo, Role, Server};
 use forebay_types::{Geometry, LifetimeClass, ShardId, Uuid};
 use forebay_wire::chunk::{PutChunk, Receipt};
 use forebay_wire::cluster::{ClusterReply, Formation, FormingHost};
@@ -116,6 +116,11 @@ impl Drives {
 
 #[async_trait::async_trait]
 impl Handler for Drives {
+    /// Only clear chunks are received in place.
+    fn clear_chunks(&self) -> tokio::sync::watch::Receiver<ClearChunks> {
+        tokio::sync::watch::channel(ClearChunks { over_tcp: true, over_rdma: false }).1
+    }
+
     async fn handle(&self, _: &PeerInfo, to: Service, body: Bytes, payload: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
         if to == Service::Cluster {
             // There is never a newer map.

@@ -51,6 +51,7 @@ struct Write {
     locks_lost: u64,
     writer: Writer,
     data: Bytes,
+    appends: bool,
     admission: Admission,
 }
 
@@ -95,7 +96,7 @@ impl Filesystem {
     pub async fn append(&self, writer: impl Into<Writer>, data: Bytes) -> Result<u64, ClientError> {
         let writer @ Writer { ino, .. } = writer.into();
         let size = self.seen(ino).map_or(limits::INLINE_MAX as u64, |attr| attr.size);
-        let write = self.begin_write(writer, size, data).await?;
+        let write = Write { appends: true, ..self.begin_write(writer, size, data).await? };
         let mut attempts = self.shards.cluster.retry_budget();
         // Under the exclusive lease no other client can have moved the end.
         let end = |state: &mut FileState| {
@@ -128,17 +129,17 @@ impl Filesystem {
         let ino = writer.ino;
         let file = self.files.get(ino);
         let locks_lost = file.times_lost();
-        self.shards.check_handle_of(ino)?;
         self.shards.announce_writer(ino).await?;
         self.space.admit_write(ino, data.len()).await?;
         let admission = self.write_back.admit(&file, ByteRange::new(offset, data.len() as u64)).await?;
         file.until_merged().await;
-        Ok(Write { file, locks_lost, writer, data, admission })
+        Ok(Write { file, locks_lost, writer, data, appends: false, admission })
     }
 
     /// Writes at the offset that `place` returns, if it does, and returns that. A later revocation flushes the data.
     async fn write_under_lease(&self, write: &Write, place: &Place<'_>) -> Result<Option<u64>, ClientError> {
         let Write { file, data, .. } = write;
+        self.shards.check_handle_of(file.ino)?;
         let buffered = {
             let mut state = file.lock();
             // New data must not share the conflicts of data that is being replayed.
@@ -148,10 +149,8 @@ impl Filesystem {
                     return state.error.take().map_or(Ok(None), Err);
                 }
                 state.touch.drop_privileges |= write.writer.unprivileged;
-                Some((
-                    offset,
-                    self.write_back.buffer_data((file.ino, &mut state), offset, (write.writer.author, data.clone())),
-                ))
+                let data = (write.writer.author, data.clone());
+                Some((offset, self.write_back.buffer_write((file.ino, &mut state), (offset, write.appends), data)))
             } else {
                 None
             }
@@ -167,8 +166,8 @@ impl Filesystem {
         place: &'a Place<'a>,
     ) -> BoxFuture<'a, Result<Option<u64>, ClientError>> {
         Box::pin(async move {
-            let (mut at, touch) =
-                (None, Touch { drop_privileges: write.writer.unprivileged, ..Touch::by(write.writer.author) });
+            let (drop_privileges, appended_from) = (write.writer.unprivileged, write.appends.then_some(0));
+            let (mut at, touch) = (None, Touch { drop_privileges, appended_from, ..Touch::by(write.writer.author) });
             let mut data = |state: &mut FileState| {
                 at = write.place(state, place)?;
                 Ok(Vec::from_iter(at.map(|offset| (offset, write.data.clone()))))

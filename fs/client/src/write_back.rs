@@ -32,6 +32,7 @@ use crate::dedup::{Claim, Deduplicator};
 use crate::file::{File, FileState, Files, Touch};
 use crate::grants::Admission;
 use crate::read::around::ReadAroundCache;
+use crate::replay::APPENDER;
 use crate::shard::{Fence, Shards};
 use crate::space::CachedSpace;
 use crate::stripe::Stripes;
@@ -173,7 +174,7 @@ impl WriteBack {
     ) -> Result<(), ClientError> {
         let mut attempts = self.shards.cluster.retry_budget();
         loop {
-            match self.write_back_once(flush_batch, prewritten.take()).await {
+            match self.write_back_or_split(flush_batch, prewritten.take()).await {
                 // Space that this client freed may be credited shortly.
                 Err(error)
                     if self.shards.freed.is_awaited(self.shards.leases.now())
@@ -186,18 +187,48 @@ impl WriteBack {
         }
     }
 
-    async fn write_back_once(
+    /// A commit that is refused as malformed or too large is the client's mistake, and the same commit would fail for ever.
+    /// So the data is written again in the plainest form, in halves until they are accepted.
+    async fn write_back_or_split(
         &self,
         flush_batch: &FlushBatch<'_>,
         prewritten: Option<Prewritten>,
     ) -> Result<(), ClientError> {
+        let mut rest = Cow::Borrowed(&*flush_batch.buffer);
+        let reused = prewritten.map(|it| it.reuse(flush_batch.file, rest.to_mut())).unwrap_or_default();
+        match self.write_back_once(flush_batch, &rest, reused, self.dedup.is_on()).await {
+            Err(error) if is_malformed(&error) => {
+                tracing::info!(ino = %flush_batch.file.ino, %error, "a commit was refused; writing its data in pieces");
+            }
+            ended => return ended,
+        }
+        let mut left = vec![(*flush_batch.buffer).clone()];
+        while let Some(mut data) = left.pop() {
+            let start = data.pieces().next().map_or(0, |(offset, _)| offset);
+            match Box::pin(self.write_back_once(flush_batch, &data, Vec::new(), false)).await {
+                Err(error) if is_malformed(&error) && data.bytes() > 1 => {
+                    let first = data.take_below(start.midpoint(data.end()));
+                    left.extend([data, first]);
+                }
+                ended => ended?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes `data`, and commits it together with the stripes that are `reused`.
+    async fn write_back_once(
+        &self,
+        flush_batch: &FlushBatch<'_>,
+        data: &WriteBuffer,
+        reused: Vec<Written>,
+        deduplicates: bool,
+    ) -> Result<(), ClientError> {
         let file = flush_batch.file;
         let map = self.shards.cluster.map().await?;
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let mut rest = Cow::Borrowed(&*flush_batch.buffer);
-        let reused = prewritten.map(|prewritten| prewritten.reuse(file, rest.to_mut())).unwrap_or_default();
         let to_drives = flush_batch.through == Some(Admission::ThroughToDrives);
-        let parts = if to_drives { pack_into_stripes(&rest, full) } else { self.pack(&rest, full) };
+        let parts = if to_drives { pack_into_stripes(data, full) } else { self.pack(data, full) };
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
         // Only stripes have a lifetime class, so inline data needs no RPC for it.
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
@@ -206,8 +237,8 @@ impl WriteBack {
         let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty() || flush_batch.through.is_some());
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let write = async {
-            if has_stripes && self.dedup.is_on() && !to_drives {
-                Box::pin(self.write_new_blocks(file.ino, class, (flush_batch.touch.authors.only(), &rest), full)).await
+            if has_stripes && deduplicates && !to_drives {
+                Box::pin(self.write_new_blocks(file.ino, class, (flush_batch.touch.authors.only(), data), full)).await
             } else {
                 self.write_parts(file.ino, class, parts).await
             }
@@ -215,7 +246,17 @@ impl WriteBack {
         let (written, let_go) = tokio::join!(write, let_go);
         let_go?;
         let mut ready = Written::default();
+        // The parts are not in the file's order, and a replay would append their commits as they come. So those with
+        // appended data share the last commit, with the claims, which must not precede any data.
+        let (mut parts, mut last) = (Vec::new(), Written::default());
         for part in reused.into_iter().chain(written?) {
+            let is_last = flush_batch.touch.appended_from.is_some_and(|from| {
+                !part.claims.is_empty() || part.extents.iter().any(|extent| extent.range.end() > from)
+            });
+            if is_last { last.extend(part) } else { parts.push(part) }
+        }
+        parts.push(last);
+        for part in parts {
             if ready.extents.len() + part.extents.len() > limits::EXTENTS_PER_COMMIT {
                 self.commit(flush_batch, std::mem::take(&mut ready)).await?;
             }
@@ -229,28 +270,36 @@ impl WriteBack {
             ready.claims.into_iter().for_each(Claim::committed);
             return Ok(());
         }
-        let size_at_least = ready.extents.iter().map(|extent| extent.range.end()).max().unwrap_or(0);
         let Written { mut extents, receipts, stripes, claims } = ready;
         extents.sort_by_key(|extent| extent.range.offset);
-        let (ino, Touch { at, drop_privileges, .. }) = (flush_batch.file.ino, flush_batch.touch);
+        let (ino, Touch { at, drop_privileges, appended_from, .. }) = (flush_batch.file.ino, flush_batch.touch);
         let behind = flush_batch.through.is_none();
         let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
-        let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
         let may_be_logged = stripes.iter().filter(|_| flush_batch.behind).filter_map(UncommittedStripe::data);
-        let keeping = self.shards.log().keep(&self.stripes, may_be_logged.collect()).await?;
-        let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await;
-        drop(keeping);
-        flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
-        match reply? {
-            MetaReply::Logged { mut failed, .. } => {
-                if let Some((_, error)) = failed.pop() {
-                    return self.replay_failed(flush_batch, error);
+        let _keeping = self.shards.log().keep(&self.stripes, may_be_logged.collect()).await?;
+        // Appended data has a commit of its own, so that a replay can move it.
+        let (from, mut is_whole) = (appended_from.unwrap_or(TO_END), true);
+        for (part, cred) in [(ByteRange::between(0, from), Cred::ROOT), (ByteRange::between(from, TO_END), APPENDER)] {
+            let extents = Vec::from_iter(extents.iter().filter_map(|extent| extent.clip(part)));
+            let Some(size_at_least) = extents.last().map(|last| last.range.end()) else { continue };
+            let receipts = receipts.clone();
+            let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
+            let reply = self.shards.mutate_within(ino.shard(), &cred, op, Some(fence)).await;
+            flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
+            match reply? {
+                MetaReply::Logged { mut failed, .. } => {
+                    if let Some((_, error)) = failed.pop() {
+                        self.replay_failed(flush_batch, error)?;
+                        is_whole = false;
+                    }
                 }
+                reply => drop(namespace::expect_attr(reply)?),
             }
-            reply => drop(namespace::expect_attr(reply)?),
         }
-        stripes.into_iter().for_each(UncommittedStripe::named);
-        claims.into_iter().for_each(Claim::committed);
+        if is_whole {
+            stripes.into_iter().for_each(UncommittedStripe::named);
+            claims.into_iter().for_each(Claim::committed);
+        }
         Ok(())
     }
 
@@ -304,6 +353,11 @@ impl WriteBack {
     pub(crate) fn pack(&self, buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {
         if self.stripes.is_encrypted() { pack_into_stripes(buffer, stripe_bytes) } else { pack(buffer, stripe_bytes) }
     }
+}
+
+/// Whether the shard or the connection has refused a request for its form.
+fn is_malformed(error: &ClientError) -> bool {
+    matches!(error, ClientError::Posix(Errno::Invalid) | ClientError::Net(forebay_net::NetError::Frame { .. }))
 }
 
 fn pack_into_stripes(buffer: &WriteBuffer, stripe_bytes: usize) -> Vec<Packed> {

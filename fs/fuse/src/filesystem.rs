@@ -34,9 +34,9 @@ macro_rules! operations {
                 async { Ok(()) }
             }
 
-            /// Called before the reply if a request that [stores](Operation::stores) has failed or timed out. It has no
-            /// deadline and cannot be interrupted, so it must limit its own waits.
-            fn not_stored(&self, context: &Context, errno: Errno) -> impl Future<Output = ()> + Send {
+            /// Called before the reply if a request that [stores](Operation::stores) or [reads](Operation::reads) has
+            /// failed or timed out. It has no deadline and cannot be interrupted, so it must limit its own waits.
+            fn failed(&self, context: &Context, errno: Errno) -> impl Future<Output = ()> + Send {
                 let _ = (context, errno);
                 async {}
             }

@@ -32,6 +32,8 @@ const NAME: &std::ffi::CStr = c"forebay-guard";
 pub(crate) const VARIABLE: &str = "FOREBAY_GUARD";
 /// A rate limit: a guard that cannot run would be started in a tight loop.
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
+/// How long an unmount waits for a successor.
+const UNMOUNT_WAIT: Duration = Duration::from_secs(3);
 
 /// Whether this program calls [`daemon_to_guard`] when it starts. `forebay dev` serves a mount too, but cannot be a guard.
 static CAN_GUARD: AtomicBool = AtomicBool::new(false);
@@ -137,6 +139,10 @@ pub fn run(daemon: u32) -> io::Result<()> {
             Orphan(None)
         }
     };
+    if let Some(device) = mount.plan().and_then(Plan::loop_device).map(str::to_owned) {
+        // Without this thread, an unmount only waits longer.
+        let _ = std::thread::Builder::new().spawn(move || abort_once_unmounted(&device));
+    }
     if let Some(contact) = contact
         && let Err(error) = contact.recover((&io::stdin().as_fd().try_clone_to_owned()?.into(), &mount), key)
     {
@@ -144,6 +150,16 @@ pub fn run(daemon: u32) -> io::Result<()> {
     }
     mount.abort(&Refusal::Ended);
     Ok(())
+}
+
+/// An unmount from a loop device waits for the daemon's reply, and no successor gives that while the hosts are down. The guard
+/// cannot see the request, so it watches the mount table.
+fn abort_once_unmounted(device: &str) {
+    std::thread::sleep(UNMOUNT_WAIT);
+    while !crate::mounts::all().is_ok_and(|all| all.iter().all(|entry| entry.device != device)) {
+        std::thread::sleep(UNMOUNT_WAIT / 10);
+    }
+    Orphan(None).abort(&Refusal::Ended);
 }
 
 /// A mount whose daemon has exited.

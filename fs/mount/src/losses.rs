@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem, Loss};
 use forebay_direct::Record;
-use forebay_fuse::Errno;
+use forebay_fuse::abi::Opcode;
+use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::xattr::{CUT, INCOMPLETE};
@@ -25,7 +26,7 @@ const NAMED_BYTES: usize = 500;
 /// The first errors of each kind in a job.
 #[derive(Debug)]
 pub(crate) struct ErrorsOfJob {
-    /// A `close` has failed, or data or a new name was not stored. Few scripts check either.
+    /// A read or a `close` has failed, or data or a new name was not stored. Few scripts check those.
     pub failed_call: FirstError,
     pub loss: FirstError,
 }
@@ -84,11 +85,15 @@ impl JobErrors {
         self.attached().keys().any(|(_, user)| *user == uid)
     }
 
-    /// Tells a process's job that its data or a new name was not stored. Errors such as `EEXIST` are the program's own
-    /// business.
-    pub async fn note_not_stored(&self, caller: (u32, u32), errno: Errno) {
-        if matches!(errno, Errno::EDQUOT | Errno::ENOSPC | Errno::EIO | Errno::ETIMEDOUT) {
-            self.note_failed_call(caller, errno.desc().to_lowercase()).await;
+    /// [`Self::note_failure`] for a request of the kernel.
+    pub async fn note_failed_request(&self, at: &Context, errno: Errno) {
+        self.note_failure((at.caller().pid, at.caller().uid), at.opcode(), errno).await;
+    }
+
+    /// Tells a process's job that a read or a write has failed, unless that is the program's own business.
+    pub async fn note_failure(&self, caller: (u32, u32), opcode: Opcode, errno: Errno) {
+        if spoils_results(opcode, errno) {
+            Box::pin(self.note_failed_call(caller, errno.desc().to_lowercase())).await;
         }
     }
 
@@ -106,16 +111,21 @@ impl JobErrors {
         }
     }
 
-    /// Tells a process's job that a file may be cut short.
+    /// Tells a process's job that its results may be wrong. If the process cannot be examined, all jobs of its user are told.
     pub async fn note_failed_call(&self, (pid, uid): (u32, u32), error: String) {
         if !self.has_job_of(uid) {
             return;
         }
         let lookup = tokio::task::spawn_blocking(move || crate::accounting::job_of_process(pid));
-        if let Ok(Ok(Some(job))) = tokio::time::timeout(JOB_LOOKUP, lookup).await
-            && let Some(watched) = self.attached().get(&(job, uid)).and_then(Weak::upgrade)
-        {
-            watched.failed_call.set(error);
+        // A page fault holds a lock that the lookup may need, and a process in another namespace has no id here.
+        let found = tokio::time::timeout(JOB_LOOKUP, lookup).await.ok().and_then(Result::ok).filter(|_| pid != 0);
+        for (&(job, user), watched) in self.attached().iter() {
+            if user == uid
+                && found.is_none_or(|found| found == Some(job))
+                && let Some(watched) = watched.upgrade()
+            {
+                watched.failed_call.set(error.clone());
+            }
         }
     }
 
@@ -127,6 +137,18 @@ impl JobErrors {
             Some(job) => vec![*job],
             None => all.keys().filter(|(_, user)| Some(*user) == uid).copied().collect(),
         }
+    }
+}
+
+/// Whether a failure is the filesystem's, and not an answer that programs expect, such as `EEXIST` or `ENOENT`.
+fn spoils_results(opcode: Opcode, errno: Errno) -> bool {
+    match errno {
+        Errno::EDQUOT | Errno::ENOSPC | Errno::EIO | Errno::ETIMEDOUT => true,
+        // The kernel repeats a call by name after ESTALE, but not a read of what is open.
+        Errno::ESTALE | Errno::EACCES => matches!(opcode, Opcode::Read | Opcode::ReadDir | Opcode::ReadDirPlus),
+        // A removed directory counts as empty.
+        Errno::ENOENT => opcode == Opcode::Read,
+        _ => false,
     }
 }
 

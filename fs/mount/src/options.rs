@@ -7,7 +7,7 @@ use forebay_cache::LEAST_BYTES;
 use forebay_control::node::DEFAULT_SOCKET;
 use forebay_net::RdmaMode;
 pub use forebay_net::{DEFAULT_PORT, host_address};
-use forebay_types::parse_size;
+use forebay_types::{limits, parse_size};
 
 use crate::{MemoryLimits, MountError};
 
@@ -54,7 +54,7 @@ pub struct MountSource {
     pub filesystem: String,
     /// The directory to mount, relative to the filesystem's root; `None` for the root.
     pub subdirectory: Option<String>,
-    /// The source as given, which `/proc/mounts` shows.
+    /// The source as given.
     pub text: String,
 }
 
@@ -75,6 +75,17 @@ impl MountSource {
         let seeds: Option<Vec<String>> = hosts.split(',').map(host_address).collect();
         let seeds = seeds.ok_or_else(|| wrong("has an invalid host"))?;
         Ok(Self { seeds, filesystem: filesystem.into(), subdirectory, text: text.into() })
+    }
+
+    /// The source that `/proc/mounts` shows. On a loop device it must be a path to a file, so it ends in a name, and has only
+    /// the hosts that fit into one.
+    pub(crate) fn shown(&self) -> String {
+        let mut hosts = self.text.split('/').next().unwrap_or_default();
+        while let Some((fewer, _)) = hosts.rsplit_once(',').filter(|_| hosts.len() > limits::NAME_MAX) {
+            hosts = fewer;
+        }
+        let names = [hosts, &self.filesystem].into_iter().chain(self.subdirectory.as_deref());
+        Vec::from_iter(names).join("/")
     }
 }
 
@@ -119,11 +130,12 @@ pub struct MountOptions {
     pub journal: bool,
     /// `restart=on|off|COUNT`: how often within a minute a successor takes over from a daemon that is killed.
     pub takeovers: u32,
-    /// `blkdev`: mount on a loop device, so that the kernel passes umount(2) and syncfs(2) on.
-    pub blkdev: bool,
+    /// `blkdev=on|off`: mount on a loop device, so that the kernel passes umount(2) and syncfs(2) on. `None` for `auto`: where
+    /// the kernel needs that for syncfs(2), and has such a device.
+    pub blkdev: Option<bool>,
     /// `timeo=SECONDS`: how long an operation is retried before it fails.
     pub timeout: Duration,
-    /// `hard`: calls wait for hosts that do not answer, without a time limit.
+    /// `hard` or `soft`: whether calls wait for hosts that do not answer, without a time limit.
     pub hard: bool,
     /// `key=FILE`.
     pub key: PathBuf,
@@ -180,9 +192,9 @@ impl Default for MountOptions {
             delegate: true,
             journal: true,
             takeovers: DEFAULT_TAKEOVERS,
-            blkdev: false,
+            blkdev: None,
             timeout: DEFAULT_TIMEOUT,
-            hard: false,
+            hard: true,
             key: DEFAULT_KEY.into(),
             node_socket: Some(DEFAULT_SOCKET.into()),
             is_socket_named: false,
@@ -265,7 +277,7 @@ impl MountOptions {
         }
     }
 
-    /// Whether reads leave the access times as they are.
+    /// Whether reads leave the access times of directories and symlinks as they are.
     pub(crate) fn skips_atime(&self) -> bool {
         self.no_atime || self.is_rule_read_only
     }
@@ -303,7 +315,7 @@ impl MountOptions {
             "hard" => self.hard = true,
             "soft" => self.hard = false,
             "export" => self.export = true,
-            "blkdev" => self.blkdev = true,
+            "blkdev" => self.blkdev = Some(true),
             other => return IGNORED.contains(&other) || other.starts_with("x-"),
         }
         true
@@ -349,6 +361,9 @@ impl MountOptions {
             "delegate" if value == "on" || value == "off" => self.delegate = value == "on",
             "journal" if value == "on" || value == "off" => self.journal = value == "on",
             "delegate" | "journal" => return Err(wrong("must be on or off")),
+            "blkdev" if value == "on" || value == "off" => self.blkdev = Some(value == "on"),
+            "blkdev" if value == "auto" => self.blkdev = None,
+            "blkdev" => return Err(wrong("must be auto, on or off")),
             "restart" if value == "on" => self.takeovers = DEFAULT_TAKEOVERS,
             "restart" if value == "off" => self.takeovers = 0,
             "restart" => {
@@ -379,11 +394,12 @@ fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
 }
 
 fn unknown(option: &str) -> MountError {
-    let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, hard, timeo=SECONDS, key=FILE, \
+    let known = "ro, rw, suid, dev, noexec, noatime, nodiratime, sync, hard, soft, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
               memory=SIZE, read_around=SIZE, read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, \
               dir_times=exact|lazy, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, cores=LIST, \
-              metrics=IP:PORT, delegate=on|off, journal=on|off, restart=on|off|COUNT, blkdev, export, and name=NAME";
+              metrics=IP:PORT, delegate=on|off, journal=on|off, restart=on|off|COUNT, blkdev=auto|on|off, export, \
+              and name=NAME";
     let reason = match known.split([' ', ',']).find(|form| form.split_once('=').is_some_and(|(key, _)| key == option)) {
         Some(form) => format!("needs a value, as in {form}"),
         None => format!("is not known; there are {known}"),

@@ -67,7 +67,19 @@ fn later_conflicting_option_wins() {
     let takeovers = |list| MountOptions::parse(list, false).unwrap().takeovers;
     assert_eq!(["", "restart=off", "restart=off,restart=on", "restart=7"].map(takeovers), [2, 0, 2, 7]);
     let default = MountOptions::default();
-    assert!(!default.suid && !default.dev && default.exec);
+    assert!(!default.suid && !default.dev && default.exec && default.hard);
+    let blkdev = |list| MountOptions::parse(list, false).unwrap().blkdev;
+    assert_eq!(
+        ["", "blkdev", "blkdev=off", "blkdev=on,blkdev=auto"].map(blkdev),
+        [None, Some(true), Some(false), None]
+    );
+}
+
+#[test]
+fn the_shown_source_is_a_path_to_a_file() {
+    let shown = |text: &str| MountSource::parse(text).unwrap().shown();
+    assert_eq!(["s1,s2:7/fs", "s1/fs/", "s1/fs/a//b/."].map(shown), ["s1,s2:7/fs", "s1/fs", "s1/fs/a/b"]);
+    assert_eq!(shown(&format!("{}/fs", ["storage"; 40].join(","))), format!("{}/fs", ["storage"; 32].join(",")));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Linked as `/sbin/mount.forebay`, it is the helper that mount(8) runs for `mount -t forebay HOST[:PORT][,HOST...]/FS
 //! DIRECTORY`. It starts itself as a daemon, waits for the mount to succeed or fail, and reports the result. With
 //! `--foreground` it serves the mount itself and logs to standard error, which suits a service manager. Exit codes
-//! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted). Linked as `/sbin/umount.fuse.forebay`, it flushes a mount
+//! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted). Linked as a helper of umount(8), it flushes a mount
 //! before umount(8) removes it.
 
 use std::io;
@@ -35,7 +35,7 @@ struct Arguments {
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, memory=SIZE, read_around=SIZE,
     /// read_ahead=SIZE, max_background=COUNT, nconnect=COUNT, dir_times=exact|lazy, datasets=DIRECTORY|none,
     /// rdma=auto|off|require, accounting=on|off, cores=LIST, metrics=IP:PORT, delegate=on|off, journal=on|off,
-    /// restart=on|off|COUNT, blkdev, export, name=NAME
+    /// restart=on|off|COUNT, blkdev=auto|on|off, export, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Ignore unknown options

@@ -10,7 +10,7 @@ use crate::node::force::{daemons, real_path};
 use crate::{MountError, MountOptions};
 
 /// Options that the kernel lists for FUSE mounts. mount(8) repeats them if the mount is not in fstab.
-const OF_KERNEL: [&str; 5] = ["user_id", "group_id", "default_permissions", "allow_other", "blksize"];
+const OF_KERNEL: [&str; 6] = ["user_id", "group_id", "default_permissions", "allow_other", "blksize", "max_read"];
 
 /// Whether a list of options asks for a remount.
 #[must_use]

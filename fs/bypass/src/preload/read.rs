@@ -113,7 +113,7 @@ impl Read {
     }
 
     fn sent_as_it_is(&self, at: At) -> Option<Verdict> {
-        let device = Some(self.status.device[1]).filter(|device| !DEVICES[1].skips(*device))?;
+        let device = Some(self.status.device_number()).filter(|device| !DEVICES[1].skips(*device))?;
         let mut slot = Claim::new(device)?;
         // The channel comes first, so that the files of other filesystems are never mapped.
         if slot.connection.is_none() {
@@ -174,7 +174,7 @@ impl Read {
         let is_wanted = |binding: &Binding| binding.large_reads || (binding.dataset && self.is_direct());
         slot.bound = None;
         let Ok(binding) = slot.bind(self.fd, is_wanted) else {
-            DEVICES[1].set(self.status.device[1], SKIPPED_CALLS);
+            DEVICES[1].set(self.status.device_number(), SKIPPED_CALLS);
             return None;
         };
         self.mark_used();
@@ -183,7 +183,7 @@ impl Read {
     }
 
     fn of_small_file(&self, at: At) -> Attempt {
-        let (devices, device) = (&DEVICES[0], self.status.device[1]);
+        let (devices, device) = (&DEVICES[0], self.status.device_number());
         if devices.skips(device) {
             return None;
         }

@@ -93,7 +93,7 @@ fn table() -> Option<&'static Table> {
 pub struct Claim(&'static Slot);
 
 impl Claim {
-    /// Claims this thread's slot for the mount with this minor device number. Returns `None` if a signal handler has
+    /// Claims this thread's slot for the mount with this device number. Returns `None` if a signal handler has
     /// interrupted a call that uses the slot, or if all slots are busy.
     pub fn new(device: u32) -> Option<Self> {
         let (table, thread) = (table()?, glibc::pthread_self());

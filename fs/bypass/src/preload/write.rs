@@ -36,7 +36,7 @@ pub unsafe fn attempt(fd: i32, buffers: Buffers, at: At) -> Attempt {
 /// The status of an open file, if its writes may be able to bypass the kernel.
 pub fn qualifying_file(fd: i32) -> Option<Status> {
     let status = Status::of(fd).ok().filter(|status| status.is_regular() && status.may_be_fuse())?;
-    (!DEVICES.skips(status.device[1]) && allows_writes(sys::open_flags(fd).ok()?)).then_some(status)
+    (!DEVICES.skips(status.device_number()) && allows_writes(sys::open_flags(fd).ok()?)).then_some(status)
 }
 
 /// Carries out a write to a [qualifying file](qualifying_file). This is no cancellation point.
@@ -44,7 +44,7 @@ pub fn qualifying_file(fd: i32) -> Option<Status> {
 /// # Safety
 /// The memory must be valid for reading.
 pub unsafe fn carry_out(fd: i32, status: &Status, memory: &Memory, at: At) -> Attempt {
-    let device = status.device[1];
+    let device = status.device_number();
     let mut slot = Claim::new(device)?;
     // Binding on every call costs little beside a large write, and names the open file that `fd` refers to now.
     let Ok(binding) = slot.bind(fd, |binding| binding.write_from != u64::MAX) else {

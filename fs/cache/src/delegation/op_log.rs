@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use forebay_types::{Errno, Extent, InodeId, LeaseMode, Location, ShardId, limits};
-use forebay_wire::meta::{LoggedOp, MetaAnswer, MetaError, MetaReply, MutateOp, NewNode};
+use forebay_wire::meta::{LoggedOp, MetaAnswer, MetaError, MetaReply, MutateOp};
 
 use super::{DelegationCache, LOG_AGE_NS, LOG_PAUSE_NS, Nanos, ShardState};
 
@@ -33,12 +33,10 @@ const RESERVE_FULL_BYTES: u64 = limits::UNHEARD_BYTES / 2;
 /// How long the short limits apply after such a wait.
 const AWAITED_FOR_NS: Nanos = 10_000_000_000;
 
-/// Maximum payload of one batch, well below the message size limit.
+/// A batch ends with the operation that brings it to this encoded size, well below the message size limit.
 const BYTES_PER_MESSAGE: usize = 256 << 10;
-/// Maximum payload of a whole round, which is also sent as one message.
+/// The same for a whole round, which is also sent as one message.
 const BYTES_PER_ROUND: usize = limits::BODY_MAX_BYTES / 4;
-/// Approximate encoded size of a receipt.
-const RECEIPT_BYTES: usize = 48;
 
 /// Operations in flight to a shard. A batch is resent unchanged, under the same id, until it is answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -188,17 +186,23 @@ impl DelegationCache {
     /// The next round: for each shard, the batch already in flight or the next part of its log. No operation is
     /// included if an earlier one, on any shard, has to wait for a later round.
     pub fn next_batches(&mut self) -> Vec<(ShardId, Batch)> {
-        let pending = self.shards.values().filter(|shard| shard.is_pending()).count();
-        let max_bytes = BYTES_PER_MESSAGE.min(BYTES_PER_ROUND / pending.max(1));
-        // A shard with an unanswered batch gets that batch again and nothing new.
-        let part =
-            |shard: &ShardState| if shard.batch_in_flight.is_some() { 0 } else { part_of(&shard.log, max_bytes) };
-        let waits = self.shards.values().filter_map(|shard| shard.log.get(part(shard)));
-        let until = waits.map(|(place, _)| *place).min().unwrap_or(u64::MAX);
+        let (mut sizes, mut until) = (Vec::new(), u64::MAX);
+        for shard in self.shards.values() {
+            // A shard with an unanswered batch gets that batch again and nothing new.
+            let most = if shard.batch_in_flight.is_some() { 0 } else { limits::OPS_PER_LOG_MESSAGE };
+            let before = sizes.len();
+            let all = shard.log.iter().take(most).map(|(place, logged)| (*place, forebay_wire::encoded_bytes(logged)));
+            sizes.extend(within(all, BYTES_PER_MESSAGE));
+            until = shard.log.get(sizes.len() - before).map_or(until, |(place, _)| until.min(*place));
+        }
+        sizes.sort_unstable();
+        if let Some((place, _)) = sizes.get(within(sizes.iter().copied(), BYTES_PER_ROUND).count()) {
+            until = until.min(*place);
+        }
         let mut batches = Vec::new();
         for (id, shard) in &mut self.shards {
             if shard.batch_in_flight.is_none() {
-                let count = shard.log.partition_point(|(at, _)| *at < until).min(part(shard));
+                let count = shard.log.partition_point(|(at, _)| *at < until);
                 if count == 0 {
                     continue;
                 }
@@ -263,15 +267,14 @@ impl DelegationCache {
     }
 }
 
-/// The number of operations at the start of a log that fit into one message.
-fn part_of(log: &[(u64, LoggedOp)], max_bytes: usize) -> usize {
+/// Takes log positions with the sizes of their operations, until those add up to `max_bytes`.
+fn within(sizes: impl Iterator<Item = (u64, usize)>, max_bytes: usize) -> impl Iterator<Item = (u64, usize)> {
     let mut bytes = 0;
-    let room = log.iter().take(limits::OPS_PER_LOG_MESSAGE).take_while(|(_, logged)| {
+    sizes.take_while(move |(_, size)| {
         let fits = bytes < max_bytes;
-        bytes += size_of(&logged.op);
+        bytes += size;
         fits
-    });
-    room.count()
+    })
 }
 
 /// The bytes of file data that an operation commits or reserves.
@@ -283,29 +286,6 @@ pub(super) fn given_bytes(op: &MutateOp) -> u64 {
         MutateOp::CommitAll { files, .. } => files.iter().map(|file| map(&file.extents)).sum(),
         MutateOp::Reserve { range, .. } => range.len,
         _ => 0,
-    }
-}
-
-/// The approximate encoded size of an operation.
-fn size_of(op: &MutateOp) -> usize {
-    let map = |extents: &[Extent]| extents.iter().map(size_of_extent).sum::<usize>();
-    let content = match op {
-        MutateOp::Commit { extents, receipts, .. } => map(extents) + receipts.len() * RECEIPT_BYTES,
-        MutateOp::CommitAll { files, receipts } => {
-            files.iter().map(|file| 32 + map(&file.extents)).sum::<usize>() + receipts.len() * RECEIPT_BYTES
-        }
-        MutateOp::SetXattr { value, .. } => value.len(),
-        MutateOp::Create { node: NewNode::Symlink(target), .. } => target.len(),
-        _ => 0,
-    };
-    128 + content
-}
-
-fn size_of_extent(extent: &Extent) -> usize {
-    match &extent.location {
-        Location::Inline(bytes) => 16 + bytes.len(),
-        Location::Compressed(frame) => 64 + 4 * frame.blocks.len(),
-        _ => 64,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of reservations in the log.
+//! Tests of reservations in the log, and of the size of its batches.
 
 use forebay_types::{ByteRange, Cred, Owner};
 use forebay_wire::meta::{Allowance, Budget, QuotaChange};
@@ -61,4 +61,16 @@ fn owner_near_its_quota_reserves_on_the_shard() {
     assert_eq!(world.at_shard(ShardId(0), MutateOp::Quota(change)), MetaReply::Done);
     assert_eq!(world.send(), [BatchOutcome::Done]);
     assert_eq!(reserve(&mut world, ino, (0, MOST), PLENTY), LocalResult::Nothing);
+}
+
+#[test]
+fn batches_fit_a_message_however_many_groups_their_caller_has() {
+    let (mut world, ino) = world_with_file();
+    let cred = Cred { groups: (1 << 30..).take(2000).collect(), ..Cred::ROOT };
+    let set = forebay_wire::meta::SetAttr { mode: Some(0o600), ..Default::default() };
+    for _ in 0..limits::OPS_PER_LOG_MESSAGE {
+        allocated(world.delegation_cache.run(true, &cred, &MutateOp::SetAttr { ino, set: set.clone() }, 5));
+    }
+    let (_, batch) = world.delegation_cache.next_batches().remove(0);
+    assert!(batch.ops.len() > 1 && forebay_wire::encoded_bytes(&batch.ops) < 2 * BYTES_PER_MESSAGE);
 }

@@ -110,6 +110,13 @@ impl HeldLocks {
         self.files.get(&ino).is_some_and(|file| !file.held.is_empty())
     }
 
+    /// Whether closing a descriptor may release a lock: one taken through its handle, or an `fcntl` lock of its owner.
+    #[must_use]
+    pub fn has_descriptor(&self, ino: InodeId, handle: u64, owner: u64) -> bool {
+        let is_its = |held: &FileLock| held.handle == handle || (held.kind, held.owner) == (LockKind::Posix, owner);
+        self.files.get(&ino).is_some_and(|file| file.held.iter().any(is_its))
+    }
+
     /// Records that another session took one of this node's locks. Returns false if it was being released anyway.
     pub fn lose(&mut self, ino: InodeId, lock: &FileLock) -> bool {
         let had = !self.within(ino, &lock.span()).is_empty();

@@ -18,6 +18,7 @@ use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::{LocksHeld, MetaError};
 use tokio::sync::Notify;
 
+use super::fence::Fences;
 use crate::ClientError;
 use crate::cluster::SHARD_TIMEOUT;
 use crate::filesystem::Filesystem;
@@ -36,6 +37,7 @@ type Owned = (InodeId, u64);
 #[derive(Default)]
 pub(crate) struct Locks {
     held: Mutex<HeldLocks>,
+    pub fences: Fences,
     /// Set before the first loss is recorded in `held`. Until then, reads and writes need not lock that.
     has_lost_any: AtomicBool,
     /// Sequence numbers of the RPCs to each shard.
@@ -102,6 +104,9 @@ impl Locks {
     pub fn inherit(&self, held: HeldLocks, numbers_from: u64) {
         self.has_lost_any.store(held.lost_handles().next().is_some(), Ordering::SeqCst);
         self.numbers_from.store(numbers_from, Ordering::SeqCst);
+        for ino in held.all().map(|(ino, _)| ino).chain(held.lost_handles().map(|(ino, _)| ino)) {
+            self.fences.update(&held, ino);
+        }
         *self.held() = held;
     }
 
@@ -114,8 +119,9 @@ impl Locks {
         self.has_lost_any.load(Ordering::SeqCst) && self.held().is_lost(ino, handle)
     }
 
-    pub fn has_only_lost(&self, ino: InodeId) -> bool {
-        self.held().has_only_lost(ino)
+    /// Whether mapped stores to a file may come from a process that has lost a lock.
+    pub fn refuses_stores(&self, ino: InodeId) -> bool {
+        self.held().has_only_lost(ino) || self.fences.is_mapped(ino)
     }
 
     fn numbers(&self) -> MutexGuard<'_, HashMap<ShardId, LockNumbers>> {
@@ -235,8 +241,8 @@ impl Shards {
         LocksHeld { good, locks: self.locks.held().of_shard(shard) }
     }
 
-    /// Handles a lock that was lost to another session. Writes made under it must not take effect.
-    pub fn lose_lock(&self, ino: InodeId, lock: &FileLock) {
+    /// The part of [`Self::lose_locks`] that concerns the locked file, whoever has written it.
+    pub(super) fn lose_lock(&self, ino: InodeId, lock: &FileLock) {
         self.locks.has_lost_any.store(true, Ordering::SeqCst);
         if self.locks.held().lose(ino, lock) {
             let FileLock { kind, first, last, pid, .. } = *lock;
@@ -250,7 +256,11 @@ impl Shards {
     /// Changes the locks held on a file, also in the journal.
     pub fn change_locks<T>(&self, ino: InodeId, change: impl FnOnce(&mut HeldLocks) -> T) -> T {
         let mut held = self.locks.held();
+        let had_any = held.has_file(ino) || held.has_only_lost(ino);
         let result = change(&mut held);
+        if had_any || held.has_file(ino) {
+            self.locks.fences.update(&held, ino);
+        }
         self.leases.recorder.set(Subject::Locks(ino), || {
             let lost = held.lost_handles().filter(|(of, _)| *of == ino).map(|(_, handle)| handle);
             let entry = || Entry::Locks { ino, locks: held.of_file(ino), lost: lost.collect() };
@@ -327,7 +337,10 @@ impl Shards {
         until_known: Option<Box<dyn Send>>,
     ) {
         let span = lock.span();
-        let lose = |had: Vec<FileLock>| had.iter().for_each(|lock| self.lose_lock(ino, lock));
+        let lose = |had: Vec<FileLock>| async move {
+            let lost = Vec::from_iter(had.into_iter().map(|lock| (ino, lock)));
+            self.lose_locks(self.holders_of(&lost).await);
+        };
         let withdrawal = async {
             settling.turn().await;
             let before = self.locks.held().within(ino, &span);
@@ -354,11 +367,11 @@ impl Shards {
             None => Some((&mut withdrawal).await),
         };
         match withdrawn {
-            Some(lost) => lose(lost),
+            Some(lost) => lose(lost).await,
             None => {
                 // `lose` locks the table too.
                 let had = self.locks.held().within(ino, &span);
-                lose(had);
+                lose(had).await;
                 drop(until_known);
                 withdrawal.await;
                 // The lock counts as lost, so nothing else would release it.
@@ -473,7 +486,11 @@ impl Filesystem {
     /// [`Self::unlock`].
     pub async fn close_locks(&self, ino: InodeId, handle: u64, flock: Option<u64>) -> Result<(), ClientError> {
         self.until_merged(ino).await;
-        if !self.shards.change_locks(ino, |held| held.close(ino, handle, flock)) {
+        let close = |held: &mut HeldLocks| {
+            self.shards.locks.fences.lift(ino, handle);
+            held.close(ino, handle, flock)
+        };
+        if !self.shards.change_locks(ino, close) {
             return Ok(());
         }
         self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await
@@ -483,6 +500,13 @@ impl Filesystem {
     #[must_use]
     pub fn has_locks(&self, ino: InodeId) -> bool {
         self.shards.locks.held().has_file(ino)
+    }
+
+    /// Whether a descriptor, with this handle and of this `fcntl` owner, holds a lock or has lost one.
+    #[must_use]
+    pub fn locks_through(&self, ino: InodeId, handle: u64, owner: u64) -> bool {
+        self.uses_locks()
+            && (self.shards.locks.held().has_descriptor(ino, handle, owner) || self.has_lost_lock(ino, handle))
     }
 
     /// Whether a lock held through a handle was lost to another session. Reads and writes through that handle should

@@ -116,7 +116,7 @@ impl Filesystem {
     /// Shares a range of one open file with another, or with another offset of itself, without copying data. Returns
     /// the number of bytes shared, which is short if `from` ends early or has very many extents. [`Errno::CrossDevice`]
     /// means that the caller should copy instead: the range is small, its data was just moved, it is evicted and
-    /// the files are in different shards, or a recall has yet to compare it with its hash.
+    /// the files are in different shards, or it has cold data that only its own hashes can verify.
     pub async fn copy_range(
         &self,
         from: InodeId,
@@ -125,6 +125,7 @@ impl Filesystem {
         drop_privileges: bool,
     ) -> Result<u64, ClientError> {
         let source = self.getattr(from).await?;
+        self.accessed(from);
         if self.expected_hash(&source).await?.is_some() {
             return Err(Errno::CrossDevice.into());
         }
@@ -138,15 +139,18 @@ impl Filesystem {
         self.share_range(from, range, (to, to_offset), drop_privileges).await
     }
 
-    /// The attribute [`xattr::EXPECTED`] of a file that has cold data. A copy of that data needs it too.
-    pub async fn expected_hash(&self, file: &Attr) -> Result<Option<Bytes>, ClientError> {
+    /// The name and value of the attribute with a file's hashes, if it has cold data. A copy of that data needs it too.
+    pub async fn expected_hash(&self, file: &Attr) -> Result<Option<(&'static str, Bytes)>, ClientError> {
         if !file.xattrs || file.cold_bytes == 0 {
             return Ok(None);
         }
-        match self.getxattr(&Cred::ROOT, file.ino, xattr::EXPECTED.as_bytes()).await {
-            Err(ClientError::Posix(Errno::NoData)) => Ok(None),
-            found => found.map(Some),
+        for name in [xattr::HASHES, xattr::EXPECTED] {
+            match self.getxattr(&Cred::ROOT, file.ino, name.as_bytes()).await {
+                Err(ClientError::Posix(Errno::NoData)) => {}
+                found => return Ok(Some((name, found?))),
+            }
         }
+        Ok(None)
     }
 
     /// [`Self::copy_range`] that also shares a small range, and data that has an [expected hash](Self::expected_hash).

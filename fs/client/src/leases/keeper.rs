@@ -135,6 +135,7 @@ impl LeaseKeeper {
             known.iter().for_each(|known| self.shards.register_in_background(known.shard, known.number));
             return;
         };
+        self.shards.forget_sent_work();
         for (known, standing) in known.iter().zip(registrations) {
             match standing {
                 LeaseStatus::Valid { told, revokes } => {

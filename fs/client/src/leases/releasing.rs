@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use forebay_net::call_lease;
 use forebay_types::{InodeId, LeaseMode, ShardId};
-use forebay_wire::lease::{LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke};
+use forebay_wire::lease::{CLOSED_FILES, LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -62,6 +62,10 @@ impl LeaseKeeper {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
             if ino == QUOTA_GRANTS {
                 this.files.quota_grants.revoke(shard);
+                return ReleasedLease { fs, ino, keep, number: revocation };
+            }
+            if ino == CLOSED_FILES {
+                this.shards.locks.fences.finish_closes().await;
                 return ReleasedLease { fs, ino, keep, number: revocation };
             }
             if ino == InodeId::FLUSH {

@@ -44,6 +44,7 @@ impl OperationLog<'_> {
     ) -> Result<Option<RoundBackup>, ClientError> {
         let [(_, _, first), _, ..] = batches else { return Ok(None) };
         let (map, attempts) = (self.shards.cluster.map().await?, self.shards.cluster.retry_budget());
+        self.shards.until_losses_known(&attempts).await?;
         let mut parts = Vec::with_capacity(batches.len());
         for &(shard, ref batch, ref name) in batches {
             if self.shards.leases.lock().number(shard) == 0 {

@@ -80,7 +80,8 @@ impl MoverOps<'_> {
         self.send(shard, MutateOp::Rewrite(RewriteOp::Repoint { runs, extents })).await.map(drop)
     }
 
-    /// Points the extents that use an evicted object at `to`. `runs` has each live range and the offset of its copy.
+    /// Points the extents that use an evicted object at `to`. `runs` has each live range, in order, and the offset of
+    /// its copy.
     pub async fn repoint_evicted(
         self,
         old: &ObjectUse,
@@ -91,10 +92,10 @@ impl MoverOps<'_> {
         extents.sort_unstable_by_key(|(extent, _)| (extent.1.shard(), *extent));
         let of_shards = extents.chunk_by(|(a, _), (b, _)| a.1.shard() == b.1.shard());
         for page in of_shards.flat_map(|extents| extents.chunks(EXTENTS_PER_REPOINT)) {
-            let is_needed =
-                |(run, _): &&(ByteRange, u64)| page.iter().any(|(_, it)| (run.offset..run.end()).contains(&it.offset));
+            let run_of = |used: &ByteRange| runs.partition_point(|(run, _)| run.offset <= used.offset).checked_sub(1);
+            let needed: BTreeSet<usize> = page.iter().filter_map(|(_, used)| run_of(used)).collect();
             let (runs, extents) =
-                (runs.iter().filter(is_needed).copied().collect(), page.iter().map(|it| it.0).collect());
+                (needed.into_iter().map(|at| runs[at]).collect(), page.iter().map(|it| it.0).collect());
             let op = RewriteOp::RepointEvicted { from: old.object.key.clone(), to: to.clone(), runs, extents };
             self.send(page[0].0.1.shard(), MutateOp::Rewrite(op)).await?;
         }

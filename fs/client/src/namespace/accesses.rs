@@ -227,7 +227,7 @@ impl Filesystem {
         }
     }
 
-    /// Sends all queued access times. Times that cannot be sent are dropped.
+    /// Sends all queued access times. Those that time out are queued again, and refused ones are dropped.
     pub(crate) async fn send_accesses(&self) {
         let _one_at_a_time = self.shards.accesses.send_lock.lock().await;
         let looks = std::mem::take(&mut self.shards.accesses.lock().looks);
@@ -240,11 +240,16 @@ impl Filesystem {
         let by_shard = self.shards.accesses.take();
         let messages = by_shard.iter().flat_map(|(shard, files)| {
             let parts = files.chunks(limits::ACCESSES_PER_MESSAGE);
-            parts.map(|part| (*shard, MutateOp::AccessedAll { files: part.to_vec() }))
+            parts.map(|part| (*shard, part))
         });
-        let told = messages.map(|(shard, op)| async move {
-            if let Err(error) = self.shards.mutate(shard, &Cred::ROOT, op).await {
-                tracing::debug!(%shard, %error, "dropped access times that could not be sent");
+        let told = messages.map(|(shard, files)| async move {
+            match self.shards.mutate(shard, &Cred::ROOT, MutateOp::AccessedAll { files: files.to_vec() }).await {
+                Ok(_) => {}
+                // The purge would take these files for unused.
+                Err(crate::ClientError::TimedOut { .. }) => {
+                    files.iter().for_each(|(ino, at)| self.shards.accesses.add(*ino, *at));
+                }
+                Err(error) => tracing::debug!(%shard, %error, "dropped access times that could not be sent"),
             }
         });
         futures::future::join_all(told).await;

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::ByInode;
+use forebay_tier::pieces::Gathered;
 use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeRef, limits};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -143,8 +144,11 @@ impl Fetcher {
             }
         };
         let (mut held, reads) = (Vec::new(), if keep == Keep::UntilRead { 1 } else { 2 });
-        for part in extents(wanted).await.unwrap_or_default() {
-            self.fetch_part(ino, &part, |range, block| held.push(Held { range, unread: range.len * reads, block }));
+        for Gathered { source, span, parts } in self.gather(&extents(wanted).await.unwrap_or_default()) {
+            self.fetch_part(ino, &source, |range, block| {
+                let range = if parts.len() == 1 { range } else { span };
+                held.push(Held { range, unread: range.len * reads, block });
+            });
         }
         let mut readers = self.read_ahead.readers.lock(ino);
         let Some(reader) = readers.with_id(file, id) else { return self.while_active(Vec::new()) };

@@ -10,8 +10,8 @@ use crate::ClientError;
 use crate::cluster::RetryBudget;
 
 impl Fetcher {
-    /// Reads `len` bytes of an object without recalling them, as consecutive pieces. A credential must give their
-    /// `place`: the file and the offset in it.
+    /// Reads `len` bytes of an object without recalling them, as consecutive pieces. Their `place`, the file and the
+    /// offset in it, leads the mover to the object's hashes. A credential must give it.
     pub async fn fetch_cold(
         &self,
         (object, place): (&ObjectRef, Option<(InodeId, u64)>),
@@ -35,7 +35,7 @@ impl Fetcher {
         while done < len {
             let wanted = (len - done).min(limits::COLD_READ_BYTES.into());
             let object = ObjectRef { offset: object.offset + done, ..object.clone() };
-            let request = match place.filter(|_| self.shards.cluster.has_credential()) {
+            let request = match place {
                 Some((ino, offset)) => TierRequest::ReadColdOf {
                     fs: self.shards.fs,
                     ino,

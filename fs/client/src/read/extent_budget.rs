@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use forebay_types::{Extent, Location};
+use forebay_types::Extent;
 
 /// The limit of a client that sets none.
 const DEFAULT_BYTES: usize = 64 << 20;
@@ -17,12 +17,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The memory that an extent takes.
 pub(crate) fn memory_of(extent: &Extent) -> usize {
-    let beside = match &extent.location {
-        Location::Inline(bytes) => bytes.len(),
-        Location::Object(object) => object.key.len() + object.etag.len(),
-        Location::Hole | Location::Stripe(_) | Location::Compressed(_) => 0,
-    };
-    size_of::<Extent>() + beside
+    size_of::<Extent>() + extent.location.carried_bytes() as usize
 }
 
 /// The extents of one window, until they are evicted.

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use forebay_erasure::compress;
+use forebay_tier::pieces::{Gathered, gather};
 use forebay_types::{ByteRange, Cred, Errno, Extent, FrameRef, InodeId, Location, StripeRef};
 use forebay_wire::meta::{MetaReply, ReadOp};
 use futures::StreamExt;
@@ -54,23 +55,37 @@ impl Fetcher {
         {
             return Box::pin(self.fetch_of(ino, only, &mut RetryBudget::new(timeout))).await;
         }
-        let mut fetched = futures::stream::iter(parts)
-            .map(|part| {
+        let mut fetched = futures::stream::iter(self.gather(&parts))
+            .map(|read| {
                 Box::pin(async move {
-                    let pieces = self.fetch_of(ino, &part, &mut RetryBudget::new(timeout)).await;
-                    (part.range, pieces)
+                    let pieces = self.fetch_of(ino, &read.source, &mut RetryBudget::new(timeout)).await;
+                    (read, pieces)
                 })
             })
             .buffered(PARTS_AT_ONCE);
+        let mut data: Vec<(usize, Bytes)> = Vec::with_capacity(parts.len());
+        while let Some((read, pieces)) = fetched.next().await {
+            match read.parts[..] {
+                [(index, _)] => data.extend(pieces?.into_iter().map(|piece| (index, piece))),
+                _ => data.extend(read.split(&joined(pieces?))),
+            }
+        }
+        // Stable, because an extent may have several pieces.
+        data.sort_by_key(|(index, _)| *index);
         let (mut found, mut at) = (Vec::new(), wanted.offset);
-        while let Some((range, pieces)) = fetched.next().await {
+        for (index, piece) in data {
             // Gaps between extents are holes.
-            found.extend(zeros(at, range.offset));
-            found.extend(pieces?);
-            at = range.end();
+            found.extend(zeros(at, parts[index].range.offset));
+            found.push(piece);
+            at = parts[index].range.end();
         }
         found.extend(zeros(at, wanted.end()));
         Ok(found)
+    }
+
+    /// Plans the reads of extents. A credential may read only those bytes of an object that its file has.
+    pub fn gather(&self, parts: &[Extent]) -> Vec<Gathered> {
+        gather(parts, !self.shards.cluster.has_credential())
     }
 
     /// Fetches the data of an extent of the file `ino`.

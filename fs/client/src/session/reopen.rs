@@ -76,9 +76,9 @@ impl Filesystem {
             next.close(PAUSE).await;
             return is_same;
         }
+        let held = Vec::from_iter(self.shards.locks.held().all());
+        self.shards.lose_locks(self.shards.holders_of(&held).await);
         for shard in map.shards.iter().map(|shard| shard.id) {
-            let held = self.shards.locks_held(shard, false).locks;
-            held.iter().for_each(|(ino, lock)| self.shards.lose_lock(*ino, lock));
             self.shards.lose_delegations(shard);
         }
         self.write_back.pool.clear();

@@ -61,6 +61,7 @@ impl Shards {
             self.cluster.count_rpc(&request.call);
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {
                 Ok(MetaReply::Introduced { number, exclusive, lost }) => {
+                    let holders = self.holders_of(&lost).await;
                     let mut claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
                     // Check both under one lock, because the batch's reply may arrive at any time.
                     let verdict = self.leases.delegations.look(|mirrors| {
@@ -71,7 +72,7 @@ impl Shards {
                     // Until the leases expire, the shard's reply to the next batch decides.
                     let has_expired = self.leases.settle_inherited_claims(shard, &mut claimed, &exclusive)
                         && self.leases.now() >= good;
-                    lost.iter().for_each(|(ino, lock)| self.lose_lock(*ino, lock));
+                    self.lose_locks(holders);
                     let since_ms = self.leases.note_registration(shard);
                     self.files.quota_grants.revoke(shard);
                     if must_be_lost || has_expired {

@@ -86,7 +86,7 @@ impl SnapshotReader {
                 break;
             }
             let parts = known.parts(wanted).collect();
-            let read = self.fetch(Some(ino), parts, wanted).await;
+            let read = self.fetch(ino, parts, wanted).await;
             let Some(read) = (if attempts.is_none() && lacks_object(&read) { None } else { read? }) else {
                 self.release(ino);
                 self.before_refetch(&mut attempts).await?;
@@ -110,19 +110,19 @@ impl SnapshotReader {
         Ok(all)
     }
 
-    /// Reads a range, hot or cold, given its extents in order. Gaps between them read as zeros. Cold data
-    /// needs the cluster key. [`Errno::Again`] if the data has been rewritten since: see [`Self::read_listed`].
-    pub async fn read_extents(&self, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
+    /// Reads a range of a file, hot or cold, given its extents in order. Gaps between them read as zeros.
+    /// [`Errno::Again`] if the data has been rewritten since: see [`Self::read_listed`].
+    pub async fn read_extents(&self, ino: InodeId, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
         let parts = extents.iter().filter_map(|extent| extent.clip(range)).collect();
-        self.fetch(None, parts, range).await?.map(joined).ok_or_else(|| Errno::Again.into())
+        self.fetch(ino, parts, range).await?.map(joined).ok_or_else(|| Errno::Again.into())
     }
 
-    /// [`Self::read_extents`] of the file `ino`, which fetches the extents again if they are outdated.
+    /// [`Self::read_extents`] that fetches the extents again if they are outdated.
     pub async fn read_listed(&self, ino: InodeId, extents: &[Extent], range: ByteRange) -> Result<Bytes, ClientError> {
-        let (mut read, mut attempts) = (self.read_extents(extents, range).await, None);
+        let (mut read, mut attempts) = (self.read_extents(ino, extents, range).await, None);
         while matches!(read, Err(ClientError::Posix(Errno::Again))) || (attempts.is_none() && lacks_object(&read)) {
             self.before_refetch(&mut attempts).await?;
-            read = self.read_extents(&self.extents(ino, range).await?, range).await;
+            read = self.read_extents(ino, &self.extents(ino, range).await?, range).await;
         }
         read
     }
@@ -194,11 +194,11 @@ impl SnapshotReader {
     /// Fetches the data of a range, given its clipped extents. `None` if the drives no longer have one of their stripes.
     async fn fetch(
         &self,
-        ino: Option<InodeId>,
+        ino: InodeId,
         parts: Vec<Extent>,
         wanted: ByteRange,
     ) -> Result<Option<Vec<Bytes>>, ClientError> {
-        let result = match Box::pin(self.fs.fetcher.fetch_all(ino, parts, wanted)).await {
+        let result = match Box::pin(self.fs.fetcher.fetch_all(Some(ino), parts, wanted)).await {
             Ok(pieces) => return Ok(Some(pieces)),
             Err(ReadError::Gone) => Ok(None),
             Err(ReadError::Failed(error @ ClientError::Tier(_))) => Err(error),

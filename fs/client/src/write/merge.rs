@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use forebay_direct::Record;
@@ -185,6 +185,7 @@ impl Filesystem {
         {
             let merges = &mut file.lock().merges;
             if merges.is_empty() {
+                self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).insert(ino);
                 tokio::spawn(self.clone().merge_task(file.clone()));
             }
             merges.bytes += patch.after.len();
@@ -198,15 +199,21 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Fails if a lock on the file was lost. Mapped stores may have been made under it, and must be discarded.
+    /// Fails if the file's mapped stores may have been made under a lock that was lost. They must be discarded.
     pub fn check_mapped_stores(&self, ino: InodeId) -> Result<(), ClientError> {
-        if self.shards.locks.has_only_lost(ino) { Err(ClientError::LeaseLost { ino }) } else { Ok(()) }
+        if self.shards.locks.refuses_stores(ino) { Err(ClientError::LeaseLost { ino }) } else { Ok(()) }
     }
 
     /// Whether pages from [`Self::merge_pages`] are still queued.
     #[must_use]
     pub fn is_merging(&self, ino: InodeId) -> bool {
         self.files.find(ino).is_some_and(|file| !file.lock().merges.is_empty())
+    }
+
+    /// The files that [are merging](Self::is_merging).
+    #[must_use]
+    pub fn merging_files(&self) -> Vec<InodeId> {
+        self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
 
     /// Waits until reads see the pages that [`Self::merge_pages`] has taken so far.
@@ -233,6 +240,7 @@ impl Filesystem {
             state.merges.finish(batch.len());
             file.merged.notify_waiters();
             if state.merges.is_empty() {
+                self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).remove(&file.ino);
                 return;
             }
         }

@@ -1,9 +1,10 @@
 //! Takes data into the buffers, and makes writers wait while too much of it is dirty.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use forebay_types::{InodeId, LeaseMode};
+use forebay_types::{ByteRange, InodeId, LeaseMode};
 use tokio::time::Instant;
 
 use super::{FLUSH_AT_BYTES, TO_END, WriteBack};
@@ -19,19 +20,30 @@ const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
 const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
 
 impl WriteBack {
-    /// Buffers data, and returns the memory used by the file's unsent data.
+    /// [`Self::buffer_write`] for data that is no append.
     pub(crate) fn buffer_data(
         &self,
-        (ino, state): (InodeId, &mut FileState),
+        file: (InodeId, &mut FileState),
         offset: u64,
+        data: (Option<Author>, Bytes),
+    ) -> u64 {
+        self.buffer_write(file, (offset, false), data)
+    }
+
+    /// Buffers data, and returns the memory used by the file's unsent data.
+    pub(crate) fn buffer_write(
+        &self,
+        (ino, state): (InodeId, &mut FileState),
+        (offset, appends): (u64, bool),
         (author, mut data): (Option<Author>, Bytes),
     ) -> u64 {
         let before = state.dirty.bytes();
         state.unleased_since_ms = state.replays_since_ms();
+        state.touch = state.touch.with_write(ByteRange::new(offset, data.len() as u64), appends);
         state.touch.at = Some(wall_clock());
         let Touch { at, drop_privileges, .. } = state.touch;
         let has_range_lease = state.ranges.may_be_dirty() && self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive);
-        let entry = WriteEntry { ino, offset, at, drop_privileges, has_range_lease, request: None };
+        let entry = WriteEntry { ino, offset, at, drop_privileges, appends, has_range_lease, request: None };
         state.journaled.add(&self.shards.leases.recorder, entry, &mut data);
         state.dirty.write(offset, data);
         state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));
@@ -74,7 +86,8 @@ impl WriteBack {
     }
 
     fn is_over_dirty_limit(&self) -> bool {
-        self.files.dirty_bytes() > self.shards.cluster.options().dirty_limit_bytes
+        self.files.dirty_bytes() + self.files.overhead_bytes.load(Relaxed)
+            > self.shards.cluster.options().dirty_limit_bytes
     }
 
     /// Whether the writer of a file with `unsent` bytes has to wait.

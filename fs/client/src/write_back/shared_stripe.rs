@@ -54,6 +54,8 @@ impl WriteBack {
             let its = self.class_of(file).await?;
             let flush_batch = self
                 .take_dirty(file, TO_END)
+                // Only a commit of its own can say that a file's data is appended.
+                .filter(|flush_batch| flush_batch.touch.appended_from.is_none())
                 .filter(|flush_batch| flush_batch.behind && *class.get_or_insert(its) == its);
             held.extend(flush_batch.map(|flush_batch| (flush_batch, lock)));
         }

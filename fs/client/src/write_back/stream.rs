@@ -103,7 +103,8 @@ impl WriteBack {
                 None => (self.end_of_background_flush(&mut state), None),
             }
         };
-        let flush_batch = self.take_dirty(file, end);
+        let whole_end = file.lock().end_of_records(end);
+        let flush_batch = self.take_dirty(file, whole_end);
         {
             let mut state = file.lock();
             // Still there only if nothing was taken: its data was truncated away.

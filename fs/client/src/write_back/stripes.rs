@@ -56,6 +56,13 @@ impl From<Extent> for Written {
     }
 }
 
+impl From<Vec<Extent>> for Written {
+    /// Wraps sorted extents that have no stripes.
+    fn from(extents: Vec<Extent>) -> Self {
+        Self { extents, ..Self::default() }
+    }
+}
+
 /// A unit of work for one task.
 enum Job {
     Single(Packed),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use forebay_direct::{BufferPool, Journal};
@@ -47,8 +48,10 @@ impl WriteBack {
                 });
             }
             let mut old: BTreeMap<ShardId, Vec<Arc<File>>> = BTreeMap::new();
+            let mut overhead_bytes = 0;
             for file in self.files.all() {
                 let state = file.lock();
+                overhead_bytes += state.unsent_bytes().saturating_sub(state.dirty.bytes());
                 // Without a lease, no other node can ask for the data.
                 let is_old = state
                     .dirty_since
@@ -58,6 +61,7 @@ impl WriteBack {
                     old.entry(file.ino.shard()).or_default().push(file);
                 }
             }
+            self.files.overhead_bytes.store(overhead_bytes, Relaxed);
             for (shard, files) in old {
                 busy.insert(shard);
                 let this = &self;
@@ -89,7 +93,7 @@ impl WriteBack {
     pub(super) fn end_of_background_flush(&self, state: &mut FileState) -> u64 {
         let (first, end) =
             (state.dirty.pieces().next().map_or(0, |(offset, _)| offset), block_start(state.dirty.end()));
-        if !self.dedup.is_on() || state.opens == 0 || first >= end {
+        if !self.dedup.is_on() || state.opens == 0 || first >= end || state.end_of_records(end) == TO_END {
             return TO_END;
         }
         state.dirty_since = Some(Instant::now());

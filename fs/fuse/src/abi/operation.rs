@@ -348,6 +348,25 @@ impl Operation {
         }
     }
 
+    /// Whether it reads data, names or attributes, so that a program which ignores its failure computes from too little.
+    #[must_use]
+    pub fn reads(&self) -> bool {
+        matches!(
+            self,
+            Self::Read(_)
+                | Self::Lseek { .. }
+                | Self::Open { .. }
+                | Self::Lookup { .. }
+                | Self::GetAttr { .. }
+                | Self::Statx { .. }
+                | Self::GetXattr { .. }
+                | Self::ListXattr { .. }
+                | Self::ReadLink
+                | Self::OpenDir { .. }
+                | Self::ReadDir { .. }
+        )
+    }
+
     /// Whether it may move a lot of data and so take a long time.
     #[must_use]
     pub fn moves_data(&self) -> bool {

@@ -116,6 +116,12 @@ pub(super) fn is_held(thread: nix::unistd::Pid) -> bool {
     std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).is_ok_and(|stat| field(&stat, 3) == Some('D'))
 }
 
+/// Whether a thread of this process is running or about to, as opposed to waiting for an event.
+pub(super) fn is_awake(thread: nix::unistd::Pid) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
+    matches!(field(&stat, 3), Some('R' | 'D'))
+}
+
 /// Whether any thread on this machine is killed or exiting, and in an uninterruptible wait.
 pub fn is_killed_program_stuck() -> bool {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());

@@ -60,6 +60,7 @@ impl<F: Filesystem> Dispatcher<F> {
                 Received::Nothing => continue,
                 Received::End => return Ok(()),
             };
+            reader.has_read();
             if let Some((pending, operation)) = self.take(bytes, ticket) {
                 self.begin(pending.clone(), || self.execute(pending, operation), &mut place);
             }
@@ -111,7 +112,7 @@ impl<F: Filesystem> Dispatcher<F> {
         let (filesystem, context) = (self.filesystem.clone(), Context { pending });
         let (permits, requests) = (self.permits.clone(), self.requests.clone());
         async move {
-            let (pending, stores) = (&context.pending, operation.stores());
+            let (pending, affects_results) = (&context.pending, operation.stores() || operation.reads());
             let answer = {
                 let mut answer = pin!(perform(&*filesystem, &context, operation));
                 let mut broken = pin!(pending.until_cancelled());
@@ -138,8 +139,8 @@ impl<F: Filesystem> Dispatcher<F> {
                     Err(errno)
                 }
             };
-            if stores && let Err(errno) = answer {
-                filesystem.not_stored(&context, errno).await;
+            if affects_results && let Err(errno) = answer {
+                filesystem.failed(&context, errno).await;
             }
             filesystem.answered(&context, &answer);
             pending.answer(answer);

@@ -95,17 +95,12 @@ pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Negoti
         max_background: settings.background_requests,
         congestion_threshold: settings.background_requests / 4 * 3,
         max_write: write_bytes,
-        max_pages: write_bytes.div_ceil(kernel_page_bytes()) as u16,
+        // With larger pages too: a direct write also ends at this many pieces of user memory, which would split an append.
+        max_pages: pages as u16,
     };
     let expires_names = kernel.flags & init::HAS_EXPIRE_ONLY != 0 || kernel.minor >= EXPIRES_FROM_MINOR;
     let can_resend = kernel.flags & init::HAS_RESEND != 0;
     Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes, expires_names, can_resend }, reply))
-}
-
-/// Returns this kernel's page size, which is 64 KiB on some Arm servers.
-fn kernel_page_bytes() -> u32 {
-    let bytes = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).ok().flatten();
-    bytes.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(PAGE_BYTES)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! can last for ever. Those are *parked*: their handlers stop without a reply, and run again after the pause.
 #![allow(unsafe_code, reason = "a signal that interrupts a read")]
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
@@ -35,19 +35,39 @@ pub struct LockWait {
 pub(super) struct Gate {
     is_closed: AtomicBool,
     /// The readers that are not stopped.
-    running: Mutex<Vec<Pid>>,
+    running: Mutex<Vec<Progress>>,
     opened: Condvar,
 }
 
 /// A reader thread's entry in the [`Gate`].
-pub(super) struct Reader<'a>(&'a Gate, Pid);
+pub(super) struct Reader<'a>(&'a Gate, Progress);
+
+#[derive(Clone)]
+struct Progress {
+    thread: Pid,
+    /// Rises to an even number before each read, and is odd while the thread starts a request.
+    step: Arc<AtomicU64>,
+}
+
+impl Progress {
+    fn step(&self) -> u64 {
+        self.step.load(Ordering::Acquire)
+    }
+
+    /// Whether the thread has started any request that it had read at this step.
+    fn is_past(&self, step: u64) -> bool {
+        let waits_for_request =
+            || step.is_multiple_of(2) && !super::caller::is_awake(self.thread) && self.step() == step;
+        self.step() > (step | 1) || waits_for_request()
+    }
+}
 
 impl Gate {
     pub fn new(is_closed: bool) -> Arc<Self> {
         Arc::new(Self { is_closed: AtomicBool::new(is_closed), running: Mutex::default(), opened: Condvar::new() })
     }
 
-    fn running(&self) -> MutexGuard<'_, Vec<Pid>> {
+    fn running(&self) -> MutexGuard<'_, Vec<Progress>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -55,8 +75,9 @@ impl Gate {
     pub fn enter(&self) -> Reader<'_> {
         // The program that started this one may have blocked it. Unblocking a valid signal cannot fail.
         let _ = SigSet::from(WAKE).thread_unblock();
-        self.running().push(gettid());
-        Reader(self, gettid())
+        let own = Progress { thread: gettid(), step: Arc::default() };
+        self.running().push(own.clone());
+        Reader(self, own)
     }
 
     fn set_closed(&self, is_closed: bool) {
@@ -76,7 +97,7 @@ impl Gate {
             let _ = unsafe { sigaction(WAKE, &action) };
         });
         let running = self.running();
-        for thread in running.iter() {
+        for Progress { thread, .. } in running.iter() {
             // SAFETY: the call takes no pointer. A reader leaves the list before it exits, so the id is still its own.
             unsafe { libc::syscall(libc::SYS_tgkill, getpid().as_raw(), thread.as_raw(), WAKE as libc::c_int) };
         }
@@ -88,18 +109,24 @@ impl Reader<'_> {
     /// Blocks while the session is paused. Call it before each read.
     pub fn pass(&self) {
         let Self(gate, own) = self;
+        own.step.store((own.step() | 1) + 1, Ordering::Release);
         let is_closed = || gate.is_closed.load(Ordering::SeqCst);
         if is_closed() {
             let mut running = gate.running();
-            running.retain(|thread| thread != own);
-            gate.opened.wait_while(running, |_| is_closed()).unwrap_or_else(PoisonError::into_inner).push(*own);
+            running.retain(|other| other.thread != own.thread);
+            gate.opened.wait_while(running, |_| is_closed()).unwrap_or_else(PoisonError::into_inner).push(own.clone());
         }
+    }
+
+    /// Call it after each read.
+    pub fn has_read(&self) {
+        self.1.step.store(self.1.step() | 1, Ordering::Release);
     }
 }
 
 impl Drop for Reader<'_> {
     fn drop(&mut self) {
-        self.0.running().retain(|thread| *thread != self.1);
+        self.0.running().retain(|other| other.thread != self.1.thread);
     }
 }
 
@@ -112,6 +139,18 @@ pub struct Control {
 }
 
 impl Control {
+    /// Waits until the method of every request that was read from the kernel so far has run up to its first wait.
+    pub async fn until_started(&self) {
+        let mut readers = Vec::from_iter(self.gate.running().iter().map(|reader| (reader.clone(), reader.step())));
+        loop {
+            readers.retain(|(reader, step)| !reader.is_past(*step));
+            if readers.is_empty() {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Has the readers stop before their next request.
     pub fn pause(&self) {
         self.gate.set_closed(true);

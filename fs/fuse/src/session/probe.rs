@@ -2,9 +2,11 @@
 //!
 //! No notification shrinks a file, and the kernel silently discards the attributes in a reply if the file changed since
 //! the request. Checking from outside is the only way to be sure of its size.
+//!
+//! A *visit* only opens and closes, for what the kernel does at a close.
 #![allow(unsafe_code, reason = "`open_by_handle_at` and `statx`, which nix does not have")]
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::PathBuf;
@@ -29,6 +31,8 @@ pub struct Probe {
     device: String,
     /// Threads that are forcing a GETATTR, each with the size that it found before.
     asking: Mutex<HashMap<u32, u64>>,
+    /// Threads that are opening something for a visit.
+    visiting: Mutex<HashSet<u32>>,
 }
 
 /// A file opened for probing. The mount is busy while this exists.
@@ -42,7 +46,49 @@ impl Probe {
     /// Creates a probe for the mount with this device number, `major:minor`.
     #[must_use]
     pub fn new(mountpoint: PathBuf, device: String) -> Arc<Self> {
-        Arc::new(Self { mountpoint, device, asking: Mutex::default() })
+        Arc::new(Self { mountpoint, device, asking: Mutex::default(), visiting: Mutex::default() })
+    }
+
+    /// The mount's device number, `major:minor`.
+    #[must_use]
+    pub fn device(&self) -> &str {
+        &self.device
+    }
+
+    fn visiting(&self) -> MutexGuard<'_, HashSet<u32>> {
+        self.visiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this caller's OPEN or OPENDIR is that of a visit.
+    #[must_use]
+    pub fn is_visitor(&self, caller: Caller) -> bool {
+        caller.uid == 0 && self.visiting().contains(&caller.pid)
+    }
+
+    fn visit(&self, open: impl FnOnce() -> Result<OwnedFd, Errno>) -> Result<(), Errno> {
+        let thread = nix::unistd::gettid().as_raw().cast_unsigned();
+        self.visiting().insert(thread);
+        let opened = open();
+        self.visiting().remove(&thread);
+        opened.map(drop)
+    }
+
+    /// Visits the mount's root. Its RELEASEDIR queues behind the kernel's earlier background requests, such as RELEASE.
+    pub async fn visit_root(self: &Arc<Self>) -> Result<(), Errno> {
+        let probe = self.clone();
+        own_call(move || probe.visit(|| probe.open_root(OFlag::O_DIRECTORY))).await
+    }
+
+    /// Visits a file. The kernel then writes its mapped pages back and keeps them, which no notification does. Fails
+    /// like [`Self::open`].
+    pub async fn visit_file(self: &Arc<Self>, node: NodeId, generation: u64) -> Result<(), Errno> {
+        let probe = self.clone();
+        own_call(move || {
+            let root = probe.open_root(OFlag::O_DIRECTORY)?;
+            // It must not wait for the holder of a kernel lease.
+            probe.visit(|| open_by_handle(&root, (node, generation), libc::O_RDONLY | libc::O_NONBLOCK))
+        })
+        .await
     }
 
     fn asking(&self) -> MutexGuard<'_, HashMap<u32, u64>> {
@@ -68,19 +114,25 @@ impl Probe {
     /// `EPERM` without `CAP_DAC_READ_SEARCH`; `EXDEV` if another filesystem is now at the mountpoint.
     pub async fn open(self: &Arc<Self>, node: NodeId, generation: u64) -> Result<Probed, Errno> {
         let probe = self.clone();
-        let find = move || {
-            let root = probe.open_root(OFlag::O_DIRECTORY)?;
-            let handle = [12, HANDLE_TYPE, (node.0 >> 32) as u32, node.0 as u32, generation as u32];
-            let (root, flags) = (root.as_raw_fd(), libc::O_PATH | libc::O_CLOEXEC);
-            // SAFETY: `handle` is a `file_handle` whose length field matches the bytes after its header, and it
-            // outlives the call.
-            let file =
-                Errno::result(unsafe { libc::syscall(libc::SYS_open_by_handle_at, root, &raw const handle, flags) })?;
-            // SAFETY: the descriptor was just created and has no other owner.
-            Ok(Probed { probe, file: Arc::new(unsafe { OwnedFd::from_raw_fd(file as i32) }) })
-        };
-        tokio::task::spawn_blocking(|| super::own_calls::run(find)).await.unwrap_or(Err(Errno::ENODEV))
+        own_call(move || {
+            let file = open_by_handle(&probe.open_root(OFlag::O_DIRECTORY)?, (node, generation), libc::O_PATH)?;
+            Ok(Probed { probe, file: Arc::new(file) })
+        })
+        .await
     }
+}
+
+async fn own_call<T: Send + 'static>(call: impl FnOnce() -> Result<T, Errno> + Send + 'static) -> Result<T, Errno> {
+    tokio::task::spawn_blocking(|| super::own_calls::run(call)).await.unwrap_or(Err(Errno::ENODEV))
+}
+
+fn open_by_handle(root: &OwnedFd, (node, generation): (NodeId, u64), flags: i32) -> Result<OwnedFd, Errno> {
+    let handle = [12, HANDLE_TYPE, (node.0 >> 32) as u32, node.0 as u32, generation as u32];
+    let (root, flags) = (root.as_raw_fd(), flags | libc::O_CLOEXEC);
+    // SAFETY: `handle` is a `file_handle` whose length field matches the bytes after its header, and it outlives the call.
+    let file = Errno::result(unsafe { libc::syscall(libc::SYS_open_by_handle_at, root, &raw const handle, flags) })?;
+    // SAFETY: the descriptor was just created and has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(file as i32) })
 }
 
 impl Probed {

@@ -22,7 +22,7 @@ fn status_field(pid: u32, name: &str) -> Option<u32> {
 }
 
 /// The parent of a thread's process.
-pub(super) fn parent_of(pid: u32) -> Option<u32> {
+pub(crate) fn parent_of(pid: u32) -> Option<u32> {
     status_field(pid, "PPid:")
 }
 

@@ -21,7 +21,7 @@ use rustc_hash::FxHashMap;
 use self::accounts::Accounts;
 pub use self::accounts::JobCounts;
 use self::groups::{GroupKey, Groups};
-pub(crate) use self::jobs::{job_of_cgroup, job_of_process, process_of};
+pub(crate) use self::jobs::{job_of_cgroup, job_of_process, parent_of, process_of};
 
 /// Parts of the table of threads, each with its own lock.
 const SHARDS: usize = 64;

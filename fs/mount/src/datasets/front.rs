@@ -3,6 +3,10 @@
 //! The kernel checks permissions (`default_permissions`) and keeps locks, which are therefore local to the node. Frozen
 //! inodes are shown as writable by their owner, so that copies of them are. What refuses a write is the OPEN request,
 //! or the kernel if the mount is read-only.
+//!
+//! On the outer mount, the kernel refreshes a file's attributes at the first `stat` after it has read data from the
+//! daemon, and the index answers that. Any other GETATTR of a file without an execute bit goes to the shard: the kernel
+//! sends one before it refuses to execute the file, and another node may have run `chmod +x`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -266,6 +270,10 @@ impl forebay_fuse::Filesystem for Front {
         self.gate.admit(self, at, operation).await?;
         crate::io_limit::LIMITS.admit(at).await;
         Ok(())
+    }
+
+    async fn failed(&self, at: &Context, errno: Errno) {
+        self.traffic.jobs.note_failed_request(at, errno).await;
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {

@@ -7,6 +7,13 @@
 //!
 //! An import may still be adding names, so the pages show that a name is missing only while the directory has the
 //! version that it had before the first of them was loaded.
+//!
+//! A page brings attributes and extent maps of up to 8 extents. The index uses at most 1/64 of the node's memory (64
+//! MiB to 8 GiB): about 500 bytes per file, plus the data of files of up to 16 KiB. When it is full, directories that
+//! were idle for a minute are evicted.
+//!
+//! The client's lease on a directory shows its version, and is the only lease that the dataset mount uses. A directory
+//! with an entry that is not frozen, or that root still owns, gets an RPC for each missing name.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

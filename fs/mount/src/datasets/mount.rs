@@ -325,7 +325,7 @@ fn prepare(dir: &Path, main: &Path) -> io::Result<(PathBuf, bool)> {
 fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) -> io::Result<Connection> {
     let device = Device::open()?;
     let mount_settings = MountSettings {
-        source: request.source.text.clone(),
+        source: request.source.shown(),
         subtype: mounts::DATASETS_SUBTYPE.into(),
         flags,
         default_permissions: true,

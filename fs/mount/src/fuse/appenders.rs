@@ -7,6 +7,9 @@
 //!
 //! Some readers still use the page cache (all of them before Linux 6.6). Their pages are invalidated before an append
 //! returns, or the kernel would extend the file and keep its stale last page.
+//!
+//! Appends without direct I/O land in the page cache where the kernel thought the file ended. Readers wait until those
+//! pages are invalidated.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

@@ -17,6 +17,7 @@ impl Ops {
         if descriptor && set.size.is_some() {
             return self.fs.set(&Cred::ROOT, ino, set).await;
         }
+        let set = self.keep_closed(ino, set).await?;
         let refused = match self.fs.set(&self.cred(caller), ino, set.clone()).await {
             Err(error @ ClientError::Posix(Errno::NotPermitted)) => error,
             done => return done,

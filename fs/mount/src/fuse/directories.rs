@@ -131,7 +131,7 @@ impl Ops {
     /// the directory.
     pub(super) async fn read_directory(
         &self,
-        (handle, pid): (u64, u32),
+        handle: u64,
         dir: InodeId,
         after: u64,
         mut take: impl FnMut(&DirEntry) -> bool,
@@ -140,7 +140,7 @@ impl Ops {
         let mut known = listing.known.lock().await;
         known.go_to(after);
         if known.entries.is_empty() && !known.end {
-            self.fetch_batch((&listing.cred, pid), dir, &mut known).await?;
+            self.fetch_batch(&listing.cred, dir, &mut known).await?;
             self.kernel.catch_up(dir).await;
         }
         // Stop at the first entry that `take` refuses.
@@ -149,7 +149,7 @@ impl Ops {
     }
 
     /// Refills an empty buffer. Changes nothing if it fails or is cancelled.
-    async fn fetch_batch(&self, (cred, pid): (&Cred, u32), dir: InodeId, known: &mut BufferedEntries) -> Outcome<()> {
+    async fn fetch_batch(&self, cred: &Cred, dir: InodeId, known: &mut BufferedEntries) -> Outcome<()> {
         let (mut after, mut budget) = (known.after, known.budget);
         if known.has_fetched && budget.is_none() {
             // A directory's size is its number of entries.
@@ -162,7 +162,6 @@ impl Ops {
             if let Some(budget) = &mut budget {
                 entries.retain(|entry| budget.take(entry.cookie));
             }
-            crate::samba::hide_names(pid, &mut entries);
             match last {
                 Some(last) if entries.is_empty() => after = last,
                 _ => {

@@ -3,6 +3,8 @@
 //! On `ESTALE` the kernel repeats the lookup, but only once, so a second failure would reach the application. That does
 //! happen to files that are constantly replaced or removed, such as lock files. The mount therefore pins the file that
 //! such a thread finds next.
+//!
+//! A pin lasts 2 s, and covers symlinks too. A removed directory is instead reported as empty, with no links.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

@@ -20,11 +20,13 @@ use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
 use nix::libc::{FALLOC_FL_KEEP_SIZE, O_ACCMODE, O_APPEND, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
+use super::locks::{Listener, VISIT};
 use super::write_errors::Call;
 use crate::accounting::DataPath;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
 use crate::fuse::{Channels, Ops, flush, handle_of, writes};
+use crate::listing_order::ListingOrder;
 use crate::losses::LossReports;
 use crate::takeover::notes::{self, OpenHandle};
 use crate::{MountOptions, Passthrough, Traffic, umount};
@@ -42,9 +44,10 @@ pub struct Front {
     /// The shared-memory channels of applications.
     pub channels: Arc<Channels>,
     passthrough: Option<Arc<Passthrough>>,
-    no_atime: bool,
+    no_link_atime: bool,
     no_dir_atime: bool,
-    timeout: Duration,
+    pub(crate) is_exported: bool,
+    unmount: flush::Unmount,
 }
 
 impl Front {
@@ -59,6 +62,7 @@ impl Front {
         let (ops, traffic) = (Arc::new(Ops::new(fs, options, runtime.clone())), Arc::<Traffic>::default());
         let (weak, reports) =
             (Arc::downgrade(&ops), LossReports::start(ops.fs.clone(), traffic.jobs.clone(), &runtime));
+        ops.fs.set_lock_listener(Box::new(Listener(weak.clone())));
         ops.fs.on_loss(move |loss| {
             if let Some(ops) = weak.upgrade() {
                 ops.write_errors.record(&loss, |ino| ops.open_files.writers(ino));
@@ -70,9 +74,10 @@ impl Front {
             ops,
             traffic,
             passthrough,
-            no_atime: options.skips_atime(),
+            no_link_atime: options.skips_atime(),
             no_dir_atime: options.skips_atime() || options.no_dir_atime,
-            timeout: options.timeout,
+            is_exported: options.export,
+            unmount: flush::Unmount::new(options.timeout),
         }
     }
 
@@ -136,7 +141,7 @@ impl Front {
         match fs.cached_attr(ino) {
             _ if self.ops.kernel.unknown_pages.may_have(ino) => 0,
             // This node may have a read that it has yet to report.
-            Some(attr) if self.no_atime || !counts(attr) || !fs.seen(ino).is_none_or(counts) => opened::KEEP_CACHE,
+            Some(attr) if !counts(attr) || !fs.seen(ino).is_none_or(counts) => opened::KEEP_CACHE,
             _ => 0,
         }
     }
@@ -146,6 +151,7 @@ impl Front {
         let (mode, handle) = (OpenMode::of(flags), handle_of(at, flags));
         let is_counted = self.is_open_already(at, handle);
         let starts_mark = self.ops.open_files.open((ino, handle), flags, is_new);
+        self.ops.open_files.set_opener((ino, handle), at.caller().pid);
         let backing = self.passthrough.as_ref().and_then(|copies| copies.open(ino));
         if let Some(copies) = self.passthrough.as_ref().filter(|_| is_counted) {
             copies.release(ino);
@@ -170,9 +176,10 @@ impl Front {
         at.is_resent() && self.ops.open_files.file_of(handle).is_some()
     }
 
-    /// Records a read for the access time, unless the mount options or the open flags disable that.
+    /// Records a read for the access time, unless the open flags say that it is no use, as those of a backup do. No
+    /// mount option disables this, because the purge and the tiering policy go by that time.
     fn accessed(&self, ino: InodeId, flags: i32) {
-        if !self.no_atime && flags & O_NOATIME == 0 {
+        if flags & O_NOATIME == 0 {
             self.ops.fs.accessed(ino);
         }
     }
@@ -225,8 +232,8 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.fs.cluster().answers()
     }
 
-    async fn not_stored(&self, at: &Context, errno: Errno) {
-        Box::pin(self.traffic.jobs.note_not_stored((at.caller().pid, at.caller().uid), errno)).await;
+    async fn failed(&self, at: &Context, errno: Errno) {
+        self.traffic.jobs.note_failed_request(at, errno).await;
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
@@ -266,7 +273,8 @@ impl forebay_fuse::Filesystem for Front {
             return if attr.size < found { Ok((kernel_attr(&attr), Duration::ZERO)) } else { Err(NOT_SHORTER) };
         }
         // A request with a handle is the kernel's own, before a read or a seek to the end.
-        let found = self.ops.kernel.attributes(inode(node), at.caller().pid, handle.is_some()).await;
+        let found = pin!(self.ops.kernel.attributes(inode(node), at.caller().pid, handle.is_some()));
+        let found = if node == NodeId::ROOT { self.unmount.look(at.caller(), found).await } else { found.await };
         Ok(self.attributes(at, &found.map_err(self.refuse_found(at))?))
     }
 
@@ -288,7 +296,7 @@ impl forebay_fuse::Filesystem for Front {
                 let change = self.ops.change_once(at, inode(node), change);
                 self.ops.resize((inode(node), set.handle), size, at, change).await
             }
-            None => change.await,
+            None => self.ops.on_behalf_of(at.caller().pid, change).await,
         };
         let attr = changed.map_err(self.refuse_found(at))?;
         let unprivileged = (set.size.is_some() && set.kill_privileges).then(|| at.caller());
@@ -299,7 +307,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn readlink(&self, at: &Context, node: NodeId) -> Result<Bytes, Errno> {
         let target =
             self.ops.fs.readlink(&self.ops.cred(at.caller()), inode(node)).await.map_err(self.refuse_found(at))?;
-        if !self.no_atime {
+        if !self.no_link_atime {
             self.ops.fs.record_access(inode(node));
         }
         Ok(target)
@@ -372,7 +380,13 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         let flags = flags.cast_signed();
+        if self.ops.locks.is_visit(at) {
+            return Ok(Opened { handle: VISIT, flags: opened::KEEP_CACHE, backing: 0 });
+        }
         if !self.is_open_already(at, handle_of(at, flags)) {
+            if OpenMode::of(flags).write {
+                self.ops.check_writer(at.caller().pid).await.map_err(refuse(at))?;
+            }
             self.ops.open(at.caller(), inode(node), OpenMode::of(flags)).await.map_err(self.refuse_found(at))?;
         }
         Ok(self.opened(at, inode(node), flags, false))
@@ -452,11 +466,14 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn flush(&self, at: &Context, node: NodeId, handle: Handle, owner: LockOwner) -> Result<(), Errno> {
+        if handle == VISIT {
+            return Ok(());
+        }
         self.ops.kernel.sizes.closed(inode(node), at.caller().pid);
         if writes(handle) {
             self.traffic.checkpoints.closed(handle, (at.caller().pid, at.caller().uid));
         }
-        let unlock = pin!(self.ops.unlock_process(inode(node), owner));
+        let unlock = pin!(self.ops.unlock_process((inode(node), handle), owner, at.caller().pid));
         // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
@@ -478,6 +495,7 @@ impl forebay_fuse::Filesystem for Front {
         let ino = inode(node);
         // A killed daemon may have released it.
         let Some(_until_released) = self.ops.open_files.replace_note((ino, handle), None) else { return Ok(()) };
+        let releasing = self.ops.begin_release(ino, handle);
         self.ops.kernel.unknown_pages.released(ino);
         self.ops.appenders.release(ino, handle);
         self.ops.mapped.released(ino, handle);
@@ -492,7 +510,8 @@ impl forebay_fuse::Filesystem for Front {
             self.traffic.checkpoints.release(&self.ops.fs, (ino, handle), flags.cast_signed(), flock.is_some()).await;
         }
         self.ops.write_errors.release(handle);
-        let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
+        let unlock = pin!(self.ops.unlock_handle((ino, handle), flock, releasing));
+        let release = pin!(self.ops.fs.release(ino));
         let (unlocked, released) = tokio::join!(unlock, release);
         released.and(unlocked).map_err(refuse(at))
     }
@@ -504,7 +523,8 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {
-        Ok(Opened { handle: Handle(self.ops.open_directory(at)), flags: 0, backing: 0 })
+        let handle = if self.ops.locks.is_visit(at) { VISIT } else { Handle(self.ops.open_directory(at)) };
+        Ok(Opened { handle, flags: 0, backing: 0 })
     }
 
     async fn readdir(
@@ -516,15 +536,19 @@ impl forebay_fuse::Filesystem for Front {
         size: u32,
         plus: bool,
     ) -> Result<Reply, Errno> {
-        let mut listing = Listing::new(size);
-        let add = |entry: &DirEntry| {
-            if plus {
-                return listing.add_plus(&self.listed(at, node, entry), entry.cookie, &entry.name);
+        let (mut listing, mut order) = (Listing::new(size), ListingOrder::at(after, self.is_exported));
+        loop {
+            let after = order.after();
+            let add = |entry: &DirEntry| match order.offset_of(entry) {
+                None => true,
+                Some(offset) if plus => listing.add_plus(&self.listed(at, node, entry), offset, &entry.name),
+                Some(offset) => listing.add(convert::node(entry.ino).0, offset, convert::kind(entry.kind), &entry.name),
+            };
+            self.ops.read_directory(handle.0, inode(node), after, add).await.map_err(refuse(at))?;
+            if !order.needs_more() {
+                break;
             }
-            let (ino, kind) = (convert::node(entry.ino), convert::kind(entry.kind));
-            listing.add(ino.0, entry.cookie, kind, &entry.name)
-        };
-        self.ops.read_directory((handle.0, at.caller().pid), inode(node), after, add).await.map_err(refuse(at))?;
+        }
         if after == 0 && !self.no_dir_atime {
             self.ops.fs.record_access(inode(node));
         }
@@ -532,6 +556,9 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn releasedir(&self, _at: &Context, _node: NodeId, handle: Handle, _flags: u32) -> Result<(), Errno> {
+        if handle == VISIT {
+            self.ops.locks.end_visit();
+        }
         self.ops.listings.close(handle.0);
         Ok(())
     }
@@ -543,8 +570,8 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn statfs(&self, at: &Context, node: NodeId) -> Result<StatFs, Errno> {
         if flush::is_umount(at.caller()) {
-            if !Path::new(umount::HELPER).exists() {
-                self.ops.flush_mount(self.timeout).await.map_err(refuse(at))?;
+            if !umount::HELPERS.iter().all(|helper| Path::new(helper).exists()) {
+                self.unmount.flush(&self.ops.fs).await.map_err(refuse(at))?;
             }
             return Err(Errno::EOPNOTSUPP);
         }
@@ -564,7 +591,11 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn syncfs(&self, at: &Context, _node: NodeId) -> Result<(), Errno> {
-        self.ops.fs.sync_for_others().await.map_err(refuse(at))
+        match at.opcode() {
+            forebay_fuse::abi::Opcode::Destroy => self.unmount.flush_last(&self.ops.fs).await,
+            _ => Box::pin(flush::sync(&self.ops.fs, at.caller())).await,
+        }
+        .map_err(refuse(at))
     }
 
     async fn setxattr(
@@ -613,6 +644,7 @@ impl forebay_fuse::Filesystem for Front {
         mode: u32,
     ) -> Result<(), Errno> {
         let change = pin!(self.ops.allocate(at.caller(), inode(node), (offset, length), mode.cast_signed()));
+        let change = self.ops.on_behalf_of(at.caller().pid, change);
         let allocated = self.ops.change_content((inode(node), handle), unless_root(at), change).await;
         if mode.cast_signed() & FALLOC_FL_KEEP_SIZE != 0 {
             return allocated.map_err(refuse(at));
@@ -626,7 +658,7 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn ioctl(&self, at: &Context, _node: NodeId, ioctl: IoctlRequest) -> Result<(i32, Bytes), Errno> {
         if ioctl.command == forebay_fuse::flush::COMMAND {
-            return self.ops.flush_mount(self.timeout).await.map(|()| (0, Bytes::new())).map_err(refuse(at));
+            return self.unmount.flush(&self.ops.fs).await.map(|()| (0, Bytes::new())).map_err(refuse(at));
         }
         self.channels.ioctl(at, ioctl).await
     }
@@ -635,6 +667,7 @@ impl forebay_fuse::Filesystem for Front {
         let (from, to) = ((inode(node), copy.offset), (inode(copy.target), copy.target_offset));
         self.ops.check_lock(from.0, copy.handle).map_err(refuse(at))?;
         let change = pin!(self.ops.copy(at.caller(), from, to, copy.length));
+        let change = self.ops.on_behalf_of(at.caller().pid, change);
         let copied = self.ops.change_content((to.0, copy.target_handle), unless_root(at), change).await;
         self.mark_if_cut(at, (to.0, to.1.saturating_add(copy.length)), copied).await
     }

@@ -113,7 +113,7 @@ impl Ops {
             return self.write_back(ino, write.offset, write.data).await;
         }
         if write.flags.cast_signed() & nix::libc::O_DIRECT == 0 && !self.appenders.has(ino, write.handle) {
-            self.mapped.written(ino, write.offset, &write.data, thread);
+            self.mapped.written(ino, write.offset, &write.data);
         }
         let _under_way = self.writes.begin(ino, bytes.clone());
         self.kernel.sizes.writing(ino, thread, bytes.end);

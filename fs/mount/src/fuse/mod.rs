@@ -37,6 +37,7 @@ mod reads;
 mod recent_page_reads;
 mod resent;
 pub(crate) mod session;
+mod workspace;
 pub(crate) mod write_errors;
 pub(crate) mod xattrs;
 
@@ -68,6 +69,7 @@ struct Ops {
     open_files: Arc<channel::open_files::OpenFiles>,
     write_errors: write_errors::WriteErrors,
     completed: resent::Completed,
+    locks: locks::Locks,
 }
 
 impl Ops {
@@ -91,6 +93,7 @@ impl Ops {
             recent_page_reads: recent_page_reads::RecentPageReads::default(),
             write_errors: write_errors::WriteErrors::default(),
             completed: resent::Completed::default(),
+            locks: locks::Locks::default(),
         }
     }
 

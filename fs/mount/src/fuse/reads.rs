@@ -32,7 +32,7 @@ impl Ops {
             Some(pieces) => pieces,
             None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
         };
-        self.mapped.filled(ino, range, &pieces, at.caller().pid);
+        self.mapped.filled(ino, range, &pieces);
         if let Some(size) = old_size.filter(|size| (offset..end_of(range, &pieces)).contains(size)) {
             self.mapped.old_ends.filled(ino, size);
         }

@@ -3,6 +3,9 @@
 //! The kernel copies written data into a page, unlocks the page, and then sends the WRITE. In between, another thread
 //! may drop the page, as any thread does that sees a changed mtime, and read it again. The page then lacks a write that
 //! the kernel assumes it contains.
+//!
+//! So a page read waits for overlapping writes in flight, and a page that was read just before a write is invalidated
+//! again before the write returns.
 
 use std::collections::VecDeque;
 use std::ops::Range;

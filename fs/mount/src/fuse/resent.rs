@@ -10,7 +10,6 @@ use forebay_client::ClientError;
 use forebay_direct::Record;
 use forebay_fuse::Context;
 use forebay_types::{Attr, Errno, InodeId};
-use futures::future::Either;
 use rustc_hash::FxHashMap;
 
 use crate::fuse::kernel::lock;
@@ -57,14 +56,15 @@ impl Ops {
         }
     }
 
-    /// Runs a request's call so that a successor can tell whether it has taken effect.
-    pub(super) fn recorded<F: Future>(&self, at: &Context, call: F) -> impl Future<Output = F::Output> + use<F> {
+    /// Runs a request's change on behalf of its caller, and so that a successor can tell whether it has taken effect.
+    pub(super) async fn recorded<F: Future>(&self, at: &Context, call: F) -> F::Output {
+        let call = self.on_behalf_of(at.caller().pid, call);
         if !notes::are_kept() {
-            return Either::Left(call);
+            return call.await;
         }
         let request = self.fs.begin_request(at.unique());
         at.hold(request.clone());
-        Either::Right(request.run(call))
+        request.run(call).await
     }
 
     /// Runs a call without a result, unless it has run. Pass it pinned, to keep this future small.

@@ -85,19 +85,32 @@ fn mount_error(mountpoint: &Path, source: io::Error) -> MountError {
     MountError::Fuse { mountpoint: mountpoint.into(), source, remedy }
 }
 
+/// Mounts on a loop device if `blkdev` demands it, or if only that makes the kernel pass `sync` on.
+fn mount(mountpoint: &Path, settings: &MountSettings, blkdev: Option<bool>) -> io::Result<Device> {
+    if blkdev.unwrap_or_else(Device::syncs_only_block_mounts) {
+        let device = Device::open()?;
+        match device.mount_block(mountpoint, settings) {
+            Err(error) if blkdev.is_none() => {
+                tracing::info!(%error, "sync and syncfs do not flush this mount; use 'forebay local sync'");
+            }
+            mounted => return mounted.map(|()| device),
+        }
+    }
+    let device = Device::open()?;
+    device.mount(mountpoint, settings).map(|()| device)
+}
+
 impl FuseSession {
     /// Mounts and starts serving. Needs a tokio runtime, and blocks during the INIT negotiation.
     pub fn start(fs: Filesystem, request: &MountRequest, mountpoint: &Path) -> Result<Self, MountError> {
         let (failed, options) = (|source| mount_error(mountpoint, source), &request.options);
-        let device = Device::open().map_err(failed)?;
         let settings = MountSettings {
-            source: request.source.text.clone(),
+            source: request.source.shown(),
             subtype: mounts::SUBTYPE.into(),
             flags: mount_flags(options),
             default_permissions: true,
         };
-        let mount = if options.blkdev { Device::mount_block } else { Device::mount };
-        mount(&device, mountpoint, &settings).map_err(failed)?;
+        let device = mount(mountpoint, &settings, options.blkdev).map_err(failed)?;
         let entry = mounts::at(mountpoint).map_err(failed)?;
         let entry = entry.ok_or_else(|| failed(io::Error::other("the mount disappeared right after mounting")))?;
         let started = Self::serve(fs, request, Unserved::mounted(device, entry.clone(), options)).and_then(|session| {
@@ -144,6 +157,7 @@ impl FuseSession {
         let (session, connection) =
             unserved.serve(router.clone(), settings).map_err(|source| mount_error(&entry.mountpoint, source))?;
         let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
+        ops.locks.attach(probe.clone(), session.control.clone());
         kernel_attacher(session.notifier, probe, session.negotiated.flags);
         if notes::are_kept() && !session.negotiated.can_resend {
             tracing::info!(
@@ -219,6 +233,8 @@ impl FuseSession {
         }
         ops.completed.restore(saved.completed);
         ops.mapped.restore(saved.mapped);
+        let fencing = ops.clone();
+        tokio::spawn(async move { fencing.fence_inherited().await });
         ops.write_errors.restore(saved.write_errors);
         session.traffic.checkpoints.restore(saved.writers);
         ops.listings.restore(saved.listings);

@@ -104,6 +104,8 @@ impl Ops {
         flags: i32,
     ) -> Outcome<()> {
         check_writable(name)?;
+        let closed = self.closed_acl(ino, name, value).await?;
+        let value = closed.as_deref().unwrap_or(value);
         let set = self.fs.setxattr(&self.cred(caller), ino, name, value, xattr_when(flags)?).await;
         self.negative_xattr_cache.changed(ino);
         set
@@ -111,6 +113,9 @@ impl Ops {
 
     pub(super) async fn remove_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<()> {
         check_writable(name)?;
+        if let Some(closed) = self.closed_acl(ino, name, &[]).await? {
+            return self.set_xattr(caller, ino, name, &closed, 0).await;
+        }
         // The kernel removes capabilities in the name of any user who changes the file, and checks for itself that an
         // explicit removal is permitted. An immutable file cannot be changed, so it keeps them.
         let is_forced = name == CAPABILITY && !self.fs.getattr(ino).await?.sealed;

@@ -115,7 +115,11 @@ pub(crate) fn daemons(entry: &MountEntry) -> Vec<i32> {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let has = |wanted: &[u8]| line.split(|byte| *byte == 0).any(|argument| argument == wanted);
-        name.trim() == crate::program::NAME && has(mountpoint) && has(entry.source.as_bytes())
+        let source = |argument| crate::MountSource::parse(std::str::from_utf8(argument).ok()?).ok();
+        let is_source = |source: crate::MountSource| source.text == entry.source || source.shown() == entry.source;
+        name.trim() == crate::program::NAME
+            && has(mountpoint)
+            && line.split(|byte| *byte == 0).filter_map(source).any(is_source)
     };
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str().and_then(|pid| pid.parse().ok()));

@@ -113,9 +113,7 @@ impl forebay_fuse::Filesystem for Tree {
         size: u32,
         plus: bool,
     ) -> Result<Reply, Errno> {
-        self.list(node, handle, after, Output { listing: Listing::new(size), plus, pid: at.caller().pid })
-            .await
-            .map_err(self.refuse(at))
+        self.list(node, handle, after, Output { listing: Listing::new(size), plus }).await.map_err(self.refuse(at))
     }
 
     async fn releasedir(&self, _: &Context, _: NodeId, handle: Handle, _flags: u32) -> Result<(), Errno> {

@@ -10,6 +10,7 @@ use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
 
 use crate::fuse::convert;
+use crate::listing_order::ListingOrder;
 use crate::restart::state::SavedListings;
 use crate::snapshots::catalog::CATALOG_TTL;
 use crate::snapshots::nodes::{DIRECTORY_NODE, shown_number};
@@ -74,21 +75,12 @@ impl Listings {
         self.lock().remove(&handle);
     }
 
-    async fn page(&self, (handle, pid): (Handle, u32), dir: &Node, after: u64) -> Result<Arc<Page>, ClientError> {
+    async fn page(&self, handle: Handle, dir: &Node, after: u64) -> Result<Arc<Page>, ClientError> {
         let OpenDirectory { cred, page, .. } = self.lock().get(&handle).cloned().ok_or(Errno::BadHandle)?;
         if let Some(page) = page.filter(|page| page.continues(after)) {
             return Ok(page);
         }
-        let mut from = after;
-        let (entries, is_last) = loop {
-            let (mut entries, is_last) = dir.reader.readdir(&cred, dir.ino, from, BATCH, true).await?;
-            let last = entries.last().map(|entry| entry.cookie);
-            crate::samba::hide_names(pid, &mut entries);
-            match last {
-                Some(last) if entries.is_empty() && !is_last => from = last,
-                _ => break (entries, is_last),
-            }
-        };
+        let (entries, is_last) = dir.reader.readdir(&cred, dir.ino, after, BATCH, true).await?;
         let page = Arc::new(Page { after, entries, is_last });
         if let Some(open) = self.lock().get_mut(&handle) {
             open.page = Some(page.clone());
@@ -101,8 +93,6 @@ impl Listings {
 pub(super) struct Output {
     pub listing: Listing,
     pub plus: bool,
-    /// The process that lists.
-    pub pid: u32,
 }
 
 impl Output {
@@ -124,20 +114,26 @@ impl Tree {
             return self.list_snapshots(after, out).await;
         }
         let dir = self.node(node)?;
-        let page = self.listings.page((handle, out.pid), &dir, after).await?;
-        for entry in page.entries.iter().filter(|entry| entry.cookie > after) {
-            if !self.add_entry(&dir, entry, &mut out) {
-                break;
+        let mut order = ListingOrder::at(after, self.is_exported);
+        loop {
+            let after = order.after();
+            let page = self.listings.page(handle, &dir, after).await?;
+            for entry in page.entries.iter().filter(|entry| entry.cookie > after) {
+                if order.offset_of(entry).is_some_and(|offset| !self.add_entry(&dir, entry, offset, &mut out)) {
+                    break;
+                }
+            }
+            if !order.needs_more() {
+                return Ok(out.listing.done());
             }
         }
-        Ok(out.listing.done())
     }
 
-    fn add_entry(&self, dir: &Node, entry: &DirEntry, out: &mut Output) -> bool {
+    fn add_entry(&self, dir: &Node, entry: &DirEntry, offset: u64, out: &mut Output) -> bool {
         // The kernel counts no lookup for `.` and `..`.
         if let Some(attr) = entry.attr.as_ref().filter(|_| out.plus && entry.name != "." && entry.name != "..") {
             let found = self.entry(&dir.reader, attr);
-            let fits = out.listing.add_plus(&found, entry.cookie, &entry.name);
+            let fits = out.listing.add_plus(&found, offset, &entry.name);
             if !fits {
                 self.drop_lookups(found.node, 1);
             }
@@ -145,7 +141,7 @@ impl Tree {
         }
         let is_above_root = dir.ino == InodeId::ROOT && entry.name == "..";
         let ino = if is_above_root { DIRECTORY_NODE.0 } else { shown_number(dir.reader.id(), entry.ino) };
-        out.add_name(ino, entry.cookie, entry.kind, &entry.name)
+        out.add_name(ino, offset, entry.kind, &entry.name)
     }
 
     async fn list_snapshots(&self, after: u64, mut out: Output) -> Result<Reply, ClientError> {

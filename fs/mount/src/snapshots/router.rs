@@ -32,7 +32,7 @@ pub(crate) struct Router {
 impl Router {
     /// Adds the snapshots of `fs` to `live`, which serves `fs`.
     pub fn new(live: Front, fs: forebay_client::Filesystem, source: &MountSource) -> Self {
-        Self { gate: Gate::new(fs.clone(), source), snapshots: Tree::new(fs), live }
+        Self { gate: Gate::new(fs.clone(), source), snapshots: Tree::new(fs, live.is_exported), live }
     }
 
     pub fn save_snapshots(&self) -> SavedSnapshots {
@@ -94,8 +94,8 @@ impl Filesystem for Router {
         Ok(())
     }
 
-    async fn not_stored(&self, at: &Context, errno: Errno) {
-        self.live.not_stored(at, errno).await;
+    async fn failed(&self, at: &Context, errno: Errno) {
+        self.live.failed(at, errno).await;
     }
 
     fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {

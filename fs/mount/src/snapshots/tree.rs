@@ -36,16 +36,18 @@ pub(super) struct Tree {
     nodes: Mutex<Nodes<Node>>,
     groups: GroupCache,
     pub listings: Listings,
+    pub is_exported: bool,
 }
 
 impl Tree {
-    pub fn new(fs: Filesystem) -> Self {
+    pub fn new(fs: Filesystem, is_exported: bool) -> Self {
         Self {
             fs,
             catalog: Catalog::default(),
             nodes: Mutex::new(Nodes::new()),
             groups: GroupCache::default(),
             listings: Listings::default(),
+            is_exported,
         }
     }
 

@@ -136,7 +136,12 @@ impl Plan {
         if self.root != InodeId::ROOT {
             convert::set_root(self.root);
         }
-        if self.main.fstype.starts_with("fuseblk") { hold_namespace() } else { Ok(()) }
+        if self.loop_device().is_some() { hold_namespace() } else { Ok(()) }
+    }
+
+    /// The device of the main mount, if it is a loop device.
+    pub fn loop_device(&self) -> Option<&str> {
+        self.main.fstype.starts_with("fuseblk").then_some(&self.main.device)
     }
 
     /// Closes the guard's descriptors, so that the dataset mount ends and the hooks find no client.

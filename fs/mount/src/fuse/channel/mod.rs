@@ -47,7 +47,6 @@ pub struct Channels {
     /// `None` on a hard mount.
     timeout: Option<Duration>,
     is_sync_mount: bool,
-    no_atime: bool,
     has_passthrough: bool,
     fill_policy: Mutex<FillPolicy>,
     frozen: OnceLock<Arc<dyn FrozenFiles>>,
@@ -89,7 +88,6 @@ impl Channels {
             runtime,
             timeout: (!options.hard).then_some(options.timeout),
             is_sync_mount: options.sync,
-            no_atime: options.skips_atime(),
             has_passthrough: options.passthrough.is_some(),
             fill_policy: Mutex::new(FillPolicy::new(crate::daemon::node_memory_bytes())),
             frozen: OnceLock::new(),

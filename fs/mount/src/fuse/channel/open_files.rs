@@ -8,6 +8,10 @@
 //!
 //! The rule for reads: no dirty mapped page is missed. Either no handle of the node can write the file, or the read lies
 //! above the mark.
+//!
+//! A truncation waits for bypassed writes and stops new ones. The kernel applies it only when the truncating thread
+//! runs again, so writes resume when that thread binds, or when a write has passed through the kernel. For this, bind
+//! can ask the library to send one page that way.
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
@@ -41,6 +45,8 @@ struct OpenHandle {
     /// Whether its open has the kernel drop the file's pages.
     drops_pages: bool,
     note: Option<Record>,
+    /// The thread that opened it, unless an earlier daemon served that.
+    opener: Option<u32>,
 }
 
 /// The kernel orders its own writes against truncation with the inode's lock, which bypassed writes do not take.
@@ -124,7 +130,7 @@ impl OpenFiles {
         let drops_pages = may_bypass && file.has_old_pages && file.mark == 0;
         // A resent OPEN finds its handle.
         if let Entry::Vacant(new) = file.handles.entry(handle.0) {
-            new.insert(OpenHandle { access, channels: Vec::new(), drops_pages, note: None });
+            new.insert(OpenHandle { access, channels: Vec::new(), drops_pages, note: None, opener: None });
             file.writers += usize::from(access != O_RDONLY);
         }
         drops_pages
@@ -133,6 +139,19 @@ impl OpenFiles {
     /// Replaces the journal's record of a handle. Returns the earlier one, or `None` if the handle is not open.
     pub fn replace_note(&self, (ino, handle): OpenId, note: Option<Record>) -> Option<Option<Record>> {
         Some(std::mem::replace(&mut self.part(ino).files.get_mut(&ino)?.handles.get_mut(&handle.0)?.note, note))
+    }
+
+    pub fn set_opener(&self, (ino, handle): OpenId, thread: u32) {
+        if let Some(open) = self.part(ino).files.get_mut(&ino).and_then(|file| file.handles.get_mut(&handle.0)) {
+            open.opener = Some(thread);
+        }
+    }
+
+    /// The thread that opened each handle of a file, where that is known.
+    pub fn openers(&self, ino: InodeId) -> Vec<(Handle, Option<u32>)> {
+        let part = self.part(ino);
+        let handles = part.files.get(&ino).into_iter().flat_map(|file| &file.handles);
+        handles.map(|(handle, open)| (Handle(*handle), open.opener)).collect()
     }
 
     pub fn is_open(&self, ino: InodeId) -> bool {
@@ -181,7 +200,7 @@ impl OpenFiles {
     pub fn restore(&self, files: Vec<SavedFile>) {
         for SavedFile { ino, handles, uncached_from } in files {
             let open = |(handle, access)| {
-                (handle, OpenHandle { access, channels: Vec::new(), drops_pages: false, note: None })
+                (handle, OpenHandle { access, channels: Vec::new(), drops_pages: false, note: None, opener: None })
             };
             let file = OpenFile {
                 writers: handles.iter().filter(|(_, access)| *access != O_RDONLY).count(),

@@ -187,6 +187,8 @@ impl PendingRead {
     async fn finish(mut self) {
         let began = Instant::now();
         let outcome = self.completion.channel.until_deadline(&mut self.work).await;
+        // The work cannot tell of its own timeout.
+        let outcome = self.completion.channel.noted(forebay_fuse::abi::Opcode::Read, outcome).await;
         self.completion.channel.account(Work::Read, outcome, began.elapsed());
         self.completion.outcome = outcome;
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request, THEN_CACHED};
 use forebay_client::{Author, ClientError, Writer};
 use forebay_direct::BufferPool;
-use forebay_fuse::abi::{Handle, NodeId};
+use forebay_fuse::abi::{Handle, NodeId, Opcode};
 use forebay_net::{Destination, SharedMemory};
 use forebay_types::ByteRange;
 use futures::FutureExt;
@@ -80,10 +80,14 @@ impl Channel {
     }
 
     pub(super) async fn write(&self, request: Request) -> Outcome {
-        let outcome = self.until_deadline(self.write_pieces(request)).await;
+        self.noted(Opcode::Write, self.until_deadline(self.write_pieces(request)).await).await
+    }
+
+    /// Tells the application's job if a request has failed.
+    pub(super) async fn noted(&self, opcode: Opcode, outcome: Outcome) -> Outcome {
         if let Outcome::Failed(errno) = outcome {
             let errno = forebay_fuse::Errno::from_raw(errno);
-            self.channels.traffic.jobs.note_not_stored((self.pid, self.uid), errno).await;
+            self.channels.traffic.jobs.note_failure((self.pid, self.uid), opcode, errno).await;
         }
         outcome
     }
@@ -130,7 +134,7 @@ impl Channel {
         let writer = Writer { ino, id: handle.0, unprivileged: self.uid != 0, author };
         let write = pin!(ops.fs.write(writer, piece.offset, copy.freeze()));
         // This is for capabilities. A set-id file that was not refused above has no mode cached in the kernel.
-        Ok(ops.change_content((ino, handle), None, write).await?)
+        Ok(ops.change_content((ino, handle), None, ops.on_behalf_of(self.pid, write)).await?)
     }
 
     /// The caller has taken the first piece from the read budget.
@@ -147,7 +151,7 @@ impl Channel {
         let deliver = |buffer: u32, bytes: &[u8]| self.endpoint.copy_in(buffer as usize, bytes);
         match pieces::read(request, size.unwrap_or(u64::MAX), &self.read_budget, fetch, deliver).await {
             Ok(done) => self.count(done),
-            Err(stop) => self.outcome("channel read", &request, stop),
+            Err(stop) => self.noted(Opcode::Read, self.outcome("channel read", &request, stop)).await,
         }
     }
 
@@ -170,7 +174,7 @@ impl Channel {
         let (ops, (ino, handle)) = (&self.channels.ops, open_id(&piece));
         ops.open_files.check_read(self.id, (ino, handle), piece.offset)?;
         ops.check_lock(ino, handle)?;
-        if !self.channels.no_atime && piece.flags & NO_ACCESS_TIME == 0 {
+        if piece.flags & NO_ACCESS_TIME == 0 {
             ops.fs.accessed(ino);
         }
         let range = ByteRange::new(piece.offset, piece.len.into());

@@ -4,6 +4,8 @@
 //! another node moved it, the kernel relocates the dentry. It cannot do so while it holds the rename lock, possibly for
 //! the very rename that did the lookup, and fails with `ESTALE`. The mount must therefore invalidate the old dentry
 //! first, and this table says whether there is one.
+//!
+//! That invalidation is possible without blocking from Linux 6.18.
 
 use bytes::Bytes;
 use forebay_types::{Attr, InodeId};

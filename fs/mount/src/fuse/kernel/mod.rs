@@ -70,7 +70,7 @@ pub(super) const WAKING: Duration = Duration::from_millis(100);
 /// Maximum number of consecutive `stat` calls made to get the kernel to accept a smaller size.
 const MAX_PROBES: u32 = 16;
 /// The generation of every inode, because the shards never reuse a number.
-const GENERATION: u64 = 1;
+pub(super) const GENERATION: u64 = 1;
 /// Reply to the mount's own size probe if the kernel's size is not too large.
 pub(super) const NOT_SHORTER: Errno = Errno::EALREADY;
 

@@ -9,6 +9,8 @@
 //! not cached, so the kernel requests them before each `read`, and gets its reply once the stale pages are gone.
 //!
 //! Invariant: every page is valid under a lease, or its file has an invalidation pending.
+//!
+//! A blocked invalidation is detected from its thread's state. Mappings can still see old pages while one is pending.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -66,7 +68,7 @@ pub(in crate::fuse) struct Pages {
     runtime: Handle,
     pub page_bytes: u64,
     in_use: ByInode<Mutex<RequestsByFile>>,
-    /// Notified when a READ leaves [`Phase::Reading`].
+    /// Notified when a READ leaves [`Phase::Reading`], and when any request ends.
     has_read: ByInode<Notify>,
     invalidating: InflightRanges,
     /// The files of the requests that have ended while `records_use` was set.
@@ -152,6 +154,18 @@ impl Pages {
 
     fn requests(&self, ino: InodeId) -> Vec<Arc<Request>> {
         self.in_use.lock(ino).get(&ino).cloned().unwrap_or_default()
+    }
+
+    /// Waits until the file's requests that use pages now have been answered.
+    pub async fn until_answered(&self, ino: InodeId) {
+        let begun = self.requests(ino);
+        loop {
+            let ended = self.has_read.of(ino).notified();
+            if !self.requests(ino).iter().any(|request| begun.iter().any(|it| Arc::ptr_eq(it, request))) {
+                return;
+            }
+            ended.await;
+        }
     }
 
     pub fn pending_invalidation(&self, ino: InodeId) -> PendingInvalidation {

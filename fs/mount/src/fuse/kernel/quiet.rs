@@ -3,6 +3,13 @@
 //! A directory is quiet while the client has a shared lease on it and it was last modified over a minute ago. That age
 //! only predicts that no node will change it soon. Coherence comes from expiring the dentries before the lease is
 //! released.
+//!
+//! A split directory is never quiet. An entry's inode must be leased too, and a file must be as old and have one link.
+//! It needs an export rule without root squash or lists of users or groups, because those are checked in each lookup.
+//!
+//! A thread that revalidates an entry sets its timeout when it runs again, which can undo an expiry. So the mount
+//! repeats the expiry 0.1 s after the directory's last such reply. The client's own changes revoke nothing, so the
+//! mount also checks every 0.1 s which directories are no longer quiet.
 
 use std::time::{Duration, Instant};
 

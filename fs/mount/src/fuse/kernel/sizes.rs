@@ -14,6 +14,14 @@
 //!
 //! No notification shrinks a file. After each truncation, before the kernel relies on its size, the mount checks that
 //! size once and forces GETATTRs until the kernel accepts a reply ([`Probe`](forebay_fuse::session::Probe)).
+//!
+//! If the kernel may still have the size from before a truncation, the mount invalidates the attributes before it
+//! announces a larger one. Otherwise the notification would change nothing, and an older reply could then shrink the
+//! file. It also announces the size before it answers a truncation or `fallocate`.
+//!
+//! The kernel adds an append's length to the size that it has, which can be from before another node's append or
+//! truncation. So a size counts as known only until the next local append. After an append that landed before the
+//! kernel's offset, the mount waits for the kernel to extend the file, and then shrinks it again.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -5,12 +5,11 @@
 //! the bytes that differ from it.
 //!
 //! FUSE does not report `mmap`. A writable shared mapping needs a descriptor that is open for reading and writing, so
-//! every file with such a descriptor is tracked. To spare streams the copying, a file that has reached
-//! [`UNMAPPED_BYTES`] stays tracked only if [its user has mapped it](processes).
+//! every file with such a descriptor is tracked. Any page that the kernel has can be mapped later without a request,
+//! so a copy goes only after its page.
 
 mod copies;
 mod old_ends;
-mod processes;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,27 +27,16 @@ use crate::restart::state::SavedMappedFile;
 use copies::PageCopies;
 use old_ends::OldEnds;
 
-/// Memory of one file's copies at which the mount checks whether the file is mapped.
-const UNMAPPED_BYTES: u64 = 64 << 20;
 /// All copies together may take this fraction of the node's memory, and at least [`LEAST_LIMIT_BYTES`].
 const MEMORY_DIVISOR: u64 = 16;
 const LEAST_LIMIT_BYTES: u64 = 256 << 20;
-
-/// What is known about a file's mappings.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Use {
-    Unknown,
-    Checking,
-    Mapped,
-    /// The file was not mapped when it reached [`UNMAPPED_BYTES`]. It has no copies.
-    Unmapped,
-}
 
 struct File {
     /// The descriptors that are open for reading and writing.
     handles: FxHashSet<u64>,
     copies: PageCopies,
-    usage: Use,
+    /// Whether the kernel has written pages back.
+    has_had_stores: bool,
 }
 
 type Files = FxHashMap<InodeId, Arc<Mutex<File>>>;
@@ -99,16 +87,12 @@ impl MappedFiles {
         let new = || File {
             handles: FxHashSet::default(),
             copies: PageCopies::new(ino, self.pages.page_bytes),
-            usage: Use::Unmapped,
+            has_had_stores: false,
         };
         let mut files = self.files.lock(ino);
         let mut file = lock(files.entry(ino).or_insert_with(|| Arc::new(Mutex::new(new()))));
         file.handles.insert(handle.0);
-        let was_untracked = file.usage == Use::Unmapped;
-        if was_untracked {
-            file.usage = Use::Unknown;
-        }
-        was_untracked
+        file.handles.len() == 1
     }
 
     /// Whether the file is open for reading and writing.
@@ -124,18 +108,18 @@ impl MappedFiles {
         if file.handles.remove(&handle.0) && file.handles.is_empty() {
             files.remove(&ino);
             drop(files);
-            self.untrack(&mut file);
+            self.change(&mut file, |copies| copies.drop_older_than(u64::MAX));
         }
     }
 
-    /// Records the reply to a READ of pages by `thread`. The kernel fills the rest of `range` with zeros.
-    pub fn filled(self: &Arc<Self>, ino: InodeId, range: ByteRange, pieces: &[Bytes], thread: u32) {
-        self.record(ino, thread, |copies| copies.fill(range.offset..range.end(), pieces));
+    /// Records the reply to a READ of pages. The kernel fills the rest of `range` with zeros.
+    pub fn filled(self: &Arc<Self>, ino: InodeId, range: ByteRange, pieces: &[Bytes]) {
+        self.record(ino, |copies| copies.fill(range.offset..range.end(), pieces));
     }
 
-    /// Records data that `thread` has written through the page cache.
-    pub fn written(self: &Arc<Self>, ino: InodeId, offset: u64, data: &[u8], thread: u32) {
-        self.record(ino, thread, |copies| copies.write(offset, data));
+    /// Records data that was written through the page cache.
+    pub fn written(self: &Arc<Self>, ino: InodeId, offset: u64, data: &[u8]) {
+        self.record(ino, |copies| copies.write(offset, data));
     }
 
     /// Records that the kernel drops the whole pages of `bytes` and zeroes the rest.
@@ -155,26 +139,32 @@ impl MappedFiles {
     ) -> (Bytes, Option<WritingBack<'a>>) {
         let Some(entry) = self.find(ino) else { return (data.iter().map(|byte| !byte).collect(), None) };
         let mut file = lock(&entry);
-        if std::mem::replace(&mut file.usage, Use::Mapped) == Use::Unmapped {
-            let pages = self.pages.clone();
-            tokio::spawn(async move { pages.forget(ino, pages.pending_invalidation(ino)).await });
-        }
+        file.has_had_stores = true;
         (
             self.old_ends.with_zeros(ino, offset, data, file.copies.read(offset, data)),
             Some(WritingBack { files: self, file: entry.clone(), offset, data: data.clone() }),
         )
     }
 
-    /// Makes the kernel write back the file's mapped pages, if it is known to have any or `thread` has mapped it.
-    pub async fn write_back(&self, ino: InodeId, thread: u32) {
-        let Some(usage) = self.find(ino).map(|file| lock(&file).usage) else { return };
-        if usage == Use::Mapped || processes::may_have_mapped(thread, ino).await {
-            // No notification writes pages back without dropping them.
-            self.invalidate(ino).await;
-        }
+    /// Whether the file is known to be mapped.
+    pub fn has_had_stores(&self, ino: InodeId) -> bool {
+        self.find(ino).is_some_and(|file| lock(&file).has_had_stores)
     }
 
-    async fn invalidate(&self, ino: InodeId) {
+    /// Whether the kernel may have a page that can take stores, in any file except this one.
+    pub fn has_pages_besides(&self, ino: Option<InodeId>) -> bool {
+        let own = ino.and_then(|ino| self.find(ino));
+        let own = own.as_ref().map(|file| lock(file));
+        self.bytes.load(Ordering::Relaxed) > own.as_ref().map_or(0, |file| file.copies.memory_bytes())
+    }
+
+    /// The files that are open for reading and writing.
+    pub fn all(&self) -> Vec<InodeId> {
+        self.files.parts().flat_map(|part| Vec::from_iter(lock(part).keys().copied())).collect()
+    }
+
+    /// Makes the kernel write back the file's mapped pages, and drop all.
+    pub async fn invalidate(&self, ino: InodeId) {
         self.pages.forget(ino, self.pages.pending_invalidation(ino)).await;
         self.pages.until_invalidated(ino).await;
     }
@@ -191,31 +181,12 @@ impl MappedFiles {
         self.bytes.fetch_sub(before, Ordering::Relaxed);
     }
 
-    fn untrack(&self, file: &mut File) {
-        file.usage = Use::Unmapped;
-        self.change(file, |copies| copies.drop_older_than(u64::MAX));
-    }
-
-    fn record(self: &Arc<Self>, ino: InodeId, thread: u32, change: impl FnOnce(&mut PageCopies)) {
+    fn record(self: &Arc<Self>, ino: InodeId, change: impl FnOnce(&mut PageCopies)) {
         let Some(entry) = self.find(ino) else { return };
         let mut file = lock(&entry);
-        if file.usage == Use::Unmapped {
-            return;
-        }
-        self.change(&mut file, change);
-        if file.usage == Use::Unknown && file.copies.memory_bytes() > UNMAPPED_BYTES {
-            file.usage = Use::Checking;
-            // The request must not wait: reading a process's mappings can wait for its page fault.
-            let (this, entry) = (self.clone(), entry.clone());
-            tokio::spawn(async move {
-                let is_mapped = processes::may_have_mapped(thread, ino).await;
-                let mut file = lock(&entry);
-                match file.usage {
-                    Use::Checking if is_mapped => file.usage = Use::Mapped,
-                    Use::Checking => this.untrack(&mut file),
-                    _ => {}
-                }
-            });
+        // The last handle may have been released meanwhile.
+        if !file.handles.is_empty() {
+            self.change(&mut file, change);
         }
         self.trim_if_over_limit();
     }
@@ -249,14 +220,10 @@ impl MappedFiles {
     pub fn save(&self) -> Vec<SavedMappedFile> {
         let save = |(ino, file): (InodeId, Arc<Mutex<File>>)| {
             let file = lock(&file);
-            let is_mapped = match file.usage {
-                Use::Unknown | Use::Checking => None,
-                known => Some(known == Use::Mapped),
-            };
             SavedMappedFile {
                 ino,
                 handles: file.handles.iter().copied().collect(),
-                is_mapped,
+                is_mapped: file.has_had_stores.then_some(true),
                 pages: file.copies.save(),
             }
         };
@@ -265,9 +232,8 @@ impl MappedFiles {
 
     pub fn restore(&self, files: Vec<SavedMappedFile>) {
         for SavedMappedFile { ino, handles, is_mapped, pages } in files {
-            let usage = is_mapped.map_or(Use::Unknown, |is_mapped| if is_mapped { Use::Mapped } else { Use::Unmapped });
             let (handles, copies) = (handles.into_iter().collect(), PageCopies::new(ino, self.pages.page_bytes));
-            let mut file = File { handles, copies, usage };
+            let mut file = File { handles, copies, has_had_stores: is_mapped == Some(true) };
             for (start, data) in pages {
                 self.change(&mut file, |copies| copies.fill(start..start + 1, &[data]));
             }
