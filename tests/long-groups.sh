@@ -22,14 +22,14 @@ declare -A LONG_TESTS=(
     [model-encrypted]='test(/^model::long_every_encrypted_byte/)'
 )
 # The other tests that can draw from FOREBAY_SEED or PROPTEST_RNG_SEED.
-SEEDED='kind(lib) | binary(job_submit) | package(forebay-fuse) | test(/^(codes|model|random_operations|s3)::/)'
+SEEDED='kind(lib) | binary(job_submit) | package(forebay-fuse) | test(/^(codes|limits|model|random_operations|s3)::/)'
 
 # group_filter GROUP: prints the nextest filter of its tests.
 group_filter() {
     case $1 in
         faults) echo "$LONG$(printf ' - (%s)' "${LONG_TESTS[@]}")" ;;
         # The soaks run on one release, and the other two kinds choose their own.
-        slurm-*) echo 'binary(slurm) - test(/soak::|training::|^releases::|::long_slurm_24_11_/)' ;;
+        slurm-*) echo 'binary(slurm) - test(/soak::|training::|trainers::|^releases::|::long_slurm_24_11_/)' ;;
         # Only the test build can have a panic injected.
         optimised) echo "(binary(mount) | binary(combined) | binary(cluster) | binary(slurm)) - $LONG - test(/panic|^releases::/)" ;;
         seeds) echo "($LONG & (${LONG_TESTS[seeds]})) | (($SEEDED) - $LONG)" ;;
@@ -81,6 +81,7 @@ prepare_group() {
             tests/workflow-engines
             with_micromamba engines::long_apptainer install_apptainer
             with_micromamba training::long_ tests/training-programs
+            with_micromamba trainers::long_ tests/python-tools trainers
             if [ "$1" = slurm ]; then
                 prepare_slurm_release 24.11 'test(::long_slurm_24_11_)'
             else

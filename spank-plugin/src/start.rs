@@ -1,9 +1,11 @@
-//! Applies a job's options to a task that is about to start: read-only workspaces, `TMPDIR`, the working directory,
+//! Applies a job's options to a task that is about to start: its own mounts, `TMPDIR`, the working directory,
 //! and the stager's warnings.
 
 use std::io;
 
-use forebay_directive::mark::{CHDIR_VARIABLE, READ_ONLY_VARIABLE, TMPDIR_NAME, TMPDIR_VARIABLE, WARNINGS_VARIABLE};
+use forebay_directive::mark::{
+    CHDIR_VARIABLE, CHECKPOINT_MOUNT_VARIABLES, READ_ONLY_VARIABLE, TMPDIR_NAME, TMPDIR_VARIABLE, WARNINGS_VARIABLE,
+};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -18,11 +20,15 @@ const STARTED_JOB: &str = "SLURM_FOREBAY_STARTED";
 /// The path of the job's scratch.
 pub const WORK: &str = "FOREBAY_WORK";
 
-/// Gives the task a mount namespace in which these workspaces are read-only. Needs root.
+/// Gives the task a mount namespace with its read-only workspaces, and with its checkpoint at a path that does not
+/// depend on the job. A symlink would not do, because trainers resolve it. Needs root.
 ///
 /// `env` looks up the variables that the node's client gave the job. The task's own are the user's to choose.
-pub fn protect_workspaces<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Result<(), String> {
-    let Some(variables) = env(READ_ONLY_VARIABLE) else { return Ok(()) };
+pub fn mount_for_task<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Result<(), String> {
+    let (variables, [scratch, at]) = (env(READ_ONLY_VARIABLE), CHECKPOINT_MOUNT_VARIABLES.map(&env));
+    if variables.or(scratch).is_none() {
+        return Ok(());
+    }
     let none = None::<&str>;
     let protect = |path: &str| {
         // A remount would otherwise clear these flags.
@@ -35,9 +41,14 @@ pub fn protect_workspaces<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Resul
     };
     unshare(CloneFlags::CLONE_NEWNS)
         .and_then(|()| mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none))
-        .and_then(|()| variables.split(' ').filter_map(&env).try_for_each(|path| protect(path)))
+        .and_then(|()| variables.iter().flat_map(|it| it.split(' ')).filter_map(&env).try_for_each(|it| protect(it)))
+        .and_then(|()| match scratch.zip(at) {
+            Some((scratch, at)) => mount(Some(scratch.as_str()), at.as_str(), none, MsFlags::MS_BIND, none),
+            None => Ok(()),
+        })
         .map_err(|errno| {
-            format!("forebay: E-JOB-ENV: a workspace cannot be mounted read-only: {errno}. Tell your site.")
+            let what = "a read-only workspace or the checkpoint's directory";
+            format!("forebay: E-JOB-ENV: {what} cannot be mounted: {errno}. Tell your site.")
         })
 }
 

@@ -36,8 +36,9 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) -> 
             Ok(BTreeMap::new())
         }
     };
-    let outcome = outcome.and_then(|env| {
-        crate::start::protect_workspaces(|name| env.get(name))?;
+    let outcome = outcome.and_then(|mut env| {
+        crate::start::mount_for_task(|name| env.get(name))?;
+        env.retain(|name, _| !forebay_directive::mark::CHECKPOINT_MOUNT_VARIABLES.contains(&name.as_str()));
         set(host, env, chosen)
     });
     outcome.map_err(|text| {

@@ -79,6 +79,8 @@ pub enum KeyKind {
     Duration,
     /// Patterns separated by commas.
     Patterns,
+    /// A generation's number, `none`, or a URI.
+    Start,
     /// One of a few words.
     Choice {
         /// Supported keywords.
@@ -208,8 +210,9 @@ pub const VERBS: &[Verb] = &[
         keys: &[
             key("every", KeyKind::Duration),
             key("keep", KeyKind::Name),
-            key("marker", KeyKind::Name),
-            key("from", KeyKind::Name),
+            key("marker", KeyKind::Patterns),
+            key("exclude", KeyKind::Patterns),
+            key("from", KeyKind::Start),
         ],
         example: "checkpoint work:ckpt/ s3://bucket/run-7/ every=30m keep=3",
     },

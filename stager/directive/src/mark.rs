@@ -33,6 +33,8 @@ pub const CHDIR_VARIABLE: &str = "FOREBAY_OPT_CHDIR";
 pub const WARM_VARIABLE: &str = "FOREBAY_OPT_WARM";
 /// Variable that lists, separated by spaces, the variables of the workspaces that a job only reads.
 pub const READ_ONLY_VARIABLE: &str = "FOREBAY_READ_ONLY";
+/// Variables of a job with a checkpoint: a scratch, and the directory that its tasks get it mounted on.
+pub const CHECKPOINT_MOUNT_VARIABLES: [&str; 2] = ["FOREBAY_MOUNT_FROM", "FOREBAY_MOUNT_AT"];
 /// Variable with the warnings that the job prints when it starts, one on each line.
 pub const WARNINGS_VARIABLE: &str = "FOREBAY_WARNINGS";
 /// The directory of `$FOREBAY_WORK` that holds each node's `TMPDIR`.

@@ -180,8 +180,11 @@ impl Reader {
 
     fn checkpoint(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
         self.output(said)?;
-        let (keep, from) =
-            (said.read("keep", parse_keep)?.unwrap_or(DEFAULT_KEEP), said.read("from", parse_generation)?);
+        let keep = said.read("keep", parse_keep)?.unwrap_or(DEFAULT_KEEP);
+        let (from, origin) = match said.text("from").is_some_and(|text| text.contains('/')) {
+            true => (None, said.read("from", Uri::parse)?),
+            false => (said.read("from", parse_generation)?, None),
+        };
         let index = self.directives.outputs.len() - 1;
         let directory = |at: usize| format!("{}/", self.directives.outputs[at].path.to_string().trim_end_matches('/'));
         let place = |at: usize| self.directives.outputs[at].destination.to_string().trim_end_matches('/').to_owned();
@@ -204,7 +207,7 @@ impl Reader {
         }
         let output = &mut self.directives.outputs[index];
         (output.when, output.marker) = (When::Always, Output::DEFAULT_MARKER.into());
-        output.checkpoint = Some(Checkpoint { keep, marker: said.text("marker").map(str::to_owned), from });
+        output.checkpoint = Some(Checkpoint { keep, marker: said.text("marker").map(str::to_owned), from, origin });
         Ok(())
     }
 
@@ -265,7 +268,7 @@ fn parse_keep(text: &str) -> Result<u32, ValueError> {
 fn parse_generation(text: &str) -> Result<u64, ValueError> {
     let number =
         if text == "none" { Some(0) } else { text.parse().ok().filter(|number| (1..1_000_000_000).contains(number)) };
-    let remedy = "write a number that 'forebay job generations' shows, or none";
+    let remedy = "write a number that 'forebay job generations' shows, none, or the URL of another run";
     number.ok_or_else(|| ValueError::new(Code::Value, format!("'{text}' is not a generation"), remedy))
 }
 
@@ -382,7 +385,7 @@ fn check_value(verb: &Verb, name: &str, value: &str) -> Result<(), ValueError> {
                 false => ValueError::new(Code::Value, format!("'{value}' is not a valid value for '{name}='"), remedy),
             })
         }
-        KeyKind::Patterns | KeyKind::Choice { .. } | KeyKind::Unsupported => Ok(()),
+        KeyKind::Patterns | KeyKind::Start | KeyKind::Choice { .. } | KeyKind::Unsupported => Ok(()),
     }
 }
 

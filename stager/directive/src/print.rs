@@ -87,7 +87,10 @@ impl fmt::Display for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "keep={}", self.keep)?;
         if let Some(marker) = &self.marker {
-            write!(f, " marker={marker}")?;
+            write!(f, " marker={}", Quoted(marker))?;
+        }
+        if let Some(origin) = &self.origin {
+            write!(f, " from={}", Quoted(origin.as_str()))?;
         }
         match self.from {
             None => Ok(()),
@@ -114,7 +117,8 @@ impl fmt::Display for Output {
             write!(f, " every={}", print_duration(seconds))?;
         }
         if let Some(checkpoint) = &self.checkpoint {
-            return write!(f, " {checkpoint}");
+            write!(f, " {checkpoint}")?;
+            return write_patterns(f, &[], &self.exclude);
         }
         if self.when != When::default() {
             write!(f, " when={}", self.when)?;

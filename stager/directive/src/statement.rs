@@ -111,10 +111,12 @@ impl Output {
 pub struct Checkpoint {
     /// The number of generations that stay.
     pub keep: u32,
-    /// The file with which the program says that the directory is complete.
+    /// The patterns of the file with which the program says that a save is complete.
     pub marker: Option<String>,
     /// The generation to resume from, if not the newest; 0 for none.
     pub from: Option<u64>,
+    /// Where the run starts from while its own place has no generation.
+    pub origin: Option<Uri>,
 }
 
 /// A workspace that a job uses.

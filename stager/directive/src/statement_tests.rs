@@ -18,7 +18,8 @@ fn every_word_reaches_the_directives() {
 #[test]
 fn every_word_survives_printing() {
     let more = "use workspace=lab group=bio; checkpoint work:a/ s3://b/a/ every=1h keep=2 marker=done from=7; \
-                checkpoint work:b/ s3://b/b/ from=none";
+                checkpoint work:b/ s3://b/b/ from=none; \
+                checkpoint work:c/ s3://b/c/ marker=*.done exclude=tmp/,*.png from=s3://b/a/gen-000002/";
     let said = Directives::parse("", &format!("{ALL}; {more}")).unwrap();
     assert_eq!(Directives::parse(&said.to_string(), "").unwrap(), said);
 }

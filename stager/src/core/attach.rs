@@ -81,7 +81,15 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
         set("FOREBAY_WORK".into(), format!("{view}/{work}"));
     }
     if let Some((line, checkpoint)) = record.checkpoints().next() {
-        set("FOREBAY_CHECKPOINT".into(), format!("{view}/{}/{}", line.scratch, line.path.trim_end_matches('/')));
+        let mut scratch = format!("{view}/{}", line.scratch);
+        // A restore of the previous release has not made that directory.
+        if checkpoint.had.is_some() {
+            let fixed = format!("{}{}", policy.mount.trim_end_matches('/'), record.fixed_scratch(line));
+            let [from, at] = mark::CHECKPOINT_MOUNT_VARIABLES;
+            set(from.into(), std::mem::replace(&mut scratch, fixed.clone()));
+            set(at.into(), fixed);
+        }
+        set("FOREBAY_CHECKPOINT".into(), format!("{scratch}/{}", line.path.trim_end_matches('/')));
         set("FOREBAY_GENERATION".into(), checkpoint.restored.unwrap_or(0).to_string());
     }
     let mut read_only = Vec::new();
@@ -154,7 +162,7 @@ fn watched_path(record: &Record, line: &OutputRecord) -> Option<String> {
     let workspace = record.workspace_named(&line.scratch).and_then(|used| used.path.clone());
     let top = workspace.unwrap_or_else(|| line.scratch.clone());
     match &line.checkpoint {
-        Some(it) => (line.copy.is_none() && it.marker.is_none()).then(|| format!("{top}/{}", line.path)),
+        Some(_) => line.copy.is_none().then(|| format!("{top}/{}", line.path)),
         // An output may be one file, or link to others.
         None => line.every_ms.map(|_| top),
     }

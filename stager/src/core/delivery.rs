@@ -17,14 +17,32 @@ pub struct OutputFiles {
     pub exclude: Vec<String>,
 }
 
+/// Why a copy is taken.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Occasion {
+    /// The job has asked for it.
+    #[default]
+    Asked,
+    /// The job has exited with 0.
+    Success,
+    /// `every=`: the program may be in the middle of a save.
+    Periodic,
+    /// The job has failed, or was killed or requeued.
+    Ended,
+}
+
 /// What the files of a checkpoint or of a periodic copy must satisfy.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Rest {
-    /// Whether the program may be in the middle of a save, so that no file may be open for writing.
-    pub is_unannounced: bool,
+    /// Why they are taken.
+    pub occasion: Occasion,
+    /// The place of the generations.
+    pub uri: String,
+    /// Whether the job has asked for a generation before.
+    pub has_asked: bool,
     /// Whether files may be open and change all the same, as an output's logs do. The export then judges each of them.
     pub allows_open_files: bool,
-    /// The file that must have been written last.
+    /// The patterns of the file that a save ends with.
     pub marker: Option<String>,
     /// The directory of the marks that the attempt's nodes have left.
     pub marks: String,
@@ -68,4 +86,12 @@ pub struct Restore {
     pub uri: String,
     /// The only generation to try; 0 for none.
     pub from: Option<u64>,
+    /// Where the run starts from while its place has no generation.
+    pub origin: Option<String>,
+    /// If an earlier attempt has had the directory: the id of the generation that it started with, or an empty one.
+    pub had: Option<String>,
+    /// How the saves that it has left are judged.
+    pub rest: Rest,
+    /// Globs of the files that belong to no save.
+    pub exclude: Vec<String>,
 }

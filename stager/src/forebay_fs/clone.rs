@@ -20,14 +20,12 @@ pub(super) use self::cloner::Cloner;
 use self::cloner::{Place, not_copyable};
 use super::ROOT;
 use super::calls::{Calls, dataset_path};
-use super::rest::Survey;
-use crate::core::{CloneSource, OutputFiles, Rest};
+use super::checkpoint::Plan;
+use crate::core::{CloneSource, Occasion, OutputFiles, Rest};
 use crate::fs::{CLONED_INPUTS, CLONED_OUTPUTS, CLONED_VIEW};
 
 /// On a cloned input: the id of its dataset.
 const DATASET_XATTR: &[u8] = b"trusted.forebay-dataset";
-/// A directory without a marker must not change for this long, because no file is open between two files of a save.
-const QUIET: Duration = Duration::from_secs(2);
 /// The waits for a removal to be credited to a quota. A new shard leader frees nothing until all nodes have reported.
 const CREDIT_PAUSES_S: [u64; 5] = [2, 4, 8, 16, 32];
 /// How many of them a clone takes that has removed nothing. Another clone of its job may have done so, or may be about
@@ -63,6 +61,9 @@ pub(super) async fn run(
 ) -> Result<Result<(), String>, ClientError> {
     let lacks_room = |cloned: &_| matches!(cloned, Err(ClientError::Posix(Errno::Quota | Errno::NoSpace)));
     let mut cloned = attempt(calls, view, source, user.clone()).await;
+    if matches!(cloned, Err(ClientError::Posix(Errno::Again))) {
+        cloned = attempt(calls, view, source, user.clone()).await;
+    }
     let mut has_removed = false;
     for (paused, pause_s) in CREDIT_PAUSES_S.into_iter().enumerate() {
         if !lacks_room(&cloned) {
@@ -85,6 +86,11 @@ async fn attempt(
     source: &CloneSource,
     user: TierUser,
 ) -> Result<Result<(), String>, ClientError> {
+    if let CloneSource::Output { files, rest: Some(rest), .. } = source
+        && rest.occasion == Occasion::Ended
+    {
+        calls.refill(view, files, rest, &user).await?;
+    }
     let (fs, owner) = (&calls.fs, (user.uid, user.gid));
     let (user, (top, clones)) = (Cred::of_user(user.uid, user.gid, user.groups), calls.clones_of(view).await?);
     // What a killed stager leaves is removed with the view.
@@ -106,7 +112,7 @@ async fn attempt(
             fs.setxattr(&ROOT, clone, DATASET_XATTR, id.as_bytes(), XattrWhen::Always).await?;
             fs.rename(&ROOT, at, (inputs, name.as_bytes()), RenameHow::NoReplace).await.map(Ok)
         }
-        CloneSource::Output { serial, files, rest } => {
+        CloneSource::Output { serial, files, rest, marks } => {
             let name = serial.to_string();
             if calls.lookup(clones, &name).await?.is_some() {
                 return Ok(Ok(()));
@@ -116,7 +122,7 @@ async fn attempt(
             let roots = (top, fs.mkdir(&ROOT, dir, CLONED_VIEW.as_bytes(), 0o755).await?.ino);
             let mut cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
             cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files);
-            match output(&cloner, top, files, rest.as_ref()).await {
+            match output((calls, clones), &mut cloner, (top, marks), files, rest.as_ref()).await {
                 Ok(Ok(())) => fs.rename(&ROOT, at, (clones, name.as_bytes()), RenameHow::NoReplace).await.map(Ok),
                 failed => calls.remove_tree(clones, &unfinished).await.and(failed),
             }
@@ -125,8 +131,9 @@ async fn attempt(
 }
 
 async fn output(
-    cloner: &Cloner<'_>,
-    view: InodeId,
+    (calls, clones): (&Calls, InodeId),
+    cloner: &mut Cloner<'_>,
+    (view, marks): (InodeId, &str),
     files: &OutputFiles,
     rest: Option<&Rest>,
 ) -> Result<Result<(), String>, ClientError> {
@@ -140,34 +147,46 @@ async fn output(
         _ => return Err(not_copyable(named, "leads out of the job's scratch")),
     };
     let root = trail[trail.len() - 1].1;
-    let mut before = None;
+    let mut plan = None;
     if let Some(rest) = rest.filter(|rest| !rest.allows_open_files) {
         if cloner.fs.getattr(root).await?.kind != FileKind::Directory {
             return Err(not_copyable(named, "is no directory"));
         }
-        let found = Survey::of(cloner.fs, &cloner.user, root, rest).await?;
-        if found.files == 0 {
-            return Err(TierError::NoOutput { path: format!("a file in {named}") }.into());
+        if let Some(reason) = silence(calls, view, rest).await? {
+            return Ok(Err(reason));
         }
-        if let Some(reason) = &found.unrest {
-            return Ok(Err(reason.clone()));
+        match Plan::of(calls, cloner.user.clone(), (root, clones), files, rest).await? {
+            Ok(found) => cloner.left_out = plan.insert(found).left_out(),
+            Err(reason) => return Ok(Err(reason)),
         }
-        before = Some((found, tokio::time::Instant::now()));
     }
     let cloned = cloner.linked_trees((view, &files.view_path), Place { trail, path: String::new() }).await;
-    if let Some(rest) = rest.filter(|rest| rest.is_unannounced && rest.marker.is_none())
-        && let Some(node) = super::rest::silent_node(cloner.fs, view, &rest.marks).await?
-    {
-        return Ok(Err(format!("node {node} is silent, and may be in a save")));
+    if cloned.is_ok() {
+        // A node that has died in an earlier attempt must not keep this one from delivering.
+        let (sources, sessions) = (cloner.sources(root), super::rest::sessions_of(cloner.fs, view, marks).await?);
+        if cloner.fs.await_unsent(&named, &sources, Some(&sessions)).await? {
+            // The clone lacks what the node has sent meanwhile.
+            return Err(Errno::Again.into());
+        }
     }
-    if let (Some(rest), Some((before, since))) = (rest, before) {
-        if rest.is_unannounced && rest.marker.is_none() {
-            // The absence of a change has no event.
-            tokio::time::sleep_until(since + QUIET).await;
-        }
-        if Survey::of(cloner.fs, &cloner.user, root, rest).await? != before {
-            return Ok(Err(format!("{named} has changed while it was cloned")));
-        }
+    if let Some(rest) = rest
+        && let Some(reason) = silence(calls, view, rest).await?
+    {
+        return Ok(Err(reason));
+    }
+    if let Some(plan) = plan
+        && !plan.holds().await?
+    {
+        return Ok(Err(format!("{named} has changed while it was cloned")));
     }
     cloned.map(Ok)
+}
+
+/// Names a node that may be in a save, of which only a marker would tell.
+async fn silence(calls: &Calls, view: InodeId, rest: &Rest) -> Result<Option<String>, ClientError> {
+    if rest.occasion != Occasion::Periodic || rest.marker.is_some() {
+        return Ok(None);
+    }
+    let node = super::rest::silent_node(&calls.fs, view, &rest.marks).await?;
+    Ok(node.map(|node| format!("node {node} is silent, and may be in a save")))
 }

@@ -10,10 +10,11 @@ use forebay_wire::tier::{Generation, TaskSpec, TierError, TierReply, TierRequest
 
 use super::calls::Calls;
 use super::clone::Cloner;
-use super::rest::Survey;
+use super::survey::Survey;
 use super::{ForebayFs, ROOT, failed};
-use crate::core::Rest;
+use crate::core::Restore;
 use crate::fs::{CLONED_OUTPUTS, FsError, Located, Placement, TreeFs};
+use crate::saves::{Unfinished, Verdict};
 
 /// On a hot copy: the id of its generation.
 const GENERATION_XATTR: &[u8] = b"trusted.forebay-generation";
@@ -22,7 +23,7 @@ const INCOMING: (&str, &str) = ("/.forebay", "incoming");
 /// How often a clone is tried at a quota after a removal, whose space is credited within seconds.
 const QUOTA_TRIES: (u32, std::time::Duration) = (5, std::time::Duration::from_secs(1));
 
-fn cred_of(user: &TierUser) -> Cred {
+pub(super) fn cred_of(user: &TierUser) -> Cred {
     Cred::of_user(user.uid, user.gid, user.groups.iter().copied())
 }
 
@@ -41,7 +42,7 @@ impl Calls {
     }
 
     /// The work happens in a directory of root's beside the result, because a rename cannot enter a directory quota.
-    async fn place(&self, from: Option<InodeId>, to: Placement<'_>) -> Result<(), ClientError> {
+    pub async fn place(&self, from: Option<InodeId>, to: Placement<'_>) -> Result<(), ClientError> {
         let (user, path) = (cred_of(to.user), name::trim(to.path));
         name::components(path, path)?;
         let (base, (above, last)) = (self.find(to.base).await?.ok_or(Errno::NoEntry)?, name::split(path));
@@ -79,7 +80,12 @@ impl Calls {
             }
             // The shard checks that the user may create the name.
             self.fs.mkdir(&user, target.0, target.1, 0o755).await?;
-            if from.is_some() { self.fs.rename(&ROOT, new, target, RenameHow::Replace).await } else { Ok(()) }
+            let Some(clone) = self.lookup(private.ino, "new").await?.filter(|_| from.is_some()) else { return Ok(()) };
+            if clone.kind != FileKind::Directory {
+                self.fs.rmdir(&user, target.0, target.1).await?;
+                return self.fs.rename(&ROOT, new, target, RenameHow::NoReplace).await;
+            }
+            self.fs.rename(&ROOT, new, target, RenameHow::Replace).await
         };
         let placed = placed.await;
         self.remove_tree(private.ino, "new").await?;
@@ -203,7 +209,7 @@ impl TreeFs for ForebayFs {
             {
                 return Ok(None);
             }
-            let found = Survey::of(&calls.fs, &cred_of(user), tree.ino, &Rest::default()).await?;
+            let found = Survey::of(&calls.fs, &cred_of(user), tree.ino, &Default::default(), false).await?;
             // An export rewrites or replaces a link that leaves the tree.
             Ok(((found.files, found.bytes) == (generation.files, generation.bytes) && !found.has_outer_link)
                 .then_some(tree.ino))
@@ -213,5 +219,18 @@ impl TreeFs for ForebayFs {
 
     async fn place(&self, from: Option<InodeId>, to: Placement<'_>) -> Result<(), FsError> {
         self.with(to.path, |calls| async move { calls.place(from, to).await }).await
+    }
+
+    async fn link_checkpoint(&self, view: &str, restore: &Restore, uid: u32) -> Result<(), FsError> {
+        self.with(crate::core::CHECKPOINTS, |calls| async move { calls.link_checkpoint(view, restore, uid).await })
+            .await
+    }
+
+    async fn left_saves(&self, view: &str, restore: &Restore, user: &TierUser) -> Result<Option<Verdict>, FsError> {
+        self.with(&restore.path, |calls| async move { calls.left_saves(view, restore, user).await }).await
+    }
+
+    async fn mend(&self, from: Option<InodeId>, to: Placement<'_>, saves: &[Unfinished]) -> Result<(), FsError> {
+        self.with(to.path, |calls| async move { calls.mend(from, to, saves).await }).await
     }
 }

@@ -7,6 +7,7 @@ use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;
 use forebay_control::view::JOBS;
 use forebay_directive::Conflict;
+use forebay_tier::name;
 use forebay_types::{InodeId, TaskId};
 use forebay_wire::tier::{
     Generation, JobTask, LeftOut, LeftOutReason, LinkScope, Progress, Staging, TaskSpec, TierError, TierUser,
@@ -14,9 +15,10 @@ use forebay_wire::tier::{
 
 use super::{Performer, Stop, infra, tier_user};
 use crate::access::Use;
-use crate::core::{Answer, Export, OLD_MARKER, Restore, dangling_link, user_problem};
+use crate::core::{Answer, Export, NEWEST, OLD_MARKER, Restore, START, dangling_link, user_problem};
 use crate::fs::StagingDirection::{In, Out};
-use crate::fs::{CLONED_VIEW, FsError, Located, Placement, problem_of};
+use crate::fs::{CLONED_VIEW, FsError, Located, Placement, hot_name, problem_of};
+use crate::saves::{Defect, Unfinished};
 
 /// The code of an object that differs from the hash in its manifest.
 const DAMAGED_OBJECT: &str = "E-IN-DAMAGED";
@@ -29,8 +31,9 @@ fn writing(error: FsError) -> Problem {
     problem_of(&error, Out)
 }
 
-fn hot_name(uri: &str) -> String {
-    format!("hot-{}", &blake3::hash(uri.trim_end_matches('/').as_bytes()).to_hex()[..16])
+/// The job that has taken a generation.
+fn author(generation: &Generation) -> Option<&str> {
+    generation.taken_by.split([' ', '/']).nth(1).filter(|job| job.parse::<u32>().is_ok())
 }
 
 /// An id for a task that is never joined.
@@ -96,6 +99,21 @@ impl Performer {
         Ok(Answer::Generation(Some(saved.clone()), Vec::from_iter(warning)))
     }
 
+    /// Replaces [`NEWEST`] at the end of a source with the generation that it stands for.
+    pub async fn with_generation(&self, uri: &str, user: &TierUser) -> Result<String, Problem> {
+        let (place, NEWEST) = name::split(name::trim(uri)) else { return Ok(uri.to_owned()) };
+        let newest = self.generations(place, user).await?.into_iter().find(|it| it.damage.is_none());
+        let none = || user_problem("E-CKPT-404", format!("{place} has no whole generation"), "wait for the first one");
+        Ok(Generation::prefix(place, newest.ok_or_else(none)?.number))
+    }
+
+    /// Warns if a run starts from nothing although its place has files.
+    pub async fn unused_saves(&self, uri: &str, user: &TierUser) -> Option<Problem> {
+        let found = self.probe(uri, user.clone(), (Vec::new(), vec!["gen-[0-9]*/".into()]), false).await.ok()?;
+        let text = format!("the job starts from nothing, because the files in {uri} are no generations");
+        (found.files > 0).then(|| user_problem(START, text, "to start from saves, add from=URL; else from=none"))
+    }
+
     pub(super) async fn restore(
         &self,
         view: &str,
@@ -103,10 +121,88 @@ impl Performer {
         restore: &Restore,
         stop: &Stop,
     ) -> Result<Answer, Problem> {
-        let (Restore { scratch, path, uri, from }, user) = (restore, &tier_user(owner.0, owner.1).await?);
-        let to = Placement { base: &format!("{JOBS}/{view}/{scratch}"), path, replaces: true, user };
+        let (Restore { scratch, path, uri, from, .. }, user) = (restore, &tier_user(owner.0, owner.1).await?);
+        let (trees, base) = (self.fs.trees(), &format!("{JOBS}/{view}/{scratch}"));
+        let to = Placement { base, path, replaces: true, user };
+        trees.link_checkpoint(view, restore, user.uid).await.map_err(reading)?;
         let mut candidates = self.generations(uri, user).await?;
+        let is_first_run = candidates.is_empty();
         candidates.retain(|it| from.is_none_or(|from| it.number == from));
+        let newest = candidates.iter().find(|it| it.damage.is_none()).cloned();
+        // Another job may have gone on with the run between two attempts of this one.
+        let is_overtaken = |had: &String| newest.as_ref().is_some_and(|it| it.id != *had && author(it) != Some(view));
+        let left = match &restore.had {
+            Some(had) if !is_overtaken(had) => trees.left_saves(view, restore, user).await.map_err(reading)?,
+            _ => None,
+        };
+        if let Some(left) = left {
+            let mut saves = left.unfinished;
+            saves.retain(|it| it.defect > Defect::Unproven);
+            let has_nothing =
+                left.whole.is_empty() && !saves.is_empty() && saves.iter().all(|it| it.defect == Defect::Cut);
+            if candidates.is_empty() || !(has_nothing || saves.iter().any(|it| it.path.is_empty())) {
+                let needed = if saves.iter().any(|it| it.is_in_place) { candidates } else { Vec::new() };
+                let (mended, mut warnings) = self.restore_first(view, uri, needed, (to, &saves), stop).await?;
+                if mended.is_none() {
+                    trees.mend(None, to, &saves).await.map_err(reading)?;
+                }
+                if let Some(save) = saves.first().filter(|_| left.whole.is_empty()) {
+                    let text = format!("the job finds no whole save, because {}", save.reason);
+                    warnings.push(user_problem(START, text, "check that it starts as you expect"));
+                }
+                if !has_nothing || restore.origin.is_none() {
+                    return Ok(Answer::OtherSaves(newest.map_or(0, |it| it.number), warnings));
+                }
+                candidates = Vec::new();
+            }
+        }
+        if let Some(origin) = restore.origin.as_ref().filter(|_| is_first_run) {
+            return Ok(Answer::OtherSaves(0, self.start_from(view, origin, to, stop).await?));
+        }
+        match (self.restore_first(view, uri, candidates, (to, &[]), stop).await?, from) {
+            ((Some(generation), warnings), _) => Ok(Answer::Generation(Some(generation), warnings)),
+            (_, Some(from @ 1..)) => Err(no_generation(uri, *from)),
+            _ => {
+                trees.place(None, to).await.map_err(reading)?;
+                let unused = if from.is_none() { self.unused_saves(uri, user).await } else { None };
+                Ok(Answer::Generation(None, Vec::from_iter(unused)))
+            }
+        }
+    }
+
+    /// Starts a run from a generation of another, or from files that are no generation. Returns the warnings.
+    async fn start_from(
+        &self,
+        view: &str,
+        origin: &str,
+        to: Placement<'_>,
+        stop: &Stop,
+    ) -> Result<Vec<Problem>, Problem> {
+        let origin = &self.with_generation(origin, to.user).await?;
+        let (above, last) = name::split(name::trim(origin));
+        let number = last.strip_prefix("gen-").and_then(|number| number.parse().ok());
+        let place = if number.is_some() { above } else { origin };
+        let mut candidates = self.generations(place, to.user).await?;
+        candidates.retain(|it| number.is_none_or(|number| it.number == number));
+        match (self.restore_first(view, place, candidates, (to, &[]), stop).await?, number) {
+            ((Some(_), warnings), _) => Ok(warnings),
+            (_, Some(number)) => Err(no_generation(place, number)),
+            _ => {
+                self.probe(origin, to.user.clone(), Default::default(), false).await?;
+                self.copy_in(origin, to, stop).await.map(|()| Vec::new())
+            }
+        }
+    }
+
+    /// Restores the first of the candidates that is whole, or only these `saves` of it. Warns of the others before it.
+    async fn restore_first(
+        &self,
+        view: &str,
+        uri: &str,
+        candidates: Vec<Generation>,
+        to: (Placement<'_>, &[Unfinished]),
+        stop: &Stop,
+    ) -> Result<(Option<Generation>, Vec<Problem>), Problem> {
         let (mut warnings, list) = (Vec::new(), format!("forebay job generations {uri}"));
         for generation in candidates {
             let damage = match generation.damage.clone().filter(|damage| !damage.ends_with(Generation::DIFFERS)) {
@@ -115,25 +211,15 @@ impl Performer {
                     Err(problem) if ["E-IN-CHANGED", "E-IN-404", DAMAGED_OBJECT].contains(&problem.code.as_str()) => {
                         problem.text
                     }
-                    restored => return restored.map(|()| Answer::Generation(Some(generation), warnings)),
+                    restored => return restored.map(|()| (Some(generation), warnings)),
                 },
             };
             let text = format!("generation {} of {uri} is damaged, and is not used: {damage}", generation.number);
             warnings.push(user_problem("W-CKPT-DAMAGED", text, format!("see: {list}")));
         }
         // Starting afresh would soon delete what might be repaired.
-        match (warnings.pop(), from) {
-            (Some(last), _) => Err(user_problem(
-                "E-CKPT-DAMAGED",
-                last.text,
-                "repair it, or submit the job with another from= or from=none",
-            )),
-            (None, Some(from @ 1..)) => Err(no_generation(uri, *from)),
-            (None, _) => {
-                self.fs.trees().place(None, to).await.map_err(reading)?;
-                Ok(Answer::Generation(None, Vec::new()))
-            }
-        }
+        let remedy = "repair it, or submit the job with another from= or from=none";
+        warnings.pop().map_or(Ok((None, Vec::new())), |last| Err(user_problem("E-CKPT-DAMAGED", last.text, remedy)))
     }
 
     async fn restore_generation(
@@ -141,16 +227,16 @@ impl Performer {
         view: &str,
         uri: &str,
         generation: &Generation,
-        to: Placement<'_>,
+        (to, saves): (Placement<'_>, &[Unfinished]),
         stop: &Stop,
     ) -> Result<(), Problem> {
         let (trees, name) = (self.fs.trees(), hot_name(uri));
-        let author = generation.taken_by.split([' ', '/']).nth(1).filter(|job| job.parse::<u32>().is_ok());
-        for holder in [Some(view), author].into_iter().flatten() {
+        let put = |tree| if saves.is_empty() { trees.place(Some(tree), to) } else { trees.mend(Some(tree), to, saves) };
+        for holder in [Some(view), author(generation)].into_iter().flatten() {
             let find = || trees.find_hot(holder, &name, generation, to.user);
             // Another job's view may expire while it is cloned.
             if let Some(hot) = find().await.map_err(reading)?
-                && trees.place(Some(hot), to).await.is_ok()
+                && put(hot).await.is_ok()
                 && find().await.map_err(reading)?.is_some()
             {
                 return Ok(());
@@ -169,7 +255,7 @@ impl Performer {
         }
         recalled?;
         trees.keep_hot(clones, &fetched, &name, generation).await.map_err(reading)?;
-        trees.place(Some(into), to).await.map_err(reading)
+        put(into).await.map_err(reading)
     }
 
     /// Copies a source to a new path. Unlike imported files, the result does not depend on the source.
@@ -178,7 +264,8 @@ impl Performer {
         let (parent, name) = (trees.private_directory(None).await.map_err(reading)?, random_task()?.to_string());
         let copied = async {
             let into = trees.empty_directory(parent, &name, to.user).await.map_err(reading)?;
-            self.import(at, Some(self.filter(to.user, Default::default()).await?.links), into, to.user, stop).await?;
+            let links = self.filter((uri, &at), to.user, Default::default()).await?.links;
+            self.import(at, Some(links), into, to.user, stop).await?;
             self.recall(into, stop).await?;
             trees.place(Some(into), to).await.map_err(reading)
         };

@@ -1,10 +1,11 @@
 //! A job's side of its `checkpoint` lines.
 //!
 //! A line is an output that is never exported itself. Each generation is a [copy](super::copies) of it, and each attempt
-//! begins with a restore.
+//! begins with a restore, which keeps what an earlier attempt has left. [`crate::saves`] judges the files.
 
 use forebay_control::stager::Problem;
-use forebay_directive::{Directives, Substitutions};
+use forebay_directive::{Directives, ExpandError, Substitutions};
+use forebay_tier::name;
 use forebay_wire::tier::Generation;
 use serde::{Deserialize, Serialize};
 
@@ -12,13 +13,21 @@ use super::confirmation::Confirmation;
 use super::plan::user_problem;
 use super::stage_out::NO_PATH;
 use crate::core::reconciler::Reconciler;
-use crate::core::record::Stage;
-use crate::core::{Core, Ending, Millis, OutputRecord, OutputState, Record, Rest, Restore, Slot};
+use crate::core::record::{InputRecord, Stage};
+use crate::core::{Core, Ending, Millis, Occasion, OutputRecord, OutputState, Record, Rest, Restore, Slot};
 
 /// The code of a directory that is being written.
 pub const NOT_AT_REST: &str = "E-CKPT-BUSY";
 /// The code of a save that no new marker has completed.
 pub const OLD_MARKER: &str = "W-CKPT-MARKER";
+/// The code of a job that has taken no generation for two intervals, or none of its last save.
+const UNSAVED: &str = "W-CKPT-UNSAVED";
+/// The code of a job that starts with less than its user may expect.
+pub const START: &str = "W-CKPT-START";
+/// The last component of a source that stands for a checkpoint's newest whole generation.
+pub const NEWEST: &str = "gen-newest";
+/// Has a directory for each user, and in that one for each place, through which jobs reach their checkpoints.
+pub const CHECKPOINTS: &str = "/.forebay/checkpoints";
 /// How soon a periodic generation is tried again after that, and how long at least that is no failure.
 pub(super) const BUSY_RETRY_MS: Millis = 5_000;
 pub(super) const BUSY_FOR_MS: Millis = 60_000;
@@ -40,6 +49,36 @@ pub struct CheckpointRecord {
     pub saved: Option<u64>,
     /// Since when the periodic copies have found the directory being written.
     pub busy_since_ms: Option<Millis>,
+    /// `from=`, if it is a URI.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    /// Once the job has had the directory: the id of the generation that it got, or an empty one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub had: Option<String>,
+    /// Whether this attempt starts with other saves than the generation [`Self::restored`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_saves: bool,
+}
+
+/// A file name that stands for a place.
+#[must_use]
+pub fn place_name(uri: &str) -> String {
+    blake3::hash(name::trim(uri).as_bytes()).to_hex()[..16].to_owned()
+}
+
+impl InputRecord {
+    /// Replaces [`NEWEST`] with the generation that the probe has found.
+    pub(super) fn pin_generation(&mut self) {
+        if let ((place, NEWEST), Some(probed)) = (name::split(name::trim(&self.uri)), &self.probed) {
+            (self.uri, self.is_newest) = (format!("{place}/{}/", name::split(name::trim(&probed.prefix)).1), true);
+        }
+    }
+
+    pub(super) fn unpin_generation(&mut self) {
+        if std::mem::take(&mut self.is_newest) {
+            self.uri = format!("{}/{NEWEST}/", name::split(name::trim(&self.uri)).0);
+        }
+    }
 }
 
 /// Warns of each checkpoint whose place is the same for all tasks of an array.
@@ -59,32 +98,17 @@ pub(super) fn shared_by_array(directives: &Directives, with: &Substitutions) -> 
 }
 
 impl CheckpointRecord {
-    pub(super) fn of(line: &forebay_directive::Checkpoint) -> Self {
-        Self { keep: line.keep, marker: line.marker.clone(), from: line.from, ..Self::default() }
+    pub(super) fn of(line: &forebay_directive::Checkpoint, with: &Substitutions) -> Result<Self, ExpandError> {
+        let origin = line.origin.as_ref().map(|uri| uri.resolve(with)).transpose()?.map(|place| place.to_string());
+        Ok(Self { keep: line.keep, marker: line.marker.clone(), from: line.from, origin, ..Self::default() })
     }
 }
 
 impl OutputRecord {
-    pub(in crate::core) fn rest(&self, marks: String) -> Option<Rest> {
-        let (is_unannounced, checkpoint) = (self.is_periodic_copy(), self.checkpoint.as_ref());
-        let rest = Rest {
-            is_unannounced,
-            allows_open_files: checkpoint.is_none(),
-            marker: checkpoint.and_then(|it| it.marker.clone()),
-            marks,
-        };
-        (is_unannounced || checkpoint.is_some()).then_some(rest)
-    }
-
-    pub(in crate::core) fn restore(&self) -> Option<Restore> {
-        let Self { scratch, path, uri, checkpoint, .. } = self.clone();
-        Some(Restore { scratch, path, uri, from: checkpoint?.from })
-    }
-
     /// The generation that users are shown: the one that a copy has saved, or that a line has restored.
     pub(in crate::core) fn generation(&self) -> Option<u64> {
         let checkpoint = self.checkpoint.as_ref()?;
-        if self.copy.is_some() { checkpoint.saved } else { checkpoint.restored }
+        if self.copy.is_some() { checkpoint.saved } else { checkpoint.restored.filter(|_| !checkpoint.has_other_saves) }
     }
 
     /// Whether it is a periodic copy that was skipped, and still stands for the generation before it.
@@ -105,6 +129,49 @@ impl Record {
             .filter_map(|line| Some((line, line.checkpoint.as_ref()?)))
     }
 
+    /// What the files of a copy must satisfy, if anything.
+    pub(in crate::core) fn rest(&self, output: &OutputRecord) -> Option<Rest> {
+        let occasion = match self.run.ending {
+            _ if output.is_periodic_copy() => Occasion::Periodic,
+            None => Occasion::Asked,
+            Some(Ending::Success) => Occasion::Success,
+            Some(_) => Occasion::Ended,
+        };
+        let is_asked =
+            |it: &OutputRecord| it.has_place_of(output) && it.copy.as_ref().is_some_and(|copy| !copy.token.is_empty());
+        let rest = Rest {
+            occasion,
+            uri: output.uri.clone(),
+            has_asked: self.outputs.iter().any(is_asked),
+            allows_open_files: output.checkpoint.is_none(),
+            marker: output.checkpoint.as_ref().and_then(|it| it.marker.clone()),
+            marks: self.marks(),
+        };
+        (occasion == Occasion::Periodic || output.checkpoint.is_some()).then_some(rest)
+    }
+
+    pub(in crate::core) fn restore(&self, line: &OutputRecord) -> Option<Restore> {
+        let OutputRecord { scratch, path, uri, checkpoint, exclude, .. } = line.clone();
+        let CheckpointRecord { from, origin, had, .. } = checkpoint?;
+        let rest = Rest { occasion: Occasion::Ended, ..self.rest(line)? };
+        Some(Restore { scratch, path, uri, from, origin, had, rest, exclude })
+    }
+
+    /// The directory of the filesystem at which every job of this user with a line's place sees that line's scratch.
+    pub(in crate::core) fn fixed_scratch(&self, line: &OutputRecord) -> String {
+        format!("{CHECKPOINTS}/{}/{}", self.seen.uid, place_name(&line.uri))
+    }
+
+    /// Warns that the latest save has not become a generation.
+    pub(in crate::core) fn unsaved(&self) -> Option<&Problem> {
+        self.warnings.iter().find(|warning| [OLD_MARKER, UNSAVED].contains(&warning.code.as_str()))
+    }
+
+    fn warn_unsaved(&mut self, text: String, remedy: &str) {
+        self.warnings.retain(|warning| warning.code != UNSAVED);
+        self.warnings.push(user_problem(UNSAVED, text, remedy));
+    }
+
     pub(super) fn has_checkpoint(&self) -> bool {
         self.checkpoints().next().is_some()
     }
@@ -117,7 +184,10 @@ impl Record {
 
     pub(super) fn forget_restores(&mut self) {
         for checkpoint in self.outputs.iter_mut().filter_map(|output| output.checkpoint.as_mut()) {
-            (checkpoint.restored, checkpoint.busy_since_ms) = (None, None);
+            if checkpoint.restored.take().is_some() {
+                checkpoint.had.get_or_insert_default();
+            }
+            checkpoint.busy_since_ms = None;
         }
         self.warnings.retain(|warning| !warning.code.starts_with("W-CKPT-"));
     }
@@ -130,7 +200,16 @@ impl Record {
 
     pub(in crate::core) fn restored(&mut self, line: usize, found: Option<Generation>, warnings: Vec<Problem>) {
         if let Some(checkpoint) = self.outputs.get_mut(line).and_then(|line| line.checkpoint.as_mut()) {
-            checkpoint.restored = Some(found.map_or(0, |found| found.number));
+            let Generation { number, id, .. } = found.unwrap_or_default();
+            (checkpoint.restored, checkpoint.had, checkpoint.has_other_saves) = (Some(number), Some(id), false);
+        }
+        self.warnings.extend(warnings);
+    }
+
+    pub(in crate::core) fn has_other_saves(&mut self, line: usize, newest: u64, warnings: Vec<Problem>) {
+        if let Some(checkpoint) = self.outputs.get_mut(line).and_then(|line| line.checkpoint.as_mut()) {
+            (checkpoint.restored, checkpoint.has_other_saves) = (Some(newest), true);
+            checkpoint.had.get_or_insert_default();
         }
         self.warnings.extend(warnings);
     }
@@ -140,7 +219,9 @@ impl Record {
         (copy.state, copy.committed, copy.problem) = (OutputState::Committed, Some((saved.files, saved.bytes)), None);
         copy.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.saved = Some(saved.number));
         self.line_of(index).into_iter().for_each(|line| line.from = None);
-        self.warnings.retain(|old| old.code != OLD_MARKER && warnings.iter().all(|new| new.code != old.code));
+        self.warnings.retain(|old| {
+            ![OLD_MARKER, UNSAVED].contains(&old.code.as_str()) && warnings.iter().all(|new| new.code != old.code)
+        });
         self.warnings.extend(warnings);
         self.supersede_copies(index);
     }
@@ -165,6 +246,18 @@ impl Record {
 }
 
 impl Core {
+    /// Warns a job that the one before it in its run has ended with saves that are no generation.
+    pub(in crate::core) fn unsaved_before(&self, record: &Record) -> Option<Problem> {
+        let (line, _) = record.checkpoints().next()?;
+        let is_before = |other: &&Record| {
+            let is_own = other.key != record.key && other.seen.uid == record.seen.uid;
+            is_own && other.run.started && other.checkpoints().any(|(it, _)| it.has_place_of(line))
+        };
+        let last = self.records().filter(is_before).max_by_key(|other| other.run.ended_ms)?;
+        let text = format!("the job lacks the last saves of job {}: {}", last.key.job, last.unsaved()?.text);
+        Some(user_problem(START, text, format!("to use them, copy them from /job/{}", last.key.job)))
+    }
+
     /// The failed last generations that a retry may take. An old state must not overtake that of a later job.
     pub(in crate::core) fn retriable_generations(&self, record: &Record) -> Vec<usize> {
         let is_retriable = |index: &usize| {
@@ -205,16 +298,17 @@ impl Reconciler<'_> {
         lacking.is_empty()
     }
 
-    /// Takes the last generations of an attempt. Only a marker can show that a job which did not succeed has finished its save.
+    /// Takes the last generations of an attempt.
     pub(super) fn take_last_generations(&mut self, ending: Ending) {
         let record = &mut *self.record;
+        record.warnings.retain(|warning| warning.code != UNSAVED);
         let has_lost = record.run.paths.get(&record.marks()).is_some_and(|report| report.loss.is_some());
         let is_stored = !has_lost && record.run.nodes.iter().all(|node| node.detached);
         let is_due = |it: &CheckpointRecord| {
             record.view.exists
                 && record.run.started
                 && it.restored.is_some()
-                && (ending == Ending::Success || (it.marker.is_some() && is_stored))
+                && (ending == Ending::Success || is_stored)
         };
         let due: Vec<OutputRecord> =
             record.checkpoints().filter(|(_, it)| is_due(it)).map(|(line, _)| line.as_copy()).collect();
@@ -238,14 +332,24 @@ impl Reconciler<'_> {
         let Some(taken) = copy.copy.as_ref().filter(|it| copy.checkpoint.is_some() && it.token.is_empty()) else {
             return false;
         };
+        let (is_busy, is_idle) = (problem.code == NOT_AT_REST, problem.code == NO_PATH);
         if !taken.is_periodic {
-            return problem.code == NO_PATH
-                || (problem.code == NOT_AT_REST && self.record.run.ending != Some(Ending::Success));
+            let is_cut = is_busy && self.record.run.ending != Some(Ending::Success);
+            if is_cut {
+                self.record.warn_unsaved(problem.text.clone(), "to go on from its files, copy them from its scratch");
+            }
+            return is_idle || is_cut;
         }
         let every_ms = taken.line.and_then(|line| self.record.outputs[line as usize].every_ms).unwrap_or(0);
         let Some(line) = self.record.line_of(index) else { return false };
-        line.busy_since_ms = (problem.code == NOT_AT_REST).then(|| line.busy_since_ms.unwrap_or(now));
-        line.busy_since_ms.is_some_and(|since| now < since + every_ms.max(BUSY_FOR_MS))
+        line.busy_since_ms = (is_busy || is_idle).then(|| line.busy_since_ms.unwrap_or(now));
+        // The first try came after one interval.
+        let is_early = line.busy_since_ms.is_some_and(|since| now < since + every_ms.max(BUSY_FOR_MS));
+        if is_idle && !is_early {
+            let text = format!("no generation was taken for two intervals, because {}", problem.text);
+            self.record.warn_unsaved(text, "save in $FOREBAY_CHECKPOINT, and at least as often as every=");
+        }
+        is_early
     }
 }
 

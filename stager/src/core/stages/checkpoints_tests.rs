@@ -28,17 +28,12 @@ fn ask(world: &mut World, token: &str) {
 }
 
 #[test]
-fn only_a_marker_lets_a_killed_job_take_a_last_generation() {
-    for (keys, state, taken) in [
-        ("", SlurmState::Completed, 1),
-        ("", SlurmState::Timeout, 0),
-        ("", SlurmState::Failed, 0),
-        ("marker=done", SlurmState::Timeout, 1),
-    ] {
-        let mut world = running(keys);
+fn every_ending_takes_a_last_generation() {
+    for state in [SlurmState::Completed, SlurmState::Timeout, SlurmState::Failed] {
+        let mut world = running("");
         world.end(7, state);
         pass(&mut world, 5);
-        assert_eq!((generations(&world), world.phase(7)), (taken, JobPhase::Done), "{keys} {state:?}");
+        assert_eq!((generations(&world), world.phase(7)), (1, JobPhase::Done), "{state:?}");
     }
 }
 
@@ -51,8 +46,9 @@ fn a_periodic_clone_of_a_job_that_was_just_killed_is_not_published() {
     assert_eq!(world.clones.len(), 1);
     world.requeue(7);
     pass(&mut world, 10);
-    assert_eq!((generations(&world), world.phase(7)), (1, JobPhase::Ready));
-    assert_eq!(world.attach[&7].env["FOREBAY_GENERATION"], "1");
+    // The third copy is the last generation, which is judged once the nodes have flushed.
+    assert_eq!((&world.copied, world.phase(7)), (&vec![1, 3], JobPhase::Ready));
+    assert_eq!(world.attach[&7].env["FOREBAY_GENERATION"], "2");
 }
 
 #[test]
@@ -102,16 +98,17 @@ fn a_second_job_waits_for_the_last_generation_of_the_first() {
     world.end(7, SlurmState::Completed);
     pass(&mut world, 10);
     assert_eq!((world.phase(9), world.attach[&9].env["FOREBAY_GENERATION"].as_str()), (JobPhase::Ready, "1"));
+    assert_eq!(world.attach[&9].env["FOREBAY_CHECKPOINT"], world.attach[&7].env["FOREBAY_CHECKPOINT"]);
 }
 
 #[test]
 fn only_a_job_that_slurm_may_preempt_gives_its_reservation_to_an_urgent_one() {
-    let partitions =
-        "PartitionName=low PriorityTier=1 PreemptMode=REQUEUE\nPartitionName=high PriorityTier=9 PreemptMode=OFF";
+    let partitions = "PartitionName=low Nodes=n[1-3] PriorityTier=1 PreemptMode=REQUEUE\n\
+        PartitionName=high Nodes=n[1-3] PriorityTier=9 PreemptMode=OFF";
     for (kind, phase) in [("none", JobPhase::Staging), ("partition_prio", JobPhase::Ready), ("qos", JobPhase::Ready)] {
         let (mut world, config) = (World::new(), format!("PreemptMode = REQUEUE\nPreemptType   = preempt/{kind}"));
         world.tier.total_bytes = 10 << 10;
-        world.core.set_priorities(Priorities::parse(&config, partitions, "low|0||cluster\nhigh|0|low|cluster"));
+        world.core.set_priorities(Priorities::parse(&config, partitions, "low|0||cluster|||\nhigh|0|low|cluster|||"));
         for (job, class) in [(7, "low"), (8, "high")] {
             world.submit(job, "#!/bin/sh\n#FOREBAY scratch capacity=6K\n");
             let entry = world.jobs.get_mut(&job).unwrap();
@@ -133,4 +130,57 @@ fn only_a_job_that_slurm_may_preempt_gives_its_reservation_to_an_urgent_one() {
             assert_eq!((world.phase(7), world.jobs[&7].held), (JobPhase::Ready, false));
         }
     }
+}
+
+#[test]
+fn a_preempted_job_gets_its_grace_time_and_is_requeued_also_if_it_exits() {
+    let partitions = "PartitionName=low GraceTime=100 Nodes=n[1-3] PriorityTier=1 PreemptMode=REQUEUE\n\
+        PartitionName=high Nodes=n[1-3] PriorityTier=9 PreemptMode=OFF";
+    for (exit, restarts) in [(None, 1), (Some(SlurmState::Completed), 1), (Some(SlurmState::Cancelled), 0)] {
+        let mut world = World::new();
+        world.tier.total_bytes = 10 << 10;
+        world.core.set_priorities(Priorities::parse("PreemptType = preempt/partition_prio", partitions, ""));
+        for (job, partition) in [(7, "low"), (8, "high")] {
+            world.submit(job, "#!/bin/sh\n#FOREBAY scratch capacity=6K\n");
+            world.jobs.get_mut(&job).unwrap().partition = partition.into();
+            pass(&mut world, 20);
+            world.start(job);
+        }
+        let began = world.now;
+        while world.now < began + 90_000 {
+            world.round();
+        }
+        assert_eq!((world.phase(7), world.jobs[&7].restart), (JobPhase::Running, 0));
+        if let Some(state) = exit {
+            world.end(7, state);
+        }
+        while world.now < began + if exit.is_some() { 98_000 } else { 140_000 } {
+            world.round();
+        }
+        assert_eq!(world.jobs[&7].restart, restarts, "{exit:?}");
+    }
+}
+
+#[test]
+fn a_parked_output_is_kept_until_its_user_has_been_told() {
+    use crate::core::effect::Slot;
+    let (mut world, mail) = (World::new(), Slot::Notice(crate::core::Channel::Mail));
+    world.submit(7, "#!/bin/sh\n#FOREBAY scratch\n#FOREBAY out work: s3://b/out/\n");
+    pass(&mut world, 5);
+    world.start(7);
+    (world.store_down, world.mail_fails) = (true, true);
+    world.end(7, SlurmState::Completed);
+    let pass_days = |world: &mut World, days| {
+        for _ in 0..days {
+            world.now += 86_400_000;
+            pass(world, 3);
+        }
+    };
+    pass_days(&mut world, 40);
+    assert_eq!(world.phase(7), JobPhase::Parked);
+    assert!(world.core.find(7).unwrap().retries.iter().any(|retry| retry.slot == mail));
+    world.mail_fails = false;
+    pass_days(&mut world, 25);
+    assert_eq!(world.phase(7), JobPhase::Parked);
+    assert!(world.core.find(7).unwrap().stage_out.parked_ms < Some(world.now - 20 * 86_400_000));
 }

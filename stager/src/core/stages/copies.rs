@@ -174,7 +174,11 @@ impl Record {
     /// Splits what `forebay job out` names into a scratch directory and a path below it.
     fn scratch_path(&self, text: &str) -> Result<(String, String), String> {
         let in_view = text.strip_prefix('/').and(text.split_once(&format!("/job/{}/", self.key.job)));
+        let in_checkpoint = self.checkpoints().find_map(|(line, _)| {
+            Some((line.scratch.clone(), text.split_once(&format!("{}/", self.fixed_scratch(line)))?.1.to_owned()))
+        });
         let (scratch, path) = match in_view {
+            _ if let Some(found) = in_checkpoint => found,
             Some((_, below)) => {
                 let (scratch, path) = below.split_once('/').unwrap_or((below, ""));
                 (scratch.to_owned(), path.to_owned())
@@ -461,8 +465,8 @@ impl Reconciler<'_> {
         }
         let taken_ms = last.and_then(|last| last.copy.as_ref()).map_or(0, |copy| copy.at_ms);
         let checkpoint = record.outputs[line].checkpoint.as_ref();
-        let pause_ms = if checkpoint.is_some_and(|it| it.busy_since_ms.is_some()) {
-            every_ms.min(BUSY_RETRY_MS)
+        let pause_ms = if let Some(since_ms) = checkpoint.and_then(|it| it.busy_since_ms) {
+            every_ms.min(BUSY_RETRY_MS.max(taken_ms.saturating_sub(since_ms) / 10))
         } else if last.and_then(|last| last.problem.as_ref()).is_some_and(|problem| problem.code == "E-OUT-COPY") {
             // The job may save at the same interval, so that each copy would meet a save.
             every_ms.min(BUSY_FOR_MS)
@@ -513,7 +517,7 @@ impl Reconciler<'_> {
             output.assume_clone();
         }
         (output.state, output.problem) = match output.is_periodic_copy() && problem.code == NO_PATH {
-            // The job has not written its first checkpoint yet.
+            // The job has not written anything new yet.
             true => (OutputState::Skipped, None),
             false if may_skip => (OutputState::Skipped, output.problem.take()),
             false => (OutputState::Dropped, Some(problem)),

@@ -17,7 +17,7 @@ use forebay_wire::xattr;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::forebay_fs::ROOT;
-use crate::forebay_fs::rest::{Names, being_written, is_abandoned};
+use crate::forebay_fs::rest::{Names, being_written, is_abandoned, is_cut, unless_gone};
 
 /// Entries that are cloned concurrently.
 const CONCURRENCY: usize = 32;
@@ -35,11 +35,15 @@ pub(in crate::forebay_fs) struct Cloner<'a> {
     is_output: bool,
     /// Whether the clone of a file that is open for writing is marked as unfinished.
     pub(super) marks_open_files: bool,
+    /// Paths in the export that the clone lacks altogether.
+    pub(super) left_out: HashSet<String>,
     /// The bits that clones get in a directory which a group or a share may write.
     shared_mode: u16,
     selection: Selection,
     /// The clone of each directory, and the attributes that it gets last.
     directories: Mutex<HashMap<InodeId, (InodeId, Option<Attr>)>>,
+    /// The inodes below an output that have been cloned.
+    sources: Mutex<Vec<InodeId>>,
 }
 
 /// An entry of the source.
@@ -71,13 +75,15 @@ impl<'a> Cloner<'a> {
             user,
             is_output: true,
             marks_open_files: false,
+            left_out: HashSet::new(),
             shared_mode: 0,
             selection,
             directories: Mutex::new(HashMap::from([(view, (clone, None))])),
+            sources: Mutex::default(),
         }
     }
 
-    /// Clones all of a directory that does not change, for its user to write. Returns the clone.
+    /// Clones a file, or all of a directory, that does not change, for its user to write. Returns the clone.
     pub async fn writable(
         fs: &'a Filesystem,
         user: Cred,
@@ -90,18 +96,25 @@ impl<'a> Cloner<'a> {
             user,
             is_output: false,
             marks_open_files: false,
+            left_out: HashSet::new(),
             shared_mode,
             selection: Selection::default(),
             directories: Mutex::default(),
+            sources: Mutex::default(),
         };
         cloner.entry(fs.getattr(from).await?, to, "", true).await?;
         cloner.tree(Place { trail: vec![(Vec::new(), from)], path: String::new() }, &mut HashSet::new()).await?;
         cloner.describe_directories().await?;
-        cloner.clone_of(from)
+        Ok(fs.lookup(&ROOT, to.0, to.1).await?.ino)
     }
 
     fn directories(&self) -> MutexGuard<'_, HashMap<InodeId, (InodeId, Option<Attr>)>> {
         self.directories.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The inodes that have been cloned below `root`, and `root` itself.
+    pub(super) fn sources(&self, root: InodeId) -> Vec<InodeId> {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().chain([root]).collect()
     }
 
     fn clone_of(&self, directory: InodeId) -> Result<InodeId, ClientError> {
@@ -149,7 +162,10 @@ impl<'a> Cloner<'a> {
             // As in an export, the first link to a directory gives its path.
             links.sort_by(|a, b| a.path.cmp(&b.path));
             for Place { mut trail, path } in links {
-                let (link, Some((name, _))) = (shown(&trail), trail.pop()) else { continue };
+                let (link, Some((name, ino))) = (shown(&trail), trail.pop()) else { continue };
+                if self.leads_to_left_out(&path, ino).await? {
+                    continue;
+                }
                 if let Target::Inside(trail) = self.follow(Resolver::new(view, view_path, trail, &name), &link).await?
                     && !root.trail.starts_with(&trail)
                     && self.selection.enters(&path)
@@ -159,6 +175,15 @@ impl<'a> Cloner<'a> {
             }
         }
         self.describe_directories().await
+    }
+
+    async fn leads_to_left_out(&self, path: &str, link: InodeId) -> Result<bool, ClientError> {
+        if self.left_out.is_empty() {
+            return Ok(false);
+        }
+        let target = unless_gone(self.fs.readlink(&ROOT, link).await)?.unwrap_or_default();
+        let target = forebay_tier::link::lexical(path, &String::from_utf8_lossy(&target)).unwrap_or_default();
+        Ok(name::with_parents(&target).any(|part| self.left_out.contains(part)))
     }
 
     /// Clones what is below a directory whose own clone exists. Returns the links that an export would follow.
@@ -186,10 +211,16 @@ impl<'a> Cloner<'a> {
         above: &Place,
     ) -> Result<Option<(FileKind, Place)>, ClientError> {
         let (mut trail, path) = (above.trail.clone(), name::join(&above.path, &String::from_utf8_lossy(&name)));
+        if self.left_out.contains(&path) {
+            return Ok(None);
+        }
         let (is_taken, is_entered) = (self.selection.takes(&path), self.selection.enters(&path));
         let cloned = async {
             let attr = self.fs.lookup(&self.user, from, &name).await?;
             trail.push((name.to_vec(), attr.ino));
+            if self.is_output && (is_taken || is_entered && attr.kind == FileKind::Directory) {
+                self.sources.lock().unwrap_or_else(PoisonError::into_inner).push(attr.ino);
+            }
             if attr.kind == FileKind::Directory && is_entered {
                 self.need_read(attr.ino).await?;
             }
@@ -257,21 +288,6 @@ impl<'a> Cloner<'a> {
             .await
     }
 
-    /// Whether a file ends before a write that has found no space.
-    async fn is_cut(&self, file: &Attr) -> Result<bool, ClientError> {
-        if !file.xattrs {
-            return Ok(false);
-        }
-        let value = match self.fs.getxattr(&ROOT, file.ino, xattr::CUT.as_bytes()).await {
-            Err(ClientError::Posix(Errno::NoData)) => return Ok(false),
-            value => value?,
-        };
-        let value = String::from_utf8_lossy(&value);
-        Ok(value.split_once(' ').is_some_and(|(end, truncations)| {
-            end.parse().is_ok_and(|end: u64| file.size < end) && truncations.parse() == Ok(file.truncations)
-        }))
-    }
-
     /// The shard applies the mode and the ACL before it looks for a `user.*` attribute.
     async fn need_read(&self, ino: InodeId) -> Result<(), ClientError> {
         match self.fs.getxattr(&self.user, ino, b"user.forebay").await {
@@ -297,13 +313,13 @@ impl<'a> Cloner<'a> {
                 self.marks_open_files && !being_written(self.fs, from.ino.shard(), vec![from.ino]).await?.is_empty();
             let now = self.fs.getattr(from.ino).await?;
             // The file may have been recalled or evicted while it was cloned.
-            if let Some(hash) = self.fs.expected_hash(if from.cold_bytes > 0 { &from } else { &now }).await? {
-                self.fs.setxattr(&ROOT, to, xattr::EXPECTED.as_bytes(), &hash, XattrWhen::Always).await?;
+            if let Some((name, hash)) = self.fs.expected_hash(if from.cold_bytes > 0 { &from } else { &now }).await? {
+                self.fs.setxattr(&ROOT, to, name.as_bytes(), &hash, XattrWhen::Always).await?;
             }
             if self.fs.is_incomplete(&now).await? {
                 return Err(not_copyable(shown.into(), xattr::INCOMPLETE_REASON));
             }
-            if self.is_cut(&now).await? {
+            if is_cut(self.fs, &now).await? {
                 return Err(not_copyable(shown.into(), CUT_REASON));
             }
             // A log that keeps growing is taken as far as it had come.
@@ -344,12 +360,8 @@ impl<'a> Cloner<'a> {
 
     /// Gives a clone its owner, and the mode and time of its original.
     async fn describe(&self, to: InodeId, from: &Attr) -> Result<(), ClientError> {
-        let mode = match self.is_output {
-            false => from.mode | 0o200,
-            // The group's bits are the mask of the ACL, which the clone lacks.
-            true if from.acl => from.mode & 0o700,
-            true => from.mode,
-        };
+        // The group's bits are the mask of the ACL, which the clone lacks.
+        let mode = if from.acl { from.mode & 0o700 } else { from.mode } | if self.is_output { 0 } else { 0o200 };
         let is_link = from.kind == FileKind::Symlink;
         let shared = if mode & 0o040 == 0 { 0 } else { self.shared_mode };
         let own = if from.kind == FileKind::Directory { 0o500 | shared } else { 0o400 | shared & 0o777 };

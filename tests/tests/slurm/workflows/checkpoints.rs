@@ -15,7 +15,7 @@ test ! -e stray; cmp last $D/frozen; step=\$(<step); echo "from \$step of \$FORE
 END
 }
 a=$(job); b=$(job); c=$(job); delivers $c
-same "$(cat $a.log $b.log $c.log | xargs)" 'from 0 of 0 from 1 of 1 from 2 of 2'
+says 'starts from nothing.*W-CKPT-START' cat $a.log; same "$(grep -h ^from $a.log $b.log $c.log | xargs)" 'from 0 of 0 from 1 of 1 from 2 of 2'
 same "$(cat $F/*/step $F/notes | xargs)" '2 3 mine'; cmp frozen $F/gen-000003/sub/frozen
 for j in $b $c; do forebay job discard $j; within 60 test ! -e $M/job/$j; done
 echo 7 >$F/gen-000003/step; echo stray >$F/gen-000002/stray
@@ -57,7 +57,7 @@ same "$(ls -A run)" gen-000002
 const AN_OPEN_FILE_IS_NOT_TAKEN: &str = r#"
 j=$(submit alice <<END
 #FOREBAY checkpoint work:ckpt/ $U/run/ every=2s
-cd \$FOREBAY_CHECKPOINT; echo whole >model; until [ -e $D/run/gen-000001/_FOREBAY_SUCCESS ]; do sleep 1; done
+cd \$FOREBAY_CHECKPOINT; echo first >model; echo whole >model; until [ -e $D/run/gen-000001/_FOREBAY_SUCCESS ]; do sleep 1; done
 exec 3>model; echo cut >&3; sleep 12; kill -9 \$\$
 END
 )
@@ -77,16 +77,16 @@ END
 delivers $j; same "$(cat run/*/model | uniq | xargs)" 'whole new'
 j=$(submit alice <<END
 #FOREBAY checkpoint work:ckpt/ $U/last/
-bash -c 'exec 3>\$FOREBAY_CHECKPOINT/log; kill -9 \$\$' || until getfattr -n user.forebay.abandoned \$FOREBAY_CHECKPOINT/log; do sleep 1; done
+bash -c 'exec 3>\$FOREBAY_CHECKPOINT/a; kill -9 \$\$' || until getfattr -n user.forebay.abandoned \$FOREBAY_CHECKPOINT/a; do sleep 1; done
 END
 )
 completes $j; refused E-CKPT-BUSY forebay job wait $j --for out
-touch $M/job/$j/work/ckpt/log; forebay job retry $j; delivers $j; test -e last/gen-000001/log
+touch $M/job/$j/work/ckpt/a; forebay job retry $j; delivers $j; test -e last/gen-000001/a
 "#;
 
 const AN_ARRAY_WITH_ONE_PLACE_IS_WARNED: &str = r#"
 task() { printf '#FOREBAY checkpoint work:c/ %s\ntrue\n' $U/$1/ | submit alice -a $2; }
-one=$(task all 3); own=$(task %a 3-4); delivers $one; delivers $own
+one=$(task all 3 2>said); says W-ARRAY-CKPT cat said; own=$(task %a 3-4); delivers $one; delivers $own
 says W-ARRAY-CKPT forebay job report $one; ! says W-ARRAY forebay job report $own || fail "%a is warned of"
 forebay job keep $own --for 9d; says '(8|9) days' forebay job status ${own}_3
 "#;
@@ -103,6 +103,79 @@ killed steps 'mkdir s1 new; touch s1/done; echo 2 >new/a; touch new/done; mv new
 same "$(cat empty/*/a old/*/a steps/*/last/a | xargs)" '1 1 2'
 refused E-DIR-DUPLICATE as_user alice sbatch --forebay="checkpoint work:c/ $U/one/; checkpoint work:d/ $U/one" --wrap true
 "#;
+
+/// The next attempt finds the whole save and the log at the same path, and nothing of the save that was cut.
+const A_REQUEUE_KEEPS_THE_DIRECTORY: &str = r#"
+job() { submit alice --requeue <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ every=30m keep=3
+cd -P \$FOREBAY_CHECKPOINT; echo "in \$PWD"; [ ! -e train.log ] || { echo found \$(ls) \$(cat *.ckpt); exit; }
+exec 3>train.log; echo 110 >hpc_ckpt_1.ckpt; echo 1 >last.ckpt; forebay job checkpoint --wait >/dev/null
+echo 120 >hpc_ckpt_2.ckpt; printf 'PK\3\4 and no end' | tee last.ckpt >hpc_ckpt_3.ckpt
+scontrol requeue \$SLURM_JOB_ID; sleep 300
+END
+}
+j=$(job); within 200 says Restarts=1 scontrol show job $j; hurry $j; delivers $j; k=$(job); delivers $k
+same "$(grep -h ^found $j.log $k.log | uniq -c | xargs)" '2 found hpc_ckpt_1.ckpt hpc_ckpt_2.ckpt last.ckpt train.log 110 120 1'
+same "$(grep -h '^in ' $j.log $k.log | uniq | wc -l)" 1; test -e $(sed -n 's/^in //p' $k.log)/train.log
+"#;
+
+/// Nothing shows that two plain files belong together, so they are not published, and they stay.
+const HALF_A_PLAIN_SAVE_IS_NO_GENERATION: &str = r#"
+j=$(submit alice --requeue <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ every=2s
+cd \$FOREBAY_CHECKPOINT; [ ! -e b ] || { echo found \$(cat a b); exit 1; }
+for step in 1 2; do echo \$step >a; sleep 7; echo \$step >b; done; scontrol requeue \$SLURM_JOB_ID; sleep 300
+END
+)
+within 200 says Restarts=1 scontrol show job $j; hurry $j; within 200 is_over $j; reaches $j 'DONE|CLOSED'
+says 'found 2 2' cat $j.log; test ! -e run/gen-000001; says 'W-CKPT-UNSAVED.*give marker=' forebay job status $j
+k=$(printf '#FOREBAY checkpoint work:ckpt/ %s/run/\ntrue\n' $U | submit alice); delivers $k; says "last saves of job $j" cat $k.log
+"#;
+
+const EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY: &str = r#"
+save='save() { mkdir -p s-$1; for f in model core 1.end; do echo $1 >s-$1/$f; done; }; cd $FOREBAY_CHECKPOINT'
+job() { printf '#FOREBAY checkpoint work:c/ %s marker=*.end exclude=core %s\n%s; %s\n' $U/$1/ "$2" "$save" "$3" | submit alice; }
+j=$(job run '' 'save 10; forebay job checkpoint; save 20; mkdir s-30; ln -s s-30 next; echo 30 >s-30/model; kill -9 $$')
+k=$(job run '' 'rm -f next; ls -d * */core 2>&- | xargs; save 80; mkdir runs; echo loss >runs/events'); delivers $k
+same "$(<$k.log)" 's-10 s-20'; same "$(ls run/gen-000003 | grep -v ^_ | xargs)" 'runs s-10 s-20 s-80'
+mkdir old; echo 5 >old/model
+fork=$(job fork from=$U/run/gen-000001/ 'echo *; save 11'); again=$(job fork from=$U/run/ 'echo *'); own=$(job own from=$U/old/ 'cat model; save 6')
+look=$(printf '#FOREBAY in %s/run/gen-newest/ as=new\ncat $FOREBAY_IN_NEW/s-80/model\n' $U | submit alice)
+for j in $again $own $look; do delivers $j; done
+same "$(cat $fork.log $again.log $own.log $look.log | xargs)" 's-10 s-10 s-11 5 80'
+"#;
+
+const A_FIRST_RUN_IS_NOT_SAID_TO_RESUME: &str = r#"
+j=$(submit alice <<END
+#FOREBAY checkpoint work:ckpt/ $U/run/ marker=model every=1s
+for step in 1 2 3; do
+    echo \$step >\$FOREBAY_CHECKPOINT/model
+    until grep -qs \$step $D/run/*/model; do forebay job status \$SLURM_JOB_ID | grep ^out; sleep 0.5; done
+done
+END
+)
+delivers $j; says 'started empty' cat $j.log; ! says 'started from' cat $j.log || fail "it is said to resume"
+"#;
+
+#[test]
+fn no_whole_save_is_lost_and_no_half_one_is_published() {
+    Workflows::start(&SiteSettings::default()).run_all(&[
+        ("requeue", A_REQUEUE_KEEPS_THE_DIRECTORY),
+        ("plain", HALF_A_PLAIN_SAVE_IS_NO_GENERATION),
+        ("history", EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY),
+        ("first", A_FIRST_RUN_IS_NOT_SAID_TO_RESUME),
+    ]);
+}
+
+const A_RUN_WITHOUT_SAVES_SAYS_SO: &str = r#"
+j=$(printf '#FOREBAY checkpoint work:c/ %s/run/ every=2s\nsleep 300\n' $U | submit alice)
+shows $j 'W-CKPT-UNSAVED.*a file in work:c'; scancel $j
+"#;
+
+#[test]
+fn long_a_run_without_saves_says_so() {
+    Workflows::start(&SiteSettings::default()).run("idle", A_RUN_WITHOUT_SAVES_SAYS_SO);
+}
 
 #[test]
 fn jobs_resume_from_the_newest_whole_generation() {

@@ -1,0 +1,114 @@
+//! Lists a checkpoint's directory, with what [`crate::saves`] needs to know of each file.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use forebay_client::{ClientError, Filesystem};
+use forebay_tier::import::Selection;
+use forebay_tier::{link, name};
+use forebay_types::{Attr, Cred, FileKind, InodeId};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::ROOT;
+use super::rest::{Names, being_written, is_abandoned, is_cut, unless_gone};
+use crate::saves::torch::{self, End};
+use crate::saves::{Entry, Flaw};
+
+/// Lookups at a time.
+const CONCURRENCY: usize = 32;
+
+/// The state of a tree.
+#[derive(Default, Debug)]
+pub(super) struct Survey {
+    pub files: u64,
+    pub bytes: u64,
+    /// Whether a link is absolute or leaves the tree.
+    pub has_outer_link: bool,
+    pub entries: Vec<Entry>,
+    /// Those of the entries.
+    pub attrs: Vec<Attr>,
+}
+
+impl Survey {
+    /// With `may_write`, also finds the files that are open for writing.
+    pub async fn of(
+        fs: &Filesystem,
+        user: &Cred,
+        root: InodeId,
+        selection: &Selection,
+        may_write: bool,
+    ) -> Result<Self, ClientError> {
+        let (mut survey, mut pending) = (Self::default(), vec![0]);
+        survey.add(String::new(), 0, fs.getattr(root).await?);
+        while let Some(parent) = pending.pop() {
+            let (dir, above) = (survey.attrs[parent].ino, survey.entries[parent].path.clone());
+            let mut names = Names::of(dir);
+            while let Some(page) = names.next(fs, user).await? {
+                let look = |name: Bytes| async move {
+                    Ok::<_, ClientError>(unless_gone(fs.lookup(user, dir, &name).await)?.map(|attr| (name, attr)))
+                };
+                let found: Vec<_> = stream::iter(page).map(look).buffered(CONCURRENCY).try_collect().await?;
+                let mut files = BTreeMap::<_, BTreeMap<InodeId, usize>>::new();
+                for (entry, attr) in found.into_iter().flatten() {
+                    let path = name::join(&above, &String::from_utf8_lossy(&entry));
+                    match attr.kind {
+                        FileKind::Directory if selection.enters(&path) => pending.push(survey.add(path, parent, attr)),
+                        FileKind::Regular if selection.takes(&path) => {
+                            files.entry(attr.ino.shard()).or_default().insert(attr.ino, survey.add(path, parent, attr));
+                        }
+                        FileKind::Symlink => {
+                            let target = unless_gone(fs.readlink(&ROOT, attr.ino).await)?.unwrap_or_default();
+                            survey.has_outer_link |= link::lexical(&path, &String::from_utf8_lossy(&target)).is_none();
+                        }
+                        _ => {}
+                    }
+                }
+                for (shard, files) in files.into_iter().filter(|_| may_write) {
+                    let open = being_written(fs, shard, files.keys().copied().collect()).await?;
+                    for at in open.iter().filter_map(|ino| files.get(ino)) {
+                        survey.entries[*at].flaw = Some(Flaw::Open);
+                    }
+                }
+            }
+        }
+        Ok(survey)
+    }
+
+    fn add(&mut self, path: String, parent: usize, attr: Attr) -> usize {
+        let Attr { btime, mtime, ctime, .. } = attr;
+        let (is_directory, is_rewritten) = (attr.kind == FileKind::Directory, attr.truncations > 0);
+        if !is_directory {
+            (self.files, self.bytes) = (self.files + 1, self.bytes.saturating_add(attr.size));
+        }
+        self.entries.push(Entry { path, parent, is_directory, btime, mtime, ctime, is_rewritten, flaw: None });
+        self.attrs.push(attr);
+        self.entries.len() - 1
+    }
+
+    /// Finds the files' other flaws.
+    pub async fn inspect(&mut self, fs: &Filesystem) -> Result<(), ClientError> {
+        for (entry, attr) in self.entries.iter_mut().zip(&self.attrs) {
+            if !entry.is_directory {
+                entry.flaw = unless_gone(flaw_of(fs, &entry.path, attr).await)?.flatten().or(entry.flaw);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn flaw_of(fs: &Filesystem, path: &str, file: &Attr) -> Result<Option<Flaw>, ClientError> {
+    if is_cut(fs, file).await? || fs.is_incomplete(file).await? {
+        return Ok(Some(Flaw::Short));
+    }
+    // A program that fails in a save closes its file like one that succeeds.
+    if torch::SUFFIXES.iter().any(|suffix| path.ends_with(suffix)) && fs.read(file.ino, 0, 4).await? == torch::START {
+        let tail = fs.read(file.ino, file.size.saturating_sub(torch::TAIL_BYTES.into()), torch::TAIL_BYTES).await?;
+        let is_cut = match torch::end_of(&tail) {
+            End::Cut => true,
+            End::Whole => false,
+            End::Lacks { storage, head_bytes } => torch::needs(&fs.read(file.ino, 0, head_bytes).await?, storage),
+        };
+        return Ok(is_cut.then_some(Flaw::Short));
+    }
+    Ok(is_abandoned(fs, file).await?.then_some(Flaw::Abandoned))
+}

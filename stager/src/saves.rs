@@ -1,0 +1,532 @@
+//! Finds the saves in a checkpoint's directory, and judges each of them.
+//!
+//! A save is found by the user's `marker=`, or else by [`FORMATS`]. The files of any other program are *plain*: they count
+//! only as a single file or as numbered steps, because a pause between two other files looks like the end of a save.
+//! Logs belong to no save. Only evidence makes a save *cut*, because a cut save is deleted.
+
+pub mod torch;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::LazyLock;
+
+use forebay_tier::name;
+use forebay_types::Timestamp;
+use forebay_types::glob::Glob;
+
+use crate::core::Occasion;
+
+/// What a trainer writes last.
+#[derive(Clone, Copy)]
+enum Last {
+    /// This file in the save's directory.
+    Inside(&'static str),
+    /// The same, but the program may also keep a directory without that file on purpose.
+    Usually(&'static str),
+    /// This file beside the save's directory.
+    Beside(&'static str),
+    /// Nothing that shows: the save is whole once its files are closed.
+    Nothing,
+    /// It renames the save, so one with this name is unfinished.
+    Rename,
+}
+
+/// The pattern of a save's name, that of a file which it has early, and what is written last. The first match counts.
+const FORMATS: [(&str, Option<&str>, Last); 7] = [
+    // Orbax
+    ("*.orbax-checkpoint-tmp*", None, Last::Rename),
+    ("*", Some("_CHECKPOINT_METADATA"), Last::Nothing),
+    // Hugging Face's Trainer
+    ("checkpoint-[0-9]*", Some("trainer_state.json"), Last::Inside("trainer_state.json")),
+    ("checkpoint-[0-9]*", Some("training_args.bin"), Last::Usually("trainer_state.json")),
+    // torch.distributed.checkpoint
+    ("*", Some("*.distcp"), Last::Inside(".metadata")),
+    // DeepSpeed
+    ("*", Some("*mp_rank_*_states.pt"), Last::Beside("latest")),
+    // Lightning
+    ("*.ckpt", None, Last::Nothing),
+];
+
+const LOGS: &str = "*.log,*.log.*,log,log.txt,*[-_]log.txt,*.out,*.err,metrics.*,*.tfevents.*,hparams.yaml,**/wandb/";
+/// These are logs if the program only appends to them.
+const TEXTS: &str = "*.txt,*.csv,*.tsv,*.jsonl";
+/// The names under which programs write a file before they rename it.
+const DRAFTS: &str = "*.tmp,*.part,*.partial,.tmp*,tmp";
+/// The words before the number of a plain program's step.
+const STEP_WORDS: [&str; 6] = ["step", "epoch", "iter", "iteration", "checkpoint", "ckpt"];
+/// A plain file that was never rewritten may be the first half of the first save, until it is this old.
+const SETTLED_S: i64 = 60;
+
+/// A list of patterns, as in `exclude=`.
+struct Patterns(Vec<Glob>);
+
+impl Patterns {
+    fn of(list: &str) -> Self {
+        Self(forebay_directive::pattern_list(list).iter().filter_map(|pattern| Glob::parse(pattern)).collect())
+    }
+
+    fn has(&self, entry: &Entry) -> bool {
+        // A pattern cannot match the empty path of the top.
+        self.0.iter().any(|glob| glob.matches(if entry.path.is_empty() { "top" } else { &entry.path }))
+    }
+}
+
+/// Why a file may lack some of its contents.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flaw {
+    /// A node has it open for writing.
+    Open,
+    /// Its writer has died with it open.
+    Abandoned,
+    /// It is known to end too early.
+    Short,
+}
+
+/// A directory or a regular file. The top comes first, and each entry after its directory.
+#[derive(Clone, Default, Debug)]
+pub struct Entry {
+    /// Its path below the top.
+    pub path: String,
+    /// The index of its directory.
+    pub parent: usize,
+    /// Whether it is a directory.
+    pub is_directory: bool,
+    /// When it was created.
+    pub btime: Timestamp,
+    /// When it was written.
+    pub mtime: Timestamp,
+    /// When it was written, renamed or changed otherwise.
+    pub ctime: Timestamp,
+    /// Whether it has been truncated.
+    pub is_rewritten: bool,
+    /// What is wrong with it.
+    pub flaw: Option<Flaw>,
+}
+
+impl Entry {
+    fn name(&self) -> &str {
+        name::split(&self.path).1
+    }
+
+    /// Whether its name has a number, so that the next save probably gets another name.
+    fn is_numbered(&self) -> bool {
+        self.name().contains(|c: char| c.is_ascii_digit())
+    }
+
+    /// Its path without the numbers of its name.
+    fn shape(&self) -> (usize, Vec<&str>) {
+        (self.parent, self.name().split(|c: char| c.is_ascii_digit()).filter(|part| !part.is_empty()).collect())
+    }
+
+    fn flawed(&self) -> Option<String> {
+        let path = &self.path;
+        Some(match self.flaw? {
+            Flaw::Open => format!("{path} is open for writing"),
+            Flaw::Abandoned => format!("the writer of {path} has died with it open ('touch' accepts it)"),
+            Flaw::Short => format!("{path} is cut short"),
+        })
+    }
+}
+
+/// What the judgement depends on beside the files.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Context<'a> {
+    /// Why it is made.
+    pub occasion: Occasion,
+    /// `marker=`.
+    pub marker: Option<&'a str>,
+    /// The time by the filesystem's clock.
+    pub now: Timestamp,
+    /// When the job last asked for a generation. It then relies on getting that one back after half a save.
+    pub asked_at: Option<Timestamp>,
+}
+
+/// The ways in which a save can fall short, from the mildest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Defect {
+    /// Nothing shows that it is whole. It is not published, and stays.
+    Unproven,
+    /// It is probably cut. A generation's copy replaces it, if there is one.
+    Doubtful,
+    /// It is deleted.
+    Cut,
+}
+
+/// A save that is not whole.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Unfinished {
+    /// Its path below the top.
+    pub path: String,
+    /// How sure that is.
+    pub defect: Defect,
+    /// The evidence, for its user.
+    pub reason: String,
+    /// Whether each save takes this path, so that the program needs something there to resume.
+    pub is_in_place: bool,
+}
+
+/// The judgement of a directory.
+#[derive(Default, Debug)]
+pub struct Verdict {
+    /// The indices of the files of whole saves.
+    pub whole: Vec<usize>,
+    /// The other saves.
+    pub unfinished: Vec<Unfinished>,
+    /// Files outside the saves that no generation may have.
+    pub flawed: Vec<String>,
+    /// Whether no marker and no format has been found.
+    pub is_plain: bool,
+}
+
+impl Verdict {
+    /// Why no generation can be taken, although the directory has a save.
+    #[must_use]
+    pub fn hindrance(&self, occasion: Occasion) -> Option<&str> {
+        // A job that has ended will not finish its save, and that must not cost the others.
+        let hinders = |it: &&Unfinished| {
+            self.whole.is_empty() || it.path.is_empty() || (it.is_in_place && occasion != Occasion::Ended)
+        };
+        self.unfinished.iter().find(hinders).map(|it| it.reason.as_str())
+    }
+
+    fn refuse(&mut self, save: &Entry, defect: Defect, reason: String) {
+        self.unfinished.push(Unfinished { path: save.path.clone(), defect, reason, is_in_place: !save.is_numbered() });
+    }
+}
+
+/// How a save was recognised.
+#[derive(Clone, Copy)]
+enum Found {
+    /// It has the file that is written last, with this index.
+    Marked(usize),
+    /// It lacks that file.
+    Unmarked,
+    /// It has no such file.
+    Markless,
+}
+
+/// Judges a directory.
+#[must_use]
+pub fn judge(entries: &[Entry], context: Context<'_>) -> Verdict {
+    let mut children = vec![Vec::new(); entries.len()];
+    entries.iter().enumerate().skip(1).for_each(|(at, entry)| children[entry.parent].push(at));
+    let tree = Tree { entries, children, context };
+    let saves = tree.saves();
+    if saves.is_empty() { tree.plain() } else { tree.each_save(&saves) }
+}
+
+struct Tree<'a> {
+    entries: &'a [Entry],
+    children: Vec<Vec<usize>>,
+    context: Context<'a>,
+}
+
+impl Tree<'_> {
+    fn is_vouched_for(&self) -> bool {
+        matches!(self.context.occasion, Occasion::Asked | Occasion::Success)
+    }
+
+    /// The files that are no logs and no drafts. A text that is as young as the `marker` may be a part of the next save.
+    fn state(&self, among: impl Iterator<Item = usize>, marker: Option<usize>) -> Vec<usize> {
+        static KNOWN: LazyLock<[Patterns; 3]> = LazyLock::new(|| [LOGS, DRAFTS, TEXTS].map(Patterns::of));
+        let [logs, drafts, texts] = &*KNOWN;
+        let is_state = |&at: &usize| {
+            let it = &self.entries[at];
+            let is_appended = match marker {
+                Some(marker) => it.btime < self.entries[marker].ctime,
+                None => it.flaw.is_some() || it.mtime.secs > it.btime.secs + 1,
+            };
+            let is_log = logs.has(it) || drafts.has(it) || (texts.has(it) && !it.is_rewritten && is_appended);
+            !it.is_directory && (marker == Some(at) || !is_log)
+        };
+        among.filter(is_state).collect()
+    }
+
+    /// The newest file in a directory that matches, preferring those without a flaw.
+    fn newest(&self, directory: usize, patterns: &Patterns) -> Option<usize> {
+        let files = self.children[directory].iter().copied().filter(|at| !self.entries[*at].is_directory);
+        let matching = files.filter(|at| patterns.has(&self.entries[*at]));
+        matching.max_by_key(|at| (self.entries[*at].flaw.is_none(), self.entries[*at].mtime))
+    }
+
+    fn saves(&self) -> BTreeMap<usize, Found> {
+        let all = 0..self.entries.len();
+        let mut saves: BTreeMap<usize, Found> = match self.context.marker.map(Patterns::of) {
+            Some(marker) => all.clone().filter_map(|at| Some((at, Found::Marked(self.newest(at, &marker)?)))).collect(),
+            None => all.clone().filter_map(|at| Some((at, self.by_format(at)?))).collect(),
+        };
+        // A kill cuts one save. A program that leaves only several without the last file is another one.
+        if saves.len() > 1 && saves.values().all(|found| matches!(found, Found::Unmarked)) {
+            saves.clear();
+        }
+        // A newer directory that is named like a marked one is the next save, unless the program says that it has finished.
+        if self.context.marker.is_some() || !self.is_vouched_for() {
+            let mut newest = HashMap::<_, Timestamp>::new();
+            for (at, found) in saves.iter().filter(|(at, _)| self.entries[**at].is_numbered()) {
+                if let Found::Marked(marker) = found {
+                    let time = newest.entry(self.entries[*at].shape()).or_default();
+                    *time = self.entries[*marker].mtime.max(*time);
+                }
+            }
+            for (at, it) in self.entries.iter().enumerate() {
+                // An older one may be another rank's part of the marked save.
+                if it.is_directory && it.is_numbered() && newest.get(&it.shape()).is_some_and(|time| it.mtime >= *time)
+                {
+                    saves.entry(at).or_insert(Found::Unmarked);
+                }
+            }
+        }
+        saves
+    }
+
+    fn by_format(&self, at: usize) -> Option<Found> {
+        type Compiled = (Patterns, Option<Patterns>, Last);
+        static COMPILED: LazyLock<[Compiled; FORMATS.len()]> =
+            LazyLock::new(|| FORMATS.map(|(name, sign, last)| (Patterns::of(name), sign.map(Patterns::of), last)));
+        let entry = &self.entries[at];
+        let is_of = |(name, sign, _): &&Compiled| {
+            sign.as_ref().is_none_or(|sign| self.newest(at, sign).is_some()) && name.has(entry)
+        };
+        let named =
+            |within: usize, name| self.children[within].iter().copied().find(|it| self.entries[*it].name() == name);
+        match COMPILED.iter().find(is_of)?.2 {
+            Last::Usually(_) if self.is_vouched_for() => None,
+            Last::Inside(name) | Last::Usually(name) => Some(named(at, name).map_or(Found::Unmarked, Found::Marked)),
+            // The program can be told not to write it.
+            Last::Beside(name) => named(entry.parent, name).map(Found::Marked),
+            Last::Nothing => Some(Found::Markless),
+            Last::Rename => Some(Found::Unmarked),
+        }
+    }
+
+    fn each_save(&self, saves: &BTreeMap<usize, Found>) -> Verdict {
+        let (entries, mut verdict) = (self.entries, Verdict::default());
+        // The innermost save around each entry.
+        let (mut owners, mut members) = (Vec::<Option<usize>>::new(), BTreeMap::<usize, Vec<usize>>::new());
+        for (at, entry) in entries.iter().enumerate() {
+            owners.push(if saves.contains_key(&at) { Some(at) } else { owners.get(entry.parent).copied().flatten() });
+            members.entry(owners[at].unwrap_or(usize::MAX)).or_default().push(at);
+        }
+        let mut defects = BTreeMap::<usize, (Defect, String)>::new();
+        for (&save, &found) in saves.iter().rev() {
+            let all = members.entry(save).or_default();
+            let own = self.defect(save, found, all, &mut verdict);
+            let Some(defect) = own.max(defects.remove(&save)) else { continue };
+            // A part spoils the save around it, but the top only holds saves.
+            if let Some(outer) = owners[entries[save].parent].filter(|outer| *outer != 0) {
+                defects.insert(outer, defect.clone());
+            }
+            defects.insert(save, defect);
+        }
+        let mut is_spoilt = vec![false; entries.len()];
+        for (at, entry) in entries.iter().enumerate() {
+            is_spoilt[at] = is_spoilt[entry.parent];
+            if let Some((defect, reason)) = defects.remove(&at).filter(|_| !is_spoilt[at]) {
+                verdict.refuse(entry, defect, reason);
+                is_spoilt[at] = true;
+            }
+        }
+        let whole = saves.keys().filter(|save| !is_spoilt[**save]);
+        verdict.whole = whole.flat_map(|save| &members[save]).copied().collect();
+        let state: HashSet<usize> = self.state(0..entries.len(), None).into_iter().collect();
+        let is_flawed = |(at, it): &(usize, &Entry)| {
+            it.flaw == Some(Flaw::Short) || (it.flaw.is_some() && owners[*at].is_none() && state.contains(at))
+        };
+        for (at, it) in entries.iter().enumerate().filter(is_flawed) {
+            // After a success it may be the result, which must not go missing in silence.
+            match it.flawed().filter(|_| self.is_vouched_for() && owners[at].is_none() && state.contains(&at)) {
+                Some(reason) => verdict.unfinished.push(Unfinished {
+                    path: it.path.clone(),
+                    defect: Defect::Unproven,
+                    reason,
+                    is_in_place: true,
+                }),
+                None => verdict.flawed.push(it.path.clone()),
+            }
+        }
+        verdict
+    }
+
+    /// Judges one save, and leaves only its own files in `members`.
+    fn defect(
+        &self,
+        save: usize,
+        found: Found,
+        members: &mut Vec<usize>,
+        verdict: &mut Verdict,
+    ) -> Option<(Defect, String)> {
+        let (entries, top) = (self.entries, &self.entries[save]);
+        let marker = match found {
+            Found::Unmarked => return Some((Defect::Cut, format!("the save ./{} is unfinished", top.path))),
+            Found::Markless => None,
+            Found::Marked(marker) => Some(marker),
+        };
+        let is_users = self.context.marker.is_some();
+        // In a step's own directory, numbered files are those of other ranks.
+        if let Some(marker) = marker.filter(|_| is_users && !top.is_numbered() && !self.is_vouched_for()) {
+            self.drop_next_save(save, &entries[marker], members, verdict);
+        }
+        let directories: Vec<usize> = members.iter().copied().filter(|at| entries[*at].is_directory).collect();
+        *members = self.state(members.iter().copied(), marker);
+        let is_marker_beside = marker.is_some_and(|marker| entries[marker].parent != save);
+        // With a user's marker, the file may be a log that we do not know, and the save the only one.
+        let sure = if is_users { Defect::Doubtful } else { Defect::Cut };
+        let judge = |&at: &usize| {
+            let it = &entries[at];
+            let is_later = marker.is_some_and(|marker| it.mtime > entries[marker].mtime);
+            let is_marked = marker.is_some_and(|marker| marker != at) && !is_later;
+            let changed = || format!("'./{}' has changed since the marker was written", it.path);
+            match it.flaw {
+                Some(Flaw::Short) => Some((Defect::Cut, it.flawed()?)),
+                Some(Flaw::Abandoned) if !is_marked => {
+                    Some((if top.is_numbered() { Defect::Cut } else { sure }, it.flawed()?))
+                }
+                Some(Flaw::Open) => Some((Defect::Doubtful, it.flawed()?)),
+                _ if !is_later => None,
+                _ if it.is_rewritten && it.name().ends_with(".distcp") => Some((sure, changed())),
+                // DeepSpeed can be told to leave `latest` alone for a save such as `best`.
+                _ if is_marker_beside && !self.is_vouched_for() => {
+                    Some((if top.is_numbered() { Defect::Cut } else { Defect::Doubtful }, changed()))
+                }
+                // Other ranks and callbacks add files to a step, and a program that has succeeded adds its results.
+                _ if !it.is_rewritten && (top.is_numbered() || self.is_vouched_for()) => None,
+                _ => (is_users || top.is_numbered()).then(|| (sure, changed())),
+            }
+        };
+        let has_lost_a_file = |&&at: &&usize| {
+            let (dir, below) = (&entries[at], || self.children[at].iter().map(|child| &entries[*child]));
+            // Programs remove their older steps last.
+            marker.is_some_and(|marker| dir.mtime > entries[marker].ctime)
+                && below().all(|it| it.ctime < dir.mtime && !it.is_numbered())
+        };
+        let is_strict = is_users && !top.is_numbered() && !self.is_vouched_for();
+        let emptied = directories.iter().find(has_lost_a_file).filter(|_| is_strict).map(|at| {
+            (Defect::Unproven, format!("'./{}' has changed since the marker was written", entries[*at].path))
+        });
+        members.iter().filter_map(judge).max().or(emptied)
+    }
+
+    /// Refuses the numbered entries that the program has begun beside its marker, after older ones of their kind.
+    fn drop_next_save(&self, save: usize, marker: &Entry, members: &mut Vec<usize>, verdict: &mut Verdict) {
+        let numbered = self.children[save].iter().filter(|at| members.binary_search(at).is_ok());
+        let numbered = numbered.map(|at| &self.entries[*at]).filter(|it| it.is_numbered());
+        let (later, older): (Vec<_>, Vec<_>) =
+            numbered.partition(|it| it.btime >= marker.mtime && it.mtime > marker.mtime);
+        let shapes: HashSet<_> = older.iter().map(|it| it.shape()).collect();
+        for next in later.into_iter().filter(|it| shapes.contains(&it.shape())) {
+            let parts: Vec<_> =
+                members.extract_if(.., |at| name::within(&next.path, &self.entries[*at].path)).collect();
+            let has_died = |at: &usize| self.entries[*at].flaw.is_some_and(|flaw| flaw != Flaw::Open);
+            let is_cut = self.state(parts.into_iter(), None).iter().any(has_died);
+            let defect = if is_cut { Defect::Cut } else { Defect::Unproven };
+            verdict.refuse(next, defect, format!("the save ./{} is unfinished", next.path));
+        }
+    }
+
+    fn plain(&self) -> Verdict {
+        let (entries, mut verdict) = (self.entries, Verdict { is_plain: true, ..Verdict::default() });
+        let files = self.state(0..entries.len(), None);
+        let is_dropped = |(at, it): &(usize, &Entry)| {
+            let is_draft = || Patterns::of(DRAFTS).has(it);
+            it.flaw.is_some() && files.binary_search(at).is_err() && (it.flaw == Some(Flaw::Short) || is_draft())
+        };
+        verdict.flawed = entries.iter().enumerate().filter(is_dropped).map(|(_, it)| it.path.clone()).collect();
+        let flawed = files.iter().find_map(|at| entries[*at].flawed());
+        let unproven = |reason: &str| Some((Defect::Unproven, reason.to_owned()));
+        let defect = match (self.context.marker, &files[..]) {
+            (_, []) => None,
+            (Some(marker), _) => Some((Defect::Doubtful, format!("its marker {marker} is missing"))),
+            _ if !self.is_vouched_for() && self.steps(&files, &mut verdict) => return verdict,
+            (_, [only]) if entries[*only].flaw == Some(Flaw::Short) => flawed.map(|reason| (Defect::Cut, reason)),
+            _ if flawed.is_some() => flawed.map(|reason| (Defect::Doubtful, reason)),
+            _ if self.is_vouched_for() => None,
+            (_, [only]) if self.is_settled(&entries[*only]) => None,
+            (_, [_]) => unproven("its first save may not be complete"),
+            _ => {
+                let is_old = |at: &usize| self.context.asked_at.is_some_and(|asked| entries[*at].mtime <= asked);
+                let is_mixed = files.iter().any(is_old) && !files.iter().all(is_old);
+                let reason = "nothing shows when a save of its several files is complete: give marker=".to_owned();
+                Some((if is_mixed { Defect::Doubtful } else { Defect::Unproven }, reason))
+            }
+        };
+        match defect {
+            Some((defect, reason)) => verdict.refuse(&entries[0], defect, reason),
+            None => verdict.whole = files,
+        }
+        verdict
+    }
+
+    fn is_settled(&self, file: &Entry) -> bool {
+        let is_old = self.context.now.secs - file.mtime.secs >= SETTLED_S;
+        // A step's directory is for several files.
+        let is_alone = Step::of(&file.path).is_none_or(|step| step.top == file.path);
+        file.is_rewritten || is_old || (is_alone && self.context.occasion == Occasion::Ended)
+    }
+
+    /// Judges plain files as numbered steps. Returns false if they are not several of those.
+    fn steps(&self, files: &[usize], verdict: &mut Verdict) -> bool {
+        let (entries, mut steps) = (self.entries, BTreeMap::<u64, Vec<(usize, Step<'_>)>>::new());
+        let mut others = Vec::new();
+        for &at in files {
+            match Step::of(&entries[at].path) {
+                Some(step) => steps.entry(step.number).or_default().push((at, step)),
+                None => others.push(&entries[at]),
+            }
+        }
+        // Files that are written again are the parts of one save, whatever their names.
+        if steps.len() < 2 || steps.values().flatten().any(|(at, _)| entries[*at].is_rewritten) {
+            return false;
+        }
+        let (newest, mut before) = (steps.keys().next_back().copied(), BTreeSet::new());
+        for (&number, parts) in &steps {
+            let names: BTreeSet<_> = parts.iter().map(|(_, step)| step.around).collect();
+            let flawed = parts.iter().map(|(at, _)| &entries[*at]).find(|it| it.flaw.is_some());
+            let defect = match flawed {
+                Some(it) if it.flaw == Some(Flaw::Open) => it.flawed().map(|reason| (Defect::Unproven, reason)),
+                Some(it) => it.flawed().map(|reason| (Defect::Cut, reason)),
+                None => (Some(number) == newest && !names.is_superset(&before))
+                    .then(|| (Defect::Unproven, format!("step {number} lacks a file of the step before it"))),
+            };
+            match defect {
+                None => verdict.whole.extend(parts.iter().map(|(at, _)| at)),
+                Some((defect, reason)) => {
+                    for top in parts.iter().map(|(_, step)| step.top).collect::<BTreeSet<_>>() {
+                        let (path, reason) = (top.to_owned(), reason.clone());
+                        verdict.unfinished.push(Unfinished { path, defect, reason, is_in_place: false });
+                    }
+                }
+            }
+            before = names;
+        }
+        verdict.flawed.extend(others.iter().filter(|it| it.flaw.is_some()).map(|it| it.path.clone()));
+        true
+    }
+}
+
+/// The number of a step in a path.
+struct Step<'a> {
+    number: u64,
+    /// The path before and after it.
+    around: (&'a str, &'a str),
+    /// The path up to the end of the name that has it.
+    top: &'a str,
+}
+
+impl<'a> Step<'a> {
+    fn of(path: &'a str) -> Option<Self> {
+        path.match_indices(|c: char| c.is_ascii_digit()).find_map(|(at, _)| {
+            let word = path[..at].trim_end_matches(['-', '_', '=', '.']).to_ascii_lowercase();
+            let after = path[at..].trim_start_matches(|c: char| c.is_ascii_digit());
+            let end = path.len() - after.len();
+            let number = path[at..end].parse().ok().filter(|_| STEP_WORDS.iter().any(|it| word.ends_with(it)))?;
+            Some(Self {
+                number,
+                around: (&path[..at], after),
+                top: &path[..end + after.find('/').unwrap_or(after.len())],
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+#[path = "saves_tests.rs"]
+mod tests;
