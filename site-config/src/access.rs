@@ -1,5 +1,5 @@
-//! `[[access]]`, the rules on who may read and write which parts of the cold tiers, and `[remote]`, the way in which
-//! users on other hosts reach the stager.
+//! `[[access]]` and `[shared_tier]`, the rules on who may read and write which parts of the cold tiers, and `[remote]`,
+//! the way in which users on other hosts reach the stager.
 
 use std::path::PathBuf;
 
@@ -30,6 +30,65 @@ pub struct AccessRule {
     pub write: Vec<String>,
 }
 
+/// A line `[shared_tier."URL"]`. It is a header without keys, so that it can be appended to any file.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SharedTier {}
+
+/// Who may use which parts of the cold tiers. Where it says nothing about an object store, each user has only
+/// [a prefix of their own](Self::home).
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TierAccess {
+    /// The `[[access]]` entries.
+    pub rules: Vec<AccessRule>,
+    /// The directories in which only `rules` limit users. Each ends with a slash.
+    pub shared: Vec<String>,
+}
+
+/// Returns a URL with exactly one slash at its end.
+#[must_use]
+pub fn as_directory(url: &str) -> String {
+    format!("{}/", url.strip_suffix('/').unwrap_or(url))
+}
+
+impl TierAccess {
+    /// Returns a user's own directory in the tier at `url`.
+    #[must_use]
+    pub fn home(url: &str, user: &str) -> String {
+        format!("{}users/{user}/", as_directory(url))
+    }
+
+    /// Returns how to open the tier at `url` to all users. It ends with the line to add.
+    #[must_use]
+    pub fn how_to_share(url: &str) -> String {
+        let key = toml::Value::from(url.trim_end_matches('/'));
+        format!("add this line to the stager's site.toml and restart the stager: [shared_tier.{key}]")
+    }
+
+    /// Whether the site has decided about the whole directory at `url`.
+    #[must_use]
+    pub fn covers(&self, url: &str) -> bool {
+        let (directory, mut roots) = (as_directory(url), self.rules.iter().map(AccessRule::root));
+        roots.any(|root| directory.starts_with(&root)) || self.shared.iter().any(|root| directory.starts_with(root))
+    }
+
+    /// Returns a warning if `url` is a directory tier about which the site has decided nothing.
+    #[must_use]
+    pub fn warning(&self, url: &str) -> Option<String> {
+        let text = "has no access rules, so only its file permissions keep users apart";
+        (url.starts_with("file:") && !self.covers(url))
+            .then(|| format!("{url} {text}: add an [[access]] entry for it to site.toml"))
+    }
+
+    /// Returns what users can reach in a new tier, unless the site has decided that.
+    #[must_use]
+    pub fn notice(&self, url: &str) -> Option<String> {
+        let (home, how) = (Self::home(url, "USER"), Self::how_to_share(url));
+        let closed = format!("{url} has no access rules, so each user reaches only {home}; to share all of it, {how}");
+        self.warning(url).or((!self.covers(url)).then_some(closed))
+    }
+}
+
 fn is_plain(path: &str) -> bool {
     path.is_empty() || path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
@@ -38,7 +97,7 @@ impl AccessRule {
     /// Returns `tier` with exactly one slash at its end.
     #[must_use]
     pub fn root(&self) -> String {
-        format!("{}/", self.tier.strip_suffix('/').unwrap_or(&self.tier))
+        as_directory(&self.tier)
     }
 
     /// Returns why the entry cannot work, and the remedy.
@@ -100,27 +159,10 @@ impl SiteConfig {
         StagerClient::new(&self.socket.stagerd).with_route(route)
     }
 
-    /// Returns the warnings about access rules that need no knowledge of the attached tiers.
+    /// Returns who may use which parts of the cold tiers.
     #[must_use]
-    pub fn access_warnings(&self) -> Vec<String> {
-        let text = "there is no [[access]] entry, so every user can read and overwrite every object of an S3 tier";
-        Vec::from_iter(self.access.is_empty().then(|| text.to_owned()))
+    pub fn tier_access(&self) -> TierAccess {
+        let shared = self.shared_tier.keys().map(|url| as_directory(url)).collect();
+        TierAccess { rules: self.access.clone(), shared }
     }
-
-    /// Returns a warning if no `[[access]]` entry covers the whole tier at `url`.
-    #[must_use]
-    pub fn open_tier_warning(&self, url: &str) -> Option<String> {
-        let root = format!("{}/", url.trim_end_matches('/'));
-        (!self.access.iter().any(|rule| root.starts_with(&rule.root()))).then(|| open_tier_warning(url))
-    }
-}
-
-/// Returns the warning for a tier that has no access rules.
-#[must_use]
-pub fn open_tier_warning(url: &str) -> String {
-    let effect = match url.starts_with("file:") {
-        true => "only its file permissions keep users apart",
-        false => "every user can read and overwrite all its objects",
-    };
-    format!("{url} has no access rules, so {effect}: add an [[access]] entry for it to site.toml")
 }

@@ -71,11 +71,11 @@ const LATER: &[(&str, &str)] = &[
 const MAX_HOOK_BUDGET_S: u64 = 3_600;
 
 /// Returns the file's text, or the position of its first byte that is not UTF-8.
-pub(crate) fn decode<'a>(bytes: &'a [u8], path: &Path) -> Result<&'a str, SiteError> {
-    std::str::from_utf8(bytes).map_err(|error| {
-        let what = if bytes.contains(&0) { "the file is UTF-16" } else { "this byte is not valid UTF-8" };
-        let text = String::from_utf8_lossy(bytes);
-        let fault = fault_at(&text, error.valid_up_to(), "", what.to_owned(), "save the file as UTF-8".to_owned());
+pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<String, SiteError> {
+    forebay_program::input::text(bytes).map_err(|found| {
+        let [line, column] = [found.line, found.column].map(|number| u32::try_from(number).unwrap_or(u32::MAX));
+        let (text, remedy) = ("this byte is not valid UTF-8 text".into(), "save the file as UTF-8".into());
+        let fault = Fault { line, column, key: String::new(), text, remedy };
         SiteError::Refused { path: path.to_path_buf(), faults: vec![fault] }
     })
 }
@@ -115,7 +115,7 @@ fn fault_at(text: &str, at: usize, key: &str, what: String, remedy: String) -> F
 fn syntax(text: &str, found: &toml::de::Error) -> Fault {
     let at = found.span().map_or(0, |span| span.start);
     let line = text.split('\n').nth(position(text, at).0 as usize - 1).unwrap_or_default();
-    let before_comment = line.trim_start_matches('\u{FEFF}').split('#').next().unwrap_or_default();
+    let before_comment = line.split('#').next().unwrap_or_default();
     if let Some(lookalike) = before_comment.chars().find_map(Lookalike::of) {
         let what = format!("{} (the line has {lookalike})", found.message());
         return fault_at(text, at, "", what, "type the line again in ASCII".to_owned());
@@ -137,7 +137,9 @@ fn unknown_keys(text: &str, tree: &DeTable<'_>, faults: &mut Vec<Fault>) {
             faults.push(unknown(text, at, name, name, &known, "section or key"));
             continue;
         };
-        let (DeValue::Table(table), true) = (value.get_ref(), keys.is_object()) else { continue };
+        // A section without default keys has the site's own names as keys.
+        let has_keys = keys.as_object().is_some_and(|keys| !keys.is_empty());
+        let (DeValue::Table(table), true) = (value.get_ref(), has_keys) else { continue };
         for key in table.keys() {
             let inner: &str = key.get_ref();
             if keys.get(inner).is_none() {
@@ -260,6 +262,10 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
     }
     for (what, remedy) in config.access.iter().filter_map(crate::AccessRule::fault) {
         refuse("access", "", what, remedy);
+    }
+    let as_rule = |url: &String| crate::AccessRule { tier: url.clone(), ..Default::default() };
+    for (what, remedy) in config.shared_tier.keys().filter_map(|url| as_rule(url).fault()) {
+        refuse("shared_tier", "", what, remedy);
     }
     if config.remote.port == 0 {
         refuse("remote", "port", "0 is not a port".to_owned(), "write enabled = false to turn remote requests off");

@@ -35,6 +35,20 @@ fn the_example_is_the_defaults() {
 }
 
 #[test]
+fn the_line_that_is_printed_shares_a_tier_at_the_end_of_any_file() {
+    let mut text = EXAMPLE.to_owned();
+    for url in ["s3://b", "az://c/some.dir"] {
+        let notice = read(&text).unwrap().tier_access().notice(url).unwrap();
+        assert!(notice.contains(&format!("only {url}/users/USER/")), "{notice}");
+        text += &format!("{}\n", notice.rsplit_once(": ").unwrap().1);
+        assert_eq!(read(&text).unwrap().tier_access().notice(url), None);
+    }
+    assert!(!read(&text).unwrap().tier_access().covers("s3://b2"));
+    assert!(fault("[shared_tier.bucket]").text.contains("is not the URL of a tier"));
+    assert!(fault("[shared_tier.'s3://b']\nusers = ['al']").text.contains("unknown field"));
+}
+
+#[test]
 fn the_example_shows_every_key_with_its_default() {
     let mut open = String::new();
     for line in EXAMPLE.lines() {
@@ -182,7 +196,8 @@ fn encodings_and_invisible_characters_are_read_or_named() {
     assert!(fault("[gate]\nhold_max = \u{201C}1h\u{201D}\n").text.contains("typographic quote"));
     let refusal = |bytes: &[u8]| decode(bytes, Path::new("f")).unwrap_err().to_string();
     assert!(refusal(b"schema = 1\n# caf\xe9\n").starts_with("f:2:6: this byte is not valid UTF-8"));
-    assert!(refusal(b"\xff\xfes\0").contains("UTF-16"));
+    assert!(refusal(b"s\0c\0").contains("save the file as UTF-8"));
+    assert_eq!(decode(b"\xff\xfes\0", Path::new("f")).unwrap(), "s");
 }
 
 #[test]

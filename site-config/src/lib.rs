@@ -24,7 +24,7 @@ mod schema;
 mod value;
 mod workspace;
 
-pub use access::{AccessRule, Remote, open_tier_warning};
+pub use access::{AccessRule, Remote, SharedTier, TierAccess, as_directory};
 pub use admin::Admin;
 pub use cache::{Cache, Limits, Percent, Prestage};
 pub use check::{Difference, differences};

@@ -213,7 +213,7 @@ pub(crate) fn print(text: &str) -> anyhow::Result<()> {
 }
 
 fn warnings(config: &SiteConfig) -> Vec<String> {
-    config.access_warnings().into_iter().chain(config.admin.webhook_warning()).collect()
+    config.admin.webhook_warning().into_iter().collect()
 }
 
 fn check(path: &Path, json: bool) -> anyhow::Result<()> {

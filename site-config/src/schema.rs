@@ -67,6 +67,9 @@ pub struct SiteConfig {
     /// `[[access]]`
     #[serde(default)]
     pub access: Vec<AccessRule>,
+    /// `[shared_tier."URL"]`
+    #[serde(default)]
+    pub shared_tier: std::collections::BTreeMap<String, crate::SharedTier>,
     /// `[mount]`
     #[serde(default)]
     pub mount: crate::Mount,
@@ -123,7 +126,7 @@ impl SiteConfig {
         let path = path.as_ref();
         let bytes =
             forebay_program::input::read_limited(path, Self::MAX_MIB).map_err(|e| SiteError::of_read(path, e))?;
-        Self::parse(crate::check::decode(&bytes, path)?, path)
+        Self::parse(&crate::check::decode(&bytes, path)?, path)
     }
 
     /// Reads and checks `text`; `path` is only for messages.
@@ -200,6 +203,7 @@ impl SiteConfig {
             bypass: Bypass::default(),
             remote: Remote::default(),
             access: Vec::new(),
+            shared_tier: Default::default(),
             mount: crate::Mount::default(),
             admin: crate::Admin::default(),
             metrics: crate::Metrics::default(),
@@ -388,8 +392,10 @@ section! {
     Notify {
         /// Whether progress is written to the job's admin comment.
         admin_comment: bool = true,
-        /// Whether users get mail, through Slurm's `MailProg`, when staging or an output needs them.
+        /// Whether users get mail when staging, an output or a workspace needs them.
         mail: bool = true,
+        /// The program that sends it, if not Slurm's `MailProg`.
+        mail_program: String = String::new(),
         /// Whether undelivered outputs are noted in Slurm's accounting, where the site has `slurmdbd`.
         accounting: bool = true,
     }

@@ -197,6 +197,8 @@ const LINES: &[&str] = &[
     "#FOREBAY scratch capacity=0.0G",
     "#FOREBAY scratch capacity=1.2345G",
     "#FOREBAY checkpoint work:c/ s3://b/r/ every=30m keep=3 marker=.done from=007",
+    "#FOREBAY checkpoint work:c/ s3://b/r/ marker=*.done,end exclude=tmp/ from=s3://b/%u/gen-000002/",
+    "#FOREBAY checkpoint work:c/ s3://b/r/ from=/old/saves",
     "#FOREBAY checkpoint work: s3://b/r/",
     "#FOREBAY checkpoint work:c s3://b/r/ keep=0",
     "#FOREBAY checkpoint work:c s3://b/r/ keep=1e2",

@@ -2,15 +2,20 @@
 //!
 //! Rules are matched by URL and not by tier, so a second tier that is attached above or below the first does not get
 //! around them. Prefixes match whole path components: `users/al` does not grant `users/alice`.
+//!
+//! The site's keys to an object store serve all users, so where no rule or shared tier covers a place, each user has only
+//! a directory of their own. A directory tier and a user's own keys have the store's permissions in its place.
 
 use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;
 use forebay_directive::Conflict;
-use forebay_site_config::AccessRule;
+use forebay_site_config::{AccessRule, TierAccess, as_directory};
+use forebay_wire::access::site_tier;
 use forebay_wire::tier::LinkScope;
 use nix::unistd::{Group, User};
 
 use crate::core::user_problem;
+use crate::fs::Located;
 
 /// What a user wants to do at a URI.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,25 +33,42 @@ struct Names {
     groups: Vec<String>,
 }
 
+/// A URI, with the tier and the keys that a user reaches it by.
+pub type Place<'a> = (&'a str, &'a Located);
+
+/// Returns the root of a place's tier, if its store cannot tell the user from others.
+fn blind_root((uri, at): Place<'_>) -> Option<String> {
+    let root = uri.trim_end_matches('/').strip_suffix(at.prefix.trim_end_matches('/')).unwrap_or(uri);
+    (!uri.starts_with("file:") && site_tier(at.tier) == at.tier).then(|| as_directory(root.trim_end_matches('/')))
+}
+
 /// Fails unless the rules allow the use. Groups are looked up on each call, so that leaving one takes effect at once.
-pub async fn check(rules: &[AccessRule], uri: &str, (uid, gid): (u32, u32), wanted: Use) -> Result<(), Problem> {
-    if uid == 0 || !rules.iter().any(|rule| overlaps(&rule.root(), uri)) {
+pub async fn check(access: &TierAccess, place: Place<'_>, (uid, gid): (u32, u32), wanted: Use) -> Result<(), Problem> {
+    let is_ruled = access.rules.iter().any(|rule| overlaps(&rule.root(), place.0));
+    if uid == 0 || !(is_ruled || closed_root(access, place, wanted).is_some()) {
         return Ok(());
     }
-    decide(rules, uri, &look_up(uid, gid).await?, wanted)
+    judge(access, place, &look_up(uid, gid).await?, wanted)
 }
 
 /// Returns the places that the symlinks in a user's source may be followed to: those that the user may stage from.
-pub async fn link_scope(rules: &[AccessRule], (uid, gid): (u32, u32)) -> Result<LinkScope, Problem> {
-    if uid == 0 || rules.is_empty() {
+pub async fn link_scope(access: &TierAccess, source: Place<'_>, (uid, gid): (u32, u32)) -> Result<LinkScope, Problem> {
+    if uid == 0 || (access.rules.is_empty() && blind_root(source).is_none_or(|root| access.covers(&root))) {
         return Ok(LinkScope::default());
     }
-    Ok(scope_of(rules, &look_up(uid, gid).await?))
+    Ok(scope_of(access, source, &look_up(uid, gid).await?))
 }
 
-fn scope_of(rules: &[AccessRule], names: &Names) -> LinkScope {
-    let granted = rules.iter().flat_map(|rule| grants(rule, names, Use::Read)).collect();
-    LinkScope { protected: rules.iter().map(AccessRule::root).collect(), granted }
+fn scope_of(access: &TierAccess, source: Place<'_>, names: &Names) -> LinkScope {
+    let mut granted: Vec<String> = access.rules.iter().flat_map(|rule| grants(rule, names, Use::Read)).collect();
+    let mut protected: Vec<String> = access.rules.iter().map(AccessRule::root).collect();
+    if let Some(root) = blind_root(source).filter(|root| !access.covers(root)) {
+        // A grant would overrule the entries in and above its directory.
+        let open = access.shared.iter().cloned().chain([TierAccess::home(&root, &names.user)]);
+        granted.extend(open.filter(|open| !protected.iter().any(|ruled| overlaps(ruled, open))));
+        protected.push(root);
+    }
+    LinkScope { protected, granted }
 }
 
 async fn look_up(uid: u32, gid: u32) -> Result<Names, Problem> {
@@ -69,10 +91,6 @@ fn names(uid: u32, gid: u32) -> nix::Result<Names> {
         groups.extend(Group::from_gid(id)?.map(|group| group.name));
     }
     Ok(Names { user: user.name, groups })
-}
-
-fn as_directory(uri: &str) -> String {
-    format!("{}/", uri.strip_suffix('/').unwrap_or(uri))
 }
 
 /// Returns the directory that contains `uri`.
@@ -108,24 +126,54 @@ fn grants(rule: &AccessRule, names: &Names, wanted: Use) -> Vec<String> {
     granted
 }
 
-fn decide(rules: &[AccessRule], uri: &str, names: &Names, wanted: Use) -> Result<(), Problem> {
-    // The directory that is touched. A destination without a slash may become a file with its manifest beside it, and
-    // versions are written beside their destination.
-    let touched = match wanted {
+/// Returns the directory that a use touches. A destination without a slash may become a file with its manifest beside
+/// it, and versions are written beside their destination.
+fn touched_by(uri: &str, wanted: Use) -> String {
+    match wanted {
         Use::Write(Conflict::Version) => parent(uri),
         Use::Write(_) if !uri.ends_with('/') => parent(uri),
         _ => as_directory(uri),
-    };
+    }
+}
+
+fn is_plain(uri: &str) -> bool {
+    !uri.split('/').any(|part| part == "." || part == "..")
+}
+
+/// Returns the root of a place's tier, if users may make this use only of their own directory there.
+fn closed_root(access: &TierAccess, place: Place<'_>, wanted: Use) -> Option<String> {
+    let is_covered = is_plain(place.0) && access.covers(&touched_by(place.0, wanted));
+    blind_root(place).filter(|root| !is_covered && !access.covers(root))
+}
+
+fn refusal(names: &Names, place: &str, wanted: Use, remedy: String) -> Problem {
+    let (code, verb) = if wanted == Use::Read { ("E-IN-403", "read") } else { ("E-OUT-403", "write") };
+    user_problem(code, format!("the site's rules do not let {} {verb} {place}", names.user), remedy)
+}
+
+fn judge(access: &TierAccess, place @ (uri, _): Place<'_>, names: &Names, wanted: Use) -> Result<(), Problem> {
+    if let Some(root) = closed_root(access, place, wanted) {
+        let home = TierAccess::home(&root, &names.user);
+        if !(is_plain(uri) && touched_by(uri, wanted).starts_with(&home)) {
+            let how = TierAccess::how_to_share(&root);
+            let remedy = format!("use a place below {home}; to share the tier with all, an administrator can {how}");
+            return Err(refusal(names, uri, wanted, remedy));
+        }
+    }
+    decide(&access.rules, uri, names, wanted)
+}
+
+fn decide(rules: &[AccessRule], uri: &str, names: &Names, wanted: Use) -> Result<(), Problem> {
+    let touched = touched_by(uri, wanted);
     let mut granted: Vec<String> = rules.iter().flat_map(|rule| grants(rule, names, wanted)).collect();
     let is_granted = |directory: &str| granted.iter().any(|grant| directory.starts_with(grant));
     // A URI above a protected directory reaches all of it.
     let allows = |root: String| is_granted(if touched.starts_with(&root) { &touched } else { &root });
-    let is_plain = !uri.split('/').any(|part| part == "." || part == "..");
+    let is_plain = is_plain(uri);
     if is_plain && rules.iter().map(AccessRule::root).filter(|root| overlaps(root, uri)).all(allows) {
         return Ok(());
     }
     let is_beside = is_plain && touched != as_directory(uri) && is_granted(&as_directory(uri));
-    let (code, verb) = if wanted == Use::Read { ("E-IN-403", "read") } else { ("E-OUT-403", "write") };
     granted.retain(|grant| rules.iter().any(|rule| overlaps(&rule.root(), uri) && grant.starts_with(&rule.root())));
     granted.truncate(3);
     let remedy = match (is_beside, granted.is_empty()) {
@@ -133,8 +181,7 @@ fn decide(rules: &[AccessRule], uri: &str, names: &Names, wanted: Use) -> Result
         (false, true) => "ask an administrator for access".to_owned(),
         (false, false) => format!("use a place below {}", granted.join(" or ")),
     };
-    let place = if is_beside { &touched } else { uri };
-    Err(user_problem(code, format!("the site's rules do not let {} {verb} {place}", names.user), remedy))
+    Err(refusal(names, if is_beside { &touched } else { uri }, wanted, remedy))
 }
 
 #[cfg(test)]

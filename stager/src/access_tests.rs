@@ -1,3 +1,5 @@
+use forebay_types::TierId;
+
 use super::*;
 
 const WRITE: Use = Use::Write(Conflict::Overwrite);
@@ -65,7 +67,57 @@ fn symlinks_are_followed_to_exactly_the_places_that_can_be_staged() {
         [("site/users/al/x", true), ("site2/x", true), ("site/users/alice", false), ("site", false), ("", false)];
     for (path, is_allowed) in places {
         let uri = format!("file:///cold/{path}");
-        let found = (scope_of(&rules, &names).allows(&uri), decide(&rules, &uri, &names, Use::Read).is_ok());
+        let access = TierAccess { rules: rules.to_vec(), shared: Vec::new() };
+        let scope = scope_of(&access, (&uri, &located(path)), &names);
+        let found = (scope.allows(&uri), decide(&rules, &uri, &names, Use::Read).is_ok());
         assert_eq!(found, (is_allowed, is_allowed), "{uri}");
+    }
+}
+
+fn located(prefix: &str) -> Located {
+    Located { tier: TierId(1), prefix: prefix.trim_start_matches('/').into() }
+}
+
+fn al() -> Names {
+    Names { user: "al".into(), groups: Vec::new() }
+}
+
+/// Judges a key of the tier `s3://b/t`. A symlink must be followed to exactly what can be staged.
+fn reaches(access: &TierAccess, key: &str, wanted: Use) -> bool {
+    let uri = format!("s3://b/t/{key}");
+    let is_allowed = judge(access, (&uri, &located(key)), &al(), wanted).is_ok();
+    if wanted == Use::Read && is_plain(key) {
+        let scope = scope_of(access, ("s3://b/t/users/al/", &located("users/al/")), &al());
+        assert_eq!(scope.allows(&uri), is_allowed, "a link to {uri}");
+    }
+    is_allowed
+}
+
+#[test]
+fn without_rules_a_user_reaches_only_their_own_directory_of_an_object_store() {
+    let (none, version) = (&TierAccess::default(), Use::Write(Conflict::Version));
+    for wanted in [Use::Read, WRITE, version] {
+        assert!(reaches(none, "users/al/r/", wanted) && reaches(none, "users/al/file", wanted));
+        for key in ["", "x", "users/", "users/alice/r/", "users/al/../bob/r/", "/users/bob/r/", "x/users/al/r/"] {
+            assert!(!reaches(none, key, wanted), "{key} {wanted:?}");
+        }
+    }
+    assert!(reaches(none, "users/al/", WRITE));
+    assert!(!reaches(none, "users/al", WRITE) && !reaches(none, "users/al/", version));
+    let remedy = judge(none, ("az://c", &located("")), &al(), Use::Read).unwrap_err().remedy;
+    assert!(remedy.contains("below az://c/users/al/") && remedy.ends_with(r#"[shared_tier."az://c"]"#), "{remedy}");
+    assert!(judge(none, ("file:///cold/x/", &located("x/")), &al(), WRITE).is_ok());
+}
+
+#[test]
+fn entries_hold_in_a_shared_tier_and_in_the_users_own_directory() {
+    let closed = |tier: &str| vec![AccessRule { tier: tier.into(), ..AccessRule::default() }];
+    let shared = TierAccess { rules: closed("s3://b/t/secret"), shared: strings(&["s3://b/t/"]) };
+    assert!(reaches(&shared, "users/bob/", Use::Read) && reaches(&shared, "file", WRITE));
+    assert!(!reaches(&shared, "secret/", Use::Read) && !reaches(&shared, "", Use::Read));
+    let partly = TierAccess { rules: closed("s3://b/t/users"), shared: strings(&["s3://b/t/public/"]) };
+    assert!(reaches(&partly, "public/x", Use::Read) && reaches(&partly, "public/x", WRITE));
+    for key in ["users/al/", "other/", "public/../other/", ""] {
+        assert!(!reaches(&partly, key, Use::Read), "{key}");
     }
 }

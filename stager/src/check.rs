@@ -119,6 +119,10 @@ impl Checker<'_> {
                 Ok(probed) => (found.files, found.bytes, snapshot) = (probed.files, probed.bytes, probed.snapshot),
                 Err(problem) => report.problems.push(self.placed(&uri, problem)),
             }
+        } else if is_fixed(&input.source) && input.source.last_component() == crate::core::NEWEST {
+            let newest =
+                async { self.performer.with_generation(&submitter.resolve(&input.source)?, &submitter.user).await };
+            report.problems.extend(newest.await.err().map(|problem| self.placed(&uri, problem)));
         } else if is_fixed(&input.source) {
             let patterns = (input.include.clone(), input.exclude.clone());
             match self.survey(&input.source, submitter, Use::Read, patterns).await {
@@ -165,7 +169,14 @@ impl Checker<'_> {
             let listed =
                 async { self.performer.generations(&submitter.resolve(&output.destination)?, &submitter.user).await };
             let wanted = checkpoint.from.filter(|&from| from > 0 && is_fixed(&output.destination));
-            let problem = listed.await.map_or_else(Some, |all| {
+            let listed = listed.await;
+            let is_unguided = checkpoint.from.is_none() && checkpoint.origin.is_none() && is_fixed(&output.destination);
+            if let (Ok([]), Ok(place), true) = (listed.as_deref(), submitter.resolve(&output.destination), is_unguided)
+            {
+                let unused = self.performer.unused_saves(&place, &submitter.user).await;
+                report.warnings.extend(unused.map(|warning| self.placed(&uri, warning)));
+            }
+            let problem = listed.map_or_else(Some, |all| {
                 wanted.filter(|&from| all.iter().all(|it| it.number != from)).map(|from| no_generation(&uri, from))
             });
             report.problems.extend(problem.map(|problem| self.placed(&uri, problem)));
@@ -222,7 +233,7 @@ impl Checker<'_> {
         let at = self.performer.admit(&uri, (user.uid, user.gid), wanted).await?;
         let Some(inspector) = self.inspector else { return Ok(Survey::default()) };
         let doing = if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out };
-        let filter = self.performer.filter(user, patterns).await?;
+        let filter = self.performer.filter((&uri, &at), user, patterns).await?;
         inspector.survey(at, user.clone(), filter, wanted != Use::Read).await.map_err(|error| problem_of(&error, doing))
     }
 

@@ -50,6 +50,9 @@ impl Slurm for OneJob {
     async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError> {
         panic!("{job:?} has no dependency");
     }
+    async fn warn(&self, _: &JobRef) -> Result<(), SlurmError> {
+        unreachable!("a single job has no rival")
+    }
     async fn requeue(&self, _: &JobRef) -> Result<(), SlurmError> {
         unreachable!("a single job has no rival")
     }
@@ -235,7 +238,9 @@ async fn job_is_staged_and_observable_on_the_socket() {
     };
     let slurm = Arc::new(OneJob { job: Mutex::new(job), ..OneJob::default() });
     let fs = Arc::new(RecordingFs::default());
-    let settings = Settings { policy: crate::core::Policy::default(), poll: Duration::from_millis(20) };
+    let access = forebay_site_config::TierAccess { rules: Vec::new(), shared: vec!["s3://b/".into()] };
+    let policy = crate::core::Policy { access, ..Default::default() };
+    let settings = Settings { policy, poll: Duration::from_millis(20) };
     let journal = Journal::new(Arc::new(MemoryKv::new()));
     let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone()).unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -6,6 +6,7 @@
 
 mod acl;
 mod calls;
+mod checkpoint;
 mod clone;
 mod datasets;
 mod directories;
@@ -15,6 +16,7 @@ mod paths;
 mod rest;
 mod segments;
 mod snapshots;
+mod survey;
 mod trees;
 mod view;
 mod workspaces;

@@ -14,7 +14,8 @@ use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Generation, LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
-use crate::core::{CloneSource, NodeMark, Probed, ViewSpec};
+use crate::core::{CloneSource, NodeMark, Probed, Restore, ViewSpec};
+use crate::saves::{Unfinished, Verdict};
 use crate::workspaces::Workspace;
 
 /// Directory of datasets in the filesystem's namespace: `<DATASETS>/<hex id>`, each 0500 and owned by its user.
@@ -33,6 +34,12 @@ pub const DATASETS_FROM_INPUT: &str = "../../../.forebay/datasets";
 pub const SNAPSHOTS_FROM_INPUT: &str = "../../../.snapshots";
 /// The xattr of a view that holds its job's submit time. It is outside `trusted.forebay.*`, which uploads leave out.
 pub const SUBMITTED_XATTR: &str = "trusted.forebay-submitted";
+
+/// The name of a place's hot copy in [`CLONED_OUTPUTS`].
+#[must_use]
+pub fn hot_name(uri: &str) -> String {
+    format!("hot-{}", crate::core::place_name(uri))
+}
 
 /// Prefix of the extended attributes that protect a directory from eviction.
 pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
@@ -185,6 +192,15 @@ pub trait TreeFs: Send + Sync {
 
     /// Puts a writable clone of a directory in place, or an empty directory.
     async fn place(&self, from: Option<InodeId>, to: Placement<'_>) -> Result<(), FsError>;
+
+    /// Makes a user's fixed path for a checkpoint's place lead to its directory in this view.
+    async fn link_checkpoint(&self, view: &str, restore: &Restore, uid: u32) -> Result<(), FsError>;
+
+    /// Judges the saves that an earlier attempt has left; `None` if it has left no file.
+    async fn left_saves(&self, view: &str, restore: &Restore, user: &TierUser) -> Result<Option<Verdict>, FsError>;
+
+    /// Replaces the saves that are not whole with those of a generation, and removes the cut ones that this lacks.
+    async fn mend(&self, from: Option<InodeId>, to: Placement<'_>, saves: &[Unfinished]) -> Result<(), FsError>;
 }
 
 /// The filesystem operations that staging needs.
@@ -289,7 +305,7 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
         FsError::NotAtRest(_) => make(
             FaultClass::User,
             crate::core::NOT_AT_REST.into(),
-            "complete the save, keep logs out of the directory, and write any marker last",
+            "complete the save, name its last file with marker=, and leave out other files with exclude=",
         ),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
         FsError::Tier(tier) if tier.is_transient() || forebay_tier::refusal::is_tier_fault(tier) => infra("STORE"),

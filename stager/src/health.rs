@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_site_config::{AccessRule, SiteConfig};
+use forebay_site_config::{SiteConfig, TierAccess};
 use forebay_wire::report::StagerHealth;
 
 use crate::inspect::Inspect;
+use crate::slurm::SlurmCommands;
 
 /// Calls may fail for this long, as during a restart of Slurm's controller, before an alert is raised.
 const GRACE: Duration = Duration::from_secs(60);
@@ -63,7 +64,9 @@ pub(crate) struct Probes {
     /// Why the network port is not open.
     pub network_error: Option<String>,
     /// The site's file, and the access rules that it had when the stager started.
-    pub site: Option<(PathBuf, Vec<AccessRule>)>,
+    pub site: Option<(PathBuf, TierAccess)>,
+    /// What sends the mails.
+    pub mailer: Option<Arc<SlurmCommands>>,
     filesystem: Arc<Outage>,
 }
 
@@ -88,12 +91,14 @@ impl Probes {
         let (open_files, open_files_limit) = forebay_program::open_files::usage().unwrap_or_default();
         let network_error = self.network_error.clone();
         // A file that cannot be loaded counts too: it may have new rules, and the next start would fail.
-        let has_changed = |(file, rules): &(PathBuf, _)| !SiteConfig::load(file).is_ok_and(|now| now.access == *rules);
+        let has_changed =
+            |(file, rules): &(PathBuf, _)| !SiteConfig::load(file).is_ok_and(|now| now.tier_access() == *rules);
         StagerHealth {
             access_rules_changed: self.site.as_ref().is_some_and(has_changed),
             release_error,
             filesystem_error: self.filesystem.error(Instant::now()),
             network_error,
+            mail_error: self.mailer.as_ref().and_then(|mailer| mailer.mail_error()),
             journal_disk_bytes,
             journal_free_bytes,
             open_files,

@@ -26,7 +26,7 @@ fn the_report_has_the_journal_s_disk_and_the_open_files() {
 #[test]
 fn access_rules_count_as_applied_only_while_the_file_loads_and_has_them() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let probes = Probes { site: Some((file.path().into(), Vec::new())), ..Probes::default() };
+    let probes = Probes { site: Some((file.path().into(), TierAccess::default())), ..Probes::default() };
     let site = "schema = 1\n[cluster]\nname = \"hpc1\"\n[storage]\nhosts = [\"st1:7000\"]\nfilesystem = \"fs\"\n";
     for (more, changed) in [("# a comment", false), ("[[access]]\ntier = \"s3://cold\"", true), ("[[access]", true)] {
         std::fs::write(&file, format!("{site}{more}\n")).unwrap();

@@ -37,8 +37,8 @@ pub trait Inspect: Send + Sync {
     async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError>;
     /// The bytes that deduplication has saved in those rows of [`Self::activity`] that have these ids.
     async fn deduplicated_bytes(&self, rows: Vec<u64>) -> u64;
-    /// Whether the cluster requires TLS, as far as that is known.
-    async fn is_enforced(&self) -> bool;
+    /// Whether compute nodes are meant to have credentials instead of the cluster key, as far as that is known.
+    async fn are_nodes_confined(&self) -> bool;
     /// Sets or removes a user's own keys for a URL, if there is a `change`. Returns the URLs that have the user's keys.
     async fn own_keys(&self, uid: u32, change: Option<(String, Option<UserKeys>)>) -> Result<Vec<String>, ClientError>;
     /// Lists a source with its patterns, or with `write` tries a destination.

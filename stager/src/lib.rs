@@ -26,6 +26,7 @@ pub mod perform;
 pub mod program;
 pub mod purge;
 pub mod s3_keys;
+pub mod saves;
 pub mod server;
 pub mod settings;
 pub mod slurm;

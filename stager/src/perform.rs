@@ -50,7 +50,7 @@ pub struct Performer {
     fetch_slots: Semaphore,
     removal_slots: Semaphore,
     holds: holds::Holds,
-    access: Vec<forebay_site_config::AccessRule>,
+    access: forebay_site_config::TierAccess,
     batches: batch::Batches,
     /// A job waits for its release however well all else works.
     pub(crate) release_outage: Outage,
@@ -78,6 +78,11 @@ fn unless_gone(result: Result<(), SlurmError>) -> Result<Answer, Problem> {
         Ok(()) | Err(SlurmError::NotThere { .. }) => Ok(Answer::Done),
         Err(error) => Err(slurm_problem(&error)),
     }
+}
+
+/// [`unless_gone`] that tells the two cases apart.
+fn noting_gone(result: Result<(), SlurmError>) -> Result<Answer, Problem> {
+    if matches!(result, Err(SlurmError::NotThere { .. })) { Ok(Answer::NothingThere) } else { unless_gone(result) }
 }
 
 /// Returns the user's credentials, with the current supplementary groups from the name service.
@@ -109,7 +114,7 @@ impl Performer {
             fetch_slots: Semaphore::new(CONCURRENT_TREES),
             removal_slots: Semaphore::new(CONCURRENT_TREES),
             holds: holds::Holds::default(),
-            access: Vec::new(),
+            access: Default::default(),
             batches: batch::Batches::default(),
             release_outage: Outage::default(),
         }
@@ -117,7 +122,7 @@ impl Performer {
 
     /// Applies the site's access rules to every source and destination.
     #[must_use]
-    pub fn with_access(self, access: Vec<forebay_site_config::AccessRule>) -> Self {
+    pub fn with_access(self, access: forebay_site_config::TierAccess) -> Self {
         Self { access, ..self }
     }
 
@@ -136,9 +141,9 @@ impl Performer {
 
     /// Finds a URI's tier, if the site's rules allow the user this use of it.
     pub async fn admit(&self, uri: &str, user: (u32, u32), wanted: Use) -> Result<Located, Problem> {
-        crate::access::check(&self.access, uri, user, wanted).await?;
-        self.locate_for(user.0, uri, if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out })
-            .await
+        let doing = if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out };
+        let at = self.locate_for(user.0, uri, doing).await?;
+        crate::access::check(&self.access, (uri, &at), user, wanted).await.map(|()| at)
     }
 
     /// Performs one action. For a task, `stop` cancels it and `report` receives its progress.
@@ -156,6 +161,7 @@ impl Performer {
             | Action::ReclaimHold(_)
             | Action::CancelJob(_)
             | Action::Requeue(_)
+            | Action::Warn(_)
             | Action::Notify(_)
             | Action::UserComment { .. }
             | Action::Comment { .. } => self.in_slurm(action).await,
@@ -165,6 +171,7 @@ impl Performer {
             }
             Action::Probe { uri, uid, gid, write, include, exclude } => {
                 let user = tier_user(uid, gid).await?;
+                let uri = if write { uri } else { Box::pin(self.with_generation(&uri, &user)).await? };
                 Box::pin(self.probe(&uri, user, (include, exclude), write)).await.map(Answer::Probed)
             }
             Action::FindWorkspace { workspace, uid, gid } => {
@@ -234,7 +241,12 @@ impl Performer {
         let _slot = self.slurm_slots.acquire().await;
         if matches!(
             action,
-            Action::Release(_) | Action::Hold(_) | Action::ReclaimHold(_) | Action::CancelJob(_) | Action::Requeue(_)
+            Action::Release(_)
+                | Action::Hold(_)
+                | Action::ReclaimHold(_)
+                | Action::CancelJob(_)
+                | Action::Requeue(_)
+                | Action::Warn(_)
         ) && !self.fs.has_lease()
         {
             return Err(infra("E-INFRA-FS", "the stager cannot confirm that no other has taken over".into()));
@@ -255,7 +267,11 @@ impl Performer {
             Action::UserComment { job, text } => unless_gone(slurm.set_comment(&job, &text).await),
             Action::Requeue(job) => {
                 tracing::info!(job = job.0, "requeueing a preemptible job, whose reserved space an urgent job needs");
-                unless_gone(slurm.requeue(&job).await)
+                noting_gone(slurm.requeue(&job).await)
+            }
+            Action::Warn(job) => {
+                tracing::info!(job = job.0, "signalling a preemptible job, whose reserved space an urgent job needs");
+                noting_gone(slurm.warn(&job).await)
             }
             Action::CancelJob(job) => unless_gone(slurm.cancel(&job).await),
             Action::Comment { job: JobRef(job), text } => {
@@ -340,10 +356,12 @@ impl Performer {
     /// Returns the filter of a user's `include` and `exclude` patterns.
     pub async fn filter(
         &self,
+        source: crate::access::Place<'_>,
         user: &TierUser,
         (include, exclude): (Vec<String>, Vec<String>),
     ) -> Result<Filter, Problem> {
-        Ok(Filter { include, exclude, links: crate::access::link_scope(&self.access, (user.uid, user.gid)).await? })
+        let links = crate::access::link_scope(&self.access, source, (user.uid, user.gid)).await?;
+        Ok(Filter { include, exclude, links })
     }
 
     /// Finds a URI's tier and probes it, or probes a source in a snapshot.
@@ -369,7 +387,7 @@ impl Performer {
         let found = if write && patterns.0.is_empty() && patterns.1.is_empty() {
             self.fs.probe(&at, user, write).await
         } else {
-            let filter = self.filter(&user, patterns).await?;
+            let filter = self.filter((uri, &at), &user, patterns).await?;
             self.fs.probe_part(&at, user, filter, write).await
         };
         let Found { file, files, bytes, pin, left_out } = found.map_err(|error| problem_of(&error, doing))?;

@@ -100,6 +100,7 @@ async fn serve(
     settings.policy.max_keep_s = config.job_keep.max.0;
     let slurm = Arc::new(
         SlurmCommands::new(config.slurm.squeue.clone(), config.slurm.scontrol.clone(), config.slurm.conf.clone())
+            .mailing_with(&config.notify.mail_program)
             .recording_beside(&config.store.journal)
             .context("the directory of job endings, beside [store] journal")?,
     );
@@ -115,8 +116,8 @@ async fn serve(
     }
     let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone())?;
     let purging = Purging::start(config, fs.clone(), slurm.clone());
-    let workspaces =
-        Workspaces::start(config, config.workspace.clone(), fs.clone(), slurm, (handle.clone(), daemon.performer()));
+    let jobs = (handle.clone(), daemon.performer());
+    let workspaces = Workspaces::start(config, config.workspace.clone(), fs.clone(), slurm.clone(), jobs);
     let daemon = daemon.with_audit(Audit::start(fs.clone()));
     if let Some(address) = config.metrics.at(config.metrics.stager_port) {
         match MetricsListener::bind(address).await {
@@ -129,6 +130,7 @@ async fn serve(
         .with_node_faults(node_faults)
         .with_workspaces(workspaces)
         .with_purging(purging)
+        .with_mailer(slurm)
         .with_s3_keys(crate::s3_keys::UserKeys::new(&config.s3, fs.clone()))
         .with_journal(&config.store.journal)
         .with_site(file, config)

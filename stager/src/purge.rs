@@ -19,8 +19,6 @@ use crate::forebay_fs::ForebayFs;
 use crate::fs::FsError;
 use crate::slurm::Slurm;
 
-/// The topic of a mail that must not count as sent unless it was.
-pub(crate) const TOPIC: &str = "purge";
 /// Interval between checks for a new pass.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The longest time between two looks at all batches.
@@ -131,7 +129,7 @@ impl Purging {
             match self.slurm.notify(&notice(fs.name(), crate::workspaces::user_name(uid).await, &batches)).await {
                 Ok(()) => {
                     for batch in &batches {
-                        store.set_told(batch).await?;
+                        store.set_told(batch, true).await?;
                     }
                 }
                 Err(error) => failure = Some(error.to_string()),
@@ -169,5 +167,6 @@ fn notice(fs: &str, user: String, batches: &[Batch]) -> Notice {
         );
     }
     let (channel, job, summary) = (Channel::Mail, JobRef(String::new()), format!("Forebay: {}", summaries.join(", ")));
-    Notice { channel, job, id: 0, array: None, name: fs.to_owned(), user, topic: TOPIC.into(), summary, body }
+    let (name, topic) = (fs.to_owned(), String::new());
+    Notice { channel, job, id: 0, array: None, name, user, topic, is_needed: true, summary, body }
 }

@@ -179,10 +179,17 @@ impl Server {
         self
     }
 
+    /// Reports when mails fail.
+    #[must_use]
+    pub fn with_mailer(mut self, mailer: Arc<crate::slurm::SlurmCommands>) -> Self {
+        self.service.probes.mailer = Some(mailer);
+        self
+    }
+
     /// Reports when the access rules in `file` are no longer those of `config`.
     #[must_use]
     pub fn with_site(mut self, file: &Path, config: &forebay_site_config::SiteConfig) -> Self {
-        self.service.probes.site = Some((file.into(), config.access.clone()));
+        self.service.probes.site = Some((file.into(), config.tier_access()));
         self
     }
 

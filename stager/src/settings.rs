@@ -66,7 +66,7 @@ impl Settings {
             comments: config.notify.admin_comment,
             mail: config.notify.mail,
             accounting: config.notify.accounting,
-            access: config.access.clone(),
+            access: config.tier_access(),
             high_percent: config.cache.high.0,
             low_percent: config.cache.low.0,
             pin_horizon_ms: ms(config.cache.pin_horizon),

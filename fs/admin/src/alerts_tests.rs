@@ -63,6 +63,7 @@ fn failed_work_and_scarce_resources_of_daemons_raise_alerts() {
     assert!(stager("release-failing", Critical, StagerHealth { release_error: error(), ..well() }).ends_with("denied"));
     stager("stager-disconnected", Critical, StagerHealth { filesystem_error: error(), ..well() });
     stager("access-rules-not-applied", Warning, StagerHealth { access_rules_changed: true, ..well() });
+    stager("mail-failing", Warning, StagerHealth { mail_error: error(), ..well() });
     stager("stager-port-closed", Warning, StagerHealth { network_error: error(), ..well() });
     let disk = |gib: u64, free_gib: u64| StagerHealth {
         journal_disk_bytes: gib << 30,

@@ -74,7 +74,7 @@ pub struct OlderSession {
     pub protocol: u16,
 }
 
-async fn report(cluster: &Cluster) -> Result<ClusterStatus, ClientError> {
+pub(crate) async fn report(cluster: &Cluster) -> Result<ClusterStatus, ClientError> {
     match cluster.ask(&ClusterRequest::Status).await? {
         ClusterReply::Status(report) => Ok(*report),
         _ => Err(ClientError::UnexpectedReply { what: "Status" }),

@@ -148,3 +148,18 @@ fn replicas_that_are_still_being_copied_raise_an_alert() {
     leader.learners = leader.voters.split_off(1);
     assert_eq!(cause(&report).unwrap(), "the replicas of 1 metadata shard are still being copied");
 }
+
+#[test]
+fn data_is_unavailable_unless_enough_drives_report_that_there_is_none() {
+    for (failed, is_unavailable) in [(4, false), (5, true), (6, true)] {
+        let mut report = healthy(6, 4, 2);
+        for (index, drive) in report.map.drives.iter_mut().enumerate() {
+            report.drives.push(forebay_wire::chunk::DriveStats::empty(drive.id, 1 << 30));
+            if index < failed {
+                drive.state = forebay_wire::map::DriveState::Failed;
+            }
+        }
+        let alerts = crate::alerts::evaluate(&crate::status::Status::of_cluster(&report));
+        assert_eq!(alerts.iter().any(|alert| alert.code == "data-unavailable"), is_unavailable, "{failed}");
+    }
+}

@@ -115,7 +115,7 @@ export class Chart {
     });
   }
 
-  /** @param {Plot} plot */
+  /** @param {Plot | null} plot */
   show(plot) {
     this.#plot = plot;
     this.#draw();

@@ -3,7 +3,7 @@
 import { ApiError, get, login, logout } from "./api.js";
 import { find, update } from "./dom.js";
 import { clock } from "./format.js";
-import { showCharts, showHealth, showSummary, showVerdict } from "./overview.js";
+import { clearCharts, showCharts, showHealth, showSummary, showVerdict } from "./overview.js";
 import { showAlerts, showEvents, showFailure, showHosts, showJobs, showStaging, showTiers } from "./panels.js";
 
 /** @import { History, Organization, Status } from "./api.js" */
@@ -44,6 +44,17 @@ function setState(state, label, notice = "") {
 /** @param {unknown} error */
 const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
+/** Removes all that the last token has read, from the page and from memory, and drops its replies that are under way. */
+function forget() {
+  generation++;
+  [latest, samples, organizations] = [null, { rates: [], capacity: [] }, []];
+  clearCharts();
+  const filled = "#cluster, #summary, #capacity small, section:not(.graph) small, .body";
+  for (const part of document.querySelectorAll(filled)) part.replaceChildren();
+  showVerdict("idle", "Unknown", "Waiting for the first reply.");
+  delete document.body.dataset.scope;
+}
+
 function drawCharts() {
   if (latest) showCharts(latest.status, samples, 1000 * Number(range.value));
 }
@@ -73,13 +84,16 @@ async function readHistory(token) {
  * @template T
  * @param {string} panel
  * @param {Promise<T>} reply
+ * @param {() => boolean} wanted
  * @param {(value: T) => void} show
  */
-async function settle(panel, reply, show) {
+async function settle(panel, reply, wanted, show) {
   try {
-    show(await reply);
+    const value = await reply;
+    if (wanted()) show(value);
   } catch (error) {
-    showFailure(panel, messageOf(error));
+    if (error instanceof ApiError && error.status === 401) throw error;
+    if (wanted()) showFailure(panel, messageOf(error));
   }
 }
 
@@ -110,9 +124,9 @@ async function refresh(token, wanted) {
   showStaging(status.stager);
   // These can fail while the cluster is down, which must not hide the rest.
   await Promise.all([
-    get("organizations", token).then((all) => showTiers(status, (organizations = all)), () => {}),
-    settle("jobs", get("jobs/io", token), showJobs),
-    settle("events", get("events", token, "limit=30"), (reply) => showEvents(reply.events)),
+    get("organizations", token).then((all) => wanted() && showTiers(status, (organizations = all)), () => {}),
+    settle("jobs", get("jobs/io", token), wanted, showJobs),
+    settle("events", get("events", token, "limit=30"), wanted, (reply) => showEvents(reply.events)),
   ]);
 }
 
@@ -127,7 +141,7 @@ async function refreshOrganization(token, wanted) {
   update(find("#cluster"), own.name);
   setState("live", `Live, ${clock(Date.now())}`);
   showTiers({ ...own, error: null }, [own]);
-  await settle("events", get("events", token, "limit=100"), (reply) => showEvents(reply.events));
+  await settle("events", get("events", token, "limit=100"), wanted, (reply) => showEvents(reply.events));
 }
 
 /** Offers the field for a name if the site has LDAP. */
@@ -138,11 +152,10 @@ async function offerLdap() {
 
 /** @param {string} refusal Why the last token was refused; empty if none was. */
 function signOut(refusal) {
-  generation++;
+  forget();
   sessionStorage.removeItem(TOKEN_KEY);
   setState("signed-out", "");
   update(find("#refusal"), refusal);
-  update(find("#cluster"));
   document.title = "Forebay";
   tokenField.focus();
   void offerLdap();
@@ -154,19 +167,20 @@ function signOut(refusal) {
  */
 async function watch(token) {
   if (!/^[!-~]+$/.test(token)) return signOut("This is not a token: it is empty, or has spaces or special characters.");
-  const own = ++generation;
+  forget();
+  const own = generation;
   const wanted = () => own === generation;
   sessionStorage.setItem(TOKEN_KEY, token);
   setState("connecting", "Connecting");
-  showVerdict("idle", "Unknown", "Waiting for the first reply.");
-  delete document.body.dataset.scope;
   while (wanted()) {
     try {
       await (document.body.dataset.scope ? refreshOrganization : refresh)(token, wanted);
     } catch (error) {
       if (!wanted()) return;
       if (error instanceof ApiError && error.status === 401) return signOut(error.message);
-      if (error instanceof ApiError && error.status === 403 && !document.body.dataset.scope) {
+      if (error instanceof ApiError && error.status === 403) {
+        // A token that cannot read the status at its first request may be an organization's.
+        if (latest || document.body.dataset.scope) return signOut(error.message);
         document.body.dataset.scope = "organization";
         continue;
       }
@@ -195,9 +209,8 @@ find("#sign-in").addEventListener("submit", (event) => {
 find("#sign-out").addEventListener("click", () => {
   const token = sessionStorage.getItem(TOKEN_KEY) ?? "";
   signOut("");
-  // The reload also removes the cluster's data from the page.
-  const reload = () => location.reload();
-  void logout(token).then(reload, reload);
+  // Only a sign-in with a password has a session to end.
+  void logout(token).catch(() => {});
 });
 range.addEventListener("change", drawCharts);
 window.addEventListener("hashchange", () => {

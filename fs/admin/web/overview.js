@@ -15,6 +15,10 @@ const iopsChart = new Chart("iops", countRate, 1000, 20);
 const latencyChart = new Chart("latency", latency, 1000, 200);
 const capacityChart = new Chart("capacity", bytes, 1024, 1 << 20);
 
+export function clearCharts() {
+  for (const chart of [throughputChart, iopsChart, latencyChart, capacityChart]) chart.show(null);
+}
+
 /**
  * @param {string} tone
  * @param {string} verdict

@@ -179,11 +179,18 @@ impl Status {
         self.mode & S_IFMT == S_IFREG
     }
 
-    /// Whether this could be a file or directory of a FUSE mount, whose devices have major number 0. The library sends
-    /// its ioctls to nothing else.
+    /// Whether this could be a file or directory of a FUSE mount, which has no device or a loop device. The library
+    /// sends its ioctls to nothing else.
     #[must_use]
     pub fn may_be_fuse(&self) -> bool {
-        self.device[0] == 0 && matches!(self.mode & S_IFMT, S_IFREG | S_IFDIR)
+        const LOOP_MAJOR: u32 = 7;
+        matches!(self.device[0], 0 | LOOP_MAJOR) && matches!(self.mode & S_IFMT, S_IFREG | S_IFDIR)
+    }
+
+    /// The device as the kernel numbers it. That takes under 24 bits if it [may be FUSE](Self::may_be_fuse).
+    #[must_use]
+    pub fn device_number(&self) -> u32 {
+        self.device[0] << 20 | self.device[1]
     }
 }
 

@@ -34,7 +34,7 @@ pub enum Command {
     /// Rotate the cluster key while everything runs.
     #[command(subcommand)]
     Key(crate::cluster::key::Command),
-    /// Require TLS on every connection, or stop requiring it.
+    /// Declare the network trusted with file data, or encrypt everything again.
     #[command(subcommand)]
     Auth(crate::access::auth::Command),
     /// Add, drain or remove storage hosts.

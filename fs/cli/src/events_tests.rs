@@ -119,7 +119,7 @@ fn webhook_url_comes_from_a_private_file_however_it_was_saved() {
     for (text, mode, cause) in [
         (&b"http://127.0.0.1/SECRET"[..], 0o644, "chmod 600"),
         (b"http://127.0.0.1/SECRET\nhttp://127.0.0.1/other", 0o600, "no HTTP URL"),
-        (b"\xff\xfeh\0", 0o600, "UTF-8"),
+        (b"h\0t\0", 0o600, "UTF-8"),
         (&[b'h'; 9000], 0o600, "at most"),
     ] {
         let error = read(text, mode);

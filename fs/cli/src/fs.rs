@@ -14,6 +14,7 @@ use clap::Subcommand;
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::access::rules::FILESYSTEM;
 use forebay_admin::operations::filesystem::delete::Delete;
+use forebay_admin::operations::filesystem::forget_node::ForgetNode;
 use forebay_admin::operations::filesystem::purge::Usage;
 use forebay_admin::operations::filesystem::settings::{Create, Rewrap, Update};
 use forebay_admin::operations::filesystem::show::{List, Show};
@@ -32,6 +33,7 @@ pub enum Command {
     Delete(Delete),
     List(List),
     Show(Show),
+    ForgetNode(ForgetNode),
     /// Manage the export rules, which say what credentials may use a filesystem.
     #[command(subcommand)]
     Access(crate::access::rules::Command<FILESYSTEM>),
@@ -86,6 +88,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Delete(delete) => output.show(connection.perform(&delete).await?, |fs| {
             format!("deleted filesystem '{}'; the drives free its space within minutes", fs.name)
         }),
+        Command::ForgetNode(forget) => output
+            .show(connection.perform(&forget).await?, |done| format!("nothing waits for node {} any more", done.node)),
         Command::List(list) => output.show(connection.perform(&list).await?, |all| show::list(all)),
         Command::Show(show) => output.show(connection.perform(&show).await?, show::details),
         Command::Access(command) => crate::access::rules::run(connection, command, output).await?,

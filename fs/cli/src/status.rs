@@ -32,7 +32,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         anyhow::bail!("unexpected reply from the cluster to Status");
     };
     let warnings: Vec<String> =
-        status.map.tiers.iter().filter_map(|tier| connection.open_tier_warning(&tier.url)).collect();
+        status.map.tiers.iter().filter_map(|tier| connection.tier_access().warning(&tier.url)).collect();
     let mut value = as_json(&status);
     value["warnings"] = json!(warnings);
     let (judged, hosts, capacities) = tokio::join!(

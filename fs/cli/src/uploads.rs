@@ -42,7 +42,8 @@ pub enum Command {
     Delete {
         #[command(flatten)]
         upload: Box<StoredUpload>,
-        /// Delete it even if a downloaded filesystem needs it. The files that are not recalled there are lost.
+        /// Delete it even if a downloaded filesystem needs it, or the cluster cannot be asked. The
+        /// files that are not recalled there are lost.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

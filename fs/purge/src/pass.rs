@@ -68,10 +68,12 @@ pub async fn advance(store: &Store, policy: &PurgePolicy, clock: &Clock) -> Resu
         } else if !is_complete {
             finish(store, policy, &mut batch).await?;
         } else if batch.is_untold() && !policy.sends_mail {
-            store.set_told(&batch).await?;
+            store.set_told(&batch, false).await?;
             lists.extend((stage == Stage::Due).then_some(batch));
         } else if stage == Stage::Due {
             lists.push(batch);
+        } else if batch.left_s(clock) > Some(policy.grace_s) && wait_s > policy.grace_s {
+            store.tell_again(&mut batch, policy.grace_s).await?;
         } else if batch.left_s(clock) == Some(0) && return_used(store, &batch, clock).await? {
             match store.remove(&batch).await {
                 Ok(()) => done.removed.push(batch.record),
@@ -103,14 +105,14 @@ async fn return_used(store: &Store, batch: &Batch, clock: &Clock) -> Result<bool
             }
         }
         for (file, entry) in with_use(fs, files).await?.iter().zip(&places) {
-            if file.last_use.led_s < SETTLED_S.min(batch.record.wait_s) {
+            if file.last_use.led_s < SETTLED_S.min(batch.wait_s) {
                 is_clear = false;
             } else if file.last_use.is_open || (entry.used_s + 1..=file.attr.ctime.secs).contains(&file.attr.mtime.secs)
             {
                 match put_back(fs, &ROOT, entry, (file.dir, &file.attr)).await {
                     // Its path is taken. It gets a grace period from its last use.
                     Err(ClientError::Posix(_)) => {
-                        is_clear &= clock.since(file.last_use.time_s) >= batch.record.wait_s && !file.last_use.is_open
+                        is_clear &= clock.since(file.last_use.time_s) >= batch.wait_s && !file.last_use.is_open
                     }
                     done => done?,
                 }
@@ -142,7 +144,7 @@ async fn finish(store: &Store, policy: &PurgePolicy, batch: &mut Batch) -> Resul
         return store.remove(batch).await;
     }
     store.complete(batch).await?;
-    if policy.sends_mail { Ok(()) } else { store.set_told(batch).await }
+    if policy.sends_mail { Ok(()) } else { store.set_told(batch, false).await }
 }
 
 /// A batch that a pass is filling.

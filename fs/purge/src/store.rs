@@ -126,19 +126,27 @@ impl Store {
 
     /// The batches of one owner or of all, the newest of each owner first.
     pub async fn batches(&self, owner: Option<u32>) -> Result<Vec<Batch>, ClientError> {
-        let mut all = Vec::new();
+        let (policy, mut all) = (policy(&self.fs).await?, Vec::new());
+        let needs_mail = policy.as_ref().is_none_or(|policy| policy.sends_mail);
         for user in self.list(self.dir).await? {
             let uid = String::from_utf8_lossy(&user.name).parse().ok();
             let Some(uid) = uid.filter(|uid| owner.is_none_or(|owner| owner == *uid)) else { continue };
             for DirEntry { ino: dir, name, .. } in self.list(user.ino).await? {
-                let record = get(&self.fs, dir, RECORD_XATTR).await?.unwrap_or_default();
                 // Setting that attribute is a batch's last change.
                 let told = match get::<bool>(&self.fs, dir, TOLD_XATTR).await? {
-                    Some(_) => unless_gone(self.fs.getattr(dir).await)?,
-                    None => None,
+                    Some(was_mailed) if was_mailed || !needs_mail => unless_gone(self.fs.getattr(dir).await)?,
+                    _ => None,
                 };
+                // In this order, a batch that is told again shows no old wait.
+                let record: Record = get(&self.fs, dir, RECORD_XATTR).await?.unwrap_or_default();
                 let told_s = told.map(|attr| attr.ctime.secs + 1);
-                all.push(Batch { uid, record, told_s, dir, place: (user.ino, name), pages: 0 });
+                let wait_s = match policy.as_ref().filter(|_| record.stage == Stage::Purged) {
+                    // What a mail has promised holds until the next mail.
+                    Some(policy) if needs_mail => policy.grace_s.max(record.wait_s),
+                    Some(policy) => policy.grace_s,
+                    None => record.wait_s,
+                };
+                all.push(Batch { uid, record, told_s, wait_s, dir, place: (user.ino, name), pages: 0 });
             }
         }
         all.sort_by_key(|batch| (batch.uid, -batch.record.made_s));
@@ -150,7 +158,7 @@ impl Store {
         let name = Bytes::from(Cluster::new_task_id()?.to_string());
         let dir = self.fs.mkdir(&ROOT, parent, &name, 0o700).await?.ino;
         set(&self.fs, dir, RECORD_XATTR, &record).await?;
-        Ok(Batch { uid, record, told_s: None, dir, place: (parent, name), pages: 0 })
+        Ok(Batch { uid, wait_s: record.wait_s, record, told_s: None, dir, place: (parent, name), pages: 0 })
     }
 
     /// Appends entries, each of which must [fit](Entry::fits).
@@ -218,9 +226,18 @@ impl Store {
         set(&self.fs, batch.dir, RECORD_XATTR, &batch.record).await
     }
 
-    /// Records that a batch's owner has been notified. Its wait begins.
-    pub async fn set_told(&self, batch: &Batch) -> Result<(), ClientError> {
-        unless_gone(set(&self.fs, batch.dir, TOLD_XATTR, &true).await).map(drop)
+    /// Begins a batch's wait. One that begins without a mail counts only while the policy needs none.
+    pub async fn set_told(&self, batch: &Batch, was_mailed: bool) -> Result<(), ClientError> {
+        unless_gone(set(&self.fs, batch.dir, TOLD_XATTR, &was_mailed).await).map(drop)
+    }
+
+    /// Has the owner notified of another wait, which begins then.
+    pub(crate) async fn tell_again(&self, batch: &mut Batch, wait_s: u64) -> Result<(), ClientError> {
+        batch.record.is_complete = false;
+        set(&self.fs, batch.dir, RECORD_XATTR, &batch.record).await?;
+        self.fs.removexattr(&ROOT, batch.dir, TOLD_XATTR.as_bytes()).await?;
+        batch.record.wait_s = wait_s;
+        self.complete(batch).await
     }
 
     /// Removes a batch with its purged files. Fails if it holds something that no pass has meant to purge.
@@ -260,7 +277,7 @@ pub struct Record {
     pub stage: Stage,
     /// When its pass began.
     pub made_s: i64,
-    /// For how long they wait once the owner is notified.
+    /// The wait that the owner is notified of.
     pub wait_s: u64,
     /// The policy's age and the filesystem's last restore. A list does not count if either has changed.
     pub terms: (u64, String),
@@ -281,6 +298,8 @@ pub struct Batch {
     pub record: Record,
     /// When the owner was notified.
     pub told_s: Option<i64>,
+    /// For how long its files wait from then on, under the current policy.
+    pub(crate) wait_s: u64,
     pub(crate) dir: InodeId,
     /// Its directory's parent and name.
     place: (InodeId, Bytes),
@@ -292,7 +311,7 @@ impl Batch {
     /// Seconds until its files take their next step; `None` while the owner has not been notified.
     #[must_use]
     pub fn left_s(&self, clock: &Clock) -> Option<u64> {
-        self.told_s.map(|told_s| self.record.wait_s.saturating_sub(clock.since(told_s)))
+        self.told_s.map(|told_s| self.wait_s.saturating_sub(clock.since(told_s)))
     }
 
     /// Whether it waits for a mail.

@@ -28,6 +28,8 @@ pub enum Use {
     Write,
 }
 
+pub const CANNED_ACL: &str = "x-amz-acl";
+
 /// The key that has signed a request, and its user.
 pub struct Caller {
     pub gateway: Arc<Gateway>,
@@ -43,6 +45,8 @@ pub struct Bucket {
     pub cred: Cred,
     pub root: Attr,
     pub account: Account,
+    /// Whether new files have the canned ACL `private`, so that only their owner has access.
+    pub is_private: bool,
     umask: u16,
     modes: Option<BucketModes>,
     /// The path of its directory in the filesystem, and all buckets as of the request.
@@ -144,6 +148,7 @@ impl Bucket {
             cred,
             root,
             account,
+            is_private: false,
             umask: gateway.umask,
             modes: gateway.catalog.modes(&entry.name),
             place,
@@ -154,6 +159,11 @@ impl Bucket {
     /// The same directory for other ids.
     pub fn as_user(&self, cred: Cred) -> Self {
         Self { cred, ..self.clone() }
+    }
+
+    /// The same directory for a request that creates an object, and may give it a canned ACL.
+    pub fn with_acl(self, headers: &hyper::HeaderMap) -> Self {
+        Self { is_private: headers.get_all(CANNED_ACL).iter().any(|acl| acl == "private"), ..self }
     }
 
     /// A directory below it, as a bucket of its own.
@@ -173,7 +183,8 @@ impl Bucket {
     }
 
     pub fn file_mode(&self) -> NewMode {
-        self.new_mode(self.modes.and_then(|modes| modes.file), 0o666)
+        let private = self.is_private.then_some(0o600);
+        self.new_mode(private.or(self.modes.and_then(|modes| modes.file)), 0o666)
     }
 
     pub fn directory_mode(&self) -> NewMode {

@@ -40,6 +40,8 @@ struct Terms {
     algorithm: Option<Algorithm>,
     /// Whether the checksum is that of the whole object, and not that of its parts' checksums.
     is_full: bool,
+    #[serde(default)]
+    is_private: bool,
     /// The headers and the tags.
     record: Record,
 }
@@ -85,7 +87,10 @@ impl Upload {
         let stored = unless(bucket.xattr(dir.ino, XATTR).await, &[Errno::NoEntry, Errno::Access])?.flatten();
         let terms =
             stored.and_then(|bytes| serde_json::from_slice::<Terms>(&bytes).ok()).filter(|it| it.version == VERSION);
-        Ok(terms.map(|terms| Self { id: id.into(), terms, bucket: bucket.clone(), parts: bucket.below(dir) }))
+        let Some(terms) = terms else { return Ok(None) };
+        let (parts, mut bucket) = (bucket.below(dir), bucket.clone());
+        bucket.is_private = terms.is_private;
+        Ok(Some(Self { id: id.into(), terms, bucket, parts }))
     }
 
     async fn find(bucket: &Bucket, key: &str, id: &str) -> Result<Self> {
@@ -181,6 +186,7 @@ pub async fn create(
     request: S3Request<dto::CreateMultipartUploadInput>,
 ) -> Result<dto::CreateMultipartUploadOutput> {
     let (record, input) = (Record::of_request(&request.headers)?, request.input);
+    let bucket = bucket.with_acl(&request.headers);
     let key = Key::parse(&input.key)?;
     if key.is_directory {
         return Err(directory_with_data());
@@ -200,7 +206,8 @@ pub async fn create(
     getrandom::fill(&mut random)
         .map_err(|error| refusal!(InternalError, "the gateway has no random numbers: {error}"))?;
     let id = format!("{:08x}{:08x}{}", now.secs as u32, now.nanos, to_hex(&random));
-    let terms = Terms { version: VERSION, key: input.key.clone(), algorithm, is_full, record };
+    let terms =
+        Terms { version: VERSION, key: input.key.clone(), algorithm, is_full, is_private: bucket.is_private, record };
     for _ in 0..ATTEMPTS {
         // Otherwise the last upload has just ended, and taken the directory of all with it.
         if unless(make_directory(&bucket, &id, &terms).await, &[Errno::NoEntry])?.is_some() {

@@ -7,6 +7,7 @@ use hyper::Uri;
 use hyper::header::{HeaderName, HeaderValue};
 use s3s::{S3Request, S3Result, s3_error};
 
+use crate::bucket::CANNED_ACL;
 use crate::checksum::{Algorithm, Hasher};
 use crate::error::{Result, refusal};
 
@@ -32,7 +33,7 @@ const METADATA: &str = "x-amz-meta";
 const TAGS: &str = "x-amz-tagging";
 const CHECKSUM: &str = "x-amz-checksum-";
 /// The starts of the names of options that change what a request does.
-const OPTIONS: [&str; 5] = [METADATA, TAGS, CHECKSUM, "x-amz-copy-source", "x-amz-mp-"];
+const OPTIONS: [&str; 6] = [METADATA, TAGS, CHECKSUM, CANNED_ACL, "x-amz-copy-source", "x-amz-mp-"];
 
 fn pairs(uri: &Uri) -> url::form_urlencoded::Parse<'_> {
     url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
@@ -62,7 +63,7 @@ fn has_subresource(operation: &str, name: &str) -> bool {
 /// Whether the operation's handler reads this option from the headers that [`with_options`] gives it.
 fn has_option(operation: &str, name: &str) -> bool {
     let is_checksum = name.starts_with(CHECKSUM) && !matches!(name, "x-amz-checksum-type" | "x-amz-checksum-algorithm");
-    let is_stored = name.starts_with("x-amz-meta-") || name == TAGS;
+    let is_stored = name.starts_with("x-amz-meta-") || name == TAGS || name == CANNED_ACL;
     match operation {
         "PutObject" => is_checksum || is_stored,
         "CreateMultipartUpload" => is_stored,

@@ -38,9 +38,12 @@ spec:
           volumeMounts:
             - {name: mounts, mountPath: {{ dir .Values.mount | quote }}, mountPropagation: Bidirectional}
             - {name: sockets, mountPath: /run/forebay}
+            # A container's own /dev lacks the loop devices that the kernel adds, and `sync` may need one.
+            - {name: devices, mountPath: /dev}
             - {name: key, mountPath: /etc/forebay/secret, readOnly: true}
       volumes:
         - {name: mounts, hostPath: {path: {{ dir .Values.mount | quote }}, type: DirectoryOrCreate}}
         - {name: sockets, hostPath: {path: "/run/forebay-pods/{{ .Release.Namespace }}.{{ $name }}", type: DirectoryOrCreate}}
+        - {name: devices, hostPath: {path: /dev}}
         - {name: key, secret: {secretName: {{ .Values.client.secret | quote }}, defaultMode: 256}}
 {{- end }}

@@ -65,7 +65,7 @@ fn starting_file(arguments: &Arguments) -> String {
         ("name = ", arguments.cluster.as_str().into()),
         ("hosts = ", hosts.into()),
         ("filesystem = ", arguments.filesystem.as_str().into()),
-        ("# options = ", "hard,dir_times=lazy".into()),
+        ("# options = ", "dir_times=lazy".into()),
     ];
     let (mut text, mut in_sample) = (String::new(), false);
     for line in EXAMPLE.lines() {

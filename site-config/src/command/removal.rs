@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use forebay_program::console::printable;
+use forebay_program::input::read_text;
 
 use super::slurm;
 use crate::SiteConfig;
@@ -42,7 +43,8 @@ fn steps(config: &SiteConfig, conf: &Path) -> anyhow::Result<Vec<String>> {
     let script = conf.with_file_name("job_submit.lua");
     let runs_lua = settings.get("JobSubmitPlugins").is_some_and(|plugins| plugins.contains("lua"));
     let is_ours = |line: &str| line.split("--").next().is_some_and(|code| code.contains("forebay"));
-    if runs_lua && read(&script)?.lines().any(is_ours) {
+    let read_script = || read_text(&script, 64).with_context(|| format!("cannot read {}", script.display()));
+    if runs_lua && script.is_file() && read_script()?.lines().any(is_ours) {
         steps.push(format!("remove lua from JobSubmitPlugins, or the call of forebay.lua from {}", script.display()));
     }
 
@@ -87,9 +89,5 @@ fn plugin_files(config: &SiteConfig, plugstack: &Path, depth: u32) -> anyhow::Re
 
 /// Reads a file that may be missing.
 fn read(path: &Path) -> anyhow::Result<String> {
-    if !path.is_file() {
-        return Ok(String::new());
-    }
-    let bytes = forebay_program::input::read_limited(path, 64);
-    Ok(String::from_utf8_lossy(&bytes.with_context(|| format!("cannot read {}", path.display()))?).into_owned())
+    if path.is_file() { slurm::read_conf(path) } else { Ok(String::new()) }
 }

@@ -82,16 +82,21 @@ fn merge(config: &SiteConfig, site: &SlurmSettings, policy: SitePolicy, runs: &d
     merged.text
 }
 
+/// Reads a file of Slurm's without its comments, which Slurm accepts in any encoding.
+pub fn read_conf(path: &Path) -> anyhow::Result<String> {
+    let failed = || format!("cannot read {}", path.display());
+    let bytes = forebay_program::input::read_limited(path, 64).with_context(failed)?;
+    let lines: Vec<_> = bytes.split(|b| *b == b'\n').filter_map(|line| line.split(|b| *b == b'#').next()).collect();
+    forebay_program::input::text(&lines.join(&b'\n')).with_context(failed)
+}
+
 /// Reads a `slurm.conf`, replacing each `Include` line with the file that it names.
 pub fn with_includes(root: &Path, path: &Path, config: &SiteConfig, depth: u32) -> anyhow::Result<String> {
     if depth > MAX_INCLUDE_DEPTH {
         bail!("{}: Include lines are nested more than {MAX_INCLUDE_DEPTH} deep; remove the cycle", path.display());
     }
-    let file = below(root, path);
-    let bytes =
-        forebay_program::input::read_limited(&file, 64).with_context(|| format!("cannot read {}", file.display()))?;
     let mut text = String::new();
-    for line in String::from_utf8_lossy(&bytes).lines() {
+    for line in read_conf(&below(root, path))?.lines() {
         let mut words = line.split_whitespace();
         match (words.next(), words.next()) {
             (Some(word), Some(name)) if word.eq_ignore_ascii_case("include") => {

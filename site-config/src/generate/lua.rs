@@ -187,6 +187,7 @@ fn key(key: &Key) -> String {
         KeyKind::Capacity => "capacity",
         KeyKind::Duration => "duration",
         KeyKind::Patterns => "patterns",
+        KeyKind::Start => "start",
         KeyKind::Choice { now, later } => {
             let later = match later {
                 Later::Words(later) => format!("later = {}", words(later)),

@@ -27,7 +27,7 @@ impl SlurmSettings {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut settings = Self::default();
-        for line in text.trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace("\\\n", "").lines() {
+        for line in text.replace("\r\n", "\n").replace("\\\n", "").lines() {
             let line = line.split('#').next().unwrap_or_default();
             match line.split_once('=') {
                 Some((key, value)) if key.ends_with([' ', '\t']) || value.starts_with([' ', '\t']) => {

@@ -20,7 +20,7 @@ fn the_site_s_lists_are_extended_in_either_format() {
     for site in [
         "SchedulerParameters     = bf_window=2880,bf_continue\nPrologFlags = Alloc,X11\nPriorityFlags           = \n\
          JobSubmitPlugins = job_submit/lua,require_timelimit\nProlog = (null)\nJobCompType = jobcomp/none\n",
-        "\u{FEFF}schedulerparameters=bf_window=2880,\\\r\nbf_continue # tuned\r\n#PriorityFlags=MAX_TRES\r\n\
+        "schedulerparameters=bf_window=2880,\\\r\nbf_continue # tuned\r\n#PriorityFlags=MAX_TRES\r\n\
          PrologFlags=Alloc,X11 JobSubmitPlugins=\"job_submit/lua,require_timelimit\"\r\n",
     ] {
         let (merged, lines) = merge(site, SlurmVersion::OLDEST);

@@ -58,8 +58,9 @@ pub(crate) fn action_of(
         Slot::Clone(index) => {
             let output = record.outputs.get(index as usize)?;
             let (serial, files, rest) =
-                (output.copy.as_ref()?.serial, files_of(record, output, policy), output.rest(record.marks()));
-            Action::Clone { view: record.view_name(), uid, gid, source: CloneSource::Output { serial, files, rest } }
+                (output.copy.as_ref()?.serial, files_of(record, output, policy), record.rest(output));
+            let source = CloneSource::Output { serial, files, rest, marks: record.marks() };
+            Action::Clone { view: record.view_name(), uid, gid, source }
         }
         Slot::UserComment => Action::UserComment { job: reference, text: record.seen.comment_without_note() },
         Slot::Control(ControlFile::Attach) => {
@@ -76,7 +77,10 @@ pub(crate) fn action_of(
         Slot::Hold if record.hold.relabelled => Action::ReclaimHold(reference),
         Slot::Hold => Action::Hold(reference),
         Slot::CancelJob => Action::CancelJob(reference),
-        Slot::Requeue => Action::Requeue(reference),
+        Slot::Requeue => match record.space.grace {
+            Some(super::stages::relief::Grace::Due(_)) => Action::Warn(reference),
+            _ => Action::Requeue(reference),
+        },
         Slot::Comment => Action::Comment {
             text: comment::merge(&record.seen.admin_comment, &comment::of(record, live, policy, now)),
             job: reference,
@@ -99,7 +103,7 @@ fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
         Slot::Export(index) => (TaskKind::Export, index, export(record, index, policy)?),
         Slot::RemoveClone(_) => (TaskKind::Remove, 0, Work::RemoveClone(copy?.serial)),
         Slot::Restore(index) => {
-            (TaskKind::Export, index, Work::Restore(record.outputs.get(index as usize)?.restore()?))
+            (TaskKind::Export, index, Work::Restore(Box::new(record.restore(record.outputs.get(index as usize)?)?)))
         }
         Slot::Evict => (TaskKind::Evict, 0, Work::Evict),
         _ => (TaskKind::Remove, 0, Work::RemoveView),
@@ -148,6 +152,8 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         }
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
+    // A program that has succeeded may have added results since its last marker.
+    let marker = record.rest(output).filter(|rest| rest.occasion != super::Occasion::Success).and_then(|it| it.marker);
     Some(Work::Export(Box::new(Export {
         files: files_of(record, output, policy),
         clone: output.copy.as_ref().map(|copy| copy.serial),
@@ -155,7 +161,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         uri: output.uri.clone(),
         conflict: if is_overtaken { Conflict::Fail } else { output.conflict },
         attempt: record.attempt,
-        marker: output.checkpoint.as_ref().and_then(|it| it.marker.as_ref()).unwrap_or(&output.marker).clone(),
+        marker: marker.unwrap_or_else(|| output.marker.clone()),
         label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
         id,
         tag: format!("job-{job}"),

@@ -122,6 +122,9 @@ impl Reconciler<'_> {
             (Slot::Restore(index), Answer::Generation(found, warnings)) => {
                 self.record.restored(index as usize, found, warnings)
             }
+            (Slot::Restore(index), Answer::OtherSaves(newest, warnings)) => {
+                self.record.has_other_saves(index as usize, newest, warnings)
+            }
             (Slot::Export(index), Answer::Generation(Some(saved), warnings)) => {
                 self.record.saved(index as usize, &saved, warnings)
             }
@@ -151,7 +154,7 @@ impl Reconciler<'_> {
             }
             (Slot::Release, _) => (self.record.hold.held, self.record.hold.release) = (false, Release::Unseen),
             (Slot::Hold, _) => self.record.hold.relabelled = false,
-            (Slot::Requeue, _) => self.record.space.pushback = crate::core::stages::relief::Pushback::Requeued,
+            (Slot::Requeue, answer) => self.preempted(&answer),
             (Slot::CancelJob, _) => self.record.stage_in.on_error = OnError::Hold,
             (Slot::Nodes, Answer::Nodes(marks, paths)) => self.nodes_read(marks, paths),
             (Slot::DropHold(index), _) => {

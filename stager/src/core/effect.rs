@@ -56,7 +56,7 @@ pub enum Slot {
     Hold,
     /// Cancel the job in Slurm.
     CancelJob,
-    /// Requeue the job in Slurm.
+    /// Requeue the job in Slurm, or begin its grace time.
     Requeue,
     /// Set the admin comment.
     Comment,
@@ -223,7 +223,7 @@ pub enum Work {
     /// Copy an output to a cold tier.
     Export(Box<Export>),
     /// Put a checkpoint's generation into the scratch.
-    Restore(Restore),
+    Restore(Box<Restore>),
     /// Replies [`Answer::NothingThere`] if `$FOREBAY_OUT` contains no file, and fails otherwise.
     CheckDropBox {
         /// The absolute path of `$FOREBAY_OUT`, for the error message.
@@ -255,6 +255,8 @@ pub enum CloneSource {
         files: OutputFiles,
         /// For a checkpoint: when its directory is at rest.
         rest: Option<Rest>,
+        /// The directory with the marks of the attempt's nodes.
+        marks: String,
     },
 }
 
@@ -398,6 +400,8 @@ pub enum Action {
     CancelJob(JobRef),
     /// Requeue a running job.
     Requeue(JobRef),
+    /// Signal a running job that its grace time begins.
+    Warn(JobRef),
     /// `scontrol update admincomment=`.
     Comment {
         /// The job.
@@ -475,6 +479,8 @@ pub enum Answer {
     Nodes(Vec<NodeMark>, BTreeMap<String, PathReport>),
     /// Reply to [`Action::Run`]: the generation that was saved or restored, if any, and what its user should know.
     Generation(Option<Generation>, Vec<Problem>),
+    /// Reply to a restore that leaves other saves than a generation of its place: the newest generation's number, or 0.
+    OtherSaves(u64, Vec<Problem>),
 }
 
 /// The result of probing a source or destination.

@@ -34,7 +34,7 @@ use forebay_wire::tier::Progress;
 
 pub use actions::export_prefix;
 pub use attach::{AttachDocument, environment};
-pub use delivery::{Export, OutputFiles, Rest, Restore};
+pub use delivery::{Export, Occasion, OutputFiles, Rest, Restore};
 pub use effect::{
     Action, Answer, CloneSource, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed, ScratchDir, Slot,
     ViewSpec, Work,
@@ -45,7 +45,7 @@ pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
 pub use slurm::priorities::Priorities;
 pub use slurm::slurm_job::{Ending, SlurmJob, SlurmState};
-pub use stages::checkpoints::{CheckpointRecord, NOT_AT_REST, OLD_MARKER};
+pub use stages::checkpoints::{CHECKPOINTS, CheckpointRecord, NEWEST, NOT_AT_REST, OLD_MARKER, START, place_name};
 pub use stages::confirmation::Confirmation;
 pub use stages::copies::{CloneState, CopyRecord, CopyStatus};
 pub use stages::plan::{MARK, read_directives, substitutions, user_problem};

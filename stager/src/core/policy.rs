@@ -55,7 +55,7 @@ pub struct Policy {
     /// Whether undelivered outputs are noted in Slurm's accounting.
     pub accounting: bool,
     /// Who may read and write which parts of the cold tiers.
-    pub access: Vec<forebay_site_config::AccessRule>,
+    pub access: forebay_site_config::TierAccess,
     /// Minimum interval between two progress comments of one job.
     pub comment_interval_ms: Millis,
     /// How long a closed record is kept for reports.
@@ -106,7 +106,7 @@ impl Default for Policy {
             comments: true,
             mail: true,
             accounting: true,
-            access: Vec::new(),
+            access: Default::default(),
             comment_interval_ms: 30_000,
             closed_keep_ms: 7 * DAY,
             high_percent: 92,

@@ -37,6 +37,7 @@ pub struct World {
     pub scripts: BTreeMap<u32, String>,
     pub sources: BTreeSet<String>,
     pub store_down: bool,
+    pub mail_fails: bool,
     pub nothing_written: bool,
     pub attach: BTreeMap<u32, AttachDocument>,
     pub nodes: BTreeMap<(u32, String), Vec<NodeMark>>,
@@ -109,6 +110,7 @@ impl World {
             scripts: BTreeMap::new(),
             sources: BTreeSet::from(["s3://b/data/".to_owned()]),
             store_down: false,
+            mail_fails: false,
             nothing_written: false,
             attach: BTreeMap::new(),
             nodes: BTreeMap::new(),
@@ -407,6 +409,7 @@ impl World {
                 }
                 Ok(Answer::Done)
             }
+            Action::Notify(_) if self.mail_fails => Err(infra()),
             Action::Notify(notice) => Ok(Answer::Notified(notice.topic)),
             Action::Release(job) => {
                 let id = id.key.job;
@@ -428,6 +431,7 @@ impl World {
                 }
                 Ok(Answer::Done)
             }
+            Action::Warn(_) => Ok(Answer::Done),
             Action::Requeue(job) => {
                 self.entry(&job).map(|entry| entry.job).into_iter().for_each(|job| self.requeue(job));
                 Ok(Answer::Done)

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use forebay_client::ClientError;
 use forebay_control::stager::{QuotaStatus, TierStatus};
 use forebay_types::{Cred, Errno, Owner};
-use forebay_wire::access::{AccessChange, AuthMode, UserKeys, site_tier};
+use forebay_wire::access::{AccessChange, CredentialRole, UserKeys, site_tier};
 use forebay_wire::activity::{ActivityQuery, ActivityRow};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::tier::{TierReply, TierRequest, TierUser};
@@ -13,19 +13,24 @@ use super::{ForebayFs, failed};
 use crate::fs::{Filter, Found, FsError, Located};
 use crate::inspect::{Inspect, Survey};
 
-/// How long a request waits for the current mode.
-const MODE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+/// How long a request waits for the current policy.
+const POLICY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 #[async_trait]
 impl Inspect for ForebayFs {
-    async fn is_enforced(&self) -> bool {
+    async fn are_nodes_confined(&self) -> bool {
+        if self.cluster.has_credential() {
+            return true;
+        }
         let fetch = async {
             self.cluster.current_map().await?;
             self.cluster.access_policy().await
         };
-        // While the cluster is down, the last mode holds.
-        let _ = tokio::time::timeout(MODE_TIMEOUT, fetch).await;
-        self.cluster.known_access_policy().mode != AuthMode::Open
+        // While the cluster is down, the last policy holds.
+        let _ = tokio::time::timeout(POLICY_TIMEOUT, fetch).await;
+        let policy = self.cluster.known_access_policy();
+        // `cluster auth enforce` records the keys that it takes from the nodes.
+        !policy.shared_keys.is_empty() || policy.credentials.iter().any(|it| it.role == CredentialRole::Node)
     }
 
     async fn own_keys(&self, uid: u32, change: Option<(String, Option<UserKeys>)>) -> Result<Vec<String>, ClientError> {

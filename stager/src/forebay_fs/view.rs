@@ -14,7 +14,7 @@ use crate::core::ViewSpec;
 use crate::fs::SUBMITTED_XATTR;
 
 impl Calls {
-    async fn link(&self, dir: InodeId, name: &str, target: &str) -> Result<(), ClientError> {
+    pub async fn link(&self, dir: InodeId, name: &str, target: &str) -> Result<(), ClientError> {
         if let Some(found) = self.lookup(dir, name).await? {
             if found.kind == FileKind::Symlink && self.fs.readlink(&ROOT, found.ino).await? == target.as_bytes() {
                 return Ok(());

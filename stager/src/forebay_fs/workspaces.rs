@@ -23,8 +23,7 @@ use crate::workspaces::{Grant, WORKSPACES, Workspace};
 
 const EXPIRED: &str = ".expired";
 const PURGED: &str = ".purged";
-/// It is outside `trusted.forebay.*`, so that it goes with its directory through a restore, a clone and an upload.
-const RECORD_XATTR: &[u8] = b"trusted.forebay-workspace";
+const RECORD_XATTR: &[u8] = forebay_wire::xattr::WORKSPACE.as_bytes();
 /// Inodes whose ACL is changed concurrently.
 const CONCURRENCY: usize = 32;
 
@@ -133,11 +132,17 @@ impl Calls {
             ShareAccess::Read => 0o4 | u16::from(is_dir || attr.mode & 0o100 != 0),
             ShareAccess::Write => 0o6 | u16::from(is_dir || attr.mode & 0o100 != 0),
         };
+        let mut mode = attr.mode;
         for name in [Some(acl::ACCESS), is_dir.then_some(acl::DEFAULT)].into_iter().flatten() {
             let mut list = match self.fs.getxattr(&ROOT, attr.ino, name).await {
                 Err(ClientError::Posix(Errno::NoData)) if bits == 0 => continue,
-                Err(ClientError::Posix(Errno::NoData)) => Acl::of_mode(attr.mode),
-                value => Acl::decode(&value?),
+                Err(ClientError::Posix(Errno::NoData)) => Acl::of_mode(mode),
+                value => {
+                    // A new default ACL starts from the mode, whose bits for the group are the mask of this one.
+                    let value = value?;
+                    mode = forebay_client::plain_mode(mode, &value);
+                    Acl::decode(&value)
+                }
             };
             list.set(grant.is_group, grant.id, bits);
             if name == acl::DEFAULT && !workspace.owner.starts_with('@') {
@@ -197,7 +202,7 @@ impl ForebayFs {
         self.with(WORKSPACES, |calls| async move { calls.list_workspaces().await }).await
     }
 
-    /// Who can enter a workspace. Its owner can change that without a share, as `cp -a` and `chmod` do.
+    /// Who can enter a workspace. Its owner can narrow that without a share, as `chmod` does.
     pub(crate) async fn workspace_visitors(&self, dir: InodeId) -> Result<Vec<(bool, Option<u32>, bool)>, FsError> {
         let read = |calls: Calls| async move {
             match tokio::join!(calls.fs.getattr(dir), calls.fs.getxattr(&ROOT, dir, acl::ACCESS)) {

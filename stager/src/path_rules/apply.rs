@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use forebay_client::{ClientError, Filesystem};
-use forebay_site_config::{AccessRule, PathRule};
+use forebay_site_config::{PathRule, TierAccess, as_directory};
 use forebay_tier::exports::MANIFEST;
 use forebay_types::{Attr, Cred, FileKind, InodeId};
 use forebay_wire::meta::XattrWhen;
@@ -30,7 +30,7 @@ const POLL_MS: u32 = 2_000;
 /// Applies a site's rules.
 pub struct Applier {
     rules: Vec<PathRule>,
-    access: Vec<AccessRule>,
+    access: TierAccess,
     cluster: String,
     fs: Arc<ForebayFs>,
     slots: Semaphore,
@@ -38,7 +38,7 @@ pub struct Applier {
 
 impl Applier {
     /// `cluster` is Slurm's cluster name.
-    pub fn new(rules: Vec<PathRule>, access: Vec<AccessRule>, cluster: String, fs: Arc<ForebayFs>) -> Self {
+    pub fn new(rules: Vec<PathRule>, access: TierAccess, cluster: String, fs: Arc<ForebayFs>) -> Self {
         Self { rules, access, cluster, fs, slots: Semaphore::new(JOBS_AT_ONCE) }
     }
 
@@ -68,13 +68,13 @@ impl Applier {
             check_exportable(&root, job)?;
             self.set_undelivered(root.ino, true).await?;
             let uri = destination.resolve(&substitutions(job)).map_err(|error| error.to_string())?.to_string();
-            let (directory, wanted) =
-                (format!("{}/", uri.trim_end_matches('/')), Use::Write(forebay_directive::Conflict::Fail));
-            access::check(&self.access, &directory, (job.uid, job.gid), wanted)
-                .await
-                .map_err(|problem| problem.text)?;
             let at = self.fs.with_own_keys(self.locate(&uri).await?, job.uid).await;
-            let Located { tier, prefix } = at.map_err(|error| error.to_string())?;
+            let at = at.map_err(|error| error.to_string())?;
+            let wanted = Use::Write(forebay_directive::Conflict::Fail);
+            access::check(&self.access, (&as_directory(&uri), &at), (job.uid, job.gid), wanted)
+                .await
+                .map_err(|problem| format!("{}; {}", problem.text, problem.remedy))?;
+            let Located { tier, prefix } = at;
             if rule.overwrites() {
                 // The destination may be where the files were imported from, and a cold file would lose its object.
                 self.run(job, step, TaskKind::Recall, TaskSpec::Recall { fs, root: root.ino, range: None }).await?;

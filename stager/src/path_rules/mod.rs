@@ -60,7 +60,7 @@ impl PathRules {
             std::fs::remove_file(&file)?;
         }
         let ledger = journal.load_path_rules()?.into_iter().collect();
-        let applier = Arc::new(Applier::new(rules, config.access.clone(), config.cluster.name.clone(), fs.clone()));
+        let applier = Arc::new(Applier::new(rules, config.tier_access(), config.cluster.name.clone(), fs.clone()));
         let (poll, (failures, in_flight, tries)) = (config.slurm.poll.duration(), Default::default());
         Ok(Some(Self { applier, slurm, poll, fs, journal, failures, ledger, in_flight, tries }))
     }

@@ -6,6 +6,7 @@ use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Progress, Staging, TaskSpec, TierError, WarmStep};
 
 use super::{Performer, Stop, tier_user};
+use crate::access::Use;
 use crate::core::datasets::{Dataset, DatasetAction, DatasetAnswer, Source, Step};
 use crate::core::user_problem;
 use crate::fs::{Located, StagingDirection, problem_of};
@@ -75,10 +76,12 @@ impl Performer {
     ) -> Result<Option<(InodeId, TaskSpec)>, Problem> {
         let (fs, Source { uid, gid, uri, include, exclude }) = (self.fs.fs_id(), dataset.source.clone());
         if step == Step::Import {
-            let Located { tier, prefix } = self.locate_for(uid, &uri, StagingDirection::In).await?;
+            // The user's own keys may have been removed since they admitted the probe.
+            let at = self.admit(&uri, (uid, gid), Use::Read).await?;
+            let links = Some(crate::access::link_scope(&self.access, (&uri, &at), (uid, gid)).await?);
+            let Located { tier, prefix } = at;
             let into = self.call(StagingDirection::In, self.fs.ensure_dataset(dataset.id, uid, gid)).await?;
             let (as_user, mode, sealed) = (Some(tier_user(uid, gid).await?), FILE_MODE, true);
-            let links = Some(crate::access::link_scope(&self.access, (uid, gid)).await?);
             let staging = Staging { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links };
             return Ok(Some((into, TaskSpec::Stage(Box::new(staging)))));
         }

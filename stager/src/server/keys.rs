@@ -43,7 +43,7 @@ fn bad_keys(cause: &str) -> StagerReply {
 }
 
 impl Service {
-    /// Refuses root's changes under `enforce`, where a node's root is no administrator. Decrypts a user's keys.
+    /// Refuses root's changes where a node's root is no administrator. Decrypts a user's keys.
     pub(super) async fn admit_remote(
         &self,
         uid: u32,
@@ -51,9 +51,10 @@ impl Service {
         request: &mut StagerRequest,
     ) -> Result<(), Box<StagerReply>> {
         if let Some(inspector) = self.inspector.as_ref().filter(|_| uid == 0 && is_change(request))
-            && inspector.is_enforced().await
+            && inspector.are_nodes_confined().await
         {
-            let text = "under 'cluster auth enforce', root can do this only on the stager's host: run it there";
+            let text =
+                "a node's root is no administrator here, so root can do this only on the stager's host: run it there";
             return Err(Box::new(refused(2, "E-CALL-ROOT", text)));
         }
         if let Some(Secret(keys)) = request.secret_mut() {

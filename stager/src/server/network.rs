@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_control::remote::{CREDENTIAL_MAX_BYTES, Munge, UNSIGNED, binding, challenge};
+use forebay_control::remote::{CREDENTIAL_MAX_BYTES, ExchangeKey, Munge, Part, UNSIGNED, binding, challenge};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -97,7 +97,7 @@ impl Shared {
         let challenge = challenge()?;
         send(&mut stream, &[&challenge]).await?;
         let credential = read_line(&mut stream, CREDENTIAL_MAX_BYTES).await?;
-        let (caller, call) = match self.authenticate(&mut stream, &challenge, credential.clone()).await {
+        let (caller, call, key) = match self.authenticate(&mut stream, &challenge, credential.clone()).await {
             Ok(authenticated) => authenticated,
             Err(error) => {
                 let text = format!("authentication failed: {error}; check munge's key and the clocks (E-CALL-AUTH)\n");
@@ -111,19 +111,23 @@ impl Shared {
             Some(_slot) => self.service.reply(caller, Some(&self.munge), call, &mut stream).await?,
             None => Some(busy()?),
         };
-        let Some(reply) = reply else { return Ok(()) };
+        let Some(mut reply) = reply else { return Ok(()) };
+        if let Some(key) = key {
+            reply = key.encrypt(Part::Reply, reply);
+        }
         let payload = binding(&credential, &reply);
         let signature = self.with_munge(move |munge| munge.sign(&payload)).await?;
         send(&mut stream, &[&signature, &reply]).await
     }
 
-    /// Returns the caller's uid and gid, and its request. The request is read only after the credential proved valid.
+    /// Returns the caller's uid and gid, its request and its key. The request is read only after the credential proved
+    /// valid.
     async fn authenticate(
         &self,
         stream: &mut BufReader<TcpStream>,
         challenge: &[u8],
         credential: Vec<u8>,
-    ) -> io::Result<((u32, u32), Vec<u8>)> {
+    ) -> io::Result<((u32, u32), Vec<u8>, Option<ExchangeKey>)> {
         if !credential.starts_with(b"MUNGE:") {
             return Err(io::Error::other("no munge credential"));
         }
@@ -131,11 +135,15 @@ impl Shared {
         let mut call = read_line(stream, SHORT_LINE_BYTES - 1).await?;
         if call.len() as u64 == SHORT_LINE_BYTES && !call.ends_with(b"\n") {
             let _slot = self.read_slots.acquire().await;
-            call.extend(read_line(stream, LINE_MAX_BYTES - SHORT_LINE_BYTES).await?);
+            call.extend(read_line(stream, ExchangeKey::line_bytes(LINE_MAX_BYTES) - SHORT_LINE_BYTES).await?);
         }
-        if signed.payload != binding(challenge, &call) {
+        let (bound, key) = ExchangeKey::split(&signed.payload);
+        if bound != binding(challenge, &call) {
             return Err(io::Error::other("the credential was made for another request"));
         }
-        Ok(((signed.uid, signed.gid), call))
+        if let Some(key) = &key {
+            call = key.decrypt(Part::Request, &call)?;
+        }
+        Ok(((signed.uid, signed.gid), call, key))
     }
 }

@@ -41,6 +41,7 @@ pub struct SlurmCommands {
     has_burst_buffer: AtomicBool,
     uses_json: AtomicBool,
     mailed: notify::Mailed,
+    mailer: notify::Mailer,
 }
 
 struct Output {
@@ -118,6 +119,7 @@ impl SlurmCommands {
             has_burst_buffer: false.into(),
             uses_json: false.into(),
             mailed: Default::default(),
+            mailer: Default::default(),
         }
     }
 
@@ -212,11 +214,8 @@ impl SlurmCommands {
             .filter(|it| it.ok)?;
         let (mut qos, sacctmgr) = (Vec::new(), self.scontrol.with_file_name("sacctmgr"));
         if config.contains("accounting_storage/slurmdbd") {
-            let listed = self.run(
-                &sacctmgr,
-                &["-nP", "show", "qos", "format=Name,Priority,Preempt,PreemptMode"],
-                TEXT_MAX_BYTES,
-            );
+            let args = ["-nP", "show", "qos", Priorities::QOS_FORMAT];
+            let listed = self.run(&sacctmgr, &args, TEXT_MAX_BYTES);
             qos = tokio::time::timeout(TIMEOUT, listed).await.ok()?.ok().filter(|it| it.ok)?.stdout;
         }
         Some(Priorities::parse(config, &String::from_utf8_lossy(&partitions.stdout), &String::from_utf8_lossy(&qos)))
@@ -271,6 +270,13 @@ impl SlurmCommands {
         };
         tracing::debug!(reason, "sacct failed");
         String::new()
+    }
+
+    /// Runs `scancel`, which is in the directory of `scontrol`.
+    async fn scancel(&self, job: &JobRef, flags: &[&str]) -> Result<(), SlurmError> {
+        let (scancel, args) = (self.scontrol.with_file_name("scancel"), [flags, &[job.0.as_str()]].concat());
+        let output = self.run(&scancel, &args, MESSAGE_MAX_BYTES).await?;
+        if output.ok { Ok(()) } else { Err(failure(&job.0, "scancel", output.stderr)) }
     }
 
     /// Runs `scontrol` on a job, and classifies a failure by its error message.
@@ -390,11 +396,12 @@ impl Slurm for SlurmCommands {
         self.control(&job.0, &["requeue", &job.0]).await
     }
 
+    async fn warn(&self, job: &JobRef) -> Result<(), SlurmError> {
+        self.scancel(job, &["--signal=TERM"]).await
+    }
+
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError> {
-        // scontrol cannot cancel a job; scancel is in the same directory.
-        let scancel = self.scontrol.with_file_name("scancel");
-        let output = self.run(&scancel, &[&job.0], MESSAGE_MAX_BYTES).await?;
-        if output.ok { Ok(()) } else { Err(failure(&job.0, "scancel", output.stderr)) }
+        self.scancel(job, &[]).await
     }
 
     async fn set_admin_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError> {

@@ -96,3 +96,41 @@ async fn endings_prefer_hook_then_last_entry_then_sacct() {
     slurm.watch(1, false);
     assert!(!file.exists());
 }
+
+#[tokio::test]
+async fn a_needed_mail_counts_only_if_its_program_reads_it_and_succeeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let scripts = [
+        ("scontrol", "echo 'MailProg = /bin/true'"),
+        ("picky", "cat >/dev/null; exit 1"),
+        ("late", "exec 3<&0; { sleep 0.3; cat <&3 >text; } &"),
+    ];
+    let notice = |user: &str, is_needed| Notice {
+        channel: crate::core::Channel::Mail,
+        job: JobRef(String::new()),
+        id: 0,
+        array: None,
+        name: "demo".into(),
+        user: user.into(),
+        topic: String::new(),
+        is_needed,
+        summary: "news".into(),
+        body: "text".into(),
+    };
+    let slurm = scripted(dir.path(), &scripts);
+    slurm.notify(&notice("alice", false)).await.unwrap();
+    assert_eq!(slurm.mail_error(), None);
+    for _ in 0..2 {
+        slurm.notify(&notice("alice", true)).await.unwrap_err();
+        assert!(slurm.mail_error().unwrap().contains("does not read"));
+    }
+    let slurm = slurm.mailing_with(dir.path().join("picky").to_str().unwrap());
+    slurm.notify(&notice("alice", false)).await.unwrap_err();
+    assert!(slurm.mail_error().unwrap().contains("exit status: 1"));
+    let slurm = slurm.mailing_with(dir.path().join("late").to_str().unwrap());
+    slurm.notify(&notice("alice", true)).await.unwrap();
+    assert_eq!(slurm.mail_error(), None);
+    slurm.notify(&notice("4711", true)).await.unwrap_err();
+    slurm.notify(&notice("alice", true)).await.unwrap();
+    assert!(slurm.mail_error().unwrap().contains("4711"));
+}

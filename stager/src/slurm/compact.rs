@@ -173,6 +173,7 @@ fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
         admin_comment: unless_null(admin_comment),
         batch: batch != "0",
         held: priority == "0",
+        priority: priority.parse().ok().filter(|_| state == "RUNNING"),
         nodes,
         reason,
         dependency: SlurmJob::with_noted_parents(&unless_null(dependency), &comment),

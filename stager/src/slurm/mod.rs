@@ -93,6 +93,8 @@ pub trait Slurm: Send + Sync {
     async fn reclaim_hold(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Requeues a running job.
     async fn requeue(&self, job: &JobRef) -> Result<(), SlurmError>;
+    /// Signals a job's steps, as Slurm does when the grace time of a preemption begins.
+    async fn warn(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Cancels a job.
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Sets a job's admin comment.
@@ -104,7 +106,7 @@ pub trait Slurm: Send + Sync {
 
     /// How the controller ranks and preempts jobs, as of the last job list.
     fn priorities(&self) -> crate::core::Priorities;
-    /// Sends a notice to a job's user. Succeeds if the site lacks the notice's channel.
+    /// Sends a notice to a job's user. Succeeds if the site lacks the notice's channel, unless the notice is needed.
     async fn notify(&self, notice: &Notice) -> Result<(), SlurmError>;
     /// Gives tasks of a pending job array their own entries, by setting their admin comment to its current value.
     async fn split(&self, array: u32, tasks: &[u32], comment: &str) -> Result<(), SlurmError>;

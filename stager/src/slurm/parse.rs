@@ -129,6 +129,7 @@ fn job(value: &Value) -> Option<SlurmJob> {
         stages_out: value.get("job_state").is_some_and(|state| state.to_string().contains(SlurmJob::STAGE_OUT)),
         batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() > Some(0)),
         held: number(value.get("priority")) == Some(0),
+        priority: number(value.get("priority")).filter(|_| state == SlurmState::Running),
         dependency: SlurmJob::with_noted_parents(&text(value.get("dependency")), &text(value.get("comment"))),
         partition: text(value.get("partition")),
         qos: text(value.get("qos")),

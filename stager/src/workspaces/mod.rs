@@ -44,8 +44,11 @@ pub struct Workspace {
     pub size_bytes: u64,
     /// When it expires or has expired, in seconds since 1970-01-01 UTC.
     pub expires_s: u64,
-    /// Whether its owner has been told that it will.
+    /// Whether the time of its reminder has passed.
     pub is_reminded: bool,
+    /// Whether the mail about its reminder or its expiry has yet to be sent. The grace period begins only then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_untold: bool,
     /// Who else has access.
     pub grants: Vec<Grant>,
     /// How often its users have extended or restored it.

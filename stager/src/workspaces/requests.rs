@@ -87,6 +87,7 @@ impl Workspaces {
                     size_bytes,
                     expires_s,
                     is_reminded: false,
+                    is_untold: false,
                     grants,
                     dir,
                     expired: false,
@@ -194,6 +195,7 @@ impl Workspaces {
                     self.count_extension(caller, &mut found)?;
                 }
                 found.is_reminded &= expires_s <= now_s().saturating_add(self.limits.remind.0);
+                found.is_untold &= found.is_reminded;
                 found.expires_s = expires_s;
                 self.fs.update_workspace(&found, size_bytes.is_some()).await?;
             }
@@ -201,7 +203,7 @@ impl Workspaces {
                 self.need_not_archiving(&found)?;
                 self.count_extension(caller, &mut found)?;
                 found.archive.iter_mut().for_each(|archive| archive.is_done = false);
-                found.expires_s = self.expiry(caller, lifetime_s)?;
+                (found.expires_s, found.is_untold) = (self.expiry(caller, lifetime_s)?, false);
                 found.is_reminded = found.expires_s <= now_s().saturating_add(self.limits.remind.0);
                 self.fs.update_workspace(&found, false).await?;
                 self.fs.set_expired(&mut found, false).await?;
@@ -218,7 +220,7 @@ impl Workspaces {
                 if purge {
                     return Ok(self.fs.purge_workspace(&found).await.map(|()| None)?);
                 }
-                (found.expires_s, found.is_reminded) = (now_s(), true);
+                (found.expires_s, found.is_reminded, found.is_untold) = (now_s(), true, false);
                 self.fs.update_workspace(&found, false).await?;
                 self.fs.set_expired(&mut found, true).await?;
             }
@@ -287,10 +289,11 @@ impl Workspaces {
         let used = self.fs.workspace_bytes(&workspaces).await?;
         let status = |(it, used_bytes): (Workspace, u64)| WorkspaceStatus {
             path: format!("{}{}", self.mount.trim_end_matches('/'), it.path()),
-            remaining_s: it
-                .expires_s
-                .saturating_add(if it.expired { self.limits.grace.0 } else { 0 })
-                .saturating_sub(now_s()),
+            remaining_s: match (it.expired, it.is_untold) {
+                (true, true) => self.limits.grace.0,
+                (true, false) => it.expires_s.saturating_add(self.limits.grace.0).saturating_sub(now_s()),
+                (false, _) => it.expires_s.saturating_sub(now_s()),
+            },
             shares: it
                 .grants
                 .into_iter()

@@ -154,7 +154,11 @@ impl Workspaces {
     }
 
     /// Changes the current record of a workspace.
-    async fn edit(&self, known: &Workspace, change: impl FnOnce(&mut Workspace)) -> Result<Workspace, Problem> {
+    pub(super) async fn edit(
+        &self,
+        known: &Workspace,
+        change: impl FnOnce(&mut Workspace),
+    ) -> Result<Workspace, Problem> {
         let _changing = self.changing.lock().await;
         let found = self
             .fs

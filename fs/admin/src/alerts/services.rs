@@ -171,6 +171,11 @@ fn stager_health(health: &StagerHealth, found: &mut Findings) {
             "free the port or change [remote] port, and restart the stager",
         );
     }
+    if let Some(error) = &health.mail_error {
+        let cause = format!("the stager cannot send mail, so the removal of users' files waits: {error}");
+        let remedy = "set [notify] mail_program in site.toml to a program like mail(1), and restart the stager";
+        found.add(Warning, "mail-failing", "stager", cause, remedy);
+    }
     if health.access_rules_changed {
         let cause = "the stager's site.toml has [[access]] entries that it does not apply, or cannot be loaded";
         let remedy = "on its host: forebay-site check && systemctl restart forebay-stagerd";

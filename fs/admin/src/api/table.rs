@@ -119,6 +119,13 @@ pub static ROUTES: &[Route] = &[
         "Delete a filesystem and all its files",
         &["yes keep_objects legacy"],
     ),
+    run::<crate::operations::filesystem::forget_node::ForgetNode>(
+        Delete,
+        "/filesystems/{fs}/nodes/{node}",
+        "fs forget-node",
+        "Give up the unsent writes of a dead node",
+        &[],
+    ),
     run::<fsck::Check>(Post, "/filesystems/{fs}/fsck", "fsck", "Check or repair metadata", &["repair"]),
     run::<transfer::Import>(
         Post,
@@ -276,7 +283,7 @@ pub static ROUTES: &[Route] = &[
         "/rewrap",
         "fs rewrap",
         "Wrap data keys with the current master key",
-        &["filesystems"],
+        &["filesystems force"],
     ),
     view("/organizations", View::Organizations, "List organizations with their capacities and filesystems"),
     run::<organization::Set<NEW>>(Post, "/organizations", "org create", "Create an organization", &["name capacity"]),

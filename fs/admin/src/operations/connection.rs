@@ -109,12 +109,9 @@ impl Connection {
         }
     }
 
-    /// Returns a warning if the tier at `url` has no access rules. An unusable site file has none.
-    pub fn open_tier_warning(&self, url: &str) -> Option<String> {
-        match self.site() {
-            Ok(Some(site)) => site.open_tier_warning(url),
-            _ => Some(forebay_site_config::open_tier_warning(url)),
-        }
+    /// Returns the site's access rules. An unusable site file has none.
+    pub fn tier_access(&self) -> forebay_site_config::TierAccess {
+        self.site().ok().flatten().map(|site| site.tier_access()).unwrap_or_default()
     }
 
     /// Whether the caller has named a key, by flag or variable.

@@ -2,6 +2,7 @@
 
 pub(crate) mod capacity;
 pub mod delete;
+pub mod forget_node;
 pub mod fsck;
 pub mod purge;
 pub mod quota;

@@ -162,4 +162,6 @@ pub struct ChangedRule {
 pub struct Rewrapped {
     /// Their names.
     pub filesystems: Vec<String>,
+    /// The hosts that are down or stalled, and whose metadata therefore still needs the old master key.
+    pub missed_by: Vec<String>,
 }

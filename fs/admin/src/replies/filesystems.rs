@@ -235,3 +235,12 @@ pub struct ClonedFilesystem {
     /// The snapshot's name.
     pub snapshot: String,
 }
+
+/// A node whose silent mounts were given up.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct ForgottenNode {
+    /// Its name.
+    pub node: String,
+    /// How many sessions have ended.
+    pub sessions: u64,
+}

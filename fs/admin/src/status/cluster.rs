@@ -154,7 +154,7 @@ fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
     });
     let with_data: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
     let (mut unreadable_groups, mut exposed_groups) = (0, 0);
-    for group in map.groups.iter().filter(|group| with_data.contains(&group.id)) {
+    for group in super::margin::groups_with_data(report) {
         let (available, needed) = (available_slots(map, group), usize::from(group.geometry.data));
         unreadable_groups += usize::from(available < needed);
         exposed_groups += usize::from(available == needed && available < group.drives.len());

@@ -39,9 +39,26 @@ pub fn leads(report: &ClusterStatus) -> BTreeMap<HostId, usize> {
     leads
 }
 
+/// The groups that have data, or that too few drives report on to rule that out.
+pub(crate) fn groups_with_data(report: &ClusterStatus) -> impl Iterator<Item = &PlacementGroup> {
+    let reported: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
+    let working = report.drives.iter().filter(|stats| stats.failure.is_empty() && report.map.drive_is_up(stats.drive));
+    let working: BTreeSet<DriveId> = working.map(|stats| stats.drive).collect();
+    report.map.groups.iter().filter(move |group| {
+        let is_unknown = |index: &u8| {
+            let mut holders = group.holders(*index).filter(|drive| report.map.drive(*drive).is_some()).peekable();
+            // A moving slot whose previous drives were removed knows nothing of what they had.
+            let is_new = group.moving(*index).is_some_and(|slot| slot.from.is_empty());
+            holders.peek().is_some() && (is_new || !holders.all(|drive| working.contains(&drive)))
+        };
+        let unknown = (0..group.drives.len() as u8).filter(is_unknown).count();
+        reported.contains(&group.id) || unknown >= group.geometry.write_quorum()
+    })
+}
+
 /// The groups that have data, or may get some at any moment.
 pub(crate) fn used_groups(report: &ClusterStatus) -> impl Iterator<Item = &PlacementGroup> {
-    let with_data: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
+    let with_data: BTreeSet<_> = groups_with_data(report).map(|group| group.id).collect();
     report.map.groups.iter().filter(move |group| group.writable || with_data.contains(&group.id))
 }
 

@@ -5,6 +5,7 @@ use forebay_admin::operations::Connection;
 use forebay_admin::operations::access;
 use forebay_wire::access::{AccessChange, AuthMode};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::level::Level;
 use serde_json::{Value, json};
 
 use crate::output::Output;
@@ -14,21 +15,27 @@ const HOST_CLIENTS: [&str; 3] = ["quotas", "scrub", "tiering"];
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Show whether TLS is required, and which clients still use the cluster key.
+    /// Show what is encrypted, and which clients still use the cluster key.
     Status,
-    /// Require TLS on every connection. Fails while clients of a release without TLS are connected.
+    /// Encrypt all traffic, as a new cluster does. Also records the cluster keys that nodes have had.
     Enforce {
-        /// Keep using RDMA, which is not encrypted.
+        /// Trust the RDMA fabric: file data crosses it in clear text.
         #[arg(long)]
         rdma_plain: bool,
     },
-    /// Accept the cluster key without TLS again. Credentials keep using TLS.
+    /// Trust the network: file data crosses it in clear text, over TCP and RDMA. Names and secrets stay encrypted.
     Open,
 }
 
-fn describe(mode: AuthMode) -> (Value, &'static str) {
+fn describe(mode: AuthMode, level: Level) -> (Value, &'static str) {
     let (word, rdma_plain, text) = match mode {
-        AuthMode::Open => ("open", false, "connections with the cluster key are not encrypted"),
+        AuthMode::Open if level < Level::FIVE => (
+            "open",
+            false,
+            "RDMA and programs of the previous release may send clear text, until 'forebay cluster upgrade finish' \
+             changes the mode to enforce",
+        ),
+        AuthMode::Open => ("open", false, "the network is trusted: file data is not encrypted, and all else uses TLS"),
         AuthMode::Enforce { rdma_plain: false } => ("enforce", false, "every connection uses TLS, and RDMA is off"),
         AuthMode::Enforce { rdma_plain: true } => ("enforce", true, "every connection uses TLS, except RDMA links"),
     };
@@ -45,7 +52,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     };
     let keys = connection.cluster_key()?.fingerprints();
     let changed = access::change(&cluster, AccessChange::SetMode { mode, keys: keys.clone() }).await?;
-    let (value, text) = describe(mode);
+    let (value, text) = describe(mode, cluster.current_level().await?);
     let is_shared =
         mode != AuthMode::Open && access::policy(&cluster).await?.shared_keys.iter().any(|key| keys.contains(key));
     let advice = "; nodes have had the cluster key, so rotate it with 'forebay cluster key' once they use credentials";
@@ -54,7 +61,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 }
 
 async fn status(cluster: &forebay_client::Cluster, output: &Output) -> anyhow::Result<()> {
-    let (mut value, text) = describe(access::policy(cluster).await?.mode);
+    let (mut value, text) = describe(access::policy(cluster).await?.mode, cluster.current_level().await?);
     let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
         return Err(forebay_client::ClientError::UnexpectedReply { what: "Status" }.into());
     };

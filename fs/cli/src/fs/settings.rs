@@ -32,9 +32,13 @@ pub fn updated(UpdatedFilesystem { name, compression, capacity_bytes, dedup }: &
     [capacity, compression, dedup].into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
-pub fn rewrapped(Rewrapped { filesystems }: &Rewrapped) -> String {
+pub fn rewrapped(Rewrapped { filesystems, missed_by }: &Rewrapped) -> String {
     if filesystems.is_empty() {
         return "no filesystem is encrypted".to_owned();
     }
-    format!("wrapped the keys of {}; earlier uploads still need the old master key", filesystems.join(", "))
+    let done = format!("wrapped the keys of {}; earlier uploads still need the old master key", filesystems.join(", "));
+    if missed_by.is_empty() {
+        return done;
+    }
+    format!("{done}\nso do these hosts, which have missed it, until they work again: {}", missed_by.join(", "))
 }

@@ -1,6 +1,6 @@
 //! Finds the downloaded filesystems that still need an upload.
 //!
-//! They leave claims in the store. The cluster that this machine belongs to is also asked, if it exists: its claim may
+//! They leave claims in the store. The cluster that this machine belongs to is also asked, if it has one: its claim may
 //! be outdated, and it has none if its store is read-only or its release is older.
 
 use std::collections::BTreeSet;
@@ -52,16 +52,8 @@ async fn is_any_listening(hosts: &[String]) -> bool {
     tokio::time::timeout(CLUSTER_TIMEOUT, any).await.unwrap_or(false)
 }
 
-fn warn_unchecked(reason: &str) {
-    tracing::warn!("a filesystem that left no record in the store may need the upload: {reason}");
-}
-
-/// Returns this machine's cluster, unless it has none, that seems to be gone, or the caller has no key to it.
+/// Returns this machine's cluster, if it has one. Fails if that cannot be asked about all its filesystems.
 async fn local_cluster(connection: &Connection) -> anyhow::Result<Option<Cluster>> {
-    let not_asked = |reason: String| {
-        warn_unchecked(&reason);
-        Ok(None)
-    };
     let hosts = connection.known_seeds()?;
     if hosts.is_empty() {
         // A site file that the variable names must exist.
@@ -70,14 +62,9 @@ async fn local_cluster(connection: &Connection) -> anyhow::Result<Option<Cluster
         }
         return Ok(None);
     }
-    if !is_any_listening(&hosts).await {
-        return not_asked(format!("no host of {} accepts a connection", hosts.join(",")));
-    }
-    match connection.cluster_key() {
-        Err(error) if !connection.is_key_named() => return not_asked(error.to_string()),
-        Ok(key) if key.is_credential() => warn_unchecked("a credential may not see every filesystem"),
-        _ => {}
-    }
+    anyhow::ensure!(is_any_listening(&hosts).await, "no host of {} accepts a connection", hosts.join(","));
+    let is_credential = connection.cluster_key()?.is_credential();
+    anyhow::ensure!(!is_credential, "a credential may not see every filesystem: use the cluster key");
     connection.cluster_at(hosts).map(Some)
 }
 

@@ -6,12 +6,15 @@ use forebay_wire::meta::{SetAttr, XattrWhen};
 use crate::bucket::Bucket;
 use crate::error::{Result, unless};
 
-const ACL: &[u8] = b"system.posix_acl_access";
+pub const ACL: &[u8] = b"system.posix_acl_access";
 const OWNER_BITS: u16 = 0o700;
 
 /// Gives the user's new file the group, the ACL and the mode of their old one. What another user has chosen for a file
 /// only takes rights away, because any user who can write the directory can put a file at a key.
 pub async fn take_over(bucket: &Bucket, new: &Attr, old: &Attr) -> Result<()> {
+    if bucket.is_private {
+        return Ok(());
+    }
     let (Bucket { fs, cred, .. }, is_own) = (bucket, old.uid == new.uid);
     let (new_acl, old_acl) = (bucket.xattr(new.ino, ACL).await?, bucket.xattr(old.ino, ACL).await?);
     let mut has_group = new.gid == old.gid;

@@ -1,8 +1,10 @@
 //! An object that is open for reading. It stays readable when its key is replaced or deleted.
 
 use bytes::Bytes;
+use forebay_client::{mode_in_other_group, plain_mode};
 use forebay_types::{Errno, FileKind};
 
+use super::permissions::ACL;
 use super::{ATTEMPTS, Open};
 use crate::bucket::Bucket;
 use crate::error::{Error, Result, refusal, unless};
@@ -47,6 +49,14 @@ impl Source {
             }
         }
         Err(Errno::NoEntry.into())
+    }
+
+    /// The mode with which a copy of the group `gid` and without its ACL admits nobody whom it keeps out.
+    pub async fn copy_mode(&self, gid: u32) -> Result<u16> {
+        let attr = &self.object.attr;
+        let acl = if attr.acl { self.bucket.xattr(attr.ino, ACL).await? } else { None };
+        let mode = acl.map_or(attr.mode, |acl| plain_mode(attr.mode, &acl));
+        Ok(if gid == attr.gid { mode } else { mode_in_other_group(mode) })
     }
 
     /// Closes it now, so that deleting the file frees its space at once.

@@ -22,6 +22,7 @@ use crate::record::{Object, Record, fingerprint};
 
 /// The highest number of a part, as in S3.
 const NUMBER_MAX: i32 = 10_000;
+const SET_GROUP_ID: u16 = 0o2000;
 
 /// The name of a part's file. Names sort like numbers.
 pub(super) fn name_of(number: i32) -> Result<String> {
@@ -99,7 +100,9 @@ pub async fn copy(caller: Caller, input: dto::UploadPartCopyInput) -> Result<dto
         }
         Some(_) => return Err(refusal!(InvalidArgument, "give the source's range as bytes=FIRST-LAST")),
     };
-    upload.note_source(source.object.attr.mode).await?;
+    let dir = bucket.lowest_directory(Key::parse(&input.key)?.parent).await?;
+    let gid = if dir.mode & SET_GROUP_ID == 0 { bucket.cred.gid } else { dir.gid };
+    upload.note_source(source.copy_mode(gid).await?).await?;
     // Only a checksum needs the data. Otherwise the part shares it, and its ETag is no MD5.
     let mut hasher = upload.terms.algorithm.map(|algorithm| Hasher::new(Some(algorithm)));
     let mut file = upload.new_part().await?;

@@ -50,13 +50,14 @@ fn replaces(directive: Option<&str>) -> Result<bool> {
 pub async fn copy(caller: Caller, request: S3Request<dto::CopyObjectInput>) -> Result<dto::CopyObjectOutput> {
     let (given, input) = (Record::of_request(&request.headers)?, request.input);
     let condition = WriteCondition { if_match: input.if_match, if_none_match: input.if_none_match };
-    let (bucket, key) = (caller.open(&input.bucket, Use::Write, &[&input.key]).await?, Key::parse(&input.key)?);
+    let bucket = caller.open(&input.bucket, Use::Write, &[&input.key]).await?.with_acl(&request.headers);
+    let key = Key::parse(&input.key)?;
     let has_headers = replaces(input.metadata_directive.as_ref().map(|it| it.as_str()))?;
     let has_tags = replaces(input.tagging_directive.as_ref().map(|it| it.as_str()))?;
     let algorithm = input.checksum_algorithm.map(|it| Algorithm::named(it.as_str())).transpose()?;
     let source = open_source(&caller, &input.copy_source, &source_condition!(input)).await?;
     let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
-    if is_itself && !has_headers && !has_tags && algorithm.is_none() {
+    if is_itself && !has_headers && !has_tags && algorithm.is_none() && !bucket.is_private {
         return Err(refusal!(InvalidRequest, "a copy of an object to itself must replace its metadata"));
     }
     let old = source.object.record.clone();
@@ -69,7 +70,7 @@ pub async fn copy(caller: Caller, request: S3Request<dto::CopyObjectInput>) -> R
         (true, _) => return Err(directory_with_data()),
         (false, size) => {
             let mut file = NewFile::create(&bucket, key.parent).await?;
-            file.restrict_to(source.object.attr.mode).await?;
+            file.restrict_to(source.copy_mode(bucket.getattr(file.ino).await?.gid).await?).await?;
             let is_missing = |wanted: &Algorithm| record.checksum.as_ref().is_none_or(|own| own.algorithm != *wanted);
             let mut hasher = algorithm.filter(is_missing).map(|algorithm| Hasher::new(Some(algorithm)));
             file.copy(&source, 0..size, hasher.as_mut()).await?;

@@ -145,7 +145,7 @@ pub async fn put(
     let stream = request.input.body.take();
     let (body, record) =
         (Body::of(&request, stream, request.input.content_length)?, Record::of_request(&request.headers)?);
-    let input = request.input;
+    let (bucket, input) = (bucket.with_acl(&request.headers), request.input);
     let key = Key::parse(&input.key)?;
     let condition = WriteCondition { if_match: input.if_match, if_none_match: input.if_none_match };
     condition.check(&bucket, key).await?;

@@ -103,8 +103,7 @@ fn check_settings(config: &SiteConfig, settings: &SlurmSettings, report: &mut Re
 
 /// A configless Slurm sends its nodes an included file only if the name has no path. Without the file, `slurmd` exits.
 fn check_include(conf: &Path, report: &mut Report) {
-    let text = forebay_program::input::read_limited(conf, 64).unwrap_or_default();
-    for line in String::from_utf8_lossy(&text).lines() {
+    for line in slurm::read_conf(conf).unwrap_or_default().lines() {
         if let [word, name, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
             && word.eq_ignore_ascii_case("include")
             && name.ends_with("/forebay.conf")

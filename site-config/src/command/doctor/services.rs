@@ -83,7 +83,7 @@ pub fn check_storage(config: &SiteConfig, file: &Path, report: &mut Report) -> V
     };
     let tiers = items(&status["tiers"]).filter(|tier| tier["fs"] == filesystem["id"]);
     let urls: Vec<String> = tiers.map(|tier| text(&tier["url"]).to_owned()).collect();
-    for warning in urls.iter().filter_map(|url| config.open_tier_warning(url)) {
+    for warning in urls.iter().filter_map(|url| config.tier_access().warning(url)) {
         let (text, remedy) = warning.rsplit_once(": ").unwrap_or((&warning, ""));
         report.warn("access", text, remedy);
     }

@@ -148,9 +148,11 @@ function add.checkpoint(all, at, arguments, said)
    if said.keep and not is_count(said.keep, 1000) then
       refuse(said.keep.value_at, "E-DIR-VALUE", "'" .. said.keep.value .. "' is not a number of generations",
          "write 1 to 1000")
+   elseif said.from and said.from.value:find("/", 1, true) then
+      check_uri(said.from.value_at, said.from.value, false)
    elseif said.from and said.from.value ~= "none" and not is_count(said.from, 999999999) then
       refuse(said.from.value_at, "E-DIR-VALUE", "'" .. said.from.value .. "' is not a generation",
-         "write a number that 'forebay job generations' shows, or none")
+         "write a number that 'forebay job generations' shows, none, or the URL of another run")
    end
    local place = arguments[2].value:gsub("/+$", "")
    if contains(all.destinations, place) and contains(all.destinations, place .. "/") then
@@ -165,6 +167,7 @@ function add.checkpoint(all, at, arguments, said)
       refuse(at, "E-DIR-VALUE", "a checkpoint needs a directory of its own", "name one as in work:ckpt/")
    end
    all.checkpoints[arguments[1]] = own
+   if not place:gsub("%%%%", ""):find("%%[aj]") then all.shared_place = place end
 end
 
 function add.use(all, at, _, said)

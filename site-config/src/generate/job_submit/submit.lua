@@ -108,6 +108,10 @@ local function job_submit(job_desc, _, submit_uid)
       return slurm.ERROR
    end
    pcall(warn_of_outer_scratch, job_desc)
+   if all.shared_place and (job_desc.array_inx or "") ~= "" then
+      warn("the tasks of this array run in turn, and resume from each other at " .. all.shared_place ..
+         "; put %a in that place, unless they are one run (W-ARRAY-CKPT)")
+   end
    local known, parents = pcall(staged_parents, job_desc.dependency or "")
    -- The stager follows only the first component of a heterogeneous job.
    local component = job_desc.het_job_offset or 0

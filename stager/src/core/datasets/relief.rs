@@ -12,7 +12,7 @@ use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::record::{Record, Release, Stage};
 use crate::core::slurm::slurm_job::SlurmState;
-use crate::core::stages::relief::{Eviction, Pushback};
+use crate::core::stages::relief::{Eviction, Grace, Pushback};
 
 /// Maximum number of scratch directories that are evicted at once.
 const SCRATCH_AT_ONCE: usize = 4;
@@ -85,12 +85,20 @@ impl Core {
         }
     }
 
+    /// If Slurm may preempt the running job `victim` for `job`: its grace time.
+    fn grace_ms(&self, job: &Record, victim: &Record) -> Option<Millis> {
+        // All components of a heterogeneous job would have to be preemptible, and only the first has a record.
+        if victim.stage != Stage::Running || !victim.upstream.components.is_empty() {
+            return None;
+        }
+        let ran_ms = self.live.listed_ms[1].saturating_sub(victim.since_ms);
+        self.policy.priorities.preempts(&job.seen, &victim.seen, ran_ms)
+    }
+
     /// The unwritten reservations of the running jobs that Slurm may preempt for `job`. It does so only for a job that is
     /// not held, so they must not keep `job` held.
     pub(super) fn preemptible_bytes(&self, job: &Record) -> u64 {
-        let is_victim = |it: &&Record| {
-            it.stage == Stage::Running && it.has_space() && self.policy.priorities.preempts(&job.seen, &it.seen)
-        };
+        let is_victim = |it: &&Record| it.has_space() && self.grace_ms(job, it).is_some();
         self.scheduled().filter(is_victim).map(|it| self.unwritten_bytes(it)).fold(0, u64::saturating_add)
     }
 
@@ -102,12 +110,16 @@ impl Core {
             .scheduled()
             .filter(|it| it.space.overtook && it.stage == Stage::Running && self.unwritten_bytes(it) > 0)
             .collect();
+        let grace_ms = |victim: &Record| urgent.iter().find_map(|job| self.grace_ms(job, victim));
         let is_victim = |it: &&Record| {
             let has_refused = it.retries.iter().any(|retry| retry.slot == Slot::Requeue);
             it.has_space()
-                && !has_refused
+                && (it.space.grace.is_some() || !has_refused)
                 && self.unwritten_bytes(it) > 0
-                && urgent.iter().any(|job| priorities.preempts(&job.seen, &it.seen))
+                && match it.stage {
+                    Stage::Running => it.space.grace.is_some() || grace_ms(it).is_some(),
+                    _ => urgent.iter().any(|job| priorities.outranks(&job.seen, &it.seen)),
+                }
         };
         let mut victims: Vec<&Record> = self.scheduled().filter(is_victim).collect();
         // The job that has run for the shortest time loses least.
@@ -117,18 +129,23 @@ impl Core {
         let mut due = Vec::new();
         for victim in victims {
             let is_leaving = matches!(victim.space.pushback, Pushback::Requeued | Pushback::Holding)
+                || victim.space.grace.is_some()
                 || self.live.runs(&victim.key, Slot::Requeue);
             let can_hold = victim.stage == Stage::Ready
                 && !victim.seen.held
                 && victim.hold.release == Release::Seen
                 && !victim.options.burst_buffer;
             if excess > 0 && !is_leaving && (can_hold || victim.stage == Stage::Running) {
-                due.push((victim.key.clone(), can_hold));
+                due.push((victim.key.clone(), grace_ms(victim)));
             }
             excess = excess.saturating_sub(self.unwritten_bytes(victim));
         }
-        for (key, can_hold) in due {
-            self.touch(now, &key, effects, |job| if can_hold { job.push_back(false) } else { job.want(Slot::Requeue) });
+        for (key, grace_ms) in due {
+            self.touch(now, &key, effects, |job| match grace_ms {
+                None => job.push_back(false),
+                Some(0) => job.want(Slot::Requeue),
+                Some(grace_ms) => job.record.space.grace = Some(Grace::Due(grace_ms)),
+            });
         }
     }
 

@@ -238,10 +238,17 @@ impl Core {
         if let Some(reason) = for_parent.filter(|_| can_wait) {
             return Err(reason);
         }
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.unsaved_before(record));
         for input in &record.inputs {
             let mut cause = None;
             for (writer, output) in undelivered.at(&input.uri) {
+                // A generation is whole, whatever the job that has taken it does next.
+                if output.checkpoint.is_some()
+                    && input.uri.trim_end_matches('/').len() > output.uri.trim_end_matches('/').len()
+                    && writer.stage <= Stage::Running
+                {
+                    continue;
+                }
                 match self.obstacle(record, input, writer, output, now) {
                     Some(Obstacle::Wait(reason)) if can_wait => return Err(reason),
                     Some(Obstacle::Wait(_)) => cause = Some("it was not waited for".to_owned()),

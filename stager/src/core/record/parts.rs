@@ -69,6 +69,9 @@ pub struct SpaceRecord {
     /// Whether its space includes what is reserved for jobs that Slurm may preempt for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overtook: bool,
+    /// Its preemption, if that has a grace time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace: Option<crate::core::stages::relief::Grace>,
     /// Whether it was ready, and had to give its space to another job.
     #[serde(default)]
     pub pushback: Pushback,

@@ -59,6 +59,9 @@ pub struct SlurmJob {
     /// For a pending job: its begin time, or when the scheduler expects to start it.
     #[serde(skip)]
     pub start_s: Option<u64>,
+    /// For a running job: its priority. That of a pending one keeps changing.
+    #[serde(skip)]
+    pub priority: Option<u64>,
     /// Its partitions, separated by commas.
     #[serde(default)]
     pub partition: String,

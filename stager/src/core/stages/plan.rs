@@ -89,6 +89,7 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
         Ok(InputRecord {
             name: input.name.clone(),
             uri: place.to_string(),
+            is_newest: false,
             include: input.include.clone(),
             exclude: input.exclude.clone(),
             wait_hot: !lazy && input.ready != Ready::Nothing && !input.source.is_snapshot(),
@@ -121,7 +122,12 @@ fn outputs(directives: &Directives, with: &Substitutions) -> Result<Vec<OutputRe
             include: output.include.clone(),
             exclude: output.exclude.clone(),
             redirected_from: None,
-            checkpoint: output.checkpoint.as_ref().map(CheckpointRecord::of),
+            checkpoint: output
+                .checkpoint
+                .as_ref()
+                .map(|line| CheckpointRecord::of(line, with))
+                .transpose()
+                .map_err(expand_problem)?,
             every_ms: output.every_s.map(|seconds| seconds.saturating_mul(1000)),
             ..OutputRecord::new(Scratch::directory(output.path.scratch()), path, uri, output.when)
         })

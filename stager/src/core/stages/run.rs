@@ -68,6 +68,9 @@ impl Reconciler<'_> {
         if let Some(next) = self.record.next_attempt {
             return self.follow_requeue(next);
         }
+        if self.follow_grace() {
+            return;
+        }
         let state = self.record.seen.state;
         let stage = self.record.stage;
         if stage <= Stage::Running && state.ending().is_some() {
@@ -191,7 +194,7 @@ impl Reconciler<'_> {
         record.next_attempt = None;
         record.run.started = record.seen.restart == next && record.seen.state.on_nodes();
         record.run.nodes.clear();
-        record.space.was_limited = false;
+        (record.space.was_limited, record.space.grace) = (false, None);
         if record.space.pushback == super::relief::Pushback::Requeued {
             record.space.pushback = Default::default();
         }
@@ -252,6 +255,7 @@ impl Reconciler<'_> {
         self.record.options.workspaces.iter_mut().for_each(|workspace| workspace.path = None);
         for input in &mut self.record.inputs {
             input.probed = None;
+            input.unpin_generation();
             (input.dataset, input.snapshot) = (None, None);
             input.inode = None;
             input.imported = None;

@@ -116,6 +116,7 @@ impl Reconciler<'_> {
         {
             let uid = self.record.seen.uid;
             for input in &mut self.record.inputs {
+                input.pin_generation();
                 input.snapshot = input.probed_snapshot().map(|snapshot| FsId(FsId::FIRST_SNAPSHOT.0 | snapshot.id));
                 let staged = input.probed.as_ref().filter(|probed| probed.snapshot.is_none());
                 let pin = staged.map(|probed| probed.pin.clone());

@@ -7,6 +7,8 @@
 use forebay_control::stager::Problem;
 use forebay_directive::{Conflict, Output, When};
 
+use crate::core::Channel;
+use crate::core::effect::Slot;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputRecord, OutputState, Stage};
 use crate::core::slurm::slurm_job::Ending;
@@ -76,9 +78,10 @@ impl Reconciler<'_> {
         let close_error =
             self.record.run.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
         let unflushed = self.record.run.nodes.iter().find(|node| !node.detached);
-        let cause = close_error.map(|error| format!("a write or a close failed in the job: {error}")).or_else(|| {
-            unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
-        });
+        let cause =
+            close_error.map(|error| format!("a read, a write or a close failed in the job: {error}")).or_else(|| {
+                unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
+            });
         // A later attempt builds on what an earlier one has lost. Parking at a requeue would keep it from starting.
         let loss = self
             .record
@@ -89,7 +92,7 @@ impl Reconciler<'_> {
             .filter(|_| ending != Ending::Requeue);
         let loss = loss.map(|paths| format!("a node has lost the job's changes to {paths}"));
         let problem = |cause: String| {
-            let text = format!("a file may be cut short, because {cause}");
+            let text = format!("a file may be wrong or cut short, because {cause}");
             user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
         };
         // A job that has failed still delivers its logs and partial results, unless they would replace whole ones.
@@ -136,6 +139,10 @@ impl Reconciler<'_> {
             return;
         }
         if self.record.outputs.iter().any(|output| output.state == OutputState::Parked) {
+            // The time for which they are kept begins when their user has been told.
+            if self.record.retries.iter().any(|retry| retry.slot == Slot::Notice(Channel::Mail)) {
+                self.record.stage_out.parked_ms = None;
+            }
             let since = *self.record.stage_out.parked_ms.get_or_insert(self.now);
             let over_at =
                 since.saturating_add(self.policy.keep_parked_ms).max(self.record.user.keep_until_ms.unwrap_or(0));

@@ -94,7 +94,8 @@ fn last_word(record: &Record, live: &VolatileState) -> String {
         _ => match record.run.paths.values().find_map(|report| report.loss.as_ref()) {
             Some(paths) => format!("OUT=FAILED E-OUT-INCOMPLETE a node has lost the job's changes to {paths}"),
             None => record
-                .old_marker()
+                .unsaved()
+                .cloned()
                 .or(record.dangling_link())
                 .map_or("ok".to_owned(), |it| format!("ok, but {} {}", it.code, it.text)),
         },
@@ -140,6 +141,9 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
         JobPhase::Ready if record.inputs.iter().any(|input| input.skipped.is_some()) => {
             format!("data ready, except for a skipped input; see: forebay job status {job}")
         }
+        JobPhase::Ready if let Some(it) = record.warnings.iter().find(|it| it.code == crate::core::START) => {
+            format!("data ready, but {} {}", it.code, it.text)
+        }
         JobPhase::Ready => "data ready".to_owned(),
         JobPhase::Bound | JobPhase::Running => running(record, live),
         JobPhase::Flushing => "waiting for the nodes to write their data".to_owned(),
@@ -158,9 +162,10 @@ fn running(record: &Record, live: &VolatileState) -> String {
     let is_delayed =
         (0..record.outputs.len()).any(|index| crate::core::user::status::delay(record, live, index).is_some());
     let trouble = match (record.copy_problem(), record.dangling_link()) {
+        (Some(problem), _) if problem.code == crate::core::NOT_AT_REST => format!("{} {}", problem.code, problem.text),
         (Some(problem), _) => format!("a copy has failed ({})", problem.code),
         _ if is_delayed => "a copy is delayed".to_owned(),
-        _ if record.old_marker().is_some() => "its last save has no new marker".to_owned(),
+        _ if let Some(warning) = record.unsaved() => format!("{} {}", warning.code, warning.text),
         (None, Some(warning)) => format!("a delivered link dangles ({})", warning.code),
         (None, None) => return "running".to_owned(),
     };

@@ -24,7 +24,7 @@ const DELIBERATE: [&str; 3] = ["E-STAGE-CANCELLED", "E-OUT-CANCELLED", "E-OUT-DI
 pub enum Channel {
     /// The job's `SystemComment` in Slurm's accounting.
     Accounting,
-    /// Slurm's `MailProg`.
+    /// The site's mail program.
     Mail,
     /// The terminal of a waiting `srun` or `salloc`.
     Terminal,
@@ -47,6 +47,8 @@ pub struct Notice {
     pub user: String,
     /// Identifies the news.
     pub topic: String,
+    /// Whether it announces that files are removed, and so must not count as sent unless it can have arrived.
+    pub is_needed: bool,
     /// The news in one line.
     pub summary: String,
     /// The full text.
@@ -72,7 +74,10 @@ fn trouble(record: &Record) -> Option<(&'static str, &str)> {
         outputs.filter_map(|output| output.problem.as_ref()).map(|problem| problem.code.as_str()).next()
     };
     let found = match record.phase() {
-        JobPhase::Running => record.copy_problem().map(|problem| ("copy failed", problem.code.as_str())),
+        JobPhase::Running => match record.copy_problem() {
+            Some(problem) => Some(("copy failed", problem.code.as_str())),
+            None => record.unsaved().map(|warning| ("checkpoint not saved", warning.code.as_str())),
+        },
         JobPhase::WaitUser => record.blocked.as_ref().map(|problem| ("inputs not staged", problem.code.as_str())),
         JobPhase::Parked => code_of(OutputState::Parked).map(|code| ("output parked", code)),
         JobPhase::Done if record.outputs.iter().any(|output| record.skipped_for_unknown_ending(output)) => {
@@ -123,7 +128,7 @@ pub(in crate::core) fn due(
     let (id, name) = (record.key.job, printable(&record.seen.name));
     let (kind, code) = trouble(record).unwrap_or_default();
     let mut body = format!("Job {id} ({name}) on {}: {kind}.\n\n", policy.cluster);
-    body.extend(record.blocked.iter().chain(&record.dangling_link()).map(explained));
+    body.extend(record.blocked.iter().chain(&record.dangling_link()).chain(record.unsaved()).map(explained));
     for output in &status.outputs {
         if let Some(problem) = &output.problem {
             body +=
@@ -147,7 +152,8 @@ pub(in crate::core) fn due(
         Channel::Accounting | Channel::Terminal => status.comment,
     };
     let (job, array, user) = (JobRef::of(&record.seen), record.seen.array_job, record.seen.user.clone());
-    Some(Notice { channel, job, id, array, name, user, topic, summary, body })
+    let is_needed = record.phase() == JobPhase::Parked;
+    Some(Notice { channel, job, id, array, name, user, topic, is_needed, summary, body })
 }
 
 impl Reconciler<'_> {

@@ -73,6 +73,7 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
     let done = progress.map_or((0, 0), |p| (p.done_files, p.done_bytes));
     let (files, bytes) = output.committed.unwrap_or(found);
     let (done_files, done_bytes) = output.committed.unwrap_or(done);
+    let committed = output.state == OutputState::Committed || output.keeps_generation();
     OutputStatus {
         path: format!("{}:{}", output.scratch, output.path),
         uri: output.uri.clone(),
@@ -80,9 +81,10 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
         bytes,
         done_files,
         done_bytes,
-        committed: output.state == OutputState::Committed || output.keeps_generation(),
+        committed,
         left_out: output.left_out.clone(),
-        generation: output.generation(),
+        // A periodic copy on its way remembers the generation before it, which is not the one that the job started from.
+        generation: output.generation().filter(|_| committed || output.copy.is_none()),
         version_uri: output.version_uri.clone().filter(|_| output.state == OutputState::Committed),
         problem: output
             .problem
@@ -143,8 +145,11 @@ fn shown_outputs(record: &Record) -> impl Iterator<Item = (usize, &OutputRecord)
                 }
         };
         let is_old_generation = output.checkpoint.is_some() && record.outputs.iter().any(is_newer);
-        output.copy.is_none()
-            || ((output.state != OutputState::Skipped || output.problem.is_some() || output.keeps_generation())
+        let has_no_start =
+            output.checkpoint.as_ref().is_some_and(|it| it.has_other_saves && record.run.ending.is_some());
+        (output.copy.is_none() && !has_no_start)
+            || (output.copy.is_some()
+                && (output.state != OutputState::Skipped || output.problem.is_some() || output.keeps_generation())
                 && !is_old_generation)
     })
 }
@@ -305,21 +310,16 @@ impl Record {
     pub(in crate::core) fn all_warnings(&self) -> impl Iterator<Item = Problem> {
         let mixed = self.inputs.iter().filter_map(|input| {
             let count = LeftOut::count_of(&input.probed.as_ref()?.left_out, LeftOutReason::Earlier);
-            let text = format!("{} also has {count} files of an earlier delivery, which the last one lacks", input.uri);
+            let text = format!("{} also has {count} files of an earlier delivery, which are not staged", input.uri);
             (count > 0).then(|| {
                 user_problem(
                     "W-IN-MIXED",
                     text,
-                    "if the job must not read them, delete or exclude them, or use '#FOREBAY checkpoint'",
+                    "delete them, or add exclude=_forebay_manifest.json if the job needs them",
                 )
             })
         });
         self.warnings.iter().filter(|warning| warning.code != LINK).cloned().chain(mixed)
-    }
-
-    /// Warns that the latest save has not become a generation.
-    pub(in crate::core) fn old_marker(&self) -> Option<Problem> {
-        self.warnings.iter().find(|warning| warning.code == crate::core::OLD_MARKER).cloned()
     }
 
     /// Warns of a delivered link that leads nowhere at its destination.

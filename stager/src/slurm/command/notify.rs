@@ -1,19 +1,66 @@
-//! Sends notices through Slurm: to its accounting, through its `MailProg`, or to a waiting `srun`.
+//! Sends notices through Slurm: to its accounting, by mail, or to a waiting `srun`.
 
-use std::collections::HashMap;
-use std::path::Path;
+use std::collections::{BTreeMap, HashMap};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::io::AsyncWriteExt;
 
-use super::{MESSAGE_MAX_BYTES, SlurmCommands, TEXT_MAX_BYTES, TIMEOUT, cannot_run, failure};
+use super::{MESSAGE_MAX_BYTES, SlurmCommands, TEXT_MAX_BYTES, TIMEOUT, cannot_run};
 use crate::core::{Channel, Notice};
 use crate::slurm::SlurmError;
 
 /// How long one mail stands for all tasks of an array that have the same problem.
 const ARRAY_MAIL_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// A failure is reported for this long. Each mail that is still due is tried again sooner.
+const FAILURE_REPORTED: Duration = Duration::from_secs(15 * 60);
+/// The longest text of a mail. It fits into a pipe.
+const BODY_MAX_BYTES: usize = 32 << 10;
+/// How long a process that the mail program has left behind may take to read the text.
+const READ_WITHIN: Duration = Duration::from_secs(3);
+/// A program that has ignored a text may still send subjects, so it is tried this seldom, unless it is changed.
+const IGNORING_TRIED_EVERY: Duration = Duration::from_secs(86_400);
+
+/// The site's mail program, and what is known of it.
+#[derive(Default, Debug)]
+pub(super) struct Mailer {
+    /// Empty for Slurm's `MailProg`.
+    pub program: String,
+    /// The users whose last mail has failed, with the time and the reason.
+    failures: Mutex<BTreeMap<String, (Instant, String)>>,
+    /// The program that has last ignored a text, and when.
+    ignoring: Mutex<Option<(Version, Instant)>>,
+}
+
+/// A program, and its modification time.
+type Version = (PathBuf, Option<SystemTime>);
+
+/// Returns a pipe from which `text` can be read.
+async fn pipe_with(text: &str) -> std::io::Result<OwnedFd> {
+    let (mut sender, receiver) = tokio::net::unix::pipe::pipe()?;
+    let text = &text.as_bytes()[..text.floor_char_boundary(BODY_MAX_BYTES)];
+    tokio::time::timeout(READ_WITHIN, sender.write_all(text)).await??;
+    receiver.into_blocking_fd()
+}
+
+fn is_empty(pipe: &OwnedFd) -> bool {
+    let mut polled = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
+    poll(&mut polled, PollTimeout::ZERO).is_ok() && polled[0].revents() == Some(PollFlags::POLLHUP)
+}
+
+async fn is_read_soon(pipe: &OwnedFd) -> bool {
+    let began = Instant::now();
+    while !is_empty(pipe) && began.elapsed() < READ_WITHIN {
+        // Nothing announces that a pipe has become empty.
+        tokio::time::sleep(READ_WITHIN / 30).await;
+    }
+    is_empty(pipe)
+}
 
 /// When each array last got a mail on each topic.
 #[derive(Default, Debug)]
@@ -67,7 +114,29 @@ impl SlurmCommands {
         if !self.mailed.reserve(notice) {
             return Ok(());
         }
-        self.mail(&config, notice).await.inspect_err(|_| self.mailed.cancel(notice))
+        let sent = self.mail(&config, notice).await;
+        let mut failures = self.mailer.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(error) = &sent {
+            self.mailed.cancel(notice);
+            failures.insert(notice.user.clone(), (Instant::now(), error.to_string()));
+        } else {
+            failures.remove(&notice.user);
+        }
+        sent
+    }
+
+    /// Sends mail with this program, unless it is empty.
+    #[must_use]
+    pub fn mailing_with(mut self, program: &str) -> Self {
+        self.mailer.program = program.into();
+        self
+    }
+
+    /// Why a user's last mail has failed.
+    pub(crate) fn mail_error(&self) -> Option<String> {
+        let mut failures = self.mailer.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|_, (at, _)| at.elapsed() < FAILURE_REPORTED);
+        failures.values().max().map(|(_, reason)| reason.clone())
     }
 
     async fn account(&self, config: &str, notice: &Notice) -> Result<(), SlurmError> {
@@ -105,18 +174,33 @@ impl SlurmCommands {
         }
     }
 
-    /// Runs `MailProg -s SUBJECT ADDRESS` as `SlurmUser`, as the controller does.
+    /// Runs `PROGRAM -s SUBJECT ADDRESS` as `SlurmUser`, as the controller does with `MailProg`.
+    ///
+    /// Sites turn Slurm's mail off with a program that does nothing, so an exit code of 0 proves too little. A mail that
+    /// is needed counts only if the program has also read its text.
     async fn mail(&self, config: &str, notice: &Notice) -> Result<(), SlurmError> {
-        let (program, address) = (Path::new(setting(config, "MailProg")), self.recipient(config, notice).await);
-        let is_needed = notice.topic == crate::purge::TOPIC;
-        let unsent =
-            |reason: &str| SlurmError::Refused { command: format!("MailProg {program:?}"), reason: reason.into() };
-        if !program.is_file() || !is_address(&address) {
+        let own = Some(self.mailer.program.as_str()).filter(|own| !own.is_empty());
+        let program = Path::new(own.unwrap_or_else(|| setting(config, "MailProg")));
+        let (address, is_needed) = (self.recipient(config, notice).await, notice.is_needed);
+        let unsent = |reason: &str| SlurmError::Refused {
+            command: format!("{} {program:?}", if own.is_some() { "[notify] mail_program" } else { "MailProg" }),
+            reason: reason.into(),
+        };
+        // A user whom the name service does not know has only a number.
+        let is_nameless = address.split('@').next() == Some(&notice.user) && notice.user.parse::<u32>().is_ok();
+        if !program.is_file() || !is_address(&address) || is_nameless {
+            let reason = if program.is_file() { &format!("{address:?} is no user's address") } else { "it is no file" };
             if is_needed {
-                return Err(unsent(&format!("it is no file, or {address:?} is no address")));
+                return Err(unsent(reason));
             }
-            tracing::warn!(job = notice.id, ?program, address, "no mail is sent: check MailProg, or set [notify] mail");
+            tracing::warn!(job = notice.id, error = %unsent(reason), "no mail is sent: set [notify] mail_program or mail");
             return Ok(());
+        }
+        let ignored = || unsent("it does not read the text of a mail");
+        let version = (program.to_owned(), program.metadata().and_then(|it| it.modified()).ok());
+        let ignoring = self.mailer.ignoring.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if is_needed && ignoring.is_some_and(|(known, at)| known == version && at.elapsed() < IGNORING_TRIED_EVERY) {
+            return Err(ignored());
         }
         let mut command = self.command(program, &["-s", &notice.summary, &address]);
         command.envs([("SLURM_JOB_NAME", &notice.name), ("SLURM_JOB_USER", &notice.user)]);
@@ -126,27 +210,23 @@ impl SlurmCommands {
         if let (Ok(Some(user)), true) = (nix::unistd::User::from_name(name), nix::unistd::geteuid().is_root()) {
             command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).env("HOME", user.dir);
         }
+        let cannot = |error| cannot_run(program, &error);
+        let text = pipe_with(&notice.body).await.map_err(cannot)?;
         // A mailer may leave a delivery process behind, which would keep a pipe open.
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut child = command.spawn().map_err(|error| cannot_run(program, &error))?;
-        let sending = async {
-            if let Some(mut stdin) = child.stdin.take() {
-                // Wrappers that write their own text do not read this one.
-                let _ = stdin.write_all(notice.body.as_bytes()).await;
-            }
-            child.wait().await
-        };
-        let reason = match tokio::time::timeout(TIMEOUT, sending).await {
-            Ok(Ok(status)) if status.success() => return Ok(()),
-            Ok(Ok(status)) => status.to_string(),
-            Ok(Err(error)) => error.to_string(),
+        command.stdin(text.try_clone().map_err(cannot)?).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut child = command.spawn().map_err(|error| unsent(&error.to_string()))?;
+        match tokio::time::timeout(TIMEOUT, child.wait()).await {
+            Ok(Ok(status)) if !status.success() => return Err(unsent(&status.to_string())),
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => return Err(unsent(&error.to_string())),
             Err(_) if is_needed => return Err(unsent("it did not end in time")),
             // It may have sent the mail, and another try would repeat that.
-            Err(_) => {
-                tracing::warn!(job = notice.id, ?program, "MailProg did not end in time");
-                return Ok(());
-            }
-        };
-        Err(failure(&notice.job.0, &program.display().to_string(), reason))
+            Err(_) => tracing::warn!(job = notice.id, ?program, "the mail program did not end in time"),
+        }
+        if is_needed && !is_read_soon(&text).await {
+            *self.mailer.ignoring.lock().unwrap_or_else(PoisonError::into_inner) = Some((version, Instant::now()));
+            return Err(ignored());
+        }
+        Ok(())
     }
 }

@@ -25,7 +25,8 @@ impl Operation for Status {
 /// afterwards.
 ///
 /// Fails while a host is down or runs an older release. Clients of the previous release keep working. It is safe
-/// to run again.
+/// to run again. From then on all traffic is encrypted, and RDMA is off unless `cluster auth enforce --rdma-plain` has
+/// allowed it.
 #[derive(Args)]
 pub struct Finish {}
 

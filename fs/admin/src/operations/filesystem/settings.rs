@@ -1,10 +1,13 @@
 //! Creates a filesystem, and changes its compression, capacity, deduplication and the wrapping of its key.
 
+use std::collections::BTreeSet;
+
 use anyhow::Context;
 use clap::Args;
 use forebay_types::{Compression, FsId};
 use forebay_wire::access::{AccessChange, NewFilesystem};
-use forebay_wire::cluster::{AdminRequest, ClusterReply};
+use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterStatus};
+use forebay_wire::map::HostState;
 use forebay_wire::meta::dedup::DedupMode;
 
 use super::capacity;
@@ -162,6 +165,15 @@ impl Operation for Update {
 pub struct Rewrap {
     /// The filesystems [default: all encrypted ones].
     pub names: Vec<String>,
+    /// Do it even if hosts are down. Keep the old master key until they are back, or removed.
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// The hosts that cannot learn of a new wrapping now. A recovery from one of them would bring the old one back.
+fn absent_hosts(report: &ClusterStatus) -> Vec<String> {
+    let down = report.map.hosts.iter().filter(|host| host.state == HostState::Down && !host.is_lost());
+    down.map(|host| host.name.clone()).collect()
 }
 
 impl Operation for Rewrap {
@@ -173,6 +185,13 @@ impl Operation for Rewrap {
             let policy = crate::operations::access::policy(&cluster).await?;
             names.extend(policy.filesystems.iter().filter(|fs| !fs.keys.is_empty()).map(|fs| fs.name.clone()));
         }
+        let absent = absent_hosts(&crate::upgrade::report(&cluster).await?);
+        anyhow::ensure!(
+            self.force || absent.is_empty() || names.is_empty(),
+            "the keys keep their old wrapping, because hosts that are down ({}) cannot be checked for the new master \
+             key: bring them back or remove them, or give --force",
+            absent.join(", ")
+        );
         for name in &names {
             let change = AdminRequest::Access(AccessChange::Rewrap { fs: name.clone(), keys: Vec::new() });
             cluster
@@ -180,6 +199,9 @@ impl Operation for Rewrap {
                 .await
                 .with_context(|| format!("filesystem '{name}' still has its old wrapping"))?;
         }
-        Ok(access::Rewrapped { filesystems: names })
+        let report = crate::upgrade::report(&cluster).await?;
+        let missed = [absent, absent_hosts(&report), crate::status::margin::stalled_hosts(&report)].concat();
+        let missed_by = BTreeSet::from_iter(missed).into_iter().filter(|_| !names.is_empty()).collect();
+        Ok(access::Rewrapped { filesystems: names, missed_by })
     }
 }

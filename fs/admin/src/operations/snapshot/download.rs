@@ -65,7 +65,7 @@ impl Operation for Download {
             Ok((fs.id().0, fill(connection, fs, &locator, &upload.store).await?, claim_warning(fs).await?))
         };
         let (id, done, unclaimed) = connection.with_filesystem(name, work).await?;
-        let warnings = unclaimed.into_iter().chain(connection.open_tier_warning(&locator.root));
+        let warnings = unclaimed.into_iter().chain(connection.tier_access().notice(&locator.root));
         let (files, bytes, warning) = (done.done_files, done.done_bytes, warnings.reduce(|a, b| format!("{a}; {b}")));
         Ok(replies::Download { id, name: name.clone(), locator: locator.to_string(), files, bytes, warning })
     }

@@ -61,7 +61,7 @@ impl Operation for Attach {
             forebay_program::message!("forebay: warning: {}", forebay_program::console::with_causes(error.as_ref()));
         }
         super::policy::set_default(connection, &cluster, fs).await.with_context(unset)?;
-        Ok(TriedTier { warning: Some(connection.open_tier_warning(url)), ..trial::reply(tier, name, url, &report) })
+        Ok(TriedTier { warning: Some(connection.tier_access().notice(url)), ..trial::reply(tier, name, url, &report) })
     }
 }
 

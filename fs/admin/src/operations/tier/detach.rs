@@ -208,8 +208,12 @@ impl Detach<'_> {
         let Some(control) = control.filter(|attr| attr.uid == 0) else { return Ok(None) };
         let read = async |file: ControlFile| {
             let text = self.fs.read_named(&Cred::ROOT, control.ino, file.name().as_bytes(), CONTROL_MAX_BYTES).await;
-            let value = absent_is_none(text)?.flatten().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
-            Ok::<_, ClientError>(value.unwrap_or_default())
+            let Some(text) = absent_is_none(text)?.flatten() else { return Ok::<_, ClientError>(Value::Null) };
+            serde_json::from_slice::<Value>(&text).map_err(|error| {
+                let (name, remedy) = (file.name(), "try again, or give --force");
+                let reason = format!("a job may need the tier, but its {name} cannot be read ({error}): {remedy}");
+                forebay_wire::tier::TierError::Invalid { reason }.into()
+            })
         };
         // Do not use the phase in status.json, which release 0.1.0 can leave out of date.
         let attach = read(ControlFile::Attach).await?;

@@ -16,7 +16,7 @@
           {{ forebay_site.content | b64decode | regex_findall('(?m)^filesystem *= *"(.*?)"') | first | default('scratch') }}
 
     # Only once, because an administrator may change the mode later.
-    - name: Require TLS
+    - name: Set the trust in the network
       ansible.builtin.shell:
         cmd: forebay cluster auth enforce {{ forebay_enforce_flags | map('quote') | join(' ') }} && touch /var/lib/forebay/ansible-enforced
         creates: /var/lib/forebay/ansible-enforced
